@@ -2,13 +2,14 @@
 //! from a quorum. So a returned document is as current as a get's, and matches the query.
 
 mod admission;
+mod switching;
 
 use crate::{
     Error, Request, Response, WINDOW_MAX,
     index::Registry,
     metrics::Metrics,
     replicas::{self, Replicas},
-    responder::{LocalSearch, Phase, Question},
+    responder::{LocalSearch, Phase, Question, STALE_SUFFIX},
     scheduler::{ClientId, Scheduler},
     spec::{IndexSpec, Origin, PartSpec, Specs},
 };
@@ -33,7 +34,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 /// The most rows that one search reads at once.
@@ -109,6 +113,9 @@ struct Execution<'a> {
     needs_statistics: bool,
     now_ms: u64,
     is_tolerant: bool,
+    allows_stale: bool,
+    /// Whether the generation has an earlier definition, or a reply may lack writes.
+    is_stale: AtomicBool,
     statistics: Arc<Statistics>,
 }
 
@@ -133,15 +140,20 @@ impl Coordinator {
         }
     }
 
+    /// Returns a page, and whether it is stale.
     pub(crate) async fn query(
         self: Arc<Self>,
         client: ClientId,
         request: Request,
-    ) -> Result<Response, Error> {
+        allows_stale: bool,
+    ) -> Result<(Response, bool), Error> {
         let started = self.env.now();
         let coordinator = self.clone();
         let search = self.threads.run(async move {
-            coordinator.admission.run(client, || coordinator.respond(client, &request).boxed()).await
+            let search = |execution| {
+                Execution { is_tolerant: request.is_tolerant, ..execution }.respond(&request).boxed()
+            };
+            coordinator.execute(client, &request.index, &request.text, allows_stale, search).await
         });
         let outcome = search.await.unwrap_or_else(|lost| Err(lost.into()));
 
@@ -171,13 +183,8 @@ impl Coordinator {
                 let Some(after) = after else { return Ok(None) };
                 let threads = coordinator.threads.clone();
                 let page = threads.run(async move {
-                    let search = || {
-                        async {
-                            coordinator.begin(client, &index, &text, false).await?.keys(after.clone()).await
-                        }
-                        .boxed()
-                    };
-                    coordinator.admission.run(client, search).await
+                    let search = |execution| Execution::keys(execution, after.clone()).boxed();
+                    coordinator.execute(client, &index, &text, false, search).await
                 });
                 page.await?.map(|(keys, last)| Some((keys, last.map(Some))))
             }
@@ -187,11 +194,9 @@ impl Coordinator {
     async fn begin(
         &self,
         client: ClientId,
-        index: &str,
+        spec: Arc<IndexSpec>,
         text: &QueryText,
-        is_tolerant: bool,
     ) -> Result<Execution<'_>, Error> {
-        let spec = self.specs.current().get(index).cloned().ok_or_else(|| Error::NoIndex(index.into()))??;
         let text = Arc::new(text.clone());
 
         let parse = {
@@ -210,25 +215,11 @@ impl Coordinator {
             order,
             needs_statistics,
             now_ms: self.env.unix_ms(),
-            is_tolerant,
+            is_tolerant: false,
+            allows_stale: false,
+            is_stale: AtomicBool::new(false),
             statistics: Arc::default(),
         })
-    }
-
-    async fn respond(&self, client: ClientId, request: &Request) -> Result<Response, Error> {
-        let mut execution = self.begin(client, &request.index, &request.text, request.is_tolerant).await?;
-        if request.start.saturating_add(request.rows) > WINDOW_MAX {
-            return Err(Error::Invalid(format!(
-                "start + rows must be at most {WINDOW_MAX}; page with cursorMark"
-            )));
-        }
-        if request.cursor.is_some() && request.start != 0 {
-            return Err(Error::Invalid("a search with cursorMark must have start=0".into()));
-        }
-        let after =
-            request.cursor.as_deref().map(|cursor| decode_cursor(cursor, &request.text)).transpose()?;
-        execution.gather_statistics().await?;
-        execution.page(request, after.flatten()).await
     }
 
     fn replicas(&self, part: &PartSpec) -> &dyn Replicas {
@@ -240,6 +231,23 @@ impl Coordinator {
 }
 
 impl Execution<'_> {
+    async fn respond(mut self, request: &Request) -> Result<(Response, bool), Error> {
+        if request.start.saturating_add(request.rows) > WINDOW_MAX {
+            return Err(Error::Invalid(format!(
+                "start + rows must be at most {WINDOW_MAX}; page with cursorMark"
+            )));
+        }
+        if request.cursor.is_some() && request.start != 0 {
+            return Err(Error::Invalid("a search with cursorMark must have start=0".into()));
+        }
+        let after =
+            request.cursor.as_deref().map(|cursor| decode_cursor(cursor, &request.text)).transpose()?;
+
+        self.gather_statistics().await?;
+        let response = self.page(request, after.flatten()).await?;
+        Ok((response, self.is_stale.into_inner()))
+    }
+
     async fn ask<T: DeserializeOwned + Send + 'static>(
         &self,
         part: &PartSpec,
@@ -252,6 +260,7 @@ impl Execution<'_> {
             now_ms: self.now_ms,
             phase,
             client: self.client,
+            allows_stale: self.allows_stale,
         };
         // Owners that intersect the write quorums of one replication factor need not intersect those of another. The
         // first replies have rows of every factor, which is enough for statistics.
@@ -261,7 +270,11 @@ impl Execution<'_> {
         for round in 0..rounds {
             let mut options = CoverageOptions::default();
             (options.n, options.is_tolerant) = (n_vals.get(round).copied(), self.is_tolerant);
-            let covered = self.coordinator.replicas(part).ask(&question, &options).await?;
+            let mut covered = self.coordinator.replicas(part).ask(&question, &options).await?;
+            for (_, reply) in covered.replies.iter_mut().filter(|(_, reply)| reply.ends_with(STALE_SUFFIX)) {
+                reply.truncate(reply.len() - STALE_SUFFIX.len());
+                self.is_stale.store(true, Relaxed);
+            }
             let decoded = self.coordinator.scheduler.run_once(self.client, move || {
                 let replies = covered.replies.into_iter();
                 replies
@@ -415,7 +428,8 @@ impl Execution<'_> {
         if has_seen_all {
             response.found = page.len() as u64;
         }
-        response.is_exact = !response.is_partial && (has_seen_all || !may_miscount);
+        response.is_exact =
+            !response.is_partial && !self.is_stale.load(Relaxed) && (has_seen_all || !may_miscount);
         page.sort_by(|(a, _), (b, _)| self.order.compare(a, b));
         page.truncate(rows);
         response.next_cursor = request.cursor.as_ref().map(|current| {
@@ -426,7 +440,7 @@ impl Execution<'_> {
     }
 
     /// Returns the keys of a page of hits that all rank by key, and the hit behind which the next page begins.
-    async fn keys(&self, after: Option<Hit>) -> Result<(Vec<(Bucket, Bytes)>, Option<Hit>), Error> {
+    async fn keys(self, after: Option<Hit>) -> Result<(Vec<(Bucket, Bytes)>, Option<Hit>), Error> {
         let Ranking { mut candidates, is_complete, is_contested, .. } =
             self.rank(WINDOW_MAX, after.as_ref()).await?;
         let last = candidates

@@ -14,7 +14,7 @@ pub use attachments::Attachment;
 use crate::error::Error;
 use rondel_buckets::{Buckets, Props};
 use rondel_core::{Cluster, consensus::PropertySet, node::Properties, ring::REPLICAS_MAX};
-use rondel_fulltext::Schema;
+use rondel_fulltext::{FORMAT, Schema};
 use std::fmt;
 use stored::{INDEX_PREFIX, SCHEMA_PREFIX, StoredIndex};
 
@@ -211,10 +211,15 @@ impl Definitions {
     /// # Errors
     /// [`Error::NoSchema`], or [`Error::Invalid`] if a later release has stored what this one does not support.
     pub fn schema(&self, name: &str) -> Result<Schema, Error> {
-        if let Some(schema) = Schema::builtin(name) {
+        self.schema_in(name, FORMAT)
+    }
+
+    /// Returns a schema for segments of this format.
+    pub(crate) fn schema_in(&self, name: &str, format: u32) -> Result<Schema, Error> {
+        if let Some(schema) = Schema::builtin_in(name, format) {
             return Ok(schema);
         }
-        Schema::parse(&self.schema_xml(name)?)
+        Schema::parse_in(&self.schema_xml(name)?, format)
             .map_err(|error| Error::Invalid(format!("the stored schema `{name}` can't be used: {error}")))
     }
 

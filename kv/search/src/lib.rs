@@ -7,10 +7,12 @@
 mod coordinator;
 mod definitions;
 mod error;
+mod generations;
 mod index;
 mod metrics;
 mod replicas;
 mod responder;
+mod rollout;
 #[doc(hidden)]
 pub mod scheduler;
 mod source;
@@ -25,7 +27,7 @@ pub use rondel_fulltext::check_case_folding;
 
 use bytes::Bytes;
 use coordinator::Coordinator;
-use futures_util::{StreamExt as _, stream::BoxStream};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use index::Registry;
 use rondel_buckets::Bucket;
 use rondel_core::Cluster;
@@ -95,7 +97,7 @@ pub struct IndexStatus {
     /// The number of segments.
     pub segments: u32,
     /// How many of the 65,536 hash tree leaves must still be compared with the rows. The node answers for no partition
-    /// that has one.
+    /// that has one. It is at least 1 until searches use the latest definition of the index.
     pub unverified_cells: u32,
     /// The changed keys that wait to be indexed.
     pub queued: u64,
@@ -162,7 +164,26 @@ impl Search {
     /// # Errors
     /// As [`Search::query`].
     pub async fn query_as(&self, client: &str, request: &Request) -> Result<Response, Error> {
-        self.coordinator.clone().query(ClientId::of(client), request.clone()).await
+        Ok(self.query_marked(client, request, false).await?.0)
+    }
+
+    /// Like [`Search::query_as`], and also returns whether the page is stale: it reflects an earlier definition of the
+    /// index or, only with `allows_stale`, may lack writes.
+    #[doc(hidden)]
+    pub async fn query_marked(
+        &self,
+        client: &str,
+        request: &Request,
+        allows_stale: bool,
+    ) -> Result<(Response, bool), Error> {
+        self.coordinator.clone().query(ClientId::of(client), request.clone(), allows_stale).await
+    }
+
+    /// Returns a delay of at most two seconds that a write to this bucket should await, if this node's indexer can't keep
+    /// up with the bucket's index.
+    #[must_use]
+    pub fn backpressure(&self, bucket: &Bucket) -> Option<BoxFuture<'static, ()>> {
+        Some(self.registry.overloaded(bucket)?.throttle().boxed())
     }
 
     /// Returns the bucket and key of every match, in pages. A key with several matching siblings appears once. An error
@@ -205,6 +226,6 @@ impl Search {
     #[doc(hidden)]
     #[must_use]
     pub fn indexed_rows(&self, index: &str) -> Vec<(Bytes, u64)> {
-        self.registry.rows(index)
+        self.specs.generations(index).map(|index| self.registry.rows(&index.target)).unwrap_or_default()
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     Error,
-    responder::{Ask, LocalSearch, Question},
+    responder::{Ask, LocalSearch, Question, TRANSIENT},
     source::{self, Searchable},
     spec::PartSpec,
 };
@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use rondel_core::{
     Cluster,
     local::{CoverageHandle, CoverageOptions, Covered},
+    reply::FailureCode,
     request::{Options, RequestError, Service},
 };
 use rondel_fulltext::Row;
@@ -20,7 +21,8 @@ pub(crate) type Extraction = Box<dyn Fn(&PartSpec) -> Row + Send + Sync>;
 
 /// The replicas of a service, whatever its item type.
 pub(crate) trait Replicas: Send + Sync {
-    /// Asks owners that together have every acknowledged write.
+    /// Asks owners that together have every acknowledged write. It waits for indexes that are being built or are
+    /// behind, so the caller must set a deadline.
     fn ask<'a>(
         &'a self,
         question: &Question,
@@ -50,9 +52,18 @@ impl<V: Searchable> Replicas for Of<V> {
         options: &'a CoverageOptions,
     ) -> BoxFuture<'a, Result<Covered<Vec<u8>>, Error>> {
         let question = serde_json::to_vec(question).map_err(|error| Error::Invalid(error.to_string()));
-        Box::pin(
-            async move { self.coverage.ask(&Ask { question: question? }, options).await.map_err(failed) },
-        )
+        Box::pin(async move {
+            let ask = Ask { question: question? };
+            loop {
+                match self.coverage.ask(&ask, options).await {
+                    // Core has retried for seconds before it gives up with this code, so the loop needs no pause.
+                    Err(RequestError::Uncovered { failure, .. })
+                        if failure.code == FailureCode::NotReady
+                            && TRANSIENT.iter().any(|why| failure.detail == why.as_bytes()) => {}
+                    outcome => return outcome.map_err(failed),
+                }
+            }
+        })
     }
 
     fn read<'a>(&'a self, part: &'a PartSpec, key: Bytes) -> BoxFuture<'a, Result<Extraction, Error>> {

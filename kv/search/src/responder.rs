@@ -1,7 +1,7 @@
 //! An owner's side of a search: evaluates a query on the node's own segments, for the partitions that it is asked for.
 
 use crate::{
-    index::Registry,
+    index::{LocalIndex, Registry},
     scheduler::{ClientId, Scheduler, Shares},
     source::Searchable,
 };
@@ -12,7 +12,7 @@ use rondel_core::{
     proto::Msg,
     vnode::Refusal,
 };
-use rondel_fulltext::{Hit, Query, QueryText, SearchError, Statistics, View};
+use rondel_fulltext::{Hit, LiveSegment, Query, QueryText, SearchError, Statistics, View};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
@@ -22,6 +22,17 @@ const START_PAUSE: Duration = Duration::from_millis(20);
 const START_PAUSES_MAX: usize = 5;
 /// Core admits 64 questions at once, in order of arrival. One client's must leave room for those of others.
 const QUESTIONS_PER_CLIENT_MAX: usize = 48;
+/// How long a search that allows a stale answer waits for a current one.
+const STALE_AFTER: Duration = Duration::from_millis(200);
+/// Follows the JSON of a reply that may lack writes.
+pub(crate) const STALE_SUFFIX: &[u8] = b"\0stale";
+
+/// The reasons for not answering that pass by themselves. Earlier releases send the same texts.
+pub(crate) const TRANSIENT: [&str; 4] = [BUILDING, BEHIND, REDEFINED, BUSY];
+pub(crate) const BUILDING: &str = "the search index is being built";
+pub(crate) const BEHIND: &str = "the search index is behind the writes";
+const REDEFINED: &str = "an owner has another definition of the search index";
+const BUSY: &str = "an owner runs too many searches of this client";
 
 /// A [`Question`] as JSON. The reply is JSON too: the statistics of each partition or their sum, or the matches.
 #[message(id = 1, reply = Vec<u8>, released = none)]
@@ -41,6 +52,9 @@ pub(crate) struct Question {
     /// Earlier releases neither send nor read this field.
     #[serde(default)]
     pub(crate) client: ClientId,
+    /// Whether the reply may lack writes, if it has the [`STALE_SUFFIX`]. Earlier releases ignore this field.
+    #[serde(default)]
+    pub(crate) allows_stale: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -64,6 +78,24 @@ impl LocalSearch {
         let questions = Arc::new(Shares::new(Semaphore::MAX_PERMITS, QUESTIONS_PER_CLIENT_MAX));
         Self { env: env.clone(), registry, scheduler, questions }
     }
+
+    /// Returns the segments to search, and whether they may lack writes.
+    async fn segments(
+        &self,
+        index: &LocalIndex,
+        scope: &Scope,
+        allows_stale: bool,
+    ) -> (Answer<Arc<[LiveSegment]>>, bool) {
+        if allows_stale {
+            if let Ok(ready @ Answer::Ready(_)) = self.env.timeout(STALE_AFTER, index.current(scope)).await {
+                return (ready, false);
+            }
+            if let Some(segments) = index.latest() {
+                return (Answer::Ready(segments), true);
+            }
+        }
+        (index.current(scope).await, false)
+    }
 }
 
 impl<V: Searchable> Responder<V> for LocalSearch {
@@ -74,18 +106,19 @@ impl<V: Searchable> Responder<V> for LocalSearch {
         let lacking =
             |why: &str| Ok(Answer::Lacking { partitions: scope.partitions.clone(), why: why.into() });
         let Some(_admitted) = self.questions.try_acquire(question.client) else {
-            return lacking("an owner runs too many searches of this client");
+            return lacking(BUSY);
         };
 
         let mut pauses = 0..START_PAUSES_MAX;
         let index = loop {
-            match self.registry.get(&question.index, V::ORIGIN) {
-                Some(index) if index.part.version == question.version => break index,
+            match self.registry.get(&question.index, V::ORIGIN, question.version) {
+                Some(index) => break index,
                 _ if pauses.next().is_some() => self.env.sleep(START_PAUSE).await,
-                _ => return lacking("an owner has another definition of the search index"),
+                _ => return lacking(REDEFINED),
             }
         };
-        let segments = match index.current(scope).await {
+        let (segments, is_stale) = self.segments(&index, scope, question.allows_stale).await;
+        let segments = match segments {
             Answer::Ready(segments) => segments,
             Answer::Lacking { partitions, why } => return Ok(Answer::Lacking { partitions, why }),
         };
@@ -116,7 +149,13 @@ impl<V: Searchable> Responder<V> for LocalSearch {
             return lacking("a segment of the search index is corrupt, and is being rebuilt");
         }
         match reply {
-            Ok(reply) => Ok(Answer::Ready(reply.map_err(refusal)?)),
+            Ok(reply) => {
+                let mut reply = reply.map_err(refusal)?;
+                if is_stale {
+                    reply.extend(STALE_SUFFIX);
+                }
+                Ok(Answer::Ready(reply))
+            }
             Err(SearchError::Query(error)) => Err(refusal(error)),
             Err(error) => lacking(&error.to_string()),
         }

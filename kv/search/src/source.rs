@@ -4,7 +4,7 @@ use crate::spec::{Origin, PartSpec, Treatment};
 use bytes::Bytes;
 use rondel_core::{proto::Msg, vnode::Vnode};
 use rondel_dt::{DtVnode, Value as Crdt};
-use rondel_fulltext::{Body, Document, Row, Schema, Source, Value};
+use rondel_fulltext::{Body, Document, PREVIOUS_FORMAT, Row, Schema, Source, Value};
 use rondel_kv::KvVnode;
 use std::borrow::Cow;
 
@@ -116,19 +116,22 @@ impl Searchable for DtVnode {
             return Vec::new();
         };
         let mut fields = Vec::new();
-        let path = match &fetched.value {
-            Crdt::Map(_) => "",
-            Crdt::Gset(_) => "set",
-            other => other.kind().word(),
+        let paths: &[&str] = match &fetched.value {
+            Crdt::Map(_) => &[""],
+            Crdt::Gset(_) if schema.format() == PREVIOUS_FORMAT => &["set"],
+            Crdt::Gset(_) => &["set", "gset"],
+            other => &[other.kind().word()],
         };
         let mut row_bytes = 0;
-        flatten(path, &fetched.value, &mut |name, value| {
-            // Each element of a set gets a copy of the set's path.
-            row_bytes += size_of::<(String, Value)>() + name.len();
-            if row_bytes < ROW_MEMORY_BYTES_MAX {
-                fields.push((name.to_owned(), value));
-            }
-        });
+        for path in paths {
+            flatten(path, &fetched.value, &mut |name, value| {
+                // Each element of a set gets a copy of the set's path.
+                row_bytes += size_of::<(String, Value)>() + name.len();
+                if row_bytes < ROW_MEMORY_BYTES_MAX {
+                    fields.push((name.to_owned(), value));
+                }
+            });
+        }
 
         let body = if row_bytes < ROW_MEMORY_BYTES_MAX { Body::Fields(fields) } else { Body::Unreadable };
         vec![(schema.extract(&source(name, body)), NEVER)]

@@ -1,16 +1,17 @@
 //! What each index must contain, as resolved from the definitions and the bucket properties.
 
-use crate::{Attachment, Definitions, Error};
+use crate::{Attachment, Definitions, Error, generations::Generations};
 use rondel_buckets::{DataType, Placement, bucket_bytes, put_part, take_type, type_prefix, with_placement};
 use rondel_core::{
     Cluster,
+    env::Env,
     node::{Properties, PropertySets},
 };
 use rondel_dt::Kind;
-use rondel_fulltext::{FORMAT, Schema};
+use rondel_fulltext::{FORMAT, PREVIOUS_FORMAT, Schema};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 /// The service whose rows a part of an index covers.
@@ -32,7 +33,11 @@ pub(crate) struct Treatment {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Selection(BTreeMap<Vec<u8>, Option<Treatment>>);
 
-/// The rows of one service in one index. Each node keeps one set of segments for it.
+/// The prefixes of a [`Selection`], each with a number for how its rows become documents, which is 0 if they don't.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Modes(pub(crate) BTreeMap<Vec<u8>, u8>);
+
+/// The rows of one service in one generation of an index. Each node keeps one set of segments for it.
 #[derive(Debug)]
 pub(crate) struct PartSpec {
     pub(crate) index: String,
@@ -45,29 +50,46 @@ pub(crate) struct PartSpec {
     pub(crate) version: u64,
 }
 
+/// One generation of an index.
 #[derive(Debug)]
 pub(crate) struct IndexSpec {
+    /// A hash of the name and the parts' versions. It is short because nodes gossip it.
+    pub(crate) id: u32,
+    name: String,
     pub(crate) schema: Arc<Schema>,
-    /// A hash of the schema and the segment format.
-    content: u64,
+    /// A hash of the schema's XML and the segment format.
+    xml_hash: u64,
     /// The parts that have buckets.
     pub(crate) parts: Vec<Arc<PartSpec>>,
 }
 
 /// All indexes by name. One whose schema this node can't read has the error.
-pub(crate) type IndexSpecs = BTreeMap<String, Result<Arc<IndexSpec>, Error>>;
+pub(crate) type IndexSpecs = BTreeMap<String, Result<Generations, Error>>;
 
 /// Resolves the indexes once for each version of the cluster's property sets.
 pub(crate) struct Specs {
+    env: Env,
     definitions: Definitions,
     properties: Properties,
-    known: Mutex<Option<(PropertySets, Arc<IndexSpecs>)>>,
+    resolved: Mutex<Resolved>,
+}
+
+#[derive(Default)]
+struct Resolved {
+    /// The property sets that `indexes` reflects.
+    sets: Option<PropertySets>,
+    indexes: Arc<IndexSpecs>,
+    is_mixed: bool,
 }
 
 impl Specs {
     pub(crate) fn new(cluster: &Cluster) -> Self {
-        let properties = cluster.properties_of(Definitions::SERVICE);
-        Self { definitions: Definitions::new(cluster), properties, known: Mutex::default() }
+        Self {
+            env: cluster.env().clone(),
+            definitions: Definitions::new(cluster),
+            properties: cluster.properties_of(Definitions::SERVICE),
+            resolved: Mutex::default(),
+        }
     }
 
     pub(crate) fn definitions(&self) -> &Definitions {
@@ -75,66 +97,136 @@ impl Specs {
     }
 
     pub(crate) fn current(&self) -> Arc<IndexSpecs> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        loop {
-            let sets = self.properties.current();
-            if let Some((_, specs)) = known.as_ref().filter(|(of, _)| of.is_same(&sets)) {
-                return specs.clone();
-            }
-            // If the sets change meanwhile, the result mixes two versions, and the next iteration discards it.
-            let previous = known.take().map(|(_, specs)| specs).unwrap_or_default();
-            *known = Some((sets, Arc::new(self.resolve(&previous))));
+        self.lock_current().indexes.clone()
+    }
+
+    pub(crate) fn generations(&self, index: &str) -> Result<Generations, Error> {
+        self.current().get(index).cloned().ok_or_else(|| Error::NoIndex(index.into()))?
+    }
+
+    /// Changes the generations of each index.
+    pub(crate) fn update(&self, change: impl FnMut(&mut Generations)) {
+        Arc::make_mut(&mut self.lock_current().indexes).values_mut().flatten().for_each(change);
+    }
+
+    /// Whether new generations have the previous format, because a member may run an earlier release.
+    pub(crate) fn is_mixed(&self) -> bool {
+        self.lock_current().is_mixed
+    }
+
+    pub(crate) fn set_mixed(&self, is_mixed: bool) {
+        let mut resolved = self.lock_current();
+        if std::mem::replace(&mut resolved.is_mixed, is_mixed) != is_mixed {
+            resolved.sets = None;
         }
     }
 
-    fn resolve(&self, previous: &IndexSpecs) -> IndexSpecs {
+    /// Makes the generations of the previous format the only ones.
+    pub(crate) fn reset_to_previous_format(&self) {
+        *self.lock_current() = Resolved { is_mixed: true, ..Resolved::default() };
+    }
+
+    fn lock_current(&self) -> MutexGuard<'_, Resolved> {
+        let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            let sets = self.properties.current();
+            if resolved.sets.as_ref().is_some_and(|known| known.is_same(&sets)) {
+                return resolved;
+            }
+
+            let format = if resolved.is_mixed { PREVIOUS_FORMAT } else { FORMAT };
+            let indexes = self.resolve(&resolved.indexes, format);
+            // If the sets have changed meanwhile, the result mixes two versions.
+            if self.properties.current().is_same(&sets) {
+                resolved.indexes = Arc::new(indexes);
+                resolved.sets = Some(sets);
+            }
+        }
+    }
+
+    fn resolve(&self, previous: &IndexSpecs, format: u32) -> IndexSpecs {
         let mut schemas = BTreeMap::new();
         let mut specs = IndexSpecs::new();
         for index in self.definitions.indexes() {
-            let schema =
-                schemas.entry(index.schema.clone()).or_insert_with(|| self.schema(&index.schema, previous));
-            let spec = schema.clone().map(|(schema, content)| {
-                Arc::new(IndexSpec::new(
-                    &index.name,
-                    schema,
-                    content,
-                    &self.definitions.attachments(&index.name),
-                ))
+            let schema = schemas
+                .entry(index.schema.clone())
+                .or_insert_with(|| self.schema(&index.schema, format, previous));
+            let attachments = self.definitions.attachments(&index.name);
+            let selection = |origin| Selection::of(attachments.iter().filter(|it| Origin::of(it) == origin));
+
+            let generations = schema.clone().map(|(schema, xml_hash)| {
+                let target = Arc::new(IndexSpec::new(&index.name, schema, xml_hash, selection));
+                match previous.get(&index.name) {
+                    Some(Ok(generations)) => generations.with_target(target, self.env.now()),
+                    _ => Generations::new(target),
+                }
             });
-            specs.insert(index.name, spec);
+            specs.insert(index.name, generations);
         }
         specs
     }
 
-    /// Returns a schema and its hash. It is parsed only if none of the `previous` indexes has it.
-    fn schema(&self, name: &str, previous: &IndexSpecs) -> Result<(Arc<Schema>, u64), Error> {
-        let content = hash(&[&FORMAT.to_le_bytes(), &self.definitions.schema_xml(name)?]);
-        match previous.values().flatten().find(|spec| spec.content == content) {
-            Some(spec) => Ok((spec.schema.clone(), content)),
-            None => Ok((Arc::new(self.definitions.schema(name)?), content)),
+    /// Returns a schema and the hash of its XML. It is parsed only if none of the `previous` indexes has it.
+    fn schema(&self, name: &str, format: u32, previous: &IndexSpecs) -> Result<(Arc<Schema>, u64), Error> {
+        let xml = match Schema::builtin_xml_in(name, format) {
+            Some(xml) => xml.into(),
+            None => self.definitions.schema_xml(name)?,
+        };
+        let xml_hash = hash(&[&format.to_le_bytes(), &xml]);
+
+        match previous.values().flatten().find(|index| index.target.xml_hash == xml_hash) {
+            Some(index) => Ok((index.target.schema.clone(), xml_hash)),
+            None => Ok((Arc::new(self.definitions.schema_in(name, format)?), xml_hash)),
         }
     }
 }
 
+impl Origin {
+    const ALL: [Self; 2] = [Self::Objects, Self::Crdts];
+
+    fn of(attachment: &Attachment) -> Self {
+        if attachment.datatype.is_some() { Self::Crdts } else { Self::Objects }
+    }
+}
+
 impl IndexSpec {
-    fn new(index: &str, schema: Arc<Schema>, content: u64, attachments: &[Attachment]) -> Self {
+    fn new(name: &str, schema: Arc<Schema>, xml_hash: u64, selection: impl Fn(Origin) -> Selection) -> Self {
+        let content = match schema.format() {
+            // Earlier releases have this hash in their manifests and questions.
+            PREVIOUS_FORMAT => xml_hash,
+            format => hash(&[&format.to_le_bytes(), &schema.fingerprint().to_le_bytes()]),
+        };
+
         let part = |origin: Origin| {
-            let is_crdts = origin == Origin::Crdts;
-            let selection = Selection::of(attachments.iter().filter(|it| it.datatype.is_some() == is_crdts));
+            let selection = selection(origin);
             let mut version = content.to_le_bytes().to_vec();
-            for (prefix, mode) in selection.modes() {
+            for (prefix, mode) in selection.modes().0 {
                 put_part(&mut version, &prefix);
                 version.push(mode);
             }
-            let (index, schema, version) = (index.to_owned(), schema.clone(), hash(&[&version]));
+            let (index, schema, version) = (name.to_owned(), schema.clone(), hash(&[&version]));
             (!selection.0.is_empty())
                 .then(|| Arc::new(PartSpec { index, origin, schema, selection, content, version }))
         };
-        Self {
-            parts: [Origin::Objects, Origin::Crdts].into_iter().filter_map(part).collect(),
-            schema,
-            content,
-        }
+        let parts: Vec<_> = Origin::ALL.into_iter().filter_map(part).collect();
+
+        let versions: Vec<u8> = parts.iter().flat_map(|part| part.version.to_le_bytes()).collect();
+        let id = (hash(&[name.as_bytes(), &versions]) >> 32) as u32;
+        Self { id, name: name.to_owned(), schema, xml_hash, parts }
+    }
+
+    /// Returns this generation without the buckets that `target` lacks.
+    pub(crate) fn narrowed_to(&self, target: &Self) -> Self {
+        Self::new(&self.name, self.schema.clone(), self.xml_hash, |origin| {
+            match [self, target].map(|spec| spec.parts.iter().find(|part| part.origin == origin)) {
+                [Some(own), Some(target)] => own.selection.narrowed_to(&target.selection),
+                _ => Selection::default(),
+            }
+        })
+    }
+
+    pub(crate) fn has_previous_format(&self) -> bool {
+        self.schema.format() == PREVIOUS_FORMAT
     }
 }
 
@@ -145,7 +237,17 @@ impl PartSpec {
             Origin::Objects => "kv",
             Origin::Crdts => "dt",
         };
-        format!("{}-{origin}", &blake3::hash(self.index.as_bytes()).to_hex()[..32])
+        let stem = format!("{}-{origin}", &blake3::hash(self.index.as_bytes()).to_hex()[..32]);
+        if self.has_previous_format() { stem } else { format!("{stem}-{:016x}", self.version) }
+    }
+
+    /// Whether a [file stem](Self::file_stem) is of the previous format, which has no version in it.
+    pub(crate) fn is_previous_stem(stem: &str) -> bool {
+        stem.ends_with("-kv") || stem.ends_with("-dt")
+    }
+
+    pub(crate) fn has_previous_format(&self) -> bool {
+        self.schema.format() == PREVIOUS_FORMAT
     }
 }
 
@@ -181,8 +283,7 @@ impl Selection {
         n_vals
     }
 
-    /// Returns each prefix with a number for how its rows become documents, which is 0 if they don't.
-    pub(crate) fn modes(&self) -> Vec<(Vec<u8>, u8)> {
+    pub(crate) fn modes(&self) -> Modes {
         let mode = |treatment: Treatment| match treatment.kind {
             None => 1 + u8::from(treatment.keeps_siblings),
             Some(Kind::Counter) => 3,
@@ -191,17 +292,37 @@ impl Selection {
             Some(Kind::Hll) => 6,
             Some(Kind::Map | Kind::Register | Kind::Flag) => 7,
         };
-        self.0.iter().map(|(prefix, treatment)| (prefix.clone(), treatment.map_or(0, mode))).collect()
+        Modes(self.0.iter().map(|(prefix, treatment)| (prefix.clone(), treatment.map_or(0, mode))).collect())
     }
 
-    /// Returns whether the rows that were indexed with the [modes](Selection::modes) `earlier`, and still are selected,
-    /// have the same documents now.
-    pub(crate) fn keeps_documents_of(&self, earlier: &[(Vec<u8>, u8)]) -> bool {
-        let [before, now]: [BTreeMap<_, _>; 2] = [earlier.to_vec(), self.modes()].map(BTreeMap::from_iter);
-        before.keys().chain(now.keys()).all(|prefix| match (lookup(&before, prefix), lookup(&now, prefix)) {
-            (Some(before @ 1..), Some(now @ 1..)) => before == now,
-            _ => true,
-        })
+    /// Returns the buckets that `target` has too, with its replication factors.
+    fn narrowed_to(&self, target: &Self) -> Self {
+        let mut prefixes: Vec<_> = self.0.keys().chain(target.0.keys()).collect();
+        // A type sorts before its buckets, so a bucket gets an entry only if it differs from its type.
+        prefixes.sort();
+
+        let mut narrowed = Self::default();
+        for prefix in prefixes {
+            let both = self.treatment(prefix).zip(target.treatment(prefix));
+            let treatment = both.map(|(own, target)| Treatment { n_val: target.n_val, ..own });
+            if treatment != narrowed.treatment(prefix) {
+                narrowed.0.insert(prefix.clone(), treatment);
+            }
+        }
+        narrowed
+    }
+}
+
+impl Modes {
+    /// Returns the mode of a row, or `None` if it is not indexed.
+    pub(crate) fn of(&self, row: &[u8]) -> Option<u8> {
+        lookup(&self.0, row).copied().filter(|mode| *mode != 0)
+    }
+
+    /// Whether some bucket is indexed that `earlier` leaves out.
+    pub(crate) fn selects_more_than(&self, earlier: &Self) -> bool {
+        let mut prefixes = self.0.keys().chain(earlier.0.keys());
+        prefixes.any(|prefix| self.of(prefix).is_some() && earlier.of(prefix).is_none())
     }
 }
 
@@ -259,10 +380,18 @@ mod tests {
     }
 
     #[test]
-    fn documents_stay_valid_unless_a_selected_bucket_is_treated_differently() {
-        let earlier = selection(&[attached(Some("carts"), &[], true)]).modes();
-        assert!(selection(&[attached(None, &[], true)]).keeps_documents_of(&earlier));
-        assert!(selection(&[attached(None, &["carts"], false)]).keeps_documents_of(&earlier));
-        assert!(!selection(&[attached(None, &[], false)]).keeps_documents_of(&earlier));
+    fn narrowing_removes_detached_buckets_and_adds_none() {
+        let all = selection(&[attached(None, &[], true)]);
+        let carts = selection(&[attached(Some("carts"), &[], true)]);
+        let others = selection(&[attached(None, &["carts"], true)]);
+
+        for subset in [&carts, &others] {
+            assert_eq!(all.narrowed_to(subset), *subset);
+            assert_eq!(subset.narrowed_to(&all), *subset);
+            assert!(all.modes().selects_more_than(&subset.modes()));
+            assert!(!subset.modes().selects_more_than(&all.modes()));
+        }
+        assert_eq!(carts.narrowed_to(&others), Selection::default());
+        assert_eq!(carts.narrowed_to(&selection(&[attached(None, &[], false)])), carts);
     }
 }

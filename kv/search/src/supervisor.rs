@@ -3,7 +3,9 @@
 
 use crate::{
     Definitions, IndexStatus,
+    generations::Generations,
     index::{self, Context},
+    rollout::Rollout,
     spec::{Origin, PartSpec, Specs},
 };
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -24,13 +26,14 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// An indexer that has not ended yet.
 struct Running {
-    version: u64,
+    part: Arc<PartSpec>,
     /// Dropping it asks the indexer to end.
     stop: Option<oneshot::Sender<()>>,
 }
 
 pub(crate) fn start(cluster: Cluster, specs: Arc<Specs>, context: Arc<Context>) {
-    cluster.env().clone().spawn("search-start", async move {
+    let mut rollout = Rollout::announce(&cluster);
+    cluster.env().clone().spawn("search-rollout", async move {
         let mut properties = cluster.properties_of(Definitions::SERVICE);
         if cluster.serving().await.is_err() {
             return;
@@ -38,6 +41,8 @@ pub(crate) fn start(cluster: Cluster, specs: Arc<Specs>, context: Arc<Context>) 
         if specs.current().is_empty() {
             // The last index may have been deleted while the node was down.
             index::remove_files_except(&context, BTreeSet::new()).await;
+        } else if index::has_previous_format(&context).await {
+            specs.reset_to_previous_format();
         }
         while specs.current().is_empty() {
             tokio::select! {
@@ -46,13 +51,25 @@ pub(crate) fn start(cluster: Cluster, specs: Arc<Specs>, context: Arc<Context>) 
                 _ = properties.changed() => {}
             }
         }
-        cluster.env().clone().spawn_thread("search-indexer", async move {
-            tokio::select! {
-                biased;
-                () = stopped(&cluster) => {}
-                () = supervise(&cluster, &specs, &context) => {}
-            }
-        });
+
+        // The format is chosen first, since the supervisor removes the files of generations that it does not know.
+        rollout.step(&specs, &context.registry);
+        spawn_indexers(cluster.clone(), specs.clone(), context.clone());
+        tokio::select! {
+            biased;
+            () = stopped(&cluster) => {}
+            () = rollout.run(&specs, &context.registry) => {}
+        }
+    });
+}
+
+fn spawn_indexers(cluster: Cluster, specs: Arc<Specs>, context: Arc<Context>) {
+    cluster.env().clone().spawn_thread("search-indexer", async move {
+        tokio::select! {
+            biased;
+            () = stopped(&cluster) => {}
+            () = supervise(&cluster, &specs, &context) => {}
+        }
     });
 }
 
@@ -67,10 +84,17 @@ async fn supervise(cluster: &Cluster, specs: &Specs, context: &Arc<Context>) {
     let (mut published, mut has_files) = (BTreeSet::<String>::new(), None);
     loop {
         let current = specs.current();
-        let parts = current.values().flatten().flat_map(|index| &index.parts);
+        let parts = current.values().flatten().flat_map(Generations::all).flat_map(|spec| &spec.parts);
         let parts: BTreeMap<String, &Arc<PartSpec>> = parts.map(|part| (part.file_stem(), part)).collect();
         for (stem, indexer) in &mut running {
-            if parts.get(stem).is_none_or(|part| part.version != indexer.version) {
+            let is_obsolete = match parts.get(stem) {
+                Some(part) => part.version != indexer.part.version,
+                // Its successors may begin with its segments.
+                None => parts
+                    .values()
+                    .all(|part| part.index != indexer.part.index || context.registry.is_open(part)),
+            };
+            if is_obsolete {
                 indexer.stop = None;
             }
         }
@@ -79,7 +103,7 @@ async fn supervise(cluster: &Cluster, specs: &Specs, context: &Arc<Context>) {
             running.entry(stem.clone()).or_insert_with(|| {
                 let (stop, stopping) = oneshot::channel();
                 indexers.push(run(cluster, context.clone(), part.clone(), stopping).map(|()| stem));
-                Running { version: part.version, stop: Some(stop) }
+                Running { part: part.clone(), stop: Some(stop) }
             });
         }
         let stems: BTreeSet<String> = running.keys().cloned().collect();

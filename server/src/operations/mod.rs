@@ -187,6 +187,14 @@ impl Server {
         let changes =
             changes.map(|permission| (permission.word(), needs.on.to_string(), self.guard.is_audited()));
 
+        // Before the turn, so that a delayed writer holds up no other request.
+        if O::STORES
+            && let On::Bucket(bucket) = needs.on
+            && let Some(delay) = self.guard.search().and_then(|search| search.backpressure(bucket))
+        {
+            delay.await;
+        }
+
         let _turn = request.turn().await;
         let answer = match O::IS_INTERRUPTIBLE {
             // Boxed, so that this does not enlarge the future of every operation.

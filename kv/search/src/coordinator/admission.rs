@@ -58,8 +58,12 @@ impl Admission {
             }
         };
 
-        let timeout =
-            |_| Error::Unavailable(format!("the search has not ended within {} s", TIMEOUT.as_secs()));
+        let timeout = |_| {
+            Error::Unavailable(format!(
+                "the search has not ended within {} s: it is too costly, or its index is being built or is behind",
+                TIMEOUT.as_secs()
+            ))
+        };
         self.env.timeout(TIMEOUT, admitted).await.map_err(timeout)?
     }
 }

@@ -3,6 +3,7 @@
 //! A segment is synced before a manifest names it, and removed after no manifest does.
 
 use super::{Context, Fault};
+use crate::spec::PartSpec;
 use bytes::Bytes;
 use rondel_core::{
     durable::Durable,
@@ -83,6 +84,10 @@ impl Files {
         Ok(())
     }
 
+    pub(super) fn remove_manifest(&self) {
+        remove_where(&*self.disk, &self.directory, |path| path == self.manifest_path());
+    }
+
     /// Writes a segment durably, unless that would use the disk's reserve.
     pub(super) fn write_segment(&self, number: u64, bytes: &[u8]) -> Result<CheckedFile, Fault> {
         self.create_directory()?;
@@ -149,8 +154,20 @@ pub(crate) async fn remove_files_except(context: &Context, stems: BTreeSet<Strin
     let _ = context.env.block(removal).await;
 }
 
+/// Whether the node has saved an index in the previous format.
+pub(crate) async fn has_previous_format(context: &Context) -> bool {
+    let disk = context.env.disk();
+    let directory = context.directory.clone();
+    let paths = context.env.block(move || disk.list(&directory).unwrap_or_default()).await;
+    paths.unwrap_or_default().iter().any(|path| PartSpec::is_previous_stem(stem_of(path)))
+}
+
 fn remove_where(disk: &dyn Disk, directory: &Path, is_obsolete: impl Fn(&Path) -> bool) {
-    for path in disk.list(directory).unwrap_or_default().iter().filter(|path| is_obsolete(path)) {
+    let mut paths = disk.list(directory).unwrap_or_default();
+    // Manifests go first, so that none names a missing segment if the node stops halfway.
+    paths.sort_by_key(|path| path.extension().is_some_and(|it| it == "seg"));
+
+    for path in paths.iter().filter(|path| is_obsolete(path)) {
         if let Err(error) = disk.remove(path) {
             tracing::warn!(path = %path.display(), %error, "an obsolete file of a search index can't be removed");
         }

@@ -3,6 +3,7 @@
 use super::{
     Context, Fault, cell_of,
     files::{Files, Manifest},
+    loading::Snapshot,
     merging::Merge,
     segments::{Entry, Location, Segments},
     state::LocalIndex,
@@ -18,7 +19,7 @@ use rondel_core::{
     env::{BoxFuture, give_way},
     local::{Follower as _, LocalRow, LocalRows},
 };
-use rondel_fulltext::{Deleted, Row, Schema};
+use rondel_fulltext::{Row, Schema};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -79,7 +80,12 @@ pub(crate) async fn maintain<V: Searchable>(
     part: Arc<PartSpec>,
     stop: oneshot::Receiver<()>,
 ) -> Result<(), Fault> {
-    let index = Arc::new(LocalIndex::new(&context.env, part));
+    let donor = context.registry.donor(&part);
+    let borrowed = donor.as_deref().map(Snapshot::borrow);
+    // Borrowed files report their corruption to the donor's flag.
+    let is_corrupt = donor.map(|donor| donor.is_corrupt.clone()).unwrap_or_default();
+
+    let index = Arc::new(LocalIndex::new(&context.env, part, is_corrupt));
     context.registry.insert(index.clone());
     let _following = rows.follow(index.clone());
     // Declared later, so it is dropped before the index stops following.
@@ -100,7 +106,7 @@ pub(crate) async fn maintain<V: Searchable>(
         is_unsaved: false,
         wants_flush: false,
     };
-    indexer.open().await?;
+    indexer.open(borrowed).await?;
     let Err(fault) = indexer.run().await;
     let outcome = match fault {
         Fault::Stopped => Ok(()),
@@ -117,11 +123,12 @@ pub(crate) async fn maintain<V: Searchable>(
 
 impl<V: Searchable> Indexer<V> {
     /// Loads what is intact and still valid of the saved index, and finds the cells in which it differs from the rows.
-    async fn open(&mut self) -> Result<(), Fault> {
+    async fn open(&mut self, borrowed: Option<Snapshot>) -> Result<(), Fault> {
         let (files, part) = (self.files.clone(), self.index.part.clone());
-        let saved = self.context.env.block(move || load(&files, &part)).await.map_err(io::Error::other)?;
+        let saved = self.context.env.block(move || Snapshot::load(&files, &part, borrowed)).await;
+        let saved = saved.map_err(io::Error::other)??;
         self.context.metrics.corrupt_segments.increment(saved.corrupt_segments);
-        self.next_number = saved.next_number;
+        self.next_number = saved.last_number;
         self.is_unsaved = true;
         saved.entries.into_iter().for_each(|entry| self.segments.add(entry));
         let sums = self.rows.sums();
@@ -195,6 +202,10 @@ impl<V: Searchable> Indexer<V> {
         for (count, key) in keys.iter().enumerate() {
             if count % 8 == 7 {
                 give_way();
+            }
+            if count % 64 == 63 {
+                // A build must not hold up the generation that searches use, which shares this thread.
+                tokio::task::yield_now().await;
             }
             let row = if self.index.follows(key) { self.rows.read(key).await? } else { LocalRow::Absent };
             let indexed = self.segments.find(key)?;
@@ -373,7 +384,7 @@ impl<V: Searchable> Indexer<V> {
         let (part, files) = (&self.index.part, self.files.clone());
         let manifest = Manifest {
             content: part.content,
-            modes: part.selection.modes(),
+            modes: part.selection.modes().0.into_iter().collect(),
             segments: self.segments.listed(),
             residues,
         };
@@ -427,50 +438,4 @@ fn build(schema: &Schema, rows: &mut [Row], built: &mut Vec<Bytes>) -> Result<()
         }
     }
     Ok(())
-}
-
-/// What is usable of a saved index.
-#[derive(Default)]
-struct Saved {
-    entries: Vec<Entry>,
-    residues: Vec<(u16, u64)>,
-    next_number: u64,
-    corrupt_segments: u64,
-}
-
-/// Loads a saved index, and removes the segment files that it does not use. It blocks.
-fn load(files: &Files, part: &PartSpec) -> Saved {
-    let mut saved = Saved::default();
-    let manifest = files.read_manifest().unwrap_or_else(|error| {
-        tracing::warn!(index = part.index, %error, "the manifest of a search index can't be read, so it is rebuilt");
-        saved.corrupt_segments += 1;
-        None
-    });
-    if let Some(manifest) = manifest {
-        saved.next_number = manifest.segments.iter().map(|listed| listed.number).max().unwrap_or(0);
-        let is_valid = manifest.content == part.content && part.selection.keeps_documents_of(&manifest.modes);
-        for listed in manifest.segments.iter().filter(|_| is_valid) {
-            let opened = files.open_segment(listed).map_err(|error| error.to_string()).and_then(|file| {
-                let deleted = Deleted::from_bytes(&listed.deleted);
-                Entry::in_file(listed.number, file, deleted).map_err(|error| error.to_string())
-            });
-            match opened {
-                Ok(entry) => saved.entries.push(entry),
-                Err(error) => {
-                    tracing::warn!(
-                        index = part.index,
-                        error,
-                        "a segment is corrupt, and is rebuilt from the rows"
-                    );
-                    saved.corrupt_segments += 1;
-                }
-            }
-        }
-        // With another selection, a residue could include rows that the index must have now.
-        if manifest.modes == part.selection.modes() {
-            saved.residues = manifest.residues;
-        }
-    }
-    files.remove_segments_except(&saved.entries.iter().map(|entry| entry.number).collect());
-    saved
 }

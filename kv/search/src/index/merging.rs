@@ -1,6 +1,10 @@
 //! The tiered merge policy, and the merges that write segments from memory to files.
 
-use super::{Fault, files::Files, segments::Entry};
+use super::{
+    Fault,
+    files::Files,
+    segments::{Entry, Storage},
+};
 use rondel_fulltext::{Deleted, LiveSegment};
 use std::collections::BTreeMap;
 
@@ -22,7 +26,7 @@ pub(super) struct Merge {
 impl Merge {
     /// Chooses a merge of the segments in memory. With `flush`, it writes all of them to a file.
     pub(super) fn of_memory(entries: &[Entry], flush: bool) -> Option<Self> {
-        let young: Vec<&Entry> = entries.iter().filter(|entry| entry.checksum.is_none()).collect();
+        let young: Vec<&Entry> = entries.iter().filter(|entry| entry.storage == Storage::Memory).collect();
         let bytes: u64 = young.iter().map(|entry| entry.live.segment.bytes()).sum();
         if !young.is_empty() && (flush || bytes >= FLUSH_BYTES) {
             return Some(Self { inputs: young.into_iter().cloned().collect(), writes_file: true });
@@ -30,15 +34,17 @@ impl Merge {
         Some(Self { inputs: full_tier(young, Entry::live_docs)?, writes_file: false })
     }
 
-    /// Chooses a merge of files: a full tier, or else one file with a third of its documents deleted.
+    /// Chooses a merge of files: a full tier, or else one that is borrowed or has a third of its documents deleted.
     pub(super) fn of_files(entries: &[Entry]) -> Option<Self> {
-        let files = || entries.iter().filter(|entry| entry.checksum.is_some());
+        let files = || entries.iter().filter(|entry| entry.storage != Storage::Memory);
         let small = files().filter(|entry| live_bytes(entry) < MERGE_BYTES_MAX / 2).collect();
         let inputs =
             full_tier(small, |entry| live_bytes(entry) / FILE_FLOOR_BYTES * FAN_IN as u64).or_else(|| {
-                let sparse = files()
-                    .find(|entry| entry.live_docs() * 3 <= u64::from(entry.live.segment.docs()) * 2)?;
-                Some(vec![sparse.clone()])
+                let single = files().find(|entry| {
+                    entry.storage == Storage::Borrowed
+                        || entry.live_docs() * 3 <= u64::from(entry.live.segment.docs()) * 2
+                })?;
+                Some(vec![single.clone()])
             });
         Some(Self { inputs: inputs?, writes_file: true })
     }

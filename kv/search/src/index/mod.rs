@@ -5,28 +5,34 @@
 
 mod files;
 mod indexer;
+mod loading;
 mod merging;
 mod segments;
 mod state;
 mod verify;
 
-pub(crate) use files::remove_files_except;
+pub(crate) use files::{has_previous_format, remove_files_except};
 pub(crate) use indexer::maintain;
 pub(crate) use state::LocalIndex;
 
 use crate::{
     IndexStatus,
+    generations::Generations,
     metrics::Metrics,
-    spec::{IndexSpecs, Origin},
+    spec::{IndexSpec, IndexSpecs, Origin, PartSpec},
 };
 use bytes::Bytes;
-use rondel_core::{env::Env, store::StoreError};
+use rondel_buckets::Bucket;
+use rondel_core::{env::Env, local::Follower as _, store::StoreError};
 use rondel_fulltext::SegmentError;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -62,36 +68,86 @@ pub(crate) enum Fault {
     Stopped,
 }
 
-/// The node's copies of all indexes.
+/// The node's copies of all generations of all indexes.
 #[derive(Default)]
-pub(crate) struct Registry(Mutex<BTreeMap<(String, Origin), Arc<LocalIndex>>>);
+pub(crate) struct Registry {
+    by_stem: RwLock<BTreeMap<String, Arc<LocalIndex>>>,
+    /// Spares writers the lock on a node without indexes.
+    has_parts: AtomicBool,
+}
 
 impl Registry {
-    pub(crate) fn get(&self, index: &str, origin: Origin) -> Option<Arc<LocalIndex>> {
-        self.lock().get(&(index.to_owned(), origin)).cloned()
+    pub(crate) fn get(&self, index: &str, origin: Origin, version: u64) -> Option<Arc<LocalIndex>> {
+        let is_wanted =
+            |part: &PartSpec| part.version == version && part.origin == origin && part.index == index;
+        self.read().values().find(|local| is_wanted(&local.part)).cloned()
+    }
+
+    fn of(&self, part: &PartSpec) -> Option<Arc<LocalIndex>> {
+        self.get(&part.index, part.origin, part.version)
+    }
+
+    pub(crate) fn is_open(&self, part: &PartSpec) -> bool {
+        self.of(part).is_some_and(|local| local.lock().is_open)
+    }
+
+    pub(crate) fn is_built(&self, spec: &IndexSpec) -> bool {
+        spec.parts.iter().all(|part| self.of(part).is_some_and(|local| local.lock().is_built))
+    }
+
+    /// Returns a part that covers a bucket and can't keep up with its writes.
+    pub(crate) fn overloaded(&self, bucket: &Bucket) -> Option<Arc<LocalIndex>> {
+        if !self.has_parts.load(Relaxed) {
+            return None;
+        }
+
+        let prefix = bucket.prefix();
+        self.read().values().find(|local| local.follows(&prefix) && local.is_overloaded()).cloned()
+    }
+
+    /// Returns the largest generation whose segments a new part can begin with.
+    fn donor(&self, part: &PartSpec) -> Option<Arc<LocalIndex>> {
+        let is_usable = |local: &&Arc<LocalIndex>| {
+            (&local.part.index, local.part.origin, local.part.content)
+                == (&part.index, part.origin, part.content)
+                && local.lock().is_open
+                && !local.is_corrupt.load(Relaxed)
+        };
+        self.read().values().filter(is_usable).max_by_key(|local| local.lock().documents).cloned()
     }
 
     fn insert(&self, index: Arc<LocalIndex>) {
-        let key = (index.part.index.clone(), index.part.origin);
-        if let Some(previous) = self.lock().insert(key, index.clone()) {
-            index.lock().corrupt_segments += previous.lock().corrupt_segments;
-        }
+        let mut by_stem = self.by_stem.write().unwrap_or_else(PoisonError::into_inner);
+        let earlier = by_stem
+            .values()
+            .filter(|it| it.part.index == index.part.index && it.part.origin == index.part.origin);
+        index.lock().corrupt_segments = earlier.map(|it| it.lock().corrupt_segments).max().unwrap_or(0);
+
+        by_stem.insert(index.part.file_stem(), index);
+        self.has_parts.store(true, Relaxed);
     }
 
     /// Forgets the parts whose files don't have one of these stems.
     pub(crate) fn retain(&self, stems: &BTreeSet<String>) {
-        self.lock().retain(|_, index| stems.contains(&index.part.file_stem()));
+        let mut by_stem = self.by_stem.write().unwrap_or_else(PoisonError::into_inner);
+        by_stem.retain(|stem, _| stems.contains(stem));
+        self.has_parts.store(!by_stem.is_empty(), Relaxed);
     }
 
+    /// Returns the state of each index's target generation.
     pub(crate) fn status(&self, specs: &IndexSpecs, now: Instant) -> Vec<IndexStatus> {
         let statuses = specs.iter().map(|(name, spec)| {
             let error = spec.as_ref().err().map(ToString::to_string);
             let mut status = IndexStatus { name: name.clone(), error, ..IndexStatus::default() };
-            for part in spec.iter().flat_map(|spec| &spec.parts) {
-                match self.get(name, part.origin).filter(|index| index.part.version == part.version) {
+            for part in spec.iter().flat_map(|spec| &spec.target.parts) {
+                match self.of(part) {
                     Some(index) => index.add_to(&mut status, now),
                     None => status.unverified_cells = 1 << 16,
                 }
+            }
+            if spec.as_ref().is_ok_and(Generations::is_switching) {
+                // Clients wait for 0 before they rely on a change.
+                status.unverified_cells = status.unverified_cells.max(1);
             }
             status
         });
@@ -99,8 +155,8 @@ impl Registry {
     }
 
     /// Returns the key and digest of each row of an index, sorted. Keys that can't be read are left out.
-    pub(crate) fn rows(&self, index: &str) -> Vec<(Bytes, u64)> {
-        let parts = [Origin::Objects, Origin::Crdts].into_iter().filter_map(|origin| self.get(index, origin));
+    pub(crate) fn rows(&self, spec: &IndexSpec) -> Vec<(Bytes, u64)> {
+        let parts = spec.parts.iter().filter_map(|part| self.of(part));
         let mut rows = Vec::new();
         for live in parts.flat_map(|part| part.lock().segments.to_vec()) {
             let row = |doc| Some((live.segment.key(doc).ok()?, live.segment.digest(doc)));
@@ -110,7 +166,7 @@ impl Registry {
         rows
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, Origin), Arc<LocalIndex>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<LocalIndex>>> {
+        self.by_stem.read().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,22 +13,31 @@ use std::{ops::Range, sync::Arc};
 pub(super) struct Entry {
     pub(super) number: u64,
     pub(super) live: LiveSegment,
-    /// The checksum of its file, or `None` if it is only in memory.
-    pub(super) checksum: Option<u64>,
+    pub(super) storage: Storage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Storage {
+    Memory,
+    File {
+        checksum: u64,
+    },
+    /// Shared with another generation until a merge has copied it. An open file stays readable after its removal.
+    Borrowed,
 }
 
 impl Entry {
     pub(super) fn in_memory(number: u64, bytes: Bytes) -> Result<Self, SegmentError> {
         let live =
             LiveSegment { segment: Arc::new(Segment::open(Arc::new(bytes))?), deleted: Arc::default() };
-        Ok(Self { number, live, checksum: None })
+        Ok(Self { number, live, storage: Storage::Memory })
     }
 
     pub(super) fn in_file(number: u64, file: CheckedFile, deleted: Deleted) -> Result<Self, SegmentError> {
-        let checksum = Some(file.checksum());
+        let storage = Storage::File { checksum: file.checksum() };
         let live =
             LiveSegment { segment: Arc::new(Segment::open(Arc::new(file))?), deleted: Arc::new(deleted) };
-        Ok(Self { number, live, checksum })
+        Ok(Self { number, live, storage })
     }
 
     pub(super) fn live_docs(&self) -> u64 {
@@ -77,7 +86,7 @@ impl Segments {
     pub(super) fn memory_bytes(&self) -> u64 {
         self.entries
             .iter()
-            .filter(|entry| entry.checksum.is_none())
+            .filter(|entry| entry.storage == Storage::Memory)
             .map(|entry| entry.live.segment.bytes())
             .sum()
     }
@@ -89,8 +98,9 @@ impl Segments {
     /// Returns the segments that are files, as the manifest lists them.
     pub(super) fn listed(&self) -> Vec<ListedSegment> {
         let listed = |entry: &Entry| {
+            let Storage::File { checksum } = entry.storage else { return None };
             let deleted = entry.live.deleted.to_bytes().to_vec();
-            Some(ListedSegment { number: entry.number, checksum: entry.checksum?, deleted })
+            Some(ListedSegment { number: entry.number, checksum, deleted })
         };
         self.entries.iter().filter_map(listed).collect()
     }

@@ -1,7 +1,11 @@
 //! The state that lanes, the indexer and searches share: the queue of changed keys, and the segments that are current.
 
 use super::{CELLS, cell_of};
-use crate::{IndexStatus, spec::PartSpec};
+use crate::{
+    IndexStatus,
+    responder::{BEHIND, BUILDING},
+    spec::PartSpec,
+};
 use bytes::Bytes;
 use rondel_core::{
     env::Env,
@@ -27,8 +31,14 @@ const KEY_COST_BYTES: usize = 96;
 /// Changes wait for this long, or for this many keys, unless a search needs them. Large segments cost less per row.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 const BATCH_KEYS: usize = 4_096;
-/// How long a search waits for the index to catch up, before another owner is asked.
-const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// How long a search waits for unverified cells or an impaired indexer, before another owner is asked.
+const FAILOVER_WAIT: Duration = Duration::from_secs(1);
+/// How long a search waits for queued changes. The question's own deadline, which grows with each retry, comes first.
+const CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// Writers wait while the indexer has worked on one batch for this long, or is this late for the next.
+const OVERLOAD_LAG: Duration = Duration::from_millis(500);
+/// The longest delay of one write, which stays well below the timeouts of clients.
+const WRITE_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// A node's copy of one part of an index.
 pub(crate) struct LocalIndex {
@@ -46,6 +56,8 @@ pub(crate) struct LocalIndex {
 pub(super) struct State {
     /// Whether an indexer follows the rows, and has loaded the segments.
     pub(super) is_open: bool,
+    /// Whether all cells have been verified at some time.
+    pub(super) is_built: bool,
     pub(super) segments: Arc<[LiveSegment]>,
     pub(super) documents: u64,
     queue: BTreeSet<Bytes>,
@@ -53,6 +65,8 @@ pub(super) struct State {
     /// When the oldest key in the queue arrived, and the oldest in the indexer's hands.
     queued_since: Option<Instant>,
     taken_since: Option<Instant>,
+    /// When the indexer took the batch that it works on.
+    busy_since: Option<Instant>,
     is_awaited: bool,
     /// The number of batches that lanes have reported, and the number that `segments` reflects.
     reported: u64,
@@ -114,15 +128,17 @@ impl Follower for LocalIndex {
 }
 
 impl LocalIndex {
-    pub(super) fn new(env: &Env, part: Arc<PartSpec>) -> Self {
+    pub(super) fn new(env: &Env, part: Arc<PartSpec>, is_corrupt: Arc<AtomicBool>) -> Self {
         let state = State {
             is_open: false,
+            is_built: false,
             segments: Arc::new([]),
             documents: 0,
             queue: BTreeSet::new(),
             queue_bytes: 0,
             queued_since: None,
             taken_since: None,
+            busy_since: None,
             is_awaited: false,
             reported: 0,
             indexed: 0,
@@ -136,7 +152,7 @@ impl LocalIndex {
             error: None,
         };
         let (wake, progress) = (Notify::new(), watch::Sender::new(()));
-        Self { part, env: env.clone(), state: Mutex::new(state), is_corrupt: Arc::default(), wake, progress }
+        Self { part, env: env.clone(), state: Mutex::new(state), is_corrupt, wake, progress }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -149,6 +165,7 @@ impl LocalIndex {
         change(&mut state);
         if state.is_open && state.unverified.is_empty() && state.verifying.is_empty() {
             state.unverified_since = None;
+            state.is_built = true;
         }
         drop(state);
         self.progress.send_replace(());
@@ -164,12 +181,43 @@ impl LocalIndex {
     pub(super) fn take(&self) -> Batch {
         let mut state = self.lock();
         (state.taken_since, state.queue_bytes, state.is_awaited) = (state.queued_since.take(), 0, false);
+        state.busy_since = Some(self.env.now());
+        self.progress.send_replace(());
         Batch { keys: std::mem::take(&mut state.queue), reported: state.reported }
     }
 
     /// Records that the published segments reflect a batch.
     pub(super) fn finish(&self, batch: &Batch) {
-        self.publish(|state| (state.indexed, state.taken_since) = (batch.reported, None));
+        self.publish(|state| {
+            state.indexed = batch.reported;
+            state.taken_since = None;
+            state.busy_since = None;
+        });
+    }
+
+    /// Whether writes arrive faster than they are indexed. An indexer that can't work does not count.
+    pub(super) fn is_overloaded(&self) -> bool {
+        let state = self.lock();
+        let due_since = state.busy_since.or(state.queued_since.map(|since| since + BATCH_DELAY));
+        let is_late = due_since.is_some_and(|since| self.env.now() > since + OVERLOAD_LAG);
+        let is_behind = is_late || state.queue.len() >= 2 * BATCH_KEYS;
+
+        // During a build, only an overflow of the queue does harm.
+        let may_overflow = state.queue_bytes >= QUEUE_BYTES_MAX / 2;
+        state.is_open && state.error.is_none() && (may_overflow || (state.is_built && is_behind))
+    }
+
+    /// Delays a writer while the indexer is overloaded.
+    pub(crate) async fn throttle(self: Arc<Self>) {
+        let mut progress = self.progress.subscribe();
+        let until = self.env.now() + WRITE_DELAY_MAX;
+        while self.is_overloaded() && self.env.timeout_at(until, progress.changed()).await.is_ok() {}
+    }
+
+    /// Returns the segments however far behind they are, or `None` before they are loaded.
+    pub(crate) fn latest(&self) -> Option<Arc<[LiveSegment]>> {
+        let state = self.lock();
+        state.is_open.then(|| state.segments.clone())
     }
 
     /// Returns segments that reflect every change of the scope's rows so far, or the partitions for which there are none
@@ -196,10 +244,8 @@ impl LocalIndex {
     ) -> (Answer<Arc<[LiveSegment]>>, Instant) {
         let mut state = self.lock();
         let lacking = |partitions: Vec<u16>, state: &State, what: &str| {
-            let why = state.error.as_ref().map_or_else(
-                || format!("the search index {what}"),
-                |error| format!("the search index {what} ({error})"),
-            );
+            let why =
+                state.error.as_ref().map_or_else(|| what.to_owned(), |error| format!("{what} ({error})"));
             Answer::Lacking { partitions, why }
         };
         let having = |has: &dyn Fn(RangeInclusive<u16>) -> bool| -> Vec<u16> {
@@ -211,22 +257,25 @@ impl LocalIndex {
         });
         if !unverified.is_empty() {
             // A build that has taken long already is unlikely to end soon.
-            let until = state.unverified_since.unwrap_or(started).min(started) + CATCH_UP_MAX;
-            return (lacking(unverified, &state, "is being built"), until);
+            let until = state.unverified_since.unwrap_or(started).min(started) + FAILOVER_WAIT;
+            return (lacking(unverified, &state, BUILDING), until);
         }
         if state.indexed < reported {
             state.is_awaited |= state.queued_since.is_some();
             self.wake.notify_one();
-            let until = if state.error.is_some() && state.queue.len() >= BATCH_KEYS {
-                started
-            } else {
-                started + CATCH_UP_MAX
+            let until = match state.error {
+                Some(_) if state.queue.len() >= BATCH_KEYS => started,
+                Some(_) => started + FAILOVER_WAIT,
+                None => started + CATCH_UP_MAX,
             };
-            return (lacking(scope.partitions.clone(), &state, "is behind the writes"), until);
+            return (lacking(scope.partitions.clone(), &state, BEHIND), until);
         }
         let unreadable = having(&|cells| state.unreadable.values().any(|cell| cells.contains(cell)));
         if !unreadable.is_empty() {
-            return (lacking(unreadable, &state, "lacks a corrupt row that awaits repair"), started);
+            return (
+                lacking(unreadable, &state, "the search index lacks a corrupt row that awaits repair"),
+                started,
+            );
         }
         (Answer::Ready(state.segments.clone()), started)
     }

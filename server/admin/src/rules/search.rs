@@ -42,7 +42,8 @@ fn building(shard: &Shard) -> Option<Finding> {
         Finding::new(
             (Note, "search-building"),
             format!("{node} is building or checking the search index {index}: {} %", shard.verified_percent()),
-            format!("The index is new, its schema or buckets have changed, or the node has restarted. {CONSEQUENCE}"),
+            "The index is new or has changed, or the node has restarted. Searches use its previous version or other \
+             replicas, and wait if there are none.",
             "wait; `rondel search status` shows the progress",
         )
     })
@@ -90,7 +91,7 @@ fn unknown_index(index: &str) -> Finding {
 }
 
 const CONSEQUENCE: &str =
-    "Searches use other replicas, and fail for a partition that has too few with a current index.";
+    "Searches use other replicas, and wait or fail for a partition that has too few with a current index.";
 
 #[cfg(test)]
 mod tests {

@@ -5,7 +5,7 @@ use futures_util::{StreamExt as _, stream};
 use rondel_core::testing::{CrashMode, DATA_DIR, Link, Spoil};
 use std::cell::Cell;
 
-async fn store(node: &Node, name: &'static str, keys: std::ops::Range<u32>) {
+pub(super) async fn store(node: &Node, name: &'static str, keys: std::ops::Range<u32>) {
     for key in keys {
         node.put(name, &format!("{name}-{key}"), json!({ "n_i": key, "tag_s": name })).await;
     }
