@@ -30,7 +30,9 @@ pub use case_folding::check_case_folding;
 pub use document::{Body, Document, Source, Value};
 pub use error::{QueryError, SearchError, SegmentError};
 pub use query::{
-    Hit, HitOrder, Matches, Parser, Query, QueryOptions, QueryText, SortValue, Statistics, View,
+    Aggregates, Aggregations, Aggregator, FieldCounts, FieldFacet, FieldStats, HighlightOptions, Highlights,
+    Hit, HitOrder, Matches, Parser, Query, QueryOptions, QueryText, RangeCounts, RangeFacet, Snippet,
+    SortValue, Statistics, Tally, View,
 };
 pub use schema::{FieldDef, Kind, Schema, SchemaError};
 pub use segment::{Deleted, LiveSegment, Row, Segment, SegmentFile, build, merge};

@@ -4,9 +4,11 @@
 //! searches with the sum of all statistics, and the coordinator merges the hits by [`Query::compare`].
 //! `docs/search-queries.md` describes the syntax, the ranking and the limits.
 
+mod aggregate;
 mod comparison;
 mod edismax;
 mod evaluate;
+mod highlight;
 mod options;
 mod pattern;
 mod phrase;
@@ -18,12 +20,16 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
+pub use aggregate::{
+    Aggregates, Aggregations, Aggregator, FieldCounts, FieldFacet, FieldStats, RangeCounts, RangeFacet, Tally,
+};
+pub use highlight::{HighlightOptions, Highlights, Snippet};
 pub use options::{Parser, QueryOptions};
 pub use sort::SortValue;
 pub use statistics::Statistics;
 
 use crate::{
-    LiveSegment, QueryError, Schema, SearchError, Segment, SegmentError, error::catch_panic,
+    LiveSegment, QueryError, Schema, SearchError, Segment, SegmentError, bits::Bits, error::catch_panic,
     preemption::sampled_checkpoint,
 };
 use evaluate::Evaluator;
@@ -199,6 +205,18 @@ impl Query {
         limit: usize,
         after: Option<&Hit>,
     ) -> Result<Matches, SearchError> {
+        self.search_and_visit(view, statistics, limit, after, |_, _| Ok(()))
+    }
+
+    /// Like [`Query::search`], and calls `visit` with all matches of each segment.
+    fn search_and_visit(
+        &self,
+        view: &View<'_>,
+        statistics: &Statistics,
+        limit: usize,
+        after: Option<&Hit>,
+        mut visit: impl FnMut(&Segment, &Bits) -> Result<(), SearchError>,
+    ) -> Result<Matches, SearchError> {
         catch_panic(|| {
             let (partitions, bits) = (view.valid_partitions()?, view.partition_bits);
             let mut is_wanted = vec![false; 1 << bits];
@@ -225,6 +243,7 @@ impl Query {
                     }
                     is_wanted[partition]
                 });
+                visit(segment, &matched)?;
 
                 for (sort, doc) in self.sort.select(segment, &matched, &scores, limit, after)? {
                     sampled_checkpoint();
@@ -238,6 +257,16 @@ impl Query {
                 partitions.iter().map(|&partition| (partition, counts[usize::from(partition)])).collect();
             Ok(Matches { hits, counts, max_score })
         })
+    }
+
+    /// Returns the `candidates` that match each of the query's filters.
+    fn match_filters(&self, segment: &Segment, candidates: &Bits) -> Result<Vec<Bits>, SearchError> {
+        let Node::Boolean { must, .. } = &self.root else {
+            unreachable!("the root has the query and its filters")
+        };
+        let statistics = &Statistics::default();
+        let mut evaluator = Evaluator { segment, fields: &[], statistics, expanded_terms: 0 };
+        must[1..].iter().map(|filter| evaluator.matches(filter, candidates, &mut [])).collect()
     }
 
     /// The total order of hits: by the sort criteria or descending score, then by key, then by ordinal.

@@ -1,6 +1,8 @@
 //! The choice of a query parser, and its parameters.
 
+use crate::QueryError;
 use serde::{Deserialize, Serialize};
+use std::str::FromStr;
 
 /// How a [`QueryText`](crate::QueryText) is read. The default is Solr's standard syntax, without `NOW`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,4 +37,18 @@ pub enum Parser {
     Edismax,
     /// Plain words, which also match with other accents, as prefixes and with typos. No text is refused.
     SearchBox,
+}
+
+impl FromStr for Parser {
+    type Err = QueryError;
+
+    /// Reads a value of `defType`.
+    fn from_str(name: &str) -> Result<Self, QueryError> {
+        match name {
+            "lucene" => Ok(Self::Standard),
+            "edismax" => Ok(Self::Edismax),
+            "searchbox" => Ok(Self::SearchBox),
+            _ => Err(QueryError::Parameter { name: "defType", expected: "lucene, edismax or searchbox" }),
+        }
+    }
 }

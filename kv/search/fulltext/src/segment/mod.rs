@@ -16,6 +16,7 @@ mod directory;
 mod keys;
 mod lengths;
 mod merge;
+mod ordinals;
 mod table;
 mod writer;
 
@@ -28,6 +29,7 @@ use crate::{FORMAT, PREVIOUS_FORMAT, SegmentError, bits::Bits, error::catch_pani
 use bytes::Bytes;
 use codec::Decoder;
 use column::Block;
+use ordinals::OrdinalCache;
 use std::{
     collections::BTreeMap,
     fmt, io,
@@ -72,6 +74,7 @@ pub struct Segment {
     /// The word positions of `inverted`, which a merge decodes a term at a time.
     word_positions: FileSlice,
     fields: BTreeMap<String, Field>,
+    ordinals: OrdinalCache,
 }
 
 /// Where the lengths and the column of a field are.
@@ -101,13 +104,26 @@ impl Segment {
                 Ok((name, Field { lengths_range, lengths: OnceLock::new(), blocks }))
             })?;
             let (inverted, word_positions) = directory::open(&file, parts, table.docs)?;
-            Ok(Self { file, format, table, inverted, word_positions, fields: fields.into_iter().collect() })
+            Ok(Self {
+                file,
+                format,
+                table,
+                inverted,
+                word_positions,
+                fields: fields.into_iter().collect(),
+                ordinals: OrdinalCache::default(),
+            })
         })
     }
 
     /// The format of the schema that the segment was built with: [`FORMAT`] or [`PREVIOUS_FORMAT`].
     pub fn format(&self) -> u32 {
         self.format
+    }
+
+    /// Whether any document, even a deleted one, has an indexed field of this name.
+    pub fn has_field(&self, name: &str) -> bool {
+        self.fields.contains_key(name)
     }
 
     /// The number of doc ids, including those of placeholders.

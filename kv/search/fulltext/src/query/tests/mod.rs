@@ -1,7 +1,9 @@
 //! Tests of queries and segments together, through the crate's public API.
 
+mod aggregation;
 mod corruption;
 mod cost;
+mod highlighting;
 mod language;
 mod model;
 mod parsers;
