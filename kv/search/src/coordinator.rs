@@ -2,21 +2,28 @@
 //! from a quorum. So a returned document is as current as a get's, and matches the query.
 
 mod admission;
+mod cursor;
+mod projection;
+mod summary;
 mod switching;
+mod tallies;
+
+pub(crate) use tallies::Grouping;
 
 use crate::{
-    Error, Request, Response, WINDOW_MAX,
+    Error, Request, Response, SearchOptions, SearchResults, WINDOW_MAX,
     index::Registry,
     metrics::Metrics,
     replicas::{self, Replicas},
-    responder::{LocalSearch, Phase, Question, STALE_SUFFIX},
+    responder::{LocalSearch, Phase, Question, STALE_SUFFIX, SummaryQuestion},
     scheduler::{ClientId, Scheduler},
     spec::{IndexSpec, Origin, PartSpec, Specs},
 };
 use admission::Admission;
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use cursor::Cursor;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
+use projection::{ProjectedHit, Projection};
 use rondel_buckets::Bucket;
 use rondel_core::{
     Cluster,
@@ -26,12 +33,11 @@ use rondel_core::{
 };
 use rondel_dt::DtVnode;
 use rondel_fulltext::{
-    Document, Hit, HitOrder, LiveSegment, Matches, Query, QueryText, Row, Schema, SearchError, Segment,
-    Statistics, View,
+    Aggregator, Hit, HitOrder, LiveSegment, Query, QueryError, QueryOptions, QueryText, Row, Schema,
+    SearchError, Segment, Statistics, View,
 };
 use rondel_kv::KvVnode;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -39,14 +45,12 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
+use summary::Summary;
 
 /// The most rows that one search reads at once.
 const READS_AT_ONCE: usize = 16;
 /// The limit on the fields of one response.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
-const CURSOR_BYTES_MAX: usize = 512 << 10;
-const FIRST_CURSOR: &str = "*";
-const SCORE: &str = "score";
 
 pub(crate) struct Coordinator {
     env: Env,
@@ -75,19 +79,9 @@ struct Candidate {
 /// The current hits of a row that was read from a quorum.
 struct ConfirmedRow {
     key: Bytes,
-    hits: Vec<(Hit, Fields)>,
+    hits: Vec<(Hit, ProjectedHit)>,
     /// Whether a node has reported a hit in another version of the row.
     was_outdated: bool,
-}
-
-type Fields = Vec<(String, Value)>;
-
-/// The fields that a search returns. The default is none.
-#[derive(Default)]
-struct Projection {
-    /// The names and globs of stored fields. An empty list selects all.
-    stored: Option<Vec<String>>,
-    has_score: bool,
 }
 
 /// The best hits of all nodes.
@@ -109,11 +103,14 @@ struct Execution<'a> {
     spec: Arc<IndexSpec>,
     client: ClientId,
     text: Arc<QueryText>,
+    options: Arc<SearchOptions>,
+    aggregator: Option<Arc<Aggregator>>,
+    /// The fields that the query, its sort order and its facets name.
+    field_names: Vec<String>,
     order: HitOrder,
     needs_statistics: bool,
     now_ms: u64,
     is_tolerant: bool,
-    allows_stale: bool,
     /// Whether the generation has an earlier definition, or a reply may lack writes.
     is_stale: AtomicBool,
     statistics: Arc<Statistics>,
@@ -140,20 +137,25 @@ impl Coordinator {
         }
     }
 
-    /// Returns a page, and whether it is stale.
     pub(crate) async fn query(
         self: Arc<Self>,
         client: ClientId,
         request: Request,
-        allows_stale: bool,
-    ) -> Result<(Response, bool), Error> {
+        mut options: SearchOptions,
+    ) -> Result<SearchResults, Error> {
         let started = self.env.now();
         let coordinator = self.clone();
         let search = self.threads.run(async move {
+            let cursor = Cursor::of(&request)?;
+            let now_ms = cursor.as_ref().and_then(|cursor| cursor.now_ms).or(options.query.now_ms);
+            options.query.now_ms = now_ms.or(Some(coordinator.env.unix_ms()));
+
             let search = |execution| {
-                Execution { is_tolerant: request.is_tolerant, ..execution }.respond(&request).boxed()
+                Execution { is_tolerant: request.is_tolerant, ..execution }
+                    .respond(&request, cursor.as_ref())
+                    .boxed()
             };
-            coordinator.execute(client, &request.index, &request.text, allows_stale, search).await
+            coordinator.execute(client, &request.index, &request.text, &options, search).await
         });
         let outcome = search.await.unwrap_or_else(|lost| Err(lost.into()));
 
@@ -177,14 +179,18 @@ impl Coordinator {
         // As a filter, the query scores all hits alike, so they are ordered by key.
         let filters = [text.q].into_iter().chain(text.filters).collect();
         let text = QueryText { q: "*:*".into(), filters, sort: None, ..text };
+        let mut options = SearchOptions::default();
+        options.query.now_ms = Some(self.env.unix_ms());
+
         stream::try_unfold(Some(None), move |after: Option<Option<Hit>>| {
             let (coordinator, index, text) = (self.clone(), index.clone(), text.clone());
+            let options = options.clone();
             async move {
                 let Some(after) = after else { return Ok(None) };
                 let threads = coordinator.threads.clone();
                 let page = threads.run(async move {
                     let search = |execution| Execution::keys(execution, after.clone()).boxed();
-                    coordinator.execute(client, &index, &text, false, search).await
+                    coordinator.execute(client, &index, &text, &options, search).await
                 });
                 page.await?.map(|(keys, last)| Some((keys, last.map(Some))))
             }
@@ -196,27 +202,43 @@ impl Coordinator {
         client: ClientId,
         spec: Arc<IndexSpec>,
         text: &QueryText,
+        options: &SearchOptions,
     ) -> Result<Execution<'_>, Error> {
         let text = Arc::new(text.clone());
+        let options = Arc::new(options.clone());
 
         let parse = {
             let schema = spec.schema.clone();
             let text = text.clone();
-            move || Query::parse(&schema, &text).map(|query| (query.needs_statistics(), query.into_order()))
+            let options = options.clone();
+            move || {
+                let query = Query::parse_with(&schema, &text, &options.query)?;
+                let mut field_names = query.field_names().to_vec();
+                let aggregator = (!options.aggregations.is_empty())
+                    .then(|| Aggregator::new(&schema, &options.aggregations, &text, &options.query))
+                    .transpose()?;
+                if let Some(aggregator) = &aggregator {
+                    field_names.extend(options.aggregations.field_names().cloned());
+                    field_names.extend_from_slice(aggregator.facet_queries()?.field_names());
+                }
+                Ok((query.needs_statistics(), query.into_order(), aggregator, field_names))
+            }
         };
         let parsed = self.scheduler.run(client, parse).await?;
-        let (needs_statistics, order) = parsed.map_err(|error| Error::Invalid(error.to_string()))?;
+        let (needs_statistics, order, aggregator, field_names) = parsed.map_err(invalid)?;
 
         Ok(Execution {
             coordinator: self,
             spec,
             client,
             text,
+            options,
+            aggregator: aggregator.map(Arc::new),
+            field_names,
             order,
             needs_statistics,
             now_ms: self.env.unix_ms(),
             is_tolerant: false,
-            allows_stale: false,
             is_stale: AtomicBool::new(false),
             statistics: Arc::default(),
         })
@@ -231,7 +253,7 @@ impl Coordinator {
 }
 
 impl Execution<'_> {
-    async fn respond(mut self, request: &Request) -> Result<(Response, bool), Error> {
+    async fn respond(mut self, request: &Request, cursor: Option<&Cursor>) -> Result<SearchResults, Error> {
         if request.start.saturating_add(request.rows) > WINDOW_MAX {
             return Err(Error::Invalid(format!(
                 "start + rows must be at most {WINDOW_MAX}; page with cursorMark"
@@ -240,12 +262,39 @@ impl Execution<'_> {
         if request.cursor.is_some() && request.start != 0 {
             return Err(Error::Invalid("a search with cursorMark must have start=0".into()));
         }
-        let after =
-            request.cursor.as_deref().map(|cursor| decode_cursor(cursor, &request.text)).transpose()?;
+        if cursor
+            .and_then(|cursor| cursor.schema)
+            .is_some_and(|schema| schema != self.spec.schema.fingerprint())
+        {
+            return Err(Error::Invalid(
+                "the index's schema has changed since the first page; start again".into(),
+            ));
+        }
 
-        self.gather_statistics().await?;
-        let response = self.page(request, after.flatten()).await?;
-        Ok((response, self.is_stale.into_inner()))
+        match cursor.and_then(|cursor| cursor.statistics.clone()) {
+            Some(statistics) => self.statistics = Arc::new(statistics),
+            None => self.gather_statistics().await?,
+        }
+
+        let mut summary = self.empty_summary(request);
+        let mut results = self.page(request, cursor.map(|cursor| cursor.hit.clone()), &mut summary).await?;
+        self.summarize(summary, &mut results).await?;
+        Ok(results)
+    }
+
+    fn cursor_behind(&self, hit: &Hit) -> String {
+        // The reserved fields are the same in every schema.
+        let depends_on_schema = self.text.sort.as_ref().map_or(self.needs_statistics, |sort| {
+            sort.split(',').any(|criterion| !criterion.trim_start().starts_with("_yz_"))
+        });
+
+        let cursor = Cursor {
+            hit: Hit { digest: 0, partition: 0, ..hit.clone() },
+            statistics: self.needs_statistics.then(|| Statistics::clone(&self.statistics)),
+            now_ms: self.options.query.now_ms,
+            schema: depends_on_schema.then(|| self.spec.schema.fingerprint()),
+        };
+        cursor.encode(&self.text)
     }
 
     async fn ask<T: DeserializeOwned + Send + 'static>(
@@ -260,7 +309,8 @@ impl Execution<'_> {
             now_ms: self.now_ms,
             phase,
             client: self.client,
-            allows_stale: self.allows_stale,
+            allows_stale: self.options.allows_stale,
+            options: self.options.query.clone(),
         };
         // Owners that intersect the write quorums of one replication factor need not intersect those of another. The
         // first replies have rows of every factor, which is enough for statistics.
@@ -314,19 +364,31 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Returns up to `limit` of the best hits behind `after`.
-    async fn rank(&self, limit: u32, after: Option<&Hit>) -> Result<Ranking, Error> {
+    /// Returns up to `limit` of the best hits behind `after`. The same pass over the matches fills `summary`.
+    async fn rank(
+        &self,
+        limit: u32,
+        after: Option<&Hit>,
+        mut summary: Option<&mut Summary>,
+    ) -> Result<Ranking, Error> {
         let mut ranking = Ranking { is_complete: true, ..Ranking::default() };
         for part in &self.spec.parts {
-            let phase =
-                Phase::Hits { statistics: Statistics::clone(&self.statistics), limit, after: after.cloned() };
-            let Replies { replies, is_contested, is_partial } = self.ask::<Matches>(part, phase).await?;
+            let phase = |summary| Phase::Hits {
+                statistics: Statistics::clone(&self.statistics),
+                limit,
+                after: after.cloned(),
+                summary,
+            };
+            let Replies { replies, is_contested, is_partial } = match &mut summary {
+                Some(summary) => self.ask_with_summary(part, phase, summary).await?,
+                None => self.ask(part, phase(SummaryQuestion::default())).await?,
+            };
             // A split between two rounds gives their replies different rings, each of which covers all matches.
             let mut by_ring = BTreeMap::<u8, BTreeMap<u16, u64>>::new();
             for (scope, matches) in replies {
                 let counts = by_ring.entry(scope.bits.get()).or_default();
                 ranking.is_complete &= matches.hits.len() < limit as usize;
-                ranking.max_score = ranking.max_score.max(matches.max_score);
+                ranking.max_score = ranking.max_score.max(f32::from_bits(matches.max_score_bits));
                 for (partition, count) in matches.counts {
                     counts.entry(partition).and_modify(|most| *most = count.max(*most)).or_insert(count);
                 }
@@ -357,29 +419,43 @@ impl Execution<'_> {
             self.coordinator.replicas(&part).read(&part, candidates[0].hit.key.clone().into()).await?;
 
         let text = self.text.clone();
+        let options = self.options.clone();
         let statistics = self.statistics.clone();
         let now_ms = self.now_ms;
         let confirmed = self.coordinator.scheduler.run(self.client, move || {
             let row = extract(&part);
             let was_outdated = candidates.iter().any(|candidate| candidate.hit.digest != row.digest);
             let hits = if was_outdated {
-                search_row(&part.schema, &row, &text, &statistics, now_ms)
+                search_row(&part.schema, &row, &text, &options.query, &statistics, now_ms)
                     .map_err(|error| Error::Unavailable(error.to_string()))?
             } else {
                 candidates.iter().map(|candidate| candidate.hit.clone()).collect()
             };
 
+            let highlighter = match &options.highlight {
+                Some(highlight) => Some((main_query(&part.schema, &text, &options.query)?, highlight)),
+                None => None,
+            };
             let hits = hits.into_iter().filter_map(|hit| {
                 let (document, _) = row.documents.get(hit.ordinal as usize)?;
                 let fields = projection.apply(&part.schema, document, hit.score);
-                Some((hit, fields))
+                let highlights = highlighter
+                    .as_ref()
+                    .map(|(query, options)| query.highlight(&part.schema, document, options));
+                Some((hit, ProjectedHit { fields, highlights }))
             });
             Ok(ConfirmedRow { hits: hits.collect(), key: row.key, was_outdated })
         });
         confirmed.await?
     }
 
-    async fn page(&self, request: &Request, cursor: Option<Hit>) -> Result<Response, Error> {
+    async fn page(
+        &self,
+        request: &Request,
+        cursor: Option<Hit>,
+        summary: &mut Summary,
+    ) -> Result<SearchResults, Error> {
+        let mut summary = Some(summary);
         let (rows, mut response) = (request.rows as usize, Response::default());
         let projection = Arc::new(Projection::of(&request.fields));
         let (mut page, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
@@ -387,7 +463,7 @@ impl Execution<'_> {
         let mut limit = request.start + request.rows;
         // Another round is needed only if some candidates were outdated.
         let is_complete = loop {
-            let ranking = self.rank(limit, after.as_ref()).await?;
+            let ranking = self.rank(limit, after.as_ref(), summary.take()).await?;
             (response.found, response.max_score) = (ranking.found, ranking.max_score);
             response.is_partial |= ranking.is_partial;
             may_miscount |= ranking.is_contested;
@@ -405,18 +481,18 @@ impl Execution<'_> {
             let mut confirmed = confirmed.buffered(READS_AT_ONCE);
             while let Some(row) = confirmed.try_next().await? {
                 may_miscount |= row.was_outdated;
-                for (hit, fields) in row.hits.into_iter().filter(|(hit, _)| is_on_page(hit)) {
+                for (hit, projected) in row.hits.into_iter().filter(|(hit, _)| is_on_page(hit)) {
                     if !seen.insert((hit.key.clone(), hit.ordinal)) {
                         continue;
                     }
-                    bytes += fields.iter().map(|(name, value)| name.len() + json_bytes(value)).sum::<usize>();
+                    bytes += projected.bytes();
                     if bytes > RESPONSE_BYTES_MAX {
                         let limit = RESPONSE_BYTES_MAX >> 20;
                         return Err(Error::Invalid(format!(
                             "the result exceeds {limit} MiB; ask for fewer rows or fields"
                         )));
                     }
-                    page.push((hit, fields));
+                    page.push((hit, projected));
                 }
             }
             if ranking.is_complete || page.len() >= rows {
@@ -432,17 +508,21 @@ impl Execution<'_> {
             !response.is_partial && !self.is_stale.load(Relaxed) && (has_seen_all || !may_miscount);
         page.sort_by(|(a, _), (b, _)| self.order.compare(a, b));
         page.truncate(rows);
-        response.next_cursor = request.cursor.as_ref().map(|current| {
-            page.last().map_or_else(|| current.clone(), |(hit, _)| encode_cursor(hit, &request.text))
-        });
-        response.documents = page.into_iter().map(|(_, fields)| fields).collect();
-        Ok(response)
+        response.next_cursor = request
+            .cursor
+            .as_ref()
+            .map(|current| page.last().map_or_else(|| current.clone(), |(hit, _)| self.cursor_behind(hit)));
+
+        let highlights = page.iter_mut().filter_map(|(_, projected)| projected.highlights.take()).collect();
+        response.documents = page.into_iter().map(|(_, projected)| projected.fields).collect();
+        let is_stale = self.is_stale.load(Relaxed);
+        Ok(SearchResults { page: response, highlights, is_stale, ..SearchResults::default() })
     }
 
     /// Returns the keys of a page of hits that all rank by key, and the hit behind which the next page begins.
     async fn keys(self, after: Option<Hit>) -> Result<(Vec<(Bucket, Bytes)>, Option<Hit>), Error> {
         let Ranking { mut candidates, is_complete, is_contested, .. } =
-            self.rank(WINDOW_MAX, after.as_ref()).await?;
+            self.rank(WINDOW_MAX, after.as_ref(), None).await?;
         let last = candidates
             .last()
             .filter(|_| !is_complete)
@@ -467,25 +547,6 @@ impl Execution<'_> {
     }
 }
 
-impl Projection {
-    fn of(fields: &[String]) -> Self {
-        let stored: Vec<String> = fields.iter().filter(|name| *name != SCORE).cloned().collect();
-        Self {
-            has_score: fields.is_empty() || stored.len() < fields.len(),
-            stored: (fields.is_empty() || !stored.is_empty()).then_some(stored),
-        }
-    }
-
-    fn apply(&self, schema: &Schema, document: &Document, score: f32) -> Fields {
-        let mut fields = self.stored.as_ref().map_or_else(Vec::new, |wanted| document.stored(schema, wanted));
-        if self.has_score {
-            fields.retain(|(name, _)| name != SCORE);
-            fields.push((SCORE.to_owned(), score_json(score)));
-        }
-        fields
-    }
-}
-
 /// Groups candidates by ascending key, so that a row with several matching siblings is read and extracted once.
 fn group_by_row(candidates: Vec<Candidate>) -> Vec<Vec<Candidate>> {
     let mut rows = BTreeMap::<_, Vec<_>>::new();
@@ -500,6 +561,7 @@ fn search_row(
     schema: &Schema,
     row: &Row,
     text: &QueryText,
+    options: &QueryOptions,
     statistics: &Statistics,
     now_ms: u64,
 ) -> Result<Vec<Hit>, SearchError> {
@@ -511,41 +573,16 @@ fn search_row(
     let segment = Arc::new(Segment::open(Arc::new(bytes))?);
     let segments = [LiveSegment { segment, deleted: Arc::default() }];
     let view = View { segments: &segments, partition_bits: 1, partitions: &[0, 1], now_ms };
-    Ok(Query::parse(schema, text)?.search(&view, statistics, row.documents.len(), None)?.hits)
+    Ok(Query::parse_with(schema, text, options)?.search(&view, statistics, row.documents.len(), None)?.hits)
 }
 
-/// Returns a score with the digits that it has, which a conversion to 64 bits would pad with noise.
-fn score_json(score: f32) -> Value {
-    score.to_string().parse::<f64>().map_or(Value::Null, Value::from)
+/// Parses a query without its filters and boost queries, which are not highlighted.
+fn main_query(schema: &Schema, text: &QueryText, options: &QueryOptions) -> Result<Query, Error> {
+    let mut options = options.clone();
+    options.boost_queries.clear();
+    Query::parse_with(schema, &QueryText { filters: Vec::new(), ..text.clone() }, &options).map_err(invalid)
 }
 
-/// Estimates the size of a field's value.
-fn json_bytes(value: &Value) -> usize {
-    size_of::<Value>()
-        + match value {
-            Value::String(text) => text.len(),
-            Value::Array(values) => values.iter().map(json_bytes).sum(),
-            _ => 0,
-        }
-}
-
-/// A cursor is the last hit of a page, with the order that it has its place in. It names no node.
-fn encode_cursor(hit: &Hit, text: &QueryText) -> String {
-    let hit = Hit { digest: 0, partition: 0, ..hit.clone() };
-    BASE64_URL_SAFE_NO_PAD.encode(serde_json::to_vec(&(&text.sort, hit)).unwrap_or_default())
-}
-
-fn decode_cursor(cursor: &str, text: &QueryText) -> Result<Option<Hit>, Error> {
-    if cursor == FIRST_CURSOR {
-        return Ok(None);
-    }
-    let json =
-        (cursor.len() <= CURSOR_BYTES_MAX).then(|| BASE64_URL_SAFE_NO_PAD.decode(cursor).ok()).flatten();
-    match json.and_then(|json| serde_json::from_slice::<(Option<String>, Hit)>(&json).ok()) {
-        Some((sort, hit)) if sort == text.sort => Ok(Some(hit)),
-        Some(_) => Err(Error::Invalid("this cursorMark belongs to a search with another sort order".into())),
-        None => {
-            Err(Error::Invalid("cursorMark must be `*`, or the nextCursorMark of the previous page".into()))
-        }
-    }
+fn invalid(error: QueryError) -> Error {
+    Error::Invalid(error.to_string())
 }

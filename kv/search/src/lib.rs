@@ -21,9 +21,12 @@ mod supervisor;
 
 pub use definitions::*;
 pub use error::Error;
-pub use rondel_fulltext::QueryText;
 #[doc(hidden)]
 pub use rondel_fulltext::check_case_folding;
+pub use rondel_fulltext::{
+    Aggregates, Aggregations, FieldCounts, FieldFacet, FieldStats, HighlightOptions, Highlights, Parser,
+    QueryOptions, QueryText, RangeCounts, RangeFacet, Snippet,
+};
 
 use bytes::Bytes;
 use coordinator::Coordinator;
@@ -38,6 +41,9 @@ use std::sync::Arc;
 
 /// The limit on `start + rows`. A cursor pages beyond it.
 pub const WINDOW_MAX: u32 = 10_000;
+
+/// The name in [`Request::fields`] that always returns a hit's relevance. `score` then means only the stored field.
+pub const RELEVANCE_FIELD: &str = "_yz_score";
 
 /// The settings of search on one node.
 #[derive(Clone)]
@@ -56,6 +62,7 @@ pub struct Request {
     /// What to find, and in which order.
     pub text: QueryText,
     /// The fields to return: names, globs and `score`. If it is empty, all stored fields and the score are returned.
+    /// A document's own field `score` takes precedence; see [`RELEVANCE_FIELD`].
     pub fields: Vec<String>,
     /// The number of hits to skip.
     pub start: u32,
@@ -82,6 +89,36 @@ pub struct Response {
     pub max_score: f32,
     /// The cursor of the next page, if the request had one. After the last hit, it equals the request's.
     pub next_cursor: Option<String>,
+}
+
+/// What a search asks for beyond its [`Request`].
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct SearchOptions {
+    /// The parser and its parameters. `NOW` is that of a cursor's first page, and by default the node's time.
+    pub query: QueryOptions,
+    /// The facets and statistics to compute over all matches.
+    pub aggregations: Aggregations,
+    /// Which passages of the hits to return.
+    pub highlight: Option<HighlightOptions>,
+    /// Whether to accept results that lack recent writes, instead of waiting for an index that is behind.
+    pub allows_stale: bool,
+}
+
+/// A page of hits, and what [`SearchOptions`] asked for.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct SearchResults {
+    /// The hits.
+    pub page: Response,
+    /// The facets and statistics, if any were asked for.
+    pub aggregates: Option<Aggregates>,
+    /// The passages of each hit, if they were asked for.
+    pub highlights: Vec<Highlights>,
+    /// Whether the results reflect an earlier definition of the index or, only with `allows_stale`, may lack writes.
+    pub is_stale: bool,
+    /// Why the results may not be the expected ones, such as a field that no document has.
+    pub warnings: Vec<String>,
 }
 
 /// The state of an index on one node.
@@ -164,19 +201,20 @@ impl Search {
     /// # Errors
     /// As [`Search::query`].
     pub async fn query_as(&self, client: &str, request: &Request) -> Result<Response, Error> {
-        Ok(self.query_marked(client, request, false).await?.0)
+        Ok(self.query_with(client, request, &SearchOptions::default()).await?.page)
     }
 
-    /// Like [`Search::query_as`], and also returns whether the page is stale: it reflects an earlier definition of the
-    /// index or, only with `allows_stale`, may lack writes.
-    #[doc(hidden)]
-    pub async fn query_marked(
+    /// Like [`Search::query_as`], with another parser, facets, statistics or highlighting.
+    ///
+    /// # Errors
+    /// As [`Search::query`].
+    pub async fn query_with(
         &self,
         client: &str,
         request: &Request,
-        allows_stale: bool,
-    ) -> Result<(Response, bool), Error> {
-        self.coordinator.clone().query(ClientId::of(client), request.clone(), allows_stale).await
+        options: &SearchOptions,
+    ) -> Result<SearchResults, Error> {
+        self.coordinator.clone().query(ClientId::of(client), request.clone(), options.clone()).await
     }
 
     /// Returns a delay of at most two seconds that a write to this bucket should await, if this node's indexer can't keep

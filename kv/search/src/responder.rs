@@ -1,6 +1,7 @@
 //! An owner's side of a search: evaluates a query on the node's own segments, for the partitions that it is asked for.
 
 use crate::{
+    coordinator::Grouping,
     index::{LocalIndex, Registry},
     scheduler::{ClientId, Scheduler, Shares},
     source::Searchable,
@@ -12,9 +13,12 @@ use rondel_core::{
     proto::Msg,
     vnode::Refusal,
 };
-use rondel_fulltext::{Hit, LiveSegment, Query, QueryText, SearchError, Statistics, View};
+use rondel_fulltext::{
+    Aggregations, Aggregator, Hit, LiveSegment, Query, QueryOptions, QueryText, Schema, SearchError,
+    Statistics, Tally, View,
+};
 use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
 /// How long a node waits for its indexer to start, after it has learnt of a new definition.
@@ -55,6 +59,9 @@ pub(crate) struct Question {
     /// Whether the reply may lack writes, if it has the [`STALE_SUFFIX`]. Earlier releases ignore this field.
     #[serde(default)]
     pub(crate) allows_stale: bool,
+    /// Earlier releases ignore this field, so a query for an index of their format must not depend on it.
+    #[serde(default)]
+    pub(crate) options: QueryOptions,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -62,7 +69,36 @@ pub(crate) enum Phase {
     /// Asks for the term statistics, so that all nodes score alike.
     Statistics,
     /// Asks for the best hits that rank behind `after`.
-    Hits { statistics: Statistics, limit: u32, after: Option<Hit> },
+    Hits {
+        statistics: Statistics,
+        limit: u32,
+        after: Option<Hit>,
+        #[serde(default)]
+        summary: SummaryQuestion,
+    },
+}
+
+/// What to report about all matches. Earlier releases ignore it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct SummaryQuestion {
+    /// The fields whose absence to report.
+    pub(crate) field_names: BTreeSet<String>,
+    pub(crate) aggregations: Option<Box<Aggregations>>,
+    pub(crate) grouping: Grouping,
+}
+
+/// The reply to [`Phase::Hits`]. Earlier releases read and write it as [`rondel_fulltext::Matches`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HitsReply {
+    pub(crate) hits: Vec<Hit>,
+    /// The number of matches in each partition.
+    pub(crate) counts: Vec<(u16, u64)>,
+    #[serde(rename = "max_score")]
+    pub(crate) max_score_bits: u32,
+    #[serde(default)]
+    pub(crate) tallies: Vec<Tally>,
+    #[serde(default)]
+    pub(crate) absent_fields: BTreeSet<String>,
 }
 
 #[derive(Clone)]
@@ -126,20 +162,13 @@ impl<V: Searchable> Responder<V> for LocalSearch {
         let schema = index.part.schema.clone();
         let scope = scope.clone();
         let evaluated = self.scheduler.run(question.client, move || {
-            let query = Query::parse(&schema, &question.text)?;
             let view = View {
                 segments: &segments,
                 partition_bits: scope.bits.get(),
                 partitions: &scope.partitions,
                 now_ms: question.now_ms,
             };
-            Ok(match &question.phase {
-                Phase::Statistics => serde_json::to_vec(&query.bounded_statistics(&view)?),
-                Phase::Hits { statistics, limit, after } => {
-                    let limit = crate::WINDOW_MAX.min(*limit) as usize;
-                    serde_json::to_vec(&query.search(&view, statistics, limit, after.as_ref())?)
-                }
-            })
+            evaluate(&schema, &question, &view)
         });
         let Ok(reply) = evaluated.await else {
             return lacking("the evaluation has panicked, or its node has stopped");
@@ -160,6 +189,37 @@ impl<V: Searchable> Responder<V> for LocalSearch {
             Err(error) => lacking(&error.to_string()),
         }
     }
+}
+
+/// Returns the JSON of the reply.
+fn evaluate(
+    schema: &Schema,
+    question: &Question,
+    view: &View<'_>,
+) -> Result<serde_json::Result<Vec<u8>>, SearchError> {
+    let query = Query::parse_with(schema, &question.text, &question.options)?;
+    let Phase::Hits { statistics, limit, after, summary } = &question.phase else {
+        return Ok(serde_json::to_vec(&query.bounded_statistics(view)?));
+    };
+
+    let limit = crate::WINDOW_MAX.min(*limit) as usize;
+    let (matches, tallies) = match &summary.aggregations {
+        None => (query.search(view, statistics, limit, after.as_ref())?, Vec::new()),
+        Some(aggregations) => {
+            let aggregator = Aggregator::new(schema, aggregations, &question.text, &question.options)?;
+            let group_of = |partition| summary.grouping.group_of(partition);
+            aggregator.search(&query, view, statistics, limit, after.as_ref(), group_of)?
+        }
+    };
+
+    let is_absent = |name: &&String| !view.segments.iter().any(|live| live.segment.has_field(name));
+    Ok(serde_json::to_vec(&HitsReply {
+        hits: matches.hits,
+        counts: matches.counts,
+        max_score_bits: matches.max_score.to_bits(),
+        tallies,
+        absent_fields: summary.field_names.iter().filter(is_absent).cloned().collect(),
+    }))
 }
 
 fn refusal(error: impl ToString) -> Refusal {

@@ -1,7 +1,7 @@
 //! Runs a search on one [generation](crate::generations) of its index, and starts it again if the index switches.
 
 use super::{Coordinator, Execution};
-use crate::{Error, scheduler::ClientId};
+use crate::{Error, SearchOptions, scheduler::ClientId};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use rondel_fulltext::QueryText;
 use std::time::{Duration, Instant};
@@ -13,18 +13,18 @@ impl Coordinator {
         client: ClientId,
         index: &str,
         text: &QueryText,
-        allows_stale: bool,
+        options: &SearchOptions,
         search: impl Fn(Execution<'a>) -> BoxFuture<'a, Result<T, Error>> + Sync,
     ) -> Result<T, Error> {
-        let started = (!allows_stale).then(|| self.env.now());
+        let started = (!options.allows_stale).then(|| self.env.now());
         let attempts = || async {
             loop {
                 let generations = self.specs.generations(index)?;
                 let chosen = generations.for_search(started, self.env.now());
-                let execution = match self.begin(client, chosen.clone(), text).await {
+                let execution = match self.begin(client, chosen.clone(), text, options).await {
                     // The query may name a field that only the new schema has.
                     Err(Error::Invalid(_)) if chosen.id != generations.target.id => {
-                        self.begin(client, generations.target.clone(), text).await?
+                        self.begin(client, generations.target.clone(), text, options).await?
                     }
                     execution => execution?,
                 };
@@ -32,7 +32,7 @@ impl Coordinator {
                 let is_stale = generations.is_outdated(&execution.spec).into();
                 tokio::select! {
                     biased;
-                    outcome = search(Execution { allows_stale, is_stale, ..execution }) => return outcome,
+                    outcome = search(Execution { is_stale, ..execution }) => return outcome,
                     () = self.switched(index, chosen.id, started) => {}
                 }
             }

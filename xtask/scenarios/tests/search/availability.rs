@@ -137,8 +137,8 @@ use Count::{Current, Stale};
 /// Asks for no hits, so that quorum reads can't correct the owners' counts.
 async fn count(node: &Node, query: &str) -> Count {
     let request = Request { rows: 0, ..request(query) };
-    let (response, is_stale) = node.search.query_marked("", &request, false).await.unwrap();
-    if is_stale { Stale(response.found) } else { Current(response.found) }
+    let results = node.search.query_with("", &request, &Default::default()).await.unwrap();
+    if results.is_stale { Stale(results.page.found) } else { Current(results.page.found) }
 }
 
 /// Creates the index again with a copy of its schema that can be changed, and returns the XML.
