@@ -10,7 +10,7 @@ pub(crate) const PYTHON_PAGE: &str = include_str!("../../../docs/python.md");
 
 /// The pages that a reader can try in one cluster: none changes what another one shows. Those that list all types, or all
 /// buckets, come first.
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     include_str!("../../../docs/bucket-types.md"),
     include_str!("../../../docs/http.md"),
     include_str!("../../../docs/data-model.md"),
@@ -20,6 +20,7 @@ const PAGES: [&str; 9] = [
     include_str!("../../../docs/data-types.md"),
     include_str!("../../../docs/indexes.md"),
     include_str!("../../../docs/search.md"),
+    include_str!("../../../docs/search-facets.md"),
 ];
 
 #[test]

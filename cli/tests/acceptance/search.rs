@@ -44,6 +44,13 @@ fn results_stay_right_while_a_node_is_down_and_after_a_segment_is_corrupted() {
     even.remove(&0);
     even.insert(1);
     assert_eq!(keys(&dev, "node3", "title:even"), even);
+    let page =
+        json(&search(&["library", "even", "--facet", "title", "--stats", "pages", "--format", "json"]).ok());
+    assert_eq!(
+        page["facets"]["fields"][0]["counts"],
+        json!([["an even book", BOOKS / 2 - 1], ["even so", 1]])
+    );
+    assert_eq!(page["facets"]["stats"][0]["sum"], (0..BOOKS).step_by(2).sum::<u64>());
 
     let segment = largest_segment(&segments).unwrap();
     let mut bytes = fs::read(&segment).unwrap();
@@ -77,7 +84,8 @@ fn commands_escape_stored_text_and_name_the_cause_of_each_refusal() {
     fs::write(&xml, "<schema").unwrap();
     search(&["schema", "mine", "--file", xml.to_str().unwrap()]).fails(1, &["XML"]);
     let auto = search(&["schema", "_auto"]).ok();
-    fs::write(&xml, &auto).unwrap();
+    let utf16: Vec<u8> = format!("\u{feff}{auto}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&xml, utf16).unwrap();
     search(&["schema", "mine", "--file", xml.to_str().unwrap()]).ok();
     assert_eq!(search(&["schema", "mine"]).ok(), auto);
 
@@ -87,7 +95,8 @@ fn commands_escape_stored_text_and_name_the_cause_of_each_refusal() {
     runtime.block_on(async {
         notes.create("mine").await.unwrap();
         notes.attach(&bucket).await.unwrap();
-        let note = json!({ "say\u{202e}": "clear \u{1b}[2J\nforged", "tags": ["a", "b"] }).to_string();
+        let note =
+            json!({ "say\u{202e}": "clear \u{1b}[2J\nforged", "tags": ["a", "b"], "score": 77 }).to_string();
         bucket.set("k\n\u{1b}", Value::new("application/json", note)).await.unwrap();
         assert_eq!(client.search_indexes().await.unwrap()[0].schema, "mine");
         assert_eq!(client.search_schema("mine").await.unwrap(), auto);
@@ -102,7 +111,7 @@ fn commands_escape_stored_text_and_name_the_cause_of_each_refusal() {
         assert!(refusal.cause.is_final() && refusal.attempts == 1, "{refusal}");
     }
 
-    for (flags, lines) in [(&[][..], 3), (&["--all"], 1)] {
+    for (flags, lines) in [(&[][..], 3), (&["--all"], 1), (&["--highlight", "--facet", "say\u{202e}"], 6)] {
         let printed = search(&[&["notes", "forged"], flags].concat()).ok();
         assert!(
             !printed.contains(['\u{1b}', '\u{202e}']) && printed.contains(r"clear \u{1b}[2J"),
@@ -110,6 +119,15 @@ fn commands_escape_stored_text_and_name_the_cause_of_each_refusal() {
         );
         assert_eq!(printed.lines().count(), lines, "{printed}");
     }
+    assert!(search(&["notes", "forged", "--all", "--fields", "score"]).ok().ends_with("\tscore=77\n"));
+    assert!(search(&["notes", "(forgd", "--parser", "searchbox", "--highlight"]).ok().contains("*forged*"));
+    for (words, warning) in
+        [(&["notes", "tgas:a"][..], "field `tgas`"), (&["attach", "notes", "bb"], "bb has no objects")]
+    {
+        let ended = search(words);
+        assert!(ended.code == Some(0) && ended.err.contains(warning), "{}", ended.err);
+    }
+    search(&["detach", "notes", "bb"]).ok();
     assert_eq!(search(&["notes", "absent"]).ok(), "0 matches\n");
     search(&["notes", "tags:(a"]).fails(1, &["at character 8", "expected `)`"]);
     search(&["notes", "a", "--rows", "10001"]).fails(1, &["10", "rows"]);

@@ -111,11 +111,12 @@ async fn query(asked: &ParsedRequest<'_>, index: Named, body: &mut Upload) -> Re
     let began = http.env.now();
     let parameters = solr::Parameters(asked.query.pairs().chain(form.pairs()).collect());
     let request = parameters.request().map_err(|error| refusal(&error))?;
-    let (response, meter) =
-        asked.ask(SearchIndex::new(&asked.who, index, request)).await.map_err(|error| match error {
-            Error::Search(error) => refusal(&error),
-            other => other.into(),
-        })?;
+    let options = parameters.options().map_err(|error| refusal(&error))?;
+    let search = SearchIndex::new(&asked.who, index, request).with_options(options);
+    let (response, meter) = asked.ask(search).await.map_err(|error| match error {
+        Error::Search(error) => refusal(&error),
+        other => other.into(),
+    })?;
     let elapsed = http.env.now().saturating_duration_since(began);
     let bytes = parameters.response(response.metered(meter), elapsed).to_string().into_bytes();
     Ok(answer("application/json", bytes))

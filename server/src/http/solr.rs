@@ -4,35 +4,27 @@
 //!
 //! Reference: <https://solr.apache.org/guide/solr/latest/query-guide/common-query-parameters.html>.
 
+mod facets;
+mod highlighting;
+
 use crate::operations::search::{ROWS_DEFAULT, field_names, invalid, requires_all_terms};
-use rondel_search::{Error, QueryText, Request, Response};
+use rondel_search::{Error, Parser, QueryOptions, QueryText, Request, SearchOptions, SearchResults};
 use serde_json::{Map, Value, json};
-use std::time::Duration;
+use std::{str::FromStr, time::Duration};
 
 /// Parameters that turn on a feature, and are refused unless they are false. Solr ignores their own parameters, such as
-/// `facet.field`, while the feature is off.
-const SWITCHES: [&str; 12] = [
-    "clustering",
-    "debug",
-    "debugQuery",
-    "expand",
-    "facet",
-    "group",
-    "hl",
-    "mlt",
-    "spellcheck",
-    "stats",
-    "terms",
-    "tv",
-];
+/// `group.field`, while the feature is off.
+const SWITCHES: [&str; 9] =
+    ["clustering", "debug", "debugQuery", "expand", "group", "mlt", "spellcheck", "terms", "tv"];
 /// Parameters that are refused with any value, as are all that begin with `json.` but `json.nl`.
-const UNSUPPORTED: [&str; 15] = [
-    "NOW", "TZ", "bf", "boost", "bq", "json", "mm", "pf", "pt", "q.alt", "qf", "rq", "sfield", "shards",
-    "tie",
-];
+const UNSUPPORTED: [&str; 9] = ["TZ", "bf", "boost", "json", "pt", "q.alt", "rq", "sfield", "shards"];
+/// Parameters of Solr's edismax that are refused, as are its aliases `f.NAME.qf`. The standard parser ignores them.
+const DISMAX_UNSUPPORTED: [&str; 10] =
+    ["lowercaseOperators", "mm.autoRelax", "pf2", "pf3", "ps", "ps2", "ps3", "qs", "stopwords", "uf"];
+/// Parameters that the standard parser has no use for.
+const DISMAX_ONLY: [&str; 5] = ["bq", "mm", "pf", "qf", "tie"];
 /// Parameters that are supported with only these values.
-const RESTRICTED: [(&str, &[&str]); 5] = [
-    ("defType", &["lucene"]),
+const RESTRICTED: [(&str, &[&str]); 4] = [
     ("distrib", &["true"]),
     ("qt", &["select", "/select", "standard"]),
     ("sow", &["true"]),
@@ -50,13 +42,16 @@ impl<'a> Parameters<'a> {
             .filter(|(_, value)| !value.is_empty())
             .try_for_each(|(name, value)| check(name, value))?;
         let owned = |name| self.first(name).map(str::to_owned);
+        let is_search_box = self.parser()? == Parser::SearchBox;
         let mut fields = field_names(self.all("fl"))?;
         if fields.is_empty() {
             fields.push("*".to_owned());
         }
         Ok(Request {
             text: QueryText {
-                q: owned("q").ok_or_else(|| invalid("q is missing; q=*:* matches all documents"))?,
+                q: owned("q")
+                    .or_else(|| is_search_box.then(String::new))
+                    .ok_or_else(|| invalid("q is missing; q=*:* matches all documents"))?,
                 // Riak's clients pass on `filter`, the parameter's name in Protocol Buffers.
                 filters: self.all("fq").chain(self.all("filter")).map(str::to_owned).collect(),
                 default_field: owned("df"),
@@ -67,15 +62,24 @@ impl<'a> Parameters<'a> {
             start: self.number("start")?.unwrap_or(0),
             rows: self.number("rows")?.unwrap_or(ROWS_DEFAULT),
             cursor: owned("cursorMark"),
-            is_tolerant: self.first("shards.tolerant").map_or(Ok(false), |value| {
-                boolean(value).ok_or_else(|| invalid("shards.tolerant must be true or false"))
-            })?,
+            is_tolerant: self.flag("shards.tolerant")?,
             ..Request::default()
         })
     }
 
+    /// Returns what the parameters ask for beyond the [request](Self::request).
+    pub(super) fn options(&self) -> Result<SearchOptions, Error> {
+        let mut options = SearchOptions::default();
+        options.query = self.query_options()?;
+        options.aggregations = self.aggregations()?;
+        options.highlight = self.highlight_options()?;
+        options.allows_stale = self.flag("stale")?;
+        Ok(options)
+    }
+
     /// Returns Solr's response to the [request](Self::request).
-    pub(super) fn response(&self, response: Response, elapsed: Duration) -> Value {
+    pub(super) fn response(&self, results: SearchResults, elapsed: Duration) -> Value {
+        let response = results.page;
         let mut header = json!({
             "status": 0,
             "QTime": u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
@@ -84,6 +88,16 @@ impl<'a> Parameters<'a> {
         if response.is_partial {
             header["partialResults"] = true.into();
         }
+        if results.is_stale {
+            header["stale"] = true.into();
+        }
+        if let Some(aggregates) = &results.aggregates {
+            header["facetsExact"] = aggregates.is_exact.into();
+        }
+        if !results.warnings.is_empty() {
+            header["warnings"] = results.warnings.into();
+        }
+
         let documents =
             response.documents.into_iter().map(|fields| Value::Object(fields.into_iter().collect()));
         let mut body = json!({
@@ -100,7 +114,49 @@ impl<'a> Parameters<'a> {
         if let Some(cursor) = response.next_cursor {
             body["nextCursorMark"] = cursor.into();
         }
+
+        let aggregates = results.aggregates.unwrap_or_default();
+        if self.is_on("facet") {
+            body["facet_counts"] = self.facet_counts(&aggregates);
+        }
+        if self.is_on("stats") {
+            body["stats"] = facets::stats(&aggregates.stats);
+        }
+        if self.is_on("hl") {
+            body["highlighting"] = self.highlighting(&results.highlights);
+        }
         body
+    }
+
+    fn parser(&self) -> Result<Parser, Error> {
+        let parser = self.parsed("defType", "lucene, edismax or searchbox")?;
+        Ok(parser.unwrap_or_default())
+    }
+
+    fn query_options(&self) -> Result<QueryOptions, Error> {
+        let mut options = QueryOptions::default();
+        options.parser = self.parser()?;
+        if options.parser == Parser::Standard
+            && let Some(name) = DISMAX_ONLY.iter().find(|name| self.first(name).is_some())
+        {
+            return Err(invalid(format!("the parameter {name} needs defType=edismax")));
+        }
+
+        let mut names = self.0.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| *name);
+        if options.parser != Parser::Standard
+            && let Some(name) = names.find(|name| DISMAX_UNSUPPORTED.contains(name) || name.ends_with(".qf"))
+        {
+            return Err(unsupported(name));
+        }
+
+        let joined = |name| self.first(name).map(|_| self.all(name).collect::<Vec<_>>().join(" "));
+        options.query_fields = joined("qf");
+        options.phrase_fields = joined("pf");
+        options.minimum_match = self.first("mm").map(str::to_owned);
+        options.tie = self.parsed("tie", "a number from 0 to 1")?.unwrap_or_default();
+        options.now_ms = self.parsed("NOW", "a Unix time in milliseconds")?;
+        options.boost_queries = self.all("bq").map(str::to_owned).collect();
+        Ok(options)
     }
 
     /// Returns the parameters as an object, with a list for a repeated one.
@@ -117,35 +173,76 @@ impl<'a> Parameters<'a> {
     }
 
     /// Iterates over the values of a parameter. An empty one counts as absent.
-    fn all(&self, name: &'static str) -> impl Iterator<Item = &'a str> {
+    fn all(&self, name: &str) -> impl Iterator<Item = &'a str> {
         self.0
             .iter()
             .filter(move |(given, value)| *given == name && !value.is_empty())
             .map(|(_, value)| *value)
     }
 
-    fn first(&self, name: &'static str) -> Option<&'a str> {
+    fn first(&self, name: &str) -> Option<&'a str> {
         self.all(name).next()
     }
 
-    fn number(&self, name: &'static str) -> Result<Option<u32>, Error> {
-        let number = self.first(name).map(str::parse).transpose();
-        number.map_err(|_| invalid(format!("{name} must be an integer from 0 to {}", u32::MAX)))
+    fn number(&self, name: &str) -> Result<Option<u32>, Error> {
+        self.parsed(name, "an integer from 0 to 4294967295")
+    }
+
+    fn parsed<T: FromStr>(&self, name: &str, expected: &str) -> Result<Option<T>, Error> {
+        self.first(name)
+            .map(str::parse)
+            .transpose()
+            .map_err(|_| invalid(format!("{name} must be {expected}")))
+    }
+
+    fn flag(&self, name: &str) -> Result<bool, Error> {
+        self.first(name)
+            .map_or(Some(false), boolean)
+            .ok_or_else(|| invalid(format!("{name} must be true or false")))
+    }
+
+    /// Like [`flag`](Self::flag), for a request that has been validated.
+    fn is_on(&self, name: &str) -> bool {
+        self.flag(name).unwrap_or(false)
+    }
+
+    fn check_choice(&self, name: &str, allowed: &[&str]) -> Result<(), Error> {
+        self.all(name).try_for_each(|value| check_value(name, value, allowed))
+    }
+
+    /// Refuses the parameters `FAMILY.NAME` and `f.FIELD.FAMILY.NAME` whose `NAME` is not listed.
+    fn check_family(&self, family: &str, global: &[&str], per_field: &[&str]) -> Result<(), Error> {
+        let infix = format!(".{family}.");
+        let is_supported = |name: &str| match (name.strip_prefix(&infix[1..]), name.strip_prefix("f.")) {
+            (Some(name), _) => global.contains(&name) || per_field.contains(&name),
+            (_, Some(rest)) => rest.rsplit_once(&infix).is_none_or(|(_, name)| per_field.contains(&name)),
+            _ => true,
+        };
+        let refused = self.0.iter().find(|(name, value)| !value.is_empty() && !is_supported(name));
+        refused.map_or(Ok(()), |(name, _)| Err(unsupported(name)))
     }
 }
 
 /// Refuses a parameter that would change the result and is not supported.
 fn check(name: &str, value: &str) -> Result<(), Error> {
     if let Some((_, allowed)) = RESTRICTED.iter().find(|(restricted, _)| *restricted == name) {
-        return match allowed.contains(&value) {
-            true => Ok(()),
-            false => Err(invalid(format!("the parameter {name} is supported only as {name}={}", allowed[0]))),
-        };
+        return check_value(name, value, allowed);
     }
     let is_refused = UNSUPPORTED.contains(&name)
         || (name.starts_with("json.") && name != "json.nl")
         || (SWITCHES.contains(&name) && boolean(value) != Some(false));
-    if is_refused { Err(invalid(format!("the parameter {name} is not supported"))) } else { Ok(()) }
+    if is_refused { Err(unsupported(name)) } else { Ok(()) }
+}
+
+fn check_value(name: &str, value: &str, allowed: &[&str]) -> Result<(), Error> {
+    if allowed.contains(&value) {
+        return Ok(());
+    }
+    Err(invalid(format!("the parameter {name} is supported only as {name}={}", allowed.join(" or "))))
+}
+
+fn unsupported(name: &str) -> Error {
+    invalid(format!("the parameter {name} is not supported"))
 }
 
 fn boolean(value: &str) -> Option<bool> {
@@ -183,18 +280,25 @@ mod tests {
         let many = format!("q=a&fl={}", "x,".repeat(257));
         for (query, why) in [
             ("rows=1", "q is missing"),
-            ("q=a&facet=true", "facet is not supported"),
-            ("q=a&facet=false&facet=true", "facet is not supported"),
+            ("q=a&group=false&group=true", "group is not supported"),
+            ("q=a&facet=true&facet.pivot=a,b", "facet.pivot is not supported"),
+            ("q=a&facet=true&f.a.b.facet.contains=x", "f.a.b.facet.contains is not supported"),
+            ("q=a&facet=true&facet.field={!ex=t}a", "not supported in facet.field"),
+            ("q=a&facet=true&facet.range=a", "needs facet.range.start"),
+            ("q=a&stats=true&stats.facet=a", "stats.facet is not supported"),
+            ("q=a&hl=true&hl.q=b", "hl.q is not supported"),
             ("q=a&json.facet={}", "json.facet is not supported"),
-            ("q=a&qf=title", "qf is not supported"),
-            ("q=a&defType=edismax", "only as defType=lucene"),
+            ("q=a&qf=title", "qf needs defType=edismax"),
+            ("q=a&defType=func", "defType must be"),
+            ("q=a&defType=edismax&pf2=b", "pf2 is not supported"),
             ("q=a&wt=xml", "only as wt=json"),
             ("q=a&q.op=XOR", "q.op must be"),
             ("q=a&rows=-1", "rows must be"),
             ("q=a&fl=total:sum(a,b)", "functions"),
             (&many, "at most 256 names"),
         ] {
-            let error = parameters(query).request().err().unwrap().to_string();
+            let given = parameters(query);
+            let error = given.request().and_then(|_| given.options()).err().unwrap().to_string();
             assert!(error.contains(why), "{query}: {error}");
         }
     }

@@ -9,7 +9,7 @@ use rondel_dt::Kind;
 use rondel_kv::{DataType, Deleted, Fetched, Match, Matches, Props, Sibling};
 use rondel_mapreduce::Event;
 use rondel_proto::riak::ring::RondelRingResp;
-use rondel_search::{IndexDefinition, Response};
+use rondel_search::{IndexDefinition, SearchResults};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -65,9 +65,16 @@ impl Weigh for Event {
     }
 }
 
-impl Weigh for Response {
+impl Weigh for SearchResults {
     fn len_bytes(&self) -> usize {
-        self.documents.iter().flatten().map(|(name, value)| name.len() + value.len_bytes()).sum()
+        let fields = self.page.documents.iter().flatten().map(|(name, value)| name.len() + value.len_bytes());
+        let snippets = self.highlights.iter().flat_map(|document| document.fields.values().flatten());
+        let facets = self.aggregates.iter().flat_map(|aggregates| &aggregates.fields);
+
+        fields
+            .chain(snippets.flat_map(|snippet| &snippet.parts).map(String::len))
+            .chain(facets.flat_map(|facet| &facet.counts).map(|(value, _)| value.len()))
+            .sum()
     }
 }
 

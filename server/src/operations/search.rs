@@ -15,7 +15,9 @@ use bytes::Bytes;
 use rondel_access::{INDEX_TYPE, SCHEMA_TYPE};
 use rondel_kv::Bucket;
 use rondel_proto::riak::RiakError;
-use rondel_search::{Definitions, Error as SearchError, IndexDefinition, Request, Response, Search};
+use rondel_search::{
+    Definitions, Error as SearchError, IndexDefinition, Request, Search, SearchOptions, SearchResults,
+};
 
 /// The number of documents that a search returns by default, as in Solr.
 pub(crate) const ROWS_DEFAULT: u32 = 10;
@@ -99,6 +101,7 @@ pub(crate) fn field_names<'a>(lists: impl Iterator<Item = &'a str>) -> Result<Ve
 pub(crate) struct SearchIndex {
     index: Named,
     request: Request,
+    options: SearchOptions,
     /// The client whose fair share the search uses.
     client: String,
 }
@@ -106,12 +109,21 @@ pub(crate) struct SearchIndex {
 impl SearchIndex {
     /// `request.index` is ignored, so that the index that is searched is the one that is authorized.
     pub(crate) fn new(who: &Principal, index: Named, request: Request) -> Self {
-        Self { request: Request { index: index.name.clone(), ..request }, index, client: client_name(who) }
+        Self {
+            request: Request { index: index.name.clone(), ..request },
+            options: SearchOptions::default(),
+            index,
+            client: client_name(who),
+        }
+    }
+
+    pub(crate) fn with_options(self, options: SearchOptions) -> Self {
+        Self { options, ..self }
     }
 }
 
 impl Operation for SearchIndex {
-    type Answer = Response;
+    type Answer = SearchResults;
 
     const IS_INTERRUPTIBLE: bool = true;
 
@@ -123,8 +135,8 @@ impl Operation for SearchIndex {
         self.request.text.q.len() + self.request.text.filters.iter().map(String::len).sum::<usize>()
     }
 
-    async fn run(self, _: &Services) -> Result<Response, Error> {
-        Ok(self.index.search.query_as(&self.client, &self.request).await?)
+    async fn run(self, _: &Services) -> Result<SearchResults, Error> {
+        Ok(self.index.search.query_with(&self.client, &self.request, &self.options).await?)
     }
 }
 

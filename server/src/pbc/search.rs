@@ -18,7 +18,7 @@ pub(super) async fn query(
     query: RpbSearchQueryReq,
 ) -> Result<RpbSearchQueryResp, Error> {
     let operation = SearchIndex::new(who, Named::index(server.guard(), &query.index)?, request(&query)?);
-    let response = server.call(who, operation).await.map_err(|error| match error {
+    let results = server.call(who, operation).await.map_err(|error| match error {
         Error::Search(SearchError::NoIndex(name)) => {
             RiakError::coded(ErrorCode::NotFound, format!("No index <<{name:?}>> found.")).into()
         }
@@ -28,6 +28,7 @@ pub(super) async fn query(
         }
         other => other,
     })?;
+    let response = results.page;
     Ok(RpbSearchQueryResp {
         docs: response.documents.into_iter().map(document).collect(),
         max_score: Some(response.max_score),

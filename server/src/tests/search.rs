@@ -124,6 +124,65 @@ fn a_cursor_visits_each_document_once() {
 }
 
 #[test]
+fn responses_have_solrs_sections_for_facets_statistics_and_highlights() {
+    in_a_cluster_with(with_search, async |served| {
+        served.index_people().await;
+        served
+            .expect(("PUT", "/buckets/users/keys/di", "", r#"{"bio_en":"<i>Brews</i> beer"}"#), 204, "")
+            .await;
+
+        let facets =
+            "facet=on&facet.field=tags_ss&f.tags_ss.facet.limit=1&facet.missing=on&facet.query=age_i:10";
+        let range = "facet.range=age_i&facet.range.start=0&facet.range.end=30&facet.range.gap=20";
+        let found = served
+            .solr(&format!("q=*:*&{facets}&{range}&stats=on&stats.field=age_i&stats.field=aeg_i"))
+            .await;
+        let counts = &found["facet_counts"];
+        assert_eq!(counts["facet_fields"], json!({ "tags_ss": ["a", 3, null, 1] }));
+        assert_eq!(counts["facet_queries"], json!({ "age_i:10": 1 }));
+        assert_eq!(
+            counts["facet_ranges"]["age_i"],
+            json!({ "counts": ["0", 1, "20", 2], "gap": 20, "start": 0, "end": 40 })
+        );
+        assert_eq!(found["stats"]["stats_fields"]["age_i"]["sum"], 60);
+        assert_eq!(found["responseHeader"]["facetsExact"], true);
+        assert_eq!(
+            found["responseHeader"]["warnings"],
+            json!(["no document of the index has the field `aeg_i`"])
+        );
+
+        let found = served.solr("q=brews&defType=edismax&qf=bio_en^2+name_s&hl=true").await;
+        let id = found["response"]["docs"][0]["_yz_id"].as_str().unwrap();
+        assert_eq!(
+            found["highlighting"],
+            json!({ id: { "bio_en": ["&lt;i&gt;<em>Brews</em>&lt;/i&gt; beer"] } })
+        );
+    });
+}
+
+#[test]
+fn a_cursor_keeps_its_scores_and_its_time_while_other_objects_are_written() {
+    in_a_cluster_with(with_search, async |served| {
+        served.index_people().await;
+        let put = async |key: &str, json: &str| {
+            served.expect(("PUT", &format!("/buckets/users/keys/{key}"), "", json), 204, "").await;
+        };
+        for key in ["x", "y", "z"] {
+            put(key, r#"{"bio_en":"beer","seen_dt":"1970-01-02"}"#).await;
+        }
+
+        let mut cursor = "*&NOW=0".to_owned();
+        for key in ["x", "y", "z"] {
+            let page =
+                served.solr(&format!("q=bio_en:beer&fq=seen_dt:[NOW+TO+*]&rows=1&cursorMark={cursor}")).await;
+            assert_eq!(page["response"]["docs"][0]["_yz_rk"], key, "{page}");
+            cursor = page["nextCursorMark"].as_str().unwrap().to_owned();
+            put(&format!("after-{key}"), r#"{"bio_en":"wine"}"#).await;
+        }
+    });
+}
+
+#[test]
 fn errors_have_a_status_and_name_their_cause() {
     in_a_cluster_with(with_search, async |served| {
         served.expect(("PUT", "/buckets/users/props", "", ATTACH), 400, "no search index `people`").await;
@@ -131,7 +190,7 @@ fn errors_have_a_status_and_name_their_cause() {
         for (request, status, part) in [
             (("GET", "/search/query/none?q=a", "", ""), 404, r#""msg":"there is no search index `none`""#),
             (("GET", "/search/query/people?q=name_s:(a", "", ""), 400, r#""code":400"#),
-            (("GET", "/search/query/people?q=*:*&facet=true", "", ""), 400, "facet is not supported"),
+            (("GET", "/search/query/people?q=*:*&group=true", "", ""), 400, "group is not supported"),
             (("POST", "/search/query/people", "", r#"{"query":"a"}"#), 415, "x-www-form-urlencoded"),
             (("DELETE", "/search/query/people", "", ""), 405, "GET, HEAD, POST"),
             (("DELETE", "/search/index/people", "", ""), 409, "`default/users`"),

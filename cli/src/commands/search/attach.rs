@@ -60,7 +60,14 @@ pub(super) async fn attach(attachment: Attachment, waits: bool, output: Output) 
         let built = wait_until_built(&hosts, &change.index, &progress).await;
         progress.finish();
         match built.context("the index is attached, but cannot be searched yet")? {
-            Ok(count) => documents = Some(count),
+            Ok(count) => {
+                documents = Some(count);
+                if has_no_documents(&hosts, &change).await {
+                    let source = source_name(&change.source);
+                    output
+                        .warn(format!("{source} has no objects yet; check its name if it should have some"));
+                }
+            }
             Err(refusal) => output.note(format!("cannot count the documents: {}", message(&refusal))),
         }
     }
@@ -107,6 +114,21 @@ async fn wait_until_built(
         }
         rt::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the index is known to have nothing from the attached bucket or type. A bucket exists only through its objects.
+async fn has_no_documents(hosts: &AdminHosts, change: &AttachmentChange) -> bool {
+    let clause =
+        |field: &str, name: &str| format!("{field}:\"{}\"", name.replace('\\', r"\\").replace('"', "\\\""));
+    let parameters = [
+        ("index", change.index.clone()),
+        ("q", clause("_yz_rt", &change.source.bucket_type)),
+        ("rows", "0".into()),
+    ];
+    let bucket = change.source.bucket.as_ref().map(|bucket| ("filter", clause("_yz_rb", bucket)));
+
+    let path = with_parameters("/v1/search/query", parameters.into_iter().chain(bucket));
+    cluster::get::<Results>(hosts, &path).await.is_ok_and(|results| results.found == 0 && !results.stale)
 }
 
 /// Whether any node is building the index. Shows the progress, and fails if a node has stopped indexing.

@@ -2,6 +2,7 @@
 //! no cursors, typed values or index status.
 
 mod attach;
+mod facets;
 mod query;
 mod schema;
 mod status;

@@ -1,6 +1,10 @@
 //! `rondel search INDEX QUERY`: prints one page of matches as a table, or all matches line by line.
 
-use super::{cluster, one_line, source_name, with_parameters};
+use super::{
+    cluster,
+    facets::{self, Facets},
+    one_line, source_name, with_parameters,
+};
 use crate::{
     admin_client,
     failure::{Kind, failure_of},
@@ -69,6 +73,23 @@ pub(super) struct Query {
     /// Leave out partitions that no node can search, instead of failing
     #[arg(long)]
     partial: bool,
+    /// Accept results that lack recent writes, instead of waiting for an index that is behind
+    #[arg(long)]
+    stale: bool,
+    /// How to read the query; searchbox takes any text, and tolerates accents, prefixes and typos [default: lucene]
+    #[arg(long, value_parser = ["lucene", "edismax", "searchbox"])]
+    parser: Option<String>,
+    /// The fields that edismax and searchbox search, with weights, such as 'title^3 body'
+    #[arg(long, value_name = "FIELDS", requires = "parser")]
+    query_fields: Option<String>,
+    /// How many of the words a document must have with edismax, such as 2 or 75%
+    #[arg(long, value_name = "COUNT", requires = "parser", allow_hyphen_values = true)]
+    minimum_match: Option<String>,
+    /// Print the passage of each field that matches, with the matching words between asterisks
+    #[arg(long)]
+    highlight: bool,
+    #[command(flatten)]
+    facets: Facets,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -99,6 +120,7 @@ pub(super) async fn run(query: &Query, output: Output) -> anyhow::Result<()> {
         vec![("start", query.start.to_string()), ("rows", query.rows.unwrap_or(ROWS_DEFAULT).to_string())];
     paging.extend((!output.is_json()).then(|| ("chars", CELL_WIDTH_MAX.to_string())));
     let results = query.fetch(paging, None).await?;
+    results.warnings.iter().for_each(|warning| output.warn(one_line(warning)));
     Ok(output.report(&Page { results, fields: &query.fields, start: query.start })?)
 }
 
@@ -106,11 +128,15 @@ async fn print_all(query: &Query, output: Output) -> anyhow::Result<()> {
     let rows = query.rows.unwrap_or(ALL_ROWS_DEFAULT).max(1);
     let waiter = output.rate_limit_waiter();
     let mut cursor: Option<String> = None;
+    let mut warned = BTreeSet::new();
     loop {
         let sent = cursor.clone().unwrap_or_else(|| "*".into());
         let page =
             query.fetch(vec![("rows", rows.to_string()), ("cursor", sent.clone())], Some(&waiter)).await;
         let page = if cursor.is_some() { page.context("the results are incomplete") } else { page }?;
+        for warning in page.warnings.into_iter().filter(|warning| warned.insert(warning.clone())) {
+            output.warn(one_line(&warning));
+        }
         output.report_all(page.documents)?;
         cursor = page.cursor.filter(|next| *next != sent);
         if cursor.is_none() {
@@ -130,12 +156,27 @@ impl Query {
             ("q", &self.query),
             ("sort", &self.sort),
             ("default_field", &self.default_field),
+            ("parser", &self.parser),
+            ("query_fields", &self.query_fields),
+            ("minimum_match", &self.minimum_match),
         ];
-        let flags = [("all_terms", self.op == Operator::And), ("partial", self.partial)];
+        // Only the flags that are set are sent, since a node refuses parameters that its release lacks.
+        let flags = [
+            ("all_terms", self.op == Operator::And),
+            ("partial", self.partial),
+            ("stale", self.stale),
+            ("highlight", self.highlight),
+        ];
         let parameters = (single.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))))
-            .chain(flags.map(|(name, is_set)| (name, is_set.to_string())))
+            .chain(
+                flags
+                    .into_iter()
+                    .filter(|(_, is_set)| *is_set)
+                    .map(|(name, is_set)| (name, is_set.to_string())),
+            )
             .chain(self.filter.iter().map(|filter| ("filter", filter.clone())))
             .chain(self.fields.iter().map(|field| ("field", field.trim().to_owned())))
+            .chain(self.facets.parameters())
             .chain(paging);
         let path = with_parameters("/v1/search/query", parameters);
         if path.len() > PATH_BYTES_MAX {
@@ -165,8 +206,14 @@ impl Page<'_> {
     fn columns(&self) -> Vec<&str> {
         let present = || self.results.documents.iter().flat_map(|document| document.fields.keys());
         let named = self.fields.iter().map(|name| name.trim()).filter(|name| !name.contains('*'));
-        let mut seen = BTreeSet::from(["score", ""]);
-        named.chain(present().map(String::as_str)).filter(|name| seen.insert(*name)).collect()
+        // Without a field of that name, `score` means the column that every table has.
+        let named = named.filter(|name| *name != "score" || present().any(|field| field == name));
+        let highlighted = self.results.documents.iter().flat_map(|document| document.highlights.keys());
+        let mut seen = BTreeSet::from([""]);
+        named
+            .chain(highlighted.chain(present()).map(String::as_str))
+            .filter(|name| seen.insert(*name))
+            .collect()
     }
 
     fn summary(&self) -> String {
@@ -190,22 +237,26 @@ impl Report for Page<'_> {
         let mut columns = self.columns();
         let hidden = if self.fields.is_empty() { columns.len().saturating_sub(COLUMNS_MAX) } else { 0 };
         columns.truncate(columns.len() - hidden);
-        let cell = |text: &str| truncate_str(&one_line(text), CELL_WIDTH_MAX, "…").into_owned();
         let headings = ["KEY", "SCORE"].into_iter().chain(columns.iter().copied());
         let mut table = Table::with_headings(headings.map(cell).collect());
         for document in &self.results.documents {
-            let values = columns.iter().map(|name| document.fields.get(*name).map(plain).unwrap_or_default());
+            let values = columns.iter().map(|name| field_text(document, name));
             // A value with several lines reads better on one than with escaped line breaks.
             let values = values.map(|text| cell(&text.replace("\r\n", " ").replace(['\n', '\t'], " ")));
             table.row([path(document), format!("{:.2}", document.score)].into_iter().chain(values));
         }
         table.write(out)?;
         match hidden {
-            0 => writeln!(out, "{}", self.summary()),
+            0 => writeln!(out, "{}", self.summary())?,
             _ => {
-                writeln!(out, "{}; {hidden} of the fields are left out: choose with --fields", self.summary())
+                writeln!(
+                    out,
+                    "{}; {hidden} of the fields are left out: choose with --fields",
+                    self.summary()
+                )?;
             }
         }
+        self.results.facets.iter().try_for_each(|aggregates| facets::write(aggregates, out))
     }
 }
 
@@ -213,8 +264,8 @@ impl Report for Document {
     /// Writes the key and each field as `name=value`, separated by tabs.
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         write!(out, "{}", path(self))?;
-        for (name, value) in &self.fields {
-            write!(out, "\t{}={}", one_line(name), one_line(&plain(value)))?;
+        for name in self.fields.keys() {
+            write!(out, "\t{}={}", one_line(name), one_line(&field_text(self, name)))?;
         }
         writeln!(out)
     }
@@ -225,7 +276,19 @@ fn path(document: &Document) -> String {
     format!("{}/{}", source_name(&source), one_line(&document.key))
 }
 
-fn plain(value: &Value) -> String {
+/// Returns a field's highlighted passage if it has one, and otherwise its value.
+fn field_text(document: &Document, name: &str) -> String {
+    match document.highlights.get(name).and_then(|snippets| snippets.first()) {
+        Some(snippet) => snippet.render("*", "*", str::to_owned),
+        None => document.fields.get(name).map(plain).unwrap_or_default(),
+    }
+}
+
+pub(super) fn cell(text: &str) -> String {
+    truncate_str(&one_line(text), CELL_WIDTH_MAX, "…").into_owned()
+}
+
+pub(super) fn plain(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Array(values) => values.iter().map(plain).collect::<Vec<_>>().join(", "),

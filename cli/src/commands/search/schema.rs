@@ -43,13 +43,16 @@ pub(super) async fn run(Options { name, file, hosts }: Options, output: Output) 
 
 fn read(path: &Path) -> anyhow::Result<String> {
     let (mut xml, shown) = (Vec::new(), path.display());
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut xml));
+    let read = File::open(path)
+        .and_then(rondel_import::decode_text)
+        .and_then(|text| text.take(FILE_BYTES_MAX + 1).read_to_end(&mut xml));
     if read.with_context(|| format!("cannot read {shown}"))? as u64 > FILE_BYTES_MAX {
         let message = format!("{shown} has more than {} MiB", FILE_BYTES_MAX >> 20);
         return Err(failure_of(Kind::Usage, message, "give a schema in Solr's XML format"));
     }
-    String::from_utf8(xml)
-        .map_err(|_| failure_of(Kind::Usage, format!("{shown} is not UTF-8"), "save it as UTF-8"))
+    String::from_utf8(xml).map_err(|_| {
+        failure_of(Kind::Usage, format!("{shown} is neither UTF-8 nor UTF-16"), "save it as UTF-8")
+    })
 }
 
 impl Report for Schema {

@@ -1,7 +1,10 @@
 //! Full-text search: the routes under `/v1/search`, and each node's report on its part of the indexes.
 
+pub use rondel_search::{Aggregates, FieldCounts, FieldStats, RangeCounts, Snippet};
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 /// The number of hash tree leaves: the ranges of the ring that a node checks one by one against its index.
 pub const CELLS: u32 = 1 << 16;
@@ -136,6 +139,15 @@ pub struct Results {
     /// The cursor of the next page, if the query had a cursor. After the last page it no longer changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+    /// Whether the results reflect an earlier definition of the index or, with the parameter `stale`, may lack writes.
+    #[serde(default)]
+    pub stale: bool,
+    /// The facets and statistics, if the query asked for any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub facets: Option<Aggregates>,
+    /// Why the results may not be the expected ones, such as a field that no document has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A matching document.
@@ -153,6 +165,9 @@ pub struct Document {
     pub score: f64,
     /// The stored fields. A multi-valued field is an array.
     pub fields: Map<String, Value>,
+    /// The passages that match, by field, if the query asked for them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub highlights: BTreeMap<String, Vec<Snippet>>,
 }
 
 impl Source {

@@ -30,8 +30,7 @@ id("object-form").onsubmit = event => {
 };
 id("search-form").onsubmit = event => {
   event.preventDefault();
-  const form = new FormData(event.target);
-  search(form.get("index"), form.get("q"), 0);
+  search(searchParameters(new FormData(event.target)), 0);
 };
 repeat(refreshStatus, REFRESH_MS);
 repeat(refreshMoves, REFRESH_MS);
