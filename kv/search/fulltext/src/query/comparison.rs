@@ -62,6 +62,19 @@ impl Planner<'_> {
         }
     }
 
+    /// Keeps `words` from matching the value `"5"` if `text` is a number such as `-5` or `.5`, whose word is `5`.
+    pub(super) fn without_other_number(&self, field: Field<'_>, text: &str, words: Node) -> Node {
+        let digits = text.trim_start_matches(['-', '.']);
+        if self.schema.format() == PREVIOUS_FORMAT || digits == text || !number::is_integer(digits) {
+            return words;
+        }
+        Node::Boolean {
+            must: vec![words],
+            should: Vec::new(),
+            must_not: vec![field.term(&string_key(digits))],
+        }
+    }
+
     /// The encoded value of `text` in a field of one type.
     pub(super) fn typed_key(&self, field: Field<'_>, text: &str) -> Result<Vec<u8>, QueryError> {
         let instant = if field.kind == Kind::Date { self.instant(field, text)? } else { None };

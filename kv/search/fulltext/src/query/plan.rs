@@ -333,6 +333,7 @@ impl<'a> Planner<'a> {
             },
             Kind::Auto => {
                 let words = self.words(field, Analyzer::STANDARD, text, slop, boost)?;
+                let words = words.map(|words| self.without_other_number(field, text, words));
                 let whole = (words.is_none() && (literal.is_quoted || !drops_symbols)).then(|| string_key(text));
                 Ok(match (words, self.inferred_key(field, literal).or(whole).map(exact)) {
                     (Some(words), Some(value)) => Some(any_of(vec![words, value])),

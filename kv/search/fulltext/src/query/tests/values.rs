@@ -28,6 +28,8 @@ fn text_that_is_a_number_compares_and_sorts_as_one() {
             ("v:-1.1", "d"),
             ("v:1.1", "c"),
             ("v:1", ""),
+            ("v:-7", ""),
+            ("v:.7", ""),
             ("v:7", "gh"),
             ("v:007", "f"),
             ("v:=7.0", "gh"),
