@@ -234,6 +234,7 @@ impl<V: Searchable> Indexer<V> {
                 tokio::task::yield_now().await;
             }
         }
+        self.context.env.stand_still().await;
         self.add(&mut added, replaced)?;
         self.index.publish(|state| {
             if !state.unreadable.is_empty() {

@@ -121,7 +121,14 @@ fn a_stalled_indexer_delays_searches_and_only_the_writers_of_its_buckets() {
         assert!(node.search.backpressure(&bucket("unindexed")).is_none());
         node.search.backpressure(&bucket(BOOKS)).unwrap().await;
 
+        let stale_count = async || {
+            let request = Request { rows: 0, ..request("*:*") };
+            let (response, is_stale) = node.search.query_marked("", &request, true).await.unwrap();
+            (response.found, response.is_exact, is_stale)
+        };
+        assert_eq!(stale_count().await, (0, false, true));
         assert_eq!(count(node, "*:*").await, Current(3));
+        assert_eq!(stale_count().await, (3, true, false));
         assert!(node.search.backpressure(&bucket(BOOKS)).is_none());
     });
 }
