@@ -10,7 +10,7 @@ pub const FRAME_BYTES_MAX: usize = 128 << 20;
 /// A function's code, and the argument that every call of it gets last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Function {
-    /// A JavaScript expression, or a WebAssembly module.
+    /// JavaScript source, or a WebAssembly module.
     pub code: Vec<u8>,
     /// A JSON value.
     pub arg: String,

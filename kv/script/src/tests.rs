@@ -49,7 +49,7 @@ fn a_function_gets_its_arguments_and_then_the_phase_s() {
 #[test]
 fn riak_s_functions_give_riak_s_results() {
     let object = r#"[{"values":[{"data":"{\"a\":1}"}]},null]"#;
-    let mixed = r#"[[10,{"not_found":{}},9]]"#;
+    let mixed = r#"[[10,{"not_found":{"bucket":"b","key":"k"}},9]]"#;
     for (name, arg, arguments, expected) in [
         ("filterNotFound", "null", mixed, "[10,9]"),
         ("getClassName", "null", "[[]]", r#""Array""#),
@@ -63,7 +63,7 @@ fn riak_s_functions_give_riak_s_results() {
         ("reduceMin", "null", "[[]]", "[]"),
         ("reduceNumericSort", "null", "[[10,9]]", "[9,10]"),
         ("reduceSlice", "[1,2]", "[[1,2,3]]", "[2]"),
-        ("reduceSort", "null", "[[9,10]]", "[10,9]"),
+        ("reduceSort", "null", r#"[["b","a"]]"#, r#"["a","b"]"#),
         ("reduceSort", r#""function (a, b) { return b - a; }""#, "[[1,2]]", "[2,1]"),
         ("reduceSum", "null", mixed, "[19]"),
     ] {
@@ -74,10 +74,49 @@ fn riak_s_functions_give_riak_s_results() {
 }
 
 #[test]
+fn riak_s_functions_read_numbers_and_timestamps_in_text_and_round_no_integer() {
+    let widen = |json: &str| json.replace('~', &"0".repeat(40));
+    for (name, input, expected) in [
+        ("reduceMax", r#"["9.4","35.6",""]"#, r#"["35.6"]"#),
+        ("reduceMin", r#"["10",null,"","9"]"#, r#"["9"]"#),
+        ("reduceMax", r#"["2024-01-01T01:00:00+02:00","2024-01-01 00:30"]"#, r#"["2024-01-01 00:30"]"#),
+        ("reduceMax", "[1~1,1~2]", "[1~2]"),
+        ("reduceSum", r#"["1.5","+02",""]"#, "[3.5]"),
+        ("reduceSum", r#"[1~1,"1~2"]"#, "[2~3]"),
+        ("reduceSort", r#"["x",[1~1],1~1,"10",9]"#, r#"[9,"10",1~1,[1~1],"x"]"#),
+        ("mapValuesJson", r#"{"values":[{"data":"[1~1]"}]}"#, "[[1~1]]"),
+        ("filterNotFound", r#"[{"not_found":1}]"#, r#"[{"not_found":1}]"#),
+    ] {
+        let result = call(&format!("Riak.{name}"), "null", &widen(&format!("[{input}]")));
+        assert_eq!(result, Ok(widen(expected)), "{name} of {input}");
+    }
+}
+
+#[test]
+fn a_script_may_have_helpers_constants_and_comments() {
+    for code in [
+        "(v) => v + 1; // comment",
+        "function (v) { return v + 1 }; /* a function for tests */",
+        "'use strict';\nconst ONE = 1;\n(v) => v + ONE",
+        "function one() { return 1 }\nfunction add(v) { return v + one() }",
+        "// A function for tests.\nconst add = (v) => v + one();\nfunction one() { return 1 }",
+        "function one() { return 1 }\nfunction (v) { return v + one() }",
+        "function one() { return 1 }\n(function (v) { return v + one() })",
+        "const lib = {};\nlib.one = () => 1;\nfunction add(v) { return v + lib.one() }",
+        "function main(v) { return v + 1 }\nfunction unused() {}",
+    ] {
+        assert_eq!(call(code, "null", "[1]").as_deref(), Ok("2"), "{code}");
+    }
+}
+
+#[test]
 fn a_failure_names_its_cause() {
     for (code, cause) in [
         ("function (v) {\n return [; }", "SyntaxError"),
         ("function (v) {\n return v.a.b; }", "(line 2)"),
+        ("const A = 1;\nfunction f(v) {\n return v.a.b; }", "(line 3)"),
+        ("const A = 1;\nfunction (v) {\n return [; }", "(line 3)"),
+        ("function f() {}\nfunction g() {}", "`main`; the script has f, g"),
         ("42", "not a function"),
         ("function f() { return f() + 1; }", "stack"),
         ("() => { const all = []; for (;;) all.push(new Uint8Array(8 << 20)); }", "128 MiB of memory"),
