@@ -2,8 +2,10 @@
 
 use crate::{client::Client, content::Content};
 use rondel_buckets::{Bucket, InvalidProp, Props, PropsChange};
-use rondel_core::env::BoxFuture;
-use std::{collections::BTreeMap, fmt, panic::AssertUnwindSafe, panic::catch_unwind, sync::Arc};
+use rondel_core::{env::BoxFuture, request::RequestError};
+use std::{
+    collections::BTreeMap, fmt, panic::AssertUnwindSafe, panic::catch_unwind, sync::Arc, time::Instant,
+};
 
 type Before = Arc<dyn Fn(&Bucket, &[u8], Content) -> Result<Content, String> + Send + Sync>;
 type After = Arc<dyn Fn(&Bucket, &[u8], &Content) + Send + Sync>;
@@ -24,6 +26,35 @@ pub trait ScriptHooks: Send + Sync + 'static {
 
     /// Runs a post-commit hook.
     fn post_commit(&self, name: &str, write: HookedWrite) -> BoxFuture;
+
+    /// Checks that a hook's script is stored and compiles.
+    fn verify(&self, _name: &str, _client: &Client) -> BoxFuture<Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Waits until the backlog of post-commit calls has room for a write of this size. The room is reserved until the
+    /// result is dropped.
+    fn reserve_post_commit(&self, _bucket: &Bucket, _bytes: usize) -> BoxFuture<Box<dyn Send>> {
+        Box::pin(async { Box::new(()) as Box<dyn Send> })
+    }
+}
+
+/// The post-commit calls that are due if a write succeeds.
+pub(crate) struct PendingPostCommit {
+    props: Arc<Props>,
+    pub(crate) write: HookedWrite,
+    reservation: Option<Box<dyn Send>>,
+}
+
+impl PendingPostCommit {
+    /// Runs the hooks in the background.
+    pub(crate) fn spawn(self) {
+        let Self { props, write, reservation } = self;
+        write.client.env.clone().spawn("post-commit", async move {
+            write.client.run_post_commit(&props, &write.bucket, &write.key, &write.content).await;
+            drop(reservation);
+        });
+    }
 }
 
 /// The write for which a script hook runs.
@@ -169,14 +200,41 @@ impl Client {
         Ok(content)
     }
 
-    /// Runs the post-commit hooks.
-    pub(crate) async fn run_post_commit(
+    /// Checks that the script of a hook is stored and compiles. Hooks that are no scripts pass.
+    ///
+    /// # Errors
+    /// The reason why the script can't run.
+    pub async fn verify_script(&self, name: &str) -> Result<(), String> {
+        match self.config.hooks.script(name) {
+            Some(scripts) => scripts.verify(name, self).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits for room in the backlog of post-commit scripts. This precedes the write, so that a timeout leaves no write
+    /// without its calls.
+    pub(crate) async fn prepare_post_commit(
         &self,
-        props: &Props,
+        props: &Arc<Props>,
         bucket: &Bucket,
         key: &[u8],
         content: &Content,
-    ) {
+        deadline: Instant,
+    ) -> Result<Box<PendingPostCommit>, RequestError> {
+        let scripts = props.postcommit.iter().find_map(|name| self.config.hooks.script(&name.to_string()));
+        let mut reservation = None;
+        if let Some(scripts) = scripts {
+            let reserved =
+                self.env.timeout_at(deadline, scripts.reserve_post_commit(bucket, content.bytes())).await;
+            reservation = Some(reserved.map_err(|_| RequestError::Overloaded)?);
+        }
+
+        let write = self.hooked(bucket, key, content.clone());
+        Ok(Box::new(PendingPostCommit { props: props.clone(), write, reservation }))
+    }
+
+    /// Runs the post-commit hooks.
+    async fn run_post_commit(&self, props: &Props, bucket: &Bucket, key: &[u8], content: &Content) {
         let hooks = &self.config.hooks;
         for name in props.postcommit.iter().map(ToString::to_string) {
             let hook = hooks.after.get(&name);

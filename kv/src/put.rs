@@ -19,7 +19,7 @@ use rondel_core::{
     proto::{Msg, id::RequestId},
     request::{Need, Options, RequestError},
 };
-use std::{sync::Arc, time::Duration};
+use std::time::{Duration, Instant};
 
 /// Options of a put. Unset options default to the bucket's properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -127,6 +127,13 @@ impl Client {
         }
         let request_id = asked.request_id.unwrap_or_else(|| nameless(self.service.new_request_id()));
         let deadline = self.deadline(asked.timeout);
+        let mut post_commit = None;
+        if !props.postcommit.is_empty() {
+            let pending =
+                Box::pin(self.prepare_post_commit(&props, bucket, &key, &content, deadline)).await?;
+            let is_repeated = Box::pin(self.is_repeated(bucket, &key, asked.request_id, deadline)).await;
+            post_commit = (!is_repeated).then_some(pending);
+        }
         if asked.condition != Condition::Always {
             Box::pin(self.try_condition(bucket, &key, &asked, request_id)).await?;
         }
@@ -136,7 +143,6 @@ impl Client {
             frees_room: content.tombstone,
             ..Writes { timeout: Some(self.left(deadline)), ..Writes::from(&asked) }.of_core(&props)?
         };
-        let told = (!props.postcommit.is_empty()).then(|| content.clone());
         let put = Put {
             context: asked.context.vector,
             seen: asked.context.seen,
@@ -147,7 +153,14 @@ impl Client {
             siblings_max: self.config.limits.siblings_max,
             object_bytes_max,
         };
-        let object = match self.service.update(row, put).options(options).await {
+        let reply = self.service.update(row, put).options(options).await;
+        let is_stored =
+            matches!(reply, Ok(PutReply::Done | PutReply::Object(_)) | Err(RequestError::Repeated));
+        if let Some(post_commit) = post_commit.filter(|_| is_stored) {
+            post_commit.spawn();
+        }
+
+        let object = match reply {
             Ok(PutReply::Done) => None,
             Ok(PutReply::Object(object)) => {
                 Some(Fetched::of(&Msg::new(&object), self.now_ms(), props.keeps_siblings(), false))
@@ -164,18 +177,7 @@ impl Client {
             }
             Err(error) => return Err(error.into()),
         };
-        if let Some(content) = told {
-            self.spawn_post_commit(props, bucket, key.clone(), content);
-        }
         Ok(Stored { key, object })
-    }
-
-    /// Runs the post-commit hooks in the background.
-    pub(crate) fn spawn_post_commit(&self, props: Arc<Props>, bucket: &Bucket, key: Bytes, content: Content) {
-        let (client, bucket) = (self.clone(), bucket.clone());
-        self.env.spawn("post-commit", async move {
-            client.run_post_commit(&props, &bucket, &key, &content).await;
-        });
     }
 
     /// Whether a put would replace all siblings of an object with a value no larger than the largest, according to a read.
@@ -202,6 +204,20 @@ impl Client {
             // A context that is ahead of the object would enlarge its version vector.
             replaces_all && stored.context.covers(context) && content.bytes() <= stored_bytes
         }))
+    }
+
+    /// Whether the key holds the write of an earlier attempt. The reply to a repeated request may equal the first, so only a
+    /// read can tell. A failed read says no and leaves time for the write, whose quorum may be lower.
+    async fn is_repeated(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        request_id: Option<RequestId>,
+        deadline: Instant,
+    ) -> bool {
+        let Some(request_id) = request_id else { return false };
+        let get = GetOptions { head: true, timeout: Some(self.left(deadline) / 2), ..GetOptions::default() };
+        self.read(bucket, key, &get).await.is_ok_and(|read| read.has_request(request_id))
     }
 
     /// Sets the expiry time of a value that has none.
