@@ -3,27 +3,35 @@
 //! A script is an object whose key is its hash, and a hook's name contains that hash. So all nodes run the same code,
 //! backups and links carry it like other data, and only a change of the bucket's properties changes a hook.
 
+mod failures;
+mod writes;
+
+pub use failures::HookFailure;
+
 use crate::{
     json::{self, quoted},
     object::{ObjectJson, apply_changes},
-    workers::{Invocation, Scripts},
+    workers::{HOOK_BUDGET, Invocation, Scripts},
 };
 use blake3::Hash;
+use bytes::Bytes;
 use rondel_core::env::BoxFuture;
 use rondel_kv::{
-    Bucket, Client, Content, DeleteOptions, GetOptions, HookedWrite, PropsChange, PutOptions, SCRIPT_PREFIX,
-    ScriptHooks,
+    Bucket, Client, Content, DEFAULT_TYPE, GetOptions, HookName, HookedWrite, InvalidProp, Props,
+    PropsChange, PropsError, SCRIPT_PREFIX, ScriptHooks,
 };
-use rondel_script::{CODE_BYTES_MAX, Function};
+use rondel_script::{CODE_BYTES_MAX, Engine, Function, Request};
+use rondel_search::scheduler::Shares;
 use serde_json::Value;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     str::FromStr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 use tokio::sync::Semaphore;
+use writes::ReturnedWrite;
 
 /// The bucket of the default type that holds the scripts of hooks.
 pub const SCRIPT_BUCKET: &str = "rondel-scripts";
@@ -31,12 +39,58 @@ const CACHED_MAX: usize = 32;
 /// The largest value, with its metadata, that a hook is called for, and the largest result.
 const VALUE_BYTES_MAX: usize = 4 << 20;
 const RESULT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
-/// How long a hook may take, including its wait for a worker.
+/// How long a pre-commit hook may take, including its wait for a worker.
 const HOOK_DEADLINE: Duration = Duration::from_secs(30);
-/// The most KiB of writes whose post-commit hooks wait to run. Each write counts at least 4 KiB.
-const BACKLOG_KIB_MAX: usize = 64 << 10;
-/// The most writes that a post-commit hook may return.
-const WRITES_MAX: usize = 16;
+/// The most writes whose post-commit hooks have not ended, and their KiB. Further writers wait.
+const BACKLOG_WRITES_MAX: usize = 4_096;
+const BACKLOG_KIB_MAX: u32 = 64 << 10;
+/// One bucket's share of the backlog. Its pre-commit calls queue behind these, and must still meet [`HOOK_DEADLINE`].
+const BACKLOG_WRITES_PER_BUCKET_MAX: usize = 256;
+
+/// When a hook runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HookStage {
+    /// Before the write.
+    PreCommit,
+    /// After the write.
+    PostCommit,
+}
+
+impl HookStage {
+    /// Both stages, in the order in which they run.
+    pub const ALL: [Self; 2] = [Self::PreCommit, Self::PostCommit];
+
+    /// Returns the name of the bucket property that lists the hooks of this stage.
+    #[must_use]
+    pub fn property(self) -> &'static str {
+        match self {
+            Self::PreCommit => "precommit",
+            Self::PostCommit => "postcommit",
+        }
+    }
+
+    /// Returns the hooks of this stage.
+    #[must_use]
+    pub fn hooks(self, props: &Props) -> &[HookName] {
+        match self {
+            Self::PreCommit => &props.precommit,
+            Self::PostCommit => &props.postcommit,
+        }
+    }
+
+    fn has_hook(self, props: &Props, name: &str) -> bool {
+        self.hooks(props).iter().any(|hook| hook.to_string() == name)
+    }
+}
+
+impl fmt::Display for HookStage {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::PreCommit => "pre-commit",
+            Self::PostCommit => "post-commit",
+        })
+    }
+}
 
 /// The name by which bucket properties refer to a script: `script:LABEL@HASH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,22 +136,87 @@ impl FromStr for ScriptName {
 /// Whether a change sets a property, `precommit` or `postcommit`, to hooks of which one is a script.
 #[must_use]
 pub fn names_script(change: &PropsChange, property: &str) -> bool {
+    !named_scripts(change, property).is_empty()
+}
+
+fn named_scripts(change: &PropsChange, property: &str) -> Vec<String> {
     let change = change.to_json();
     let hooks = change[property].as_array().map_or(std::slice::from_ref(&change[property]), Vec::as_slice);
-    hooks.iter().any(|hook| {
-        let module = hook["mod"].as_str().map(|module| format!("{module}:"));
-        [hook.as_str(), hook["name"].as_str(), module.as_deref()]
-            .into_iter()
-            .flatten()
-            .any(|name| name.starts_with(SCRIPT_PREFIX))
-    })
+    let names = hooks.iter().flat_map(|hook| {
+        let function = hook["fun"].as_str().unwrap_or_default();
+        let qualified = hook["mod"].as_str().map(|module| format!("{module}:{function}"));
+        [hook.as_str().or(hook["name"].as_str()).map(str::to_owned), qualified]
+    });
+    names.flatten().filter(|name| name.starts_with(SCRIPT_PREFIX)).collect()
+}
+
+/// Checks that the scripts that a client's change adds to the `current` properties can run. Restores and links skip this
+/// check, since their scripts may arrive after the properties.
+///
+/// # Errors
+/// [`PropsError::Invalid`].
+pub async fn check_new_hooks(
+    client: &Client,
+    current: &Props,
+    change: &PropsChange,
+) -> Result<(), PropsError> {
+    let holds_crdts = current.datatype.is_some() || change.to_json()["datatype"].is_string();
+    for stage in HookStage::ALL {
+        let mut names = BTreeSet::from_iter(named_scripts(change, stage.property()));
+        names.retain(|name| !stage.has_hook(current, name));
+
+        for name in names {
+            let outcome = match holds_crdts {
+                true => Err("hooks do not run in a bucket type with a `datatype`".into()),
+                false => client.verify_script(&name).await,
+            };
+            if let Err(why) = outcome {
+                let why = format!("names {}: {why}", quoted(name));
+                return Err(PropsError::Invalid(vec![InvalidProp { name: stage.property().into(), why }]));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Calls a hook in this process, and writes nothing. Returns the object that a pre-commit hook would store, or the writes
+/// of a post-commit hook.
+///
+/// # Errors
+/// The inner error is a rejection of the write, and the outer one a failure of the hook.
+pub fn dry_run_hook(
+    stage: HookStage,
+    code: Vec<u8>,
+    bucket: &Bucket,
+    key: &[u8],
+    content: &Content,
+    now_ms: u64,
+) -> Result<Result<Value, String>, String> {
+    check_size(content)?;
+    let name: [&[u8]; 3] = [bucket.kind(), bucket.name(), key];
+    let response = Engine::default().answer(Request {
+        function: Some(Function { code, arg: "null".into() }),
+        now_ms,
+        budget: HOOK_BUDGET,
+        calls: vec![json::encode(&[ObjectJson::written(name, content)])],
+    });
+    let result = response.error.map_or_else(|| parse_result(&response.results), Err)?;
+
+    match stage {
+        HookStage::PreCommit => Ok(verdict(name, content, &result)?
+            .map(|content| serde_json::json!(ObjectJson::written(name, &content)))),
+        HookStage::PostCommit => ReturnedWrite::parse_all(&result).map(|_| Ok(result)),
+    }
 }
 
 #[derive(Clone)]
 struct HookRunner {
     scripts: Scripts,
     cache: Arc<Mutex<BTreeMap<[u8; 32], Arc<Function>>>>,
-    backlog: Arc<Semaphore>,
+    backlog_writes: Arc<Shares<Bucket>>,
+    backlog_kib: Arc<Semaphore>,
+    /// Serializes the writes of post-commit hooks to each key, which would otherwise become siblings.
+    key_locks: Arc<Shares<(Bucket, Bytes)>>,
 }
 
 impl Scripts {
@@ -107,7 +226,9 @@ impl Scripts {
         HookRunner {
             scripts: self.clone(),
             cache: Arc::default(),
-            backlog: Arc::new(Semaphore::new(BACKLOG_KIB_MAX)),
+            backlog_writes: Arc::new(Shares::new(BACKLOG_WRITES_MAX, BACKLOG_WRITES_PER_BUCKET_MAX)),
+            backlog_kib: Arc::new(Semaphore::new(BACKLOG_KIB_MAX as usize)),
+            key_locks: Arc::new(Shares::new(Semaphore::MAX_PERMITS, 1)),
         }
     }
 }
@@ -121,13 +242,19 @@ impl ScriptHooks for HookRunner {
     fn pre_commit(&self, name: &str, write: HookedWrite) -> BoxFuture<Result<Content, String>> {
         let (runner, name) = (self.clone(), name.to_owned());
         Box::pin(async move {
-            let metrics = runner.scripts.metrics();
-            if write.content.bytes() > VALUE_BYTES_MAX {
-                metrics.hooks_rejected.increment(1);
-                return Err(too_large(&write.content));
+            if is_exempt(HookStage::PreCommit, &name, &write) {
+                return Ok(write.content);
             }
-            let verdict = runner.call(&name, &write).await.and_then(|result| verdict(write, &result));
-            let verdict = verdict.inspect_err(|why| runner.note_failure("pre-commit", &name, why))?;
+            let metrics = runner.scripts.metrics();
+            check_size(&write.content).inspect_err(|_| metrics.hooks_rejected.increment(1))?;
+
+            let result = runner.scripts.env().timeout(HOOK_DEADLINE, runner.call(&name, &write)).await;
+            let verdict = result
+                .unwrap_or_else(|_| Err("too many writes wait for it".into()))
+                .and_then(|result| verdict(name_of(&write), &write.content, &result))
+                .inspect_err(|why| {
+                    failures::report(&runner.scripts, HookStage::PreCommit, &name, &write, why)
+                })?;
             if verdict.is_ok() { &metrics.hooks_ok } else { &metrics.hooks_rejected }.increment(1);
             verdict
         })
@@ -136,54 +263,97 @@ impl ScriptHooks for HookRunner {
     fn post_commit(&self, name: &str, write: HookedWrite) -> BoxFuture {
         let (runner, name) = (self.clone(), name.to_owned());
         Box::pin(async move {
-            let run = async {
-                if write.content.bytes() > VALUE_BYTES_MAX {
-                    return Err(too_large(&write.content));
-                }
-                let kib = u32::try_from(4 + (write.content.bytes() >> 10)).unwrap_or(u32::MAX);
-                let _place = runner
-                    .backlog
-                    .try_acquire_many(kib)
-                    .map_err(|_| "too many calls wait; one was skipped")?;
-                let result = runner.call(&name, &write).await?;
-                perform_writes(&write.client, &result).await
-            };
-            match run.await {
-                Ok(()) => runner.scripts.metrics().hooks_ok.increment(1),
-                Err(why) => runner.note_failure("post-commit", &name, &why),
+            if is_exempt(HookStage::PostCommit, &name, &write) {
+                return;
             }
+            match runner.run_post_commit(&name, &write).await {
+                Ok(()) => runner.scripts.metrics().hooks_ok.increment(1),
+                Err(why) => failures::report(&runner.scripts, HookStage::PostCommit, &name, &write, &why),
+            }
+        })
+    }
+
+    fn verify(&self, name: &str, client: &Client) -> BoxFuture<Result<(), String>> {
+        let runner = self.clone();
+        let client = client.clone();
+        let name = self.check(name).and_then(|()| name.parse::<ScriptName>());
+        Box::pin(async move {
+            let name = name?;
+            // This node may have cached a script that has been deleted since, and that other nodes can't load.
+            let function = runner.fetch(&name, &client).await?;
+
+            let invocation = Invocation::of_hook(name.hash, &[], function, runner.scripts.env().unix_ms());
+            runner.scripts.call(&invocation, Vec::new()).await.map(drop).map_err(|error| error.why)
+        })
+    }
+
+    fn reserve_post_commit(&self, bucket: &Bucket, bytes: usize) -> BoxFuture<Box<dyn Send>> {
+        let runner = self.clone();
+        let bucket = bucket.clone();
+        let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).min(BACKLOG_KIB_MAX);
+        Box::pin(async move {
+            let place = runner.backlog_writes.acquire(bucket).await;
+            let memory = runner.backlog_kib.acquire_many_owned(kib).await;
+            Box::new((place, memory)) as Box<dyn Send>
         })
     }
 }
 
-fn too_large(content: &Content) -> String {
-    format!("the value has {} bytes; at most {VALUE_BYTES_MAX} are passed to a script", content.bytes())
+/// Whether the write is to [`SCRIPT_BUCKET`], and the hook is the default type's. It could block its own correction.
+fn is_exempt(stage: HookStage, name: &str, write: &HookedWrite) -> bool {
+    write.bucket.kind() == DEFAULT_TYPE
+        && write.bucket.name() == SCRIPT_BUCKET
+        && write.client.buckets().type_props(DEFAULT_TYPE).is_ok_and(|props| stage.has_hook(&props, name))
 }
 
-fn json_of(write: &HookedWrite) -> ObjectJson<'_> {
-    ObjectJson::written([write.bucket.kind(), write.bucket.name(), &write.key], &write.content)
+fn check_size(content: &Content) -> Result<(), String> {
+    match content.bytes() {
+        ..=VALUE_BYTES_MAX => Ok(()),
+        bytes => {
+            Err(format!("the value has {bytes} bytes; at most {VALUE_BYTES_MAX} are passed to a script"))
+        }
+    }
+}
+
+fn name_of(write: &HookedWrite) -> [&[u8]; 3] {
+    [write.bucket.kind(), write.bucket.name(), &write.key]
+}
+
+fn parse_result(results: &[Vec<u8>]) -> Result<Value, String> {
+    let result = results.first().filter(|result| result.len() <= RESULT_BYTES_MAX);
+    let result = result.ok_or_else(|| format!("its result has more than {RESULT_BYTES_MAX} bytes"))?;
+    json::check_tree_size([&result[..]])?;
+    serde_json::from_slice(result).map_err(|error| format!("its result is not JSON: {error}"))
 }
 
 impl HookRunner {
-    async fn call(&self, name: &str, write: &HookedWrite) -> Result<Value, String> {
-        let (name, env) = (name.parse::<ScriptName>()?, self.scripts.env());
-        let call = async {
-            let function = self.load(&name, &write.client).await?;
-            let invocation = Invocation::of_hook(name.hash, &write.bucket.prefix(), function, env.unix_ms());
-            let results = self.scripts.call(&invocation, vec![json::encode(&[json_of(write)])]).await;
-            results.map_err(|error| error.why)
-        };
-        let results = env.timeout(HOOK_DEADLINE, call).await.map_err(|_| "too many writes wait for it")??;
-        let result = results.first().filter(|result| result.len() <= RESULT_BYTES_MAX);
-        let result = result.ok_or_else(|| format!("its result has more than {RESULT_BYTES_MAX} bytes"))?;
-        json::check_tree_size([&result[..]])?;
-        serde_json::from_slice(result).map_err(|error| format!("its result is not JSON: {error}"))
+    async fn run_post_commit(&self, name: &str, write: &HookedWrite) -> Result<(), String> {
+        check_size(&write.content)?;
+        let writes = ReturnedWrite::parse_all(&self.call(name, write).await?)?;
+
+        for returned in writes {
+            let _lock = self.key_locks.acquire((returned.bucket.clone(), returned.key.clone())).await;
+            returned.perform(&write.client, self.scripts.env()).await?;
+        }
+        Ok(())
     }
 
-    async fn load(&self, name: &ScriptName, client: &Client) -> Result<Arc<Function>, String> {
-        if let Some(function) = self.cached().get(name.hash.as_bytes()) {
-            return Ok(function.clone());
-        }
+    async fn call(&self, name: &str, write: &HookedWrite) -> Result<Value, String> {
+        let name = name.parse::<ScriptName>()?;
+        let cached = self.cached().get(name.hash.as_bytes()).cloned();
+        let function = match cached {
+            Some(function) => function,
+            None => self.fetch(&name, &write.client).await?,
+        };
+
+        let invocation =
+            Invocation::of_hook(name.hash, &write.bucket.prefix(), function, self.scripts.env().unix_ms());
+        let arguments = json::encode(&[ObjectJson::written(name_of(write), &write.content)]);
+        parse_result(&self.scripts.call(&invocation, vec![arguments]).await.map_err(|error| error.why)?)
+    }
+
+    /// Reads a script from the store, and caches it.
+    async fn fetch(&self, name: &ScriptName, client: &Client) -> Result<Arc<Function>, String> {
         let bucket = Bucket::new(SCRIPT_BUCKET).map_err(|error| error.to_string())?;
         let found = client.get(&bucket, name.key().as_bytes(), GetOptions::default()).await;
         let found = found.map_err(|error| format!("its script can't be read: {error}"))?;
@@ -202,44 +372,10 @@ impl HookRunner {
     fn cached(&self) -> MutexGuard<'_, BTreeMap<[u8; 32], Arc<Function>>> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    /// Counts a failure. The report leaves out the script's own message, which may quote a stored value.
-    fn note_failure(&self, kind: &str, name: &str, why: &str) {
-        self.scripts.metrics().hooks_failed.increment(1);
-        tracing::debug!(name, why, "a {kind} hook has failed");
-        let cause = reported_cause(why);
-        self.scripts.note_trouble(format!("the {kind} hook {} has failed: {cause}", quoted(name)));
-    }
-}
-
-/// Returns a fixed text for a failure. A script can throw any message, so no part of `why` itself is safe to show.
-fn reported_cause(why: &str) -> &'static str {
-    const CAUSES: &[&str] = &[
-        "RangeError",
-        "ReferenceError",
-        "SyntaxError",
-        "TypeError",
-        "a node cannot start a worker process",
-        "a node runs no scripts",
-        "it must return nothing, or a list",
-        "it must return the object",
-        "it writes to a bucket that has a post-commit script too, which could loop",
-        "its result is not JSON",
-        "its script can't be read",
-        "its script is not stored; run `rondel hook upload` again",
-        "one of its writes has failed",
-        "the function exceeded its limit",
-        "the function's worker process did not respond",
-        "the function's worker process has ended",
-        "too many calls wait; one was skipped",
-        "too many writes wait for it",
-    ];
-    let known = CAUSES.iter().copied().find(|cause| why.starts_with(cause));
-    known.unwrap_or("it threw an exception, or its input or result is invalid")
 }
 
 /// Interprets a pre-commit hook's result. The inner error is a rejection, and the outer one a mistake of the hook.
-fn verdict(write: HookedWrite, result: &Value) -> Result<Result<Content, String>, String> {
+fn verdict(name: [&[u8]; 3], content: &Content, result: &Value) -> Result<Result<Content, String>, String> {
     if result == "fail" {
         return Ok(Err("it returned \"fail\"".into()));
     }
@@ -257,53 +393,10 @@ fn verdict(write: HookedWrite, result: &Value) -> Result<Result<Content, String>
             quoted(result)
         ));
     }
-    let (before, mut content) = (serde_json::json!(json_of(&write)), write.content);
+    let before = serde_json::json!(ObjectJson::written(name, content));
+    let mut content = content.clone();
     if !content.tombstone {
         apply_changes(&mut content, &before, result)?;
     }
     Ok(Ok(content))
-}
-
-/// Performs the writes that a post-commit hook has returned. Each replaces what its key holds.
-async fn perform_writes(client: &Client, result: &Value) -> Result<(), String> {
-    let writes = if result.is_null() { Some(&[][..]) } else { result.as_array().map(Vec::as_slice) };
-    let writes = writes.filter(|writes| writes.len() <= WRITES_MAX);
-    for write in
-        writes.ok_or_else(|| format!("it must return nothing, or a list of at most {WRITES_MAX} writes"))?
-    {
-        let (bucket, key) =
-            (json::bucket(&write["bucket"], write.get("bucket_type"))?, json::bytes(&write["key"])?);
-        let failed = |error: &dyn fmt::Display| format!("one of its writes has failed: {error}");
-        let props = client.buckets().props(&bucket).map_err(|error| failed(&error))?;
-        if props.postcommit.iter().any(|hook| hook.to_string().starts_with(SCRIPT_PREFIX)) {
-            return Err("it writes to a bucket that has a post-commit script too, which could loop".into());
-        }
-        if write["delete"] == true {
-            client.delete(&bucket, &key, DeleteOptions::default()).await.map_err(|error| failed(&error))?;
-            continue;
-        }
-        let media_type = write["content-type"].as_str().unwrap_or("application/json");
-        let value = json::bytes(&write["data"])?.into();
-        let content = Content { value, content_type: Some(media_type.into()), ..Content::default() };
-        let head = GetOptions { head: true, ..GetOptions::default() };
-        let found = client.get(&bucket, &key, head).await.map_err(|error| failed(&error))?;
-        let options = PutOptions {
-            context: found.map(|found| found.context).unwrap_or_default(),
-            ..PutOptions::default()
-        };
-        client.put(&bucket, Some(&key), content, options).await.map_err(|error| failed(&error))?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failure_report_has_no_thrown_text_and_no_control_characters() {
-        assert!(!reported_cause("invalid card 4111").contains("4111"));
-        assert_eq!(reported_cause("TypeError 4111"), "TypeError");
-        assert_eq!(quoted("a\n\x1b"), r"`a\n\u{1b}`");
-    }
 }

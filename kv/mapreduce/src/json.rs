@@ -211,9 +211,9 @@ pub(crate) fn raw(json: Option<&str>) -> Option<&RawValue> {
     serde_json::from_str(json?).ok()
 }
 
-/// Whether a value stands for a missing object.
+/// Whether a value stands for a missing object. A user's data may have a field `not_found` too.
 pub(crate) fn is_not_found(value: &RawValue) -> bool {
-    value.get().starts_with(r#"{"not_found":"#)
+    value.get().starts_with(r#"{"not_found":{"bucket":"#)
 }
 
 /// Names a bucket in a message.

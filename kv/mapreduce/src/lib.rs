@@ -13,14 +13,18 @@ mod json;
 mod key_filter;
 mod map;
 mod metrics;
+mod number;
 mod object;
+mod order;
 mod permissions;
 mod phases;
 mod reduce;
 mod workers;
 
 pub use error::JobError;
-pub use hooks::{SCRIPT_BUCKET, ScriptName, names_script};
+pub use hooks::{
+    HookFailure, HookStage, SCRIPT_BUCKET, ScriptName, check_new_hooks, dry_run_hook, names_script,
+};
 pub use job::{JOB_BYTES_MAX, Job};
 pub use jobs::{JobId, JobStatus, Jobs};
 pub use workers::{Launcher, Scripts, Worker};

@@ -264,7 +264,9 @@ impl Subject {
         match function {
             MapFunction::ValueList => json::elements(value).map(<[u8]>::to_vec),
             MapFunction::Field => {
-                field(value, path(arg)).map_err(|error| format!("the value is not JSON: {error}"))
+                let found =
+                    arg.as_str().map_or_else(|| field(value, path(arg)), |name| dotted_field(value, name));
+                found.map_err(|error| format!("the value is not JSON: {error}"))
             }
             _ => Ok(json::encode(&Text(value))),
         }
@@ -307,10 +309,47 @@ fn field(document: &[u8], path: &[Value]) -> serde_json::Result<Vec<u8>> {
     Ok(value.get().into())
 }
 
+/// Returns the values of a field that is named as in search: `a.b` is the field of that name, or else `b` in `a` or in
+/// each element of `a`.
+fn dotted_field(document: &[u8], name: &str) -> serde_json::Result<Vec<u8>> {
+    let mut found = Values::default();
+    let mut pending = vec![(serde_json::from_slice::<&RawValue>(document)?, name)];
+    while let Some((value, rest)) = pending.pop() {
+        checkpoint();
+        if value.get().starts_with('[') && rest.len() < name.len() {
+            let elements: Vec<&RawValue> = serde_json::from_str(value.get())?;
+            let objects = elements.into_iter().filter(|element| element.get().starts_with('{'));
+            pending.extend(objects.rev().map(|object| (object, rest)));
+        } else if value.get().starts_with('{') {
+            let fields: BTreeMap<String, &RawValue> = serde_json::from_str(value.get())?;
+            let parents = fields.iter().filter_map(|(parent, inner)| {
+                Some((*inner, rest.strip_prefix(parent.as_str())?.strip_prefix('.')?))
+            });
+            match fields.get(rest) {
+                Some(field) => found.extend(field.get().as_bytes()),
+                None => pending.extend(parents),
+            }
+        }
+    }
+    Ok(found.elements().to_vec())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use rondel_core::proto::Schema as _;
+
+    #[test]
+    fn a_dotted_name_finds_a_literal_field_or_nested_ones() {
+        for (document, expected) in [
+            (r#"{"a.b":1,"a":{"b":2}}"#, "1"),
+            (r#"{"a":{"b":[2]}}"#, "[2]"),
+            (r#"{"a":[{"b":1},7,{"b":2}]}"#, "1,2"),
+            (r#"{"a":1,"b":2}"#, ""),
+        ] {
+            assert_eq!(dotted_field(document.as_bytes(), "a.b").unwrap(), expected.as_bytes(), "{document}");
+        }
+    }
 
     /// Core refuses a stage whose shape differs between two nodes, but it does not see the data that goes with each key. So
     /// a change of that data needs a new id for the stage.

@@ -7,7 +7,7 @@ use crate::{
     json::{Key, Values, quoted},
     map::{Map, MapFunction},
     permissions::UsedPermissions,
-    reduce::Reducer,
+    reduce::{BuiltInReduce, Reducer},
     workers::Invocation,
 };
 use futures_util::{
@@ -70,13 +70,18 @@ impl Execution {
         if phases.is_empty() {
             flow = self.outputs(0, true, flow.map_ok(Page::into_values).boxed());
         }
+        let mut follows_field = false;
         // No input is read before all functions have compiled, since the streams are lazy.
         for (number, Phase { work, arg, keep }) in (0..).zip(phases) {
+            let is_field = matches!(work, Work::Map(MapFunction::Field));
             let outputs = match work {
                 Work::Map(function) => self.map(number, function, arg, flow),
                 Work::MapScript(source) => {
                     let (code, _) = self.compile(number, source, &arg).await?;
                     self.map(number, MapFunction::Script(code), arg, flow)
+                }
+                Work::Reduce(BuiltInReduce::CountInputs) if follows_field => {
+                    self.reduce(number, Reducer::built_in(BuiltInReduce::CountFields), flow)
                 }
                 Work::Reduce(function) => self.reduce(number, Reducer::built_in(function), flow),
                 Work::ReduceScript(source) => {
@@ -87,6 +92,7 @@ impl Execution {
                 }
             };
             flow = self.outputs(number, keep, outputs);
+            follows_field = is_field;
         }
         flow.try_for_each(|_| ready(Ok(()))).await
     }

@@ -2,12 +2,13 @@
 
 use crate::{
     json::{self, Key, Values, is_not_found, quoted},
+    number::{Number, Sum, unquoted},
+    order::sorted,
     workers::{Invocation, Scripts},
 };
 use rondel_search::scheduler::{ClientId, Scheduler, sampled_checkpoint};
-use serde::{Serialize, Serializer, ser::Error as _};
-use serde_json::{Value, value::RawValue};
-use std::{cmp::Ordering, collections::BTreeMap, mem};
+use serde_json::value::RawValue;
+use std::{collections::BTreeMap, mem};
 
 /// A script is called once it has this many bytes of new inputs, and at least as many as its last result had.
 const BATCH_BYTES: usize = 2 << 20;
@@ -24,6 +25,8 @@ pub(crate) enum BuiltInReduce {
     Sum,
     PlistSum,
     CountInputs,
+    /// `reduce_count_inputs` after `map_field`, whose integers are data and not earlier counts.
+    CountFields,
 }
 
 impl BuiltInReduce {
@@ -151,16 +154,16 @@ impl Fold {
             sampled_checkpoint();
             match self.function {
                 // As in Riak, an integer is an earlier count.
-                BuiltInReduce::CountInputs => self.sum.add_integer(input.get().parse().unwrap_or(1))?,
+                BuiltInReduce::CountInputs => self.sum.add_integer(input.get().parse().unwrap_or(1)),
                 _ if is_not_found(input) => {}
+                BuiltInReduce::CountFields => self.sum.add_integer(1),
                 BuiltInReduce::Identity => {
                     Key { data: None, ..Key::parse(&json::parse(input)?)? }.append_to(&mut outputs);
                 }
                 BuiltInReduce::StringToInteger => {
-                    let digits =
-                        serde_json::from_str::<String>(input.get()).unwrap_or_else(|_| input.get().into());
-                    let number = digits.trim().parse::<i128>();
-                    outputs.push(&number.map_err(|_| format!("{} is not an integer", quoted(input)))?);
+                    let integer = Number::parse(&unquoted(input)).and_then(|number| number.integer);
+                    let integer = integer.ok_or_else(|| format!("{} is not an integer", quoted(input)))?;
+                    outputs.extend(integer.to_string().as_bytes());
                 }
                 BuiltInReduce::PlistSum => self.add_pairs(input)?,
                 _ => self.sum.add(input)?,
@@ -179,13 +182,14 @@ impl Fold {
         for (name, number) in pairs {
             sampled_checkpoint();
             let bytes = &mut self.reduced_bytes;
-            self.sums
-                .entry(name)
-                .or_insert_with_key(|name| {
-                    *bytes += name.len() + size_of::<Sum>();
-                    Sum::default()
-                })
-                .add(number)?;
+            let sum = self.sums.entry(name).or_insert_with_key(|name| {
+                *bytes += name.len() + size_of::<Sum>();
+                Sum::default()
+            });
+
+            let bytes_before = sum.heap_bytes();
+            sum.add(number)?;
+            *bytes += sum.heap_bytes().saturating_sub(bytes_before);
         }
         check_size(self.reduced_bytes)
     }
@@ -194,95 +198,15 @@ impl Fold {
         let result = match self.function {
             BuiltInReduce::Sort => return sorted(&self.held, false),
             BuiltInReduce::SetUnion => return sorted(&self.held, true),
-            BuiltInReduce::Sum | BuiltInReduce::CountInputs => serde_json::to_vec(&self.sum),
+            BuiltInReduce::Sum | BuiltInReduce::CountInputs | BuiltInReduce::CountFields => {
+                serde_json::to_vec(&self.sum)
+            }
             BuiltInReduce::PlistSum if !self.sums.is_empty() => serde_json::to_vec(&self.sums),
             _ => Ok(Vec::new()),
         };
         let mut outputs = Values::default();
         outputs.extend(&result.map_err(|error| error.to_string())?);
         Ok(outputs)
-    }
-}
-
-/// A sum that is exact while all its terms are integers.
-#[derive(Default)]
-struct Sum {
-    integers: i128,
-    floats: Option<f64>,
-}
-
-impl Sum {
-    fn add(&mut self, number: &RawValue) -> Result<(), String> {
-        if let Ok(integer) = number.get().parse() {
-            return self.add_integer(integer);
-        }
-        let float = number.get().parse::<f64>().map_err(|_| {
-            format!("{} is not a number; `reduce_string_to_integer` converts text", quoted(number))
-        })?;
-        *self.floats.get_or_insert(0.0) += float;
-        Ok(())
-    }
-
-    fn add_integer(&mut self, integer: i128) -> Result<(), String> {
-        self.integers = self.integers.checked_add(integer).ok_or("the sum overflows")?;
-        Ok(())
-    }
-}
-
-impl Serialize for Sum {
-    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        match self.floats.map(|floats| floats + self.integers as f64) {
-            None => out.serialize_i128(self.integers),
-            Some(sum) if sum.is_finite() => out.serialize_f64(sum),
-            Some(_) => Err(S::Error::custom("the sum overflows")),
-        }
-    }
-}
-
-fn sorted(values: &Values, is_unique: bool) -> Result<Values, String> {
-    let parsed = values.each()?.into_iter().map(|text| Ok((json::parse(text)?, text)));
-    let mut parsed: Vec<(Value, &RawValue)> = parsed.collect::<Result<_, String>>()?;
-    parsed.sort_by(|(left, _), (right, _)| compare(left, right));
-    if is_unique {
-        parsed.dedup_by(|(left, _), (right, _)| compare(left, right).is_eq());
-    }
-    let mut sorted = Values::default();
-    parsed.iter().for_each(|(_, text)| sorted.extend(text.get().as_bytes()));
-    Ok(sorted)
-}
-
-/// Erlang's order of the terms that stand for JSON: numbers, `false`, `null`, `true`, objects, arrays, strings.
-fn compare(left: &Value, right: &Value) -> Ordering {
-    sampled_checkpoint();
-    let rank = |value: &Value| match value {
-        Value::Number(_) => 0,
-        Value::Bool(false) => 1,
-        Value::Null => 2,
-        Value::Bool(true) => 3,
-        Value::Object(_) => 4,
-        Value::Array(_) => 5,
-        Value::String(_) => 6,
-    };
-    match (left, right) {
-        (Value::Number(left), Value::Number(right)) => {
-            let float = |number: &serde_json::Number| number.as_f64().unwrap_or_default();
-            float(left).total_cmp(&float(right)).then(left.as_i128().cmp(&right.as_i128()))
-        }
-        (Value::String(left), Value::String(right)) => left.cmp(right),
-        (Value::Array(left), Value::Array(right)) => {
-            let difference =
-                left.iter().zip(right).map(|(left, right)| compare(left, right)).find(|it| it.is_ne());
-            difference.unwrap_or(left.len().cmp(&right.len()))
-        }
-        (Value::Object(left), Value::Object(right)) => {
-            let [left, right] = [left, right].map(|fields| fields.iter().collect::<BTreeMap<_, _>>());
-            let mut orders = left
-                .iter()
-                .zip(&right)
-                .map(|(left, right)| left.0.cmp(right.0).then_with(|| compare(left.1, right.1)));
-            orders.find(|it| it.is_ne()).unwrap_or(left.len().cmp(&right.len()))
-        }
-        _ => rank(left).cmp(&rank(right)),
     }
 }
 
@@ -307,7 +231,7 @@ mod tests {
     #[test]
     fn built_in_functions_give_riak_s_results() {
         for (function, inputs, expected) in [
-            (Sum, r#"[9007199254740993,1,{"not_found":{}}]"#, "[9007199254740994]"),
+            (Sum, r#"[9007199254740993,1,{"not_found":{"bucket":"b","key":"k"}}]"#, "[9007199254740994]"),
             (Sum, "[1,0.5]", "[1.5]"),
             (Sum, "[]", "[0]"),
             (CountInputs, r#"[["b","k"],"x",5]"#, "[7]"),
@@ -316,16 +240,46 @@ mod tests {
             (PlistSum, r#"[{"a":1,"b":1},["a",2],[["b",4],["c",0.5]]]"#, r#"[{"a":3,"b":5,"c":0.5}]"#),
             (PlistSum, "[]", "[]"),
             (Sort, r#"["a",[1],{},true,null,false,10,9.5]"#, r#"[9.5,10,false,null,true,{},[1],"a"]"#),
-            (SetUnion, r#"["2",{"a":1,"b":2},"2",2,{"b":2,"a":1}]"#, r#"[2,{"a":1,"b":2},"2"]"#),
+            (SetUnion, r#"["2",{"a":1,"b":2},"2",2,{"b":2,"a":1}]"#, r#"[2,"2",{"a":1,"b":2}]"#),
         ] {
             assert_eq!(reduce(function, inputs).as_deref(), Ok(expected), "{function:?} of {inputs}");
         }
     }
 
     #[test]
+    fn text_counts_as_the_number_or_timestamp_that_it_spells() {
+        for (function, inputs, expected) in [
+            (Sum, r#"["1"," 2.5","",null,"-1e1"]"#, "[-6.5]"),
+            (PlistSum, r#"[{"not_found":1},{"not_found":"2"}]"#, r#"[{"not_found":3}]"#),
+            (Sort, r#"["inf","35.6",10,"9.4","-2"]"#, r#"["-2","9.4",10,"35.6","inf"]"#),
+            (SetUnion, r#"["7","007","7"]"#, r#"["007","7"]"#),
+            (
+                Sort,
+                r#"["2024-01-01 00:30","2024-01-01","2024-01-01T01:00:00+02:00"]"#,
+                r#"["2024-01-01T01:00:00+02:00","2024-01-01","2024-01-01 00:30"]"#,
+            ),
+        ] {
+            assert_eq!(reduce(function, inputs).as_deref(), Ok(expected), "{function:?} of {inputs}");
+        }
+    }
+
+    #[test]
+    fn integers_beyond_128_bits_are_exact() {
+        let widen = |json: &str| json.replace('_', &"0".repeat(400));
+        for (function, inputs, expected) in [
+            (Sum, r#"[1_1,"1_2",-1]"#, "[2_2]"),
+            (StringToInteger, r#"["-1_1"]"#, "[-1_1]"),
+            (SetUnion, "[[1_2],[1_1],-1_1,-1_2,[1_2]]", "[-1_2,-1_1,[1_1],[1_2]]"),
+        ] {
+            assert_eq!(reduce(function, &widen(inputs)), Ok(widen(expected)), "{function:?}");
+        }
+    }
+
+    #[test]
     fn an_input_of_the_wrong_kind_is_an_error_that_quotes_it() {
         for (function, inputs, why) in [
-            (Sum, r#"["1"]"#, r#"`"1"` is not a number"#),
+            (Sum, r#"["1,5"]"#, r#"`"1,5"` is not a number"#),
+            (Sum, r#"["NaN"]"#, "is not a number"),
             (Sum, "[1e308,1e308]", "overflows"),
             (StringToInteger, r#"["1.5"]"#, "is not an integer"),
             (PlistSum, "[1]", "`1` is neither"),

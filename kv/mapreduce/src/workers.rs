@@ -3,14 +3,14 @@
 //! Jobs and hooks have separate pools, so that no job delays a write. A worker starts on first use, ends when it has been
 //! idle for a minute, and is never used again after a failure.
 
-use crate::{JobId, metrics::Metrics};
+use crate::{HookFailure, JobId, metrics::Metrics};
 use futures_util::future::BoxFuture;
 use metrics::Recorder;
 use rondel_core::env::Env;
 use rondel_script::{Function, Request, Response};
 use rondel_search::scheduler::{ClientId, Shares};
 use std::{
-    io,
+    fmt, io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
@@ -19,8 +19,11 @@ use tokio::sync::Semaphore;
 /// The limits of the workers of jobs, and of those of hooks.
 const OF_JOBS: Limits =
     Limits { workers: 8, budget: Duration::from_secs(5), patience: Duration::from_secs(55) };
-const OF_HOOKS: Limits =
-    Limits { workers: 4, budget: Duration::from_millis(250), patience: Duration::from_secs(10) };
+const OF_HOOKS: Limits = Limits { workers: 4, budget: HOOK_BUDGET, patience: Duration::from_secs(10) };
+/// The CPU time of one call of a hook.
+pub(crate) const HOOK_BUDGET: Duration = Duration::from_millis(250);
+/// The most failures of hooks that a node keeps for `rondel hook list`.
+const HOOK_FAILURES_MAX: usize = 32;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Calls that are repeated one by one end after this many bytes of results.
 const REPEATED_BYTES_MAX: usize = 1 << 20;
@@ -94,6 +97,12 @@ pub(crate) struct ScriptError {
 #[derive(Clone)]
 pub struct Scripts(Arc<Inner>);
 
+impl fmt::Debug for Scripts {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Scripts").finish_non_exhaustive()
+    }
+}
+
 struct Inner {
     env: Env,
     launcher: Option<Arc<dyn Launcher>>,
@@ -103,6 +112,8 @@ struct Inner {
     /// The workers that each job may still take.
     job_shares: Shares<u64>,
     trouble: Mutex<Option<(Instant, String)>>,
+    /// Newest first.
+    hook_failures: Mutex<Vec<(Instant, HookFailure)>>,
 }
 
 struct Pool {
@@ -156,6 +167,7 @@ impl Scripts {
             of_hooks: Pool::new(OF_HOOKS, OF_HOOKS.workers),
             job_shares: Shares::new(Semaphore::MAX_PERMITS, threads.clamp(1, OF_JOBS.workers / 2)),
             trouble: Mutex::default(),
+            hook_failures: Mutex::default(),
         }))
     }
 
@@ -171,6 +183,21 @@ impl Scripts {
             tracing::warn!(what, "a script has failed");
         }
         *lock(&self.0.trouble) = Some((self.0.env.now(), what));
+    }
+
+    /// Returns the latest failure of each hook in each bucket within the last ten minutes, newest first.
+    #[must_use]
+    pub fn hook_failures(&self) -> Vec<HookFailure> {
+        let mut failures = lock(&self.0.hook_failures);
+        failures.retain(|(at, _)| self.0.env.now() < *at + TROUBLE_SHOWN_FOR);
+        failures.iter().map(|(_, failure)| failure.clone()).collect()
+    }
+
+    pub(crate) fn note_hook_failure(&self, failure: HookFailure) {
+        let mut failures = lock(&self.0.hook_failures);
+        failures.retain(|(_, earlier)| earlier.bucket != failure.bucket || earlier.hook != failure.hook);
+        failures.insert(0, (self.0.env.now(), failure));
+        failures.truncate(HOOK_FAILURES_MAX);
     }
 
     pub(crate) fn env(&self) -> &Env {

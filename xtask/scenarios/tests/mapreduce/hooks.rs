@@ -1,7 +1,9 @@
 //! Commit hooks that are scripts.
 
 use super::*;
-use rondel_kv::{DeleteOptions, GetOptions, PropsChange, Terms};
+use futures_util::future::join_all;
+use rondel_core::proto::id::RequestId;
+use rondel_kv::{DeleteOptions, GetOptions, PropsChange, PutError, RequestError, ScriptHooks as _, Terms};
 use rondel_mapreduce::{SCRIPT_BUCKET, ScriptName, names_script};
 
 const VALIDATE: &str = include_str!("../../../../kv/mapreduce/examples/validate-json.js");
@@ -59,7 +61,8 @@ fn a_pre_commit_script_that_is_broken_or_not_stored_refuses_every_write() {
         attach(&node, "a", "precommit", "(object) => { JSON.parse(object.values[0].data); }").await;
         assert!(refusal(&node, "a", "1").await.contains("it must return the object"));
         assert!(refusal(&node, "a", "private").await.contains("SyntaxError"));
-        assert!(node.scripts.trouble().unwrap().ends_with("has failed: SyntaxError"));
+        assert!(node.scripts.trouble().unwrap().ends_with("has failed: SyntaxError (line 1)"));
+        assert_eq!(node.scripts.hook_failures()[0].key, b"k");
         cluster.control().sleep(Duration::from_secs(601)).await;
         assert_eq!(node.scripts.trouble(), None);
 
@@ -93,5 +96,89 @@ fn a_post_commit_script_writes_other_objects_but_can_not_loop() {
         node.put(&bucket("mirror"), "k", Content::text("2")).await;
         cluster.control().sleep(moment).await;
         assert!(node.scripts.trouble().unwrap().contains("could loop"));
+    });
+}
+
+/// Long enough for all post-commit calls of a test to end.
+const DRAIN: Duration = Duration::from_secs(20);
+
+#[test]
+fn a_write_waits_for_room_in_its_bucket_s_post_commit_backlog() {
+    simulate(1, 1, async |cluster, mut node| {
+        let runner = node.scripts.hooks();
+        let backlog = join_all((0..256).map(|_| runner.reserve_post_commit(&bucket("full"), 1))).await;
+        let config = Config { hooks: Hooks::default().scripts(runner), ..Config::default() };
+        node.client = Client::new(&cluster.node(0).await, config);
+        for name in ["full", "other"] {
+            attach(&node, name, "postcommit", "(it) => [{bucket: 'audit', key: it.bucket, data: '1'}]").await;
+        }
+
+        let full = bucket("full");
+        let late = node.client.put(&full, Some(b"k"), Content::text("1"), PutOptions::default()).await;
+        assert_eq!(late, Err(PutError::Request(RequestError::Overloaded)));
+        assert_eq!(value(&node, "full", "k").await, None);
+        node.put(&bucket("other"), "k", Content::text("1")).await;
+
+        futures_util::future::join(node.put(&full, "k", Content::text("1")), async { drop(backlog) }).await;
+        cluster.control().sleep(DRAIN).await;
+        assert!(value(&node, "audit", "full").await.is_some());
+    });
+}
+
+#[test]
+fn post_commit_writes_of_several_nodes_to_one_key_leave_one_value() {
+    simulate(1, 3, async |cluster, node| {
+        attach(&node, "b", "postcommit", "(it) => [{bucket: 'latest', key: 'k', data: it.key}]").await;
+        cluster.control().sleep(DRAIN).await;
+        let nodes = join_all((0..3).map(|number| Node::of(cluster, number))).await;
+
+        let put =
+            async |key: usize| nodes[key % 3].put(&bucket("b"), &key.to_string(), Content::text("1")).await;
+        join_all((0..12).map(put)).await;
+        cluster.control().sleep(DRAIN).await;
+
+        let found = node.client.get(&bucket("latest"), b"k", GetOptions::default()).await.unwrap();
+        assert_eq!(found.unwrap().siblings.len(), 1);
+    });
+}
+
+#[test]
+fn a_repeated_request_runs_no_post_commit_hook() {
+    simulate(1, 3, async |cluster, node| {
+        attach(
+            &node,
+            "b",
+            "postcommit",
+            "(it) => [{bucket: 'audit', key: it.bucket_type, data: `${Date.now()}`}]",
+        )
+        .await;
+        let hook = node.client.bucket_props(&bucket("b")).unwrap().postcommit[0].to_string();
+        let change = PropsChange::from_json(&json!({ "consistent": true, "postcommit": [hook] })).unwrap();
+        node.client.create_type(b"strong", &change).await.unwrap();
+        node.client.activate_type(b"strong").await.unwrap();
+        cluster.control().sleep(DRAIN).await;
+
+        for kind in ["default", "strong"] {
+            let bucket = Bucket::typed(kind, "b").unwrap();
+            let put_and_audit = async || {
+                let options = PutOptions { request_id: Some(RequestId(7)), ..PutOptions::default() };
+                node.client.put(&bucket, Some(b"k"), Content::text("1"), options).await.unwrap();
+                cluster.control().sleep(DRAIN).await;
+                value(&node, "audit", kind).await.unwrap()
+            };
+            assert_eq!(put_and_audit().await, put_and_audit().await, "{kind}");
+        }
+    });
+}
+
+#[test]
+fn a_script_of_the_default_type_does_not_block_uploads() {
+    simulate(1, 1, async |_, node| {
+        let script = ScriptName::new("refuse", b"() => 'fail'");
+        let change = PropsChange::from_json(&json!({ "precommit": [script.to_string()] })).unwrap();
+        node.client.set_type_props(b"default", &change).await.unwrap();
+
+        node.put(&bucket(SCRIPT_BUCKET), &script.key(), Content::text("() => 'fail'")).await;
+        assert!(refusal(&node, "b", "1").await.ends_with(r#"it returned "fail""#));
     });
 }
