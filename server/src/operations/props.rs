@@ -8,6 +8,7 @@ use super::{
 };
 use bytes::Bytes;
 use rondel_kv::{Bucket, DEFAULT_TYPE, Props, PropsChange};
+use rondel_mapreduce::check_new_hooks;
 use std::sync::Arc;
 
 /// Gets the properties of a bucket.
@@ -54,6 +55,8 @@ impl Operation for SetBucketProps {
     }
 
     async fn run(self, on: &Services) -> Result<(), Error> {
+        let current = on.props(&self.bucket)?;
+        check_new_hooks(&on.kv, &current, &self.change).await?;
         Ok(on.kv.set_bucket_props(&self.bucket, &self.change).await?)
     }
 }
@@ -128,6 +131,9 @@ impl Operation for SetTypeProps {
         if self.kind == DEFAULT_TYPE {
             return Err(Error::DefaultType);
         }
+
+        let current = on.kv.buckets().type_props(&self.kind)?;
+        check_new_hooks(&on.kv, &current, &self.change).await?;
         Ok(on.kv.set_type_props(&self.kind, &self.change).await?)
     }
 }

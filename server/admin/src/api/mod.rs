@@ -8,6 +8,7 @@ pub mod backup;
 pub mod bucket_types;
 pub mod cluster;
 pub mod forks;
+pub mod hooks;
 pub mod hot_keys;
 pub mod jobs;
 pub mod links;

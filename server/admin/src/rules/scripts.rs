@@ -11,7 +11,8 @@ pub(super) fn finding(node: &NodeStatus) -> Option<Finding> {
             "{} A failed pre-commit hook refuses its write, and a failed post-commit hook is not repeated.",
             sentence(node.script_trouble.as_ref()?)
         ),
-        "store a corrected script with `rondel hook upload`, and name it in the bucket's properties",
+        "`rondel hook list` shows the message and the key; store a corrected script with `rondel hook upload`, and \
+         name it in the bucket's properties",
     );
     Some(finding.about(&node.name))
 }

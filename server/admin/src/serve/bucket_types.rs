@@ -16,7 +16,8 @@ use rondel_access::{
     Permission::{Operate, View},
     S3_TYPE,
 };
-use rondel_kv::{Client, NameError, PropsChange, PropsError};
+use rondel_kv::{Client, NameError, Props, PropsChange, PropsError};
+use rondel_mapreduce::check_new_hooks;
 use rondel_server::Principal;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl From<PropsError> for ErrorResponse {
     }
 }
 
-fn client(node: &NodeAdmin) -> Result<&Client, ErrorResponse> {
+pub(super) fn client(node: &NodeAdmin) -> Result<&Client, ErrorResponse> {
     node.client().ok_or_else(|| ErrorResponse {
         status: StatusCode::SERVICE_UNAVAILABLE,
         message: "the node is starting".into(),
@@ -85,6 +86,7 @@ async fn create(
     let change = meant(props)?;
     authorizer.may_set_hooks(&who, &name, &change)?;
     authorizer.may_attach(&who, &name, &change)?;
+    check_new_hooks(client, &Props::default(), &change).await?;
     client.create_type(name.as_bytes(), &change).await?;
     Ok(Json(json!({})))
 }
@@ -108,6 +110,8 @@ async fn update(
     let change = meant(props)?;
     authorizer.may_set_hooks(&who, &name, &change)?;
     authorizer.may_attach(&who, &name, &change)?;
+    let current = client.props(name.as_bytes()).unwrap_or_default();
+    check_new_hooks(client, &current, &change).await?;
     client.set_type_props(name.as_bytes(), &change).await?;
     Ok(Json(json!({})))
 }

@@ -11,6 +11,7 @@ mod bucket_types;
 mod cluster;
 mod forks;
 mod hints;
+mod hooks;
 mod hot_keys;
 mod jobs;
 mod large_groups;

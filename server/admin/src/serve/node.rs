@@ -145,6 +145,10 @@ impl NodeAdmin {
         let _ = self.spool.set(spool);
     }
 
+    pub(super) fn scripts(&self) -> Option<&Scripts> {
+        self.scripts.get()
+    }
+
     /// Makes the node's status report the failures of its scripts.
     pub(crate) fn watch_scripts(&self, scripts: Scripts) {
         let _ = self.scripts.set(scripts);

@@ -6,7 +6,7 @@
 use super::{
     admin::{self, AdminService as _},
     authorization::{Authorizer, Caller},
-    backup, bucket_types, cluster, jobs, links,
+    backup, bucket_types, cluster, hooks, jobs, links,
     listener::AdminListener,
     local_socket,
     node::NodeAdmin,
@@ -93,6 +93,7 @@ impl AdminServer {
         let routes = admin::router(&authorizer, node.clone())
             .merge(cluster::router(&authorizer, node.clone()))
             .merge(bucket_types::router(&authorizer, node.clone()))
+            .merge(hooks::router(&authorizer, node.clone()))
             .merge(jobs::router(&authorizer, node.clone()))
             .merge(search::router(&authorizer, node.clone()))
             .merge(s3::router(&authorizer, node.clone()))
@@ -127,6 +128,7 @@ impl AdminServer {
             self.node.watch_search(search.clone());
         }
         if let Some(scripts) = scripts {
+            status.serve_hook_failures(cluster.name(), &scripts);
             self.node.watch_scripts(scripts);
         }
         if let Some(spool) = guard.spool() {

@@ -3,7 +3,7 @@
 //!
 //! Reports are the JSON of the admin API, to which releases only add fields.
 
-use super::{jobs, node::NodeAdmin, s3, search};
+use super::{hooks, jobs, node::NodeAdmin, s3, search};
 use crate::api::status::{Connection, NodeStatus};
 use futures_util::future::join_all;
 use rondel_core::{
@@ -14,7 +14,7 @@ use rondel_core::{
     ring::Partition,
     vnode::{BoxError, Ctx, Handle, Refusal, Registry, Stateless, Vnode},
 };
-use rondel_mapreduce::{JobId, Jobs};
+use rondel_mapreduce::{JobId, Jobs, Scripts};
 use rondel_proto::id::NodeId;
 use rondel_search::Search;
 use serde::de::DeserializeOwned;
@@ -44,6 +44,8 @@ struct Texts {
     jobs: Option<(String, Jobs)>,
     /// The node's name and its search indexes.
     search: Option<(String, Search)>,
+    /// The node's name and its scripts.
+    scripts: Option<(String, Scripts)>,
     /// Whether a peer has sent [`RepeatSweep`] since the last refresh.
     repeats_sweep: bool,
 }
@@ -84,6 +86,11 @@ pub(crate) struct AskShards {}
 #[derive(Copy)]
 pub(crate) struct RepeatSweep {}
 
+/// Asks a node for the recent failures of its commit hooks.
+#[message(id = 7, reply = String, released = none)]
+#[derive(Copy)]
+pub(crate) struct AskHookFailures {}
+
 impl Stateless for StatusVnode {}
 
 impl Vnode for StatusVnode {
@@ -100,7 +107,8 @@ impl Vnode for StatusVnode {
             .on::<AskJobs>()
             .on::<AskStop>()
             .on::<AskShards>()
-            .on::<RepeatSweep>();
+            .on::<RepeatSweep>()
+            .on::<AskHookFailures>();
     }
 
     /// The key encodes a ring position, which selects a partition and thus its owners.
@@ -150,7 +158,19 @@ impl Handle<RepeatSweep> for StatusVnode {
     }
 }
 
+impl Handle<AskHookFailures> for StatusVnode {
+    fn handle(&mut self, _: &Msg<AskHookFailures>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        let failures = self.0.lock().scripts.as_ref().map(|(name, scripts)| hooks::of_node(name, scripts));
+        Ok(serde_json::json!(failures.unwrap_or_default()).to_string())
+    }
+}
+
 impl StatusCache {
+    /// Lets peers ask for the hook failures of the node with this name.
+    pub(crate) fn serve_hook_failures(&self, name: &str, scripts: &Scripts) {
+        self.lock().scripts = Some((name.to_owned(), scripts.clone()));
+    }
+
     /// Lets peers ask for the search indexes of the node with this name.
     pub(crate) fn serve_search(&self, name: &str, search: &Search) {
         self.lock().search = Some((name.to_owned(), search.clone()));
