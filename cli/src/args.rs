@@ -62,7 +62,7 @@ pub(crate) enum Command {
     Mapreduce(mapreduce::Options),
     /// List and stop MapReduce jobs
     Jobs(jobs::Options),
-    /// Store scripts for use as commit hooks
+    /// Store, test and list commit hooks
     #[command(subcommand)]
     Hook(hook::Command),
     /// Start an interactive shell with history and completion

@@ -99,6 +99,9 @@ rondel mapreduce --job job.json
 rondel jobs
 rondel jobs stop 5f0c2a9e41d7b368
 rondel hook upload validate-json.js
+rondel hook test validate-json.js --file ada.json
+rondel hook test audit.js --post-commit --delete
+rondel hook list
 rondel dt counter get clicks home
 rondel dt counter add clicks home 10
 rondel dt set get shop ada

@@ -1,4 +1,7 @@
-//! `rondel hook`: stores scripts for use as commit hooks.
+//! `rondel hook`: stores, tests and lists commit hooks.
+
+mod dry_run;
+mod list;
 
 use super::kv::gave_up;
 use crate::{
@@ -6,7 +9,7 @@ use crate::{
     failure::{Kind, failure_of},
     output::{Output, Report},
     rt,
-    targets::PbHosts,
+    targets::{AdminHosts, PbHosts},
 };
 use anyhow::Context as _;
 use clap::Subcommand;
@@ -19,7 +22,7 @@ use rondel_script::{CODE_BYTES_MAX, Engine, Function, Request};
 use serde::Serialize;
 use std::{
     fs::File,
-    io::{self, Read as _, Write},
+    io::{self, BufRead as _, BufReader, Read, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -29,10 +32,17 @@ use std::{
 pub(crate) enum Command {
     /// Store a script, and print the name by which the properties precommit and postcommit refer to it
     Upload {
-        /// A file with a JavaScript function, or a WebAssembly module
+        /// A JavaScript file, or a WebAssembly module
         file: PathBuf,
         #[command(flatten)]
         hosts: PbHosts,
+    },
+    /// Run a script on a sample value, without a cluster, and print what it would write
+    Test(dry_run::Options),
+    /// List the hooks of bucket types and buckets, and their recent failures
+    List {
+        #[command(flatten)]
+        hosts: AdminHosts,
     },
 }
 
@@ -47,15 +57,23 @@ impl Report for Uploaded {
     }
 }
 
-pub(crate) fn run(Command::Upload { file, hosts }: Command, output: Output) -> anyhow::Result<()> {
-    let code = compiled(&file)?;
+pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
+    match command {
+        Command::Upload { file, hosts } => upload(&file, &hosts, output),
+        Command::Test(options) => dry_run::run(options, output),
+        Command::List { hosts } => rt::single_threaded()?.block_on(list::run(&hosts, output)),
+    }
+}
+
+fn upload(file: &Path, hosts: &PbHosts, output: Output) -> anyhow::Result<()> {
+    let code = compiled(file)?;
     let name = ScriptName::new(&file.file_name().unwrap_or_default().to_string_lossy(), &code);
     let client = Client::with_login(
         hosts.resolve()?,
         rondel_client::Options::default(),
         credentials::login()?.as_ref(),
     );
-    let media_type = if code.starts_with(b"\0") { "application/wasm" } else { "text/javascript" };
+    let media_type = if code.starts_with(WASM_MAGIC) { "application/wasm" } else { "text/javascript" };
     let put = RpbPutReq {
         bucket: SCRIPT_BUCKET.into(),
         key: Some(name.key().into()),
@@ -74,9 +92,9 @@ pub(crate) fn run(Command::Upload { file, hosts }: Command, output: Output) -> a
 
 /// Reads a script, and checks that it compiles.
 fn compiled(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let (mut code, shown) = (Vec::new(), path.display());
-    let read = File::open(path).and_then(|file| file.take(CODE_BYTES_MAX as u64 + 1).read_to_end(&mut code));
-    if read.with_context(|| format!("cannot read {shown}"))? > CODE_BYTES_MAX {
+    let shown = path.display();
+    let code = read_code(path).with_context(|| format!("cannot read {shown}"))?;
+    if code.len() > CODE_BYTES_MAX {
         return Err(failure_of(
             Kind::Usage,
             format!("{shown} has more than {CODE_BYTES_MAX} bytes"),
@@ -89,8 +107,23 @@ fn compiled(path: &Path) -> anyhow::Result<Vec<u8>> {
     match Engine::default().answer(request).error {
         None => Ok(code),
         Some(why) => {
-            let advice = "give a file with one JavaScript function, or a WebAssembly module";
+            let advice = "give a JavaScript file with a function, or a WebAssembly module";
             Err(failure_of(Kind::Usage, format!("{shown} does not compile: {why}"), advice))
         }
     }
 }
+
+/// Reads a WebAssembly module as it is, and JavaScript as UTF-8. It stops one byte beyond the size limit.
+fn read_code(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = BufReader::new(File::open(path)?);
+    let reader: Box<dyn Read> = match file.fill_buf()?.starts_with(WASM_MAGIC) {
+        true => Box::new(file),
+        false => Box::new(rondel_import::decode_text(file)?),
+    };
+
+    let mut code = Vec::new();
+    reader.take(CODE_BYTES_MAX as u64 + 1).read_to_end(&mut code)?;
+    Ok(code)
+}
+
+const WASM_MAGIC: &[u8] = b"\0asm";

@@ -1,5 +1,7 @@
 //! `rondel mapreduce`: runs a MapReduce job, and prints its results as they arrive.
 
+mod empty_result;
+
 use super::{kv::gave_up, progress::Progress, times::seconds};
 use crate::{
     credentials,
@@ -37,7 +39,7 @@ pub(crate) struct Options {
     /// The map function
     #[arg(long, value_name = "FUNCTION", conflicts_with = "job")]
     map: Option<String>,
-    /// Map each JSON object to this field, instead of calling a function
+    /// Map each JSON object to this field, such as total or address.city, instead of calling a function
     #[arg(long, value_name = "NAME", conflicts_with_all = ["job", "map"])]
     field: Option<String>,
     /// A reduce function; repeat it for several phases
@@ -58,18 +60,22 @@ const AFTER_HELP: &str = "A FUNCTION is JavaScript source, @FILE for a file with
     keeps several phases, a line is {\"phase\": N, \"value\": …}. The results are complete only if the exit code is 0.";
 
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
-    let request = options.job()?.to_string();
-    let job = Job::parse(request.as_bytes()).map_err(invalid)?;
-    let request = RpbMapRedReq { request: request.into(), content_type: "application/json".into() };
+    let definition = options.job()?;
+    let request = request_of(&definition);
+    let job = Job::parse(&request.request).map_err(invalid)?;
+
     let login = credentials::login()?;
-    let client =
-        Client::with_login(options.hosts.resolve()?, rondel_client::Options::default(), login.as_ref())
-            .with_rate_limit_waiter(Some(output.rate_limit_waiter()));
+    let hosts = options.hosts.resolve()?;
+    let connect = || {
+        Client::with_login(hosts.clone(), rondel_client::Options::default(), login.as_ref())
+            .with_rate_limit_waiter(Some(output.rate_limit_waiter()))
+    };
     let mut printer = Printer {
         out: BufWriter::new(record_output()),
         progress: Progress::new("keys", None, output.is_json()),
         names_phases: job.kept_phases().len() > 1,
         has_printed: false,
+        looks_empty: true,
     };
     let attempt = async |connection: &mut Connection, _| match printer.print_all(connection, &request).await {
         // Another server would repeat the results that are printed.
@@ -79,9 +85,21 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
         }
         outcome => outcome,
     };
-    let outcome = rt::single_threaded()?.block_on(client.converse(attempt));
+    let runtime = rt::single_threaded()?;
+    let outcome = runtime.block_on(connect().converse(attempt));
     printer.progress.finish();
-    outcome.map_err(gave_up)?
+    outcome.map_err(gave_up)??;
+
+    if printer.looks_empty
+        && let Some(cause) = runtime.block_on(empty_result::cause(&definition, connect))
+    {
+        output.warn(cause);
+    }
+    Ok(())
+}
+
+fn request_of(job: &Value) -> RpbMapRedReq {
+    RpbMapRedReq { request: job.to_string().into(), content_type: "application/json".into() }
 }
 
 impl Options {
@@ -136,6 +154,8 @@ struct Printer<W> {
     progress: Progress,
     names_phases: bool,
     has_printed: bool,
+    /// Whether the results so far could be those of a job without inputs, such as `0` or `{"sum":0}`.
+    looks_empty: bool,
 }
 
 impl<W: Write> Printer<W> {
@@ -163,6 +183,9 @@ impl<W: Write> Printer<W> {
         };
         let values: Vec<&RawValue> =
             serde_json::from_slice(&response).context("the server's results are not JSON")?;
+        self.looks_empty = !self.has_printed
+            && values.len() == 1
+            && !response.iter().any(|byte| matches!(byte, b'1'..=b'9'));
         self.has_printed = true;
         let mut written = Ok(());
         self.progress.suspend(|| {

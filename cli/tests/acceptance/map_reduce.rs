@@ -21,6 +21,8 @@ fn jobs_and_hooks_run_in_workers_and_survive_bad_scripts() {
     http_has_riak_s_responses(&dev);
     a_bad_script_fails_only_its_job(&dev);
     a_job_ends_when_it_is_stopped_or_its_client_is_gone(&dev);
+    a_misspelt_bucket_or_field_gets_a_warning(&dev);
+    a_hook_that_can_not_run_is_refused(&dev);
     a_hook_validates_writes(&dev);
     dev.steer("kill", "node2").ok();
     assert_sums(&dev);
@@ -105,6 +107,29 @@ fn a_job_ends_when_it_is_stopped_or_its_client_is_gone(dev: &Dev) {
     eventually("the end of a job without a client", || (jobs() == json!([])).then_some(()));
 }
 
+fn a_misspelt_bucket_or_field_gets_a_warning(dev: &Dev) {
+    let count =
+        |bucket, field| run(dev, &["mapreduce", bucket, "--field", field, "--reduce", "reduce_count_inputs"]);
+    assert_eq!(count("orders", "total").ok().trim(), ORDERS.to_string());
+    assert!(count("ordrs", "total").err.contains("the bucket `ordrs` does not exist"));
+    assert!(count("orders", "totl").err.contains(r#"no object has the field "totl""#));
+}
+
+fn a_hook_that_can_not_run_is_refused(dev: &Dev) {
+    let absent = format!("script:absent.js@{}", "0".repeat(64));
+    let hook = format!("postcommit={absent}");
+    assert!(run(dev, &["bucket-type", "create", "t", &hook]).err.contains("is not stored"));
+    assert!(run(dev, &["bucket-type", "update", "default", &hook]).err.contains("is not stored"));
+    assert!(
+        run(dev, &["bucket-type", "create", "t", "datatype=set", &hook]).err.contains("hooks do not run")
+    );
+
+    let props = json!({ "props": { "precommit": [{ "name": absent }] } }).to_string();
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    let answer = http.ask("PUT", "/buckets/b/props", &["Content-Type: application/json"], props.as_bytes());
+    assert!(answer.status == 400 && answer.text().contains("is not stored"), "{}", answer.text());
+}
+
 fn a_hook_validates_writes(dev: &Dev) {
     let hook = format!("precommit={}", run(dev, &["hook", "upload", VALIDATE]).ok().trim());
     run(dev, &["bucket-type", "create", "people", &hook, "--activate"]).ok();
@@ -122,6 +147,24 @@ fn a_hook_validates_writes(dev: &Dev) {
     run(dev, &["bucket-type", "update", "people", &hook]).ok();
     eventually("a hook that loops", || put("{}").err.contains("250ms of CPU time").then_some(()));
     crate::harness::finds(&["--dir", dev.dir().to_str().unwrap()], "scripts-fail", &["broken.js"]);
+    eventually("node2's failure in node1's list", || {
+        let list = rondel(["hook", "list", "--admin", &dev.address("node1", "admin")]).ok();
+        assert!(list.contains("precommit"), "{list}");
+        list.contains("key `people/staff/ada`: the function exceeded").then_some(())
+    });
+}
+
+#[test]
+fn hook_test_runs_a_script_without_a_cluster() {
+    assert!(rondel(["hook", "test", VALIDATE, r#"{"name":"Ada"}"#]).ok().contains(r#""name_bin": "Ada""#));
+    rondel(["hook", "test", VALIDATE, "{}"]).fails(1, &["refuses the write: the value has no name"]);
+    rondel(["hook", "test", VALIDATE, "--delete", "--post-commit"])
+        .fails(1, &["it must return nothing, or a list"]);
+
+    let script = tempfile::NamedTempFile::new().unwrap();
+    let source = "\u{feff}const A = 1;\r\n(object) => object.a.b";
+    fs::write(&script, Vec::from_iter(source.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    rondel(["hook", "test", script.path().to_str().unwrap(), "1"]).fails(1, &["TypeError", "(line 2)"]);
 }
 
 #[test]
