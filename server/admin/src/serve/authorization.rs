@@ -404,7 +404,8 @@ mod tests {
                 assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE, "{}", refused.text());
             })
             .await;
-            let needs = Needs { permission: Some(Permission::Administer), tells_of_start: false };
+            let needs =
+                Needs { permission: Some(Permission::Administer), tells_of_start: false, is_data: false };
             let owner = Caller { guest: Principal::owner_of_the_machine(), certificate: None };
             assert!(authorizer.admit(&owner, None, needs).await.is_ok());
         });
