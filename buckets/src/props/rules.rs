@@ -1,6 +1,6 @@
 //! Validation of property changes. Reference: riak_kv_bucket.erl.
 
-use super::{CONSISTENT, DataType, InvalidProp, Props, Repl, SEARCH_INDEX, placement::PLACEMENT};
+use super::{CONSISTENT, DataType, InvalidProp, Props, Repl, placement::PLACEMENT};
 use rondel_core::request::Need;
 
 /// Whether a change creates a type or updates existing properties.
@@ -45,9 +45,6 @@ pub(crate) fn check(phase: Phase, before: &Props, after: &Props) -> Vec<InvalidP
     if after.is_consistent() {
         if after.datatype.is_some() {
             refuse("datatype", "can't be set in a consistent bucket type".into());
-        }
-        if after.search_index().is_some() {
-            refuse(SEARCH_INDEX, "can't be set in a consistent bucket type".into());
         }
         let excluded = [
             ("last_write_wins", after.last_write_wins),
@@ -136,10 +133,7 @@ mod tests {
     fn consistency_excludes_other_ways_to_resolve_writes() {
         let mut consistent = Props::default();
         consistent.set_consistent(true);
-        let mut indexed = consistent.clone();
-        indexed.others.insert(SEARCH_INDEX.into(), "people".into());
         for (name, props) in [
-            ("search_index", indexed),
             ("datatype", Props { datatype: Some(DataType::Set), ..consistent.clone() }),
             ("last_write_wins", Props { last_write_wins: true, ..consistent.clone() }),
             ("write_once", Props { write_once: true, ..consistent.clone() }),

@@ -53,7 +53,7 @@ pub(crate) struct Stamp {
 /// A register's row, or a proposal for it.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq, Default)]
-pub(crate) struct Item {
+pub struct Item {
     pub(crate) ballot: Ballot,
     /// The slots that are known to have accepted this ballot while they were not moving. A replica that merely copies
     /// the row adds none, since it may have promised a higher ballot. If they are a majority, the value is chosen.

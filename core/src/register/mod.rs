@@ -43,6 +43,8 @@ pub use crate::request::register::RegisterError;
 pub use definition::{Alter, Draft, EarlierValue, Operations, Register};
 pub(crate) use salvage::SalvageFn;
 pub use salvage::{LostWrite, SalvageOutcome};
+#[doc(hidden)]
+pub use service::RegisterVnode;
 pub(crate) use service::erased;
 
 use crate::{
@@ -56,7 +58,6 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire, frame::KEY_BYTES_MAX, id::Position};
-use service::RegisterVnode;
 use std::{fmt, time::Duration};
 
 /// A register's value and its token.
@@ -144,6 +145,14 @@ impl<R: Register> Registers<R> {
             Some(item) => versioned(&item),
             None => Ok(None),
         }
+    }
+
+    /// As [`Registers::get`], and returns the row of the [`RegisterVnode`].
+    #[doc(hidden)]
+    pub async fn get_row(&self, key: &[u8]) -> Result<Option<Msg<Item>>, RegisterError> {
+        let item = request::register::read(&self.service.shared, &self.target(key)?).await?;
+        let row = item.map(|item| Msg::from_bytes(item.encode())).transpose();
+        row.map_err(|error| RegisterError::Refused(error.to_string()))
     }
 
     /// Writes the value if the key has none, and returns its token.

@@ -12,7 +12,18 @@ use crate::{
 use rondel_proto::{Msg, id::Position};
 use std::{marker::PhantomData, sync::Arc};
 
-pub(crate) struct RegisterVnode<R>(PhantomData<fn() -> R>);
+/// The service of a register type, for [data that nodes derive from their rows](crate::local). It can't write.
+pub struct RegisterVnode<R>(PhantomData<fn() -> R>);
+
+impl<R: Register> RegisterVnode<R> {
+    /// Returns the value in a row, or `None` for a tombstone or an unreadable value. A single replica's value may never
+    /// have been chosen, so confirm it with [`Registers::get_row`](super::Registers::get_row).
+    #[must_use]
+    pub fn value(row: &Msg<Item>) -> Option<Msg<R>> {
+        let payload = row.payload.as_ref()?;
+        definition::decode::<R>(payload.schema.to_native(), &payload.bytes).ok()
+    }
+}
 
 /// Returns the service of a register type.
 pub(crate) fn erased<R: Register>() -> ErasedService {

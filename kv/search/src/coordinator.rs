@@ -17,6 +17,7 @@ use crate::{
     replicas::{self, Replicas},
     responder::{LocalSearch, Phase, Question, STALE_SUFFIX, SummaryQuestion},
     scheduler::{ClientId, Scheduler},
+    source::ConsistentVnode,
     spec::{IndexSpec, Origin, PartSpec, Specs},
 };
 use admission::Admission;
@@ -36,7 +37,7 @@ use rondel_fulltext::{
     Aggregator, Hit, HitOrder, LiveSegment, Query, QueryError, QueryOptions, QueryText, Row, Schema,
     SearchError, Segment, Statistics, View,
 };
-use rondel_kv::KvVnode;
+use rondel_kv::{ConsistentObject, KvVnode};
 use serde::de::DeserializeOwned;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,8 +57,7 @@ pub(crate) struct Coordinator {
     env: Env,
     threads: JobThreads,
     specs: Arc<Specs>,
-    objects: Box<dyn Replicas>,
-    crdts: Box<dyn Replicas>,
+    replicas: BTreeMap<Origin, Box<dyn Replicas>>,
     admission: Admission,
     pub(crate) scheduler: Scheduler,
     metrics: Metrics,
@@ -125,12 +125,20 @@ impl Coordinator {
     ) -> Self {
         let scheduler = Scheduler::new(cluster.env(), cluster.job_threads().count());
         let responder = LocalSearch::new(cluster.env(), registry.clone(), scheduler.clone());
+
+        let mut replicas = BTreeMap::from([
+            (Origin::Objects, replicas::of::<KvVnode>(cluster, responder.clone())),
+            (Origin::Crdts, replicas::of::<DtVnode>(cluster, responder.clone())),
+        ]);
+        if cluster.has_registers::<ConsistentObject>() {
+            replicas.insert(Origin::ConsistentObjects, replicas::of::<ConsistentVnode>(cluster, responder));
+        }
+
         Self {
             env: cluster.env().clone(),
             threads: cluster.job_threads().clone(),
             specs: specs.clone(),
-            objects: replicas::of::<KvVnode>(cluster, responder.clone()),
-            crdts: replicas::of::<DtVnode>(cluster, responder),
+            replicas,
             admission: Admission::new(cluster.env()),
             scheduler,
             metrics,
@@ -245,10 +253,7 @@ impl Coordinator {
     }
 
     fn replicas(&self, part: &PartSpec) -> &dyn Replicas {
-        match part.origin {
-            Origin::Objects => &*self.objects,
-            Origin::Crdts => &*self.crdts,
-        }
+        &*self.replicas[&part.origin]
     }
 }
 

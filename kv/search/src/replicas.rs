@@ -12,7 +12,7 @@ use rondel_core::{
     Cluster,
     local::{CoverageHandle, CoverageOptions, Covered},
     reply::FailureCode,
-    request::{Options, RequestError, Service},
+    request::RequestError,
 };
 use rondel_fulltext::Row;
 
@@ -34,15 +34,14 @@ pub(crate) trait Replicas: Send + Sync {
 }
 
 struct Of<V: Searchable> {
-    service: Service<V>,
+    cluster: Cluster,
     coverage: CoverageHandle<V, Ask>,
 }
 
 /// Registers this node's responder for a service, and returns the service's replicas.
 pub(crate) fn of<V: Searchable>(cluster: &Cluster, responder: LocalSearch) -> Box<dyn Replicas> {
-    let service = cluster.service::<V>();
-    let coverage = service.coverage(responder);
-    Box::new(Of { service, coverage })
+    let coverage = cluster.service::<V>().coverage(responder);
+    Box::new(Of { cluster: cluster.clone(), coverage })
 }
 
 impl<V: Searchable> Replicas for Of<V> {
@@ -69,8 +68,7 @@ impl<V: Searchable> Replicas for Of<V> {
     fn read<'a>(&'a self, part: &'a PartSpec, key: Bytes) -> BoxFuture<'a, Result<Extraction, Error>> {
         Box::pin(async move {
             let n = part.selection.treatment(&key).map(|treatment| treatment.n_val);
-            let read = self.service.read(key.clone()).options(Options { n, ..Options::default() });
-            let item = read.await.map_err(failed)?.item;
+            let item = V::read_row(&self.cluster, key.clone(), n).await.map_err(failed)?;
             let extraction: Extraction = Box::new(move |part| {
                 let digest = item.as_ref().map_or(0, |item| V::digest(&key, item).0);
                 source::row::<V>(part, key.clone(), item.as_ref(), digest)

@@ -2,16 +2,24 @@
 
 use crate::spec::{Origin, PartSpec, Treatment};
 use bytes::Bytes;
-use rondel_core::{proto::Msg, vnode::Vnode};
+use rondel_core::{
+    Cluster,
+    proto::Msg,
+    register::{RegisterError, RegisterVnode},
+    request::{Options, RequestError},
+    vnode::Vnode,
+};
 use rondel_dt::{DtVnode, Value as Crdt};
 use rondel_fulltext::{Body, Document, PREVIOUS_FORMAT, Row, Schema, Source, Value};
-use rondel_kv::KvVnode;
+use rondel_kv::{ConsistentObject, Content, KvVnode};
 use std::borrow::Cow;
 
 /// The expiry time of a document that never expires.
 const NEVER: u64 = u64::MAX;
 /// Once the documents of a row take this much memory, its further content is marked as too large.
 const ROW_MEMORY_BYTES_MAX: usize = 64 << 20;
+
+pub(crate) type ConsistentVnode = RegisterVnode<ConsistentObject>;
 
 /// A service whose items can be indexed.
 pub(crate) trait Searchable: Vnode {
@@ -24,6 +32,16 @@ pub(crate) trait Searchable: Vnode {
         item: &Msg<Self::Item>,
         how: Treatment,
     ) -> Vec<(Document, u64)>;
+
+    /// Reads a row as a get would, with the replication factor `n`.
+    fn read_row(
+        cluster: &Cluster,
+        key: Bytes,
+        n: Option<u8>,
+    ) -> impl Future<Output = Result<Option<Msg<Self::Item>>, RequestError>> + Send {
+        let service = cluster.service::<Self>();
+        async move { Ok(service.read(key).options(Options { n, ..Options::default() }).await?.item) }
+    }
 }
 
 /// Returns a row as the index holds it. A row that readers see nothing of has no documents.
@@ -63,6 +81,30 @@ fn extract_sibling(schema: &Schema, mut source: Source<'_>, row_bytes: &mut usiz
     document
 }
 
+fn extract_content(
+    schema: &Schema,
+    name: [&[u8]; 3],
+    content: &Content,
+    vtag: Option<&str>,
+    row_bytes: &mut usize,
+) -> Document {
+    let content_type = text(content.content_type.as_ref());
+    let charset = text(content.charset.as_ref());
+    let encoding = text(content.content_encoding.as_ref());
+    let body = Body::Value {
+        content_type: content_type.as_deref().unwrap_or_default(),
+        charset: charset.as_deref(),
+        content_encoding: encoding.as_deref(),
+        bytes: &content.value,
+    };
+
+    let metadata = content.user_metadata.iter();
+    let metadata: Vec<_> =
+        metadata.map(|(name, value)| (&name[..], value.as_deref().unwrap_or_default())).collect();
+
+    extract_sibling(schema, Source { vtag, metadata: &metadata, ..source(name, body) }, row_bytes)
+}
+
 fn text(bytes: Option<&Vec<u8>>) -> Option<Cow<'_, str>> {
     bytes.map(|bytes| String::from_utf8_lossy(bytes))
 }
@@ -82,24 +124,42 @@ impl Searchable for KvVnode {
         siblings.retain(|sibling| !sibling.content.tombstone);
         let mut row_bytes = 0;
         let documents = siblings.iter().map(|sibling| {
-            let content = &sibling.content;
-            let [content_type, charset, encoding] =
-                [&content.content_type, &content.charset, &content.content_encoding]
-                    .map(|it| text(it.as_ref()));
-            let body = Body::Value {
-                content_type: content_type.as_deref().unwrap_or_default(),
-                charset: charset.as_deref(),
-                content_encoding: encoding.as_deref(),
-                bytes: &content.value,
-            };
-            let metadata = content.user_metadata.iter();
-            let metadata: Vec<_> =
-                metadata.map(|(name, value)| (&name[..], value.as_deref().unwrap_or_default())).collect();
             let vtag = (siblings.len() > 1).then(|| sibling.vtag());
-            let source = Source { vtag: vtag.as_deref(), metadata: &metadata, ..source(name, body) };
-            (extract_sibling(schema, source, &mut row_bytes), content.expires_at_ms.unwrap_or(NEVER))
+            let document = extract_content(schema, name, &sibling.content, vtag.as_deref(), &mut row_bytes);
+            (document, sibling.content.expires_at_ms.unwrap_or(NEVER))
         });
         documents.collect()
+    }
+}
+
+impl Searchable for ConsistentVnode {
+    const ORIGIN: Origin = Origin::ConsistentObjects;
+
+    fn documents(
+        schema: &Schema,
+        name: [&[u8]; 3],
+        item: &Msg<Self::Item>,
+        _: Treatment,
+    ) -> Vec<(Document, u64)> {
+        let Some(object) = Self::value(item) else { return Vec::new() };
+        let object: ConsistentObject = object.to_owned();
+
+        // A consistent key expires by a delete, whatever the wall clock says.
+        vec![(extract_content(schema, name, object.content(), None, &mut 0), NEVER)]
+    }
+
+    /// Reads by consensus, since the newest value of a quorum may never have been chosen.
+    async fn read_row(
+        cluster: &Cluster,
+        key: Bytes,
+        n: Option<u8>,
+    ) -> Result<Option<Msg<Self::Item>>, RequestError> {
+        let mut registers = cluster.registers::<ConsistentObject>();
+        if let Some(n) = n {
+            registers = registers.n(n);
+        }
+
+        registers.get_row(&key).await.map_err(RegisterError::into_request_error)
     }
 }
 

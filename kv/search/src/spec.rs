@@ -9,6 +9,7 @@ use rondel_core::{
 };
 use rondel_dt::Kind;
 use rondel_fulltext::{FORMAT, PREVIOUS_FORMAT, Schema};
+use rondel_kv::ConsistentObject;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -19,6 +20,7 @@ use std::{
 pub(crate) enum Origin {
     Objects,
     Crdts,
+    ConsistentObjects,
 }
 
 /// How the rows of a bucket become documents.
@@ -71,6 +73,7 @@ pub(crate) struct Specs {
     env: Env,
     definitions: Definitions,
     properties: Properties,
+    has_consistent_objects: bool,
     resolved: Mutex<Resolved>,
 }
 
@@ -88,6 +91,7 @@ impl Specs {
             env: cluster.env().clone(),
             definitions: Definitions::new(cluster),
             properties: cluster.properties_of(Definitions::SERVICE),
+            has_consistent_objects: cluster.has_registers::<ConsistentObject>(),
             resolved: Mutex::default(),
         }
     }
@@ -152,7 +156,8 @@ impl Specs {
                 .entry(index.schema.clone())
                 .or_insert_with(|| self.schema(&index.schema, format, previous));
             let attachments = self.definitions.attachments(&index.name);
-            let selection = |origin| Selection::of(attachments.iter().filter(|it| Origin::of(it) == origin));
+            let selection =
+                |origin| Selection::of(attachments.iter().filter(|it| self.origin_of(it) == Some(origin)));
 
             let generations = schema.clone().map(|(schema, xml_hash)| {
                 let target = Arc::new(IndexSpec::new(&index.name, schema, xml_hash, selection));
@@ -164,6 +169,17 @@ impl Specs {
             specs.insert(index.name, generations);
         }
         specs
+    }
+
+    /// Returns the service that stores the rows of an attachment, unless this node does not run it.
+    fn origin_of(&self, attachment: &Attachment) -> Option<Origin> {
+        if self.definitions.is_consistent(attachment) {
+            self.has_consistent_objects.then_some(Origin::ConsistentObjects)
+        } else if attachment.datatype.is_some() {
+            Some(Origin::Crdts)
+        } else {
+            Some(Origin::Objects)
+        }
     }
 
     /// Returns a schema and the hash of its XML. It is parsed only if none of the `previous` indexes has it.
@@ -182,11 +198,7 @@ impl Specs {
 }
 
 impl Origin {
-    const ALL: [Self; 2] = [Self::Objects, Self::Crdts];
-
-    fn of(attachment: &Attachment) -> Self {
-        if attachment.datatype.is_some() { Self::Crdts } else { Self::Objects }
-    }
+    const ALL: [Self; 3] = [Self::Objects, Self::Crdts, Self::ConsistentObjects];
 }
 
 impl IndexSpec {
@@ -236,6 +248,7 @@ impl PartSpec {
         let origin = match self.origin {
             Origin::Objects => "kv",
             Origin::Crdts => "dt",
+            Origin::ConsistentObjects => "consistent-kv",
         };
         let stem = format!("{}-{origin}", &blake3::hash(self.index.as_bytes()).to_hex()[..32]);
         if self.has_previous_format() { stem } else { format!("{stem}-{:016x}", self.version) }

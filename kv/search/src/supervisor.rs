@@ -6,6 +6,7 @@ use crate::{
     generations::Generations,
     index::{self, Context},
     rollout::Rollout,
+    source::ConsistentVnode,
     spec::{Origin, PartSpec, Specs},
 };
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -139,6 +140,9 @@ fn run(
     let indexer = match part.origin {
         Origin::Objects => {
             index::maintain(context, cluster.service::<KvVnode>().local_rows(), part, stop).boxed()
+        }
+        Origin::ConsistentObjects => {
+            index::maintain(context, cluster.service::<ConsistentVnode>().local_rows(), part, stop).boxed()
         }
         Origin::Crdts => {
             index::maintain(context, cluster.service::<DtVnode>().local_rows(), part, stop).boxed()

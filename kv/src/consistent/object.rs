@@ -49,6 +49,12 @@ impl ConsistentObject {
         Self { sibling: Sibling::new(dot, request, hlc, content), ttl_ms }
     }
 
+    /// Returns the value with its metadata.
+    #[must_use]
+    pub fn content(&self) -> &Content {
+        &self.sibling.content
+    }
+
     /// Returns the object as a read returns it; with `head`, without its value.
     pub(crate) fn into_fetched(self, head: bool) -> Fetched {
         let mut sibling = self.sibling;

@@ -4,7 +4,7 @@ use super::{Execution, Replies, invalid, projection::SCORE, tallies::Grouping};
 use crate::{
     Error, Request, SearchResults,
     responder::{HitsReply, Phase, SummaryQuestion},
-    spec::PartSpec,
+    spec::{Origin, PartSpec},
 };
 use rondel_fulltext::Tally;
 use std::collections::BTreeSet;
@@ -38,11 +38,14 @@ impl Execution<'_> {
         phase: impl Fn(SummaryQuestion) -> Phase,
         summary: &mut Summary,
     ) -> Result<Replies<HitsReply>, Error> {
+        // Several owners always answer for consistent keys. The checksums in their tallies show whether they agree.
+        let needs_tallies = self.aggregator.is_some() || part.origin == Origin::ConsistentObjects;
+
         let mut grouping = Grouping::Whole;
         loop {
             let question = SummaryQuestion {
                 field_names: summary.absent_fields.clone(),
-                aggregations: self.aggregator.as_ref().map(|_| Box::new(self.options.aggregations.clone())),
+                aggregations: needs_tallies.then(|| Box::new(self.options.aggregations.clone())),
                 grouping: grouping.clone(),
             };
             let mut all = self.ask::<HitsReply>(part, phase(question)).await?;
@@ -63,6 +66,7 @@ impl Execution<'_> {
                 Ok(cover) => {
                     summary.tallies.extend(cover.tallies);
                     summary.is_unanimous &= cover.is_unanimous;
+                    all.is_contested &= !(needs_tallies && summary.is_unanimous);
                     return Ok(all);
                 }
                 Err(finer) => grouping = finer,

@@ -8,7 +8,7 @@ use std::{
     hash::{Hash, Hasher},
 };
 
-/// A bucket type or a single bucket whose keys an index covers. It is never strongly consistent.
+/// A bucket type or a single bucket whose keys an index covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
     /// The bucket type.
@@ -57,7 +57,7 @@ impl Definitions {
             // Only active types have an entry.
             let Some((type_n_val, bucket_n_vals)) = least_n_vals.get(&kind.name) else { continue };
             let attachment = |props: &Props, n_val: u8| {
-                (index_of(props) == Some(index)).then(|| Attachment {
+                (props.search_index() == Some(index)).then(|| Attachment {
                     bucket_type: kind.name.clone(),
                     bucket: None,
                     except: Vec::new(),
@@ -82,6 +82,10 @@ impl Definitions {
         attachments
     }
 
+    pub(crate) fn is_consistent(&self, attachment: &Attachment) -> bool {
+        self.buckets.type_props(&attachment.bucket_type).is_ok_and(|props| props.is_consistent())
+    }
+
     /// Returns the sorted names of indexes that a bucket or an active bucket type names, but that do not exist. Such
     /// buckets take writes without indexing them.
     #[must_use]
@@ -89,12 +93,7 @@ impl Definitions {
         let (types, buckets) = (self.buckets.types(), self.buckets.with_own_props());
         let of_types = types.iter().filter(|kind| kind.active).map(|kind| &kind.props);
         let all = of_types.chain(buckets.iter().map(|(_, props)| &**props));
-        let named: BTreeSet<&str> = all.filter_map(index_of).collect();
+        let named: BTreeSet<&str> = all.filter_map(Props::search_index).collect();
         named.into_iter().filter(|name| self.index(name).is_err()).map(str::to_owned).collect()
     }
-}
-
-/// A consistent bucket has no index, even if a link or a restore has copied the property from an ordinary one.
-fn index_of(props: &Props) -> Option<&str> {
-    props.search_index().filter(|_| !props.is_consistent())
 }
