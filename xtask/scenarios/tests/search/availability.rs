@@ -2,6 +2,7 @@
 
 use super::{indexing::store, *};
 use rondel_core::testing::DATA_DIR;
+use rondel_search::SearchOptions;
 use std::collections::BTreeSet;
 
 #[test]
@@ -123,8 +124,10 @@ fn a_stalled_indexer_delays_searches_and_only_the_writers_of_its_buckets() {
 
         let stale_count = async || {
             let request = Request { rows: 0, ..request("*:*") };
-            let (response, is_stale) = node.search.query_marked("", &request, true).await.unwrap();
-            (response.found, response.is_exact, is_stale)
+            let mut options = SearchOptions::default();
+            options.allows_stale = true;
+            let results = node.search.query_with("", &request, &options).await.unwrap();
+            (results.page.found, results.page.is_exact, results.is_stale)
         };
         assert_eq!(stale_count().await, (0, false, true));
         assert_eq!(count(node, "*:*").await, Current(3));
@@ -144,7 +147,7 @@ use Count::{Current, Stale};
 /// Asks for no hits, so that quorum reads can't correct the owners' counts.
 async fn count(node: &Node, query: &str) -> Count {
     let request = Request { rows: 0, ..request(query) };
-    let results = node.search.query_with("", &request, &Default::default()).await.unwrap();
+    let results = node.search.query_with("", &request, &SearchOptions::default()).await.unwrap();
     if results.is_stale { Stale(results.page.found) } else { Current(results.page.found) }
 }
 
