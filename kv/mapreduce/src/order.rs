@@ -6,11 +6,11 @@ use crate::{
     json::{self, Values, quoted},
     number::Number,
 };
-use rondel_search::scheduler::sampled_checkpoint;
+use rondel_search::{parse_timestamp, scheduler::sampled_checkpoint};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use time::OffsetDateTime;
 
 /// Sorts values. With `is_unique`, it keeps only the first of equal ones.
 pub(crate) fn sorted(values: &Values, is_unique: bool) -> Result<Values, String> {
@@ -77,7 +77,7 @@ impl SortKey {
     fn of_text(text: String) -> Self {
         if let Some(number) = Number::parse(&text) {
             Self::Number(number, Some(text))
-        } else if let Some(time) = timestamp(text.trim()) {
+        } else if let Some(time) = parse_timestamp(text.trim()) {
             Self::Timestamp(time, text)
         } else {
             Self::Text(text)
@@ -87,15 +87,6 @@ impl SortKey {
 
 fn decode<'a, T: Deserialize<'a>>(value: &'a RawValue) -> Result<T, String> {
     serde_json::from_str(value.get()).map_err(|error| format!("{}: {error}", quoted(value)))
-}
-
-/// Parses RFC 3339, of which the offset, the seconds or the whole time may be missing. The default offset is UTC.
-fn timestamp(text: &str) -> Option<OffsetDateTime> {
-    if text.get(4..5) != Some("-") {
-        return None;
-    }
-    let endings = ["", "Z", ":00Z", "T00:00:00Z"];
-    endings.iter().find_map(|ending| OffsetDateTime::parse(&format!("{text}{ending}"), &Rfc3339).ok())
 }
 
 /// Bounds the recursion, as `serde_json` does.

@@ -21,12 +21,12 @@ mod supervisor;
 
 pub use definitions::*;
 pub use error::Error;
-#[doc(hidden)]
-pub use rondel_fulltext::check_case_folding;
 pub use rondel_fulltext::{
     Aggregates, Aggregations, FieldCounts, FieldFacet, FieldStats, HighlightOptions, Highlights, Parser,
     QueryOptions, QueryText, RangeCounts, RangeFacet, Snippet,
 };
+#[doc(hidden)]
+pub use rondel_fulltext::{check_case_folding, parse_timestamp};
 
 use bytes::Bytes;
 use coordinator::Coordinator;

@@ -5,7 +5,7 @@ use tantivy::time::{
 };
 
 /// Reads a day or an RFC 3339 timestamp. A space may replace the `T`, and seconds and offset are optional.
-pub(crate) fn parse(text: &str) -> Option<OffsetDateTime> {
+pub fn parse(text: &str) -> Option<OffsetDateTime> {
     let (day, rest) = text.split_at_checked("2024-02-29".len())?;
     if text.len() > TIMESTAMP_BYTES_MAX || !matches!(day.as_bytes(), [.., b'-', _, _, b'-', _, _]) {
         return None;

@@ -27,6 +27,8 @@ mod term;
 pub use analysis::{Analyzer, Token};
 #[doc(hidden)]
 pub use case_folding::check_case_folding;
+#[doc(hidden)]
+pub use date::parse as parse_timestamp;
 pub use document::{Body, Document, Source, Value};
 pub use error::{QueryError, SearchError, SegmentError};
 pub use query::{
