@@ -22,7 +22,10 @@ use serde_json::{Value, json, value::RawValue};
 use std::{collections::BTreeMap, fmt::Display};
 
 /// A phase of a job. The output for an object is a list of JSON values, separated by commas.
-#[message(id = 1, reply = Vec<u8>, released = none)]
+///
+/// The id changes with the meaning of a function, so that one job never mixes two meanings: a coordinator runs the stage
+/// itself if an owner lacks it. The stage with id 1 did not resolve dotted field names.
+#[message(id = 2, reply = Vec<u8>, released = none)]
 pub(crate) struct Map {
     pub(crate) job: u64,
     pub(crate) phase: u32,
