@@ -23,6 +23,7 @@ pub struct Reservation {
 }
 
 /// The place where data waits for its client.
+#[expect(clippy::exhaustive_enums, reason = "data waits in memory or on disk, and callers must handle both")]
 pub enum Buffer {
     /// Buffer memory, in which the caller keeps the data.
     Memory(Reservation),

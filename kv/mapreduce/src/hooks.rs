@@ -49,6 +49,7 @@ const BACKLOG_WRITES_PER_BUCKET_MAX: usize = 256;
 
 /// When a hook runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "a hook runs before its write or after it")]
 pub enum HookStage {
     /// Before the write.
     PreCommit,

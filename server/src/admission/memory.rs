@@ -29,6 +29,7 @@ pub struct RequestMemory {
 }
 
 /// A request body that is being received.
+#[expect(clippy::exhaustive_enums, reason = "data waits in memory or on disk, and callers must handle both")]
 pub enum BodyBuffer {
     /// The request has reserved the memory, or the body is small.
     Memory(Vec<u8>),
