@@ -216,7 +216,10 @@ impl IndexSpec {
                 put_part(&mut version, &prefix);
                 version.push(mode);
             }
-            let (index, schema, version) = (name.to_owned(), schema.clone(), hash(&[&version]));
+
+            let index = name.to_owned();
+            let schema = schema.clone();
+            let version = hash(&[&version]);
             (!selection.0.is_empty())
                 .then(|| Arc::new(PartSpec { index, origin, schema, selection, content, version }))
         };

@@ -32,7 +32,8 @@ pub(super) async fn put_object(
     let scope = operations.scope(&request, &input.bucket).await?;
     scope.expect_owner(input.expected_bucket_owner.as_deref())?;
     scope.authorize_key(Action::PutObject, key)?;
-    let (mut attributes, form) = (attributes!(request), request.extensions.get::<Form>());
+    let mut attributes = attributes!(request);
+    let form = request.extensions.get::<Form>();
     if let Some(form) = form {
         form.apply(&mut attributes)?;
     }

@@ -64,7 +64,7 @@ fn ranges_have_decimal_and_calendar_bounds() {
 
 #[test]
 fn integer_sums_are_exact_and_odd_values_are_reported() {
-    // So many values exceed the dictionary of a small segment, and are read from the column.
+    // These distinct values overflow the dictionary of a small segment, so they are read from the column.
     let uncached = json!({ "d": (1..=2000).collect::<Vec<_>>() }).to_string();
     let objects = [
         r#"{"a":9007199254740993,"b":100000000000000000000000000000000000000001,"c":0.5}"#,
