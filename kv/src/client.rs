@@ -1,7 +1,11 @@
 //! The key-value client, used by protocol front ends and embedding applications.
 
 use crate::{
-    consistent::ConsistentObject, hooks::Hooks, pattern::PatternPool, prefetch::Prefetch, vnode::KvVnode,
+    consistent::ConsistentObject,
+    hooks::{Hooks, PostCommitLedger},
+    pattern::PatternPool,
+    prefetch::Prefetch,
+    vnode::KvVnode,
 };
 use rondel_buckets::{Bucket, Buckets, Located, NameError, Props, PropsChange};
 use rondel_core::{
@@ -59,6 +63,7 @@ pub struct Client {
     pub(crate) config: Arc<Config>,
     pub(crate) buckets: Buckets,
     pub(crate) patterns: PatternPool,
+    pub(crate) post_commit_ledger: Arc<PostCommitLedger>,
     pub(crate) prefetch: Arc<StageHandle<KvVnode, Prefetch>>,
 }
 
@@ -96,6 +101,7 @@ impl Client {
             env: cluster.env().clone(),
             buckets: Buckets::new(cluster, config.default_type.clone(), check),
             patterns: PatternPool::new(cluster.env()),
+            post_commit_ledger: Arc::default(),
             prefetch: Arc::new(cluster.service::<KvVnode>().stage()),
             config,
         }

@@ -1,8 +1,12 @@
 //! Commit hooks: functions of the embedding application that bucket properties refer to by name.
 
+mod ledger;
+
+pub(crate) use ledger::PostCommitLedger;
+
 use crate::{client::Client, content::Content};
 use rondel_buckets::{Bucket, InvalidProp, Props, PropsChange};
-use rondel_core::{env::BoxFuture, request::RequestError};
+use rondel_core::{env::BoxFuture, proto::id::RequestId, request::RequestError};
 use std::{
     collections::BTreeMap, fmt, panic::AssertUnwindSafe, panic::catch_unwind, sync::Arc, time::Instant,
 };
@@ -47,9 +51,14 @@ pub(crate) struct PendingPostCommit {
 }
 
 impl PendingPostCommit {
-    /// Runs the hooks in the background.
-    pub(crate) fn spawn(self) {
+    /// Runs the hooks in the background, unless this node has run them for an earlier attempt of the request.
+    pub(crate) fn spawn(self, request_id: Option<RequestId>) {
         let Self { props, write, reservation } = self;
+        let ledger = &write.client.post_commit_ledger;
+        if request_id.is_some_and(|request_id| !ledger.record(&write.bucket, &write.key, request_id)) {
+            return;
+        }
+
         write.client.env.clone().spawn("post-commit", async move {
             write.client.run_post_commit(&props, &write.bucket, &write.key, &write.content).await;
             drop(reservation);

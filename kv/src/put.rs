@@ -19,7 +19,7 @@ use rondel_core::{
     proto::{Msg, id::RequestId},
     request::{Need, Options, RequestError},
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Options of a put. Unset options default to the bucket's properties.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -129,10 +129,8 @@ impl Client {
         let deadline = self.deadline(asked.timeout);
         let mut post_commit = None;
         if !props.postcommit.is_empty() {
-            let pending =
-                Box::pin(self.prepare_post_commit(&props, bucket, &key, &content, deadline)).await?;
-            let is_repeated = Box::pin(self.is_repeated(bucket, &key, asked.request_id, deadline)).await;
-            post_commit = (!is_repeated).then_some(pending);
+            post_commit =
+                Some(Box::pin(self.prepare_post_commit(&props, bucket, &key, &content, deadline)).await?);
         }
         if asked.condition != Condition::Always {
             Box::pin(self.try_condition(bucket, &key, &asked, request_id)).await?;
@@ -157,7 +155,7 @@ impl Client {
         let is_stored =
             matches!(reply, Ok(PutReply::Done | PutReply::Object(_)) | Err(RequestError::Repeated));
         if let Some(post_commit) = post_commit.filter(|_| is_stored) {
-            post_commit.spawn();
+            post_commit.spawn(asked.request_id);
         }
 
         let object = match reply {
@@ -204,20 +202,6 @@ impl Client {
             // A context that is ahead of the object would enlarge its version vector.
             replaces_all && stored.context.covers(context) && content.bytes() <= stored_bytes
         }))
-    }
-
-    /// Whether the key holds the write of an earlier attempt. The reply to a repeated request may equal the first, so only a
-    /// read can tell. A failed read says no and leaves time for the write, whose quorum may be lower.
-    async fn is_repeated(
-        &self,
-        bucket: &Bucket,
-        key: &[u8],
-        request_id: Option<RequestId>,
-        deadline: Instant,
-    ) -> bool {
-        let Some(request_id) = request_id else { return false };
-        let get = GetOptions { head: true, timeout: Some(self.left(deadline) / 2), ..GetOptions::default() };
-        self.read(bucket, key, &get).await.is_ok_and(|read| read.has_request(request_id))
     }
 
     /// Sets the expiry time of a value that has none.

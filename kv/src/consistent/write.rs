@@ -168,17 +168,7 @@ impl Client {
         let mut post_commit = None;
         if !props.postcommit.is_empty() {
             let deadline = self.deadline(options.timeout);
-            // The reply to a repeated request equals the first, so only a read can tell them apart.
-            let is_repeated = match options.request_id {
-                Some(request) => {
-                    let held = registers.get(&row).await.map_err(RegisterError::into_request_error)?;
-                    held.is_some_and(|held| held.value.sibling.request == request)
-                }
-                None => false,
-            };
-            if !is_repeated {
-                post_commit = Some(self.prepare_post_commit(&props, bucket, key, &content, deadline).await?);
-            }
+            post_commit = Some(self.prepare_post_commit(&props, bucket, key, &content, deadline).await?);
             registers = self.registers_for(&props, Some(self.left(deadline)))?;
         }
 
@@ -203,7 +193,7 @@ impl Client {
                 if let Some(mut post_commit) = post_commit {
                     // The content has its expiry time by now.
                     post_commit.write.content = write.content;
-                    post_commit.spawn();
+                    post_commit.spawn(options.request_id);
                 }
                 Ok(done)
             }

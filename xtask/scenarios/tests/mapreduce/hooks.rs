@@ -2,7 +2,7 @@
 
 use super::*;
 use futures_util::future::join_all;
-use rondel_core::proto::id::RequestId;
+use rondel_core::{proto::id::RequestId, request::Need};
 use rondel_kv::{DeleteOptions, GetOptions, PropsChange, PutError, RequestError, ScriptHooks as _, Terms};
 use rondel_mapreduce::{SCRIPT_BUCKET, ScriptName, names_script};
 
@@ -168,6 +168,28 @@ fn a_repeated_request_runs_no_post_commit_hook() {
             };
             assert_eq!(put_and_audit().await, put_and_audit().await, "{kind}");
         }
+    });
+}
+
+#[test]
+fn the_retry_of_a_stored_write_that_had_failed_runs_the_post_commit_hook() {
+    simulate(1, 3, async |cluster, node| {
+        attach(&node, "b", "postcommit", "(it) => [{bucket: 'audit', key: it.key, data: '1'}]").await;
+        cluster.control().sleep(DRAIN).await;
+        cluster.kill(2);
+
+        let bucket = bucket("b");
+        let retry = PutOptions { request_id: Some(RequestId(7)), ..PutOptions::default() };
+        let first = PutOptions { pw: Some(Need::All), ..retry.clone() };
+        node.client.put(&bucket, Some(b"k"), Content::text("1"), first).await.unwrap_err();
+        cluster.control().sleep(DRAIN).await;
+        assert!(value(&node, "b", "k").await.is_some());
+        assert!(value(&node, "audit", "k").await.is_none());
+
+        let other = Node::of(cluster, 1).await;
+        other.client.put(&bucket, Some(b"k"), Content::text("1"), retry).await.unwrap();
+        cluster.control().sleep(DRAIN).await;
+        assert!(value(&node, "audit", "k").await.is_some());
     });
 }
 
