@@ -47,15 +47,17 @@ pub(crate) fn unquoted(value: &RawValue) -> Cow<'_, str> {
     }
 }
 
-/// A sum that is exact while all its terms are integers.
+/// A sum that is exact while all its terms are integers. As in SQL, it is `null` if it has only missing values.
 #[derive(Default)]
 pub(crate) struct Sum {
     integers: BigInt,
     floats: Option<f64>,
+    has_number: bool,
+    has_missing_value: bool,
 }
 
 impl Sum {
-    /// Adds a number. `null` and blank text stand for an empty cell, and add nothing.
+    /// Adds a number. `null`, blank text and markers such as `NA` are missing values, and add nothing.
     pub(crate) fn add(&mut self, value: &RawValue) -> Result<(), String> {
         let text = unquoted(value);
         if let Ok(integer) = text.parse() {
@@ -63,10 +65,14 @@ impl Sum {
             return Ok(());
         }
 
-        match Number::parse(&text) {
+        let number = Number::parse(&text);
+        self.has_number |= number.is_some();
+        match number {
             Some(Number { integer: Some(integer), .. }) => self.integers += integer,
             Some(Number { nearest, .. }) => *self.floats.get_or_insert(0.0) += nearest,
-            None if value.get() == "null" || text.trim().is_empty() => {}
+            None if MISSING.iter().any(|marker| marker.eq_ignore_ascii_case(text.trim())) => {
+                self.has_missing_value = true
+            }
             None => return Err(format!("{} is not a number", quoted(value))),
         }
         Ok(())
@@ -74,6 +80,7 @@ impl Sum {
 
     pub(crate) fn add_integer(&mut self, integer: i128) {
         self.integers += integer;
+        self.has_number = true;
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
@@ -83,6 +90,10 @@ impl Sum {
 
 impl Serialize for Sum {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        if self.has_missing_value && !self.has_number {
+            return out.serialize_none();
+        }
+
         let digits = self.integers.to_string();
         match self.floats.map(|floats| floats + digits.parse().unwrap_or(f64::INFINITY)) {
             None => RawValue::from_string(digits).map_err(S::Error::custom)?.serialize(out),
@@ -91,6 +102,9 @@ impl Serialize for Sum {
         }
     }
 }
+
+/// The spellings of a missing value that `rondel kv import --types` knows.
+const MISSING: [&str; 7] = ["", "NA", "N/A", "#N/A", "NaN", "null", "\\N"];
 
 /// The longest number. Parsing one takes quadratic time, and can't be interrupted.
 const DIGITS_MAX: usize = 10_000;

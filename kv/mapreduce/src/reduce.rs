@@ -249,7 +249,8 @@ mod tests {
     #[test]
     fn text_counts_as_the_number_or_timestamp_that_it_spells() {
         for (function, inputs, expected) in [
-            (Sum, r#"["1"," 2.5","",null,"-1e1"]"#, "[-6.5]"),
+            (Sum, r#"["1"," 2.5","",null,"NA","-1e1"]"#, "[-6.5]"),
+            (Sum, r#"[null,"NA"]"#, "[null]"),
             (PlistSum, r#"[{"not_found":1},{"not_found":"2"}]"#, r#"[{"not_found":3}]"#),
             (Sort, r#"["inf","35.6",10,"9.4","-2"]"#, r#"["-2","9.4",10,"35.6","inf"]"#),
             (SetUnion, r#"["7","007","7"]"#, r#"["007","7"]"#),
@@ -279,7 +280,7 @@ mod tests {
     fn an_input_of_the_wrong_kind_is_an_error_that_quotes_it() {
         for (function, inputs, why) in [
             (Sum, r#"["1,5"]"#, r#"`"1,5"` is not a number"#),
-            (Sum, r#"["NaN"]"#, "is not a number"),
+            (Sum, r#"["inf"]"#, "is not a number"),
             (Sum, "[1e308,1e308]", "overflows"),
             (StringToInteger, r#"["1.5"]"#, "is not an integer"),
             (PlistSum, "[1]", "`1` is neither"),

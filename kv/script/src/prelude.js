@@ -3,10 +3,13 @@
 (function (now, isBuiltIn) {
   const INTEGER = /^[+-]?\d+$/;
   const DECIMAL = /^[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?$/i;
-  const TIMESTAMP = /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?)(?:Z|([+-]\d\d)(?::?(\d\d))?)?)?$/i;
+  const TIMESTAMP = /^(\d{4}-\d\d-\d\d|\d{4}\/\d\d\/\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?)(?:Z|([+-]\d\d)(?::?(\d\d))?)?)?$/i;
+  const WITH_COMMA = /^[+-]?\d[\d.]*,[\d.,]*\d$/;
+  const MISSING = /^(NA|N\/A|#N\/A|NaN|null|\\N)$/i;
 
   const isFound = (value) => value?.not_found?.bucket === undefined;
-  const isFilled = (value) => (typeof value === "string" ? value.trim() !== "" : value !== null && isFound(value));
+  const isFilled = (value) => (typeof value === "string" ? value.trim() !== "" : value != null && isFound(value));
+  const isText = (value, pattern) => typeof value === "string" && pattern.test(value.trim());
 
   function parse(json) {
     if (!isBuiltIn || !/(^|[^.\d])\d{16}/.test(json)) return JSON.parse(json);
@@ -31,7 +34,7 @@
 
     const parts = (typeof value === "string" && TIMESTAMP.exec(value.trim())) || [];
     const [, day, clock = "00:00", offsetHours = "+00", offsetMinutes = "00"] = parts;
-    const time = day ? Date.parse(`${day}T${clock}${offsetHours}:${offsetMinutes}`) : NaN;
+    const time = day ? Date.parse(`${day.replaceAll("/", "-")}T${clock}${offsetHours}:${offsetMinutes}`) : NaN;
     if (!Number.isNaN(time)) return { rank: 1, key: time, value };
     return { rank: 2, key: String(Array.isArray(value) ? rounded(value) : value), value };
   }
@@ -56,10 +59,15 @@
     return data;
   }
 
+  // A marker such as "NA" is a missing value beside numbers and timestamps, and otherwise text.
   function extreme(values, sign) {
+    const unreadable = values.find((value) => isText(value, WITH_COMMA));
+    if (unreadable) throw new TypeError(`"${unreadable}" has a comma, so it can't be compared as a number`);
+
+    const keys = values.filter(isFilled).map(sortKey);
+    const skipsMarkers = keys.some(({ rank }) => rank < 2);
     let best;
-    for (const value of values.filter(isFilled)) {
-      const next = sortKey(value);
+    for (const next of keys.filter(({ value }) => !(skipsMarkers && isText(value, MISSING)))) {
       if (!best || sign * compareKeys(next, best) > 0) best = next;
     }
     return best ? [best.value] : [];
@@ -76,9 +84,13 @@
       return Object.entries(fields ?? {}).every(([name, value]) => isEqual(document?.[name], value)) ? [document] : [];
     },
     reduceSum(values) {
+      // As in SQL, missing values alone have no sum. A 0 would hide a misspelt field.
+      const terms = values.filter((value) => isFilled(value) && !isText(value, MISSING));
+      if (terms.length === 0 && values.some(isFound)) return [null];
+
       let integers = 0n;
       let floats = 0;
-      for (const value of values.filter(isFilled)) {
+      for (const value of terms) {
         const number = numberOf(value);
         if (number === undefined) throw new TypeError(`${JSON.stringify(value)} is not a number`);
         if (typeof number === "bigint" || Number.isSafeInteger(number)) integers += BigInt(number);

@@ -7,7 +7,7 @@ use rondel_client::{Client, Connection, ConnectionError};
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// Returns a warning if the job has no inputs, or if none of them has its field.
+/// Returns a warning if the job has no inputs, or if its map phase finds a value in none of them.
 pub(super) async fn cause(job: &Value, connect: impl Fn() -> Client) -> Option<String> {
     if !has_output(connect(), job, json!([])).await? {
         return Some(match job["inputs"].as_str().or(job["inputs"][1].as_str()) {
@@ -22,15 +22,20 @@ pub(super) async fn cause(job: &Value, connect: impl Fn() -> Client) -> Option<S
     }
 
     let mut map = job["query"][0]["map"].clone();
-    if map["function"] != "map_field" {
+    map.as_object_mut()?.insert("keep".into(), true.into());
+    if has_output(connect(), job, json!([{ "map": map }])).await? {
         return None;
     }
-    map["keep"] = true.into();
-    let has_field = has_output(connect(), job, json!([{ "map": map }])).await?;
-    (!has_field).then(|| format!("no object has the field {}; check its spelling", map["arg"]))
+
+    Some(match map["function"] == "map_field" {
+        true => format!("no object has a value in the field {}; check its spelling", map["arg"]),
+        false => {
+            "the map function has returned no value other than null; check the names of its fields".into()
+        }
+    })
 }
 
-/// Whether the job has an output with these phases; `None` if it fails. Dropping the client cancels the rest of the job.
+/// Whether the job has an output other than `null` with these phases; `None` if it fails. Dropping the client cancels the rest of the job.
 async fn has_output(client: Client, job: &Value, phases: Value) -> Option<bool> {
     let mut probe = job.clone();
     probe["query"] = phases;
@@ -39,7 +44,8 @@ async fn has_output(client: Client, job: &Value, phases: Value) -> Option<bool> 
     let attempt = async |connection: &mut Connection, _| {
         let mut frames = connection.map_reduce(&request).await?;
         while let Some(frame) = frames.next().await? {
-            if frame.phase.is_some() {
+            let Some(outputs) = frame.response.filter(|_| frame.phase.is_some()) else { continue };
+            if serde_json::from_slice::<Vec<()>>(&outputs).is_err() {
                 return Ok(true);
             }
         }
