@@ -46,6 +46,12 @@ impl TypeInference {
         }
     }
 
+    /// Returns the columns whose cells are mostly numbers, some of them with a comma, as in `1,5` or `1,234.5`.
+    pub fn columns_with_commas(&self) -> impl Iterator<Item = &str> {
+        let has_commas = |counts: &CellCounts| counts.contains_comma && counts.numeric > counts.all / 2;
+        self.columns.iter().filter(move |(_, counts)| has_commas(counts)).map(|(name, _)| name.as_str())
+    }
+
     /// Returns the result for each column that has been observed.
     pub fn finish(self) -> BTreeMap<String, InferredType> {
         let has_points =

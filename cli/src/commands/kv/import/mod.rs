@@ -376,10 +376,8 @@ impl Import<'_> {
             failures: self.failures.take_first(),
         };
         self.output.report(&report)?;
-        if let Some(key_column) = &self.options.key_column
-            && let Some(hint) = types::hint(self.type_sample.take().finish(), key_column)
-        {
-            self.output.note(hint);
+        if let Some(key_column) = &self.options.key_column {
+            types::advise(self.type_sample.take(), key_column, self.output);
         }
         if let Some(error) = self.stopped.take() {
             let first =

@@ -356,3 +356,13 @@ fn the_hint_names_numeric_columns_but_not_keys_or_postcodes() {
     let hint = types::hint(sample.finish(), "ID").unwrap();
     assert!(hint.contains("numbers in `area` were"), "{hint}");
 }
+
+#[test]
+fn a_default_import_warns_of_numbers_with_commas() {
+    let mut sample = TypeInference::default();
+    sample.observe(2, br#"{"id":"1,1","name":"Lee, Ann","area":"328,8","height":"1.5"}"#);
+
+    let warning = types::comma_warning(&sample, "ID").unwrap();
+    assert!(warning.starts_with("numbers in `area` have commas"), "{warning}");
+    assert!(warning.contains("area=decimal-comma"), "{warning}");
+}

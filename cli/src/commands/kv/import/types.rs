@@ -4,7 +4,7 @@ use crate::{
     failure::{Kind, failure_of},
     output::{Output, shell_word},
 };
-use rondel_import::{ColumnType, FieldNames, InferredType};
+use rondel_import::{ColumnType, FieldNames, InferredType, TypeInference};
 use std::collections::BTreeMap;
 
 /// One entry of `--types`.
@@ -72,6 +72,16 @@ pub(super) fn resolve(
     Ok(types)
 }
 
+/// Tells the user of an import without `--types` about the numbers in a sample of its rows.
+pub(super) fn advise(sample: TypeInference, key_column: &str, output: Output) {
+    if let Some(warning) = comma_warning(&sample, key_column) {
+        output.warn(warning);
+    }
+    if let Some(hint) = hint(sample.finish(), key_column) {
+        output.note(hint);
+    }
+}
+
 /// Returns the hint for an import without `--types`, if any column looks numeric.
 pub(super) fn hint(mut inferred: BTreeMap<String, InferredType>, key_column: &str) -> Option<String> {
     let key = find_column(&inferred, key_column)?;
@@ -87,8 +97,29 @@ pub(super) fn hint(mut inferred: BTreeMap<String, InferredType>, key_column: &st
     })
 }
 
+/// Returns the warning for an import without `--types`, if any column has numbers with commas. Searches and jobs read those
+/// as text.
+pub(super) fn comma_warning(inference: &TypeInference, key_column: &str) -> Option<String> {
+    let columns: FieldNames = inference
+        .columns_with_commas()
+        .filter(|column| !column.eq_ignore_ascii_case(key_column))
+        .map(str::to_owned)
+        .collect();
+
+    let first = columns.as_slice().first()?;
+    Some(format!(
+        "numbers in {columns} have commas, so searches and jobs read them as text; import again with --replace, and with {} \
+         for 1.234,5 or {} for 1,234.5",
+        flag(first, ColumnType::DecimalComma),
+        flag(first, ColumnType::Number),
+    ))
+}
+
+fn flag(column: &str, chosen: ColumnType) -> String {
+    format!("--types {}", shell_word(&format!("{column}={}", chosen.name())))
+}
+
 fn type_or_warn(column: &str, inferred: InferredType, output: Output) -> ColumnType {
-    let flag = |chosen: ColumnType| format!("--types {}", shell_word(&format!("{column}={}", chosen.name())));
     match inferred {
         InferredType::Uniform(column_type) => return column_type,
         InferredType::Mixed { line } => {
@@ -96,8 +127,8 @@ fn type_or_warn(column: &str, inferred: InferredType, output: Output) -> ColumnT
         }
         _ => output.warn(format!(
             "the column `{column}` stays text, because its decimal separator is ambiguous: add {} for 1,234.5 or {} for 1.234,5",
-            flag(ColumnType::Number),
-            flag(ColumnType::DecimalComma),
+            flag(column, ColumnType::Number),
+            flag(column, ColumnType::DecimalComma),
         )),
     }
     ColumnType::String
