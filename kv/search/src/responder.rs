@@ -99,6 +99,8 @@ pub(crate) struct HitsReply {
     pub(crate) tallies: Vec<Tally>,
     #[serde(default)]
     pub(crate) absent_fields: BTreeSet<String>,
+    #[serde(default)]
+    pub(crate) warnings: BTreeSet<String>,
 }
 
 #[derive(Clone)]
@@ -219,6 +221,7 @@ fn evaluate(
         max_score_bits: matches.max_score.to_bits(),
         tallies,
         absent_fields: summary.field_names.iter().filter(is_absent).cloned().collect(),
+        warnings: query.warnings(),
     }))
 }
 

@@ -1,15 +1,20 @@
 //! Timestamps, and Solr's date arithmetic such as `NOW/DAY-7DAYS`. All arithmetic is in UTC.
 
+use std::ops::Range;
 use tantivy::time::{
     Date, Duration, Month, OffsetDateTime, UtcOffset, format_description::well_known::Rfc3339,
 };
 
-/// Reads a day or an RFC 3339 timestamp. A space may replace the `T`, and seconds and offset are optional.
+/// Reads a day or an RFC 3339 timestamp. Slashes may replace the day's hyphens, and a space the `T`. Seconds and offset are
+/// optional.
 pub fn parse(text: &str) -> Option<OffsetDateTime> {
     let (day, rest) = text.split_at_checked("2024-02-29".len())?;
-    if text.len() > TIMESTAMP_BYTES_MAX || !matches!(day.as_bytes(), [.., b'-', _, _, b'-', _, _]) {
+    let has_separators =
+        matches!(day.as_bytes(), [.., b'-', _, _, b'-', _, _] | [.., b'/', _, _, b'/', _, _]);
+    if text.len() > TIMESTAMP_BYTES_MAX || !has_separators {
         return None;
     }
+    let day = day.replace('/', "-");
 
     let rest = if rest.is_empty() { "00:00" } else { rest.strip_prefix(['T', 't', ' '])? };
     let (time, offset) = rest.split_at(rest.find(['Z', 'z', '+', '-']).unwrap_or(rest.len()));
@@ -23,6 +28,25 @@ pub fn parse(text: &str) -> Option<OffsetDateTime> {
 
     let instant = OffsetDateTime::parse(&format!("{day}T{time}{seconds}{offset}"), &Rfc3339).ok()?;
     instant.checked_to_offset(UtcOffset::UTC)
+}
+
+/// Reads a year such as `2024`, or a month such as `2024-02`.
+pub(crate) fn period(text: &str) -> Option<Range<OffsetDateTime>> {
+    let (first_day, length) = match text.len() {
+        4 => (format!("{text}-01-01"), "+1YEAR"),
+        7 => (format!("{}-01", text.replace('/', "-")), "+1MONTH"),
+        _ => return None,
+    };
+
+    let start = parse(&first_day)?;
+    Some(start..apply(start, length).ok()?)
+}
+
+/// Spells an expression such as `now-7days` as [`evaluate`] reads it. Returns `None` for words such as `now-playing`.
+pub(crate) fn with_now_in_capitals(text: &str) -> Option<String> {
+    let (word, steps) = text.split_at_checked("now".len())?;
+    let has_steps = matches!(steps.as_bytes(), [] | [b'/', ..] | [b'+' | b'-', b'0'..=b'9', ..]);
+    (word.eq_ignore_ascii_case("now") && has_steps).then(|| format!("NOW{steps}"))
 }
 
 /// Reads `NOW` or a timestamp, with any arithmetic after it. Returns `None` for other text.

@@ -24,8 +24,32 @@ pub(crate) enum Grouping {
 /// Tallies that have each partition once.
 pub(super) struct ExactCover {
     pub(super) tallies: Vec<Tally>,
-    /// Whether all owners that answered for a partition have the same matches.
-    pub(super) is_unanimous: bool,
+    /// Whether the owners that answered for each partition, or a deciding majority of them, have the same matches.
+    pub(super) is_exact: bool,
+}
+
+/// For each partition, the checksum on which a deciding majority of its owners agrees.
+#[derive(Default)]
+pub(super) struct Votes(BTreeMap<u16, u64>);
+
+impl Votes {
+    /// Finds the checksums that `majority` owners have. With `None`, no majority decides.
+    pub(super) fn count<'a>(tallies: impl Iterator<Item = &'a Tally>, majority: Option<usize>) -> Self {
+        let Some(majority) = majority else { return Self::default() };
+
+        let mut votes = BTreeMap::<(u16, u64), usize>::new();
+        tallies.flat_map(|tally| &tally.checksums).for_each(|vote| *votes.entry(*vote).or_default() += 1);
+        Self(votes.into_iter().filter(|(_, count)| *count >= majority).map(|(vote, _)| vote).collect())
+    }
+
+    /// The partitions in which a tally differs from the majority.
+    pub(super) fn outvoted(&self, tally: &Tally) -> impl Iterator<Item = u16> {
+        tally.checksums.iter().filter(|vote| self.has_lost(**vote)).map(|(partition, _)| *partition)
+    }
+
+    fn has_lost(&self, (partition, checksum): (u16, u64)) -> bool {
+        self.0.get(&partition).is_some_and(|winner| *winner != checksum)
+    }
 }
 
 impl Grouping {
@@ -38,15 +62,19 @@ impl Grouping {
     }
 
     /// Chooses among tallies of one ring that were made with this grouping, or returns a finer grouping to ask with.
-    pub(super) fn choose(&self, mut tallies: Vec<Tally>) -> Result<ExactCover, Self> {
+    pub(super) fn choose(&self, mut tallies: Vec<Tally>, votes: &Votes) -> Result<ExactCover, Self> {
         // As for the number of matches, the owner with the most counts.
         tallies.sort_by_key(|tally| Reverse(tally.matches));
-        let mut owners = BTreeMap::<u16, Vec<usize>>::new();
+        let mut owners = BTreeMap::<u16, Vec<(usize, bool)>>::new();
         let mut checksums = BTreeSet::new();
         for (index, tally) in tallies.iter().enumerate() {
-            partitions(tally).for_each(|partition| owners.entry(partition).or_default().push(index));
-            checksums.extend(tally.checksums.iter().copied());
+            for &(partition, checksum) in &tally.checksums {
+                let has_lost = votes.has_lost((partition, checksum));
+                owners.entry(partition).or_default().push((index, has_lost));
+                checksums.extend((!has_lost).then_some((partition, checksum)));
+            }
         }
+        tallies.retain(|tally| votes.outvoted(tally).next().is_none());
 
         let mut covered = BTreeSet::new();
         tallies.retain(|tally| {
@@ -58,9 +86,9 @@ impl Grouping {
         });
 
         // Among owners that differ, the best one for some partitions may be the worst for others.
-        let is_unanimous = checksums.len() == owners.len();
-        if covered.len() == owners.len() && (is_unanimous || !matches!(self, Self::Whole)) {
-            return Ok(ExactCover { tallies, is_unanimous });
+        let is_exact = checksums.len() == owners.len();
+        if covered.len() == owners.len() && (is_exact || !matches!(self, Self::Whole)) {
+            return Ok(ExactCover { tallies, is_exact });
         }
 
         // A listed grouping fails only if the coverage plan has changed, and it may change again.
@@ -91,15 +119,31 @@ mod tests {
     #[test]
     fn owners_that_overlap_in_part_are_asked_for_finer_tallies() {
         let overlapping = || vec![tally(&[0, 1, 2], 7), tally(&[1, 2, 3], 7)];
-        let finer = Grouping::Whole.choose(overlapping()).err().unwrap();
+        let finer = Grouping::Whole.choose(overlapping(), &Votes::default()).err().unwrap();
         assert_eq!([0, 1, 2, 3].map(|partition| finer.group_of(partition)), [0, 1, 1, 3]);
-        assert!(matches!(finer.choose(overlapping()), Err(Grouping::ByPartition)));
+        assert!(matches!(finer.choose(overlapping(), &Votes::default()), Err(Grouping::ByPartition)));
 
         for checksum in [7, 8] {
             let tallies = vec![tally(&[0], 7), tally(&[1, 2], 7), tally(&[1, 2], checksum), tally(&[3], 7)];
-            let cover = finer.choose(tallies).ok().unwrap();
+            let cover = finer.choose(tallies, &Votes::default()).ok().unwrap();
             assert_eq!(cover.tallies.iter().flat_map(partitions).collect::<Vec<_>>(), [0, 1, 2, 3]);
-            assert_eq!(cover.is_unanimous, checksum == 7);
+            assert_eq!(cover.is_exact, checksum == 7);
         }
+    }
+
+    #[test]
+    fn a_majority_outvotes_an_owner_that_is_behind() {
+        let tallies = || vec![tally(&[0, 1], 6), tally(&[0, 1], 7), tally(&[0, 1], 7)];
+
+        let votes = Votes::count(tallies().iter(), Some(2));
+        let cover = Grouping::Whole.choose(tallies(), &votes).ok().unwrap();
+        assert!(cover.is_exact);
+        assert_eq!(
+            cover.tallies.iter().flat_map(|tally| tally.checksums.clone()).collect::<Vec<_>>(),
+            [(0, 7), (1, 7)]
+        );
+
+        let undecided = Votes::count(tallies().iter(), Some(3));
+        assert!(!Grouping::ByPartition.choose(tallies(), &undecided).ok().unwrap().is_exact);
     }
 }

@@ -1,6 +1,6 @@
-//! Plans the clauses that compare whole values: equality and ranges.
+//! Plans equality, and encodes the operands of comparisons.
 //!
-//! An untyped field may hold values of any type, so there the operands decide which type is compared.
+//! An untyped field may hold values of any type, so there the operand decides which type is compared.
 
 use super::{
     plan::{Field, Node, Planner, all_of, any_of},
@@ -85,67 +85,7 @@ impl Planner<'_> {
         Ok(cell::key(self.schema.format(), field.kind, &value))
     }
 
-    /// Plans a range that is bounded on at least one side.
-    pub(super) fn range(
-        &self,
-        field: Field<'_>,
-        low: Bound<&Literal>,
-        high: Bound<&Literal>,
-    ) -> Result<Node, QueryError> {
-        let ends: Vec<&Literal> = [low, high].into_iter().filter_map(end_of).collect();
-        let keys: Vec<Vec<u8>> = match field.kind {
-            Kind::Text(analyzer) => ends
-                .iter()
-                .map(|end| [&[term::WORD], analyzer.normalize(&end.text).as_bytes()].concat())
-                .collect(),
-            Kind::Auto => self.untyped_range_keys(field, &ends)?,
-            _ => ends.iter().map(|end| self.typed_key(field, &end.text)).collect::<Result<_, _>>()?,
-        };
-
-        // An open end stops at the values of another type.
-        let tag = keys[0][0];
-        let low = match low {
-            Bound::Unbounded => Bound::Included(vec![tag]),
-            bound => bound.map(|_| keys[0].clone()),
-        };
-        let high = match high {
-            Bound::Unbounded => Bound::Excluded(vec![tag + 1]),
-            bound => bound.map(|_| keys[keys.len() - 1].clone()),
-        };
-
-        if tag != term::WORD {
-            return Ok(Node::Values { field: field.name.to_owned(), range: (low, high) });
-        }
-        let to_term = |encoded| [term::prefix(field.name), encoded].concat();
-        Ok(field.expansion_of(vec![(low.map(to_term), high.map(to_term))], None))
-    }
-
-    /// Encodes the ends as numbers or as times if all of them are such, and otherwise as strings.
-    fn untyped_range_keys(&self, field: Field<'_>, ends: &[&Literal]) -> Result<Vec<Vec<u8>>, QueryError> {
-        let numbers = ends.iter().map(|end| self.number_key(&end.text).filter(|_| !end.is_quoted));
-        if let Some(keys) = numbers.collect() {
-            return Ok(keys);
-        }
-
-        let mut times = Vec::new();
-        let mut has_arithmetic = false;
-        for end in ends {
-            let time = self.time_key(field, end)?;
-            has_arithmetic |= time.is_some() && date::parse(&end.text).is_none();
-            times.extend(time);
-        }
-
-        if times.len() == ends.len() {
-            Ok(times)
-        } else if has_arithmetic {
-            Err(field
-                .error("one end of the range is a time, so the other must be one too, such as 2024-02-29"))
-        } else {
-            Ok(ends.iter().map(|end| string_key(&end.text)).collect())
-        }
-    }
-
-    fn number_key(&self, text: &str) -> Option<Vec<u8>> {
+    pub(super) fn number_key(&self, text: &str) -> Option<Vec<u8>> {
         if self.schema.format() != PREVIOUS_FORMAT {
             return number::parse(text);
         }
@@ -154,7 +94,11 @@ impl Planner<'_> {
     }
 
     /// Quotes turn off date arithmetic, so that any text can be an operand.
-    fn time_key(&self, field: Field<'_>, literal: &Literal) -> Result<Option<Vec<u8>>, QueryError> {
+    pub(super) fn time_key(
+        &self,
+        field: Field<'_>,
+        literal: &Literal,
+    ) -> Result<Option<Vec<u8>>, QueryError> {
         if literal.is_quoted && date::parse(&literal.text).is_none() {
             return Ok(None);
         }

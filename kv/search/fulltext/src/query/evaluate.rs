@@ -5,7 +5,6 @@
 
 use super::{
     Statistics, check_limit,
-    comparison::{end_of, string_key},
     pattern::Pattern,
     phrase,
     plan::{ByteRange, Node, Words, prefix_range},
@@ -15,9 +14,8 @@ use crate::{
     bits::Bits,
     cell::Cell,
     preemption::{checkpoint, sampled_checkpoint},
-    term,
 };
-use std::ops::{Bound, RangeBounds};
+use std::ops::Bound;
 use tantivy::{
     DocSet,
     postings::{Postings, TermInfo},
@@ -67,7 +65,11 @@ impl<'a> Evaluator<'a> {
                     self.expanded_terms = self.expanded_terms.max(largest);
                 }
             }
-            Node::Values { field, range } => matched = self.values_in(field, range, candidates)?,
+            Node::Values(range) => {
+                let format = self.segment.format();
+                let contains = |entry: &[u8]| range.contains(Cell::decode(format, entry));
+                matched = self.filter_column(&range.field, candidates, contains)?;
+            }
             Node::Cell { field, entry } => {
                 matched = self.filter_column(field, candidates, |found| found == entry)?
             }
@@ -170,28 +172,6 @@ impl<'a> Evaluator<'a> {
 
         add_scores(scores, &remaining, |doc| own[doc]);
         Ok(remaining)
-    }
-
-    fn values_in(
-        &self,
-        field: &str,
-        (low, high): &ByteRange,
-        candidates: &Bits,
-    ) -> Result<Bits, SegmentError> {
-        let range = (low.as_ref().map(Vec::as_slice), high.as_ref().map(Vec::as_slice));
-        let contains = |key: &[u8]| RangeBounds::<[u8]>::contains(&range, key);
-        let is_string = |key: &[u8]| key.first() == Some(&term::STRING);
-        let compares_strings = end_of(range.0).is_some_and(is_string);
-
-        self.filter_column(field, candidates, |entry| {
-            let cell = Cell::decode(self.segment.format(), entry);
-            if compares_strings && !is_string(cell.key) {
-                // Text that is a number or a timestamp is still text.
-                cell.text().is_some_and(|text| contains(&string_key(text)))
-            } else {
-                contains(cell.key)
-            }
-        })
     }
 
     /// The `candidates` that have an accepted entry in the column of `field`.

@@ -200,7 +200,7 @@ impl AnalyzedText {
 /// Collects the clauses that select terms and are not negated, by field.
 fn collect_clauses<'a>(node: &'a Node, clauses: &mut BTreeMap<&'a str, Vec<&'a Node>>) {
     let term = match node {
-        Node::All | Node::Values { .. } | Node::Cell { .. } => return,
+        Node::All | Node::Values(_) | Node::Cell { .. } => return,
         Node::Constant(inner, _) | Node::Tier(inner, _) => return collect_clauses(inner, clauses),
         Node::DisMax { clauses: inner, .. } | Node::AtLeast { clauses: inner, .. } => {
             return inner.iter().for_each(|inner| collect_clauses(inner, clauses));

@@ -13,7 +13,9 @@ mod options;
 mod pattern;
 mod phrase;
 mod plan;
+mod range;
 mod search_box;
+mod slips;
 mod sort;
 mod statistics;
 mod syntax;
@@ -34,9 +36,10 @@ use crate::{
 };
 use evaluate::Evaluator;
 use plan::{Node, Planner, Vocabulary};
+use range::ValueRange;
 use serde::{Deserialize, Serialize};
 use sort::Sort;
-use std::{cmp::Ordering, fmt};
+use std::{cmp::Ordering, collections::BTreeSet, fmt, sync::Arc};
 
 /// The parameters of a search that decide which documents match, and their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +62,8 @@ pub struct Query {
     vocabulary: Vocabulary,
     sort: Sort,
     field_names: Vec<String>,
+    ranges: Vec<Arc<ValueRange>>,
+    warnings: Vec<String>,
 }
 
 /// The order of a query's hits.
@@ -157,12 +162,20 @@ impl Query {
             vocabulary: planner.vocabulary,
             sort,
             field_names: planner.field_names.into_iter().collect(),
+            ranges: planner.ranges,
+            warnings: planner.warnings,
         })
     }
 
     /// The fields that the query, its filters, its options and its sort order name, sorted and each once.
     pub fn field_names(&self) -> &[String] {
         &self.field_names
+    }
+
+    /// Likely mistakes in the query: in its text, and in the types of the values that its searches have compared so far.
+    pub fn warnings(&self) -> BTreeSet<String> {
+        let of_ranges = self.ranges.iter().filter_map(|range| range.warning());
+        self.warnings.iter().cloned().chain(of_ranges).collect()
     }
 
     /// Whether scores depend on statistics. If not, [`search`](Self::search) accepts the default ones.

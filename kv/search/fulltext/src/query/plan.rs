@@ -10,6 +10,8 @@ use super::{
     comparison::{end_of, is_number_or_time, string_key},
     edismax::WeightedField,
     pattern::Pattern,
+    range::ValueRange,
+    slips,
     syntax::{self, Leaf, Literal, Occur, Piece, Syntax},
 };
 use crate::{
@@ -18,7 +20,7 @@ use crate::{
     preemption::checkpoint,
     term,
 };
-use std::{collections::BTreeSet, ops::Bound};
+use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
 /// An operation that selects documents, and gives each a score.
 pub(super) enum Node {
@@ -31,11 +33,8 @@ pub(super) enum Node {
         payload_offset: usize,
         pattern: Option<Pattern>,
     },
-    /// The documents with an encoded value in the range, according to the field's column.
-    Values {
-        field: String,
-        range: ByteRange,
-    },
+    /// The documents with a value in the range, according to the field's column.
+    Values(Arc<ValueRange>),
     /// The documents with exactly this entry in the field's column. Scores nothing.
     Cell {
         field: String,
@@ -139,6 +138,9 @@ pub(super) struct Planner<'a> {
     pub(super) query_fields: Vec<WeightedField<'a>>,
     pub(super) vocabulary: Vocabulary,
     pub(super) field_names: BTreeSet<String>,
+    pub(super) ranges: Vec<Arc<ValueRange>>,
+    /// Likely mistakes in the text of the query.
+    pub(super) warnings: Vec<String>,
     pub(super) clauses: usize,
     pub(super) words: usize,
     patterns: usize,
@@ -160,6 +162,8 @@ impl<'a> Planner<'a> {
             query_fields: Vec::new(),
             vocabulary: Vocabulary::default(),
             field_names: BTreeSet::new(),
+            ranges: Vec::new(),
+            warnings: Vec::new(),
             clauses: 0,
             words: 0,
             patterns: 0,
@@ -174,6 +178,8 @@ impl<'a> Planner<'a> {
         boost: Option<f32>,
     ) -> Result<Node, QueryError> {
         let syntax = syntax::parse(query, all_terms, &mut self.clauses)?;
+        self.warnings.extend(slips::first_in(&syntax));
+
         Ok(self.plan(&syntax, boost)?.unwrap_or_else(|| any_of(Vec::new())))
     }
 

@@ -48,8 +48,8 @@ struct Criterion {
     /// `None` for the score.
     field: Option<String>,
     is_descending: bool,
-    /// Whether an empty string counts as missing, as the empty cell of an imported table should.
-    skips_empty: bool,
+    /// In an untyped field an empty string is missing, and numbers precede text such as `NA` in both directions.
+    is_untyped: bool,
 }
 
 impl Sort {
@@ -113,10 +113,13 @@ impl Sort {
                 value.set_missing();
                 column.values(doc, |entry| {
                     let key = Cell::decode(segment.format(), entry).key;
-                    if criterion.skips_empty && key == [term::STRING] {
+                    if criterion.is_untyped && key == [term::STRING] {
                         return;
                     }
                     other.set(key, criterion.is_descending);
+                    if let Some(&tag) = key.first().filter(|_| criterion.is_untyped) {
+                        other.0[0] = tag;
+                    }
                     if other < *value {
                         std::mem::swap(value, &mut other);
                     }
@@ -174,8 +177,8 @@ impl Criterion {
         if let Some(field @ Field { kind: Kind::Text(_), .. }) = field {
             return Err(field.error("a text field cannot be sorted; copy it to a string field"));
         }
-        let skips_empty = field.as_ref().is_some_and(is_untyped);
-        Ok(Self { field: field.map(|field| field.name.to_owned()), is_descending, skips_empty })
+        let is_untyped = field.as_ref().is_some_and(is_untyped);
+        Ok(Self { field: field.map(|field| field.name.to_owned()), is_descending, is_untyped })
     }
 }
 

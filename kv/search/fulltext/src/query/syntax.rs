@@ -158,7 +158,7 @@ impl Parser<'_> {
             let field = self.field()?;
             let field = field.as_deref().or(group_field);
             if field.is_none() && self.is_at_bare_comparison() {
-                return Err(self.error("a comparison needs a field and a colon, as in `born:>1984`"));
+                return Err(self.error("a comparison needs a field and a colon, as in `born:>1984`; use quotes to search for this text"));
             }
             if self.eat("(") {
                 self.parenthesized(field, depth)?
@@ -217,11 +217,17 @@ impl Parser<'_> {
         let is_plain = operand.contains(|next: char| !matches!(next, '<' | '>' | '='))
             && !(operator == "<" && operand.ends_with('>'))
             && (after.starts_with(operand) || is_number_or_time(operand));
-        if !is_plain && !operand.starts_with('"') {
+        let is_before_value = is_number_or_time(first_operand(after.trim_start_matches(['<', '>', '='])));
+        if !is_plain && !is_before_value && !operand.starts_with('"') {
             return Ok(None);
         }
         if operator == "!=" {
             return Err(self.error("write `-field:=value` to exclude a value"));
+        }
+        if operand.starts_with(['<', '>', '=']) {
+            let problem =
+                "the comparisons are `<`, `<=`, `>`, `>=` and `=`; write `-field:=value` to exclude a value";
+            return Err(self.error(problem));
         }
 
         self.rest = after.trim_start();
@@ -253,12 +259,14 @@ impl Parser<'_> {
         Ok(Literal { text, is_quoted: false })
     }
 
-    /// Whether something like `born>1984` or `> 1984` is next, which as words would match the bound itself.
+    /// Whether something like `born>1984`, `price=0.3` or `> 1984` is next, which as words would match other documents.
     fn is_at_bare_comparison(&self) -> bool {
         let after_name =
             self.rest.trim_start_matches(|next: char| next.is_alphanumeric() || matches!(next, '_' | '.'));
-        let after_sign = after_name.strip_prefix(['<', '>']);
-        after_sign.is_some_and(|after| is_number_or_time(first_operand(after.trim_start_matches('='))))
+        let after_operator = after_name.trim_start_matches(['<', '>', '=', '!']);
+
+        let operator = &after_name[..after_name.len() - after_operator.len()];
+        operator.contains(['<', '>', '=']) && is_number_or_time(first_operand(after_operator))
     }
 
     fn leaf(&mut self) -> Result<Leaf, QueryError> {

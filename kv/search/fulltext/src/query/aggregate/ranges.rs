@@ -32,6 +32,12 @@ impl Ranges {
         let is_numeric = match kind {
             Kind::Integer | Kind::Float => true,
             Kind::Date => false,
+            // A year is a number too, but only a gap of time ends in a unit.
+            Kind::Auto
+                if date::period(&facet.start).is_some() && facet.gap.ends_with(char::is_alphabetic) =>
+            {
+                false
+            }
             Kind::Auto => number::parse(&facet.start).is_some(),
             _ => return Err("a range facet needs a field of numbers or dates".into()),
         };
@@ -129,6 +135,7 @@ fn number_bounds(facet: &RangeFacet) -> Result<Vec<Bound>, String> {
 fn date_bounds(facet: &RangeFacet, now_ms: Option<u64>) -> Result<Vec<Bound>, String> {
     let instant = |text: &str| {
         date::evaluate(text, now_ms)?
+            .or_else(|| Some(date::period(text)?.start))
             .ok_or_else(|| format!("the range facet's bound `{text:.40}` is not a date"))
     };
     // An unescaped `+` in a URL arrives as a space.

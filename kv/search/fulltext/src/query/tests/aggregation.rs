@@ -56,6 +56,8 @@ fn ranges_have_decimal_and_calendar_bounds() {
     assert_eq!([numbers.before, numbers.between, numbers.after], [1, 1, 1]);
     let dates = ranges("2024-02-01", "2024-03-02", "+1MONTH").unwrap();
     assert_eq!(json!(dates.counts), json!([["2024-02-01T00:00:00Z", 1], ["2024-03-01T00:00:00Z", 0]]));
+    assert_eq!(ranges("2024-02", "2024-04", "+1MONTH").unwrap().counts, dates.counts);
+    assert_eq!(ranges("2024", "2025", "+1YEAR").unwrap().counts[0].0, "2024-01-01T00:00:00Z");
 
     for (gap, why) in [("0", "positive"), ("0.00001", "at most 10000"), ("x", "must be numbers")] {
         assert!(ranges("0", "1", gap).unwrap_err().to_string().contains(why), "{gap}");

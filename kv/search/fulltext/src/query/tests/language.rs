@@ -28,6 +28,16 @@ impl Index {
         }
     }
 
+    /// The warnings of a search, one on each line.
+    pub(super) fn warnings(&self, q: &str) -> String {
+        let query = Query::parse(&self.0, &text(q)).unwrap();
+        let segments = std::slice::from_ref(&self.1);
+        let view = View { segments, partition_bits: 0, partitions: &[0], now_ms: 0 };
+
+        query.search(&view, &query.statistics(&view).unwrap()[0].1, 10, None).unwrap();
+        Vec::from_iter(query.warnings()).join("\n")
+    }
+
     pub(super) fn assert_refused(&self, text: &QueryText, cause: &str) {
         let Err(SearchError::Query(error)) = self.run(text) else { panic!("{text:?} was not refused") };
         assert!(error.to_string().contains(cause), "expected `{cause}` in: {error}");

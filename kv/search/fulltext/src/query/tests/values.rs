@@ -49,6 +49,14 @@ fn text_that_is_a_number_compares_and_sorts_as_one() {
 }
 
 #[test]
+fn numbers_sort_before_other_text_in_both_directions() {
+    let index = index_of(r#""NA"|"9"|"10"|"unknown"|"""#);
+
+    assert_eq!(sorted(&index, "*:*", "v asc"), "bcade");
+    assert_eq!(sorted(&index, "*:*", "v desc"), "cbdae");
+}
+
+#[test]
 fn integers_are_exact_beyond_64_bits() {
     let huge = "9".repeat(400);
     let index = index_of(&format!(r#"18446744073709551617|"18446744073709551616"|{huge}|-{huge}|1e30"#));
@@ -86,13 +94,85 @@ fn timestamps_compare_and_sort_by_time() {
             ("v:>2024-02-01", "ab"),
             ("v:<2024-02-08T00:00:00Z-7DAYS", "c"),
             ("v:=2024-02-01T04:30:00Z", "b"),
-            ("v:[2024-01 TO 2024-02}", "b"),
+            ("v:[2024-01 TO 2024-02}", "c"),
             ("v:2024-01*", "b"),
         ],
     );
     assert_eq!(sorted(&index, "*:*", "v asc"), "cdab");
     index.assert_refused(&text("v:>2024-02-01+1FORTNIGHT"), "cannot apply");
-    index.assert_refused(&text("v:[2023 TO 2024-02-01+1DAY]"), "the other must be");
+    index.assert_refused(&text("v:[soon TO 2024-02-01+1DAY]"), "the other must be");
+}
+
+#[test]
+fn days_with_slashes_years_and_months_compare_as_times() {
+    let index = index_of(r#""2023/12/31"|"2024/01/01"|"2024-02-29 12:00"|"2025/01/01 08:00"|2030|"2024-03""#);
+
+    index.assert_matches(
+        false,
+        &[
+            ("v:[2024-01-01 TO 2024-12-31]", "bc"),
+            ("v:>=2024/02/01", "cd"),
+            ("v:=2024-01-01", "b"),
+            ("v:>2024", "de"),
+            ("v:>=2024", "bcde"),
+            ("v:<2024", "a"),
+            ("v:[2023 TO 2024]", "abc"),
+            ("v:[2024 TO 2024-02-01+1DAY]", "b"),
+            ("v:[2024-02 TO 2024-03]", "cf"),
+            ("v:{2024-01 TO 2025-01}", "cf"),
+        ],
+    );
+}
+
+#[test]
+fn now_is_a_time_in_any_letter_case() {
+    let index = index_of(r#""1970-01-05"|"1970-01-10"|"now-playing""#);
+    let options = QueryOptions { now_ms: Some(10 * 86_400_000), ..QueryOptions::default() };
+    let view =
+        View { segments: std::slice::from_ref(&index.1), partition_bits: 0, partitions: &[0], now_ms: 0 };
+    let keys = |q: &str| {
+        let query = Query::parse_with(&index.0, &text(q), &options).map_err(|error| error.to_string())?;
+        let hits = query.search(&view, &Statistics::default(), 10, None).unwrap().hits;
+        Ok::<String, String>(hits.iter().map(|hit| char::from(hit.key[0])).collect())
+    };
+
+    assert_eq!(keys("v:[now-2days TO now]").as_deref(), Ok("b"));
+    assert_eq!(keys("v:>=now-playing").as_deref(), Ok("c"));
+    assert!(keys("v:>now-1d").unwrap_err().contains("expected a step such as -7DAYS"));
+}
+
+#[test]
+fn operators_of_other_languages_are_refused_or_named() {
+    let index = index_of(r#"0.3|"open""#);
+
+    for q in ["v:<>1", "v:=>1", "v:=<1", "v:<> 1", "v:>>1", "v:<>open"] {
+        index.assert_refused(&text(q), "the comparisons are");
+    }
+    for q in ["v=0.3", "v = 0.3", "v==1", "v!=1", "v<>1"] {
+        index.assert_refused(&text(q), "colon");
+    }
+    assert!(index.warnings("v=open").contains("`v:=VALUE`"));
+    assert!(index.warnings("v:open and v:closed").contains("`AND`"));
+    assert!(index.warnings("v:='open'").contains("double quotes"));
+    for q in ["v:1..2", "v BETWEEN 1 AND 2"] {
+        assert!(index.warnings(q).contains("[30 TO 40]"), "{q}");
+    }
+    assert_eq!(index.warnings(r#"rock and roll "v=1""#), "");
+}
+
+#[test]
+fn range_warns_of_values_that_it_cannot_compare() {
+    for (values, q, warning) in [
+        (r#""7,5"|"2""#, "v:>1", "not numbers"),
+        (r#""01/02/2024""#, "v:>2024-01-01", "not timestamps"),
+        (r#""2024-01-02""#, "v:>yesterday", "compares text"),
+        ("2", "v:>1,5", "compares text"),
+    ] {
+        assert!(index_of(values).warnings(q).contains(warning), "{q}");
+    }
+    for (values, q) in [(r#""2"|""|null"#, "v:>1"), (r#""2024-01-02""#, "v:>2023"), (r#""7""#, r#"v:>"1""#)] {
+        assert_eq!(index_of(values).warnings(q), "", "{q}");
+    }
 }
 
 #[test]
