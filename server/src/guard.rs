@@ -192,6 +192,26 @@ impl Guard {
         Err(PropsError::Invalid(vec![InvalidProp { name: "search_index".into(), why }]))
     }
 
+    /// Checks that all members can index the bucket or bucket type to which a property change attaches a search index.
+    ///
+    /// # Errors
+    /// [`PropsError::Invalid`].
+    pub fn check_indexable(&self, change: &PropsChange, on: On<'_>) -> Result<(), PropsError> {
+        let bucket_type = match on {
+            On::Bucket(bucket) => bucket.kind(),
+            On::Type(bucket_type) => bucket_type,
+            _ => return Ok(()),
+        };
+        if change.search_index().is_none()
+            || self.search().is_none_or(|search| search.can_index(bucket_type, change))
+        {
+            return Ok(());
+        }
+
+        let why = "can be set in a consistent bucket type once all members are upgraded".into();
+        Err(PropsError::Invalid(vec![InvalidProp { name: "search_index".into(), why }]))
+    }
+
     /// Counts a search that arrives through another listener than those for clients, for rate limits and billing.
     ///
     /// # Errors

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use coordinator::Coordinator;
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::BoxStream};
 use index::Registry;
-use rondel_buckets::Bucket;
+use rondel_buckets::{Bucket, PropsChange};
 use rondel_core::Cluster;
 use scheduler::{ClientId, Scheduler};
 use serde::{Deserialize, Serialize};
@@ -244,6 +244,15 @@ impl Search {
         text: QueryText,
     ) -> BoxStream<'static, Result<Vec<(Bucket, Bytes)>, Error>> {
         self.coordinator.clone().keys(ClientId::of(client), index, text).boxed()
+    }
+
+    /// Whether all members can index the keys of a bucket type, as it is after `change`. Earlier releases would leave
+    /// consistent keys out of their results.
+    #[must_use]
+    pub fn can_index(&self, bucket_type: &[u8], change: &PropsChange) -> bool {
+        let is_consistent =
+            self.definitions().is_consistent(bucket_type) || change.to_json()["consistent"] == true;
+        !(is_consistent && self.specs.is_mixed())
     }
 
     /// Returns the node's scheduler, which `rondel-mapreduce` shares.

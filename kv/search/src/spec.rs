@@ -173,7 +173,7 @@ impl Specs {
 
     /// Returns the service that stores the rows of an attachment, unless this node does not run it.
     fn origin_of(&self, attachment: &Attachment) -> Option<Origin> {
-        if self.definitions.is_consistent(attachment) {
+        if self.definitions.is_consistent(&attachment.bucket_type) {
             self.has_consistent_objects.then_some(Origin::ConsistentObjects)
         } else if attachment.datatype.is_some() {
             Some(Origin::Crdts)

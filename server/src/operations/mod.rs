@@ -223,6 +223,7 @@ impl Server {
             self.guard.may_set_hooks(who, change, needs.on)?;
             self.guard.may_attach(who, change, needs.on)?;
             self.guard.check_search_index(change)?;
+            self.guard.check_indexable(change, needs.on)?;
         }
         if let Some(index) = asked.inherited_index(&self.services) {
             self.guard.may_attach_index(who, &index, needs.on)?;

@@ -82,8 +82,8 @@ impl Definitions {
         attachments
     }
 
-    pub(crate) fn is_consistent(&self, attachment: &Attachment) -> bool {
-        self.buckets.type_props(&attachment.bucket_type).is_ok_and(|props| props.is_consistent())
+    pub(crate) fn is_consistent(&self, bucket_type: &[u8]) -> bool {
+        self.buckets.type_props(bucket_type).is_ok_and(|props| props.is_consistent())
     }
 
     /// Returns the sorted names of indexes that a bucket or an active bucket type names, but that do not exist. Such

@@ -99,7 +99,8 @@ impl Authorizer {
             message: format!("the properties name a search index: {denied}"),
             advice: "an administrator can allow it with `rondel security grant`",
         })?;
-        Ok(guard.check_search_index(change)?)
+        guard.check_search_index(change)?;
+        Ok(guard.check_indexable(change, On::Type(kind.as_bytes()))?)
     }
 
     /// Whether a client may view the cluster, for routes that also serve clients that may not.
