@@ -221,7 +221,10 @@ impl AdminClient {
         let (answer, headers) = self.over_tcp(address, request.clone(), lent).await?;
         if let Some(stream) = named_socket(address, &headers).await {
             self.add_headers(address, request.headers_mut())?;
-            return Ok(converse(address, stream, request, sink).await?.0);
+            let (local, _) = converse(address, stream, request, sink).await?;
+            // The socket knows the caller only as a guest, so the first refusal says more about a user's permissions.
+            let is_refused = matches!(local.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+            return Ok(if is_refused && answer.status == StatusCode::FORBIDDEN { answer } else { local });
         }
         Ok(answer)
     }

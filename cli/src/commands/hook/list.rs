@@ -47,7 +47,7 @@ impl Report for HookReport {
         }
         table.write(out)?;
         if self.list.hooks.is_empty() {
-            writeln!(out, "no hooks")?;
+            writeln!(out, "no hooks that you may see")?;
         }
 
         for FailedCall { node, hook, bucket_type, bucket, key, message, .. } in &self.failures {

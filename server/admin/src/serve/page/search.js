@@ -28,7 +28,7 @@ async function refreshIndexes() {
 function searchParameters(form) {
   const valuesOf = (name, text) => (["facet", "stats"].includes(name) ? text.split(",") : [text]);
   const pairs = [...form].flatMap(([name, text]) => valuesOf(name, text).map(value => [name, value.trim()]));
-  return pairs.filter(([, value]) => value);
+  return pairs.filter(([name, value]) => value || name === "q");
 }
 
 async function search(parameters, start) {
