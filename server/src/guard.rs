@@ -26,7 +26,11 @@ use rondel_kv::{Bucket, InvalidProp, PropsChange, PropsError};
 use rondel_mapreduce::{MapReduce, names_script};
 use rondel_search::Search;
 use rondel_spool::{Budget, Spool};
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+};
 
 /// The audit log truncates the user name of a failed login to this length. No valid name is longer.
 const NOTED_CHARS_MAX: usize = 256;
@@ -54,6 +58,8 @@ struct Inner {
     map_reduce: Option<Arc<MapReduce>>,
     /// `None` if the node has no full-text search.
     search: Option<Arc<Search>>,
+    /// Shared by all copies of a guard, since the listeners are bound after some are made.
+    listeners: Arc<OnceLock<BTreeMap<String, SocketAddr>>>,
 }
 
 impl Guard {
@@ -91,6 +97,7 @@ impl Guard {
             registry: None,
             map_reduce: None,
             search: None,
+            listeners: Arc::default(),
         }))
     }
 
@@ -110,6 +117,17 @@ impl Guard {
     #[must_use]
     pub fn with_spool(self, spool: Spool) -> Self {
         self.with(|inner| inner.spool = Some(spool))
+    }
+
+    /// Sets the node's bound listeners by their names, such as `pb`, for clients to discover. Only the first call counts.
+    pub fn set_listeners(&self, listeners: BTreeMap<String, SocketAddr>) {
+        self.0.listeners.get_or_init(|| listeners);
+    }
+
+    /// Returns the node's bound listeners by their names, or none before [`Guard::set_listeners`].
+    #[must_use]
+    pub fn listeners(&self) -> BTreeMap<String, SocketAddr> {
+        self.0.listeners.get().cloned().unwrap_or_default()
     }
 
     /// Returns the spool for slow transfers.

@@ -1,6 +1,6 @@
 //! The HTTP API, tested with raw requests.
 
-use crate::harness::{Client, Http, Node};
+use crate::harness::{Client, Http, Node, rondel};
 use bytes::Bytes;
 use nix::sys::signal::Signal;
 use rondel_proto::riak::messages::*;
@@ -261,6 +261,54 @@ fn a_node_that_stops_answers_what_is_under_way() {
     assert_eq!(busy.answer(false).status, 204);
     process.ended().ok();
     assert_eq!(Http::connect(start().http()).get("/riak/b/k").text(), "last");
+}
+
+#[test]
+fn a_put_with_replace_needs_no_context_in_any_bucket() {
+    with_node(|node| {
+        rondel(["bucket-type", "create", "strict", "consistent=true", "--activate", "--admin", node.admin()])
+            .ok();
+        let mut http = Http::connect(node.http());
+
+        for key in [KEY.to_owned(), format!("/types/strict{KEY}")] {
+            let path = format!("{key}?replace=true");
+            for value in ["one", "two"] {
+                assert_eq!(http.put(&path, &[], value).status, 204, "{key}");
+            }
+            assert_eq!(http.put(&path, &["If-None-Match: *"], "three").status, 412, "{key}");
+
+            let read = http.get(&key);
+            assert_eq!((read.status, read.text().as_str()), (200, "two"), "{key}");
+            let vclock = format!("X-Riak-Vclock: {}", read.header("x-riak-vclock"));
+            assert_eq!(http.put(&path, &[&vclock], "four").status, 400, "{key}");
+        }
+    });
+}
+
+#[test]
+fn a_put_with_a_request_id_is_applied_once() {
+    with_node(|node| {
+        let mut http = Http::connect(node.http());
+        let id = format!("X-Rondel-Request-Id: {}", "ab".repeat(16));
+
+        for _ in 0..2 {
+            assert_eq!(http.put(KEY, &[&id], "one").status, 204);
+        }
+        assert_eq!(http.get(KEY).status, 200);
+        assert_eq!(http.put(KEY, &["X-Rondel-Request-Id: 7"], "two").status, 400);
+    });
+}
+
+#[test]
+fn escaped_dots_name_a_key_only_on_request() {
+    with_node(|node| {
+        let mut http = Http::connect(node.http());
+        assert_eq!(http.put("/buckets/b/keys/~..?dots=escaped", &[], "dots").status, 204);
+
+        assert_eq!(http.get("/buckets/b/keys/%2E%2E").text(), "dots");
+        assert_eq!(http.get("/buckets/b/keys/~..").status, 404);
+        assert_eq!(http.get("/buckets/b/keys/%7E..?dots=escaped").status, 404);
+    });
 }
 
 fn with_node(test: impl FnOnce(&Node)) {

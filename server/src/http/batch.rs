@@ -6,13 +6,14 @@ use super::{
     body::Upload,
     error_code,
     metrics::Operation,
+    object::REQUEST_ID,
     refusal::Refusal,
     route::check_method,
 };
 use crate::{
     admission::Metered as _,
     batch::{Outcome, ResponseBudget, read_all, write_all},
-    operations::{FoundValue, Get, Put},
+    operations::{Conditional, FoundValue, Get, Put},
     riak,
     riak_json::{
         base64,
@@ -37,8 +38,22 @@ pub(super) struct BatchResource {
     pub(super) is_put: bool,
 }
 
-/// The status of an item that has run, and the object that it has read.
-type ItemOutcome = Outcome<(StatusCode, Option<Fetched>), Refusal>;
+/// The result of an item that has run.
+struct ItemResult {
+    status: StatusCode,
+    /// The object that a get has found. With `head=true` it has no siblings.
+    object: Option<Fetched>,
+    /// The fencing token of a consistent key's value.
+    token: Option<u64>,
+}
+
+impl ItemResult {
+    fn read(status: StatusCode, object: Option<Fetched>) -> Self {
+        Self { status, token: object.as_ref().and_then(|object| object.context.token()), object }
+    }
+}
+
+type ItemOutcome = Outcome<ItemResult, Refusal>;
 
 impl BatchResource {
     /// Parses a path without its query string, skipping empty segments.
@@ -76,7 +91,8 @@ async fn get_all(
     body: &mut Upload,
 ) -> Result<Response, Refusal> {
     let began = asked.http.env.now();
-    let template = Get { bucket: bucket(path)?, key: Bytes::new(), reads: asked.query.reads()?, head: false };
+    let head = asked.query.truth("head")? == Some(true);
+    let template = Get { bucket: bucket(path)?, key: Bytes::new(), reads: asked.query.reads()?, head };
     asked.check(&template)?;
     let received = body.receive_up_to(asked, REQUEST_BYTES_MAX).await?;
     let keys = json::keys(&received).map_err(invalid)?;
@@ -87,20 +103,29 @@ async fn get_all(
 }
 
 async fn get(asked: &ParsedRequest<'_>, get: Get, budget: &ResponseBudget) -> ItemOutcome {
+    let is_head = get.head;
     let (found, meter) = asked.ask(get).await?;
-    Ok(match found.and_then(FoundValue::object) {
-        None => Some((StatusCode::NOT_FOUND, None)),
-        Some(object) if object.is_deleted() => Some((StatusCode::NOT_FOUND, Some(object))),
-        Some(object) if budget.admit(&object) => {
-            let status =
-                if object.siblings.len() > 1 { StatusCode::MULTIPLE_CHOICES } else { StatusCode::OK };
-            Some((status, Some(object.metered(meter))))
+    let mut object = match found {
+        None => return Ok(Some(ItemResult::read(StatusCode::NOT_FOUND, None))),
+        Some(FoundValue::Object(object)) => object,
+        Some(FoundValue::DataType(_)) => {
+            let refusal = Refusal::new(StatusCode::FORBIDDEN, "this bucket holds data types, not objects\n");
+            return Err(refusal.with_code(ErrorCode::WrongDataType));
         }
-        Some(_) => {
-            meter.forget();
-            None
-        }
-    })
+    };
+
+    let status = match object.siblings.len() {
+        _ if object.is_deleted() => StatusCode::NOT_FOUND,
+        1 => StatusCode::OK,
+        _ => StatusCode::MULTIPLE_CHOICES,
+    };
+    if is_head || object.is_deleted() {
+        object.siblings.clear();
+    } else if !budget.admit(&object) {
+        meter.forget();
+        return Ok(None);
+    }
+    Ok(Some(ItemResult::read(status, Some(object.metered(meter)))))
 }
 
 async fn put_all(
@@ -128,21 +153,25 @@ async fn put_all(
 
 /// Refuses options of a single put that a batch would ignore. An ignored condition could overwrite a value.
 fn refuse_unsupported(asked: &ParsedRequest<'_>) -> Result<(), Refusal> {
-    let headers =
-        ["if-match", "if-none-match", "if-unmodified-since", "x-riak-if-not-modified", "x-riak-vclock"];
+    let headers = [
+        "if-match",
+        "if-none-match",
+        "if-unmodified-since",
+        "x-riak-if-not-modified",
+        "x-riak-vclock",
+        REQUEST_ID,
+    ];
     let header = headers.into_iter().find(|name| asked.headers.contains_key(*name));
-    match header.or_else(|| ["returnbody", "asis"].into_iter().find(|name| asked.query.is_true(name))) {
+    match header
+        .or_else(|| ["returnbody", "asis", "replace"].into_iter().find(|name| asked.query.is_true(name)))
+    {
         Some(name) => Err(Refusal::bad_request(format!("{name} is not supported in a batch\n"))
             .with_code(ErrorCode::Unsupported)),
         None => Ok(()),
     }
 }
 
-async fn put(
-    asked: &ParsedRequest<'_>,
-    template: &Put,
-    item: PutItem,
-) -> Result<(StatusCode, Option<Fetched>), Refusal> {
+async fn put(asked: &ParsedRequest<'_>, template: &Put, item: PutItem) -> Result<ItemResult, Refusal> {
     let context = riak::context(item.vclock.as_deref())?;
     let put = Put {
         bucket: template.bucket.clone(),
@@ -151,8 +180,15 @@ async fn put(
         writes: template.writes,
         options: PutOptions { context, request_id: item.request_id, ..template.options.clone() },
     };
-    asked.ask(put).await?;
-    Ok((StatusCode::NO_CONTENT, None))
+
+    let token = if asked.http.server.is_consistent(&put.bucket) {
+        let ((_, token), _) = Box::pin(asked.ask(Conditional::on_context(put))).await?;
+        token
+    } else {
+        asked.ask(put).await?;
+        None
+    };
+    Ok(ItemResult { status: StatusCode::NO_CONTENT, object: None, token })
 }
 
 /// Encodes the outcomes. Each item counts in the metrics as a request that took as long as the batch.
@@ -175,7 +211,7 @@ fn results(
 
 fn status(outcome: &ItemOutcome) -> Option<StatusCode> {
     match outcome {
-        Ok(answer) => answer.as_ref().map(|(status, _)| *status),
+        Ok(answer) => answer.as_ref().map(|result| result.status),
         Err(refusal) => Some(refusal.status()),
     }
 }
@@ -188,11 +224,14 @@ fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
         Some(status) => set("status", status.as_u16().into()),
         None => set("ask_again", true.into()),
     };
-    if let Ok(Some((_, Some(object)))) = outcome {
+    if let Ok(Some(ItemResult { object: Some(object), .. })) = outcome {
         set("vclock", base64(&object.context.to_bytes()));
-        if !object.is_deleted() {
+        if !object.siblings.is_empty() {
             set("values", object.siblings.iter().map(|sibling| json::content(&sibling.content)).collect());
         }
+    }
+    if let Ok(Some(ItemResult { token: Some(token), .. })) = outcome {
+        set("token", (*token).into());
     }
     if let Err(refusal) = outcome {
         fields.extend(error_code::fields(refusal.code(), refusal.reason()));

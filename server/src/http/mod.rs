@@ -14,6 +14,7 @@ pub(crate) mod connection;
 mod content;
 mod data_types;
 mod disconnect;
+mod discovery;
 mod error_code;
 mod index;
 mod lists;

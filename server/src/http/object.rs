@@ -17,17 +17,22 @@ use crate::{
     admission::RequestContext,
     operations::{Conditional, Delete, Error, FoundValue, Get, Put},
     riak::RawReadQuorums,
+    riak_json::batch::parse_request_id,
 };
 use axum::{
     http::{HeaderValue, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use rondel_core::proto::id::RequestId;
 use rondel_kv::{Bucket, Condition, Context, Deleted, Fetched, PutError, PutOptions};
 use rondel_proto::riak::{ErrorCode, http::BucketPath};
 
 /// A write with this header succeeds only if the object is unchanged since the given vector clock.
 pub(super) const IF_NOT_MODIFIED: &str = "x-riak-if-not-modified";
+
+/// A put with this header is applied once, however often it is sent.
+pub(super) const REQUEST_ID: &str = "x-rondel-request-id";
 
 /// Reads, writes or deletes an object.
 pub(super) async fn serve(
@@ -136,9 +141,15 @@ pub(super) async fn put(
             context: asked.context(VCLOCK.as_str())?.unwrap_or_default(),
             return_body: query.is_true("returnbody"),
             ttl: query.ttl()?,
+            request_id: request_id(asked)?,
             ..PutOptions::default()
         },
     };
+    let replaces = query.truth("replace")? == Some(true) && has_key;
+    if replaces && asked.headers.contains_key(VCLOCK) {
+        return Err(Refusal::bad_request("replace=true overwrites every version: leave out X-Riak-Vclock\n"));
+    }
+
     asked.check(&put)?;
     let is_consistent = asked.http.server.is_consistent(&put.bucket);
     if is_consistent {
@@ -149,8 +160,18 @@ pub(super) async fn put(
     put.content.value = body.receive(asked).await?;
     let is_guarded = asked.headers.contains_key(IF_NOT_MODIFIED);
     let ((stored, token), meter) = if is_consistent {
-        Box::pin(asked.ask(conditional(asked, put))).await?
+        let mut put = conditional(asked, put);
+        if replaces {
+            // Without any precondition, the put would only create the key. This one always holds.
+            put.preconditions.if_unmodified_since_s.get_or_insert(u64::MAX);
+        }
+        Box::pin(asked.ask(put)).await?
     } else {
+        if let Some(key) = put.key.as_ref().filter(|_| replaces && put.options.condition == Condition::Always)
+        {
+            let found = Box::pin(read_head(asked, &put.bucket, key)).await?.and_then(FoundValue::object);
+            put.options.context = found.map(|found| found.context).unwrap_or_default();
+        }
         let (stored, meter) = asked.ask(put).await.map_err(|error| match error {
             Error::Write(PutError::Modified | PutError::NotFound) if is_guarded => {
                 Refusal::new(StatusCode::CONFLICT, "")
@@ -171,6 +192,12 @@ pub(super) async fn put(
         response.headers_mut().insert(header::LOCATION, content::value(path.of_key(&stored.key).as_bytes()));
     }
     Ok(response)
+}
+
+fn request_id(asked: &ParsedRequest<'_>) -> Result<Option<RequestId>, Refusal> {
+    let Some(text) = asked.headers.get(REQUEST_ID) else { return Ok(None) };
+    let id = text.to_str().ok().and_then(parse_request_id);
+    id.map(Some).ok_or_else(|| Refusal::bad_request("X-Rondel-Request-Id must be 32 hexadecimal digits\n"))
 }
 
 /// Attaches the request's preconditions to a write in a consistent bucket.
@@ -250,11 +277,20 @@ async fn look(
     bucket: &Bucket,
     key: &Bytes,
 ) -> Result<Option<FoundValue>, Refusal> {
+    let found = read_head(asked, bucket, key).await?;
+    Ok(found.filter(|found| !matches!(found, FoundValue::Object(object) if object.is_deleted())))
+}
+
+/// Reads a key without its values, also if it is deleted.
+async fn read_head(
+    asked: &ParsedRequest<'_>,
+    bucket: &Bucket,
+    key: &Bytes,
+) -> Result<Option<FoundValue>, Refusal> {
     let RawReadQuorums { r, n_val, sloppy_quorum, timeout, .. } = asked.query.reads()?;
     let reads = RawReadQuorums { r, n_val, sloppy_quorum, timeout, ..RawReadQuorums::default() };
     let get = Get { bucket: bucket.clone(), key: key.clone(), reads, head: true };
-    let (found, _) = asked.ask(get).await?;
-    Ok(found.filter(|found| !matches!(found, FoundValue::Object(object) if object.is_deleted())))
+    Ok(asked.ask(get).await?.0)
 }
 
 async fn delete(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result<Response, Refusal> {

@@ -6,7 +6,9 @@ use super::{
     asked::ParsedRequest,
     batch::{self, BatchResource},
     body::{self, Upload},
-    browsers, data_types, index, lists,
+    browsers, data_types,
+    discovery::DiscoveryResource,
+    index, lists,
     login::{self, ConnectionIdentity},
     map_reduce,
     metrics::Operation,
@@ -17,20 +19,22 @@ use super::{
     stats, walk,
 };
 use axum::{
-    http::{HeaderValue, Method, Request, StatusCode, header},
+    http::{HeaderValue, Method, Request, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use hyper::body::{Body as _, Incoming};
 use rondel_proto::riak::{ErrorCode, http::Resource};
+use std::borrow::Cow;
 
 /// Handles one request.
 pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Request<Incoming>) -> Response {
     let began = http.env.now();
     let (head, body) = request.into_parts();
     let mut body = Upload::new(&head.headers, body);
-    let resource = Resource::of(head.uri.path());
+    let path = path_of(&head.uri);
+    let resource = Resource::of(&path);
     let operation = Operation::of(resource.as_ref(), &head.method);
-    let route = Route::of(resource, head.uri.path());
+    let route = Route::of(resource, &path);
 
     let who = login::who(&http.guard, met, &head.headers).await;
     let response = match (route, who.and_then(|who| ParsedRequest::new(http, who, head))) {
@@ -50,11 +54,26 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     response
 }
 
+/// Returns the path of a request. URL libraries resolve the segments `.` and `..` even if they are percent-encoded, so with
+/// `dots=escaped` a client writes those names as `~.` and `~..`.
+fn path_of(uri: &Uri) -> Cow<'_, str> {
+    if !uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dots=escaped")) {
+        return uri.path().into();
+    }
+
+    let segments = uri.path().split('/').map(|segment| match segment {
+        "~." | "~.." => &segment[1..],
+        _ => segment,
+    });
+    segments.collect::<Vec<_>>().join("/").into()
+}
+
 /// The handler that a path names.
 enum Route {
     Riak(Resource),
     Search(SearchResource),
     Batch(BatchResource),
+    Discovery(DiscoveryResource),
 }
 
 impl Route {
@@ -63,6 +82,7 @@ impl Route {
             .map(Self::Riak)
             .or_else(|| SearchResource::of(path).map(Self::Search))
             .or_else(|| BatchResource::of(path).map(Self::Batch))
+            .or_else(|| DiscoveryResource::of(path).map(Self::Discovery))
     }
 
     /// Whether the request changes nothing.
@@ -97,6 +117,7 @@ impl Route {
             // Boxed, so that a search or a batch does not enlarge the future of every request.
             Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await,
             Self::Batch(resource) => Box::pin(batch::serve(asked, resource, upload)).await,
+            Self::Discovery(resource) => resource.serve(asked),
         };
         if let Some(slot) = &slot {
             let sent = response.as_ref().map_or(0, |response| response.body().size_hint().lower());

@@ -13,7 +13,7 @@ pub(crate) struct Conditional<W> {
 
 impl<W> Conditional<W> {
     /// Returns a write whose only condition is its causal context.
-    pub(super) fn on_context(write: W) -> Self {
+    pub(crate) fn on_context(write: W) -> Self {
         Self { write, preconditions: Preconditions::default() }
     }
 }

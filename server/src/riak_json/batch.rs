@@ -99,6 +99,11 @@ fn set_field(item: &mut PutItem, name: &str, value: Json) -> Result<(), String> 
 
 fn request_id(json: &Json) -> Option<RequestId> {
     let Json::Text(text) = json else { return None };
+    parse_request_id(text)
+}
+
+/// Parses 32 hexadecimal digits.
+pub(crate) fn parse_request_id(text: &str) -> Option<RequestId> {
     let is_valid = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
     u128::from_str_radix(text, 16).ok().filter(|_| is_valid).map(RequestId)
 }
