@@ -118,6 +118,25 @@ impl AdminClient {
         self.send(address, request, self.timeout.max(CHANGE_TIMEOUT)).await
     }
 
+    /// Puts a JSON body, with the timeout of [`post`](Self::post).
+    ///
+    /// # Errors
+    /// As [`post`](Self::post).
+    pub async fn put(&self, address: &str, path: &str, body: &impl Serialize) -> Result<Answer, AdminError> {
+        let request =
+            Request::put(path).header(header::CONTENT_TYPE, "application/json").body(json(body)?)?;
+        self.send(address, request, self.timeout.max(CHANGE_TIMEOUT)).await
+    }
+
+    /// Deletes a resource, with the timeout of [`post`](Self::post).
+    ///
+    /// # Errors
+    /// As [`post`](Self::post).
+    pub async fn delete(&self, address: &str, path: &str) -> Result<Answer, AdminError> {
+        self.send(address, Request::delete(path).body(Full::default())?, self.timeout.max(CHANGE_TIMEOUT))
+            .await
+    }
+
     /// Posts a JSON body with a bearer token in place of the password, and without a timeout.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use crate::{
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rondel_core::env::{Env, Listener};
 use rondel_server::pbc::PbLimits;
-use std::{io, net::SocketAddr};
+use std::{collections::BTreeMap, io, net::SocketAddr};
 
 /// The open listener of a client interface.
 pub(crate) struct BoundInterface {
@@ -51,6 +51,15 @@ pub(crate) fn listen(
         Ok((listener, bound))
     };
     open().map_err(|source| NodeError::Listen { key, address, source })
+}
+
+/// Returns the bound addresses for listener discovery, each under its configuration key without `listen.`.
+pub(crate) fn bound_addresses(
+    interfaces: &[BoundInterface],
+    admin: SocketAddr,
+) -> BTreeMap<String, SocketAddr> {
+    let clients = interfaces.iter().map(|bound| (bound.key.trim_start_matches("listen."), bound.address));
+    clients.chain([("admin", admin)]).map(|(name, address)| (name.to_owned(), address)).collect()
 }
 
 /// Returns the `host:port` that this node advertises to ring-aware clients, if any.

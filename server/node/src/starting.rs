@@ -8,7 +8,8 @@ use crate::{
     config::{Config, ReadText, S3_LISTENER},
     files::write_private,
     listeners::{
-        BoundInterface, advertised_pb, certificate_names, connections_max, listen, listen_for_clients,
+        BoundInterface, advertised_pb, bound_addresses, certificate_names, connections_max, listen,
+        listen_for_clients,
     },
     origin::guesses,
     probe,
@@ -147,6 +148,7 @@ impl StartingNode {
             let engine = MapReduce::new(&cluster, client.clone(), scripts.clone()).with_search(search);
             guard = guard.with_map_reduce(engine);
         }
+        guard.set_listeners(bound_addresses(&self.interfaces, self.admin_address));
         let mut parts =
             StartedNode::new(cluster.clone(), client.clone(), guard.clone(), self.status, config.dir.clone());
         parts.registry = registry;

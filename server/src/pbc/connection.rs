@@ -250,7 +250,11 @@ impl<'a, S: PbService> Connection<'a, S> {
         super::bounds::check(code, &payload)?;
         match code {
             Code::RpbPingReq => self.put_empty(Code::RpbPingResp),
-            Code::RpbGetServerInfoReq => self.put(&service.server_info())?,
+            Code::RpbGetServerInfoReq => {
+                let listeners = self.shared.guard.listeners();
+                super::server_info::put(&mut self.out, &service.server_info(), &listeners)
+                    .map_err(RiakError::invalid)?;
+            }
             Code::RpbGetClientIdReq => self.put(&RpbGetClientIdResp { client_id: self.client_id.clone() })?,
             Code::RpbSetClientIdReq => self.set_client_id(&pbc::decode(payload)?)?,
             Code::RpbGetReq => {

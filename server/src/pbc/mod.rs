@@ -17,6 +17,7 @@ mod metrics;
 mod objects;
 mod props;
 mod search;
+mod server_info;
 pub(super) mod words;
 
 pub use kv::KvService;

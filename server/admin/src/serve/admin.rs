@@ -36,7 +36,7 @@ pub(crate) trait AdminService: Send + Sync + 'static {
 }
 
 /// The paths that the index lists. From the fifth on, they belong to other modules.
-const RESOURCES: [&str; 15] = [
+const RESOURCES: [&str; 16] = [
     "/health",
     "/live",
     "/metrics",
@@ -52,6 +52,7 @@ const RESOURCES: [&str; 15] = [
     "/v1/bucket-types",
     "/v1/search",
     "/v1/s3",
+    "/listeners",
 ];
 /// The media type of Prometheus' text format.
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -145,7 +146,9 @@ mod tests {
         api::status::tests::sample,
         client::{AdminClient, Answer},
         rt,
-        serve::{bucket_types, cluster, links, listener::AdminListener, node::NodeAdmin, s3, search},
+        serve::{
+            bucket_types, cluster, discovery, links, listener::AdminListener, node::NodeAdmin, s3, search,
+        },
     };
     use ::metrics::NoopRecorder;
     use metrics_exporter_prometheus::PrometheusBuilder;
@@ -254,6 +257,7 @@ mod tests {
                 .merge(bucket_types::router(authorizer, node.clone()))
                 .merge(search::router(authorizer, node.clone()))
                 .merge(s3::router(authorizer, node.clone()))
+                .merge(discovery::router(authorizer))
                 .merge(links::router(authorizer, node))
         };
         let answers = ask_with(more, true, &paths);

@@ -9,6 +9,7 @@ mod backup;
 mod backup_s3;
 mod bucket_types;
 mod cluster;
+mod discovery;
 mod forks;
 mod hints;
 mod hooks;

@@ -6,7 +6,7 @@
 use super::{
     admin::{self, AdminService as _},
     authorization::{Authorizer, Caller},
-    backup, bucket_types, cluster, hooks, jobs, links,
+    backup, bucket_types, cluster, discovery, hooks, jobs, links,
     listener::AdminListener,
     local_socket,
     node::NodeAdmin,
@@ -93,6 +93,7 @@ impl AdminServer {
         let routes = admin::router(&authorizer, node.clone())
             .merge(cluster::router(&authorizer, node.clone()))
             .merge(bucket_types::router(&authorizer, node.clone()))
+            .merge(discovery::router(&authorizer))
             .merge(hooks::router(&authorizer, node.clone()))
             .merge(jobs::router(&authorizer, node.clone()))
             .merge(search::router(&authorizer, node.clone()))
