@@ -17,8 +17,17 @@ const TIMEOUT_VARIABLE: &str = "RONDEL_ADMIN_TIMEOUT_S";
 /// # Errors
 /// A certificate file can't be used, or [`TIMEOUT_VARIABLE`] is not a positive whole number.
 pub(crate) fn from_environment() -> anyhow::Result<AdminClient> {
-    let timeout = parse_timeout(&env::var_os(TIMEOUT_VARIABLE).unwrap_or_default())?;
-    Ok(credentials::admin_client()?.with_timeout(timeout))
+    Ok(credentials::admin_client(true)?.with_timeout(timeout()?))
+}
+
+/// As [`from_environment`], for routes that need no login.
+pub(crate) fn without_password() -> anyhow::Result<AdminClient> {
+    Ok(credentials::admin_client(false)?.with_timeout(timeout()?))
+}
+
+/// Returns the timeout of an ordinary request.
+pub(crate) fn timeout() -> anyhow::Result<Duration> {
+    parse_timeout(&env::var_os(TIMEOUT_VARIABLE).unwrap_or_default())
 }
 
 /// Converts an error of the client, and adds the advice that the user can act on.

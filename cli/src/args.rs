@@ -2,9 +2,9 @@
 
 use crate::{
     commands::{
-        backup, bench, bucket_type, cluster, config, dev, doctor, dt, hook, jobs, kv, link, lock, manual,
-        mapreduce, new, quota, repair, s3, search, security, shell, staleness, start, status, store, top,
-        transfers, usage,
+        backup, bench, bucket, bucket_type, cluster, config, dev, doctor, dt, hook, jobs, kv, link, lock,
+        manual, mapreduce, new, profile, quota, repair, s3, search, security, shell, staleness, start,
+        status, store, top, transfers, usage,
     },
     examples,
     output::Format,
@@ -23,7 +23,8 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
-const AFTER_HELP: &str = "Environment: RONDEL_USER is the user to authenticate as, with the password in \
+const AFTER_HELP: &str = "Environment: RONDEL_URL names nodes by their URLs, and RONDEL_PROFILE a profile. \
+    RONDEL_USER is the user to authenticate as, with the password in \
     RONDEL_PASSWORD or in the file that RONDEL_PASSWORD_FILE names. RONDEL_CERTIFICATE names a PEM file with a \
     client certificate and its key, to use instead of a password. RONDEL_CA names a PEM file with the CA \
     certificates that verify the servers, and enables TLS. RONDEL_ADMIN_TIMEOUT_S is the timeout of an admin \
@@ -76,6 +77,9 @@ pub(crate) enum Command {
     Top(top::Options),
     /// Show write latency and the probability of a stale read for each R and W
     Staleness(staleness::Options),
+    /// Show, override and reset the properties of one bucket
+    #[command(subcommand)]
+    Bucket(bucket::Command),
     /// Create and update bucket types, which hold the properties of groups of buckets
     #[command(subcommand)]
     BucketType(bucket_type::Command),
@@ -102,6 +106,9 @@ pub(crate) enum Command {
     /// Check, show or describe the configuration of a node
     #[command(subcommand)]
     Config(config::Command),
+    /// Store the addresses and credentials of clusters under names
+    #[command(subcommand)]
+    Profile(profile::Command),
     /// Print a shell completion script
     Completions(manual::Completions),
     /// Print the man page, or write all man pages to a directory

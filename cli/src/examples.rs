@@ -114,6 +114,15 @@ rondel dt map update games chess ada_counter=+30 rounds_set=+first
 rondel dt map remove games chess ada_counter
 rondel dt hll get viewers chess
 rondel dt hll add viewers chess ada bob
+rondel bucket show carts
+rondel bucket set sessions ttl=30d allow_mult=false
+rondel bucket reset sessions
+rondel profile set staging http://192.0.2.1:8098
+rondel profile set prod https://db1:8098,https://db2:8098 --ca ca.pem --user ann
+rondel profile list
+rondel profile use prod
+rondel profile use --none
+rondel profile remove staging
 rondel bucket-type create logins n_val=5
 rondel bucket-type create counters datatype=counter --activate
 rondel bucket-type activate logins

@@ -16,6 +16,7 @@ mod failure;
 mod logging;
 mod memory;
 mod output;
+mod profiles;
 #[cfg(test)]
 mod reference;
 mod reports;

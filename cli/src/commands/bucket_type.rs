@@ -113,10 +113,17 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 /// Sets properties, and warns about each one that the cluster accepts but does not act on.
 async fn set(hosts: &AdminHosts, what: &str, change: TypeChange, output: Output) -> anyhow::Result<()> {
     send(hosts, what, &change).await?;
-    for name in change.props.keys().filter(|name| has_no_effect(name)) {
-        output.note(format!("warning: `{name}` has no effect in Rondel; check its spelling against `rondel bucket-type status default`"));
-    }
+    warn_of_ineffective(&change.props, output);
     Ok(())
+}
+
+/// Warns about each property that the cluster accepts but does not act on.
+pub(super) fn warn_of_ineffective(props: &Map<String, Value>, output: Output) {
+    for name in props.keys().filter(|name| has_no_effect(name)) {
+        output.warn(format!(
+            "`{name}` has no effect in Rondel; check its spelling against `rondel bucket-type status default`"
+        ));
+    }
 }
 
 /// Whether this is a user's own property, or one of Riak's that is ignored. Only those accept an arbitrary value.
@@ -141,7 +148,7 @@ async fn one(hosts: &AdminHosts, name: &str) -> anyhow::Result<BucketType> {
 }
 
 /// Parses properties from JSON objects and assignments. Later ones override earlier ones.
-fn read(words: &[String]) -> anyhow::Result<Map<String, Value>> {
+pub(super) fn read(words: &[String]) -> anyhow::Result<Map<String, Value>> {
     let mut all = Map::new();
     // Riak scripts pass an empty argument: `riak-admin bucket-type create NAME ""`.
     for word in words.iter().filter(|word| !word.trim().is_empty()) {

@@ -442,6 +442,6 @@ fn nobody(problems: &[String]) -> anyhow::Error {
     failure_of(
         Kind::Unavailable,
         format!("no node answers: {}", problems.join("; ")),
-        "start one with `rondel start` or `rondel dev`, or name an admin listener with --admin",
+        "start one with `rondel start` or `rondel dev`, or name a node with --url, or its admin listener with --admin",
     )
 }

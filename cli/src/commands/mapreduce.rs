@@ -64,8 +64,8 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let request = request_of(&definition);
     let job = Job::parse(&request.request).map_err(invalid)?;
 
-    let login = credentials::login()?;
     let hosts = options.hosts.resolve()?;
+    let login = credentials::login()?;
     let connect = || {
         Client::with_login(hosts.clone(), rondel_client::Options::default(), login.as_ref())
             .with_rate_limit_waiter(Some(output.rate_limit_waiter()))

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod bench;
+pub(crate) mod bucket;
 pub(crate) mod bucket_type;
 pub(crate) mod cluster;
 pub(crate) mod config;
@@ -16,6 +17,7 @@ pub(crate) mod lock;
 pub(crate) mod manual;
 pub(crate) mod mapreduce;
 pub(crate) mod new;
+pub(crate) mod profile;
 mod progress;
 pub(crate) mod quota;
 pub(crate) mod repair;
@@ -46,6 +48,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {
         Command::Backup(command) => backup::run(command, output),
         Command::Bench(args) => bench::run(args, output),
+        Command::Bucket(command) => bucket::run(command, output),
         Command::BucketType(command) => bucket_type::run(command, output),
         Command::Cluster(command) => cluster::run(command, output),
         Command::Completions(options) => manual::completions(&options),
@@ -62,6 +65,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Man(options) => manual::man(&options, output),
         Command::Mapreduce(options) => mapreduce::run(&options, output),
         Command::New(options) => new::run(&options, output),
+        Command::Profile(command) => profile::run(command, output),
         Command::Quota(command) => quota::run(command, output),
         Command::Repair(command) => repair::run(command, output),
         Command::S3(command) => s3::run(command, output),

@@ -41,6 +41,7 @@ mod map_reduce;
 mod members;
 mod metrics;
 mod object_storage_commands;
+mod one_address;
 mod operator_commands;
 mod python_client;
 mod quotas;

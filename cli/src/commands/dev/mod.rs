@@ -10,6 +10,7 @@ use crate::{
     commands::cluster,
     failure::{Kind, failure, failure_of},
     output::{Output, Report, Table, shell_word},
+    profiles::ProfileFile,
     rt,
     targets::AdminHosts,
 };
@@ -111,6 +112,12 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
             None => {
                 if let Some(warning) = super::debug_build_warning() {
                     output.warn(warning);
+                }
+                if let Ok(ProfileFile { default: Some(name), .. }) = ProfileFile::of_user() {
+                    output.warn(format!(
+                        "commands without --dir go to the default profile `{name}`, not to this cluster; \
+                         `rondel profile use --none` changes that"
+                    ));
                 }
                 Box::pin(supervise(&options, output)).await
             }

@@ -22,7 +22,7 @@ use rondel_proto::riak::{
     QuorumArg,
     messages::{RpbContent, RpbGetReq, RpbPair, RpbPutReq},
 };
-use serde::Serialize;
+use serde::{Serialize, de::IgnoredAny};
 use std::{
     fs::File,
     io::{self, IsTerminal, Read},
@@ -57,9 +57,9 @@ pub(crate) struct Write {
     /// Read the value from a file
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The content type of the value
-    #[arg(long, value_name = "TYPE", default_value = "text/plain")]
-    content_type: String,
+    /// The content type of the value [default: text/plain]
+    #[arg(long, value_name = "TYPE")]
+    content_type: Option<String>,
     /// Replicas that must acknowledge: a number, one, quorum, all
     #[arg(long, value_parser = super::quorum)]
     w: Option<QuorumArg>,
@@ -110,7 +110,9 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
         vclock,
         content: RpbContent {
             value,
-            content_type: Some(Bytes::copy_from_slice(options.content_type.as_bytes())),
+            content_type: Some(Bytes::copy_from_slice(
+                options.content_type.as_deref().unwrap_or("text/plain").as_bytes(),
+            )),
             usermeta: options.meta.clone(),
             indexes: options.index.clone(),
             ..RpbContent::default()
@@ -142,6 +144,13 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
         Some(context) if !context.is_empty() => stale_context(&object, &words),
         _ => already_exists(&object, &words),
     })?;
+
+    if options.content_type.is_none() && is_json_container(&request.content.value) {
+        output.note(
+            "hint: the value looks like JSON, but was stored as text/plain; with `--content-type application/json`, \
+             clients decode it and search indexes its fields",
+        );
+    }
     Ok(output.report(&PutReport {
         names: object.told(),
         bytes,
@@ -151,6 +160,12 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
         words,
         shown: object.shown(),
     })?)
+}
+
+/// Whether a value is a JSON object or array. A number or a quoted string is as likely to be plain text.
+fn is_json_container(value: &[u8]) -> bool {
+    matches!(value.trim_ascii_start().first(), Some(b'{' | b'['))
+        && serde_json::from_slice::<IgnoredAny>(value).is_ok()
 }
 
 /// Fails if the key has a value that is not empty. Empty input often comes from a failed command, and must not replace data.
@@ -256,5 +271,20 @@ impl Report for PutReport {
             )?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_objects_and_arrays_count_as_json() {
+        for value in ["{}", " [1, 2]\n", r#"{"a":{"b":null}}"#] {
+            assert!(is_json_container(value.as_bytes()), "{value}");
+        }
+        for value in ["", "42", "\"text\"", "[INFO] started", "{a}", "{} {}"] {
+            assert!(!is_json_container(value.as_bytes()), "{value}");
+        }
     }
 }

@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 pub(super) async fn prepare(
     client: &Client,
     name: &str,
-    admin: Option<AdminHosts>,
+    admin: &AdminHosts,
     output: Output,
 ) -> anyhow::Result<()> {
     let request = RpbGetBucketTypeReq { r#type: name.to_owned().into() };
@@ -30,10 +30,10 @@ pub(super) async fn prepare(
         Err(error) if is_missing_type(&error) => {
             let missing = format!("there is no active bucket type `{}`", visible(name.as_bytes()));
             let advice = format!("an administrator can create it: `{}`", create_command(&shell_word(name)));
-            let Some(admin) = admin.filter(|_| name == TYPE_DEFAULT) else {
+            if name != TYPE_DEFAULT {
                 return Err(failure_of(Kind::NotFound, missing, advice));
-            };
-            create(&admin, name, output)
+            }
+            create(admin, name, output)
                 .await
                 .context(format!("{missing}, and creating it failed"))
                 .advise(|| advice)

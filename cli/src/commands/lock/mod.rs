@@ -71,9 +71,8 @@ pub(crate) struct Options {
     bucket: String,
     #[command(flatten)]
     hosts: PbHosts,
-    /// Admin listeners, used only to create the default bucket type [env: RONDEL_ADMIN] [default: those of the local
-    /// cluster]
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    /// Admin listeners, used only to create the default bucket type [env: RONDEL_ADMIN] [default: discovered]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "profile")]
     admin: Vec<String>,
 }
 
@@ -98,13 +97,13 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 impl Options {
     async fn run(&self, output: Output) -> anyhow::Result<()> {
         let began = rt::now();
-        let hosts = self.hosts.resolve()?;
+        let hosts = self.hosts.resolve_beside(&self.admin)?;
         let failures_max = hosts.len() * FAILURES_PER_HOST;
         let client = self.client(hosts)?;
         let attempts = u32::try_from(failures_max).unwrap_or(u32::MAX);
         let retrying = client.clone().persisting(RetryPolicy { attempts, despite_refusals: true });
         let admin = self.hosts.admin_hosts(&self.admin);
-        let prepared = bucket_type::prepare(&retrying, &self.bucket_type, admin, output);
+        let prepared = bucket_type::prepare(&retrying, &self.bucket_type, &admin, output);
         rt::timeout(self.time_left(began), prepared).await.map_err(|_| self.explain(LeaseError::Slow))??;
 
         let lease = Lease::new(&client, &self.bucket_type, &self.bucket, &self.name, self.ttl);

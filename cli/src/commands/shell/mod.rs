@@ -10,7 +10,7 @@ use crate::{
     failure::{Advise, failure},
     output::Output,
     rt,
-    targets::LocalCluster,
+    targets::ClusterFlags,
 };
 use anyhow::Context;
 use clap::{Args, builder::NonEmptyStringValueParser};
@@ -34,13 +34,13 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 #[derive(Args, Debug)]
 pub(crate) struct Options {
     /// Servers for its commands [env: RONDEL_HOSTS] [default: as for each command]
-    #[arg(long, value_name = "HOST:PORT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "HOST:PORT", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "profile")]
     hosts: Option<String>,
     /// Admin listeners for its commands [env: RONDEL_ADMIN] [default: as for each command]
-    #[arg(long, value_name = "HOST:PORT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "HOST:PORT", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "profile")]
     admin: Option<String>,
     #[command(flatten)]
-    local: LocalCluster,
+    cluster: ClusterFlags,
 }
 
 /// Runs commands until the end of input. A piped script stops at the first failure.
@@ -129,7 +129,7 @@ struct Runner {
     program: PathBuf,
     hosts: Option<String>,
     admin: Option<String>,
-    dir: Option<PathBuf>,
+    cluster: ClusterFlags,
     output: Output,
     relay: OutputRelay,
 }
@@ -137,12 +137,12 @@ struct Runner {
 impl Options {
     fn runner(&self, output: Output) -> anyhow::Result<Runner> {
         let program = env::current_exe().context("cannot determine the path of this executable")?;
-        let Self { hosts, admin, local } = self;
+        let Self { hosts, admin, cluster } = self;
         Ok(Runner {
             program,
             hosts: hosts.clone(),
             admin: admin.clone(),
-            dir: local.dir.clone(),
+            cluster: cluster.clone(),
             output,
             relay: OutputRelay::default(),
         })
@@ -172,18 +172,31 @@ impl Runner {
         let (flags, values) =
             words.split_at(words.iter().position(|word| word == "--").unwrap_or(words.len()));
         let takes = |flag: &str| leaf(&root, flags).0.get_arguments().any(|arg| arg.get_long() == Some(flag));
+        let has = |flag: &str| flags.iter().any(|word| word.split('=').next() == Some(flag));
         // As in every command, named servers take precedence over a local cluster. The --dir of `start` is a data directory.
         let takes_dir = takes("dir")
             && flags.first().is_some_and(|first| first != "start")
-            && !flags.iter().any(|word| word.starts_with("--dir"))
+            && !["--dir", "--url", "--profile"].into_iter().any(has)
             && !(self.hosts.is_some() && takes("hosts"))
             && (self.admin.is_none() || !takes("admin") || takes("hosts"));
         let mut command = Command::new(&self.program);
         command.args(flags);
-        if let Some(dir) = self.dir.as_ref().filter(|_| takes_dir) {
+        if let Some(dir) = self.cluster.dir.as_ref().filter(|_| takes_dir) {
             command.arg("--dir").arg(dir);
         }
+        let names_cluster = ["--dir", "--url", "--profile", "--hosts", "--admin"].into_iter().any(has);
+        if let Some(profile) = self.cluster.profile.as_ref().filter(|_| takes("profile") && !names_cluster) {
+            command.arg(format!("--profile={profile}"));
+        }
         command.args(values);
+
+        // The shell's flags go before the variables that it has inherited.
+        if !self.cluster.url.is_empty() {
+            command.env_remove("RONDEL_HOSTS").env_remove("RONDEL_ADMIN").env_remove("RONDEL_PROFILE");
+            command.env("RONDEL_URL", self.cluster.url.join(","));
+        } else if self.hosts.is_some() || self.admin.is_some() {
+            command.env_remove("RONDEL_URL").env_remove("RONDEL_PROFILE");
+        }
         command.envs(self.hosts.iter().map(|hosts| ("RONDEL_HOSTS", hosts)));
         command.envs(self.admin.iter().map(|admin| ("RONDEL_ADMIN", admin)));
         command.env("RONDEL_FORMAT", if self.output.is_json() { "json" } else { "text" });
@@ -223,8 +236,8 @@ mod tests {
     #[test]
     fn dir_is_passed_before_the_values_and_does_not_override_hosts() {
         let arguments = |hosts: Option<&str>, line: &str| {
-            let local = LocalCluster { dir: Some("d".into()) };
-            let options = Options { hosts: hosts.map(str::to_owned), admin: None, local };
+            let cluster = ClusterFlags { dir: Some("d".into()), ..ClusterFlags::default() };
+            let options = Options { hosts: hosts.map(str::to_owned), admin: None, cluster };
             let command =
                 options.runner(Output::new(Format::Text)).unwrap().command(&split::split(line).unwrap());
             command.get_args().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" ")
@@ -232,5 +245,18 @@ mod tests {
         assert_eq!(arguments(None, "dt set add s k -- -a"), "dt set add s k --dir d -- -a");
         assert_eq!(arguments(None, "ls b"), "kv ls b --dir d");
         assert_eq!(arguments(Some("node:1"), "del b k"), "kv del b k");
+        assert_eq!(arguments(None, "ls b --profile=p"), "kv ls b --profile=p");
+    }
+
+    #[test]
+    fn the_profile_is_passed_unless_a_line_names_another_cluster() {
+        let cluster = ClusterFlags { profile: Some("p".into()), ..ClusterFlags::default() };
+        let runner = Options { hosts: None, admin: None, cluster }.runner(Output::new(Format::Text)).unwrap();
+        let has_profile = |line: &str| {
+            runner.command(&split::split(line).unwrap()).get_args().any(|word| word == "--profile=p")
+        };
+
+        assert!(["get b k", "status", "bucket show b"].into_iter().all(has_profile));
+        assert!(!["get b k --hosts a:1", "status --url=a:1", "profile list"].into_iter().any(has_profile));
     }
 }
