@@ -1,0 +1,361 @@
+/** A bucket of objects. Each write carries the causal context of a read, so it replaces only what was read. */
+
+import { bucketPath, displayText, toBuffer, type ByteString } from "./bytes.js";
+import {
+  decodeContent,
+  encodeContent,
+  type Content,
+  type ContentOptions,
+  type Term,
+  type WireContent,
+} from "./content.js";
+import type { CallOptions, Deadline } from "./deadline.js";
+import type { HttpRequest } from "./endpoint.js";
+import { ConflictError, onlyResult, positiveInteger, RondelError } from "./errors.js";
+import { stringifyJson } from "./json.js";
+import {
+  listKeys,
+  queryIndex,
+  type IndexMatch,
+  type KeysOptions,
+  type QueryOptions,
+  type TermRange,
+} from "./listing.js";
+import { BATCH_ITEMS_MAX, ObjectStore, type WireObject } from "./objects.js";
+import { DELETED, mergeDescriptions, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
+import type { Transport } from "./transport.js";
+
+/** A number of replicas. */
+export type Quorum = number | "one" | "quorum" | "all";
+
+/** Quorums that override the bucket's properties. */
+export type Quorums = Partial<Record<"r" | "pr" | "w" | "dw" | "pw", Quorum>>;
+
+export interface BucketOptions<T> {
+  /** The bucket type. Default: `default`. */
+  type?: string;
+  /** Merges siblings. Without it, reading a key that has some throws a `SiblingsError`. */
+  resolver?: Resolver<T>;
+  /** Reads every value as a `Uint8Array`, whatever its content type. */
+  raw?: boolean;
+  quorums?: Quorums;
+}
+
+/** The version of a key that a read has seen. */
+export interface Version {
+  /** The causal context. */
+  context: string;
+  /** The fencing token. Only consistent buckets have one. */
+  token: bigint | undefined;
+}
+
+/** A key's value, with its siblings resolved. */
+export interface Entry<T> extends Content<T>, Version {
+  key: ByteString;
+}
+
+export interface WriteOptions extends ContentOptions, CallOptions {}
+
+export interface ContextOptions extends CallOptions {
+  /** Replaces only the values of the read that gave this context. Default: the context of a new read. */
+  context?: string;
+}
+
+export interface WriteResult {
+  /** The fencing token of the new version. Only consistent buckets have one. */
+  token: bigint | undefined;
+}
+
+/** The result for one key of a batch. */
+export type KeyResult<R> = ({ ok: true; key: ByteString } & R) | { ok: false; key: ByteString; error: RondelError };
+
+/** A read object. One whose resolver chose the delete has a context, but no entry. */
+interface ResolvedObject<T> {
+  entry: Entry<T> | null;
+  stored?: WireContent;
+}
+
+export class Bucket<T = unknown> {
+  readonly name: ByteString;
+  readonly type: string;
+  readonly #transport: Transport;
+  readonly #path: string;
+  readonly #objects: ObjectStore;
+  readonly #options: BucketOptions<T>;
+  /** A type's consistency never changes, so it is looked up at most once. */
+  #isKnownConsistent = false;
+
+  /** @internal */
+  constructor(transport: Transport, name: ByteString, options: BucketOptions<T>) {
+    this.name = name;
+    this.type = options.type ?? "default";
+    this.#transport = transport;
+    this.#path = bucketPath(this.type, name);
+    this.#objects = new ObjectStore(transport, this.#path, { ...options.quorums });
+    this.#options = options;
+  }
+
+  /** Returns the key's entry, or null if it has no value. */
+  async get(key: ByteString, options: CallOptions = {}): Promise<Entry<T> | null> {
+    const object = onlyResult(await this.#objects.read([key], false, this.#transport.deadline(options)));
+    return this.#resolve(key, object).entry;
+  }
+
+  /** Replaces the key's value and siblings, with their metadata, index terms and expiry. */
+  async set(key: ByteString, value: T, options: WriteOptions & ContextOptions = {}): Promise<WriteResult> {
+    const content = encodeContent(value, options);
+    const deadline = this.#transport.deadline(options);
+    if (options.context !== undefined) return this.#write(key, content, options.context, options, deadline);
+
+    return onlyResult(await this.#setBatch([{ key, content }], ttlOf(options), deadline));
+  }
+
+  /**
+   * Reads the key, writes what `change` returns, and returns that. It keeps the content type, metadata, index terms
+   * and expiry, unless `options` name others.
+   *
+   * In a consistent bucket the update is atomic, and `change` runs again after a conflict, but never after an unknown
+   * outcome. In other buckets, concurrent updates become siblings.
+   */
+  update(key: ByteString, change: (value: T) => T | Promise<T>, options: WriteOptions & { default: T }): Promise<T>;
+  update(key: ByteString, change: (value: T | null) => T | Promise<T>, options?: WriteOptions): Promise<T>;
+  async update(
+    key: ByteString,
+    change: (value: T) => T | Promise<T>,
+    options: WriteOptions & { default?: T } = {},
+  ): Promise<T> {
+    const deadline = this.#transport.deadline(options);
+
+    for (let conflicts = 1; ; conflicts += 1) {
+      const object = onlyResult(await this.#objects.read([key], false, deadline));
+      const { entry, stored } = this.#resolve(key, object);
+
+      // `change` may modify its argument, so each run gets its own copy of the default.
+      const value = await change(entry ? entry.value : (structuredClone(options.default ?? null) as T));
+      if (entry && value instanceof Uint8Array && !(entry.value instanceof Uint8Array) && !options.contentType) {
+        throw new TypeError("an update that turns text or JSON into bytes needs a contentType");
+      }
+
+      // Outside the `try`, so that a ConflictError of another call inside `change` is not mistaken for this write's.
+      const content = encodeContent(value, options, stored);
+      try {
+        await this.#write(key, content, object.vclock, options, deadline);
+        return value;
+      } catch (error) {
+        if (!(error instanceof ConflictError && (await deadline.backOff(conflicts)))) throw error;
+      }
+    }
+  }
+
+  /** Deletes the key's value and siblings, if it has any. A concurrent write survives. */
+  async delete(key: ByteString, options: ContextOptions = {}): Promise<void> {
+    const deadline = this.#transport.deadline(options);
+    if (options.context !== undefined) {
+      await this.#objects.delete(key, options.context, deadline);
+      return;
+    }
+
+    for (let conflicts = 1; ; conflicts += 1) {
+      const { status, vclock } = onlyResult(await this.#objects.read([key], true, deadline));
+      if (status === 404 || vclock === undefined) return;
+
+      try {
+        await this.#objects.delete(key, vclock, deadline);
+        return;
+      } catch (error) {
+        if (!(error instanceof ConflictError && (await deadline.backOff(conflicts)))) throw error;
+      }
+    }
+  }
+
+  /**
+   * Atomically writes `value` if the key still has the version `expected`, or has no value if that is null.
+   *
+   * @throws ConflictError if it does not, and a RondelError with the code `not_consistent` in an ordinary bucket.
+   */
+  async compareAndSet(
+    key: ByteString,
+    expected: Version | null,
+    value: T,
+    options: WriteOptions = {},
+  ): Promise<WriteResult> {
+    const content = encodeContent(value, options);
+    const deadline = this.#transport.deadline(options);
+
+    await this.#requireConsistent(expected, deadline);
+    return this.#write(key, content, expected?.context, options, deadline);
+  }
+
+  /** Atomically deletes the key if it still has the version `expected`. Throws like `compareAndSet`. */
+  async compareAndDelete(key: ByteString, expected: Version, options: CallOptions = {}): Promise<void> {
+    const deadline = this.#transport.deadline(options);
+
+    await this.#requireConsistent(expected, deadline);
+    if (!(await this.#objects.delete(key, expected.context, deadline))) throw new ConflictError("the key has no value");
+  }
+
+  /** Reads any number of keys, and returns a result for each, in order. */
+  async getMany(
+    keys: Iterable<ByteString>,
+    options: CallOptions = {},
+  ): Promise<KeyResult<{ entry: Entry<T> | null }>[]> {
+    if (typeof keys === "string") throw new TypeError("getMany takes a list of keys, not one key");
+
+    const results = [];
+    for (const batch of batches([...keys])) {
+      const objects = await this.#objects.read(batch, false, this.#transport.deadline(options));
+      results.push(...zip(batch, objects).map(([key, object]) => this.#readResult(key, object)));
+    }
+    return results;
+  }
+
+  /** Like `set` for any number of different keys. It is not atomic, and returns a result for each key, in order. */
+  async setMany(
+    entries: Iterable<readonly [ByteString, T]>,
+    options: WriteOptions = {},
+  ): Promise<KeyResult<WriteResult>[]> {
+    const writes = Array.from(entries, ([key, value]) => ({ key, content: encodeContent(value, options) }));
+    const distinctKeys = new Set(writes.map(({ key }) => toBuffer(key).toString("latin1")));
+    if (distinctKeys.size < writes.length) throw new TypeError("setMany takes each key only once");
+
+    const results: KeyResult<WriteResult>[] = [];
+    for (const batch of batches(writes)) {
+      const outcomes = await this.#setBatch(batch, ttlOf(options), this.#transport.deadline(options));
+      for (const [{ key }, outcome] of zip(batch, outcomes)) {
+        results.push(
+          outcome instanceof RondelError ? { ok: false, key, error: outcome } : { ok: true, key, ...outcome },
+        );
+      }
+    }
+    return results;
+  }
+
+  /** Iterates over the keys in byte order. */
+  keys(options: KeysOptions = {}): AsyncGenerator<ByteString> {
+    return listKeys(this.#transport, this.#path, options);
+  }
+
+  /** Iterates over the matches of one term or a range in a secondary index, by term and then by key. */
+  query(field: string, terms: Term | TermRange, options: QueryOptions = {}): AsyncGenerator<IndexMatch> {
+    return queryIndex(this.#transport, this.#path, field, terms, options);
+  }
+
+  /** Returns the bucket's properties, such as `n_val`. */
+  properties(options: CallOptions = {}): Promise<Record<string, unknown>> {
+    return this.#properties(this.#transport.deadline(options));
+  }
+
+  /** Changes the given properties, and keeps the others. */
+  async setProperties(props: Record<string, unknown>, options: CallOptions = {}): Promise<void> {
+    const request: HttpRequest = { method: "PUT", path: `${this.#path}/props`, body: stringifyJson({ props }) };
+    await this.#transport.request("idempotent", request, this.#transport.deadline(options));
+  }
+
+  async #properties(deadline: Deadline): Promise<Record<string, unknown>> {
+    const { json } = await this.#transport.request("read", { method: "GET", path: `${this.#path}/props` }, deadline);
+    return (json as { props: Record<string, unknown> }).props;
+  }
+
+  async #requireConsistent(expected: Version | null, deadline: Deadline): Promise<void> {
+    if (expected !== null && typeof (expected as Partial<Version> | undefined)?.context !== "string") {
+      throw new TypeError("the expected version must be an entry that get returned, or null");
+    }
+
+    this.#isKnownConsistent ||= (await this.#properties(deadline)).consistent === true;
+    if (this.#isKnownConsistent) return;
+
+    const remedy = "use a bucket type that was created with consistent=true";
+    throw new RondelError("not_consistent", `compare-and-set is not atomic in the type "${this.type}": ${remedy}`);
+  }
+
+  async #write(
+    key: ByteString,
+    content: WireContent,
+    context: string | undefined,
+    options: WriteOptions,
+    deadline: Deadline,
+  ): Promise<WriteResult> {
+    const written = onlyResult(await this.#objects.write([{ key, content, context }], ttlOf(options), deadline));
+    return { token: tokenOf(written) };
+  }
+
+  /** Reads the contexts and writes with them. Keys that conflict start again. */
+  async #setBatch(
+    writes: { key: ByteString; content: WireContent }[],
+    ttl: number | undefined,
+    deadline: Deadline,
+  ): Promise<(WriteResult | RondelError)[]> {
+    const results = new Array<WriteResult | RondelError>(writes.length);
+
+    let pending = writes.map((write, index) => ({ ...write, index }));
+    for (let conflicts = 1; ; conflicts += 1) {
+      const keys = pending.map(({ key }) => key);
+      const ready = [];
+      for (const [write, head] of zip(pending, await this.#objects.read(keys, true, deadline))) {
+        if (head instanceof RondelError) results[write.index] = head;
+        else ready.push({ ...write, context: head.vclock });
+      }
+
+      for (const [{ index }, written] of zip(ready, await this.#objects.write(ready, ttl, deadline))) {
+        results[index] = written instanceof RondelError ? written : { token: tokenOf(written) };
+      }
+
+      pending = pending.filter(({ index }) => results[index] instanceof ConflictError);
+      if (pending.length === 0 || !(await deadline.backOff(conflicts))) return results;
+    }
+  }
+
+  #readResult(key: ByteString, object: WireObject | RondelError): KeyResult<{ entry: Entry<T> | null }> {
+    if (object instanceof RondelError) return { ok: false, key, error: object };
+
+    try {
+      return { ok: true, key, entry: this.#resolve(key, object).entry };
+    } catch (error) {
+      if (error instanceof RondelError) return { ok: false, key, error };
+      throw error;
+    }
+  }
+
+  #resolve(key: ByteString, object: WireObject): ResolvedObject<T> {
+    const { values = [], vclock: context = "" } = object;
+    const [newest, ...older] = values.filter((sibling) => "value" in sibling);
+    if (!newest) return { entry: null };
+
+    const { raw = false, resolver } = this.#options;
+    const decode = (wire: WireContent): Content<T> => decodeContent(wire, raw, key) as Content<T>;
+    const version = { key, context, token: tokenOf(object) };
+    this.#isKnownConsistent ||= version.token !== undefined;
+    if (values.length === 1) return { entry: { ...decode(newest), ...version }, stored: newest };
+
+    const siblings = values.map((sibling): Sibling<T> =>
+      "value" in sibling ? { ...decode(sibling), deleted: false } : { deleted: true },
+    );
+    if (!resolver) throw new SiblingsError(key, siblings, context);
+
+    const value = resolver(siblings, key);
+    if (value === DELETED) return { entry: null };
+    if (value === undefined || value instanceof Promise) {
+      throw new TypeError(`the resolver must return a value or DELETED for "${displayText(key)}", synchronously`);
+    }
+
+    const stored = mergeDescriptions(newest, older);
+    return { entry: { ...decode(stored), ...version, value }, stored };
+  }
+}
+
+function ttlOf({ ttlSeconds }: ContentOptions): number | undefined {
+  return ttlSeconds === undefined || ttlSeconds === null ? undefined : positiveInteger("ttlSeconds", ttlSeconds);
+}
+
+function tokenOf({ token }: WireObject): bigint | undefined {
+  return token === undefined ? undefined : BigInt(token);
+}
+
+function* batches<I>(items: I[]): Generator<I[]> {
+  for (let start = 0; start < items.length; start += BATCH_ITEMS_MAX) yield items.slice(start, start + BATCH_ITEMS_MAX);
+}
+
+/** Pairs the items of two lists of the same length. */
+function zip<A, B>(left: A[], right: B[]): [A, B][] {
+  return left.map((item, index) => [item, right[index] as B]);
+}

@@ -1,0 +1,131 @@
+/** The entry point: a client, which hands out buckets, CRDTs, locks and search indexes. */
+
+import { Bucket, type BucketOptions } from "./bucket.js";
+import { fromWire, pathSegment, type ByteString, type WireBytes } from "./bytes.js";
+import { resolveConfig, type ConnectOptions } from "./config.js";
+import {
+  Counter,
+  GrowOnlySet,
+  HyperLogLog,
+  ObservedRemoveMap,
+  ObservedRemoveSet,
+  type DataTypeOptions,
+} from "./data-types.js";
+import type { CallOptions } from "./deadline.js";
+import type { HttpRequest } from "./endpoint.js";
+import { stringifyJson } from "./json.js";
+import { Lease, type Lock, type LockOptions } from "./lock.js";
+import { SearchIndex } from "./search.js";
+import { Transport } from "./transport.js";
+
+/** A MapReduce job in Riak's JSON format. */
+export interface MapReduceJob {
+  inputs: unknown;
+  /** The phases, such as `{ map: { source: "(object) => [object.key]" } }`. */
+  query: readonly Record<string, unknown>[];
+  /** The server's time limit in milliseconds. Default: 60,000. */
+  timeout?: number;
+}
+
+/** How much longer than a job's own time limit the client waits, so that the server's error arrives first. */
+const JOB_GRACE_MS = 10_000;
+
+/**
+ * Returns a client for the HTTP listeners at `urls`. It connects on first use, and needs no closing.
+ *
+ * The default is `RONDEL_URL`, else the nodes of `./rondel-dev/cluster.json`, else `http://127.0.0.1:8098`.
+ */
+export function connect(options?: ConnectOptions): Client;
+export function connect(urls: string | readonly string[] | undefined, options?: ConnectOptions): Client;
+export function connect(first?: string | readonly string[] | ConnectOptions, options: ConnectOptions = {}): Client {
+  if (first instanceof URL) return connect(first.href, options);
+
+  const hasUrls = first === undefined || typeof first === "string" || Array.isArray(first);
+  const config = hasUrls ? resolveConfig(first, options) : resolveConfig(undefined, first as ConnectOptions);
+  return new Client(new Transport(config));
+}
+
+/** A connection to a cluster. Share one within a process: it pools connections, and remembers failed nodes. */
+export class Client {
+  readonly #transport: Transport;
+
+  /** @internal */
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  /** The URLs of the nodes. */
+  get urls(): string[] {
+    return this.#transport.urls;
+  }
+
+  /** Returns a bucket whose values have the type `T`. Reads do not check that type. */
+  bucket<T = unknown>(name: ByteString, options: BucketOptions<T> = {}): Bucket<T> {
+    return new Bucket(this.#transport, name, options);
+  }
+
+  /** Returns the names of a bucket type's buckets that have keys. */
+  async buckets(options: CallOptions & { type?: string } = {}): Promise<ByteString[]> {
+    const path = `/types/${pathSegment(options.type ?? "default", "a bucket type")}/buckets`;
+    const request: HttpRequest = { method: "GET", path, query: { buckets: true }, isLongRunning: true };
+
+    const { json } = await this.#transport.request("read", request, this.#transport.deadline(options));
+    return (json as { buckets: WireBytes[] }).buckets.map(fromWire);
+  }
+
+  counter(bucket: ByteString, key: ByteString, options: DataTypeOptions = {}): Counter {
+    return new Counter(this.#transport, "counter", bucket, key, options);
+  }
+
+  set(bucket: ByteString, key: ByteString, options: DataTypeOptions = {}): ObservedRemoveSet {
+    return new ObservedRemoveSet(this.#transport, "set", bucket, key, options);
+  }
+
+  gset(bucket: ByteString, key: ByteString, options: DataTypeOptions = {}): GrowOnlySet {
+    return new GrowOnlySet(this.#transport, "gset", bucket, key, options);
+  }
+
+  hll(bucket: ByteString, key: ByteString, options: DataTypeOptions = {}): HyperLogLog {
+    return new HyperLogLog(this.#transport, "hll", bucket, key, options);
+  }
+
+  map(bucket: ByteString, key: ByteString, options: DataTypeOptions = {}): ObservedRemoveMap {
+    return new ObservedRemoveMap(this.#transport, "map", bucket, key, options);
+  }
+
+  searchIndex(name: string): SearchIndex {
+    return new SearchIndex(this.#transport, name);
+  }
+
+  /** Waits for a lock, and returns it. After `waitMs` it throws, with the code `lock_held` if another client has it. */
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    const bucket = this.bucket<Uint8Array>(options.bucket ?? "locks", { type: options.type ?? "locks", raw: true });
+    return new Lease(bucket, name, options.ttlSeconds).acquire(options);
+  }
+
+  /** Runs `work` under a lock, and releases it. Throws with the code `lock_lost` if the lease ended before `work`. */
+  async withLock<R>(name: string, work: (lock: Lock) => R | Promise<R>, options: LockOptions = {}): Promise<R> {
+    const lock = await this.lock(name, options);
+    try {
+      const result = await work(lock);
+      lock.signal.throwIfAborted();
+      return result;
+    } finally {
+      // A lock that can't be deleted expires, so that failure must not hide the outcome of `work`.
+      await lock.release().catch(() => undefined);
+    }
+  }
+
+  /** Runs a job, and returns all its results: a list, or a list for each phase if several are kept. */
+  async mapReduce<R = unknown>(job: MapReduceJob, options: CallOptions = {}): Promise<R[]> {
+    const timeoutMs = options.timeoutMs ?? (job.timeout ?? 60_000) + JOB_GRACE_MS;
+    const request: HttpRequest = { method: "POST", path: "/mapred", body: stringifyJson(job), isLongRunning: true };
+
+    const { json } = await this.#transport.request(
+      "read",
+      request,
+      this.#transport.deadline({ ...options, timeoutMs }),
+    );
+    return json as R[];
+  }
+}

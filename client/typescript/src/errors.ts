@@ -1,0 +1,70 @@
+/** The errors of requests. An invalid argument raises a `TypeError` or `RangeError` instead, and writes nothing. */
+
+/** What is known about a failure besides its code. */
+export interface ErrorDetails {
+  retryable?: boolean;
+  outcomeUnknown?: boolean;
+  cause?: unknown;
+}
+
+/** A failed request. Decide by `code` and the two flags, since the message may change. */
+export class RondelError extends Error {
+  override name = "RondelError";
+  /** One of the server's error codes, or one of the client's own. */
+  readonly code: string;
+  /** Whether the same request may succeed later. */
+  readonly retryable: boolean;
+  /** Whether a write may have taken effect, or may still do so. */
+  readonly outcomeUnknown: boolean;
+
+  constructor(code: string, message: string, details: ErrorDetails = {}) {
+    super(message, details.cause === undefined ? {} : { cause: details.cause });
+    this.code = code;
+    this.retryable = details.retryable ?? false;
+    this.outcomeUnknown = details.outcomeUnknown ?? false;
+  }
+}
+
+/** A write may have taken effect, or may still do so. Calling again could apply a change twice. */
+export class OutcomeUnknownError extends RondelError {
+  override name = "OutcomeUnknownError";
+
+  constructor(cause: RondelError) {
+    const message = `the write may or may not have taken effect: ${cause.message}`;
+    super("outcome_unknown", message, { outcomeUnknown: true, cause });
+  }
+}
+
+/** A compare-and-set has found another version, and has changed nothing. */
+export class ConflictError extends RondelError {
+  override name = "ConflictError";
+
+  constructor(message: string) {
+    super("conflict", message);
+  }
+}
+
+/** Returns the error for a code that a server has sent. */
+export function serverError(code: string, message: string, details: ErrorDetails): RondelError {
+  return code === "conflict"
+    ? new ConflictError(`the key has another version (${message})`)
+    : new RondelError(code, message, details);
+}
+
+/** Whether `error` is a failed request with this code. */
+export function hasCode(error: unknown, code: string): error is RondelError {
+  return error instanceof RondelError && error.code === code;
+}
+
+/** Returns the only result of a batch of one, or throws it if it is an error. */
+export function onlyResult<R>(results: readonly (R | RondelError)[]): R {
+  const [result] = results;
+  if (result instanceof RondelError) throw result;
+  return result as R;
+}
+
+/** Returns `value` if it is a whole number from 1 to `max`. */
+export function positiveInteger(name: string, value: number, max = 2 ** 31 - 1): number {
+  if (Number.isInteger(value) && value >= 1 && value <= max) return value;
+  throw new RangeError(`${name} must be a whole number from 1 to ${max}, not ${value}`);
+}

@@ -1,0 +1,47 @@
+/** The client for Rondel, a distributed key-value store. Start with {@link connect}. */
+
+export type {
+  Bucket,
+  BucketOptions,
+  ContextOptions,
+  Entry,
+  KeyResult,
+  Quorum,
+  Quorums,
+  Version,
+  WriteOptions,
+  WriteResult,
+} from "./bucket.js";
+export type { ByteString } from "./bytes.js";
+export { connect, type Client, type MapReduceJob } from "./client.js";
+export type { ConnectOptions } from "./config.js";
+export type { Content, ContentOptions, Term } from "./content.js";
+export type {
+  Counter,
+  DataTypeOptions,
+  GrowOnlySet,
+  HyperLogLog,
+  MapChange,
+  MapValue,
+  ObservedRemoveMap,
+  ObservedRemoveSet,
+  SetChange,
+  Snapshot,
+} from "./data-types.js";
+export type { CallOptions } from "./deadline.js";
+export { ConflictError, OutcomeUnknownError, RondelError } from "./errors.js";
+export { parseJson, stringifyJson } from "./json.js";
+export type { IndexMatch, KeysOptions, PageOptions, QueryOptions, TermRange } from "./listing.js";
+export type { Lock, LockOptions } from "./lock.js";
+export {
+  quote,
+  type FacetCount,
+  type FieldStats,
+  type Hit,
+  type MatchOptions,
+  type SearchIndex,
+  type SearchOptions,
+  type SearchResult,
+} from "./search.js";
+export { DELETED, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
+export type { Fetch, FetchInit, FetchResponse } from "./tls-fetch.js";

@@ -1,0 +1,165 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
+import { describe, it, type TestContext } from "node:test";
+import { connect, OutcomeUnknownError, type Fetch } from "rondel";
+
+type Reply = (response: ServerResponse) => void;
+
+interface MockNode {
+  url: string;
+  requests: { url: string; body: string; context: unknown }[];
+}
+
+const results =
+  (...items: object[]): Reply =>
+  (response) =>
+    response.end(JSON.stringify({ results: items }));
+const found = results({
+  status: 200,
+  vclock: "AA==",
+  token: 1,
+  values: [{ value: "1", content_type: "application/json" }],
+});
+const written = results({ status: 204 });
+const conflict = results({ status: 412, error: "failed", code: "conflict", outcome_unknown: false, retryable: false });
+const noContent: Reply = (response) => response.writeHead(204).end();
+const hangUp: Reply = (response) => response.destroy();
+const truncated: Reply = (response) => response.write("[1,", () => response.destroy());
+const silence: Reply = () => undefined;
+
+function refusal(code: string, outcomeUnknown: boolean, retryable: boolean): Reply {
+  const headers = {
+    "x-rondel-error": code,
+    "x-rondel-outcome-unknown": String(outcomeUnknown),
+    "x-rondel-retryable": String(retryable),
+  };
+  return (response) => response.writeHead(503, headers).end(code);
+}
+
+/** Starts a server that gives these replies in order, and then repeats the last. */
+async function mock(test: TestContext, ...replies: Reply[]): Promise<MockNode> {
+  const requests: MockNode["requests"] = [];
+  const server = createServer((request, response) => {
+    void text(request).then((body) => {
+      requests.push({ url: request.url ?? "", body, context: request.headers["x-riak-vclock"] });
+      (replies[requests.length - 1] ?? replies.at(-1))?.(response);
+    });
+  });
+  test.after(() => {
+    server.close().closeAllConnections();
+  });
+
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`, requests };
+}
+
+describe("retries", () => {
+  it("repeats a put with the same request id and context", async (test) => {
+    const node = await mock(test, found, hangUp, refusal("timeout", true, true), written);
+    await connect(node.url).bucket("b").set("k", 2);
+
+    const bodies = node.requests.slice(1).map(({ body }) => body);
+    assert.match(bodies[0] ?? "", /"vclock":"AA==","request_id":"[0-9a-f]{32}"/);
+    assert.deepEqual(bodies, Array(3).fill(bodies[0]));
+  });
+
+  it("runs an update again after a definite conflict, but not after an unknown outcome", async (test) => {
+    const node = await mock(test, found, conflict, found, hangUp, conflict, found, written);
+    const change = test.mock.fn(() => 2);
+
+    await assert.rejects(connect(node.url).bucket("b").update("k", change), OutcomeUnknownError);
+    assert.equal(change.mock.callCount(), 2);
+  });
+
+  it("reports an unknown outcome when the attempts of a write run out, but not of a read", async (test) => {
+    const node = await mock(test, hangUp, refusal("unavailable", false, true), hangUp);
+    const bucket = connect(node.url, { attempts: 2 }).bucket("b");
+
+    await assert.rejects(bucket.set("k", 1, { context: "AA==" }), OutcomeUnknownError);
+    await assert.rejects(bucket.get("k"), { code: "connection_lost", retryable: true, outcomeUnknown: false });
+    assert.equal(node.requests.length, 4);
+  });
+
+  it("repeats a delete with the context of its first read", async (test) => {
+    const node = await mock(test, found, hangUp, refusal("not_found", false, false));
+    await connect(node.url).bucket("b").delete("k");
+
+    assert.deepEqual(
+      node.requests.map(({ context }) => context),
+      [undefined, "AA==", "AA=="],
+    );
+  });
+
+  it("repeats an increment only if it had no effect", async (test) => {
+    const badGateway: Reply = (response) => response.writeHead(502).end();
+    const node = await mock(
+      test,
+      refusal("new_code", false, true),
+      noContent,
+      hangUp,
+      refusal("timeout", true, true),
+      badGateway,
+    );
+    const counter = connect(node.url).counter("b", "k");
+
+    await counter.increment();
+    for (let round = 0; round < 3; round += 1) await assert.rejects(counter.increment(), OutcomeUnknownError);
+    assert.equal(node.requests.length, 5);
+  });
+
+  it("sends only the unfinished items of a batch again", async (test) => {
+    const denied = { status: 403, error: "no", code: "refused", outcome_unknown: false, retryable: false };
+    const node = await mock(test, results({ status: 404 }, { ask_again: true }, denied), found);
+    const read = await connect(node.url).bucket("b").getMany(["a", "b", "c"]);
+
+    assert.deepEqual(
+      read.map((result) => (result.ok ? result.entry?.value : result.error.code)),
+      [undefined, 1, "refused"],
+    );
+    assert.equal(node.requests[1]?.body, '{"keys":["b"]}');
+  });
+
+  it("leaves a silent node, and then avoids it", async (test) => {
+    const frozen = await mock(test, silence);
+    const healthy = await mock(test, found);
+    const bucket = connect([frozen.url, healthy.url], { timeoutMs: 2000 }).bucket("b");
+
+    for (let round = 0; round < 6; round += 1) assert.equal((await bucket.get("k"))?.value, 1);
+    assert.equal(frozen.requests.filter(({ url }) => url !== "/ping").length, 1);
+  });
+
+  it("ends a call at its deadline, or when it is aborted", async (test) => {
+    const controller = new AbortController();
+    const node = await mock(
+      test,
+      () => {
+        controller.abort();
+      },
+      silence,
+    );
+    const client = connect(node.url);
+    const { signal } = controller;
+
+    await assert.rejects(client.counter("b", "k").increment(1, { signal }), OutcomeUnknownError);
+    await assert.rejects(client.counter("b", "k").increment(1, { signal }), { code: "aborted", outcomeUnknown: false });
+    await assert.rejects(client.bucket("b").get("k", { timeoutMs: 50 }), { code: "timeout" });
+  });
+
+  it("never returns a part of a job's result", async (test) => {
+    const node = await mock(test, truncated);
+    await assert.rejects(connect(node.url, { attempts: 2 }).mapReduce({ inputs: "b", query: [] }), {
+      code: "connection_lost",
+    });
+  });
+
+  it("sends through the caller's fetch", async (test) => {
+    const node = await mock(test, found);
+    const ownFetch = test.mock.fn<Fetch>(fetch);
+
+    await connect(node.url, { fetch: ownFetch }).bucket("b").get("k");
+    assert.equal(ownFetch.mock.callCount(), 1);
+  });
+});

@@ -1,0 +1,12 @@
+/** All suites, in order. Security comes last, since it affects the rest. */
+
+import "./json.js";
+import "./config.js";
+import "./retries.js";
+import "./objects.js";
+import "./data-types.js";
+import "./locks.js";
+import "./search.js";
+import "./manual.js";
+import "./failures.js";
+import "./security.js";
