@@ -1,0 +1,224 @@
+"""The asyncio client. Its methods are the operations of the other modules, run by an `AsyncDriver`."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Self, Unpack
+
+from ._client import ClientOperations
+from ._cluster import Cluster
+from ._crdts import (
+    CounterOperations,
+    GrowOnlySetOperations,
+    HyperLogLogOperations,
+    MapOperations,
+    SetOperations,
+)
+from ._drivers import AsyncDriver, AsyncHandle, async_iterating, awaitable
+from ._lease import Lease, LockOptions, LockState
+from ._objects import BucketOperations, Quorums, Resolver
+from ._search import SearchOperations
+from ._settings import ConnectOptions, resolve
+from ._wire import Key
+
+
+def connect_async(
+    urls: str | Sequence[str] | None = None, **options: Unpack[ConnectOptions]
+) -> "AsyncClient":
+    """Returns a client for asyncio. The arguments are those of `connect`."""
+    settings = resolve(urls, options)
+    return AsyncClient(AsyncDriver(settings), ClientOperations(Cluster(settings)))
+
+
+class AsyncClient(AsyncHandle[ClientOperations]):
+    """Pooled connections to a cluster, from `connect_async`. The tasks of one event loop may share it."""
+
+    ping = awaitable(ClientOperations.ping)
+    buckets = awaitable(ClientOperations.buckets)
+    map_reduce = awaitable(ClientOperations.map_reduce)
+
+    def bucket(
+        self,
+        name: Key,
+        *,
+        type: Key = "default",
+        resolver: Resolver | None = None,
+        **quorums: Unpack[Quorums],
+    ) -> "AsyncBucket":
+        """Returns a bucket. `resolver` merges the values of siblings; a concurrent delete is `None`."""
+        return AsyncBucket(
+            self._driver, BucketOperations(self._operations.cluster, type, name, resolver, quorums)
+        )
+
+    def counter(self, bucket: Key, key: Key, *, type: Key = "counters") -> "AsyncCounter":
+        """Returns a counter in a bucket type with `datatype=counter`."""
+        return AsyncCounter(self._driver, CounterOperations(self._operations.cluster, type, bucket, key))
+
+    def set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "AsyncSet":
+        """Returns a set in a bucket type with `datatype=set`."""
+        return AsyncSet(self._driver, SetOperations(self._operations.cluster, type, bucket, key))
+
+    def gset(self, bucket: Key, key: Key, *, type: Key = "gsets") -> "AsyncGrowOnlySet":
+        """Returns a grow-only set in a bucket type with `datatype=gset`."""
+        return AsyncGrowOnlySet(
+            self._driver, GrowOnlySetOperations(self._operations.cluster, type, bucket, key)
+        )
+
+    def hll(self, bucket: Key, key: Key, *, type: Key = "hlls") -> "AsyncHyperLogLog":
+        """Returns a HyperLogLog in a bucket type with `datatype=hll`."""
+        return AsyncHyperLogLog(
+            self._driver, HyperLogLogOperations(self._operations.cluster, type, bucket, key)
+        )
+
+    def map(self, bucket: Key, key: Key, *, type: Key = "maps") -> "AsyncMap":
+        """Returns a map in a bucket type with `datatype=map`."""
+        return AsyncMap(self._driver, MapOperations(self._operations.cluster, type, bucket, key))
+
+    def search_index(self, name: str) -> "AsyncSearchIndex":
+        """Returns a full-text index, which need not exist yet."""
+        return AsyncSearchIndex(self._driver, SearchOperations(self._operations.cluster, name))
+
+    def lock(self, name: Key, **options: Unpack[LockOptions]) -> "AsyncLock":
+        """Returns a cluster-wide lock, not yet acquired. It is the same lock as that of `rondel lock`."""
+        return AsyncLock(self._driver, Lease(self._operations.cluster, name, options))
+
+    async def close(self) -> None:
+        """Closes the connections. The client can't be used afterwards."""
+        await self._driver.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+class AsyncBucket(AsyncHandle[BucketOperations]):
+    """A namespace of keys and their values."""
+
+    get = awaitable(BucketOperations.get)
+    set = awaitable(BucketOperations.set)
+    update = awaitable(BucketOperations.update)
+    delete = awaitable(BucketOperations.delete)
+    compare_and_set = awaitable(BucketOperations.compare_and_set)
+    compare_and_delete = awaitable(BucketOperations.compare_and_delete)
+    get_many = awaitable(BucketOperations.get_many)
+    set_many = awaitable(BucketOperations.set_many)
+    keys = async_iterating(BucketOperations.keys)
+    query = async_iterating(BucketOperations.query)
+    query_terms = async_iterating(BucketOperations.query_terms)
+    properties = awaitable(BucketOperations.properties)
+    set_properties = awaitable(BucketOperations.set_properties)
+
+
+class AsyncCounter(AsyncHandle[CounterOperations]):
+    """A CRDT that counts all concurrent increments."""
+
+    get = awaitable(CounterOperations.get)
+    increment = awaitable(CounterOperations.increment)
+    delete = awaitable(CounterOperations.delete)
+
+
+class AsyncSet(AsyncHandle[SetOperations]):
+    """A CRDT set, in which an add wins over a concurrent remove."""
+
+    get = awaitable(SetOperations.get)
+    snapshot = awaitable(SetOperations.snapshot)
+    add = awaitable(SetOperations.add)
+    remove = awaitable(SetOperations.remove)
+    delete = awaitable(SetOperations.delete)
+
+
+class AsyncGrowOnlySet(AsyncHandle[GrowOnlySetOperations]):
+    """A CRDT set without removals."""
+
+    get = awaitable(GrowOnlySetOperations.get)
+    add = awaitable(GrowOnlySetOperations.add)
+    delete = awaitable(GrowOnlySetOperations.delete)
+
+
+class AsyncHyperLogLog(AsyncHandle[HyperLogLogOperations]):
+    """A CRDT that estimates the number of distinct elements."""
+
+    get = awaitable(HyperLogLogOperations.get)
+    add = awaitable(HyperLogLogOperations.add)
+    delete = awaitable(HyperLogLogOperations.delete)
+
+
+class AsyncMap(AsyncHandle[MapOperations]):
+    """A CRDT of named counters, sets, registers, flags and maps."""
+
+    get = awaitable(MapOperations.get)
+    snapshot = awaitable(MapOperations.snapshot)
+    update = awaitable(MapOperations.update)
+    delete = awaitable(MapOperations.delete)
+
+
+class AsyncSearchIndex(AsyncHandle[SearchOperations]):
+    """A full-text index over the buckets that are attached to it."""
+
+    create = awaitable(SearchOperations.create)
+    delete = awaitable(SearchOperations.delete)
+    attach = awaitable(SearchOperations.attach)
+    detach = awaitable(SearchOperations.detach)
+    search = awaitable(SearchOperations.search)
+    search_all = async_iterating(SearchOperations.search_all)
+
+
+class AsyncLock(LockState):
+    """A lease that a task renews. It is not reentrant, and each contender needs its own `AsyncLock`."""
+
+    def __init__(self, driver: AsyncDriver, lease: Lease) -> None:
+        self._driver = driver
+        self._lease = lease
+        self._renewer: asyncio.Task[None] | None = None
+        self._in_use = False
+        #: Set when the lease is lost.
+        self.lost = asyncio.Event()
+
+    async def acquire(self) -> None:
+        """Waits for the lock. Raises `LockHeldError` if another holder keeps it until the timeout."""
+        if self._in_use:
+            raise RuntimeError("this AsyncLock is in use: call lock() for each contender")
+
+        self._in_use = True
+        try:
+            await self._driver.run(self._lease.acquire(), queued=False)
+        except BaseException:
+            await self._give_up()
+            raise
+
+        self.lost.clear()
+        self._renewer = asyncio.create_task(self._renew())
+
+    async def release(self) -> None:
+        """Releases the lock. Raises `LockLostError` if the lease had been lost."""
+        if self._renewer is None:
+            raise RuntimeError("the lock is not acquired")
+
+        loss = self._lease.loss()
+        self._renewer.cancel()
+        self._renewer = None
+
+        await self._give_up()
+        if loss:
+            self.lost.set()
+            raise loss
+
+    async def __aenter__(self) -> Self:
+        await self.acquire()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.release()
+
+    async def _give_up(self) -> None:
+        try:
+            await self._driver.run(self._lease.release(), queued=False)
+        finally:
+            self._in_use = False
+
+    async def _renew(self) -> None:
+        loss = await self._driver.run(self._lease.keep(), queued=False)
+        self.lost.set()
+        if self._lease.on_lost:
+            self._lease.on_lost(loss)

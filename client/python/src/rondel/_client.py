@@ -1,0 +1,41 @@
+"""The operations that concern no single bucket."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from ._cluster import Cluster, Deadline, Effect, Request
+from ._steps import Steps
+from ._wire import Key, dump_json, segment, unpack
+
+#: How much longer than a job's timeout the client waits for the node's report of it.
+JOB_GRACE_S = 5.0
+
+
+class ClientOperations:
+    """The logic of `Client` and `AsyncClient`."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+
+    def ping(self) -> Steps[None]:
+        """Returns once a node is ready. Raises `UnavailableError` if none is."""
+        yield from self.cluster.call(Request("GET", "/ping", Effect.READ))
+
+    def buckets(self, type: Key = "default") -> Steps[list[Key]]:
+        """Returns the names of a type's buckets that have keys."""
+        path = f"/types/{segment(type)}/buckets"
+        body = yield from self.cluster.call_json(
+            Request("GET", path, Effect.READ, {"buckets": "true"}, is_long=True)
+        )
+        return [unpack(name) for name in body["buckets"]]
+
+    def map_reduce(
+        self, inputs: Any, phases: Sequence[Mapping[str, Any]], *, timeout: float = 60
+    ) -> Steps[list[Any]]:
+        """Runs a job in the JSON of docs/mapreduce.md, and returns its whole result, or raises."""
+        if not timeout > 0:
+            raise ValueError("timeout must be a positive number of seconds")
+
+        job = dump_json({"inputs": inputs, "query": list(phases), "timeout": max(1, int(timeout * 1000))})
+        request = Request("POST", "/mapred", Effect.READ, body=job, is_long=True)
+        return list((yield from self.cluster.call_json(request, Deadline(timeout + JOB_GRACE_S))))

@@ -1,0 +1,228 @@
+"""The blocking client. Its methods are the operations of the other modules, run by a `Driver`."""
+
+import contextlib
+import threading
+from collections.abc import Sequence
+from typing import Self, Unpack
+
+from ._client import ClientOperations
+from ._cluster import Cluster
+from ._crdts import (
+    CounterOperations,
+    GrowOnlySetOperations,
+    HyperLogLogOperations,
+    MapOperations,
+    SetOperations,
+)
+from ._drivers import Driver, Handle, StoppedError, blocking, iterating
+from ._lease import Lease, LockOptions, LockState
+from ._objects import BucketOperations, Quorums, Resolver
+from ._search import SearchOperations
+from ._settings import ConnectOptions, resolve
+from ._wire import Key
+
+
+def connect(urls: str | Sequence[str] | None = None, **options: Unpack[ConnectOptions]) -> "Client":
+    """Returns a client for the HTTP listeners at `urls`. It connects on first use.
+
+    Without `urls` it uses `RONDEL_URL`, else the cluster in `./rondel-dev`, else `127.0.0.1:8098`.
+    `user`, `password`, `ca` and `certificate` default to the variables of the `rondel` command. `timeout`
+    is the deadline of each call in seconds, including retries.
+    """
+    settings = resolve(urls, options)
+    return Client(Driver(settings), ClientOperations(Cluster(settings)))
+
+
+class Client(Handle[ClientOperations]):
+    """Pooled connections to a cluster, from `connect`. Threads may share it."""
+
+    ping = blocking(ClientOperations.ping)
+    buckets = blocking(ClientOperations.buckets)
+    map_reduce = blocking(ClientOperations.map_reduce)
+
+    def bucket(
+        self,
+        name: Key,
+        *,
+        type: Key = "default",
+        resolver: Resolver | None = None,
+        **quorums: Unpack[Quorums],
+    ) -> "Bucket":
+        """Returns a bucket. `resolver` merges the values of siblings; a concurrent delete is `None`."""
+        return Bucket(self._driver, BucketOperations(self._operations.cluster, type, name, resolver, quorums))
+
+    def counter(self, bucket: Key, key: Key, *, type: Key = "counters") -> "Counter":
+        """Returns a counter in a bucket type with `datatype=counter`."""
+        return Counter(self._driver, CounterOperations(self._operations.cluster, type, bucket, key))
+
+    def set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "Set":
+        """Returns a set in a bucket type with `datatype=set`."""
+        return Set(self._driver, SetOperations(self._operations.cluster, type, bucket, key))
+
+    def gset(self, bucket: Key, key: Key, *, type: Key = "gsets") -> "GrowOnlySet":
+        """Returns a grow-only set in a bucket type with `datatype=gset`."""
+        return GrowOnlySet(self._driver, GrowOnlySetOperations(self._operations.cluster, type, bucket, key))
+
+    def hll(self, bucket: Key, key: Key, *, type: Key = "hlls") -> "HyperLogLog":
+        """Returns a HyperLogLog in a bucket type with `datatype=hll`."""
+        return HyperLogLog(self._driver, HyperLogLogOperations(self._operations.cluster, type, bucket, key))
+
+    def map(self, bucket: Key, key: Key, *, type: Key = "maps") -> "Map":
+        """Returns a map in a bucket type with `datatype=map`."""
+        return Map(self._driver, MapOperations(self._operations.cluster, type, bucket, key))
+
+    def search_index(self, name: str) -> "SearchIndex":
+        """Returns a full-text index, which need not exist yet."""
+        return SearchIndex(self._driver, SearchOperations(self._operations.cluster, name))
+
+    def lock(self, name: Key, **options: Unpack[LockOptions]) -> "Lock":
+        """Returns a cluster-wide lock, not yet acquired. It is the same lock as that of `rondel lock`."""
+        return Lock(self._driver, Lease(self._operations.cluster, name, options))
+
+    def close(self) -> None:
+        """Closes the connections. The client can't be used afterwards."""
+        self._driver.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class Bucket(Handle[BucketOperations]):
+    """A namespace of keys and their values."""
+
+    get = blocking(BucketOperations.get)
+    set = blocking(BucketOperations.set)
+    update = blocking(BucketOperations.update)
+    delete = blocking(BucketOperations.delete)
+    compare_and_set = blocking(BucketOperations.compare_and_set)
+    compare_and_delete = blocking(BucketOperations.compare_and_delete)
+    get_many = blocking(BucketOperations.get_many)
+    set_many = blocking(BucketOperations.set_many)
+    keys = iterating(BucketOperations.keys)
+    query = iterating(BucketOperations.query)
+    query_terms = iterating(BucketOperations.query_terms)
+    properties = blocking(BucketOperations.properties)
+    set_properties = blocking(BucketOperations.set_properties)
+
+
+class Counter(Handle[CounterOperations]):
+    """A CRDT that counts all concurrent increments."""
+
+    get = blocking(CounterOperations.get)
+    increment = blocking(CounterOperations.increment)
+    delete = blocking(CounterOperations.delete)
+
+
+class Set(Handle[SetOperations]):
+    """A CRDT set, in which an add wins over a concurrent remove."""
+
+    get = blocking(SetOperations.get)
+    snapshot = blocking(SetOperations.snapshot)
+    add = blocking(SetOperations.add)
+    remove = blocking(SetOperations.remove)
+    delete = blocking(SetOperations.delete)
+
+
+class GrowOnlySet(Handle[GrowOnlySetOperations]):
+    """A CRDT set without removals."""
+
+    get = blocking(GrowOnlySetOperations.get)
+    add = blocking(GrowOnlySetOperations.add)
+    delete = blocking(GrowOnlySetOperations.delete)
+
+
+class HyperLogLog(Handle[HyperLogLogOperations]):
+    """A CRDT that estimates the number of distinct elements."""
+
+    get = blocking(HyperLogLogOperations.get)
+    add = blocking(HyperLogLogOperations.add)
+    delete = blocking(HyperLogLogOperations.delete)
+
+
+class Map(Handle[MapOperations]):
+    """A CRDT of named counters, sets, registers, flags and maps."""
+
+    get = blocking(MapOperations.get)
+    snapshot = blocking(MapOperations.snapshot)
+    update = blocking(MapOperations.update)
+    delete = blocking(MapOperations.delete)
+
+
+class SearchIndex(Handle[SearchOperations]):
+    """A full-text index over the buckets that are attached to it."""
+
+    create = blocking(SearchOperations.create)
+    delete = blocking(SearchOperations.delete)
+    attach = blocking(SearchOperations.attach)
+    detach = blocking(SearchOperations.detach)
+    search = blocking(SearchOperations.search)
+    search_all = iterating(SearchOperations.search_all)
+
+
+class Lock(LockState):
+    """A lease that a thread renews. It is not reentrant, and each contender needs its own `Lock`."""
+
+    def __init__(self, driver: Driver, lease: Lease) -> None:
+        self._driver = driver
+        self._lease = lease
+        self._stop = threading.Event()
+        self._renewer: threading.Thread | None = None
+        self._in_use = threading.Lock()
+        #: Set when the lease is lost.
+        self.lost = threading.Event()
+
+    def acquire(self) -> None:
+        """Waits for the lock. Raises `LockHeldError` if another holder keeps it until the timeout."""
+        if not self._in_use.acquire(blocking=False):
+            raise RuntimeError("this Lock is in use: call lock() for each contender")
+
+        try:
+            self._driver.run(self._lease.acquire())
+        except BaseException:
+            self._give_up()
+            raise
+
+        self.lost.clear()
+        self._stop.clear()
+        self._renewer = threading.Thread(target=self._renew, name="rondel-lock", daemon=True)
+        self._renewer.start()
+
+    def release(self) -> None:
+        """Releases the lock. Raises `LockLostError` if the lease had been lost."""
+        renewer = self._renewer
+        if renewer is None:
+            raise RuntimeError("the lock is not acquired")
+
+        loss = self._lease.loss()
+        self._renewer = None
+        self._stop.set()
+        if renewer is not threading.current_thread():
+            renewer.join()
+
+        self._give_up()
+        if loss:
+            self.lost.set()
+            raise loss
+
+    def __enter__(self) -> Self:
+        self.acquire()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def _give_up(self) -> None:
+        try:
+            self._driver.run(self._lease.release())
+        finally:
+            self._in_use.release()
+
+    def _renew(self) -> None:
+        with contextlib.suppress(StoppedError):
+            loss = self._driver.run(self._lease.keep(), self._stop)
+            self.lost.set()
+            if self._lease.on_lost:
+                self._lease.on_lost(loss)

@@ -1,0 +1,215 @@
+"""Converts between Python values and stored bytes, by content type and charset."""
+
+import functools
+import json
+import math
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Any, TypeAlias, TypedDict
+
+from ._errors import DecodeError
+from ._wire import Key, dump_json, pack, unpack, unpack_bytes
+
+Term: TypeAlias = str | bytes | int
+
+_CHARSET = re.compile(r';\s*charset\s*=\s*"?([^";\s]+)"?', re.IGNORECASE)
+_LATEST_DATE = datetime.max.replace(tzinfo=UTC)
+
+
+class Attributes(TypedDict, total=False):
+    """What a write stores beside the value."""
+
+    #: By default `application/json`, or `application/octet-stream` for bytes. It may have a charset.
+    content_type: str
+    metadata: Mapping[str, Key]
+    #: One or several terms for each secondary index, whose name ends in `_bin` or `_int`.
+    indexes: Mapping[str, Term | Iterable[Term]]
+    #: Seconds until the value expires, rounded up. With `math.inf`, only the bucket's TTL applies.
+    ttl: float | timedelta
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """A causal context: it identifies the values that a read has seen."""
+
+    #: Opaque Base64.
+    vclock: str
+    #: The version's fencing token, in a consistent bucket.
+    token: int | None = None
+
+
+class Entry:
+    """A value that was read, with its attributes."""
+
+    def __init__(self, key: Key, fields: dict[str, Any], context: Context) -> None:
+        self.key = key
+        self.context = context
+        self._fields = fields
+
+    def __repr__(self) -> str:
+        try:
+            return f"Entry(key={self.key!r}, value={self.value!r})"
+        except DecodeError:
+            return f"Entry(key={self.key!r}, raw={self.raw!r})"
+
+    @functools.cached_property
+    def value(self) -> Any:
+        """Parsed JSON, text or bytes, by the content type. `None` for a deleted sibling.
+
+        Raises `DecodeError` if the bytes are not what the content type says.
+        """
+        if self.deleted:
+            return None
+        if _is_compressed(self._fields):
+            return self.raw
+
+        media_type, charset = _media_type(self._fields)
+        try:
+            if _is_json(media_type):
+                return json.loads(self.raw.decode(charset) if charset else self.raw)
+            if charset:
+                return self.raw.decode(charset)
+        except (ValueError, LookupError) as error:
+            raise DecodeError(f"the value of {self.key!r} is not valid {media_type}: {error}") from error
+
+        return unpack(self._fields["value"]) if media_type.lower().startswith("text/") else self.raw
+
+    @property
+    def raw(self) -> bytes:
+        """The stored bytes."""
+        return unpack_bytes(self._fields.get("value", ""))
+
+    @property
+    def deleted(self) -> bool:
+        """Whether this sibling is a tombstone: a delete that was concurrent with a write."""
+        return "deleted" in self._fields
+
+    @property
+    def token(self) -> int | None:
+        """The fencing token, in a consistent bucket."""
+        return self.context.token
+
+    @property
+    def content_type(self) -> str | None:
+        """The media type, without the charset."""
+        return _media_type(self._fields)[0] or None
+
+    @property
+    def content_encoding(self) -> str | None:
+        """The compression, such as `gzip`. A compressed value is read as bytes."""
+        return _text(self._fields, "content_encoding") or None
+
+    @property
+    def metadata(self) -> dict[Key, Key]:
+        return {unpack(name): unpack(text) for name, text in self._fields.get("metadata", ())}
+
+    @property
+    def indexes(self) -> dict[Key, list[Term]]:
+        """The terms of each secondary index."""
+        indexes: dict[Key, list[Term]] = {}
+        for packed_name, term in self._fields.get("indexes", ()):
+            name = unpack(packed_name)
+            indexes.setdefault(name, []).append(decode_term(name, term))
+        return indexes
+
+    @property
+    def expires_at(self) -> datetime | None:
+        if "expires_at_ms" not in self._fields:
+            return None
+
+        try:
+            return datetime.fromtimestamp(self._fields["expires_at_ms"] / 1000, UTC)
+        except (ValueError, OverflowError, OSError):
+            return _LATEST_DATE
+
+
+def encode(value: Any, attributes: Attributes, previous: Entry | None = None) -> dict[str, Any]:
+    """Returns the fields of a batch item. Attributes that are not given are those of `previous`."""
+    for name in attributes.keys() - Attributes.__optional_keys__:
+        raise TypeError(f"unexpected keyword argument {name!r}")
+
+    fields = dict(previous._fields) if previous else {}
+    is_binary = isinstance(value, bytes | bytearray | memoryview)
+    if "content_type" in attributes:
+        fields.pop("charset", None)
+        fields["content_type"] = attributes["content_type"]
+    elif "content_type" not in fields:
+        fields["content_type"] = "application/octet-stream" if is_binary else "application/json"
+
+    media_type, charset = _media_type(fields)
+    if is_binary:
+        fields["value"] = pack(bytes(value))
+    else:
+        fields.pop("content_encoding", None)
+        if _is_json(media_type):
+            text = dump_json(value).decode()
+        elif isinstance(value, str):
+            text = value
+            charset = charset or "utf-8"
+        else:
+            kind = type(value).__name__
+            raise TypeError(
+                f"{media_type} needs str or bytes, not {kind}: pass content_type='application/json'"
+            )
+        fields["value"] = text if charset in (None, "utf-8") else pack(text.encode(charset))
+
+    fields["content_type"] = media_type
+    if charset:
+        fields["charset"] = charset
+
+    if "metadata" in attributes:
+        fields["metadata"] = [[pack(name), pack(text)] for name, text in attributes["metadata"].items()]
+    if "indexes" in attributes:
+        fields["indexes"] = [
+            [pack(name), pack(encode_term(term))]
+            for name, terms in attributes["indexes"].items()
+            for term in (terms if isinstance(terms, Iterable) and not isinstance(terms, Key) else [terms])
+        ]
+    if "ttl" in attributes:
+        fields.pop("expires_at_ms", None)
+    return fields
+
+
+def ttl_seconds(ttl: float | timedelta | None) -> int | None:
+    """Returns a TTL in the server's whole seconds, or `None` for no expiry."""
+    seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    if seconds is None or seconds == math.inf:
+        return None
+    if not seconds > 0:
+        raise ValueError(f"ttl must be positive, not {ttl!r}")
+    return math.ceil(seconds)
+
+
+def encode_term(term: Term) -> Key:
+    if isinstance(term, bool) or not isinstance(term, str | bytes | int):
+        raise TypeError(f"an index term is str, bytes or int, not {type(term).__name__}")
+    return str(term) if isinstance(term, int) else term
+
+
+def decode_term(index: Key, packed: Any) -> Term:
+    is_integer = index[-4:].lower() in ("_int", b"_int")
+    return int(packed) if is_integer else unpack(packed)
+
+
+def _text(fields: dict[str, Any], name: str) -> str:
+    return unpack_bytes(fields.get(name, "")).decode(errors="replace")
+
+
+def _media_type(fields: dict[str, Any]) -> tuple[str, str | None]:
+    """Returns the content type and the charset, which some clients store as a parameter of that type."""
+    content_type = _text(fields, "content_type")
+    parameter = _CHARSET.search(content_type)
+    if parameter:
+        return _CHARSET.sub("", content_type), parameter[1]
+    return content_type, _text(fields, "charset") or None
+
+
+def _is_json(media_type: str) -> bool:
+    essence = media_type.partition(";")[0].strip().lower()
+    return essence in ("application/json", "text/json") or essence.endswith("+json")
+
+
+def _is_compressed(fields: dict[str, Any]) -> bool:
+    return _text(fields, "content_encoding").lower() not in ("", "identity")

@@ -1,0 +1,201 @@
+"""The retry rules, against a local server that answers from a script. Each runs with both clients."""
+
+import asyncio
+import json
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, TypeAlias
+
+import pytest
+
+import rondel
+
+#: Runs a function on a new client of these URLs, and returns its result.
+Run: TypeAlias = Callable[[list[str], Callable[[Any], Any]], Any]
+
+HANG_UP = "close the connection without a response"
+TRUNCATE = "send only a part of the body"
+FREEZE = "never respond"
+
+FOUND = {
+    "results": [
+        {
+            "status": 200,
+            "vclock": "AA==",
+            "token": 1,
+            "values": [{"value": "1", "content_type": "application/json"}],
+        }
+    ]
+}
+WRITTEN = {"results": [{"status": 204, "token": 2}]}
+
+
+def failed(code: str, *, unknown: bool = False, retryable: bool = False) -> dict[str, Any]:
+    return {
+        "results": [
+            {"status": 503, "error": code, "code": code, "outcome_unknown": unknown, "retryable": retryable}
+        ]
+    }
+
+
+class MockNode(ThreadingHTTPServer):
+    """Gives the responses of `script` in order, and repeats the last. A tuple is a status and headers."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), MockHandler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.script: list[Any] = []
+        self.bodies: list[bytes] = []
+        self.contexts: list[str | None] = []
+
+
+class MockHandler(BaseHTTPRequestHandler):
+    server: MockNode
+
+    def respond(self) -> None:
+        node = self.server
+        node.bodies.append(self.rfile.read(int(self.headers.get("Content-Length", 0))))
+        node.contexts.append(self.headers.get("X-Riak-Vclock"))
+        response = node.script[min(len(node.bodies), len(node.script)) - 1]
+        if response == FREEZE:
+            self.rfile.read()
+        if response in (HANG_UP, FREEZE):
+            return
+
+        status, headers = response if isinstance(response, tuple) else (200, {})
+        body = b"" if isinstance(response, tuple) else json.dumps(response).encode()
+        self.send_response_only(status)
+        for name, value in {**headers, "Content-Length": len(body) + (response == TRUNCATE)}.items():
+            self.send_header(name, str(value))
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_GET = do_POST = do_DELETE = respond  # noqa: N815
+
+
+@pytest.fixture
+def node() -> Iterator[MockNode]:
+    with MockNode() as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.fixture
+def refusing_url() -> Iterator[str]:
+    with socket.socket() as unlistening:
+        unlistening.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{unlistening.getsockname()[1]}"
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def run(request: pytest.FixtureRequest) -> Run:
+    def run_blocking(urls: list[str], call: Callable[[Any], Any]) -> Any:
+        with rondel.connect(urls, timeout=3) as client:
+            return call(client)
+
+    async def run_async(urls: list[str], call: Callable[[Any], Any]) -> Any:
+        async with rondel.connect_async(urls, timeout=3) as client:
+            return await call(client)
+
+    return (
+        run_blocking if request.param == "blocking" else lambda urls, call: asyncio.run(run_async(urls, call))
+    )
+
+
+def add_one(client: Any) -> Any:
+    return client.bucket("b").update("k", lambda count: count + 1)
+
+
+def test_a_put_is_repeated_with_the_same_id_and_context(node: MockNode, run: Run) -> None:
+    node.script = [FOUND, HANG_UP, failed("timeout", unknown=True, retryable=True), WRITTEN]
+    assert run([node.url], add_one) == 2
+    assert node.bodies[1] == node.bodies[2] == node.bodies[3]
+    assert json.loads(node.bodies[1])["items"][0].keys() >= {"request_id", "vclock"}
+
+
+def test_a_definite_conflict_starts_the_update_again(node: MockNode, run: Run) -> None:
+    node.script = [FOUND, failed("conflict"), FOUND, WRITTEN]
+    assert run([node.url], add_one) == 2
+    assert node.bodies[1] != node.bodies[3]
+
+
+@pytest.mark.parametrize(
+    "call", [add_one, lambda client: client.bucket("b").set("k", 1)], ids=["update", "set"]
+)
+def test_a_conflict_after_an_unknown_outcome_stays_unknown(node: MockNode, run: Run, call: Any) -> None:
+    node.script = [FOUND, HANG_UP, failed("conflict")]
+    with pytest.raises(rondel.OutcomeUnknownError) as raised:
+        run([node.url], call)
+    assert (raised.value.code, raised.value.outcome_unknown, len(node.bodies)) == ("outcome_unknown", True, 3)
+
+
+def test_a_delete_is_repeated_with_its_context(node: MockNode, run: Run) -> None:
+    node.script = [FOUND, HANG_UP, (204, {})]
+    run([node.url], lambda client: client.bucket("b").delete("k"))
+    assert node.contexts == [None, "AA==", "AA=="]
+
+
+@pytest.mark.parametrize("failure", [HANG_UP, (502, {})], ids=["hang-up", "proxy"])
+def test_an_increment_that_may_have_counted_is_not_repeated(node: MockNode, run: Run, failure: Any) -> None:
+    node.script = [failure, {"value": 1}]
+    with pytest.raises(rondel.OutcomeUnknownError):
+        run([node.url], lambda client: client.counter("b", "k").increment())
+    assert len(node.bodies) == 1
+
+
+def test_an_increment_without_effect_is_repeated(node: MockNode, refusing_url: str, run: Run) -> None:
+    flags = {"X-Rondel-Error": "new_code", "X-Rondel-Outcome-Unknown": "false", "X-Rondel-Retryable": "true"}
+    node.script = [(503, flags), {"value": 1}]
+    assert run([refusing_url, node.url], lambda client: client.counter("b", "k").increment()) == 1
+
+
+def test_a_frozen_request_leaves_time_for_a_retry(node: MockNode, run: Run) -> None:
+    node.script = [FREEZE, FOUND]
+    assert run([node.url], lambda client: client.bucket("b").get("k")).value == 1
+
+
+def test_only_postponed_keys_are_asked_again(node: MockNode, run: Run) -> None:
+    node.script = [{"results": [{"status": 404}, {"ask_again": True}]}, FOUND]
+    entries = run([node.url], lambda client: client.bucket("b").get_many(["a", "b"]))
+    assert [entry and entry.value for entry in entries] == [None, 1]
+    assert json.loads(node.bodies[1]) == {"keys": ["b"]}
+
+
+def test_a_truncated_job_result_is_never_returned(node: MockNode, run: Run) -> None:
+    node.script = ["pong", TRUNCATE, "pong", [1, 2]]
+    assert run([node.url], lambda client: client.map_reduce("b", [])) == [1, 2]
+
+
+@pytest.mark.slow
+def test_when_attempts_run_out_only_a_write_is_unknown(node: MockNode) -> None:
+    node.script = [FOUND, HANG_UP]
+    with rondel.connect(node.url, timeout=1.5) as client:
+        with pytest.raises(rondel.OutcomeUnknownError):
+            add_one(client)
+        with pytest.raises(rondel.UnavailableError):
+            add_one(client)
+
+
+def test_a_failed_node_is_avoided(node: MockNode) -> None:
+    node.script = [FOUND]
+    with MockNode() as broken, rondel.connect([node.url, broken.url]) as client:
+        broken.script = [HANG_UP]
+        threading.Thread(target=broken.handle_request, daemon=True).start()
+        for _ in range(6):
+            client.bucket("b").get("k")
+
+        broken.timeout = 0
+        broken.handle_request()
+        assert (len(broken.bodies), len(node.bodies)) == (1, 6)
+
+
+def test_loopback_ignores_a_proxy(
+    node: MockNode, refusing_url: str, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("http_proxy", refusing_url)
+    monkeypatch.setenv("no_proxy", "")
+    node.script = [FOUND]
+    assert run([node.url], lambda client: client.bucket("b").get("k")).value == 1
