@@ -6,17 +6,17 @@ use crate::{
 };
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
-pub(crate) const PYTHON_PAGE: &str = include_str!("../../../docs/python.md");
+/// The page with the patches for Riak's Python client, which the programs of other pages import.
+pub(crate) const MIGRATION_PAGE: &str = include_str!("../../../docs/moving-from-riak.md");
 
 /// The pages that a reader can try in one cluster: none changes what another one shows. Those that list all types, or all
 /// buckets, come first.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 9] = [
     include_str!("../../../docs/bucket-types.md"),
     include_str!("../../../docs/http.md"),
     include_str!("../../../docs/data-model.md"),
     include_str!("../../../docs/quorums.md"),
     include_str!("../../../docs/siblings.md"),
-    PYTHON_PAGE,
     include_str!("../../../docs/data-types.md"),
     include_str!("../../../docs/indexes.md"),
     include_str!("../../../docs/search.md"),
@@ -35,7 +35,7 @@ fn the_examples_of_all_pages_are_true_one_after_the_other() {
     let (pb, http) = (cluster.address("node2", "pb"), cluster.address("node2", "http"));
     let python = python_client::environment();
     let preamble = preamble(&http, python.as_deref().unwrap_or(Path::new("false")));
-    save_programs(PYTHON_PAGE, &pb, folder.path());
+    save_programs(MIGRATION_PAGE, &pb, folder.path());
     for page in PAGES {
         match &python {
             Err(why) if page.contains("\n$ python ") => skipped("RONDEL_TEST_PYTHON", why),
@@ -65,8 +65,8 @@ fn the_examples_for_moving_from_riak_are_true() {
         "visits_counter=+2",
     ];
     rondel(["dt", "map", "update", "people", "ada", "--hosts", riak.pb()].into_iter().chain(fields)).ok();
-    let page = include_str!("../../../docs/moving-from-riak.md");
-    are_true_with_python(&page.replace("riak1:8087", riak.pb()).replace("riak1:8098", riak.http()));
+    let page = MIGRATION_PAGE.replace("riak1:8087", riak.pb()).replace("riak1:8098", riak.http());
+    are_true_with_python(&page);
 }
 
 /// It turns security on, which no other page expects.
@@ -145,7 +145,7 @@ fn are_true_with_python(page: &str) {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(&folder.path().join("data"), &[]);
     node.serves();
-    [PYTHON_PAGE, page].iter().for_each(|page| save_programs(page, node.pb(), folder.path()));
+    [MIGRATION_PAGE, page].iter().for_each(|page| save_programs(page, node.pb(), folder.path()));
     let environment = [("RONDEL_ADMIN", node.admin()), ("RONDEL_HOSTS", node.pb())];
     are_true(page, folder.path(), &preamble(node.http(), &python), &environment);
 }

@@ -5,7 +5,7 @@
 
 use crate::{
     harness::{Authority, Node, rondel, skipped},
-    manual::{PYTHON_PAGE, save_programs},
+    manual::{MIGRATION_PAGE, save_programs},
 };
 use std::{
     fs,
@@ -125,7 +125,7 @@ fn the_security_tests_pass_over(protocol: &str, which: &str) {
     fs::write(at("ca.pem"), authority.pem()).unwrap();
     fs::write(at("other.pem"), Authority::new("a stranger").pem()).unwrap();
     fs::write(folder.path().join("secure.py"), SECURE).unwrap();
-    save_programs(PYTHON_PAGE, "127.0.0.1:8087", folder.path());
+    save_programs(MIGRATION_PAGE, "127.0.0.1:8087", folder.path());
     let tls = [("cert", "server.crt"), ("key", "server.key"), ("client_ca", "ca.pem")];
     let tls = tls.map(|(key, file)| format!("tls.{key}={}", at(file)));
     let data = folder.path().join("data");
