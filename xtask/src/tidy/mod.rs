@@ -7,6 +7,7 @@ mod links;
 mod manifests;
 mod metrics;
 mod profiles;
+mod protobuf;
 mod rules;
 mod source;
 
@@ -70,6 +71,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     }
     findings.extend(metrics::check(&sources, &read(&root.join(metrics::PAGE))?));
     findings.extend(profiles::check(&read(&root.join("Cargo.toml"))?)?);
+    findings.extend(protobuf::check(&root)?);
     findings.extend(rules::missing_paths(&root));
     let violations = interface::violations()?.into_iter();
     findings.extend(violations.map(|text| Finding { path: interface::LOCK.into(), line: 0, text }));
