@@ -22,6 +22,8 @@ mod login;
 mod map_reduce;
 mod metrics;
 mod object;
+#[cfg(test)]
+mod openapi_tests;
 mod preflist;
 mod props;
 mod query;

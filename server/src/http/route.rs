@@ -1,5 +1,5 @@
-//! HTTP routing. A new resource needs a line in [`serve`], one in [`methods`], and one in the list in `root`, from
-//! which clients detect features.
+//! HTTP routing. A new resource needs a line in [`serve`], one in [`methods`], a path in `openapi.json`, and a line in the
+//! list in `root`, from which clients detect features.
 
 use super::{
     Http,
@@ -69,7 +69,7 @@ fn path_of(uri: &Uri) -> Cow<'_, str> {
 }
 
 /// The handler that a path names.
-enum Route {
+pub(super) enum Route {
     Riak(Resource),
     Search(SearchResource),
     Batch(BatchResource),
@@ -77,7 +77,7 @@ enum Route {
 }
 
 impl Route {
-    fn of(resource: Option<Resource>, path: &str) -> Option<Self> {
+    pub(super) fn of(resource: Option<Resource>, path: &str) -> Option<Self> {
         resource
             .map(Self::Riak)
             .or_else(|| SearchResource::of(path).map(Self::Search))

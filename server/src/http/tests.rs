@@ -103,13 +103,13 @@ fn head(key: &str, bytes: usize) -> Vec<u8> {
 }
 
 /// Reads until the listener closes the connection.
-async fn told(mut client: TcpStream) -> String {
+pub(super) async fn told(mut client: TcpStream) -> String {
     let mut told = String::new();
     client.read_to_string(&mut told).await.unwrap();
     told
 }
 
-fn with_listener(limits: HttpLimits, test: impl AsyncFnOnce(SocketAddr, PrometheusHandle)) {
+pub(super) fn with_listener(limits: HttpLimits, test: impl AsyncFnOnce(SocketAddr, PrometheusHandle)) {
     rt::single_threaded().unwrap().block_on(async {
         let folder = tempfile::tempdir().unwrap();
         let env = Env::production();
