@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use hyper::StatusCode;
 use rondel_admin::client::AdminClient;
 use rondel_proto::riak::{Code, pbc};
+use rondel_server::pbc::decode_listeners;
 use std::{collections::BTreeMap, net::SocketAddr};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -64,56 +65,5 @@ pub(super) async fn over_pb(address: &str) -> anyhow::Result<NodeListeners> {
     Ok(NodeListeners { asked: Listener::Pb, bound })
 }
 
-/// Reads `repeated RpbPair listeners = 100` from a `RpbGetServerInfoResp`.
-fn decode_listeners(payload: &[u8]) -> Option<BoundAddresses> {
-    let listener = |(_, pair): (usize, &[u8])| {
-        let parts = BTreeMap::from_iter(byte_fields(pair)?);
-        let text = |number: usize| str::from_utf8(parts.get(&number)?).ok();
-        Some((text(1)?.to_owned(), text(2)?.parse().ok()?))
-    };
-    byte_fields(payload)?.into_iter().filter(|(number, _)| *number == LISTENERS_FIELD).map(listener).collect()
-}
-
-/// Returns the length-delimited fields of a message with their numbers, and skips scalar fields.
-fn byte_fields(mut message: &[u8]) -> Option<Vec<(usize, &[u8])>> {
-    let mut fields = Vec::new();
-    while !message.is_empty() {
-        let key = usize::try_from(take_varint(&mut message)?).ok()?;
-        match key & 7 {
-            0 => _ = take_varint(&mut message)?,
-            1 => message = message.get(8..)?,
-            2 => {
-                let length = usize::try_from(take_varint(&mut message)?).ok()?;
-                fields.push((key >> 3, message.split_off(..length)?));
-            }
-            5 => message = message.get(4..)?,
-            _ => return None,
-        }
-    }
-    Some(fields)
-}
-
-fn take_varint(input: &mut &[u8]) -> Option<u64> {
-    let last = input.iter().take(10).position(|byte| *byte < 0x80)?;
-    let bytes = input.split_off(..=last)?;
-    Some(bytes.iter().rev().fold(0, |value, byte| (value << 7) | u64::from(byte & 0x7f)))
-}
-
-const LISTENERS_FIELD: usize = 100;
 /// Far more than a node's name, version and listeners take.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn listeners_are_read_from_among_other_fields() {
-        let payload = b"\x0a\x01n\x18\x81\x01\xa2\x06\x0f\x0a\x02pb\x12\x090.0.0.0:1";
-        let expected = BoundAddresses::from([("pb".into(), "0.0.0.0:1".parse().unwrap())]);
-
-        assert_eq!(decode_listeners(payload), Some(expected));
-        assert_eq!(decode_listeners(&payload[..3]), Some(BoundAddresses::new()));
-        assert!((7..payload.len()).all(|length| decode_listeners(&payload[..length]).is_none()));
-    }
-}

@@ -22,6 +22,7 @@ pub(super) mod words;
 
 pub use kv::KvService;
 pub use metrics::PbMetrics;
+pub use server_info::decode_listeners;
 
 use super::{
     admission::ReadWindows,

@@ -1,69 +1,68 @@
-//! The response to `RpbGetServerInfoReq`, with Rondel's extension for listener discovery.
-//!
-//! The extension is `repeated RpbPair listeners = 100`: the name and the bound address of each listener. Riak's clients
-//! skip the field.
+//! The response to `RpbGetServerInfoReq`, with Rondel's extension for listener discovery. Riak's clients skip the field.
 
 use bytes::{BufMut as _, BytesMut};
+use prost::Message;
 use rondel_proto::riak::{
-    messages::RpbGetServerInfoResp,
-    pbc::{self, FrameError},
+    Code,
+    messages::{RpbGetServerInfoResp, RpbPair},
 };
-use std::net::SocketAddr;
+use std::{collections::BTreeMap, net::SocketAddr};
+
+/// The fields that follow those of `RpbGetServerInfoResp`, which is released and can't grow.
+#[derive(Message)]
+struct ServerInfoExtension {
+    /// The name and the bound address of each listener.
+    #[prost(message, repeated, tag = "100")]
+    listeners: Vec<RpbPair>,
+}
+
+/// Reads a node's listeners from the payload of its `RpbGetServerInfoResp`. Earlier releases list none. Returns `None` if the
+/// payload is malformed.
+#[must_use]
+pub fn decode_listeners(payload: &[u8]) -> Option<BTreeMap<String, SocketAddr>> {
+    let listener = |RpbPair { key, value }| {
+        let name = str::from_utf8(&key).ok()?.to_owned();
+        Some((name, str::from_utf8(&value?).ok()?.parse().ok()?))
+    };
+    ServerInfoExtension::decode(payload).ok()?.listeners.into_iter().map(listener).collect()
+}
 
 /// Appends the response frame.
-pub(super) fn put<'a>(
+pub(super) fn put(
     out: &mut BytesMut,
     response: &RpbGetServerInfoResp,
-    listeners: impl IntoIterator<Item = (&'a String, &'a SocketAddr)>,
-) -> Result<(), FrameError> {
-    let mut frame = BytesMut::new();
-    pbc::put(&mut frame, response)?;
-    let mut body = frame.split_off(size_of::<u32>());
+    listeners: BTreeMap<String, SocketAddr>,
+) {
+    let pair = |(name, address): (String, SocketAddr)| RpbPair {
+        key: name.into(),
+        value: Some(address.to_string().into()),
+    };
+    let extension = ServerInfoExtension { listeners: listeners.into_iter().map(pair).collect() };
+    let payload = [response.encode_to_vec(), extension.encode_to_vec()].concat();
 
-    for (name, address) in listeners {
-        let mut pair = BytesMut::new();
-        put_field(&mut pair, 1, name.as_bytes());
-        put_field(&mut pair, 2, address.to_string().as_bytes());
-        put_field(&mut body, LISTENERS_FIELD, &pair);
-    }
-
-    out.put_u32(u32::try_from(body.len()).expect("a node has only a few listeners"));
-    out.put(body);
-    Ok(())
+    out.put_u32(u32::try_from(1 + payload.len()).expect("a node has only a few listeners"));
+    out.put_u8(Code::RpbGetServerInfoResp.number());
+    out.put_slice(&payload);
 }
-
-/// Appends a length-delimited field.
-fn put_field(out: &mut BytesMut, number: usize, value: &[u8]) {
-    put_varint(out, (number << 3) | 2);
-    put_varint(out, value.len());
-    out.put(value);
-}
-
-fn put_varint(out: &mut BytesMut, mut value: usize) {
-    while value >= 0x80 {
-        out.put_u8(value.to_le_bytes()[0] | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value.to_le_bytes()[0]);
-}
-
-const LISTENERS_FIELD: usize = 100;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
+    use rondel_proto::riak::pbc;
 
     #[test]
     fn listeners_follow_riaks_fields_and_do_not_disturb_its_decoder() {
         let response = RpbGetServerInfoResp { node: Some("n".into()), server_version: None };
         let listeners = BTreeMap::from([("pb".to_owned(), "0.0.0.0:1".parse().unwrap())]);
         let mut out = BytesMut::new();
-        put(&mut out, &response, &listeners).unwrap();
+        put(&mut out, &response, listeners.clone());
 
         let frame = pbc::take_frame(&mut out, 100).unwrap().unwrap();
         assert!(out.is_empty());
         assert_eq!(&frame.payload[..], b"\x0a\x01n\xa2\x06\x0f\x0a\x02pb\x12\x090.0.0.0:1");
+        assert_eq!(decode_listeners(&frame.payload), Some(listeners));
+        assert_eq!(decode_listeners(&frame.payload[..3]), Some(BTreeMap::new()));
+        assert_eq!(decode_listeners(&frame.payload[..9]), None);
         assert_eq!(pbc::decode::<RpbGetServerInfoResp>(frame.payload).unwrap(), response);
     }
 }

@@ -36,7 +36,7 @@ impl fmt::Display for Finding {
 }
 
 /// Folders that hold nothing of ours.
-const SKIPPED: [&str; 4] = [".git", "target", "rondel-dev", "corpus"];
+const SKIPPED: [&str; 5] = [".git", "target", "node_modules", "rondel-dev", "corpus"];
 
 /// Programs that were written against earlier releases. They stay unchanged, whatever the rules say today.
 const RELEASED_PROGRAMS: &str = "xtask/released/programs";

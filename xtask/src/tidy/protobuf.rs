@@ -20,8 +20,12 @@ const SOURCES: [&str; 2] = ["proto/src/riak", "server/src/pbc"];
 /// Riak's codes of time series, replication and anti-entropy. Rondel knows only their names.
 const FOREIGN_CODES: Range<u8> = 90..240;
 /// Declarations that Rust has in another form with the same encoding, and their form in the `.proto` files.
-const EQUIVALENTS: [(&str, &str); 5] = [
-    ("LISTENERS_FIELD = 100", "RpbGetServerInfoResp: repeated RpbPair listeners = 100"),
+const EQUIVALENTS: [(&str, &str); 6] = [
+    ("message ServerInfoExtension", "message RpbGetServerInfoResp"),
+    (
+        "ServerInfoExtension: repeated RpbPair listeners = 100",
+        "RpbGetServerInfoResp: repeated RpbPair listeners = 100",
+    ),
     ("RondelBatchReq: repeated bytes gets = 1", "RondelBatchReq: repeated RpbGetReq gets = 1"),
     ("RondelBatchReq: repeated bytes puts = 2", "RondelBatchReq: repeated RpbPutReq puts = 2"),
     ("message ErrorExtension", "message RpbErrorResp"),
@@ -110,13 +114,6 @@ fn rust_declarations(text: &str) -> anyhow::Result<Vec<Declaration>> {
             Item::Macro(item) if item.mac.path.is_ident("codes") => declarations.extend(riak_codes(&item)?),
             Item::Const(item) if item.ident.to_string().ends_with("_CODE") => {
                 declarations.push(extension_code(&item)?);
-            }
-            // The tag of a field that is encoded without prost.
-            Item::Const(item) if item.ident.to_string().ends_with("_FIELD") => {
-                declarations.push((
-                    format!("{} = {}", item.ident, item.expr.to_token_stream()),
-                    line_of(&item.ident),
-                ));
             }
             _ => {}
         }
