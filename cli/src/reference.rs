@@ -1,4 +1,4 @@
-//! Generates the tables of `docs/configuration.md` and `docs/commands.md`, and tests that those pages are current.
+//! Generates the tables of `docs/operating/configuration.md` and `docs/using/commands.md`, and tests that those pages are current.
 //!
 //! `UPDATE_REFERENCE=1 cargo xtask test --bins -- reference::` rewrites the pages.
 
@@ -24,14 +24,14 @@ fn the_configuration_page_lists_every_key() {
         let (kind, about) = (cell(&key.kind.to_string()), cell(key.about));
         writeln!(text, "| `{}` | {kind} | {default} | {about} |", key.name).unwrap();
     }
-    compare("configuration.md", &text);
+    compare("operating/configuration.md", &text);
 }
 
 #[test]
 fn the_commands_page_lists_every_command() {
     let mut text = "\n| command | description |\n|---|---|\n".to_owned();
     args::command().get_subcommands().for_each(|command| add_rows(&mut text, command, "rondel"));
-    compare("commands.md", &text);
+    compare("using/commands.md", &text);
 }
 
 fn add_rows(text: &mut String, command: &Command, parent: &str) {

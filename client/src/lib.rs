@@ -89,5 +89,5 @@ pub type Persistence = RetryPolicy;
 
 /// Compiles the examples of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/rust.md")]
+#[doc = include_str!("../../docs/using/rust.md")]
 struct Manual;

@@ -64,12 +64,12 @@ tests:
             exp_annotations:
               summary: One node is unavailable to clients and misses writes. Fallbacks take its requests.
               description: b is unreachable or not ready.
-              runbook: docs/operations.md#a-node-is-not-ready
+              runbook: docs/operating/operations.md#a-node-is-not-ready
           - exp_labels: { severity: warning, job: rondel, instance: c }
             exp_annotations:
               summary: One node is unavailable to clients and misses writes. Fallbacks take its requests.
               description: c is unreachable or not ready.
-              runbook: docs/operations.md#a-node-is-not-ready
+              runbook: docs/operating/operations.md#a-node-is-not-ready
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 3m
@@ -135,7 +135,7 @@ tests:
             exp_annotations:
               summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
               description: 2 of the nodes of rondel report a fork of the cluster state.
-              runbook: docs/operations.md#the-cluster-state-has-forked
+              runbook: docs/operating/operations.md#the-cluster-state-has-forked
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45m
@@ -201,7 +201,7 @@ tests:
             exp_annotations:
               summary: Requests fail.
               description: 5% of update requests to rondel fail.
-              runbook: docs/operations.md#requests-fail
+              runbook: docs/operating/operations.md#requests-fail
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 10m

@@ -21,7 +21,7 @@ groups:
         annotations:
           summary: Every read and write fails.
           description: "No node of {{ $labels.job }} is ready."
-          runbook: docs/operations.md#a-node-is-not-ready
+          runbook: docs/operating/operations.md#a-node-is-not-ready
 
       # Members on another branch count as down, and some go out of service. Neither a restart nor a recovery helps.
       - alert: RondelStateForked
@@ -31,7 +31,7 @@ groups:
         annotations:
           summary: Nodes may disagree on users, bucket types and members, and may refuse to change them.
           description: "{{ $value }} of the nodes of {{ $labels.job }} report a fork of the cluster state."
-          runbook: docs/operations.md#the-cluster-state-has-forked
+          runbook: docs/operating/operations.md#the-cluster-state-has-forked
 
       # 1–2 members have one voter, 3–4 have three, and more have five. Changes stop when a majority of them is down.
       - alert: RondelMajorityDown
@@ -44,7 +44,7 @@ groups:
         annotations:
           summary: Reads and writes depend on the few remaining replicas, and no node can be added or removed.
           description: "{{ $value }} of the voters of {{ $labels.job }} are down, so consensus has no majority."
-          runbook: docs/operations.md#most-voters-are-down
+          runbook: docs/operating/operations.md#most-voters-are-down
 
       # A node that is not ready may not have found the other members yet.
       - alert: RondelRegistersUnavailable
@@ -56,7 +56,7 @@ groups:
         annotations:
           summary: Reads and writes of some consistent keys fail.
           description: "Half or more of the replicas are down or lost in {{ $value }} partitions of {{ $labels.job }}."
-          runbook: docs/operations.md#consistent-keys-are-unavailable
+          runbook: docs/operating/operations.md#consistent-keys-are-unavailable
 
       # In a cluster with consistent keys, every node is unconfirmed for a second or two after a restart.
       - alert: RondelVoterUnconfirmed
@@ -68,7 +68,7 @@ groups:
         annotations:
           summary: Data is served, but members, bucket types and users can't be changed.
           description: "{{ $labels.instance }} has restarted or was rolled back, and does not vote until it is confirmed."
-          runbook: docs/operations.md#a-voter-stays-unconfirmed
+          runbook: docs/operating/operations.md#a-voter-stays-unconfirmed
 
       - alert: RondelNodeDoesNotServe
         expr: |
@@ -80,7 +80,7 @@ groups:
         annotations:
           summary: One node is unavailable to clients and misses writes. Fallbacks take its requests.
           description: "{{ $labels.instance }} is unreachable or not ready."
-          runbook: docs/operations.md#a-node-is-not-ready
+          runbook: docs/operating/operations.md#a-node-is-not-ready
 
       - alert: RondelNodeRestarts
         expr: changes(process_start_time_seconds{job=~"rondel.*"}[1h]) >= 3
@@ -88,7 +88,7 @@ groups:
         annotations:
           summary: Connections to one node break repeatedly.
           description: "{{ $labels.instance }} restarted {{ $value }} times within an hour."
-          runbook: docs/operations.md#a-node-restarts-repeatedly
+          runbook: docs/operating/operations.md#a-node-restarts-repeatedly
 
   - name: rondel-requests
     rules:
@@ -105,7 +105,7 @@ groups:
         annotations:
           summary: Requests fail.
           description: "{{ $value | humanizePercentage }} of {{ $labels.operation }} requests to {{ $labels.job }} fail."
-          runbook: docs/operations.md#requests-fail
+          runbook: docs/operating/operations.md#requests-fail
 
       - alert: RondelRequestsSlow
         expr: |
@@ -117,7 +117,7 @@ groups:
         annotations:
           summary: The p99 latency is above 100 ms.
           description: "The p99 latency of {{ $labels.operation }} requests to {{ $labels.job }} is {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#requests-are-slow
+          runbook: docs/operating/operations.md#requests-are-slow
 
       - alert: RondelClientsTurnedAway
         # A node may have only one of the two client listeners.
@@ -132,7 +132,7 @@ groups:
         annotations:
           summary: Some clients can't connect.
           description: "{{ $labels.instance }} is at its connection limit, and refused {{ $value | humanize }} connections within 5 minutes."
-          runbook: docs/operations.md#connections-are-refused
+          runbook: docs/operating/operations.md#connections-are-refused
 
       # Nodes renew certificates of the cluster's CA much earlier. A starting node has no certificate yet, and reports 0.
       - alert: RondelCertificateEnds
@@ -142,7 +142,7 @@ groups:
         annotations:
           summary: Clients that verify certificates can't connect after this certificate expires.
           description: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#a-certificate-is-expiring
+          runbook: docs/operating/operations.md#a-certificate-is-expiring
 
   - name: rondel-disks
     rules:
@@ -153,7 +153,7 @@ groups:
         annotations:
           summary: One node refuses writes. The others store hints for it until their disks are full too, and then writes fail.
           description: The disk of {{ $labels.instance }} has less free space than its reserve.
-          runbook: docs/operations.md#the-disk-is-full
+          runbook: docs/operating/operations.md#the-disk-is-full
 
       - alert: RondelStoreStopped
         expr: rondel_core_store_failed == 1
@@ -161,7 +161,7 @@ groups:
         annotations:
           summary: One node is unavailable to clients because its disk has failed. Fallbacks take its requests.
           description: "The store of {{ $labels.instance }} stopped after an I/O error, and does not restart automatically."
-          runbook: docs/operations.md#the-disk-reports-an-error
+          runbook: docs/operating/operations.md#the-disk-reports-an-error
 
       - alert: RondelDataLost
         expr: rondel_core_lost_ranges > 0
@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: Some keys have lost all replicas. Requests for them fail, and so do listings.
           description: "{{ $labels.instance }} can't rebuild {{ $value }} ranges of the ring."
-          runbook: docs/operations.md#data-is-lost-on-all-owners
+          runbook: docs/operating/operations.md#data-is-lost-on-all-owners
 
       - alert: RondelPartOfStoreLost
         expr: rondel_core_store_gap_ratio > 0
@@ -179,7 +179,7 @@ groups:
         annotations:
           summary: Some keys have lost a replica, and can't be read if another node fails.
           description: "{{ $labels.instance }} lost a data file, and has yet to rebuild {{ $value | humanizePercentage }} of its ring positions."
-          runbook: docs/operations.md#a-data-file-is-corrupt-or-missing
+          runbook: docs/operating/operations.md#a-data-file-is-corrupt-or-missing
 
       - alert: RondelRowsDamaged
         expr: rondel_core_store_damaged_rows > 0
@@ -188,7 +188,7 @@ groups:
         annotations:
           summary: Some keys have lost a replica, because corrupt rows on disk are not being repaired.
           description: "{{ $labels.instance }} has {{ $value }} corrupt rows."
-          runbook: docs/operations.md#rows-are-corrupt-on-disk
+          runbook: docs/operating/operations.md#rows-are-corrupt-on-disk
 
   - name: rondel-copies
     rules:
@@ -206,7 +206,7 @@ groups:
         annotations:
           summary: Hinted handoff is stalled, so some writes are missing on one of their owners.
           description: "{{ $value }} hints are waiting for {{ $labels.member }}, and their number is not falling."
-          runbook: docs/operations.md#hinted-handoff-is-stalled
+          runbook: docs/operating/operations.md#hinted-handoff-is-stalled
 
       - alert: RondelCopiesDiffer
         expr: increase(rondel_core_exchanged_rows_total[10m]) > 0
@@ -215,7 +215,7 @@ groups:
         annotations:
           summary: Replicas keep diverging, so a read with R = 1 may return a stale value.
           description: "Anti-entropy has been repairing {{ $labels.instance }} for an hour: {{ $value | humanize }} items in the last 10 minutes."
-          runbook: docs/operations.md#replicas-differ-or-are-not-compared
+          runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
       # A member without data has nothing to compare, and anti-entropy skips a member whose disk is full.
       - alert: RondelCopiesNotCompared
@@ -229,7 +229,7 @@ groups:
         annotations:
           summary: Divergent replicas are not repaired, so a read with R = 1 may return a stale value.
           description: "Anti-entropy on {{ $labels.instance }} has compared no partition for an hour."
-          runbook: docs/operations.md#replicas-differ-or-are-not-compared
+          runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
       - alert: RondelClocksApart
         expr: abs(rondel_core_clock_behind_seconds) > 1
@@ -238,7 +238,7 @@ groups:
         annotations:
           summary: One node forwards its writes to another coordinator, and items may expire too early or too late.
           description: "The clock of {{ $labels.instance }} differs from the other nodes by {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#clock-skew
+          runbook: docs/operating/operations.md#clock-skew
 
       - alert: RondelLinkLags
         expr: |
@@ -249,7 +249,7 @@ groups:
         annotations:
           summary: If the linked cluster fails now, its latest writes are lost.
           description: "The replication lag of {{ $labels.instance }} is {{ $value | humanizeDuration }}."
-          runbook: docs/operations.md#replication-lag
+          runbook: docs/operating/operations.md#replication-lag
 
       - alert: RondelWritesUnknown
         expr: increase(rondel_core_foreign_dots_total[1h]) > 0
@@ -257,7 +257,7 @@ groups:
         annotations:
           summary: One node may have lost writes, or two processes run as the same node.
           description: "{{ $labels.instance }} received {{ $value | humanize }} replicas with writes that it supposedly coordinated but does not know."
-          runbook: docs/operations.md#a-node-does-not-know-its-own-writes
+          runbook: docs/operating/operations.md#a-node-does-not-know-its-own-writes
 
       - alert: RondelDeletesKept
         expr: min_over_time(rondel_core_link_kept_deletes[1d]) > 1000 and delta(rondel_core_link_kept_deletes[1d]) > 0
@@ -266,7 +266,7 @@ groups:
         annotations:
           summary: Tombstones and expired values accumulate, because garbage collection is waiting for a linked cluster.
           description: "{{ $labels.instance }} holds {{ $value | humanize }} more of them than a day ago."
-          runbook: docs/links.md#while-a-cluster-is-unreachable
+          runbook: docs/operating/links.md#while-a-cluster-is-unreachable
 
   - name: rondel-transfers
     rules:
@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: Large requests wait for slow clients, or are refused.
           description: "The spool of {{ $labels.instance }} is full or failing."
-          runbook: docs/limits.md#slow-clients
+          runbook: docs/using/limits.md#slow-clients
 
   - name: rondel-s3
     rules:
@@ -287,7 +287,7 @@ groups:
         annotations:
           summary: Some S3 objects have lost data, and can't be downloaded.
           description: "{{ $value | humanize }} reads on {{ $labels.instance }} found a chunk missing within an hour."
-          runbook: docs/s3.md#checking-objects
+          runbook: docs/using/s3.md#checking-objects
 
       - alert: RondelS3SweepStopped
         expr: max by (job) (rondel_s3_sweep_stopped) > 0
@@ -296,7 +296,7 @@ groups:
         annotations:
           summary: S3 objects or buckets may have been lost, and their data still takes disk space.
           description: "The sweep of {{ $labels.job }} deletes nothing: a loss was accepted, or too much data is unreferenced."
-          runbook: docs/s3.md#when-the-sweep-stops
+          runbook: docs/using/s3.md#when-the-sweep-stops
 
       # The collector waits while a partition has no majority.
       - alert: RondelS3CollectorBehind
@@ -308,4 +308,4 @@ groups:
         annotations:
           summary: Deleted and replaced S3 objects still take disk space, and count towards quotas.
           description: "The garbage collector of {{ $labels.job }} has not completed a pass for {{ $value | humanizeDuration }}."
-          runbook: docs/s3.md#garbage-collection
+          runbook: docs/using/s3.md#garbage-collection

@@ -60,5 +60,5 @@ pub use vnode::DtVnode;
 
 /// Compiles the example of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/data-types.md")]
+#[doc = include_str!("../../docs/using/data-types.md")]
 mod data_types {}

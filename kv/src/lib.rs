@@ -78,5 +78,5 @@ pub use vnode::{KvVnode, VnodeConfig};
 
 /// Compiles the example of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/bucket-types.md")]
+#[doc = include_str!("../../docs/using/bucket-types.md")]
 mod bucket_types {}

@@ -10,7 +10,7 @@
 //! | `s3-chunks` | bucket id, upload, piece, index | up to 1 MiB of data, a part's description, or a tombstone | the tombstone wins |
 //!
 //! A *piece* is the data of one request. An upload has one piece, or one per part. Only the head decides whether a piece
-//! is needed, and a piece that is not needed is never needed again (docs/s3-internals.md).
+//! is needed, and a piece that is not needed is never needed again (docs/internals/s3-internals.md).
 
 mod bucket;
 mod buckets;

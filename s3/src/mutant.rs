@@ -1,4 +1,4 @@
-//! Mutation testing: switches that each break one rule of docs/s3-internals.md, to show that the tests detect it.
+//! Mutation testing: switches that each break one rule of docs/internals/s3-internals.md, to show that the tests detect it.
 
 /// A deliberate violation of a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -52,7 +52,7 @@ enum Task {
     Sim(ForwardedArgs),
     /// Fuzz the decoders and a running node
     Fuzz(ForwardedArgs),
-    /// Benchmark a cluster of real processes, and write the results to docs/benchmarks.md
+    /// Benchmark a cluster of real processes, and write the results to docs/operating/benchmarks.md
     Bench(ForwardedArgs),
     /// Grow and shrink a cluster of real processes under load, while nodes are killed, frozen and wiped
     Elastic(ForwardedArgs),

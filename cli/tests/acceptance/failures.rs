@@ -1,4 +1,4 @@
-//! The failures of `docs/operations.md`, injected in turn. `rondel doctor` and the dashboard report each, one alert
+//! The failures of `docs/operating/operations.md`, injected in turn. `rondel doctor` and the dashboard report each, one alert
 //! fires, and the documented remedy fixes it.
 
 use crate::{

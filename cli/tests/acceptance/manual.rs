@@ -7,20 +7,20 @@ use crate::{
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
 /// The page with the patches for Riak's Python client, which the programs of other pages import.
-pub(crate) const MIGRATION_PAGE: &str = include_str!("../../../docs/moving-from-riak.md");
+pub(crate) const MIGRATION_PAGE: &str = include_str!("../../../docs/using/moving-from-riak.md");
 
 /// The pages that a reader can try in one cluster: none changes what another one shows. Those that list all types, or all
 /// buckets, come first.
 const PAGES: [&str; 9] = [
-    include_str!("../../../docs/bucket-types.md"),
-    include_str!("../../../docs/http.md"),
-    include_str!("../../../docs/data-model.md"),
-    include_str!("../../../docs/quorums.md"),
-    include_str!("../../../docs/siblings.md"),
-    include_str!("../../../docs/data-types.md"),
-    include_str!("../../../docs/indexes.md"),
-    include_str!("../../../docs/search.md"),
-    include_str!("../../../docs/search-facets.md"),
+    include_str!("../../../docs/using/bucket-types.md"),
+    include_str!("../../../docs/using/http.md"),
+    include_str!("../../../docs/using/data-model.md"),
+    include_str!("../../../docs/using/quorums.md"),
+    include_str!("../../../docs/using/siblings.md"),
+    include_str!("../../../docs/using/data-types.md"),
+    include_str!("../../../docs/using/indexes.md"),
+    include_str!("../../../docs/using/search.md"),
+    include_str!("../../../docs/using/search-facets.md"),
 ];
 
 #[test]
@@ -79,7 +79,7 @@ fn the_examples_for_security_are_true() {
     let node = Node::start(&folder.path().join("data"), &[]);
     node.serves();
     let environment = [("RONDEL_ADMIN", node.admin()), ("RONDEL_HOSTS", node.pb())];
-    let page = include_str!("../../../docs/security.md");
+    let page = include_str!("../../../docs/operating/security.md");
     are_true(page, folder.path(), &preamble(node.http(), Path::new("false")), &environment);
 }
 
@@ -97,14 +97,14 @@ fn the_examples_for_s3_are_true() {
         aws() { command aws --endpoint-url \"${AWS_ENDPOINT_URL:?}\" \"$@\"; }\n";
     let environment =
         [("AWS_EC2_METADATA_DISABLED", "true"), ("AWS_CONFIG_FILE", "/dev/null"), ("NO_PROXY", "127.0.0.1")];
-    are_true(include_str!("../../../docs/s3.md"), folder.path(), preamble, &environment);
+    are_true(include_str!("../../../docs/using/s3.md"), folder.path(), preamble, &environment);
 }
 
 /// What one cluster had comes back in another, which is empty.
 #[test]
 fn the_examples_for_backups_are_true() {
     let folder = tempfile::tempdir().unwrap();
-    let page = include_str!("../../../docs/backup.md");
+    let page = include_str!("../../../docs/operating/backup.md");
     let (before, after) = page.split_once("## Disaster recovery").unwrap();
     for (name, part) in [("old", before), ("new", after)] {
         let node = Node::start(&folder.path().join(name), &[]);
@@ -119,7 +119,7 @@ fn the_examples_for_backups_are_true() {
 fn the_examples_for_links_are_true() {
     let folder = tempfile::tempdir().unwrap();
     let nodes = ["east", "west"].map(|name| Node::start(&folder.path().join(name), &[]));
-    let mut page = include_str!("../../../docs/links.md").to_owned();
+    let mut page = include_str!("../../../docs/operating/links.md").to_owned();
     for (name, node) in ["east1", "west1"].iter().zip(&nodes) {
         node.serves();
         page =

@@ -3,7 +3,7 @@
 use crate::harness::{Node, eventually, rondel};
 
 /// The page that tells operators of every metric.
-const PAGE: &str = include_str!("../../../docs/metrics.md");
+const PAGE: &str = include_str!("../../../docs/operating/metrics.md");
 
 #[test]
 fn a_node_reports_every_metric_of_its_store_that_the_page_has() {

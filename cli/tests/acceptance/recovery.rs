@@ -73,7 +73,7 @@ fn a_fork_after_an_unnoticed_rollback_is_reported_and_resolved() {
     dev.members(&["resolve-fork", "--keep", "node1"]).fails(1, &["no fork to resolve"]);
 }
 
-/// Follows "Rebuild one of two linked clusters" in docs/backup.md.
+/// Follows "Rebuild one of two linked clusters" in docs/operating/backup.md.
 #[test]
 fn one_of_two_linked_clusters_is_rebuilt_from_its_backup() {
     let (east, west) = (Dev::start(1), Dev::start(1));

@@ -37,7 +37,7 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
     served.insert(format!("| {} | `RondelRingReq`", ring::REQUEST_CODE));
     assert_eq!(respond(batch::REQUEST_CODE)[0], batch::RESPONSE_CODE);
     served.insert(format!("| {} | `RondelBatchReq`", batch::REQUEST_CODE));
-    let page = include_str!("../../../docs/protocol-buffers.md");
+    let page = include_str!("../../../docs/using/protocol-buffers.md");
     let rows = page.lines().filter(|line| line.starts_with("| ") && line[2..].starts_with(char::is_numeric));
     let listed = rows.map(|row| row[..row.find("` |").unwrap() + 1].to_owned());
     assert_eq!(listed.collect::<BTreeSet<_>>(), served);
@@ -45,20 +45,20 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
 
 #[test]
 fn the_admin_api_page_lists_every_route() {
-    let page = include_str!("../../../docs/admin-api.md");
+    let page = include_str!("../../../docs/operating/admin-api.md");
     let routes = literals("../server/admin/src/serve", "/v1/");
     assert!(routes.contains("/v1/security/grant"), "{routes:?}");
     let missing: Vec<_> = routes.iter().filter(|route| !page.contains(&format!("`{route}`"))).collect();
-    assert!(missing.is_empty(), "docs/admin-api.md does not list {missing:?}");
+    assert!(missing.is_empty(), "docs/operating/admin-api.md does not list {missing:?}");
 }
 
 #[test]
 fn the_commands_page_lists_every_environment_variable() {
-    let page = include_str!("../../../docs/commands.md");
+    let page = include_str!("../../../docs/using/commands.md");
     let variables = literals("src", "RONDEL_");
     assert!(variables.contains("RONDEL_HOSTS"), "{variables:?}");
     let missing: Vec<_> = variables.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/commands.md does not list {missing:?}");
+    assert!(missing.is_empty(), "docs/using/commands.md does not list {missing:?}");
 }
 
 /// Returns the string literals that begin with `prefix` and are one word, from a directory's Rust sources without tests.

@@ -16,7 +16,7 @@ const PORTS_PER_CLUSTER = 30;
 const [firstPort = 20_000, lastPort = 32_000] = process.env.RONDEL_TEST_PORTS?.split("-").map(Number) ?? [];
 
 export const binary = process.env.RONDEL ?? "../../target/debug/rondel";
-export const manualPath = process.env.RONDEL_MANUAL ?? "../../docs/typescript.md";
+export const manualPath = process.env.RONDEL_MANUAL ?? "../../docs/using/typescript.md";
 export const incrementCount = Number(process.env.RONDEL_TEST_INCREMENTS ?? 500);
 
 // A developer's own settings must not lead a test to another cluster.

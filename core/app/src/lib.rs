@@ -139,9 +139,9 @@ impl App {
 
 /// Runs the examples of the builders' guides as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/building-on-core.md")]
+#[doc = include_str!("../../../docs/building/building-on-core.md")]
 mod building_on_core {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/core-in-detail.md")]
+#[doc = include_str!("../../../docs/building/core-in-detail.md")]
 mod core_in_detail {}

@@ -1,4 +1,4 @@
-//! Paxos for one key (CASPaxos): the pure state machines behind [registers](crate::register) (docs/consensus.md).
+//! Paxos for one key (CASPaxos): the pure state machines behind [registers](crate::register) (docs/internals/consensus.md).
 //!
 //! A value is replaced as a whole, so there is no log and no elected leader. The accepted ballot is stored in the
 //! value's row, and the owners of the key's slots are its acceptors.

@@ -1,4 +1,4 @@
-//! Hybrid logical clocks: timestamps that follow the wall clock and respect causality (\[HLC\], docs/protocols.md §6).
+//! Hybrid logical clocks: timestamps that follow the wall clock and respect causality (\[HLC\], docs/internals/protocols.md §6).
 //!
 //! The upper 48 bits are Unix milliseconds, and the lower 16 a counter that overflows into them. A node never issues a
 //! timestamp twice, even across restarts: it issues none above a durable [`Horizon`], and restarts above the last one.

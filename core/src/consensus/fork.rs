@@ -1,4 +1,4 @@
-//! Forks of the consensus log: two states of one cluster, neither of which descends from the other (docs/protocols.md
+//! Forks of the consensus log: two states of one cluster, neither of which descends from the other (docs/internals/protocols.md
 //! §3).
 //!
 //! A voter that was restored from an older disk can cause one, and so can an unsafe recovery. This module compares the

@@ -1,4 +1,4 @@
-//! Register settings in the cluster state, and the entry that raises partition versions (docs/consensus.md).
+//! Register settings in the cluster state, and the entry that raises partition versions (docs/internals/consensus.md).
 
 use super::{
     change::{FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, refuse},

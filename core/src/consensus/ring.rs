@@ -1,4 +1,4 @@
-//! Changes of the ring as a whole: splits, and the bound on fallbacks (docs/protocols.md §4, §5).
+//! Changes of the ring as a whole: splits, and the bound on fallbacks (docs/internals/protocols.md §4, §5).
 //!
 //! An operator stages them like membership changes, and they take effect when a plan is committed. A split replaces
 //! each partition by children with the same owners in the same slots, so it moves no data. The moves of the same plan

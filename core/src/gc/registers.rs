@@ -1,4 +1,4 @@
-//! Garbage collection of register tombstones (docs/consensus.md).
+//! Garbage collection of register tombstones (docs/internals/consensus.md).
 //!
 //! A tombstone is removed once it is chosen and every owner holds it, while no slot of the partition is moving. An
 //! owner that is down therefore delays it.

@@ -1,5 +1,5 @@
 //! Writes of registers that an accepted loss has dropped, and that survive in a row outside their owners
-//! (docs/consensus.md).
+//! (docs/internals/consensus.md).
 //!
 //! Accepting a loss raises the partition's version, and with it all later tokens, by far more than other changes do. So a
 //! row's ballot and token show whether it predates a loss. A mistake makes a node keep a row that it could have deleted.

@@ -64,7 +64,7 @@ impl Mutant {
     ];
 }
 
-/// A mutation of ownership handoff (docs/protocols.md §4). Each is detected by a dedicated schedule.
+/// A mutation of ownership handoff (docs/internals/protocols.md §4). Each is detected by a dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum MoveMutant {
@@ -90,7 +90,7 @@ pub enum MoveMutant {
     SkipDamaged,
 }
 
-/// A mutation of tombstone garbage collection or anti-entropy (docs/protocols.md §6, §9). Each is detected by a
+/// A mutation of tombstone garbage collection or anti-entropy (docs/internals/protocols.md §6, §9). Each is detected by a
 /// dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -127,7 +127,7 @@ pub enum HealMutant {
     AskNeighboursOnly,
 }
 
-/// A mutation of rolling schema upgrades (docs/protocols.md §8). Each is detected by a dedicated schedule.
+/// A mutation of rolling schema upgrades (docs/internals/protocols.md §8). Each is detected by a dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum UpgradeMutant {
@@ -137,7 +137,7 @@ pub enum UpgradeMutant {
     DecideWhileAway,
 }
 
-/// A mutation of first-owner updates or timers (docs/protocols.md §13). Each is detected by a dedicated schedule.
+/// A mutation of first-owner updates or timers (docs/internals/protocols.md §13). Each is detected by a dedicated schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum TurnMutant {
@@ -161,7 +161,7 @@ pub enum WatchMutant {
     TellNothing,
 }
 
-/// A mutation of rollback detection, recovery or restore (docs/protocols.md §2, §3, §12).
+/// A mutation of rollback detection, recovery or restore (docs/internals/protocols.md §2, §3, §12).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 #[non_exhaustive]
@@ -178,7 +178,7 @@ pub enum RecoveryMutant {
     LinkUnchecked,
 }
 
-/// A mutation of the register protocol (docs/consensus.md).
+/// A mutation of the register protocol (docs/internals/consensus.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 #[non_exhaustive]
@@ -248,7 +248,7 @@ pub enum PipeMutant {
     StaleOwner,
 }
 
-/// A mutation of the cluster state's rules for ring splits, or of bounded fallback lists (docs/protocols.md §4, §5).
+/// A mutation of the cluster state's rules for ring splits, or of bounded fallback lists (docs/internals/protocols.md §4, §5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 #[non_exhaustive]
@@ -266,7 +266,7 @@ pub enum RingMutant {
     ListedKeepsQuarantinedHints,
 }
 
-/// A mutation of the rules by which requests and background work follow a ring split (docs/protocols.md §4).
+/// A mutation of the rules by which requests and background work follow a ring split (docs/internals/protocols.md §4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 #[non_exhaustive]

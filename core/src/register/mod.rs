@@ -1,4 +1,4 @@
-//! Linearizable registers: keys that behave as if they had a single replica (docs/consensus.md).
+//! Linearizable registers: keys that behave as if they had a single replica (docs/internals/consensus.md).
 //!
 //! The owners of a key agree on each change by Paxos, so a register offers atomic compare-and-set. It is unavailable
 //! while half or more of its replicas are. Use registers for locks, leases, unique names and leader election, and

@@ -1,4 +1,4 @@
-//! A node's register acceptors: their state by partition, and whether the node may vote there (docs/consensus.md).
+//! A node's register acceptors: their state by partition, and whether the node may vote there (docs/internals/consensus.md).
 //!
 //! A node does not vote in a partition where it has lost rows, until it has rebuilt them. After a restart it also
 //! waits until enough other owners have vouched that its store was not rolled back.

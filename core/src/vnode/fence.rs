@@ -1,4 +1,4 @@
-//! Ownership fencing: an owner acts only at the current partition version, and only on its own slots (docs/protocols.md
+//! Ownership fencing: an owner acts only at the current partition version, and only on its own slots (docs/internals/protocols.md
 //! §4).
 //!
 //! A request is checked twice: on arrival, and on its lane just before it runs. A request that was queued during an

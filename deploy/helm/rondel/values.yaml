@@ -15,7 +15,7 @@ storage:
   size: 20Gi
   className: ""                 # the default class if empty
 
-# The limit covers the default caches, search, and 12 script workers: see docs/sizing.md. 2Gi is enough without search, jobs
+# The limit covers the default caches, search, and 12 script workers: see docs/operating/sizing.md. 2Gi is enough without search, jobs
 # and scripts. With cgroup v2, reaching the limit kills the node together with its workers, unless the kubelet has
 # `singleProcessOOMKill: true`.
 resources:

@@ -2,7 +2,7 @@
 //! for each.
 //!
 //! Items and responses stay encoded, so that a malformed one fails alone. The two messages have codes that Riak leaves
-//! unassigned, so this module frames them. docs/protocol-buffers.md has their `.proto` definitions.
+//! unassigned, so this module frames them. `proto/schema` has their `.proto` definitions.
 
 use super::{Coded, RiakError, error_code::RondelError, pbc::count_fields};
 use bytes::{BufMut as _, Bytes, BytesMut};

@@ -1,4 +1,4 @@
-//! Stable error codes, which both client protocols send beside an error's text (docs/errors.md).
+//! Stable error codes, which both client protocols send beside an error's text (docs/using/errors.md).
 //!
 //! The released error types can't get a field for the code. Where they hold free text, the code follows it as a
 //! [tag](ErrorCode::tag). Tags exist only in memory: they are neither sent nor displayed.
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_exactly_the_codes_and_their_meanings() {
-        let manual = include_str!("../../../docs/errors.md").split("\n## ").next().unwrap();
+        let manual = include_str!("../../../docs/using/errors.md").split("\n## ").next().unwrap();
         let rows = manual.lines().filter(|line| line.starts_with("| `"));
         let listed: Vec<&str> = rows.map(|row| row.rsplit_once(" | ").unwrap().0).collect();
 

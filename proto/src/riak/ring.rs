@@ -2,7 +2,7 @@
 //! and the key by which a request is routed.
 //!
 //! The two messages have codes that Riak leaves unassigned. They are no part of [`Code`](super::Code), so this module
-//! frames them. docs/protocol-buffers.md has their `.proto` definitions.
+//! frames them. `proto/schema` has their `.proto` definitions.
 
 use super::pbc::count_fields;
 use crate::position::position_of;

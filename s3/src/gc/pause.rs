@@ -1,4 +1,4 @@
-//! The pause of garbage collection after an accepted loss of registers (docs/s3-internals.md).
+//! The pause of garbage collection after an accepted loss of registers (docs/internals/s3-internals.md).
 //!
 //! Heads and buckets may then be outdated or missing, so they no longer prove that data is unwanted. Garbage entries still
 //! do, and the collector keeps following them.

@@ -1,4 +1,4 @@
-//! Bucket policies: the subset of AWS's policy language that docs/s3-access.md lists, and its evaluation.
+//! Bucket policies: the subset of AWS's policy language that docs/using/s3-access.md lists, and its evaluation.
 //!
 //! A policy with any other element is refused when it is set, so that none is obeyed in part.
 

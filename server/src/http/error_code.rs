@@ -1,4 +1,4 @@
-//! Error codes in the headers and JSON bodies of HTTP responses (docs/errors.md).
+//! Error codes in the headers and JSON bodies of HTTP responses (docs/using/errors.md).
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use rondel_proto::riak::ErrorCode;

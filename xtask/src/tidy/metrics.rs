@@ -3,7 +3,7 @@
 use super::{Finding, source::Source};
 
 /// The page.
-pub(super) const PAGE: &str = "docs/metrics.md";
+pub(super) const PAGE: &str = "docs/operating/metrics.md";
 
 /// The prefixes of metric names, one for each crate that has metrics.
 const PREFIXES: [&str; 8] = [

@@ -16,7 +16,7 @@ from ._errors import RondelError, final_error, request_error
 from ._steps import Steps
 from ._wire import Key, dump_json, pack, segment, unpack_bytes
 
-#: An item of a batch or its result, in the JSON of docs/http.md.
+#: An item of a batch or its result, in the JSON of docs/using/http.md.
 Fields: TypeAlias = dict[str, Any]
 Outcome: TypeAlias = Fields | RondelError
 

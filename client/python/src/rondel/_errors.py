@@ -1,4 +1,4 @@
-"""The client's exceptions. Codes and flags are those of docs/errors.md."""
+"""The client's exceptions. Codes and flags are those of docs/using/errors.md."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

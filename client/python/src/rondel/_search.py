@@ -1,4 +1,4 @@
-"""The operations of a full-text index, over the Solr API of docs/search.md."""
+"""The operations of a full-text index, over the Solr API of docs/using/search.md."""
 
 import re
 import urllib.parse

@@ -1,4 +1,4 @@
-//! Avoiding coordination: when a node leaves writes to another owner (docs/protocols.md §1, §6).
+//! Avoiding coordination: when a node leaves writes to another owner (docs/internals/protocols.md §1, §6).
 //!
 //! Each restart adds an actor to the version vector of every key that the node coordinates, so a node that restarts
 //! often waits until it has been up for a while. A node with clock skew would give its writes wrong timestamps. Neither

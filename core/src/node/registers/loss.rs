@@ -1,5 +1,5 @@
 //! Lost majorities: finds the partitions whose registers can't be rebuilt, and lets an operator accept the loss
-//! (docs/consensus.md).
+//! (docs/internals/consensus.md).
 
 use crate::{
     caspaxos::Quorums,

@@ -1,4 +1,4 @@
-//! The rebuild of lost and corrupt registers (docs/consensus.md).
+//! The rebuild of lost and corrupt registers (docs/internals/consensus.md).
 //!
 //! The node first has the partition's version raised. That ends the ballots which may still count a vote that the
 //! node has forgotten. Only then does it fetch the rows from a majority, and vote again.

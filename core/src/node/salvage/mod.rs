@@ -1,5 +1,5 @@
 //! Salvage: copies the writes that only removed nodes have from their data directories into the cluster
-//! (docs/consensus.md).
+//! (docs/internals/consensus.md).
 //!
 //! Items are merged, and registers are written through consensus. Tombstones are skipped, so no key is deleted.
 

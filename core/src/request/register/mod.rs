@@ -1,4 +1,4 @@
-//! Register requests (docs/consensus.md): reads, and the routing of operations to a key's coordinator.
+//! Register requests (docs/internals/consensus.md): reads, and the routing of operations to a key's coordinator.
 //!
 //! The coordinator is the first owner that is up. Two coordinators for one key cost time, but never correctness.
 

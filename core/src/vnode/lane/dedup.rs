@@ -1,5 +1,5 @@
 //! Request deduplication: a lane remembers the requests that it has coordinated, so a retry does not run twice
-//! (docs/protocols.md §7).
+//! (docs/internals/protocols.md §7).
 //!
 //! The cache is bounded by age, count and bytes. An evicted request is still recognized from the row if it made the
 //! latest write, but its reply is lost.

@@ -1,5 +1,5 @@
 //! The node's hybrid logical clock: wall clock time, but later than every timestamp issued or seen (\[HLC\],
-//! docs/protocols.md §6).
+//! docs/internals/protocols.md §6).
 
 use crate::causal::{Horizon, later_than};
 use rondel_proto::id::Hlc;

@@ -1,6 +1,6 @@
 //! The doctor's rules: each detects a problem in a cluster's status, and gives its consequence and remedy.
 //!
-//! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operations.md` lists every rule.
+//! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operating/operations.md` lists every rule.
 
 mod cluster;
 mod load;
@@ -361,7 +361,7 @@ mod tests {
     /// Relies on each rule's name following its severity in the source files.
     #[test]
     fn the_manual_lists_every_rule() {
-        let manual = include_str!("../../../../docs/operations.md");
+        let manual = include_str!("../../../../docs/operating/operations.md");
         let sources = [
             include_str!("mod.rs").split("#[cfg(test)]").next().unwrap(),
             include_str!("cluster.rs"),
@@ -382,7 +382,7 @@ mod tests {
         names.extend([MAJORITY_DOWN, STATE_FORKED, VOTES_UNCONFIRMED]);
         assert!(names.len() > 30, "{names:?}");
         let missing: Vec<_> = names.iter().filter(|name| !manual.contains(&format!("`{name}`"))).collect();
-        assert!(missing.is_empty(), "docs/operations.md does not list {missing:?}");
+        assert!(missing.is_empty(), "docs/operating/operations.md does not list {missing:?}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! `cargo xtask bench backup`: the speed of backup and restore, and their effect on client latency.
 //!
-//! The baseline is a file copy of the same size on the same disk. A run rewrites the table in `docs/benchmarks.md`.
+//! The baseline is a file copy of the same size on the same disk. A run rewrites the table in `docs/operating/benchmarks.md`.
 
 use super::{
     WARMUP,

@@ -2,7 +2,7 @@
 //! down.
 //!
 //! The node returns with all of them. None may be resurrected, and after garbage collection, disk and memory use should
-//! be back at their initial level. A run rewrites the table in `docs/benchmarks.md`.
+//! be back at their initial level. A run rewrites the table in `docs/operating/benchmarks.md`.
 
 use super::{
     clock,

@@ -2,7 +2,7 @@
 //!
 //! Each object has a unique term in one secondary index. The benchmark fetches pages of that index and of the keys from
 //! random starting points. Then `rondel kv` lists and exports the bucket, during which the memory of nodes and client
-//! must not grow with its size. A run rewrites the table in `docs/benchmarks.md`.
+//! must not grow with its size. A run rewrites the table in `docs/operating/benchmarks.md`.
 
 use super::{
     clock,

@@ -2,7 +2,7 @@
 //!
 //! `rondel bench` drives a cluster of real processes. The nodes' CPU time comes from the kernel's accounting, so it
 //! stays meaningful when other processes slow them down. Each round runs all loads in turn, so a drift in the machine's
-//! speed widens the spread of every row instead of biasing one. A full run rewrites the tables in `docs/benchmarks.md`.
+//! speed widens the spread of every row instead of biasing one. A full run rewrites the tables in `docs/operating/benchmarks.md`.
 
 mod backup;
 pub(crate) mod client;
@@ -50,7 +50,7 @@ use xtask::{
 /// How long a load runs before it is measured, in seconds.
 const WARMUP: u32 = 2;
 /// The document and its section.
-pub(crate) const DOCUMENT: &str = "docs/benchmarks.md";
+pub(crate) const DOCUMENT: &str = "docs/operating/benchmarks.md";
 const SECTION: &str = "cluster benchmark";
 
 /// What to measure, and how often.

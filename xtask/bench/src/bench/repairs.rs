@@ -1,7 +1,7 @@
 //! `cargo xtask bench repairs`: the cost of anti-entropy on equal replicas.
 //!
 //! An idle cluster compares all partitions repeatedly. Its CPU time, minus its idle CPU time, is divided by the number
-//! of comparisons. A run rewrites the table in `docs/benchmarks.md`.
+//! of comparisons. A run rewrites the table in `docs/operating/benchmarks.md`.
 
 use super::{
     clock,

@@ -2,7 +2,7 @@
 //! the cluster.
 //!
 //! Each round runs the same load without security, in enforcing mode and over TLS, so that a drift in the machine's
-//! speed does not appear as a cost. A run rewrites the table in `docs/benchmarks.md`.
+//! speed does not appear as a cost. A run rewrites the table in `docs/operating/benchmarks.md`.
 
 use super::{
     WARMUP,

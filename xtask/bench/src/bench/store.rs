@@ -1,7 +1,7 @@
 //! `cargo xtask bench store`: the throughput and cost of one store, compared with a log that only appends and syncs.
 //!
 //! Each row is a separate process of `xtask/bench/benches/store`. The engines of one load run consecutively, the bare
-//! log first, so that their ratios are comparable. A full run rewrites the table in `docs/benchmarks.md`.
+//! log first, so that their ratios are comparable. A full run rewrites the table in `docs/operating/benchmarks.md`.
 
 use super::{machine, process::Usage, spread::three_digits, table::replace_section};
 use anyhow::{Context, bail, ensure};
@@ -16,7 +16,7 @@ use std::{
 };
 use xtask::cargo::{cargo, root};
 
-const DOCUMENT: &str = "docs/benchmarks.md";
+const DOCUMENT: &str = "docs/operating/benchmarks.md";
 pub(crate) const SECTION: &str = "store benchmark";
 /// The benchmark program's name for the baseline.
 const BARE: &str = "bare";

@@ -1,7 +1,7 @@
 //! `cargo xtask bench types`: the cost of CRDT updates, relative to a put.
 //!
 //! The put and the updates run consecutively on one cluster, so that they are comparable. A run rewrites the table in
-//! `docs/benchmarks.md`.
+//! `docs/operating/benchmarks.md`.
 
 use super::{
     WARMUP,

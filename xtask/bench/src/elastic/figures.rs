@@ -1,7 +1,7 @@
 //! `cargo xtask bench moves`: the speed of ownership handoff, and its effect on client latency.
 //!
 //! A fourth node joins three that hold data and leaves again, first without load and then under load. Finally one node
-//! is killed. A run rewrites the table in `docs/benchmarks.md`.
+//! is killed. A run rewrites the table in `docs/operating/benchmarks.md`.
 
 use super::{Options as LoadOptions, Script, Step, book::Summary, play_for, rest};
 use crate::bench::{

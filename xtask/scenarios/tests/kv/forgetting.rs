@@ -1,4 +1,4 @@
-//! The rules of docs/protocols.md §6 and §9: each schedule resurrects a deleted value or loses a write if one rule is
+//! The rules of docs/internals/protocols.md §6 and §9: each schedule resurrects a deleted value or loses a write if one rule is
 //! broken.
 
 use crate::kv::{

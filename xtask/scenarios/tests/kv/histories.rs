@@ -1,4 +1,4 @@
-//! Version vector pruning: when a frequently written key may drop the actors of restarted nodes (docs/protocols.md §1).
+//! Version vector pruning: when a frequently written key may drop the actors of restarted nodes (docs/internals/protocols.md §1).
 
 use crate::kv::harness::{Nodes, alone_texts, bucket, insist, read, with_all};
 use rondel_core::{

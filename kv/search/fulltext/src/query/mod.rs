@@ -2,7 +2,7 @@
 //!
 //! A distributed search has two rounds. Each node first counts [`Statistics`] for its partitions. It then
 //! searches with the sum of all statistics, and the coordinator merges the hits by [`Query::compare`].
-//! `docs/search-queries.md` describes the syntax, the ranking and the limits.
+//! `docs/using/search-queries.md` describes the syntax, the ranking and the limits.
 
 mod aggregate;
 mod comparison;

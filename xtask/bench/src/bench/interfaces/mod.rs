@@ -1,7 +1,7 @@
 //! `cargo xtask bench interfaces`: the CPU cost of gets and puts over HTTP, relative to Protocol Buffers.
 //!
 //! One loop requests the same keys over each interface in consecutive runs on one cluster, so that the runs are
-//! comparable. A run rewrites the table in `docs/benchmarks.md`.
+//! comparable. A run rewrites the table in `docs/operating/benchmarks.md`.
 
 mod link;
 

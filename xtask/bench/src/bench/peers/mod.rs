@@ -1,7 +1,7 @@
 //! `cargo xtask bench peers`: the cost of gets and puts on three nodes of Rondel, Redis and etcd.
 //!
 //! Each round runs the same loads on all stores in turn, so that a drift in the machine's speed affects all alike. A
-//! run of all loads rewrites the table in `docs/benchmarks.md`, and the plot that it links.
+//! run of all loads rewrites the table in `docs/operating/benchmarks.md`, and the plot that it links.
 
 mod plot;
 pub(super) mod report;

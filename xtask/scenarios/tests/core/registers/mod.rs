@@ -1,4 +1,4 @@
-//! Linearizable registers on simulated clusters (docs/consensus.md).
+//! Linearizable registers on simulated clusters (docs/internals/consensus.md).
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

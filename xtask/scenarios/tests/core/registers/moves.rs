@@ -1,4 +1,4 @@
-//! The counterexamples of docs/consensus.md for moving slots and partition versions.
+//! The counterexamples of docs/internals/consensus.md for moving slots and partition versions.
 
 use super::*;
 use rondel_core::{consensus::Wish, ring::Position, testing::Link};

@@ -1,4 +1,4 @@
-//! The counterexamples of docs/consensus.md for rounds and tombstones. Each also runs with its rule broken.
+//! The counterexamples of docs/internals/consensus.md for rounds and tombstones. Each also runs with its rule broken.
 
 use super::*;
 use rondel_core::testing::{CrashMode, Link};

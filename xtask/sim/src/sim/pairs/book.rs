@@ -3,7 +3,7 @@
 //! Each key has one sequential writer, so it has few versions, and the model knows which ones each write replaced. A
 //! response must reflect every write that was acknowledged before the request, as long as a node with that write is
 //! reachable. A write acknowledged by d replicas may be missing only if d of the nodes that can hold it are unreachable
-//! or have since lost their disks (docs/protocols.md, the fault model).
+//! or have since lost their disks (docs/internals/protocols.md, the fault model).
 
 use super::few::BitSet;
 use crate::sim::history::SiblingId;
