@@ -16,13 +16,60 @@ from ._steps import Pager, Reply, Send, Sleep, Steps
 
 T = TypeVar("T")
 P = ParamSpec("P")
+Connection = TypeVar("Connection")
 Operations = TypeVar("Operations")
 Operations_co = TypeVar("Operations_co", covariant=True)
 
-#: Connections to each node. Idle ones are dropped before the node closes them, after five minutes.
-POOL_LIMITS = httpx.Limits(max_connections=64, max_keepalive_connections=64, keepalive_expiry=60)
-#: Calls of an asyncio client that run at once. The other connections are left for locks.
+#: An idle connection is replaced before its node closes it, after five minutes.
+KEEP_ALIVE_S = 60
+#: Calls of an asyncio client that run at once. This bounds its connections to each node.
 ASYNC_CALLS_MAX = 48
+
+
+class Pool(Generic[Connection]):
+    """Lends connections, each to one request at a time.
+
+    A connection is an httpx client of its own. A shared one checks all its sockets for each waiting request,
+    which takes more time than the requests themselves once a few dozen run at once.
+    """
+
+    def __init__(self, settings: Settings, connect: Callable[..., Connection]) -> None:
+        self._settings = settings
+        self._connect: Callable[..., Connection] = connect
+        self._is_closed = False
+        self._reset()
+
+    @contextlib.contextmanager
+    def borrow(self, node: str) -> Iterator[Connection]:
+        if self._is_closed:
+            raise RuntimeError("the client is closed")
+        # A forked child that used its parent's sockets could read the parent's responses.
+        if self._pid != os.getpid():
+            self._reset()
+
+        try:
+            connection = self._idle[node].pop()
+        except IndexError:
+            limits = httpx.Limits(keepalive_expiry=KEEP_ALIVE_S)
+            connection = self._connect(
+                verify=self._settings.tls, limits=limits, trust_env=not is_loopback(node)
+            )
+            self._all.append(connection)
+
+        try:
+            yield connection
+        finally:
+            self._idle[node].append(connection)
+
+    def drain(self) -> list[Connection]:
+        """Refuses further requests, and returns the connections to close."""
+        self._is_closed = True
+        return self._all
+
+    def _reset(self) -> None:
+        self._idle: dict[str, list[Connection]] = {node: [] for node in self._settings.urls}
+        self._all: list[Connection] = []
+        self._pid = os.getpid()
 
 
 class StoppedError(Exception):
@@ -34,7 +81,7 @@ class Driver:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._open()
+        self._pool = Pool(settings, httpx.Client)
 
     def run(self, steps: Steps[T], stop: threading.Event | None = None) -> T:
         """Returns the operation's result. Raises `StoppedError` if `stop` is set at one of its pauses."""
@@ -48,7 +95,8 @@ class Driver:
                     continue
 
                 try:
-                    reply = self._send(step)
+                    with self._pool.borrow(step.node) as connection:
+                        reply = self._send(connection, step)
                 except httpx.RequestError as error:
                     step = steps.throw(error)
                 else:
@@ -58,20 +106,12 @@ class Driver:
             return result
 
     def close(self) -> None:
-        for pool in self._pools.values():
-            pool.close()
+        for connection in self._pool.drain():
+            connection.close()
 
-    def _open(self) -> None:
-        self._pools = {url: httpx.Client(**_pool_options(url, self._settings)) for url in self._settings.urls}
-        self._pid = os.getpid()
-
-    def _send(self, step: Send) -> Reply:
-        # A forked child that used its parent's sockets could read the parent's responses.
-        if self._pid != os.getpid():
-            self._open()
-
+    def _send(self, connection: httpx.Client, step: Send) -> Reply:
         ends_at = time.monotonic() + step.timeout_s
-        response = self._pools[step.node].send(_request(step, self._settings), stream=True)
+        response = connection.send(_request(step, self._settings), stream=True)
         try:
             chunks = []
             for chunk in response.iter_bytes():
@@ -89,8 +129,7 @@ class AsyncDriver:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._pools = {url: httpx.AsyncClient(**_pool_options(url, settings)) for url in settings.urls}
-        # httpx rescans its whole queue for each request, so thousands of tasks must wait elsewhere.
+        self._pool = Pool(settings, httpx.AsyncClient)
         self._slots = asyncio.Semaphore(ASYNC_CALLS_MAX)
 
     async def run(self, steps: Steps[T], *, queued: bool = True) -> T:
@@ -111,13 +150,14 @@ class AsyncDriver:
                 return result
 
     async def close(self) -> None:
-        for pool in self._pools.values():
-            await pool.aclose()
+        for connection in self._pool.drain():
+            await connection.aclose()
 
     async def _send(self, step: Send) -> Reply | httpx.RequestError:
         try:
             async with asyncio.timeout(step.timeout_s):
-                response = await self._pools[step.node].send(_request(step, self._settings))
+                with self._pool.borrow(step.node) as connection:
+                    response = await connection.send(_request(step, self._settings))
         except TimeoutError:
             return httpx.ReadTimeout("timed out")
         except httpx.RequestError as error:
@@ -202,13 +242,9 @@ def async_iterating(
     return method
 
 
-def _pool_options(url: str, settings: Settings) -> dict[str, Any]:
-    return {"verify": settings.tls, "limits": POOL_LIMITS, "trust_env": not is_loopback(url)}
-
-
 def _request(step: Send, settings: Settings) -> httpx.Request:
-    # Failures before a request is sent must surface first, since they prove that it had no effect.
-    timeout = httpx.Timeout(step.timeout_s, connect=step.timeout_s / 2, pool=step.timeout_s / 3)
+    # A failure to connect must surface first, since it proves that the request had no effect.
+    timeout = httpx.Timeout(step.timeout_s, connect=step.timeout_s / 2)
     try:
         return httpx.Request(
             step.method,
