@@ -25,9 +25,17 @@ class DevCluster:
         self.home = home
         nodes = json.loads((home / "rondel-dev/cluster.json").read_text())["nodes"]
         self.urls = [f"http://{node['http']}" for node in nodes]
+        #: Names this cluster to subprocesses, so that none can fall back to the default ports.
+        self.environment = os.environ | {
+            "RONDEL_URL": ",".join(self.urls),
+            "RONDEL_HOSTS": ",".join(node["pb"] for node in nodes),
+            "RONDEL_ADMIN": ",".join(node["admin"] for node in nodes),
+        }
 
     def run(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        done = subprocess.run([RONDEL, *words], cwd=self.home, capture_output=True, text=True, timeout=60)
+        done = subprocess.run(
+            [RONDEL, *words], cwd=self.home, env=self.environment, capture_output=True, text=True, timeout=60
+        )
         assert not check or done.returncode == 0, done.stderr
         return done
 

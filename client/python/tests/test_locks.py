@@ -31,7 +31,9 @@ def test_the_command_and_the_client_exclude_each_other(
     assert f"process {os.getpid()}" in refused.stderr
 
     command = [str(RONDEL), "lock", name, "--", "sh", "-c", "echo $RONDEL_LOCK_TOKEN; cat"]
-    with subprocess.Popen(command, cwd=cluster.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+    with subprocess.Popen(
+        command, env=cluster.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as holder:
         assert holder.stdout
         token = int(holder.stdout.readline())
         with pytest.raises(rondel.LockHeldError, match=f"process {holder.pid}"):

@@ -1,4 +1,4 @@
-"""The examples of docs/python.md and the README print what they say."""
+"""The examples of docs/using/python.md and the README print what they say."""
 
 import re
 import subprocess
@@ -10,13 +10,15 @@ from dev_cluster import PACKAGE, REPOSITORY, DevCluster
 def run_examples(page: str, cluster: DevCluster) -> tuple[list[str], list[str]]:
     """Runs a page's examples as one program. Returns what it printed, and what its comments promise."""
     program = "\n".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
-    done = subprocess.run([sys.executable, "-c", program], cwd=cluster.home, capture_output=True, text=True)
+    done = subprocess.run(
+        [sys.executable, "-c", program], env=cluster.environment, capture_output=True, text=True
+    )
     assert done.returncode == 0, done.stderr
     return done.stdout.splitlines(), re.findall(r"print\(.*\) +# (.*)", program)
 
 
 def test_the_manual_is_true(cluster: DevCluster) -> None:
-    printed, promised = run_examples((REPOSITORY / "docs/python.md").read_text(), cluster)
+    printed, promised = run_examples((REPOSITORY / "docs/using/python.md").read_text(), cluster)
     assert promised
     assert printed == promised
 

@@ -68,7 +68,7 @@ def count_under_kills(cluster: DevCluster, count: int, increment: Callable[[int]
 def test_the_cart_example_loses_no_item(cluster: DevCluster) -> None:
     command = [sys.executable, str(PACKAGE / "examples/cart/cart.py"), "--items", "200"]
     with killing_nodes(cluster):
-        done = subprocess.run(command, cwd=cluster.home, capture_output=True, text=True, timeout=300)
+        done = subprocess.run(command, env=cluster.environment, capture_output=True, text=True, timeout=300)
     assert done.stdout == "added 200 items, and the cart has 200\n", done.stderr
 
 
