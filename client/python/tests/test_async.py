@@ -1,11 +1,14 @@
 """The asyncio client against a cluster. It shares its logic with the blocking one."""
 
 import asyncio
+import subprocess
+import sys
 
 import pytest
 from dev_cluster import DevCluster
 
 import rondel
+from rondel._drivers import ASYNC_CALLS_MAX
 
 
 @pytest.mark.parametrize("name", [name for name in rondel.__all__ if name.startswith("Async")])
@@ -25,6 +28,32 @@ def test_many_tasks_share_a_client(cluster: DevCluster, name: str) -> None:
             assert [entry and entry.value for entry in await bucket.get_many(keys)] == list(range(100))
 
     asyncio.run(main())
+
+
+def test_a_client_serves_one_event_loop_after_another(cluster: DevCluster, name: str) -> None:
+    client = rondel.connect_async(cluster.urls[0])
+    counter = client.counter(name, "count")
+    # Waiting for a slot binds the semaphore to the loop.
+    calls = ASYNC_CALLS_MAX + 2
+
+    async def increment() -> int:
+        await asyncio.gather(*(client.ping() for _ in range(calls)))
+        return await counter.increment()
+
+    assert [asyncio.run(increment()) for _ in range(3)] == [1, 2, 3]
+
+    asyncio.run(client.close())
+    with pytest.raises(RuntimeError, match="the client is closed"):
+        asyncio.run(client.ping())
+
+
+def test_the_end_of_an_event_loop_closes_its_connections(cluster: DevCluster) -> None:
+    program = "import asyncio, gc, rondel; client = rondel.connect_async()\n"
+    program += "for _ in range(3): asyncio.run(client.ping()); gc.collect()"
+    command = [sys.executable, "-W", "always::ResourceWarning", "-c", program]
+
+    done = subprocess.run(command, env=cluster.environment, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_tasks_take_turns_under_a_lock(cluster: DevCluster, name: str) -> None:

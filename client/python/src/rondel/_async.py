@@ -30,7 +30,7 @@ def connect_async(
 
 
 class AsyncClient(AsyncHandle[ClientOperations]):
-    """Pooled connections to a cluster, from `connect_async`. The tasks of one event loop may share it."""
+    """Pooled connections to a cluster, from `connect_async`. Tasks and event loops may share it."""
 
     ping = awaitable(ClientOperations.ping)
     buckets = awaitable(ClientOperations.buckets)

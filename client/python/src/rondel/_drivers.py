@@ -6,7 +6,7 @@ import functools
 import os
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import httpx
@@ -22,7 +22,7 @@ Operations_co = TypeVar("Operations_co", covariant=True)
 
 #: An idle connection is replaced before its node closes it, after five minutes.
 KEEP_ALIVE_S = 60
-#: Calls of an asyncio client that run at once. This bounds its connections to each node.
+#: Calls of an asyncio client that run at once in one event loop. This bounds its connections to each node.
 ASYNC_CALLS_MAX = 48
 
 
@@ -124,17 +124,36 @@ class Driver:
             response.close()
 
 
+class LoopResources:
+    """An asyncio client's connections and call slots in one event loop. No other loop can use them."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.pool = Pool(settings, httpx.AsyncClient)
+        self.slots = asyncio.Semaphore(ASYNC_CALLS_MAX)
+        #: Once started, this closes the connections when the loop shuts down its asynchronous generators.
+        self.lifetime = self._close_at_shutdown()
+
+    async def _close_at_shutdown(self) -> AsyncGenerator[None, None]:
+        try:
+            yield
+        finally:
+            for connection in self.pool.drain():
+                await connection.aclose()
+
+
 class AsyncDriver:
-    """Runs operations in one asyncio event loop."""
+    """Runs operations in the calling task. Event loops may share it."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._pool = Pool(settings, httpx.AsyncClient)
-        self._slots = asyncio.Semaphore(ASYNC_CALLS_MAX)
+        self._loops: dict[asyncio.AbstractEventLoop, LoopResources] = {}
+        self._is_closed = False
 
     async def run(self, steps: Steps[T], *, queued: bool = True) -> T:
         """Returns the operation's result. If `queued`, it and its deadline begin once a slot is free."""
-        async with self._slots if queued else contextlib.nullcontext():
+        resources = await self._resources()
+
+        async with resources.slots if queued else contextlib.nullcontext():
             try:
                 step = next(steps)
                 while True:
@@ -143,20 +162,39 @@ class AsyncDriver:
                         step = next(steps)
                         continue
 
-                    reply = await self._send(step)
+                    reply = await self._send(resources.pool, step)
                     step = steps.send(reply) if isinstance(reply, Reply) else steps.throw(reply)
             except StopIteration as end:
                 result: T = end.value
                 return result
 
     async def close(self) -> None:
-        for connection in self._pool.drain():
-            await connection.aclose()
+        """Closes the running loop's connections. Those of another loop close when it ends."""
+        self._is_closed = True
+        if resources := self._loops.pop(asyncio.get_running_loop(), None):
+            await resources.lifetime.aclose()
 
-    async def _send(self, step: Send) -> Reply | httpx.RequestError:
+    async def _resources(self) -> LoopResources:
+        if self._is_closed:
+            raise RuntimeError("the client is closed")
+
+        loop = asyncio.get_running_loop()
+        if resources := self._loops.get(loop):
+            return resources
+
+        # The copy lets loops in other threads add themselves meanwhile.
+        for earlier in self._loops.copy():
+            if earlier.is_closed():
+                self._loops.pop(earlier, None)
+
+        resources = self._loops[loop] = LoopResources(self._settings)
+        await anext(resources.lifetime)
+        return resources
+
+    async def _send(self, pool: Pool[httpx.AsyncClient], step: Send) -> Reply | httpx.RequestError:
         try:
             async with asyncio.timeout(step.timeout_s):
-                with self._pool.borrow(step.node) as connection:
+                with pool.borrow(step.node) as connection:
                     response = await connection.send(_request(step, self._settings))
         except TimeoutError:
             return httpx.ReadTimeout("timed out")
