@@ -1,6 +1,7 @@
 """Objects, siblings, compare-and-set, batches and index queries against a cluster."""
 
 import math
+import re
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
@@ -159,6 +160,37 @@ def test_update_stores_what_the_resolver_merged(client: rondel.Client, name: str
     assert read(client.bucket(name), "key").value == ["a", "b", "c"]
 
 
+def test_a_resolved_value_has_the_attributes_of_all_siblings(
+    cluster: DevCluster, client: rondel.Client, name: str
+) -> None:
+    bucket = client.bucket(name, resolver=max, w="all")
+    url = f"{cluster.urls[0]}/buckets/{name}/keys/key"
+    for number, ttl in [(1, 7200), (2, 60)]:
+        headers = {
+            "X-Riak-Index-n_int": f"0, {number}",
+            "X-Riak-Meta-by": f"writer {number}",
+            f"X-Riak-Meta-only{number}": "yes",
+            "Link": f'</buckets/b/keys/k{number}>; riaktag="next"',
+        }
+        httpx.put(
+            url, params={"ttl": ttl, "w": "all"}, json=number, headers=headers, timeout=60
+        ).raise_for_status()
+
+    with pytest.raises(rondel.SiblingsError) as raised:
+        client.bucket(name).get("key")
+    expiries = {sibling.value: sibling.expires_at for sibling in raised.value.siblings}
+
+    bucket.update("key", lambda number: number * 10)
+    merged = read(client.bucket(name), "key")
+    assert (merged.value, merged.indexes, merged.expires_at) == (20, {"n_int": [0, 1, 2]}, expiries[1])
+    assert merged.metadata == {"by": "writer 2", "only1": "yes", "only2": "yes"}
+    assert re.findall(r"keys/(k\d)", httpx.get(url, timeout=60).headers["Link"]) == ["k1", "k2"]
+
+    bucket.set("key", 3, context=merged.context)
+    bucket.set("key", 4, context=merged.context, ttl=60)
+    assert read(bucket, "key").expires_at is None
+
+
 def test_a_concurrent_delete_is_a_sibling(client: rondel.Client, bucket: rondel.Bucket, name: str) -> None:
     make_siblings(bucket, ["a"], None)
     with pytest.raises(rondel.SiblingsError) as raised:
@@ -179,9 +211,9 @@ def test_compare_and_set_needs_the_current_version(client: rondel.Client, name: 
     assert bucket.compare_and_set("key", 2, first.context) > token
 
     for context in (None, first.context):
-        with pytest.raises(rondel.ConflictError):
+        with pytest.raises(rondel.ConflictError, match=r"^the key has another version"):
             bucket.compare_and_set("key", 3, context)
-    with pytest.raises(rondel.ConflictError):
+    with pytest.raises(rondel.ConflictError, match="the key has another version"):
         bucket.compare_and_delete("key", first.context)
 
     second = read(bucket, "key")

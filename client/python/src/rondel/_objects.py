@@ -19,7 +19,17 @@ from ._errors import (
     UnavailableError,
 )
 from ._steps import Pager, Sleep, Steps
-from ._values import Attributes, Context, Entry, Term, decode_term, encode, encode_term, ttl_seconds
+from ._values import (
+    Attributes,
+    Context,
+    Entry,
+    Term,
+    decode_term,
+    encode,
+    encode_term,
+    merge_attributes,
+    ttl_seconds,
+)
 from ._wire import Key, bucket_path, dump_json, pack, segment, to_bytes, unpack
 
 T = TypeVar("T")
@@ -304,8 +314,8 @@ class BucketOperations:
                 )
             return None
 
-        newest = next(sibling for sibling in siblings if not sibling.deleted)
-        return Entry(key, encode(merged, {}, newest), context)
+        previous = merge_attributes([sibling for sibling in siblings if not sibling.deleted])
+        return Entry(key, encode(merged, {}, previous), context)
 
     def _require_consistent(self, key: Key, deadline: Deadline) -> Steps[None]:
         known = self._cluster.consistent_types

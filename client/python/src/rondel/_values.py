@@ -4,7 +4,7 @@ import functools
 import json
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeAlias, TypedDict
@@ -170,6 +170,29 @@ def encode(value: Any, attributes: Attributes, previous: Entry | None = None) ->
     if "ttl" in attributes:
         fields.pop("expires_at_ms", None)
     return fields
+
+
+def merge_attributes(siblings: Sequence[Entry]) -> Entry:
+    """Returns the newest sibling, with the latest expiry and the index terms, links and metadata of all.
+
+    `siblings` come newest first, without tombstones. Where metadata differs, the newer sibling wins.
+    """
+    newest = siblings[0]
+    oldest_first = [sibling._fields for sibling in reversed(siblings)]
+
+    def union(name: str, identity: slice) -> list[Any]:
+        items = (item for fields in oldest_first for item in fields.get(name, ()))
+        return list({tuple(map(unpack_bytes, item[identity])): item for item in items}.values())
+
+    merged = newest._fields | {
+        "metadata": union("metadata", slice(1)),
+        "indexes": union("indexes", slice(None)),
+        "links": union("links", slice(None)),
+        "expires_at_ms": max(fields.get("expires_at_ms", math.inf) for fields in oldest_first),
+    }
+    if merged["expires_at_ms"] == math.inf:
+        del merged["expires_at_ms"]
+    return Entry(newest.key, merged, newest.context)
 
 
 def ttl_seconds(ttl: float | timedelta | None) -> int | None:
