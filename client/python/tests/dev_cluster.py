@@ -25,6 +25,7 @@ class DevCluster:
         self.home = home
         nodes = json.loads((home / "rondel-dev/cluster.json").read_text())["nodes"]
         self.urls = [f"http://{node['http']}" for node in nodes]
+        self.admin_url = f"http://{nodes[0]['admin']}"
         #: Names this cluster to subprocesses, so that none can fall back to the default ports.
         self.environment = os.environ | {
             "RONDEL_URL": ",".join(self.urls),

@@ -96,3 +96,11 @@ def test_a_failed_login_is_final(
     with rondel.connect(**options) as client, pytest.raises(rondel.RondelError) as raised:
         client.bucket("carts").set("key", 1)
     assert (raised.value.code, raised.value.retryable, raised.value.outcome_unknown) == (code, False, False)
+    assert ("RONDEL_PASSWORD" in str(raised.value)) == (code == "unauthenticated")
+
+
+def test_the_admin_address_is_recognized_as_a_mistake(cluster: DevCluster) -> None:
+    with rondel.connect(cluster.admin_url) as client:
+        for call in (client.ping, lambda: client.bucket("b").set("k", 1), client.counter("b", "k").get):
+            with pytest.raises(rondel.RondelError, match="not the address of the HTTP API"):
+                call()

@@ -34,6 +34,9 @@ def test_search_returns_hits_facets_and_all_matches(
     assert hit.score
     assert {hit.key for hit in index.search_all("*:*", page_size=2)} == drinks.keys()
     assert "nmae" in index.search("nmae:x").warnings[0]
+    with pytest.warns(UserWarning, match="nmae") as warned:
+        assert len(list(index.search_all("nmae:x OR name:wine", page_size=1))) == 2
+    assert [warning.filename for warning in warned if "nmae" in str(warning.message)] == [__file__]
     with pytest.raises(rondel.RondelError, match=": syntax error"):
         index.search("name:(")
 
@@ -51,6 +54,7 @@ def test_map_reduce_returns_its_result_or_raises(
     assert client.map_reduce(
         name, [{"map": {"name": "Riak.mapValuesJson"}}, {"reduce": {"name": "Riak.reduceSum"}}]
     ) == [3]
+    assert client.map_reduce("misspelt", [{"reduce": {"name": "Riak.reduceSum"}}]) == [0]
 
     with pytest.raises(rondel.RondelError, match="boom") as raised:
         client.map_reduce(name, [{"map": {"source": "() => { throw new Error('boom') }"}}])

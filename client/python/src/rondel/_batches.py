@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from ._cluster import Attempts, Cluster, Deadline, Effect, Request, invalid_response, parse_json
-from ._errors import RondelError, final_error, request_error
+from ._errors import RondelError, explain, final_error, request_error
 from ._steps import Steps
 from ._wire import Key, dump_json, pack, segment, unpack_bytes
 
@@ -142,7 +142,7 @@ def _outcome(result: Fields) -> Outcome:
         return result
 
     return request_error(
-        result["error"] or result["code"],
+        explain(result["code"], result["error"] or result["code"]),
         result["code"],
         retryable=result["retryable"],
         outcome_unknown=result["outcome_unknown"],

@@ -17,7 +17,7 @@ from typing import Any
 
 import httpx
 
-from ._errors import RondelError, final_error, request_error
+from ._errors import RondelError, explain, final_error, request_error
 from ._settings import Settings
 from ._steps import Reply, Send, Sleep, Steps
 
@@ -228,6 +228,7 @@ def _response_error(node: str, reply: Reply) -> RondelError:
 
     code = reply.headers.get("x-rondel-error")
     if code:
+        text = explain(code, text or code)
         retryable = reply.headers.get("x-rondel-retryable") == "true"
         outcome_unknown = reply.headers.get("x-rondel-outcome-unknown") != "false"
     else:
@@ -235,6 +236,11 @@ def _response_error(node: str, reply: Reply) -> RondelError:
         code = f"http_{reply.status}"
         retryable = reply.status in (429, 502, 503, 504)
         outcome_unknown = reply.status >= 500
+        if reply.status == 404:
+            text = (
+                "this is not the address of the HTTP API (status 404): use a node's `http` listener, by"
+                " default on port 8098, not its admin listener or dashboard"
+            )
 
     return request_error(
         f"{node}: {text or code}", code, retryable=retryable, outcome_unknown=outcome_unknown

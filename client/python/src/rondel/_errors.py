@@ -86,6 +86,18 @@ class LockLostError(RondelError):
     code = "lock_lost"
 
 
+def explain(code: str, text: str) -> str:
+    """Returns a server's message, with what Riak's terse wording leaves out."""
+    if code == "conflict":
+        return f"the key has another version, so nothing has changed ({text})"
+    if code == "unauthenticated":
+        return (
+            f"authentication failed ({text}): use https URLs, and pass `user` and `password`, or"
+            " `certificate`, or set RONDEL_USER and RONDEL_PASSWORD, or RONDEL_CERTIFICATE"
+        )
+    return text
+
+
 def request_error(message: str, code: str, *, retryable: bool, outcome_unknown: bool) -> RondelError:
     """Returns the exception of the class that the code and flags call for."""
     error: RondelError

@@ -2,6 +2,7 @@
 
 import re
 import urllib.parse
+import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, TypedDict, Unpack
@@ -121,16 +122,28 @@ class SearchOperations:
         return _result((yield from self._request(page | _params(query, options))))
 
     def search_all(self, query: str, *, page_size: int = 500, **options: Unpack[QueryOptions]) -> Pager[Hit]:
-        """Iterates over all matches. One that is written meanwhile may be missed or repeated."""
+        """Iterates over all matches. One that is written meanwhile may be missed or repeated.
+
+        Each of the server's warnings about the query becomes one `UserWarning`.
+        """
         if page_size < 1:
             raise ValueError("page_size must be at least 1")
         params = _params(query, options)
+        warned: set[str] = set()
 
         def fetch_page(cursor: str | None) -> Steps[tuple[list[Hit], str | None]]:
             cursor = cursor or "*"
             body = yield from self._request(params | {"rows": page_size, "cursorMark": cursor})
+            result = _result(body)
+
+            for warning in result.warnings:
+                if warning not in warned:
+                    warned.add(warning)
+                    # The caller is above the driver and the public iterator.
+                    warnings.warn(warning, stacklevel=4)
+
             following = body["nextCursorMark"]
-            return _result(body).hits, None if following == cursor else following
+            return result.hits, None if following == cursor else following
 
         return fetch_page
 
