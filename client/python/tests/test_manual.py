@@ -1,9 +1,10 @@
-"""The examples of docs/using/python.md and the README print what they say."""
+"""The examples of docs/using/python.md and of both READMEs print what they say."""
 
 import re
 import subprocess
 import sys
 
+import pytest
 from dev_cluster import PACKAGE, REPOSITORY, DevCluster
 
 
@@ -17,12 +18,13 @@ def run_examples(page: str, cluster: DevCluster) -> tuple[list[str], list[str]]:
     return done.stdout.splitlines(), re.findall(r"print\(.*\) +# (.*)", program)
 
 
-def test_the_manual_is_true(cluster: DevCluster) -> None:
-    printed, promised = run_examples((REPOSITORY / "docs/using/python.md").read_text(), cluster)
+@pytest.mark.parametrize("page", ["docs/using/python.md", "README.md"])
+def test_the_manual_is_true(cluster: DevCluster, page: str) -> None:
+    printed, promised = run_examples((REPOSITORY / page).read_text(), cluster)
     assert promised
     assert printed == promised
 
 
-def test_the_readme_is_true(cluster: DevCluster) -> None:
+def test_the_package_readme_is_true(cluster: DevCluster) -> None:
     printed, _ = run_examples((PACKAGE / "README.md").read_text(), cluster)
     assert printed == ["{'items': ['tea', 'milk']}"]

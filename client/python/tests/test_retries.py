@@ -93,11 +93,11 @@ def refusing_url() -> Iterator[str]:
 @pytest.fixture(params=["blocking", "asyncio"])
 def run(request: pytest.FixtureRequest) -> Run:
     def run_blocking(urls: list[str], call: Callable[[Any], Any]) -> Any:
-        with rondel.connect(urls, timeout=3) as client:
+        with rondel.connect(urls, timeout=60) as client:
             return call(client)
 
     async def run_async(urls: list[str], call: Callable[[Any], Any]) -> Any:
-        async with rondel.connect_async(urls, timeout=3) as client:
+        async with rondel.connect_async(urls, timeout=60) as client:
             return await call(client)
 
     return (
@@ -152,7 +152,10 @@ def test_an_increment_without_effect_is_repeated(node: MockNode, refusing_url: s
     assert run([refusing_url, node.url], lambda client: client.counter("b", "k").increment()) == 1
 
 
-def test_a_frozen_request_leaves_time_for_a_retry(node: MockNode, run: Run) -> None:
+def test_a_frozen_request_leaves_time_for_a_retry(
+    node: MockNode, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rondel._cluster.FIRST_ATTEMPT_SHARE", 1 / 120)
     node.script = [FREEZE, FOUND]
     assert run([node.url], lambda client: client.bucket("b").get("k")).value == 1
 
@@ -169,10 +172,12 @@ def test_a_truncated_job_result_is_never_returned(node: MockNode, run: Run) -> N
     assert run([node.url], lambda client: client.map_reduce("b", [])) == [1, 2]
 
 
-@pytest.mark.slow
-def test_when_attempts_run_out_only_a_write_is_unknown(node: MockNode) -> None:
+def test_when_attempts_run_out_only_a_write_is_unknown(
+    node: MockNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rondel._cluster.BACKOFF_MAX_S", 0)
     node.script = [FOUND, HANG_UP]
-    with rondel.connect(node.url, timeout=1.5) as client:
+    with rondel.connect(node.url) as client:
         with pytest.raises(rondel.OutcomeUnknownError):
             add_one(client)
         with pytest.raises(rondel.UnavailableError):
