@@ -38,7 +38,9 @@ def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
         case.body = {"inputs": "books", "query": query}
 
     # Nearly every combination of many random options is refused, so most are left out.
-    case.query = {name: value for name, value in case.query.items() if name == "buckets" or choices.random() < 0.2}
+    case.query = {
+        name: value for name, value in case.query.items() if name == "buckets" or choices.random() < 0.2
+    }
     for name in [name for name in case.headers if name.lower() != "content-type" and choices.random() > 0.2]:
         del case.headers[name]
     if case.path.startswith(("/search/query", "/solr")):
@@ -47,14 +49,17 @@ def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
 
 @schemathesis.check
 def no_internal_error(_context: CheckContext, response: Response, _case: Case) -> None:
-    """Riak's clients expect 500 for a failed MapReduce job. 503 is a regular answer, to a quorum beyond one node for example."""
+    """Refuses status 500, except for a failed MapReduce job, where Riak's clients expect it.
+
+    503 is a regular answer, to a quorum beyond one node for example.
+    """
     if response.status_code == 500 and response.headers.get("x-rondel-error") != ["job_failed"]:
         raise AssertionError("the node answered with an internal error")
 
 
 @schemathesis.check
 def body_conformance(context: CheckContext, response: Response, case: Case) -> None:
-    """Checks a body against its schema, except for a stored value, and a streamed listing, which is several JSON objects."""
+    """Checks a body against its schema. Skips stored values, and streams of several JSON objects."""
     is_value = response.status_code == 201 or "etag" in response.headers
     is_stream = response.status_code == 200 and case.query.get("keys", case.query.get("buckets")) == "stream"
     if not is_value and not is_stream:

@@ -14,7 +14,7 @@ import requests
 
 HERE = Path(__file__).resolve().parent
 DESCRIPTION = HERE.parents[1] / "server/src/http/openapi.json"
-RONDEL = os.path.abspath(os.environ["RONDEL"])
+RONDEL = str(Path(os.environ["RONDEL"]).resolve())
 START_TIMEOUT_S = 60
 LISTENERS = ["pb", "http", "admin", "cluster", "bulk"]
 TYPES = {
@@ -43,7 +43,10 @@ def main() -> int:
         command = [str(Path(sys.executable).with_name("schemathesis")), "run", str(DESCRIPTION), "--url", url]
         command += ["--checks", ",".join(CHECKS), "--phases", "fuzzing", "--max-examples", "6", "--seed", "1"]
         command += ["--max-redirects", "0", "--generation-database", "none", "--suppress-health-check", "all"]
-        environment = ENVIRONMENT | {"SCHEMATHESIS_HOOKS": str(HERE / "hooks.py"), "PYTHONDONTWRITEBYTECODE": "1"}
+        environment = ENVIRONMENT | {
+            "SCHEMATHESIS_HOOKS": str(HERE / "hooks.py"),
+            "PYTHONDONTWRITEBYTECODE": "1",
+        }
         return subprocess.run(command + sys.argv[1:], cwd=folder, env=environment, check=False).returncode
 
 
@@ -74,7 +77,7 @@ def free_addresses() -> dict[str, str]:
 
 def is_ready(address: str) -> bool:
     try:
-        return requests.get(f"http://{address}/ping", timeout=5).ok
+        return bool(requests.get(f"http://{address}/ping", timeout=5).ok)
     except (requests.ConnectionError, requests.Timeout):
         return False
 
@@ -100,7 +103,11 @@ def store_samples(url: str) -> None:
         ("POST", "/buckets/books/counters/twins", 1),
         ("POST", "/types/counters/buckets/books/datatypes/emma", 1),
         ("POST", "/types/sets/buckets/books/datatypes/emma", {"add": "novel"}),
-        ("POST", "/types/maps/buckets/books/datatypes/emma", {"update": {"title_register": "Emma", "read_flag": "enable"}}),
+        (
+            "POST",
+            "/types/maps/buckets/books/datatypes/emma",
+            {"update": {"title_register": "Emma", "read_flag": "enable"}},
+        ),
     ]:
         requests.request(method, url + path, json=body, headers=headers, timeout=30).raise_for_status()
 
