@@ -1,6 +1,7 @@
 /** Converts between an application's values and stored content, by content type and charset. */
 
 import { displayText, fromWire, toWire, wireToBytes, type ByteString, type WireBytes } from "./bytes.js";
+import { decodeCharset } from "./charset.js";
 import { RondelError } from "./errors.js";
 import { parseJson, stringifyJson } from "./json.js";
 
@@ -127,7 +128,8 @@ function decodeValue(wire: WireContent, key: ByteString): unknown {
     if (typeof text !== "string") throw new TypeError("JSON without a charset must be UTF-8");
     return parseJson(text.replace(/^\uFEFF/, ""));
   } catch (cause) {
-    const message = `the value of "${displayText(key)}" is not valid ${type}: read it from a bucket with raw: true`;
+    const format = charset ? `${type.replace(CHARSET_PARAMETER, "")} in ${charset}` : type;
+    const message = `cannot decode the value of "${displayText(key)}" as ${format}: use a bucket with raw: true`;
     throw new RondelError("undecodable", message, { cause });
   }
 }
@@ -136,9 +138,8 @@ function decodeValue(wire: WireContent, key: ByteString): unknown {
 function decodeText(value: WireBytes, charset: string | undefined): ByteString {
   if (charset === undefined) return fromWire(value);
 
-  const isUtf8 = /^utf-?8$/i.test(charset);
-  if (isUtf8 && typeof value === "string") return value;
-  return new TextDecoder(charset, { fatal: true, ignoreBOM: isUtf8 }).decode(wireToBytes(value));
+  if (/^utf-?8$/i.test(charset) && typeof value === "string") return value;
+  return decodeCharset(wireToBytes(value), charset);
 }
 
 function encodeIndexes(indexes: NonNullable<ContentOptions["indexes"]>): WirePair[] {
