@@ -22,6 +22,7 @@ import {
   type TermRange,
 } from "./listing.js";
 import { BATCH_ITEMS_MAX, ObjectStore, type WireObject } from "./objects.js";
+import { CALL_OPTIONS, checkOptions, CONTEXT_OPTIONS, QUORUMS, WRITE_OPTIONS } from "./options.js";
 import { DELETED, mergeDescriptions, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
 import type { Transport } from "./transport.js";
 
@@ -87,6 +88,9 @@ export class Bucket<T = unknown> {
 
   /** @internal */
   constructor(transport: Transport, name: ByteString, options: BucketOptions<T>) {
+    checkOptions(options, ["type", "resolver", "raw", "quorums"]);
+    checkOptions(options.quorums ?? {}, QUORUMS);
+
     this.name = name;
     this.type = options.type ?? "default";
     this.#transport = transport;
@@ -103,6 +107,8 @@ export class Bucket<T = unknown> {
 
   /** Replaces the key's value and siblings, with their metadata, index terms and expiry. */
   async set(key: ByteString, value: T, options: WriteOptions & ContextOptions = {}): Promise<WriteResult> {
+    checkOptions(options, [...WRITE_OPTIONS, "context"]);
+
     const content = encodeContent(value, options);
     const deadline = this.#transport.deadline(options);
     if (options.context !== undefined) return this.#write(key, content, options.context, options, deadline);
@@ -124,6 +130,7 @@ export class Bucket<T = unknown> {
     change: (value: T) => T | Promise<T>,
     options: WriteOptions & { default?: T } = {},
   ): Promise<T> {
+    checkOptions(options, [...WRITE_OPTIONS, "default"]);
     const deadline = this.#transport.deadline(options);
 
     for (let conflicts = 1; ; conflicts += 1) {
@@ -149,6 +156,8 @@ export class Bucket<T = unknown> {
 
   /** Deletes the key's value and siblings, if it has any. A concurrent write survives. */
   async delete(key: ByteString, options: ContextOptions = {}): Promise<void> {
+    checkOptions(options, CONTEXT_OPTIONS);
+
     const deadline = this.#transport.deadline(options);
     if (options.context !== undefined) {
       await this.#objects.delete(key, options.context, deadline);
@@ -179,6 +188,8 @@ export class Bucket<T = unknown> {
     value: T,
     options: WriteOptions = {},
   ): Promise<WriteResult> {
+    checkOptions(options, WRITE_OPTIONS);
+
     const content = encodeContent(value, options);
     const deadline = this.#transport.deadline(options);
 
@@ -186,8 +197,25 @@ export class Bucket<T = unknown> {
     return this.#write(key, content, expected?.context, options, deadline);
   }
 
+  /**
+   * Like `compareAndSet`, but without the permission to read the bucket's properties. The caller must check the
+   * result: a write without a token went to an ordinary bucket, and has compared nothing.
+   *
+   * @internal
+   */
+  compareAndSetUnchecked(
+    key: ByteString,
+    expected: Version | null,
+    value: T,
+    options: WriteOptions,
+  ): Promise<WriteResult> {
+    const content = encodeContent(value, options);
+    return this.#write(key, content, expected?.context, options, this.#transport.deadline(options));
+  }
+
   /** Atomically deletes the key if it still has the version `expected`. Throws like `compareAndSet`. */
   async compareAndDelete(key: ByteString, expected: Version, options: CallOptions = {}): Promise<void> {
+    checkOptions(options, CALL_OPTIONS);
     const deadline = this.#transport.deadline(options);
 
     await this.#requireConsistent(expected, deadline);
@@ -214,6 +242,8 @@ export class Bucket<T = unknown> {
     entries: Iterable<readonly [ByteString, T]>,
     options: WriteOptions = {},
   ): Promise<KeyResult<WriteResult>[]> {
+    checkOptions(options, WRITE_OPTIONS);
+
     const writes = Array.from(entries, ([key, value]) => ({ key, content: encodeContent(value, options) }));
     const distinctKeys = new Set(writes.map(({ key }) => toBuffer(key).toString("latin1")));
     if (distinctKeys.size < writes.length) throw new TypeError("setMany takes each key only once");

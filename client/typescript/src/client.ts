@@ -15,6 +15,7 @@ import type { CallOptions } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
 import { stringifyJson } from "./json.js";
 import { Lease, type Lock, type LockOptions } from "./lock.js";
+import { checkOptions } from "./options.js";
 import { SearchIndex } from "./search.js";
 import { Transport } from "./transport.js";
 
@@ -99,6 +100,8 @@ export class Client {
 
   /** Waits for a lock, and returns it. After `waitMs` it throws, with the code `lock_held` if another client has it. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    checkOptions(options, ["ttlSeconds", "waitMs", "signal", "type", "bucket"]);
+
     const bucket = this.bucket<Uint8Array>(options.bucket ?? "locks", { type: options.type ?? "locks", raw: true });
     return new Lease(bucket, name, options.ttlSeconds).acquire(options);
   }

@@ -3,6 +3,7 @@
 import { existsSync, readFileSync } from "node:fs";
 import { displayText, type ByteString } from "./bytes.js";
 import { positiveInteger, RondelError } from "./errors.js";
+import { checkOptions } from "./options.js";
 import { tlsFetch, type Fetch } from "./tls-fetch.js";
 
 /** The options of `connect`. */
@@ -35,6 +36,7 @@ const DEV_CLUSTER_FILE = "rondel-dev/cluster.json";
 const DEFAULT_ADDRESS = "127.0.0.1:8098";
 
 export function resolveConfig(given: string | readonly string[] | undefined, options: ConnectOptions): Config {
+  checkOptions(options, ["user", "password", "ca", "certificate", "timeoutMs", "attempts", "fetch"]);
   if (options.fetch && (options.ca ?? options.certificate) !== undefined) {
     throw configError("`ca` and `certificate` have no effect on your own `fetch`: configure TLS there");
   }

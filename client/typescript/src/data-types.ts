@@ -11,6 +11,7 @@ import type { CallOptions, Deadline } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
 import { hasCode, RondelError } from "./errors.js";
 import { stringifyJson } from "./json.js";
+import { CALL_OPTIONS, checkOptions, CONTEXT_OPTIONS, QUORUMS } from "./options.js";
 import type { Transport } from "./transport.js";
 
 export interface DataTypeOptions {
@@ -65,6 +66,8 @@ export abstract class DataType {
 
   /** @internal */
   constructor(transport: Transport, kind: Kind, bucket: ByteString, key: ByteString, options: DataTypeOptions) {
+    checkOptions(options, ["type", "quorums"]);
+    checkOptions(options.quorums ?? {}, QUORUMS);
     if (options.type === "default") throw new TypeError(`a ${kind} needs a bucket type with datatype=${kind}`);
 
     this.#transport = transport;
@@ -76,6 +79,8 @@ export abstract class DataType {
 
   /** Deletes the whole value. */
   async delete(options: CallOptions = {}): Promise<void> {
+    checkOptions(options, CALL_OPTIONS);
+
     try {
       await this.#transport.request(
         "non-idempotent",
@@ -94,6 +99,8 @@ export abstract class DataType {
 
   /** @internal */
   protected async apply(build: OperationBuilder, options: ContextOptions): Promise<void> {
+    checkOptions(options, CONTEXT_OPTIONS);
+
     const deadline = this.#transport.deadline(options);
     const whole = build(true);
     const additions = build(false);

@@ -223,9 +223,8 @@ export class Lease {
     const options = { ...this.#callOptions(signal), contentType: "application/json", ttlSeconds: this.ttlMs / 1000 };
 
     this.#mayHaveWritten = true;
-    const written = await this.#bucket.compareAndSet(this.name, expected, value, options);
-    if (written.token === undefined)
-      throw new RondelError("unsupported", "the node's release returns no fencing tokens");
+    const written = await this.#bucket.compareAndSetUnchecked(this.name, expected, value, options);
+    if (written.token === undefined) throw this.#notConsistent();
     return { token: token ?? written.token, sentMs };
   }
 
@@ -235,7 +234,6 @@ export class Lease {
   }
 
   #explain(error: unknown): unknown {
-    if (hasCode(error, "not_consistent")) return this.#notConsistent();
     if (!hasCode(error, "unknown_bucket_type")) return error;
 
     const command = `rondel bucket-type create ${this.#bucket.type} consistent=true --activate`;

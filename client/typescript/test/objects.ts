@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { gzipSync } from "node:zlib";
-import { ConflictError, DELETED, SiblingsError } from "rondel";
+import { ConflictError, connect, DELETED, SiblingsError } from "rondel";
 import { client, collect, rondel, urls } from "./cluster.js";
 
 const ODD_NAMES = [
@@ -112,6 +112,62 @@ describe("objects", () => {
 
     await bucket.update("latin", (text) => `${text}😀`, { default: "" });
     assert.equal((await bucket.get("latin"))?.value, "é😀");
+  });
+
+  it("decodes a charset as Python does, or not at all", async () => {
+    const bucket = client.bucket<string>("charsets");
+    const cases: [charset: string, hex: string, text: string | undefined][] = [
+      ["windows-1252", "80939f94e9", "€“Ÿ”é"],
+      ["windows-1252", "81", undefined],
+      ["ISO-8859-1", "80e9", "\x80é"],
+      ["us-ascii", "e9", undefined],
+      ["windows-1251", "88e6", "€ж"],
+      ["iso-8859-9", "f0", "ğ"],
+      ["iso-8859-9", "80", undefined],
+      ["iso-8859-15", "a4", "€"],
+      ["utf-16", "feff006800e9", "hé"],
+      ["utf-16", "fffe6800e900", "hé"],
+      ["utf-16", "6800", "h"],
+      ["utf-16be", "feff0068", "\uFEFFh"],
+      ["utf-16", "feff00", undefined],
+      ["shift_jis", "8160", undefined],
+    ];
+
+    for (const [charset, hex, text] of cases) {
+      const key = `${charset}-${hex}`;
+      const bytes = Uint8Array.from(Buffer.from(hex, "hex"));
+      await plainPut(`charsets/keys/${key}`, bytes, { "content-type": `text/plain; charset=${charset}` });
+
+      const update = bucket.update(key, (old) => `${old}!`, { default: "" });
+      if (text === undefined) {
+        await assert.rejects(update, { code: "undecodable" }, key);
+      } else {
+        await update;
+        assert.equal((await bucket.get(key))?.value, `${text}!`, key);
+      }
+    }
+  });
+
+  it("refuses an unknown option, and writes nothing", async () => {
+    const bucket = client.bucket("misspelt-options", { type: "strong" });
+    const options = { ttl: 5 } as object;
+    const refusal = { name: "TypeError", message: /unknown option "ttl"/ };
+
+    await assert.rejects(bucket.set("k", 1, options), refusal);
+    await assert.rejects(bucket.setMany([["k", 1]], options), refusal);
+    await assert.rejects(
+      bucket.update("k", () => 1, options),
+      refusal,
+    );
+    await assert.rejects(bucket.compareAndSet("k", null, 1, options), refusal);
+    await assert.rejects(bucket.delete("k", options), refusal);
+    await assert.rejects(client.counter("b", "k").increment(1, options), refusal);
+    await assert.rejects(client.lock("k", options), refusal);
+    assert.throws(() => client.bucket("b", options), refusal);
+    assert.throws(() => client.bucket("b", { quorums: options }), refusal);
+    assert.throws(() => connect(urls, options), refusal);
+    await assert.rejects(bucket.set("k", 1, 5 as never), /must be an object/);
+    assert.equal(await bucket.get("k"), null);
   });
 
   it("keeps the description in an update, unless told otherwise", async () => {
