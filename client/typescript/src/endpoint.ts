@@ -70,7 +70,7 @@ export class Endpoint {
       stopWatching();
     }
 
-    if (response.status >= 300) throw responseError(response, text);
+    if (response.status >= 300) throw responseError(this.url, response, text);
     this.avoidUntilMs = 0;
     try {
       return { headers: response.headers, json: text === "" ? undefined : parseJson(text) };
@@ -161,8 +161,12 @@ function queryString({ path, query = {} }: HttpRequest): string {
   return parameters.size === 0 ? "" : `?${parameters.toString()}`;
 }
 
-function responseError({ status, headers }: FetchResponse, text: string): RondelError {
+function responseError(url: string, { status, headers }: FetchResponse, text: string): RondelError {
   const code = headers.get("x-rondel-error");
+  if (code === null && status === 404) {
+    const remedy = "use a node's `http` listener, by default on port 8098, not its admin listener or dashboard";
+    return new RondelError("http_error", `${url} is not the address of the HTTP API (status 404): ${remedy}`);
+  }
   if (code === null) {
     // A proxy's 5xx does not tell whether the node has received the request.
     const details = { retryable: status >= 500 || status === 429, outcomeUnknown: status >= 500 };

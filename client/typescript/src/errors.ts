@@ -46,9 +46,13 @@ export class ConflictError extends RondelError {
 
 /** Returns the error for a code that a server has sent. */
 export function serverError(code: string, message: string, details: ErrorDetails): RondelError {
-  return code === "conflict"
-    ? new ConflictError(`the key has another version (${message})`)
-    : new RondelError(code, message, details);
+  if (code === "conflict") return new ConflictError(`the key has another version (${message})`);
+  if (code !== "unauthenticated") return new RondelError(code, message, details);
+
+  const remedy =
+    "use https URLs, and pass `user` and `password`, or `certificate`, " +
+    "or set RONDEL_USER and RONDEL_PASSWORD, or RONDEL_CERTIFICATE";
+  return new RondelError(code, `authentication failed (${message}): ${remedy}`, details);
 }
 
 /** Whether `error` is a failed request with this code. */

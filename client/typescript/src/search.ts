@@ -163,15 +163,24 @@ export class SearchIndex {
     };
   }
 
-  /** Iterates over all matches. It throws on a stale page, unless the parameter `stale` allows those. */
+  /**
+   * Iterates over all matches. It throws on a stale page, unless the parameter `stale` allows those. Each of the
+   * server's warnings about the query becomes one process warning.
+   */
   async *searchAll(query: string, options: MatchOptions & PageOptions = {}): AsyncGenerator<Hit> {
     const form = searchForm(query, { ...options, rows: positiveInteger("pageSize", options.pageSize ?? 1000, 10_000) });
+    const warned = new Set<string>();
 
     for (let cursor = "*"; ;) {
       form.set("cursorMark", cursor);
       const solr = await this.#select(form, options);
       if (solr.responseHeader.stale && form.get("stale") !== "true") {
         throw new RondelError("unavailable", `the index "${this.name}" is still being built`, { retryable: true });
+      }
+
+      for (const warning of solr.responseHeader.warnings ?? []) {
+        if (!warned.has(warning)) process.emitWarning(warning, "RondelWarning");
+        warned.add(warning);
       }
       yield* hitsOf(solr);
 

@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
 import { describe, it } from "node:test";
 import { inspect } from "node:util";
 import { connect } from "rondel";
-import { withVariables } from "./cluster.js";
+import { directory, withVariables } from "./cluster.js";
 
-// `connect` sends nothing, so these URLs are never contacted.
+// `connect` sends nothing, so the invented URLs are never contacted.
 describe("connect", () => {
   it("prefers its argument to RONDEL_URL, and that to the default", () => {
     withVariables({ RONDEL_URL: "http://a.invalid:1, https://b.invalid/db/" }, () => {
@@ -27,6 +29,15 @@ describe("connect", () => {
     assert.throws(() => connect("http://a.invalid", login), /plain HTTP/);
     assert.throws(() => connect("https://ann:rosebud@a.invalid"), isDiscreet);
     assert.doesNotMatch(inspect(connect("https://a.invalid", login), { depth: 9, showHidden: true }), /rosebud|Basic/);
+  });
+
+  it("recognizes the admin address as a mistake", async () => {
+    const clusterFile = readFileSync(join(directory, "rondel-dev/cluster.json"), "utf8");
+    const { nodes } = JSON.parse(clusterFile) as { nodes: { admin: string }[] };
+    const mistaken = connect(nodes.map(({ admin }) => `http://${admin}`));
+
+    await assert.rejects(mistaken.bucket("b").set("k", 1), /not the address of the HTTP API/);
+    await assert.rejects(mistaken.counter("b", "k").get(), /not the address of the HTTP API/);
   });
 
   it("names an invalid setting", () => {

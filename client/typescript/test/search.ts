@@ -67,12 +67,21 @@ describe("search and MapReduce", () => {
     await assert.rejects(index.search("name:("), { code: "invalid_request", message: /^[^{]/ });
   });
 
+  it("emits a warning once for all pages", async (test) => {
+    const emitWarning = test.mock.method(process, "emitWarning", () => undefined);
+
+    assert.equal((await collect(index.searchAll("nmae:x OR name:wine", { pageSize: 1 }))).length, 2);
+    assert.equal(emitWarning.mock.callCount(), 1);
+    assert.match(String(emitWarning.mock.calls[0]?.arguments[0]), /nmae/);
+  });
+
   it("runs a job, and reports a failed one", async () => {
     const prices = { map: { module: "rondel", function: "map_field", arg: "price" } };
     const sum = { reduce: { module: "riak_kv_mapreduce", function: "reduce_sum" } };
     const failing = { map: { source: "() => { throw new Error('oops') }" } };
 
     assert.deepEqual(await client.mapReduce({ inputs: "drinks", query: [prices, sum] }), [24]);
+    assert.deepEqual(await client.mapReduce({ inputs: "misspelt", query: [prices, sum] }), [0]);
     await assert.rejects(client.mapReduce({ inputs: "drinks", query: [failing] }), {
       code: "job_failed",
       message: /oops/,

@@ -27,6 +27,7 @@ describe("security", () => {
       "to",
       "ann",
     );
+    await rondel("security", "grant", "riak_kv.get,riak_kv.put,riak_kv.delete", "on", "locks", "to", "ann");
     await rondel("security", "enable", "--closed", "--anyway");
     ca = await rondel("security", "ca");
   });
@@ -56,6 +57,15 @@ describe("security", () => {
     assert.equal(await bucket.get("k"), null);
   });
 
+  it("takes a lock without the permission to read properties", async () => {
+    const secure = connect(secureUrls, { user: "ann", password: PASSWORD, ca });
+    const records = secure.bucket("locks", { type: "locks" });
+    await assert.rejects(records.properties(), { code: "permission_denied" });
+
+    assert.ok(await secure.withLock("modest", () => records.get("modest")));
+    assert.equal(await records.get("modest"), null);
+  });
+
   it("reports an unverified server as a definite failure", async () => {
     const distrustful = connect(secureUrls, { user: "ann", password: PASSWORD, attempts: 1 });
     await assert.rejects(distrustful.counter("b", "k").increment(), { code: "tls", outcomeUnknown: false });
@@ -63,7 +73,9 @@ describe("security", () => {
 
   it("refuses guests and wrong passwords", async () => {
     const mistaken = connect(secureUrls, { user: "ann", password: "wrong", ca });
-    await assert.rejects(client.bucket("private").get("k"), { code: "unauthenticated" });
-    await assert.rejects(mistaken.bucket("private").get("k"), { code: "unauthenticated" });
+    const refusal = { code: "unauthenticated", message: /RONDEL_PASSWORD/ };
+
+    await assert.rejects(client.bucket("private").get("k"), refusal);
+    await assert.rejects(mistaken.bucket("private").get("k"), refusal);
   });
 });
