@@ -12,7 +12,7 @@ use crate::{
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::{OsStr, OsString};
 
-/// A Dynamo-style, eventually consistent key-value store that is compatible with Riak.
+/// A Dynamo-style key-value store, with eventual or strong consistency, and with the APIs of Riak and S3.
 #[derive(Parser, Debug)]
 #[command(name = "rondel", version, max_term_width = 110, disable_help_subcommand = true, after_help = AFTER_HELP)]
 pub(crate) struct Arguments {
@@ -83,7 +83,7 @@ pub(crate) enum Command {
     /// Create and update bucket types, which hold the properties of groups of buckets
     #[command(subcommand)]
     BucketType(bucket_type::Command),
-    /// Back up a running cluster to a directory, and restore from it
+    /// Back up a running cluster to a directory or to S3, and restore from it
     #[command(subcommand)]
     Backup(backup::Command),
     /// Manage cross-cluster replication: list, create and remove links
@@ -109,6 +109,8 @@ pub(crate) enum Command {
     /// Store the addresses and credentials of clusters under names
     #[command(subcommand)]
     Profile(profile::Command),
+    /// Print the version, commit and build profile of this binary, and the formats that it reads
+    Version,
     /// Print a shell completion script
     Completions(manual::Completions),
     /// Print the man page, or write all man pages to a directory

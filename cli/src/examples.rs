@@ -18,6 +18,7 @@ rondel dev add
 rondel status
 rondel status --health --admin 192.0.2.1:8093
 rondel doctor
+rondel version
 rondel top
 rondel top --keys
 rondel top --partitions --count 1

@@ -33,6 +33,7 @@ mod times;
 pub(crate) mod top;
 pub(crate) mod transfers;
 pub(crate) mod usage;
+mod version;
 
 use crate::{args::Command, output::Output};
 
@@ -79,5 +80,6 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Top(options) => top::run(&options, output),
         Command::Transfers(options) => transfers::run(&options, output),
         Command::Usage(options) => usage::run(&options, output),
+        Command::Version => version::run(output),
     }
 }

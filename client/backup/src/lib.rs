@@ -20,7 +20,7 @@ mod verify;
 
 pub use cluster::{Cluster, ClusterError, Endpoints};
 pub use create::{CreateError, CreateEvent, CreateOptions, CreateReport, create};
-pub use directory::{Directory, DirectoryError, name_at};
+pub use directory::{Directory, DirectoryError, FORMAT_MAX, name_at};
 pub use list::{Summary, list};
 pub use remote::S3Config;
 pub use restore::{RestoreError, RestoreEvent, RestoreOptions, RestoreReport, restore};

@@ -52,6 +52,7 @@ pub use meters::{StoreMeters, ValueLogStats};
 pub use options::{Compression, StoreOptions};
 pub use redb_store::RedbStore;
 pub use row_reader::RowReader;
+pub use tables::FORMAT_MAX;
 pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, weigh};
 
 use bytes::Bytes;

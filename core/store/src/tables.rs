@@ -66,6 +66,8 @@ const FORMAT_KEY: &str = "format";
 const FORMAT: u128 = 4;
 /// The format of a store whose data files may have blocks, and whose log may have compressed records.
 const COMPRESSED_FORMAT: u128 = 5;
+/// The newest format of data files that this release reads.
+pub const FORMAT_MAX: u128 = COMPRESSED_FORMAT;
 /// Earlier formats: 1 has all values inline, 2 has BLAKE3 row checksums, and 3 lacks digests and leaf hashes. This
 /// release reads them unchanged, and computes the leaf hashes.
 const EARLIER_FORMATS: [u128; 3] = [1, 2, 3];

@@ -26,7 +26,7 @@ pub use rondel_fulltext::{
     QueryOptions, QueryText, RangeCounts, RangeFacet, Snippet,
 };
 #[doc(hidden)]
-pub use rondel_fulltext::{check_case_folding, parse_timestamp};
+pub use rondel_fulltext::{FORMAT as INDEX_FORMAT, check_case_folding, parse_timestamp};
 
 use bytes::Bytes;
 use coordinator::Coordinator;

@@ -1,6 +1,6 @@
 //! Errors of reading and writing a backup directory.
 
-use super::manifest::FORMAT_SKIPPED;
+use super::manifest::FORMAT_MAX;
 use rondel_server::backup::BadFrame;
 use std::{
     io,
@@ -56,7 +56,7 @@ pub enum DirectoryError {
         source: serde_json::Error,
     },
     /// A later release wrote the manifest.
-    #[error("{} has format {format}, and this release reads up to {FORMAT_SKIPPED}", path.display())]
+    #[error("{} has format {format}, and this release reads up to {FORMAT_MAX}", path.display())]
     NewerFormat {
         /// The path of the manifest.
         path: PathBuf,

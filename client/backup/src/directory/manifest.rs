@@ -21,8 +21,10 @@ pub(crate) const FORMAT: u32 = 2;
 pub(crate) const FORMAT_CONSISTENT: u32 = 3;
 /// The format version of a backup with an S3 bucket.
 pub(crate) const FORMAT_S3: u32 = 4;
-/// The format version of a backup that has skipped damaged keys, and the newest that this release reads.
+/// The format version of a backup that has skipped damaged keys.
 pub(crate) const FORMAT_SKIPPED: u32 = 5;
+/// The newest format of backups that this release reads.
+pub const FORMAT_MAX: u32 = FORMAT_SKIPPED;
 /// The length of what follows the checksummed bytes: see [`trailer`].
 const TRAILER_BYTES: usize = 84;
 
@@ -84,7 +86,7 @@ impl Manifest {
         let corrupt = |source| DirectoryError::CorruptManifest { path: path.to_owned(), source };
         let mut json: serde_json::Value = serde_json::from_slice(text).map_err(corrupt)?;
         let format = json["format"].as_u64();
-        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_SKIPPED)) {
+        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_MAX)) {
             return Err(DirectoryError::NewerFormat { path: path.to_owned(), format });
         }
         if format != Some(1) {
