@@ -17,7 +17,12 @@ const TIMEOUT_VARIABLE: &str = "RONDEL_ADMIN_TIMEOUT_S";
 /// # Errors
 /// A certificate file can't be used, or [`TIMEOUT_VARIABLE`] is not a positive whole number.
 pub(crate) fn from_environment() -> anyhow::Result<AdminClient> {
-    Ok(credentials::admin_client(true)?.with_timeout(timeout()?))
+    Ok(credentials::admin_client(true)?.with_timeout(timeout()?).with_warning_handler(print_warning))
+}
+
+fn print_warning(warning: &str) {
+    let words: Vec<_> = env::args_os().collect();
+    crate::output::Output::new(crate::args::format_of(&words)).warn(warning);
 }
 
 /// As [`from_environment`], for routes that need no login.

@@ -38,7 +38,7 @@ pub mod tls;
 pub mod usage;
 
 pub use guard::Guard;
-pub use operations::copies;
+pub use operations::{browse, copies};
 pub use rondel_access::Principal;
 #[expect(deprecated, reason = "a released name")]
 pub use rondel_access::Who;

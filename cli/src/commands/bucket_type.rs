@@ -18,6 +18,10 @@ use std::io::{self, Write};
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Create a bucket type; until it is activated it can be created again with other properties
+    #[command(
+        after_help = "With consistent=true, the type's keys are linearizable. The first such type, like the first one \
+        with a placement, rules out a downgrade to release cfab08f or older."
+    )]
     Create(Create),
     /// Activate a bucket type on all nodes; this cannot be undone
     Activate(ByName),

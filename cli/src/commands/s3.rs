@@ -33,7 +33,7 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The subcommands of `rondel s3`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Enable S3 in the cluster. This can't be undone, and excludes nodes of earlier releases
+    /// Enable S3 in the cluster. This can't be undone, and rules out a downgrade to release cfab08f or older
     Enable(AdminHosts),
     /// Show the buckets, the stored bytes of each user, and the state of garbage collection
     Status(AdminHosts),

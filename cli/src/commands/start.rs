@@ -127,7 +127,8 @@ async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<Stop
     let mut ended = pin!(end(until_stdin_closes)?);
     let env = Env::production_with(memory::on_thread_park);
     let starting = StartingNode::new(&env, config.clone(), rondel_import::read_text).map_err(explain)?;
-    let starting = starting.with_launcher(crate::script_worker::Processes);
+    let starting =
+        starting.with_launcher(crate::script_worker::Processes).with_commit(super::version::COMMIT);
     env.spawn("systemd", systemd::tell_of_start(starting.phase()));
     // Startup may take long, since a joining node waits for its cluster.
     let node = tokio::select! {

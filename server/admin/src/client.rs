@@ -49,6 +49,8 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(600);
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The largest response body that is buffered.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// The response header with a warning for the user.
+pub(crate) const WARNING_HEADER: &str = "rondel-warning";
 
 /// Sends requests to admin listeners, each named by `host:port`. It holds no connection, and is cheap to clone.
 ///
@@ -60,6 +62,7 @@ pub struct AdminClient {
     authorization: Option<String>,
     timeout: Duration,
     waiter: Option<RateLimitWaiter>,
+    on_warning: fn(&str),
 }
 
 /// Receives the chunks of a streamed response. An error ends the request with [`AdminError::Sink`].
@@ -67,7 +70,7 @@ pub type Sink<'a> = &'a mut (dyn FnMut(Bytes) -> Result<(), Box<dyn Error + Send
 
 impl Default for AdminClient {
     fn default() -> Self {
-        Self { tls: None, authorization: None, timeout: TIMEOUT_DEFAULT, waiter: None }
+        Self { tls: None, authorization: None, timeout: TIMEOUT_DEFAULT, waiter: None, on_warning: |_| {} }
     }
 }
 
@@ -98,6 +101,12 @@ impl AdminClient {
     #[must_use]
     pub fn with_rate_limit_waiter(self, waiter: Option<RateLimitWaiter>) -> Self {
         Self { waiter, ..self }
+    }
+
+    /// Sets the function that gets a node's warnings about a request, such as that it has ruled out a downgrade.
+    #[must_use]
+    pub fn with_warning_handler(self, on_warning: fn(&str)) -> Self {
+        Self { on_warning, ..self }
     }
 
     /// Fetches a resource.
@@ -238,14 +247,22 @@ impl AdminClient {
             None => None,
         };
         let (answer, headers) = self.over_tcp(address, request.clone(), lent).await?;
+        self.report_warning(&headers);
         if let Some(stream) = named_socket(address, &headers).await {
             self.add_headers(address, request.headers_mut())?;
-            let (local, _) = converse(address, stream, request, sink).await?;
+            let (local, local_headers) = converse(address, stream, request, sink).await?;
+            self.report_warning(&local_headers);
             // The socket knows the caller only as a guest, so the first refusal says more about a user's permissions.
             let is_refused = matches!(local.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
             return Ok(if is_refused && answer.status == StatusCode::FORBIDDEN { answer } else { local });
         }
         Ok(answer)
+    }
+
+    fn report_warning(&self, headers: &HeaderMap) {
+        if let Some(warning) = headers.get(WARNING_HEADER).and_then(|warning| warning.to_str().ok()) {
+            (self.on_warning)(warning);
+        }
     }
 
     async fn over_tcp(

@@ -53,6 +53,7 @@ pub struct StartingNode {
     tls: Tls,
     audit: Audit,
     launcher: Option<Arc<dyn Launcher>>,
+    commit: Option<&'static str>,
 }
 
 impl StartingNode {
@@ -97,6 +98,7 @@ impl StartingNode {
             tls,
             audit,
             launcher: None,
+            commit: None,
         })
     }
 
@@ -104,6 +106,12 @@ impl StartingNode {
     #[must_use]
     pub fn with_launcher(self, launcher: impl Launcher) -> Self {
         Self { launcher: Some(Arc::new(launcher)), ..self }
+    }
+
+    /// Sets the commit from which the program was built. The node's status appends it to the release, after a `+`.
+    #[must_use]
+    pub fn with_commit(self, commit: Option<&'static str>) -> Self {
+        Self { commit, ..self }
     }
 
     /// Returns a receiver that follows the progress of [`start`](Self::start).
@@ -155,6 +163,8 @@ impl StartingNode {
         parts.configured.clone_from(&config.said_of_cluster);
         parts.link_lag_max_s = config.link_lag_max_s;
         parts.scripts = Some(scripts);
+        parts.commit = self.commit;
+        parts.s3_policy = Some(rondel_s3_api::policy_allows_listing);
         admin.attach(parts);
         env.spawn("certificates", tls.keep(access));
         if let Some(token) = cluster.join_token() {

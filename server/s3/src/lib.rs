@@ -10,8 +10,11 @@ mod gate;
 mod listener;
 mod operations;
 mod policy;
+mod viewers;
 mod wildcard;
 mod xml;
+
+pub use viewers::policy_allows_listing;
 
 use rondel_s3::Store;
 use rondel_server::interfaces::{Node, Serve};

@@ -4,6 +4,7 @@
 //! Each operation declares the permissions that it needs. There is no default, so an operation without them does not
 //! compile. [`rondel_access`] checks them.
 
+pub mod browse;
 mod bytes;
 mod consistent;
 pub mod copies;

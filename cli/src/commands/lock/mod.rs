@@ -79,7 +79,8 @@ pub(crate) struct Options {
 const AFTER_HELP: &str = "The command gets the lock's name in RONDEL_LOCK_NAME, and a fencing token in \
     RONDEL_LOCK_TOKEN, which is higher for each new holder. The command's whole process group is ended before \
     the lock is released or expires, even if `rondel lock` is killed or suspended. A frozen machine cannot do that, so a \
-    resource is safe only if it refuses tokens below the highest that it has seen.\n\nThe exit code is the \
+    resource is safe only if it refuses tokens below the highest that it has seen.\n\nThe first lock creates a consistent \
+    bucket type, which rules out a downgrade to release cfab08f or older.\n\nThe exit code is the \
     command's, or 6 if another process holds the lock, or 5 if the cluster is unavailable.";
 
 fn ttl(text: &str) -> Result<Duration, String> {

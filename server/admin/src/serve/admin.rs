@@ -84,6 +84,7 @@ pub(crate) fn router<S: AdminService>(authorizer: &Authorizer, service: Arc<S>) 
         .route_for_users("/", get(index))
         .route_for_everybody("/page.css", get(page::css))
         .route_for_everybody("/page.js", get(page::js))
+        .route_for_everybody("/console/{name}", get(page::module))
         .route_for_everybody("/health", get(health::<S>))
         .route_for_everybody("/live", get(live))
         .route(View, "/v1/status", get(status::<S>))
@@ -92,7 +93,7 @@ pub(crate) fn router<S: AdminService>(authorizer: &Authorizer, service: Arc<S>) 
         .fallback(unknown)
 }
 
-/// Serves the dashboard to browsers, and the list of resources to other clients.
+/// Serves the console to browsers, and the list of resources to other clients.
 async fn index(headers: HeaderMap) -> Response {
     let answer = match page::is_preferred(&headers) {
         true => page::html().await,
@@ -147,7 +148,8 @@ mod tests {
         client::{AdminClient, Answer},
         rt,
         serve::{
-            bucket_types, cluster, discovery, links, listener::AdminListener, node::NodeAdmin, s3, search,
+            bucket_types, cluster, data, discovery, links, listener::AdminListener, node::NodeAdmin, s3,
+            search,
         },
     };
     use ::metrics::NoopRecorder;
@@ -251,12 +253,13 @@ mod tests {
         let node = Arc::new(NodeAdmin::new(&sim.node_env(0), phase, recorder));
         let paths: Vec<String> = page::asks_for().into_iter().map(|path| format!("/{path}")).collect();
         let paths: Vec<&str> = paths.iter().map(String::as_str).chain(RESOURCES).collect();
-        assert!(paths.contains(&"/page.js") && paths.contains(&"/v1/ring"), "{paths:?}");
+        assert!(paths.contains(&"/page.js") && paths.contains(&"/console/ring.js"), "{paths:?}");
         let more = |authorizer: &Authorizer| {
             cluster::router(authorizer, node.clone())
                 .merge(bucket_types::router(authorizer, node.clone()))
                 .merge(search::router(authorizer, node.clone()))
                 .merge(s3::router(authorizer, node.clone()))
+                .merge(data::router(authorizer, node.clone(), Arc::default()))
                 .merge(discovery::router(authorizer))
                 .merge(links::router(authorizer, node))
         };

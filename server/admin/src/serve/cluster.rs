@@ -56,7 +56,6 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Operate, "/v1/transfers/limit", post(limit))
         .merge(super::hot_keys::router(authorizer))
         .merge(super::staleness::router(authorizer))
-        .merge(super::object::router(authorizer))
         .merge(super::repair::router(authorizer))
         .merge(registers::router(authorizer))
         .with_state(node)

@@ -11,7 +11,7 @@ use rondel_server::{services::ServiceRegistry, usage::Usage};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The advised maximum size of a group (docs/operating/large-clusters.md).
+/// The advised maximum size of a group (docs/operating/tuning.md).
 const GROUP_MAX: Total = Total { items: 100_000, bytes: 1 << 30 };
 /// How long a status request waits for a search that it has started.
 const WAIT_MAX: Duration = Duration::from_secs(1);

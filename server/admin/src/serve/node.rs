@@ -2,9 +2,12 @@
 
 use super::{
     admin::AdminService,
+    capabilities,
     cluster::Names,
+    gauges::Gauges,
     hints::Rates,
     large_groups::GroupSearch,
+    last_backup::LastBackup,
     registers, s3, search,
     settings::{self, ExplicitSetting},
     status_rpc::{self, AskPast, AskStatus},
@@ -15,7 +18,7 @@ use crate::{
     api::status::{
         ClusterStatus, Connection, DOWN, Health, HintsFor, MemberStatus, NodeStatus, Status, StoreStatus,
     },
-    api::vitals::{History, NodeHistory},
+    api::vitals::{History, NodeHistory, Vitals},
     rules,
 };
 use metrics_exporter_prometheus::{PrometheusHandle, PrometheusRecorder};
@@ -31,7 +34,7 @@ use rondel_mapreduce::Scripts;
 use rondel_proto::id::NodeId;
 use rondel_s3::Store;
 use rondel_search::Search;
-use rondel_server::services::ServiceRegistry;
+use rondel_server::{Guard, services::ServiceRegistry};
 use rondel_spool::Spool;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,12 +66,17 @@ const HINTS: &str = "rondel_hints_kept";
 /// A node, and the metrics that it reports.
 pub(crate) struct NodeAdmin {
     phase: watch::Receiver<StartPhase>,
+    /// The commit from which the node was built.
+    pub(super) commit: OnceLock<&'static str>,
     cluster: OnceLock<Cluster>,
     client: OnceLock<Client>,
     registry: OnceLock<ServiceRegistry>,
     scripts: OnceLock<Scripts>,
     spool: OnceLock<Spool>,
     search: OnceLock<Search>,
+    guard: OnceLock<Guard>,
+    last_backup: LastBackup,
+    gauges: Gauges,
     said: OnceLock<Vec<ExplicitSetting>>,
     rates: Rates,
     watch: Watch,
@@ -92,6 +100,7 @@ impl NodeAdmin {
         env.spawn("metrics", keep_up(env.clone(), metrics.clone()));
         metrics::with_local_recorder(&*recorder, || {
             process.describe();
+            Gauges::describe();
             metrics::describe_gauge!(VOTERS_DOWN, "Consensus voters that are down");
             metrics::describe_gauge!(SERVING, "1 while the node serves clients");
             metrics::describe_gauge!(
@@ -102,12 +111,16 @@ impl NodeAdmin {
         });
         Self {
             phase,
+            commit: OnceLock::new(),
             cluster: OnceLock::new(),
             client: OnceLock::new(),
             registry: OnceLock::new(),
             scripts: OnceLock::new(),
             spool: OnceLock::new(),
             search: OnceLock::new(),
+            guard: OnceLock::new(),
+            last_backup: LastBackup::new(env),
+            gauges: Gauges::default(),
             said: OnceLock::new(),
             rates: Rates::default(),
             watch: Watch::default(),
@@ -159,6 +172,19 @@ impl NodeAdmin {
         let _ = self.search.set(search);
     }
 
+    /// Makes the node's status report its quotas, and the capabilities of its listeners.
+    pub(super) fn watch_guard(&self, guard: Guard) {
+        let _ = self.guard.set(guard);
+    }
+
+    pub(super) fn guard(&self) -> Option<&Guard> {
+        self.guard.get()
+    }
+
+    pub(super) fn last_backup(&self) -> &LastBackup {
+        &self.last_backup
+    }
+
     /// Attaches the started node, with its configured settings and its data directory `dir`.
     pub(crate) fn started(
         &self,
@@ -170,6 +196,8 @@ impl NodeAdmin {
         link_lag_max_s: u64,
     ) {
         let env = cluster.env().clone();
+        env.spawn("last backup", self.last_backup.clone().persist(dir.clone()));
+        env.spawn("last backup gossip", self.last_backup.clone().gossip(cluster.clone()));
         env.spawn(
             "vitals",
             self.watch.clone().keep(cluster.clone(), self.metrics.clone(), dir, link_lag_max_s),
@@ -210,6 +238,9 @@ impl NodeAdmin {
         let voters: Vec<String> = members.voters.iter().map(NodeId::to_string).collect();
         told.members.iter_mut().for_each(|member| member.votes = voters.contains(&member.id));
         told.node.checks_revocations = true;
+        if let Some(commit) = self.commit.get() {
+            told.node.release = format!("{}+{commit}", told.node.release);
+        }
         told.node.script_trouble = self.scripts.get().and_then(Scripts::trouble);
         told.node.spool_fails =
             self.spool.get().is_some_and(|spool| spool.has_failed_within(Duration::from_mins(10)));
@@ -219,7 +250,8 @@ impl NodeAdmin {
         told.node.link_remarks =
             remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
         told.cluster.trouble = warnings::majority_lost(cluster);
-        told.node.vitals = Some(self.watch.vitals()).filter(|vitals| vitals.processors > 0);
+        told.node.vitals = Some(self.vitals()).filter(|vitals| vitals.processors > 0);
+        told.capabilities = capabilities::of(self, cluster);
         let joining: Vec<String> = members
             .members
             .iter()
@@ -239,6 +271,15 @@ impl NodeAdmin {
             told.node.overruled = settings::differing(said, cluster, client);
         }
         told
+    }
+
+    fn vitals(&self) -> Vitals {
+        let quota_use = self.guard().map(Guard::quota_use).unwrap_or_default();
+        Vitals {
+            quota_used_ratio: quota_use.into_values().fold(0.0, f64::max),
+            backup_age_s: self.last_backup.age().map(|age| age.as_secs()),
+            ..self.watch.vitals()
+        }
     }
 
     /// Asks the other members whether restarted voters block consensus, and returns the problem if so.
@@ -293,6 +334,7 @@ impl NodeAdmin {
         let others = members.members.into_iter().filter(|member| member.node != cluster.node());
         let hints = others.map(|member| (member.name, kept.get(&member.node).copied().unwrap_or(0)));
         tell_hints(&self.hinted, hints.collect());
+        self.gauges.publish(self, cluster, &self.watch.vitals());
     }
 }
 
@@ -457,6 +499,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             large_groups: Vec::new(),
         },
         members: members(&status.members),
+        capabilities: Vec::new(),
         others: Vec::new(),
         unanswered: Vec::new(),
         findings: Vec::new(),

@@ -230,12 +230,12 @@ async fn set_owner(
     Ok(Json(request))
 }
 
-fn store(node: &Node) -> Result<&Store, ErrorResponse> {
+pub(super) fn store(node: &Node) -> Result<&Store, ErrorResponse> {
     running(&node.node)?;
     node.node.s3().ok_or_else(|| Error::NotEnabled.into())
 }
 
-async fn find_bucket(store: &Store, name: &str) -> Result<Arc<rondel_s3::Bucket>, ErrorResponse> {
+pub(super) async fn find_bucket(store: &Store, name: &str) -> Result<Arc<rondel_s3::Bucket>, ErrorResponse> {
     if name.is_empty() || name.len() > BUCKET_NAME_BYTES_MAX {
         return Err(bad(
             format!("the name of an S3 bucket has at most {BUCKET_NAME_BYTES_MAX} bytes, and is not empty"),

@@ -6,7 +6,9 @@
 use super::{
     admin::{self, AdminService as _},
     authorization::{Authorizer, Caller},
-    backup, bucket_types, cluster, discovery, hooks, jobs, links,
+    backup, bucket_types, cluster,
+    data::{self, ListingPolicy},
+    discovery, downgrades, hooks, jobs, last_backup, links,
     listener::AdminListener,
     local_socket,
     node::NodeAdmin,
@@ -14,7 +16,7 @@ use super::{
     status_rpc::StatusCache,
 };
 use crate::rules::LINK_LAG_MAX_S_DEFAULT;
-use axum::{Router, extract::connect_info::Connected, serve::IncomingStream};
+use axum::{Router, extract::connect_info::Connected, middleware::from_fn_with_state, serve::IncomingStream};
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
     Cluster,
@@ -24,7 +26,11 @@ use rondel_core::{
 use rondel_kv::Client;
 use rondel_mapreduce::Scripts;
 use rondel_server::{Guard, services::ServiceRegistry, tls::Tls};
-use std::{fmt, path::PathBuf, sync::Arc};
+use std::{
+    fmt,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 use tokio::sync::watch;
 
 /// A running admin listener. When it is dropped, the listener answers the requests in progress and closes.
@@ -32,6 +38,7 @@ pub struct AdminServer {
     node: Arc<NodeAdmin>,
     authorizer: Authorizer,
     routes: Router,
+    s3_policy: Arc<OnceLock<ListingPolicy>>,
     stop: watch::Sender<bool>,
 }
 
@@ -56,6 +63,10 @@ pub struct StartedNode {
     pub link_lag_max_s: u64,
     /// The node's scripts, whose failures it reports.
     pub scripts: Option<Scripts>,
+    /// The commit from which the node was built, which its status reports.
+    pub commit: Option<&'static str>,
+    /// Evaluates S3 bucket policies for the data browser. Without it, only administrators list a bucket with a policy.
+    pub s3_policy: Option<ListingPolicy>,
 }
 
 impl StartedNode {
@@ -71,6 +82,8 @@ impl StartedNode {
             dir,
             link_lag_max_s: LINK_LAG_MAX_S_DEFAULT,
             scripts: None,
+            commit: None,
+            s3_policy: None,
         }
     }
 }
@@ -90,9 +103,11 @@ impl AdminServer {
     ) -> Self {
         let node = Arc::new(NodeAdmin::new(env, phase, recorder));
         let authorizer = Authorizer::new(env, security_required);
+        let s3_policy = Arc::new(OnceLock::new());
         let routes = admin::router(&authorizer, node.clone())
             .merge(cluster::router(&authorizer, node.clone()))
             .merge(bucket_types::router(&authorizer, node.clone()))
+            .merge(data::router(&authorizer, node.clone(), s3_policy.clone()))
             .merge(discovery::router(&authorizer))
             .merge(hooks::router(&authorizer, node.clone()))
             .merge(jobs::router(&authorizer, node.clone()))
@@ -101,10 +116,12 @@ impl AdminServer {
             .merge(quotas::router(&authorizer, node.clone()))
             .merge(security::router(&authorizer, node.clone()))
             .merge(backup::router(&authorizer, node.clone()))
-            .merge(links::router(&authorizer, node.clone()));
+            .merge(last_backup::router(&authorizer, node.clone()))
+            .merge(links::router(&authorizer, node.clone()))
+            .layer(from_fn_with_state(node.clone(), downgrades::warn));
         let (stop, stopped) = watch::channel(false);
         env.spawn("admin", serve_admin(AdminListener::new(env, listener, tls), routes.clone(), stopped));
-        Self { node, authorizer, routes, stop }
+        Self { node, authorizer, routes, s3_policy, stop }
     }
 
     /// Enables the routes that need the node, and opens the local socket for the machine's owner. Call it once.
@@ -119,6 +136,8 @@ impl AdminServer {
             dir,
             link_lag_max_s,
             scripts,
+            commit,
+            s3_policy,
         } = started;
         let env = cluster.env().clone();
         if let Some(engine) = guard.map_reduce() {
@@ -132,9 +151,17 @@ impl AdminServer {
             status.serve_hook_failures(cluster.name(), &scripts);
             self.node.watch_scripts(scripts);
         }
+        if let Some(commit) = commit {
+            self.node.commit.get_or_init(|| commit);
+        }
+        if let Some(policy) = s3_policy {
+            self.s3_policy.get_or_init(|| policy);
+        }
         if let Some(spool) = guard.spool() {
             self.node.watch_spool(spool.clone());
         }
+        status.serve_last_backup(self.node.last_backup());
+        self.node.watch_guard(guard.clone());
         // The guard comes first, so that no request reaches the node unauthorized.
         self.authorizer.guard_with(guard);
         self.node.started(cluster.clone(), client, registry, configured, dir, link_lag_max_s);

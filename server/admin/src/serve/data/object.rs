@@ -1,57 +1,40 @@
-//! Key inspection: `GET /v1/object` returns a key's siblings and the state of its replicas. A client that may read the
-//! bucket sees the siblings, and one that may also view the cluster sees the replicas.
+//! Key inspection: `GET /v1/object` returns a key's siblings or CRDT, and the state of its replicas. A client that may read
+//! the bucket sees the value, and one that may also view the cluster sees the replicas.
 
-use super::{
-    admission::Admitted,
-    authorization::{Authorizer, Resources},
-    cluster::{Answer, ErrorResponse, Names, running},
-    node::NodeAdmin,
+use super::{DataQuery, QueryResult, browser, invalid, kind_of, unavailable};
+use crate::{
+    escape::visible,
+    serve::{
+        admission::Admitted,
+        bucket_types::client,
+        cluster::{Answer, ErrorResponse, Names, running},
+        security::Node,
+    },
 };
-use crate::escape::visible;
-use axum::{
-    Extension, Json,
-    extract::{Query, State},
-    http::StatusCode,
-    routing::get,
-};
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use bytes::Bytes;
+use axum::{Extension, Json, extract::State};
 use rondel_access::{On, Permission};
-use rondel_core::Cluster;
-use rondel_kv::{Bucket, CopyAt, DEFAULT_TYPE, GetError, GetOptions, HeldCopy, Sibling};
-use serde::{Deserialize, Serialize};
-use std::{sync::Arc, time::Duration};
+use rondel_core::{Cluster, node::ServedSlot};
+use rondel_kv::{CopyAt, DEFAULT_TYPE, GetError, GetOptions, HeldCopy, Sibling};
+use serde::Serialize;
+use serde_json::Value;
+use std::time::Duration;
 
 /// Values are truncated to this length.
 const VALUE_BYTES_SHOWN: usize = 4 << 10;
 /// The timeout of the read.
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
-/// Returns the route.
-pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
-    let gate_of_bucket = authorizer.clone();
-    let object = move |node, who, asked| look_up(gate_of_bucket.clone(), node, who, asked);
-    Resources::new(authorizer).route_for_data("/v1/object", get(object))
-}
-
-/// The key to look up. A name that is not text is given in Base64.
-#[derive(Deserialize)]
-struct KeyQuery {
-    #[serde(rename = "type")]
-    kind: Option<String>,
-    bucket: Option<String>,
-    bucket_base64: Option<String>,
-    key: Option<String>,
-    key_base64: Option<String>,
-}
-
 /// A key's siblings and replicas.
 #[derive(Serialize)]
-struct Object {
+pub(super) struct Object {
     /// The key's partition; `None` before bootstrap.
     partition: Option<u16>,
+    /// `objects`, `consistent`, or the name of the bucket's data type.
+    kind: &'static str,
     /// The siblings that a read returns, newest first.
     siblings: Vec<SiblingView>,
+    /// The value of a CRDT, or of a legacy counter in the default bucket type.
+    value: Option<Value>,
     /// Empty for a client that may not view the cluster.
     copies: Vec<Copy>,
 }
@@ -77,73 +60,61 @@ struct Copy {
     node: String,
     /// False for a fallback.
     is_owner: bool,
-    /// `whole` (equal to most replicas), `differs`, `absent`, `damaged`, `silent` or `down`.
+    /// `whole` (equal to most replicas), `differs`, `absent`, `damaged`, `silent` or `down`. The replicas of
+    /// CRDTs and consistent keys are not compared, and are `up` or `down`.
     state: &'static str,
     siblings: Option<u32>,
     bytes: Option<u64>,
 }
 
-async fn look_up(
-    authorizer: Authorizer,
-    State(node): State<Arc<NodeAdmin>>,
+pub(super) async fn look_up(
+    State(Node { authorizer, node }): State<Node>,
     Extension(admitted): Admitted,
-    Query(asked): Query<KeyQuery>,
+    query: QueryResult,
 ) -> Answer<Object> {
-    let cluster = running(&node)?;
-    let client = node.client().ok_or_else(|| ErrorResponse {
-        status: StatusCode::SERVICE_UNAVAILABLE,
-        message: "the node is starting".into(),
-        advice: "wait, or ask another node",
-    })?;
-    let name = named("bucket", asked.bucket, asked.bucket_base64)?;
-    let key = named("key", asked.key, asked.key_base64)?;
-    let kind = asked.kind.filter(|kind| !kind.is_empty());
-    let kind = kind.map_or(Bytes::from_static(DEFAULT_TYPE), Bytes::from);
-    let bucket = Bucket::typed(kind, name).map_err(|error| wrong(error.to_string()))?;
+    let query = DataQuery::parse(query)?;
+    let bucket = query.bucket()?;
+    let key = query.key()?;
     admitted.authorize(&[Permission::Get], On::Bucket(&bucket))?;
-    let options = GetOptions { timeout: Some(READ_WITHIN), ..GetOptions::default() };
+
+    let cluster = running(&node)?;
+    let client = client(&node)?;
+    let props = client.buckets().props(&bucket).map_err(invalid)?;
     // The replicas name their partition by its number in this ring, which may be split while they are read.
     let ring = cluster.ring();
+    let slots = client.preference_list(&bucket, &key).map_err(invalid)?;
+
     // Inspect the replicas first, because the read triggers read repair.
-    let copies = client.copies(&bucket, &key).await.map_err(refused)?;
-    let fetched = client.get(&bucket, &key, options).await.map_err(refused)?;
-    Ok(Json(Object {
-        partition: copies.first().map(|copy| copy.slot.partition),
-        siblings: fetched.iter().flat_map(|fetched| &fetched.siblings).map(SiblingView::new).collect(),
-        copies: match authorizer.shows_cluster(admitted.principal()) {
-            true => shown(&copies).into_iter().chain(away(cluster, ring.as_ref(), &copies)).collect(),
-            false => Vec::new(),
-        },
-    }))
-}
-
-fn named(what: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes, ErrorResponse> {
-    match (text, base64) {
-        (_, Some(base64)) => match BASE64_STANDARD.decode(&base64) {
-            Ok(bytes) => Ok(bytes.into()),
-            Err(_) => Err(wrong(format!("`{base64}` is not Base64"))),
-        },
-        (Some(text), None) => Ok(text.into()),
-        (None, None) => Err(wrong(format!("no {what} is named"))),
+    let mut copies = if props.datatype.is_some() || props.is_consistent() {
+        uncompared(&slots)
+    } else {
+        shown(&client.copies(&bucket, &key).await.map_err(refused)?)
+    };
+    copies.extend(away(cluster, ring.as_ref(), &slots, props.n_val));
+    if !authorizer.shows_cluster(admitted.principal()) {
+        copies.clear();
     }
-}
 
-fn wrong(message: String) -> ErrorResponse {
-    ErrorResponse {
-        status: StatusCode::BAD_REQUEST,
-        message,
-        advice: "name a bucket, a key, and the type if it has one",
+    let mut siblings = Vec::new();
+    if props.datatype.is_none() {
+        let options = GetOptions { timeout: Some(READ_WITHIN), ..GetOptions::default() };
+        let fetched = client.get(&bucket, &key, options).await.map_err(refused)?;
+        siblings.extend(fetched.iter().flat_map(|fetched| &fetched.siblings).map(SiblingView::new));
     }
+
+    let mut value = None;
+    if props.datatype.is_some() || bucket.kind() == DEFAULT_TYPE {
+        value = browser(&node)?.crdt(bucket, key).await?;
+    }
+
+    let partition = slots.first().map(|slot| slot.partition);
+    Ok(Json(Object { partition, kind: kind_of(&props), siblings, value, copies }))
 }
 
 fn refused(error: GetError) -> ErrorResponse {
     match error {
-        GetError::Name(error) => wrong(error.to_string()),
-        error => ErrorResponse {
-            status: StatusCode::SERVICE_UNAVAILABLE,
-            message: error.to_string(),
-            advice: "see which nodes are down; `rondel dt get` reads data types",
-        },
+        GetError::Name(error) => invalid(error),
+        error => unavailable(error),
     }
 }
 
@@ -171,13 +142,30 @@ impl SiblingView {
     }
 }
 
-/// Returns the owners that fallbacks have replaced.
-fn away(cluster: &Cluster, ring: Option<&rondel_core::node::RingView>, copies: &[CopyAt]) -> Vec<Copy> {
+/// Returns the nodes of a preference list, each once.
+fn uncompared(slots: &[ServedSlot]) -> Vec<Copy> {
+    let mut copies: Vec<Copy> = Vec::new();
+    for slot in slots {
+        if copies.iter().all(|copy| copy.node != slot.name) {
+            let node = slot.name.clone();
+            copies.push(Copy { node, is_owner: slot.is_owner, state: "up", siblings: None, bytes: None });
+        }
+    }
+    copies
+}
+
+/// Returns the owners that are missing from a preference list.
+fn away(
+    cluster: &Cluster,
+    ring: Option<&rondel_core::node::RingView>,
+    slots: &[ServedSlot],
+    n_val: u8,
+) -> Vec<Copy> {
     let names = Names::of_members(cluster);
-    let Some((ring, first)) = ring.zip(copies.first()) else { return Vec::new() };
-    let owners =
-        ring.partitions.get(usize::from(first.slot.partition)).into_iter().flatten().take(copies.len());
-    let answers = |node| copies.iter().any(|copy| copy.slot.is_owner && copy.slot.node == node);
+    let Some((ring, first)) = ring.zip(slots.first()) else { return Vec::new() };
+
+    let owners = ring.partitions.get(usize::from(first.partition)).into_iter().flatten().take(n_val.into());
+    let answers = |node| slots.iter().any(|slot| slot.is_owner && slot.node == node);
     let away = owners.map(|slot| slot.owner).filter(|owner| !answers(*owner));
     away.map(|owner| Copy {
         node: names.of(owner),
@@ -216,7 +204,6 @@ fn shown(copies: &[CopyAt]) -> Vec<Copy> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondel_core::node::ServedSlot;
     use rondel_proto::id::NodeId;
 
     #[test]

@@ -1,0 +1,204 @@
+//! S3 buckets, folders and versions. These routes return no object's content.
+//!
+//! An administrator may list every bucket, since a backup reveals all of it anyway. Another user may list what S3 would let
+//! that user list: a policy's deny wins, and otherwise ownership, a grant or the policy allows it.
+
+use super::{DataQuery, QueryResult, invalid};
+use crate::serve::{
+    admission::Admitted,
+    cluster::{Answer, ErrorResponse, running},
+    s3::{find_bucket, store},
+    security::{Node, bad},
+};
+use axum::{Extension, Json, extract::State, http::StatusCode};
+use bytes::Bytes;
+use rondel_access::{Access, Denied, On, Permission, Principal, S3_PERMISSIONS, S3_TYPE, Target};
+use rondel_s3::{Bucket, KEY_BYTES_MAX, ListRequest, VersionId, VersionSummary};
+use rondel_server::{admission::RequestContext, audit::Event};
+use serde_json::{Value, json};
+use std::sync::{Arc, OnceLock};
+
+/// Evaluates a bucket's policy for a user and that user's id, a prefix, and whether versions are listed. Returns `None` if the
+/// policy neither allows nor denies the listing.
+pub type ListingPolicy = fn(&Bucket, &Principal, u64, &str, bool) -> Option<bool>;
+
+type Policy = Extension<Arc<OnceLock<ListingPolicy>>>;
+
+pub(super) async fn buckets(State(node): State<Node>, Extension(admitted): Admitted) -> Answer<Value> {
+    running(&node.node)?;
+    admitted.authorize(&[], On::Type(S3_TYPE))?;
+    let Some(store) = node.node.s3() else { return Ok(Json(json!({ "enabled": false, "buckets": [] }))) };
+
+    let viewer = Viewer { access: node.access()?, who: admitted.principal() };
+    let mut buckets = store.list_buckets(None).await?;
+    if !viewer.is_administrator() {
+        let (user, id) = viewer.user()?;
+        buckets
+            .retain(|bucket| bucket.owner.id == id || viewer.is_granted(user, &S3_PERMISSIONS, &bucket.name));
+    }
+
+    let buckets =
+        buckets.iter().map(|bucket| json!({ "name": bucket.name, "created_ms": bucket.created_ms }));
+    Ok(Json(json!({ "enabled": true, "buckets": Value::from_iter(buckets) })))
+}
+
+pub(super) async fn objects(
+    State(node): State<Node>,
+    Extension(admitted): Admitted,
+    Extension(policy): Policy,
+    query: QueryResult,
+) -> Answer<Value> {
+    let query = DataQuery::parse(query)?;
+    let request = ListRequest {
+        prefix: text(query.prefix()?)?,
+        delimiter: "/".into(),
+        after: query.after.clone().unwrap_or_default(),
+        limit: query.limit()?,
+    };
+    let listing = Listing { prefix: &request.prefix, has_versions: false, policy: policy.get().copied() };
+    let bucket = listing.authorize(&node, &admitted, &query).await?;
+
+    let page = store(&node)?.list_objects(&bucket, &request).await?;
+    let objects = page.items.iter().map(|object| {
+        json!({ "key": object.key, "bytes": object.size, "modified_ms": object.modified_ms, "etag": object.etag })
+    });
+    Ok(Json(json!({ "folders": page.prefixes, "objects": Value::from_iter(objects), "next": page.next })))
+}
+
+pub(super) async fn versions(
+    State(node): State<Node>,
+    Extension(admitted): Admitted,
+    Extension(policy): Policy,
+    query: QueryResult,
+) -> Answer<Value> {
+    let query = DataQuery::parse(query)?;
+    let key = text(query.key()?)?;
+    let after = query.after.as_deref().filter(|after| !after.is_empty()).map(str::parse::<VersionId>);
+    let after =
+        after.transpose().map_err(|_| bad("`after` is not a version id", "begin with the first page"))?;
+    let listing = Listing { prefix: &key, has_versions: true, policy: policy.get().copied() };
+    let bucket = listing.authorize(&node, &admitted, &query).await?;
+
+    // A key sorts before all others that begin with it, so its versions come first.
+    let request = ListRequest {
+        prefix: key.clone(),
+        delimiter: String::new(),
+        after: if after.is_some() { key.clone() } else { String::new() },
+        limit: query.limit()?,
+    };
+    let page = store(&node)?.list_versions(&bucket, &request, after).await?;
+
+    let last = page.items.last().filter(|last| last.key == key && page.next.is_some());
+    let versions = page.items.iter().filter(|version| version.key == key).map(version_json);
+    Ok(Json(json!({ "versions": Value::from_iter(versions), "next": last.map(|last| last.id.to_string()) })))
+}
+
+/// What a request lists in its bucket.
+struct Listing<'a> {
+    prefix: &'a str,
+    has_versions: bool,
+    policy: Option<ListingPolicy>,
+}
+
+impl Listing<'_> {
+    /// Returns the query's bucket if the client may list it, and audits a denial.
+    async fn authorize(
+        &self,
+        node: &Node,
+        admitted: &RequestContext,
+        query: &DataQuery,
+    ) -> Result<Arc<Bucket>, ErrorResponse> {
+        let viewer = Viewer { access: node.access()?, who: admitted.principal() };
+        let user = if viewer.is_administrator() { None } else { Some(viewer.user()?) };
+        let bucket = find_bucket(store(node)?, &text(query.bucket_name()?)?).await?;
+
+        if let Some((user, id)) = user {
+            let is_allowed = self.policy_allows(&bucket, viewer.who, id).unwrap_or_else(|| {
+                bucket.owner.id == id || viewer.is_granted(user, &[Permission::ListKeys], &bucket.name)
+            });
+            if !is_allowed {
+                return Err(deny(node, viewer.who, &bucket));
+            }
+        }
+
+        let target = rondel_kv::Bucket::typed(S3_TYPE, bucket.name.clone()).map_err(invalid)?;
+        admitted.authorize(&[], On::Bucket(&target))?;
+        Ok(bucket)
+    }
+
+    fn policy_allows(&self, bucket: &Bucket, who: &Principal, user_id: u64) -> Option<bool> {
+        match self.policy {
+            Some(evaluate) => evaluate(bucket, who, user_id, self.prefix, self.has_versions),
+            // A policy that this node can't evaluate may contain a deny.
+            None => bucket.documents.contains_key("policy").then_some(false),
+        }
+    }
+}
+
+/// The client of a request, with the cluster's users and grants.
+struct Viewer<'a> {
+    access: &'a Access,
+    who: &'a Principal,
+}
+
+impl Viewer<'_> {
+    fn is_administrator(&self) -> bool {
+        self.access.may(self.who, &[Permission::Administer], On::Cluster).is_ok()
+    }
+
+    /// Returns the name and id of the user. S3 has no guests, whatever the security mode.
+    fn user(&self) -> Result<(&str, u64), Denied> {
+        let name = self.who.user().filter(|_| self.who.is_private).ok_or(Denied::NeedsLogin)?;
+        Ok((name, self.access.user_id(name).ok_or(Denied::NeedsLogin)?))
+    }
+
+    /// Whether a user has a grant for one of the permissions. [`Access::may`] would also admit users without one while
+    /// security is open.
+    fn is_granted(&self, user: &str, permissions: &[Permission], bucket: &str) -> bool {
+        let Ok(bucket) = rondel_kv::Bucket::typed(S3_TYPE, bucket.to_owned()) else { return false };
+        let target = Target::Bucket(bucket);
+
+        // On the type, `SetBucket` only allows creating buckets.
+        let reaches = |permission: &Permission| {
+            let grants = self.access.grants_reaching(user, *permission, &target);
+            grants
+                .iter()
+                .any(|(_, on)| *permission != Permission::SetBucket || !matches!(on, Target::Type(_)))
+        };
+        permissions.iter().any(reaches)
+    }
+}
+
+fn deny(node: &Node, who: &Principal, bucket: &Bucket) -> ErrorResponse {
+    let on = format!("s3/{}", bucket.name);
+    let permission = Permission::ListKeys;
+    let message =
+        format!("{who} may not list {on}: that takes `{permission}`, and no deny in the bucket's policy");
+
+    if let Some(guard) = node.authorizer.guard() {
+        guard.note(&Event { who, what: "s3:ListBucket", on: Some(on), result: "denied", more: None });
+    }
+    ErrorResponse {
+        status: StatusCode::FORBIDDEN,
+        message,
+        advice: "an administrator can allow it with `rondel security grant`",
+    }
+}
+
+fn text(name: Bytes) -> Result<String, ErrorResponse> {
+    let name = String::from_utf8(name.into()).ok().filter(|name| name.len() <= KEY_BYTES_MAX);
+    name.ok_or_else(|| {
+        bad(format!("names in S3 are UTF-8 of at most {KEY_BYTES_MAX} bytes"), "correct the query")
+    })
+}
+
+fn version_json(version: &VersionSummary) -> Value {
+    json!({
+        "id": version.id.to_string(),
+        "is_latest": version.is_latest,
+        "is_delete_marker": version.object.is_none(),
+        "bytes": version.object.as_ref().map(|(size, _)| size),
+        "modified_ms": version.modified_ms,
+        "etag": version.object.as_ref().map(|(_, etag)| etag),
+    })
+}

@@ -1,0 +1,54 @@
+//! Warns the client whose request has raised the format of the cluster state, since that rules out a downgrade.
+
+use super::node::NodeAdmin;
+use crate::client::WARNING_HEADER;
+use axum::{
+    extract::{Request, State},
+    http::HeaderValue,
+    middleware::Next,
+    response::Response,
+};
+use rondel_core::Cluster;
+use std::sync::Arc;
+
+/// The released commits that lack a format, newest first, each with the newest format of the cluster state that it reads.
+const RELEASES: [(&str, u32); 3] = [("cfab08f", 5), ("f49355a", 2), ("c30bbff", 1)];
+
+/// Serves a request. A failed request gets the warning too, because the format is raised before the change that needs it.
+pub(super) async fn warn(State(node): State<Arc<NodeAdmin>>, request: Request, next: Next) -> Response {
+    let format = || node.cluster().and_then(Cluster::state_format);
+    let before = format().filter(|_| !request.method().is_safe());
+    let mut response = next.run(request).await;
+
+    let warning = before.zip(format()).and_then(|(before, after)| warning(before, after));
+    if let Some(warning) = warning.and_then(|text| HeaderValue::try_from(text).ok()) {
+        response.headers_mut().insert(WARNING_HEADER, warning);
+    }
+    response
+}
+
+fn warning(before: u32, after: u32) -> Option<String> {
+    let (commit, _) = RELEASES.iter().find(|(_, newest)| (before..after).contains(newest))?;
+    Some(format!(
+        "this rules out a downgrade to release {commit} or older, which can't read format {after} of the cluster state"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_names_the_newest_release_that_the_change_excludes() {
+        for (before, after, commit) in
+            [(1, 2, "c30bbff"), (2, 5, "f49355a"), (1, 6, "cfab08f"), (5, 7, "cfab08f")]
+        {
+            assert!(warning(before, after).unwrap().contains(commit), "{before} to {after}");
+        }
+    }
+
+    #[test]
+    fn a_change_that_excludes_no_further_release_gives_no_warning() {
+        assert_eq!([warning(1, 1), warning(3, 5), warning(6, 7)], [None, None, None]);
+    }
+}

@@ -1,0 +1,34 @@
+//! Bucket policies for users who list a bucket outside the S3 API, in the console.
+
+use crate::{
+    gate::Action,
+    policy::{Effect, Policy, Request, principals},
+};
+use rondel_access::Principal;
+use rondel_s3::Bucket;
+
+/// Returns whether a bucket's policy allows or denies a listing, or `None` if it does neither. The answer is the one that the
+/// user would get with an access key, from the same address.
+#[must_use]
+pub fn policy_allows_listing(
+    bucket: &Bucket,
+    who: &Principal,
+    user_id: u64,
+    prefix: &str,
+    lists_versions: bool,
+) -> Option<bool> {
+    // A later release may have stored a policy that this one can't read. It may contain a deny.
+    let Ok(policy) = Policy::parse(bucket.documents.get("policy")?, &bucket.name) else { return Some(false) };
+
+    let user = who.user();
+    let effect = policy.evaluate(&Request {
+        user,
+        is_name_reused: user.is_some_and(|name| principals::is_name_reused(bucket, name, user_id)),
+        action: if lists_versions { Action::ListBucketVersions } else { Action::ListBucket },
+        path: &bucket.name,
+        prefix: Some(prefix),
+        address: who.from.map(|from| from.ip().to_canonical()),
+        is_secure: who.is_private,
+    });
+    effect.map(|effect| effect == Effect::Allow)
+}
