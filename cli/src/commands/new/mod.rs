@@ -144,10 +144,13 @@ edition = "2024"
 
 [dependencies]
 rondel-app = {{ {app} }}
-# `testing` is the simulator. It stands here, and not among the dependencies of tests, so that core is compiled once.
-rondel-core = {{ {core}, default-features = false, features = ["testing"] }}
+rondel-core = {{ {core}, default-features = false }}
 # Reads lines while the node serves.
 tokio = {{ version = "1", features = ["io-std", "io-util", "macros"] }}
+
+[dev-dependencies]
+# `testing` is the simulator, which production builds leave out.
+rondel-core = {{ {core}, default-features = false, features = ["testing"] }}
 {workspace}"#,
         app = source("core/app"),
         core = source("core"),
@@ -178,6 +181,7 @@ mod tests {
         assert_eq!(manifest["package"]["name"].as_str(), Some("tea-Time2"));
         let git = manifest["dependencies"]["rondel-app"]["git"].as_str();
         assert_eq!(git, Some("https://example.org/\"rondel\".git"));
+        assert_eq!(manifest["dependencies"]["rondel-core"].get("features"), None);
         assert!(read("src/main.rs").contains("use ::tea_Time2::"));
         for file in ["README.md", "src/lib.rs", "src/main.rs", "tests/failures.rs"] {
             assert!(!read(file).contains("NAME"), "{file}");
