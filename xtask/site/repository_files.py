@@ -19,6 +19,8 @@ CODE_OR_LINK = re.compile(
     r"^ *```.*?^ *```|`[^`\n]*`|\]\((?P<file>[^\s():#]+)(?P<anchor>#[^\s)]*)?\)", re.MULTILINE | re.DOTALL
 )
 FILE_LIST_PAGE = "repository/files/index.md"
+# Hidden files and build products, which the page of a directory leaves out.
+IGNORED_NAME = re.compile(r"\.|(__pycache__|node_modules|target)$")
 
 
 class Site:
@@ -81,7 +83,7 @@ class Site:
         """Returns the Markdown for a document, a directory or a text file."""
         path = self.repository / source
         if path.is_dir():
-            names = sorted(entry.name for entry in path.iterdir() if entry.is_file())
+            names = sorted(entry.name for entry in path.iterdir() if not IGNORED_NAME.match(entry.name))
             listing = "".join(f"* [`{name}`]({path.name}/{name})\n" for name in names)
             return self.relink(f"# `{source}`\n\n{listing}", source)
 
