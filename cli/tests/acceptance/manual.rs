@@ -11,7 +11,7 @@ pub(crate) const MIGRATION_PAGE: &str = include_str!("../../../docs/using/moving
 
 /// The pages that a reader can try in one cluster: none changes what another one shows. Those that list all types, or all
 /// buckets, come first.
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 10] = [
     include_str!("../../../docs/using/bucket-types.md"),
     include_str!("../../../docs/using/http.md"),
     include_str!("../../../docs/using/data-model.md"),
@@ -21,6 +21,7 @@ const PAGES: [&str; 9] = [
     include_str!("../../../docs/using/indexes.md"),
     include_str!("../../../docs/using/search.md"),
     include_str!("../../../docs/using/search-facets.md"),
+    include_str!("../../../docs/using/mapreduce.md"),
 ];
 
 #[test]
@@ -98,6 +99,18 @@ fn the_examples_for_s3_are_true() {
     let environment =
         [("AWS_EC2_METADATA_DISABLED", "true"), ("AWS_CONFIG_FILE", "/dev/null"), ("NO_PROXY", "127.0.0.1")];
     are_true(include_str!("../../../docs/using/s3.md"), folder.path(), preamble, &environment);
+}
+
+#[test]
+fn the_tour_is_true() {
+    if Command::new("curl").arg("--version").output().is_err() {
+        return skipped("RONDEL_TEST_CURL", "curl can't be run");
+    }
+    let cluster = Dev::with_s3(3, &[]);
+    let folder = tempfile::tempdir().unwrap();
+    symlink(cluster.dir(), folder.path().join("rondel-dev")).unwrap();
+
+    are_true(include_str!("../../../docs/using/tour.md"), folder.path(), "", &[("NO_PROXY", "127.0.0.1")]);
 }
 
 /// What one cluster had comes back in another, which is empty.
