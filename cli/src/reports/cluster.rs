@@ -1,7 +1,7 @@
 //! The text of `rondel cluster` and `rondel transfers`.
 
 use super::registers::write_planned_loss;
-use crate::output::{Report, Table};
+use crate::output::{Report, Table, counted};
 use indicatif::{HumanBytes, HumanDuration};
 use rondel_admin::api::cluster::{Members, Plan, Recovered, Token, Transfers, Waiting, Wish};
 use std::{
@@ -156,9 +156,13 @@ impl Report for Transfers {
         for waiting in &self.waiting {
             let Waiting { node, arriving, leaving, .. } = waiting;
             match (arriving, leaving) {
-                (0, _) => writeln!(out, "{node} has {leaving} slots to hand off")?,
-                (_, 0) => writeln!(out, "{node} waits for {arriving} slots")?,
-                _ => writeln!(out, "{node} waits for {arriving} slots, and has {leaving} to hand off")?,
+                (0, _) => writeln!(out, "{node} has {} to hand off", counted(*leaving, "slot"))?,
+                (_, 0) => writeln!(out, "{node} waits for {}", counted(*arriving, "slot"))?,
+                _ => writeln!(
+                    out,
+                    "{node} waits for {}, and has {leaving} to hand off",
+                    counted(*arriving, "slot")
+                )?,
             }
         }
         self.silent.iter().try_for_each(|node| writeln!(out, "no progress reported by {node} yet"))

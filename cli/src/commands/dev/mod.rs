@@ -218,7 +218,7 @@ impl Report for Ready {
         writeln!(out)?;
         writeln!(out, "All nodes are ready. Ctrl-C stops them; their data stays in {}.", self.dir.display())?;
         writeln!(out, "Try in another terminal:")?;
-        for line in ["kv put greetings hello 'Hello, ring'", "kv get greetings hello", "status"] {
+        for line in ["kv set greetings hello 'Hello, ring'", "kv get greetings hello", "status"] {
             writeln!(out, "  {program} {line}{dir}")?;
         }
         writeln!(out, "  {program} dev kill node2{dir}")?;
