@@ -192,6 +192,24 @@ impl Quotas {
         Some(*known)
     }
 
+    /// Returns the used share of the fullest storage quota of each scope, from the last polls.
+    pub(crate) fn fullest(&self) -> BTreeMap<&'static str, f64> {
+        let all = self.0.access.as_ref().map(Access::quotas).unwrap_or_default();
+        let mut fullest = BTreeMap::from(["cluster", "type", "bucket", "user"].map(|scope| (scope, 0.0_f64)));
+
+        for (of, known) in self.kept().iter() {
+            let Some((quota, total)) = all.get(of).zip(known.total) else { continue };
+            let scope = match of {
+                Limited::On(Target::Any) => "cluster",
+                Limited::On(Target::Type(_)) => "type",
+                Limited::On(Target::Bucket(_)) => "bucket",
+                Limited::User(_) => "user",
+            };
+            fullest.entry(scope).and_modify(|share| *share = share.max(used_share(*quota, total)));
+        }
+        fullest
+    }
+
     /// Counts a request against its user's rate limit. Returns the user's bandwidth limit in bytes per second, if any: the
     /// caller must then [count](Self::count) the bytes.
     pub(crate) fn admit(&self, who: &Principal) -> Result<Option<u64>, QuotaError> {
@@ -298,6 +316,14 @@ impl Quotas {
 
 fn limits_storage(quota: &Quota) -> bool {
     quota.bytes.or(quota.objects).is_some()
+}
+
+/// Returns the used share of a quota's fuller limit. A limit of 0 forbids writes on purpose, and does not count.
+fn used_share(quota: Quota, total: Total) -> f64 {
+    let limits = [(quota.bytes, total.bytes), (quota.objects, total.items)];
+    let share =
+        |(limit, used): (Option<u64>, u64)| Some(used as f64 / limit.filter(|limit| *limit > 0)? as f64);
+    limits.into_iter().filter_map(share).fold(0.0, f64::max)
 }
 
 fn room(of: &Limited, quota: Quota, total: Total) -> Result<(), QuotaError> {

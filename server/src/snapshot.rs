@@ -4,6 +4,7 @@
 //! [`MetricsSnapshot`], so that the format has one parser. The text may come from another node: a line that does not
 //! parse is skipped.
 
+use crate::admission::{Api, CLIENT_REQUESTS, CLIENT_SECONDS, Outcome, RequestKind};
 use std::borrow::Cow;
 
 /// The histogram of coordinated requests, with the labels `service`, `operation` and `outcome`.
@@ -30,6 +31,8 @@ pub struct RequestHistogram {
     pub succeeded: u64,
     /// Requests that failed. They are in neither `sum_s` nor `buckets`.
     pub failed: u64,
+    /// Requests that a permission, a quota or a rate limit has refused. Core refuses none.
+    pub refused: u64,
     /// Total latency of the successful requests, in seconds.
     pub sum_s: f64,
     /// Cumulative buckets in ascending order: an upper bound in seconds, and how many successful requests took at most
@@ -62,6 +65,40 @@ impl<'a> MetricsSnapshot<'a> {
     #[must_use]
     pub fn writes(&self, service: Option<&str>) -> RequestHistogram {
         self.requests("update", service)
+    }
+
+    /// Returns the requests of one kind as the clients of an API have seen them. A client's own error counts as a
+    /// success. `None` if the node does not serve the API, or runs a release without these metrics.
+    #[must_use]
+    pub fn client_requests(&self, api: Api, kind: RequestKind) -> Option<RequestHistogram> {
+        let is_selected = |sample: &&Sample<'_>| {
+            (sample.name == CLIENT_REQUESTS || sample.name.starts_with(CLIENT_SECONDS))
+                && sample.label("api") == Some(api.label())
+                && sample.label("operation") == Some(kind.label())
+        };
+
+        let mut found = None::<RequestHistogram>;
+        for sample in self.samples.iter().filter(is_selected) {
+            let histogram = found.get_or_insert_default();
+            let has = |outcome: Outcome| sample.label("outcome") == Some(outcome.label());
+            match sample.name.strip_prefix(CLIENT_SECONDS) {
+                Some("_bucket") => histogram.add_bucket(sample),
+                Some("_sum") => histogram.sum_s += sample.value,
+                Some("_count") => sample.add_to(&mut histogram.succeeded),
+                None if has(Outcome::Failed) => sample.add_to(&mut histogram.failed),
+                None if has(Outcome::Refused) => sample.add_to(&mut histogram.refused),
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// Returns a counter or gauge, summed over the series in which `label` has this value.
+    #[must_use]
+    pub fn sum_where(&self, name: &str, label: &str, value: &str) -> f64 {
+        let selected =
+            self.samples.iter().filter(|sample| sample.name == name && sample.label(label) == Some(value));
+        selected.map(|sample| sample.value).sum()
     }
 
     fn requests(&self, operation: &str, service: Option<&str>) -> RequestHistogram {
@@ -151,8 +188,10 @@ fn take_label_value(mut text: &str) -> Option<(Cow<'_, str>, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admission::ClientMetrics;
     use metrics_exporter_prometheus::PrometheusBuilder;
     use proptest::prelude::*;
+    use std::time::Duration;
 
     #[test]
     fn a_metric_is_summed_over_its_labels_and_not_confused_with_longer_names() {
@@ -198,6 +237,7 @@ mod tests {
         let histogram = |failed, sum_s, [fast, slow, all]: [u64; 3]| RequestHistogram {
             succeeded: all,
             failed,
+            refused: 0,
             sum_s,
             buckets: vec![(0.5, fast), (2.0, slow), (f64::INFINITY, all)],
         };
@@ -206,6 +246,32 @@ mod tests {
         assert_eq!(snapshot.reads(None), histogram(1, 5.25, [1, 2, 3]));
         assert_eq!(snapshot.writes(None), histogram(0, 1.0, [0, 1, 1]));
         assert_eq!(snapshot.writes(Some(odd)), RequestHistogram::default());
+    }
+
+    #[test]
+    fn client_requests_are_read_back_by_api_kind_and_outcome() {
+        let recorder = PrometheusBuilder::new().set_buckets(&[1.5]).unwrap().build_recorder();
+        let metrics = ClientMetrics::new(&recorder, Api::Http);
+        for (times, kind) in (1..).zip(RequestKind::ALL) {
+            for (seconds, outcome) in (1..).zip(Outcome::ALL) {
+                (0..times * seconds)
+                    .for_each(|_| metrics.record(*kind, outcome, Duration::from_secs(seconds)));
+            }
+        }
+
+        let text = recorder.handle().render();
+        let snapshot = MetricsSnapshot::parse(&text);
+        for (times, kind) in (1..).zip(RequestKind::ALL) {
+            let expected = RequestHistogram {
+                succeeded: 3 * times,
+                refused: 3 * times,
+                failed: 4 * times,
+                sum_s: 5.0 * times as f64,
+                buckets: vec![(1.5, times), (f64::INFINITY, 3 * times)],
+            };
+            assert_eq!(snapshot.client_requests(Api::Http, *kind), Some(expected), "{kind:?}");
+        }
+        assert_eq!(snapshot.client_requests(Api::Pb, RequestKind::Read), None);
     }
 
     proptest! {

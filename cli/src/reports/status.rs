@@ -3,7 +3,9 @@
 use crate::output::{Report, Table, wrapped};
 use indicatif::{HumanBytes, HumanCount};
 use rondel_admin::{
+    api::capabilities::{Capability, CapabilityState},
     api::status::{ClusterStatus, DOWN, MemberStatus, NodeStatus, Status},
+    rates::Rate,
     rules::Finding,
 };
 use std::io::{self, Write};
@@ -11,6 +13,8 @@ use std::io::{self, Write};
 impl Report for Status {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         write_cluster(&self.cluster, out)?;
+        write_capabilities(&self.capabilities, out)?;
+        write_requests(self, out)?;
         writeln!(out)?;
         let mut table = Table::new(["NODE", "STATE", "SLOTS", "HINTS KEPT", "ZONE", "ADDRESS"]);
         for member in &self.members {
@@ -98,6 +102,39 @@ fn write_cluster(cluster: &ClusterStatus, out: &mut dyn Write) -> io::Result<()>
     }
 }
 
+/// Writes one line for the capabilities that are available, and one with the reason for each of the others.
+fn write_capabilities(capabilities: &[Capability], out: &mut dyn Write) -> io::Result<()> {
+    let (available, impaired): (Vec<_>, Vec<_>) =
+        capabilities.iter().partition(|capability| capability.state == CapabilityState::Available);
+    if !available.is_empty() {
+        let names: Vec<&str> = available.iter().map(|capability| capability.name.as_str()).collect();
+        writeln!(out, "{}", wrapped(&format!("available: {}", names.join(", ")), ""))?;
+    }
+
+    for Capability { name, state, reason, .. } in impaired {
+        let line = format!("{state}: {name} ({})", reason.as_deref().unwrap_or_default());
+        writeln!(out, "{}", wrapped(&line, ""))?;
+    }
+    Ok(())
+}
+
+/// Writes the requests of clients to all nodes, unless there are none.
+fn write_requests(status: &Status, out: &mut dyn Write) -> io::Result<()> {
+    let vitals = || status.reports().filter_map(|node| node.vitals.as_ref());
+    let reads: Vec<Rate> = vitals().filter_map(|vitals| vitals.reads).collect();
+    let writes: Vec<Rate> = vitals().filter_map(|vitals| vitals.writes).collect();
+
+    let per_s = |rates: &[Rate]| rates.iter().map(|rate| rate.per_s).sum::<f64>();
+    let failed: u64 = reads.iter().chain(&writes).map(|rate| rate.failed).sum();
+    let refused: u64 = reads.iter().chain(&writes).map(|rate| rate.refused).sum();
+    if per_s(&reads) + per_s(&writes) <= 0.0 && failed + refused == 0 {
+        return Ok(());
+    }
+
+    write!(out, "last 10 s: {:.1} reads/s, {:.1} writes/s, ", per_s(&reads), per_s(&writes))?;
+    writeln!(out, "{} failed, {} refused", HumanCount(failed), HumanCount(refused))
+}
+
 fn hints(count: u64) -> String {
     format!("{} hint{}", HumanCount(count), if count == 1 { "" } else { "s" })
 }
@@ -178,6 +215,26 @@ mod tests {
         let text = text(&status).split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.contains("critical: consistent keys of 4 partitions have no majority"), "{text}");
         assert!(text.contains("Partitions: 0-2, 7. what to do: start node2;"), "{text}");
+    }
+
+    #[test]
+    fn the_text_has_the_state_of_each_capability_and_the_failures_of_clients() {
+        let mut status = sample();
+        let capabilities = serde_json::json!([
+            { "name": "objects", "state": "available" },
+            { "name": "s3", "state": "unavailable", "reason": "no majority" },
+            { "name": "search", "state": "available" },
+        ]);
+        let vitals = serde_json::json!({
+            "reads": { "per_s": 2.5, "failed": 1 },
+            "writes": { "per_s": 0, "failed": 50, "refused": 3 },
+        });
+        status.capabilities = serde_json::from_value(capabilities).unwrap();
+        status.node.vitals = serde_json::from_value(vitals).unwrap();
+
+        let text = text(&status);
+        assert!(text.contains("\navailable: objects, search\nunavailable: s3 (no majority)\n"), "{text}");
+        assert!(text.contains("\nlast 10 s: 2.5 reads/s, 0.0 writes/s, 51 failed, 3 refused\n"), "{text}");
     }
 
     #[test]

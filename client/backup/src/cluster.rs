@@ -15,6 +15,8 @@ pub(crate) const SETTINGS_PATH: &str = "/v1/backup/settings";
 pub(crate) const ORIGIN_PATH: &str = "/v1/backup/origin";
 /// The route that gives and raises the fencing tokens of strongly consistent keys.
 pub(crate) const TOKENS_PATH: &str = "/v1/backup/tokens";
+/// The route that records the last complete backup.
+pub(crate) const BACKUPS_PATH: &str = "/v1/backups";
 /// The parent of the routes for S3 buckets.
 pub(crate) const S3_PATH: &str = "/v1/backup/s3";
 

@@ -6,7 +6,7 @@
 mod failures;
 mod writes;
 
-pub use failures::HookFailure;
+pub use failures::{HookFailure, is_hook_failure};
 
 use crate::{
     json::{self, quoted},
@@ -253,8 +253,9 @@ impl ScriptHooks for HookRunner {
             let verdict = result
                 .unwrap_or_else(|_| Err("too many writes wait for it".into()))
                 .and_then(|result| verdict(name_of(&write), &write.content, &result))
-                .inspect_err(|why| {
-                    failures::report(&runner.scripts, HookStage::PreCommit, &name, &write, why)
+                .map_err(|why| {
+                    failures::report(&runner.scripts, HookStage::PreCommit, &name, &write, &why);
+                    failures::refusal(&why)
                 })?;
             if verdict.is_ok() { &metrics.hooks_ok } else { &metrics.hooks_rejected }.increment(1);
             verdict
@@ -295,7 +296,8 @@ impl ScriptHooks for HookRunner {
         Box::pin(async move {
             let place = runner.backlog_writes.acquire(bucket).await;
             let memory = runner.backlog_kib.acquire_many_owned(kib).await;
-            Box::new((place, memory)) as Box<dyn Send>
+            let counted = runner.scripts.metrics().enter_hook_backlog();
+            Box::new((place, memory, counted)) as Box<dyn Send>
         })
     }
 }

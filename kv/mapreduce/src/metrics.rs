@@ -9,6 +9,7 @@ const KEYS: &str = "rondel_mapreduce_keys_total";
 const WORKERS_STARTED: &str = "rondel_script_workers_started_total";
 const WORKERS_LOST: &str = "rondel_script_workers_lost_total";
 const HOOK_CALLS: &str = "rondel_script_hook_calls_total";
+const HOOK_BACKLOG: &str = "rondel_script_hook_backlog_writes";
 
 #[derive(Clone)]
 pub(crate) struct Metrics {
@@ -25,6 +26,16 @@ pub(crate) struct Metrics {
     pub(crate) hooks_ok: Counter,
     pub(crate) hooks_rejected: Counter,
     pub(crate) hooks_failed: Counter,
+    hook_backlog: Gauge,
+}
+
+/// Counts a write in the backlog of post-commit hooks until it is dropped.
+pub(crate) struct BacklogEntry(Gauge);
+
+impl Drop for BacklogEntry {
+    fn drop(&mut self) {
+        self.0.decrement(1.0);
+    }
 }
 
 impl Metrics {
@@ -40,6 +51,7 @@ impl Metrics {
                 "Worker processes that crashed or were killed for not responding"
             );
             describe_counter!(HOOK_CALLS, "Calls of commit hooks that are scripts, by outcome");
+            describe_gauge!(HOOK_BACKLOG, "Writes whose post-commit scripts have not ended");
             Self {
                 jobs_ok: counter!(JOBS, "outcome" => "ok"),
                 jobs_failed: counter!(JOBS, "outcome" => "failed"),
@@ -54,7 +66,13 @@ impl Metrics {
                 hooks_ok: counter!(HOOK_CALLS, "outcome" => "ok"),
                 hooks_rejected: counter!(HOOK_CALLS, "outcome" => "rejected"),
                 hooks_failed: counter!(HOOK_CALLS, "outcome" => "failed"),
+                hook_backlog: gauge!(HOOK_BACKLOG),
             }
         })
+    }
+
+    pub(crate) fn enter_hook_backlog(&self) -> BacklogEntry {
+        self.hook_backlog.increment(1.0);
+        BacklogEntry(self.hook_backlog.clone())
     }
 }

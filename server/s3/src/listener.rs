@@ -35,7 +35,7 @@ use headers::Encoding;
 use host::Domain;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::{Body as _, Incoming};
-use metrics::Metrics;
+use metrics::{Metrics, request_kind};
 use query::Query;
 use response::StreamedBody;
 use rondel_access::Principal;
@@ -45,6 +45,7 @@ use rondel_core::{
 };
 use rondel_s3::Store;
 use rondel_server::{
+    admission::Outcome,
     gateway::{Gateway, ListenerConfig},
     interfaces::Node,
 };
@@ -165,6 +166,7 @@ impl Service {
         let state = Arc::new(RequestState::new(guest, has_body, self.gateway.guard(), &self.budget));
         let claims = self.claims(&request);
         let is_read = request.method().is_safe();
+        let has_health_path = request.uri().path().starts_with(health::PATH_PREFIX);
 
         let outcome = tokio::select! {
             biased;
@@ -202,11 +204,19 @@ impl Service {
         }
 
         let metrics = self.metrics.of(state.admitted().map(|admitted| admitted.operation));
-        metrics.record(
-            response.status(),
-            self.env.now().saturating_duration_since(started),
-            state.received(),
-        );
+        let latency = self.env.now().saturating_duration_since(started);
+        metrics.record(response.status(), latency, state.received());
+
+        // A health check has no route, and its 503 is an answer and not a failure.
+        let route = state.route.get().map(|route| route.name);
+        if route.is_some() || !has_health_path {
+            let outcome = match state.is_rate_limited.load(Ordering::Relaxed) {
+                true => Outcome::Refused,
+                false => Outcome::of_status(response.status()),
+            };
+            self.metrics.clients.record(request_kind(route, is_read), outcome, latency);
+        }
+
         let has_data = is_read && response.status().is_success();
         response.map(|body| body.metered(&self.env, state, metrics.sent.clone(), has_data))
     }

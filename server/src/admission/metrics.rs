@@ -1,5 +1,6 @@
 //! Counts the requests that admission refuses or ends, on all listeners together.
 
+use super::{Api, ClientMetrics};
 use metrics::{Counter, Recorder, Unit, counter, describe_counter};
 
 #[derive(Clone)]
@@ -9,6 +10,8 @@ pub(crate) struct AdmissionMetrics {
     pub(crate) quota_exceeded: Counter,
     pub(crate) no_memory: Counter,
     pub(crate) timed_out: Counter,
+    /// The requests to the admin listener's data routes.
+    pub(crate) admin: ClientMetrics,
 }
 
 impl AdmissionMetrics {
@@ -24,6 +27,7 @@ impl AdmissionMetrics {
                 quota_exceeded: of("quota_exceeded"),
                 no_memory: of("no_memory"),
                 timed_out: of("timeout"),
+                admin: ClientMetrics::new(recorder, Api::Admin),
             }
         })
     }

@@ -5,21 +5,28 @@
 //! 3. [`Guard::admit`] checks permissions and rate limits, audits and counts a refusal, and returns a [`RequestContext`].
 //! 4. The context gives the request its turn, bills it, and ends its work at a revocation or at the deadline.
 //! 5. A large response waits for its client in the request's memory.
+//! 6. The listener records the request's [`Outcome`] and latency in its [`ClientMetrics`].
 //!
 //! A listener cancels a request by dropping its future. It does so only for reads, so that no write stops midway.
 
+mod client_metrics;
 mod context;
 mod memory;
 mod metrics;
+mod outcome;
 mod read_window;
 
+pub use client_metrics::{Api, ClientMetrics, RequestKind};
+pub(crate) use client_metrics::{CLIENT_REQUESTS, CLIENT_SECONDS};
 pub use context::{Permit, RequestContext};
 pub use memory::{BodyBuffer, RequestMemory};
 pub(crate) use metrics::AdmissionMetrics;
+pub use outcome::Outcome;
 pub(crate) use read_window::{ReadSlot, ReadWindows};
 
 use crate::{Guard, gateway::LimitError};
 use rondel_access::{Denied, On, Permission, Principal};
+use std::collections::BTreeMap;
 
 /// Why a request was refused, or was ended after its admission.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -64,6 +71,19 @@ impl Guard {
     pub fn admit_unparsed(&self, who: &Principal) -> Result<RequestContext, AdmissionError> {
         self.screen(who)?;
         Ok(RequestContext::new(self, who).charged()?)
+    }
+
+    /// Returns the metrics in which the admin listener records its data routes.
+    #[must_use]
+    pub fn admin_metrics(&self) -> &ClientMetrics {
+        &self.metrics().admin
+    }
+
+    /// Returns the used share of the fullest storage quota of each scope: `cluster`, `type`, `bucket` and `user`. It is 0
+    /// for a scope without quotas, and up to two minutes old.
+    #[must_use]
+    pub fn quota_use(&self) -> BTreeMap<&'static str, f64> {
+        self.quotas().fullest()
     }
 
     /// Admits a step of a request, which does not count as a request of its own.

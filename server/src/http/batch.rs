@@ -11,7 +11,7 @@ use super::{
     route::check_method,
 };
 use crate::{
-    admission::Metered as _,
+    admission::{self, Metered as _},
     batch::{Outcome, ResponseBudget, read_all, write_all},
     operations::{Conditional, FoundValue, Get, Put},
     riak,
@@ -203,6 +203,8 @@ fn results(
     let results = keys.iter().zip(outcomes).map(|(key, outcome)| {
         if let Some(status) = status(&outcome) {
             asked.http.metrics.answered(operation, status, took);
+            let class = outcome.as_ref().map_or_else(Refusal::outcome, |_| admission::Outcome::Ok);
+            asked.http.metrics.clients.record(operation.kind(), class, took);
         }
         result(key, &outcome).to_string()
     });

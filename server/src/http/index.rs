@@ -6,7 +6,7 @@
 use super::{
     asked::{ParsedRequest, answer, bucket},
     content, error_code,
-    refusal::Refusal,
+    refusal::{Refusal, stream_extensions},
     siblings,
 };
 use crate::{
@@ -37,6 +37,7 @@ pub(super) async fn get(
         }
         first => first,
     };
+    let extensions = stream_extensions(first.as_ref());
     let pages = stream::iter(first).chain(pages);
     if !is_stream {
         return Ok(answer("application/json", Body::from_stream(whole(form, pages))));
@@ -44,6 +45,7 @@ pub(super) async fn get(
     let boundary = siblings::boundary(asked.http.env.random_u128());
     let media_type = content::value(format!("multipart/mixed;boundary={boundary}").as_bytes());
     let mut response = Response::new(Body::from_stream(parts(form, boundary, pages)));
+    *response.extensions_mut() = extensions;
     response.headers_mut().insert(header::CONTENT_TYPE, media_type);
     Ok(response)
 }

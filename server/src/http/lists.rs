@@ -9,7 +9,7 @@
 use super::{
     asked::{ParsedRequest, answer, bucket, json},
     error_code, props,
-    refusal::Refusal,
+    refusal::{Refusal, stream_extensions},
 };
 use crate::{
     operations::{BucketProps, Buckets, Error, Keys, Parts},
@@ -106,13 +106,17 @@ async fn list(
         }
         first => first,
     };
+    let extensions = stream_extensions(first.as_ref());
     let names = stream::iter(first).chain(names);
     let told = names
         .map(Some)
         .chain(stream::iter([None]))
         .scan(Teller::new(field, mode, props), |teller, names| ready(teller.tell(names)));
     let told = told.filter(|chunk| ready(!matches!(chunk, Ok(chunk) if chunk.is_empty())));
-    Ok(answer("application/json", Body::from_stream(told)))
+
+    let mut response = answer("application/json", Body::from_stream(told));
+    *response.extensions_mut() = extensions;
+    Ok(response)
 }
 
 /// Encodes a listing, batch by batch.

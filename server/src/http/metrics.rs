@@ -1,5 +1,6 @@
 //! Metrics of the HTTP listener.
 
+use crate::admission::{Api, ClientMetrics, RequestKind};
 use axum::http::{Method, StatusCode};
 use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
@@ -16,6 +17,7 @@ pub struct HttpMetrics {
     pub(super) connections: Gauge,
     pub(super) connections_refused: Counter,
     pub(super) connections_broken: Counter,
+    pub(super) clients: ClientMetrics,
     /// Latency by [`Operation`], for successful and for failed requests.
     requests: [[Histogram; 2]; 5],
 }
@@ -41,6 +43,15 @@ impl Operation {
             Some(Resource::Keys(_) | Resource::Bucket(_)) if is_post => Self::Put,
             Some(Resource::Keys(_) | Resource::Buckets(_)) => Self::List,
             _ => Self::Other,
+        }
+    }
+
+    pub(super) fn kind(self) -> RequestKind {
+        match self {
+            Self::Get => RequestKind::Read,
+            Self::Put | Self::Delete => RequestKind::Write,
+            Self::List => RequestKind::List,
+            Self::Other => RequestKind::Other,
         }
     }
 }
@@ -73,6 +84,7 @@ impl HttpMetrics {
                 connections: gauge!("rondel_cli_http_connections"),
                 connections_refused: counter!("rondel_cli_http_connections_refused_total"),
                 connections_broken: counter!("rondel_cli_http_connections_broken_total"),
+                clients: ClientMetrics::new(recorder, Api::Http),
                 requests: ["get", "put", "delete", "list", "other"].map(outcomes),
             }
         })

@@ -4,13 +4,14 @@
 
 use super::{asked::no_context, content, error_code, map_reduce, props, search};
 use crate::{
+    admission::Outcome,
     operations::{Error, Side},
     pbc::words::request_error,
     quotas::QuotaError,
 };
 use axum::{
     body::Body,
-    http::{HeaderName, HeaderValue, StatusCode, header},
+    http::{Extensions, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use rondel_access::Denied;
@@ -65,6 +66,14 @@ impl Refusal {
         self.code
     }
 
+    pub(super) fn outcome(&self) -> Outcome {
+        // The code of a redirect has no meaning, and that of a slow upload would blame the cluster.
+        match self.status.is_redirection() || self.status == StatusCode::REQUEST_TIMEOUT {
+            true => Outcome::of_status(self.status),
+            false => Outcome::of_code(self.code, &self.text),
+        }
+    }
+
     pub(super) fn status(&self) -> StatusCode {
         self.status
     }
@@ -81,6 +90,16 @@ impl Refusal {
     pub(super) fn in_json(self) -> Self {
         self.with(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
     }
+}
+
+/// Returns the extensions for a streamed response whose first item is `first`. If that is an error, they hold the
+/// request's [`Outcome`], which the status 200 does not show.
+pub(super) fn stream_extensions<T>(first: Option<&Result<T, Error>>) -> Extensions {
+    let mut extensions = Extensions::new();
+    if let Some(Err(error)) = first {
+        extensions.insert(Outcome::of_code(error.code(), ""));
+    }
+    extensions
 }
 
 impl IntoResponse for Refusal {
@@ -269,6 +288,24 @@ mod tests {
             assert_eq!(response.headers()["x-rondel-outcome-unknown"], code.is_outcome_unknown().to_string());
             assert_eq!(response.headers()["x-rondel-retryable"], code.is_retryable().to_string());
         }
+    }
+
+    #[test]
+    fn the_outcome_follows_the_cause_and_not_the_status() {
+        let of_hook = |why: &str| {
+            let text = format!("the pre-commit hook `a` refuses the write: {why}");
+            Refusal::from(Error::Request(RequestError::Refused(text), Side::Write))
+        };
+        let full = QuotaError::Full { on: "b".into(), what: "bytes", used: 1, limit: 1 };
+        let forbidden = [of_hook("the script has failed: a"), of_hook("no"), Error::Quota(full).into()];
+
+        assert!(forbidden.iter().all(|refusal| refusal.status == StatusCode::FORBIDDEN));
+        assert_eq!(
+            forbidden.map(|refusal| refusal.outcome()),
+            [Outcome::Failed, Outcome::ClientError, Outcome::Refused]
+        );
+        assert_eq!(Refusal::new(StatusCode::NOT_MODIFIED, "").outcome(), Outcome::Ok);
+        assert_eq!(Refusal::new(StatusCode::REQUEST_TIMEOUT, "").outcome(), Outcome::ClientError);
     }
 
     #[test]

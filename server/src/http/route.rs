@@ -18,6 +18,7 @@ use super::{
     search::{self, SearchResource},
     stats, walk,
 };
+use crate::admission::{Outcome, RequestKind};
 use axum::{
     http::{HeaderValue, Method, Request, StatusCode, Uri, header},
     response::{IntoResponse, Response},
@@ -35,6 +36,8 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     let resource = Resource::of(&path);
     let operation = Operation::of(resource.as_ref(), &head.method);
     let route = Route::of(resource, &path);
+    let kind = route.as_ref().map_or(RequestKind::Other, |route| route.kind(operation));
+    let is_batch = matches!(route, Some(Route::Batch(_)));
 
     let who = login::who(&http.guard, met, &head.headers).await;
     let response = match (route, who.and_then(|who| ParsedRequest::new(http, who, head))) {
@@ -48,9 +51,21 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
         }
     };
 
+    let outcome = match &response {
+        // A batch that has run has recorded its items.
+        Ok(_) if is_batch => None,
+        // A stream that begins with an error has status 200, and carries its outcome.
+        Ok(response) => response.extensions().get().copied().or(Some(Outcome::of_status(response.status()))),
+        Err(refusal) => Some(refusal.outcome()),
+    };
     let response = response.unwrap_or_else(Refusal::into_response);
     body.finish(http).await;
-    http.metrics.answered(operation, response.status(), http.env.now().saturating_duration_since(began));
+
+    let latency = http.env.now().saturating_duration_since(began);
+    http.metrics.answered(operation, response.status(), latency);
+    if let Some(outcome) = outcome {
+        http.metrics.clients.record(kind, outcome, latency);
+    }
     response
 }
 
@@ -83,6 +98,17 @@ impl Route {
             .or_else(|| SearchResource::of(path).map(Self::Search))
             .or_else(|| BatchResource::of(path).map(Self::Batch))
             .or_else(|| DiscoveryResource::of(path).map(Self::Discovery))
+    }
+
+    fn kind(&self, operation: Operation) -> RequestKind {
+        match self {
+            Self::Riak(Resource::Index(..) | Resource::Walk(..)) => RequestKind::List,
+            Self::Riak(Resource::MapReduce) => RequestKind::MapReduce,
+            Self::Search(SearchResource::Query(_)) => RequestKind::Search,
+            Self::Batch(batch) if batch.is_put => RequestKind::Write,
+            Self::Batch(_) => RequestKind::Read,
+            _ => operation.kind(),
+        }
     }
 
     /// Whether the request changes nothing.

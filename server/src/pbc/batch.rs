@@ -1,7 +1,8 @@
 //! Batches of gets and puts over Protocol Buffers. Each item runs through the handler of a single request.
 
-use super::{KvService, PbService, Shared, bounds};
+use super::{KvService, PbService, Shared, bounds, metrics::request_kind};
 use crate::{
+    admission::Outcome,
     batch::{ResponseBudget, read_all, write_all},
     operations::Principal,
     riak::default_type,
@@ -30,8 +31,17 @@ pub(super) async fn answer<S: PbService>(
     let took = shared.env.now().saturating_duration_since(began);
     for result in response.results.iter().filter(|result| !result.ask_again) {
         shared.metrics.answered(code.number(), result.error.is_none(), took);
+        shared.metrics.clients.record(request_kind(code.number()), outcome(result), took);
     }
     Ok(response)
+}
+
+fn outcome(result: &RondelBatchResult) -> Outcome {
+    match (&result.error, &result.detail) {
+        (None, _) => Outcome::Ok,
+        (Some(text), Some(detail)) => Outcome::of_code(detail.code(), text),
+        (Some(_), None) => Outcome::Failed,
+    }
 }
 
 /// Runs the items of a batch.

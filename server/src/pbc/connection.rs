@@ -7,9 +7,9 @@
 
 mod transfer;
 
-use super::{BATCH_CODE, PbService, Principal, Shared, see_off};
+use super::{BATCH_CODE, PbService, Principal, Shared, metrics::request_kind, see_off};
 use crate::{
-    admission::{ReadSlot, RequestMemory},
+    admission::{Outcome, ReadSlot, RequestMemory},
     connection_limit::SEE_OFF_MAX,
     operations::error_code,
     tls::Line,
@@ -181,9 +181,13 @@ impl<'a, S: PbService> Connection<'a, S> {
             Err(refusal) => Err(refusal.into()),
         };
         let mut ok = served.is_ok();
+        let mut outcome = Outcome::Ok;
         match served {
             Ok(()) => {}
-            Err(Refusal::Error(error)) => pbc::put_coded_error(&mut self.out, &error),
+            Err(Refusal::Error(error)) => {
+                outcome = Outcome::of_riak(&error);
+                pbc::put_coded_error(&mut self.out, &error);
+            }
             Err(Refusal::End(End::BadMessage(error))) => return Err(self.part(error.into(), stopping).await),
             Err(Refusal::End(end)) => return Err(end),
         }
@@ -198,13 +202,19 @@ impl<'a, S: PbService> Connection<'a, S> {
                 } else {
                     error
                 };
+                outcome = Outcome::of_riak(&error);
                 pbc::put_coded_error(&mut self.out, &error);
                 self.flush().await?;
             }
         }
         self.is_streaming = false;
         self.active = self.shared.env.now();
-        self.shared.metrics.answered(code, ok, self.active.saturating_duration_since(began));
+        let latency = self.active.saturating_duration_since(began);
+        self.shared.metrics.answered(code, ok, latency);
+        // A batch that has run has recorded its items.
+        if code != BATCH_CODE || !ok {
+            self.shared.metrics.clients.record(request_kind(code), outcome, latency);
+        }
         // Clients log in only when they connect, so a pool would keep this connection and fail on it for ever.
         // A batch succeeds even if all its items are denied.
         if (!ok || code == BATCH_CODE)

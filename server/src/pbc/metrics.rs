@@ -1,5 +1,6 @@
 //! Metrics of the Protocol Buffers listener.
 
+use crate::admission::{Api, ClientMetrics, RequestKind};
 use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
@@ -15,6 +16,7 @@ pub struct PbMetrics {
     pub(super) connections: Gauge,
     pub(super) connections_refused: Counter,
     pub(super) connections_broken: Counter,
+    pub(super) clients: ClientMetrics,
     get: Outcomes,
     put: Outcomes,
     delete: Outcomes,
@@ -52,6 +54,7 @@ impl PbMetrics {
                 connections: gauge!("rondel_cli_pb_connections"),
                 connections_refused: counter!("rondel_cli_pb_connections_refused_total"),
                 connections_broken: counter!("rondel_cli_pb_connections_broken_total"),
+                clients: ClientMetrics::new(recorder, Api::Pb),
                 get: Outcomes::new("get"),
                 put: Outcomes::new("put"),
                 delete: Outcomes::new("delete"),
@@ -71,6 +74,22 @@ impl PbMetrics {
             _ => &self.other,
         };
         if ok { &outcomes.ok } else { &outcomes.failed }.record(after.as_secs_f64());
+    }
+}
+
+/// Returns the kind of the request with this message code.
+pub(super) fn request_kind(code: u8) -> RequestKind {
+    match Code::from_number(code) {
+        Some(Code::RpbGetReq | Code::DtFetchReq | Code::RpbCounterGetReq) => RequestKind::Read,
+        Some(Code::RpbPutReq | Code::RpbDelReq | Code::DtUpdateReq | Code::RpbCounterUpdateReq) => {
+            RequestKind::Write
+        }
+        Some(Code::RpbListKeysReq | Code::RpbListBucketsReq | Code::RpbIndexReq | Code::RpbCSBucketReq) => {
+            RequestKind::List
+        }
+        Some(Code::RpbSearchQueryReq) => RequestKind::Search,
+        Some(Code::RpbMapRedReq) => RequestKind::MapReduce,
+        _ => RequestKind::Other,
     }
 }
 

@@ -127,6 +127,12 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
         CreateEvent::DownloadEnded => progress.iter().for_each(Progress::finish),
         CreateEvent::Retrying(error) => output.note(format!("starting over: {}", message(&error.into()))),
         CreateEvent::Resuming(error) => output.note(format!("retrying: {}", message(&error.into()))),
+        CreateEvent::Unreported(error) => {
+            output.note(format!(
+                "the cluster's monitoring does not know of this backup: {}",
+                message(&error.into())
+            ));
+        }
         _ => {}
     };
     let report = rondel_backup::create(directory, &cluster(&flags.hosts, output), &options, show).await;

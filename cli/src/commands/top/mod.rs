@@ -31,7 +31,7 @@ use std::{
 const METRICS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The columns that a narrow terminal drops, least useful first.
-const OPTIONAL_COLUMNS: [&str; 5] = ["DISK", "P99.9", "P50", "HINTS", "P99"];
+const OPTIONAL_COLUMNS: [&str; 6] = ["DISK", "P99.9", "REFUSED", "P50", "HINTS", "P99"];
 
 /// What to show.
 #[derive(Args, Debug)]
@@ -65,7 +65,7 @@ struct Snapshot {
 struct Node {
     name: String,
     state: String,
-    /// The reads that it coordinated. `None` until there are two samples.
+    /// The reads that its clients sent. `None` until there are two samples.
     reads: Option<Rate>,
     writes: Option<Rate>,
     /// Hints that it stores for other nodes.
@@ -151,7 +151,7 @@ impl Report for Snapshot {
             write!(out, "\x1b[H\x1b[J")?;
         }
         let headings = ["NODE", "STATE", "READS/S", "P50", "P99", "P99.9", "WRITES/S", "P50", "P99", "P99.9"];
-        let mut table = Table::new(headings.into_iter().chain(["FAILED", "HINTS", "DISK"]));
+        let mut table = Table::new(headings.into_iter().chain(["FAILED", "REFUSED", "HINTS", "DISK"]));
         for node in &self.nodes {
             let rate = |rate: &Option<Rate>| {
                 let Some(rate) = rate else { return ["", "", "", ""].map(str::to_owned) };
@@ -160,11 +160,13 @@ impl Report for Snapshot {
                 [format!("{:.0}", rate.per_s), p50, p99, p999]
             };
             let failed: u64 = node.reads.iter().chain(&node.writes).map(|rate| rate.failed).sum();
+            let refused: u64 = node.reads.iter().chain(&node.writes).map(|rate| rate.refused).sum();
             let cells = [node.name.clone(), node.state.clone()].into_iter();
             let cells = cells.chain(rate(&node.reads)).chain(rate(&node.writes));
             let disk = node.file_bytes.map_or_else(String::new, |bytes| HumanBytes(bytes).to_string());
             table.row(cells.chain([
                 HumanCount(failed).to_string(),
+                HumanCount(refused).to_string(),
                 HumanCount(node.hints_kept).to_string(),
                 disk,
             ]));

@@ -9,7 +9,7 @@ mod s3;
 
 use crate::{
     Cluster, ClusterError, Summary,
-    cluster::{ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
+    cluster::{BACKUPS_PATH, ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
     directory::{
         Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest, name_at,
     },
@@ -17,7 +17,7 @@ use crate::{
 };
 use download::Downloaded;
 use hyper::StatusCode;
-use rondel_admin::api::backup::{Members, Origin, Tokens};
+use rondel_admin::api::backup::{BackupHistory, CompletedBackup, Members, Origin, Tokens};
 use rondel_server::backup::{Gap, Setting, Settings};
 use std::time::Duration;
 
@@ -56,6 +56,8 @@ pub enum CreateEvent {
     Retrying(ClusterError),
     /// A request for S3 data failed, and the download continues from the same key after a pause.
     Resuming(ClusterError),
+    /// The backup is complete, but the cluster could not be told, and still reports the age of the previous one.
+    Unreported(ClusterError),
 }
 
 /// The result of [`create`].
@@ -145,9 +147,34 @@ pub async fn create(
         skipped,
     };
     directory.commit(&name, &manifest)?;
+
+    let summary = Summary::of(&manifest);
+    if let Err(error) = report(cluster, &summary, settings.now_ms).await {
+        on_event(CreateEvent::Unreported(error));
+    }
+
     let keep_ms = options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()).unwrap_or(u64::MAX);
     let removed = directory.remove_before(settings.now_ms.saturating_sub(keep_ms));
-    Ok(CreateReport { name, summary: Summary::of(&manifest), removed })
+    Ok(CreateReport { name, summary, removed })
+}
+
+/// Tells the cluster of a backup that lacks nothing, so that its nodes can report the backup's age.
+async fn report(cluster: &Cluster<'_>, summary: &Summary, began_ms: u64) -> Result<(), ClusterError> {
+    if !summary.skipped.is_empty() || summary.gaps.iter().any(|gap| gap.has_rows) {
+        return Ok(());
+    }
+
+    let mut backup = CompletedBackup::default();
+    backup.began_ms = began_ms;
+    backup.incremental = summary.base.is_some();
+    backup.rows = summary.rows;
+    backup.bytes = summary.bytes;
+
+    match cluster.post::<BackupHistory>(BACKUPS_PATH, &backup).await {
+        // A node of an earlier release lacks the route.
+        Ok(_) | Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// The time up to which the cluster has the writes of linked clusters; `None` if it runs an earlier release.

@@ -39,6 +39,24 @@ pub(super) fn report(scripts: &Scripts, stage: HookStage, name: &str, write: &Ho
     });
 }
 
+/// Returns the reason that a writer gets for a failed pre-commit hook.
+pub(super) fn refusal(why: &str) -> String {
+    format!("{FAILED_PREFIX}{why}")
+}
+
+/// Whether the error text of a refused write says that a pre-commit hook is broken or missing, as opposed to a hook that
+/// rejects the value on purpose. `rondel-kv` reports both as text in the same released error.
+#[must_use]
+pub fn is_hook_failure(refusal: &str) -> bool {
+    let reason = refusal
+        .strip_prefix("the pre-commit hook `")
+        .and_then(|rest| rest.split_once("` refuses the write: "));
+    match reason {
+        Some((_, reason)) => reason.starts_with(FAILED_PREFIX) || reason.starts_with("it panicked"),
+        None => refusal.starts_with("this node does not have the pre-commit hook"),
+    }
+}
+
 /// Returns the line number that the engine has appended to a message.
 fn line_of(why: &str) -> Option<u16> {
     why.strip_suffix(')')?.rsplit_once(" (line ")?.1.parse().ok()
@@ -70,6 +88,7 @@ fn reported_cause(why: &str) -> &'static str {
 }
 
 const KEY_BYTES_MAX: usize = 1 << 10;
+const FAILED_PREFIX: &str = "the script has failed: ";
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,31 @@ use rondel_server::backup::{BadFrame, Gap, Setting};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, ops::AddAssign};
 
+/// The response to `GET /v1/backups`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupHistory {
+    /// The last complete backup of the cluster, if the node knows of one.
+    pub last: Option<CompletedBackup>,
+}
+
+/// A backup that has skipped nothing. `POST /v1/backups` reports one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CompletedBackup {
+    /// When the backup ended, in milliseconds since 1970. The node that receives the report sets it.
+    pub finished_ms: u64,
+    /// When the backup began, in milliseconds since 1970. It has the writes up to then.
+    pub began_ms: u64,
+    /// Whether it builds on an earlier backup.
+    pub incremental: bool,
+    /// The number of rows that it has added.
+    pub rows: u64,
+    /// The compressed size of its data files.
+    pub bytes: u64,
+}
+
 /// The query of `GET /v1/backup/rows`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub(crate) struct RowsQuery {

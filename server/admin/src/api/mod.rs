@@ -6,6 +6,7 @@
 pub mod access_keys;
 pub mod backup;
 pub mod bucket_types;
+pub mod capabilities;
 pub mod cluster;
 pub mod forks;
 pub mod hooks;

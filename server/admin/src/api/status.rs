@@ -1,6 +1,12 @@
 //! The status and health of a node and its cluster: `GET /v1/status` and `GET /health`.
 
-use super::{registers::RegisterStatus, s3::NodeReport, search::SearchStatus, vitals::Vitals};
+use super::{
+    capabilities::{Capability, CapabilityState, MEMBERSHIP},
+    registers::RegisterStatus,
+    s3::NodeReport,
+    search::SearchStatus,
+    vitals::Vitals,
+};
 use crate::rules::{self, Finding};
 use indicatif::{HumanCount, HumanDuration};
 use serde::{Deserialize, Serialize};
@@ -16,6 +22,9 @@ pub struct Status {
     pub cluster: ClusterStatus,
     /// The members, sorted by name.
     pub members: Vec<MemberStatus>,
+    /// The health of each capability that is in use. Empty from older releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub capabilities: Vec<Capability>,
     /// The other nodes' reports on themselves. Only `GET /v1/status?of=all` and `rondel status` collect them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<NodeStatus>,
@@ -312,6 +321,14 @@ impl Status {
 
     /// Evaluates the rules and replaces [`findings`](Self::findings).
     pub fn evaluate_rules(&mut self) {
+        // Only the reports of all voters show that restarts block consensus.
+        if let Some(blocked) = rules::consensus_blocked(self)
+            && let Some(membership) = self.capabilities.iter_mut().find(|it| it.name == MEMBERSHIP)
+        {
+            membership.state = CapabilityState::Unavailable;
+            membership.reason = Some(blocked.what);
+        }
+
         self.findings = rules::findings(self);
     }
 

@@ -13,10 +13,13 @@ pub struct Vitals {
     pub running_s: u64,
     /// Whether the node started within the last hour, and more than three times in an hour.
     pub started_often: bool,
-    /// Reads coordinated in the last seconds; none until there are two samples.
+    /// Clients' reads, listings, searches and jobs in the last seconds; none until there are two samples.
     pub reads: Option<Rate>,
-    /// Writes and deletes coordinated in the last seconds; none until there are two samples.
+    /// Clients' writes and deletes in the last seconds; none until there are two samples.
     pub writes: Option<Rate>,
+    /// All requests in the last seconds, for each API that has had any: `pb`, `http`, `s3` or `admin`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub apis: BTreeMap<String, Rate>,
     /// CPUs available to the node.
     pub processors: u64,
     /// The node's CPU usage, in CPUs.
@@ -48,6 +51,11 @@ pub struct Vitals {
     /// The shares of the node's hottest key and partition. None if it is idle, and from older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hottest: Option<LoadShares>,
+    /// The used share of the cluster's fullest storage quota.
+    pub quota_used_ratio: f64,
+    /// The time since the last complete backup has finished. None if the node knows of no backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_age_s: Option<u64>,
     /// Recent errors and anomalies.
     pub lately: RecentEvents,
 }
@@ -77,6 +85,12 @@ pub struct RecentEvents {
     pub compares_nothing: bool,
     /// Client requests refused in the last five minutes because their key was hot.
     pub hot_key_refusals: u64,
+    /// MapReduce jobs that have ended in the last five minutes, without those that were cancelled.
+    pub jobs: u64,
+    /// MapReduce jobs that have failed, have timed out or were refused in the last five minutes.
+    pub jobs_failed: u64,
+    /// The fewest writes that have waited for post-commit hooks at any time in the last minute.
+    pub hook_backlog: u64,
     /// The load of the last five minutes. None until the node has run that long, and from older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica_load: Option<ReplicaLoad>,

@@ -40,7 +40,7 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             (Critical, MAJORITY_DOWN),
             // Only the first sentence: the rest is the remedy, which is given below.
             trouble.split(". ").next().unwrap_or(trouble),
-            "Data is served, but without a consensus majority no member, bucket type or user can be changed.",
+            "Without a consensus majority, no member, bucket type or user can be changed.",
             "start the nodes that are down; if they are permanently lost: `rondel cluster recover --unsafe`",
         ));
     }

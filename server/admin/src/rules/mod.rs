@@ -11,6 +11,7 @@ mod registers;
 mod s3;
 mod scripts;
 mod search;
+mod services;
 mod spool;
 
 pub(crate) use registers::consensus_blocked;
@@ -100,6 +101,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     let speaking: Vec<&NodeStatus> = std::iter::once(&status.node).chain(&status.others).collect();
     let of = |name: &str| speaking.iter().find(|node| node.name == name).copied();
     let mut found = cluster::findings(status, &speaking);
+    found.extend(services::findings(status));
     let of_member = |member| member::findings(member, of(&member.name), &speaking, &status.members);
     found.extend(status.members.iter().flat_map(of_member));
     found.extend(speaking.iter().flat_map(|node| node::findings(node, &status.members, &speaking)));
@@ -372,6 +374,7 @@ mod tests {
             include_str!("registers.rs"),
             include_str!("s3.rs"),
             include_str!("scripts.rs"),
+            include_str!("services.rs"),
             include_str!("spool.rs"),
             include_str!("search.rs"),
         ];

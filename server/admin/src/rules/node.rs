@@ -202,8 +202,8 @@ fn of_vitals(name: &str, vitals: &Vitals) -> Vec<Finding> {
                 HumanCount(lately.requests)
             ),
             "Clients received errors, which name the cause.",
-            "start nodes that are down, and free full disks; if there are none, clients may ask for more \
-             replicas than are up (PR, PW)",
+            "start nodes that are down, free full disks, and correct hooks that `rondel hook list` shows as failing; \
+             otherwise clients may ask for more replicas than are up (PR, PW)",
         );
     }
     if lately.turned_away > 0 {

@@ -88,7 +88,7 @@ pub(crate) fn consensus_blocked(status: &Status) -> Option<Finding> {
     Some(Finding::new(
         (Critical, VOTES_UNCONFIRMED),
         format!("consensus is blocked: {restarted} restarted and cannot be confirmed without {down}"),
-        "Data is served, but no member, bucket type or user can be changed. In a cluster with consistent keys, a \
+        "No member, bucket type or user can be changed. In a cluster with consistent keys, a \
          restarted node votes only once the other voters have ruled out that its disk was rolled back.",
         format!("start {down}; or, if no data directory was restored from a copy: `rondel cluster confirm`"),
     ))

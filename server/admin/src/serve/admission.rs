@@ -16,7 +16,7 @@ use futures_util::TryStreamExt as _;
 use rondel_access::{Denied, Principal};
 use rondel_server::{
     Guard,
-    admission::{AdmissionError, RequestContext, RequestMemory},
+    admission::{AdmissionError, RequestContext, RequestKind, RequestMemory},
     http::park,
 };
 use rondel_spool::Budget;
@@ -74,6 +74,16 @@ impl DataAdmission {
             message: error.to_string(),
             advice: ASK_FOR_LESS,
         })
+    }
+}
+
+/// Returns the kind of a data route for the client metrics.
+pub(super) fn request_kind(path: &str) -> RequestKind {
+    match path {
+        "/v1/object" => RequestKind::Read,
+        "/v1/search/query" => RequestKind::Search,
+        _ if path.starts_with("/v1/data/") => RequestKind::List,
+        _ => RequestKind::Other,
     }
 }
 

@@ -1,6 +1,9 @@
 //! Authorization on the admin listener. A route can be added only by naming its permission, or by declaring it public.
 
-use super::{admission::DataAdmission, cluster::ErrorResponse};
+use super::{
+    admission::{DataAdmission, request_kind},
+    cluster::ErrorResponse,
+};
 use axum::{
     Router,
     body::{Body, HttpBody as _},
@@ -15,7 +18,7 @@ use futures_util::{StreamExt as _, stream};
 use rondel_access::{Access, ClientCertificate, Denied, LoginError, On, Permission};
 use rondel_core::env::Env;
 use rondel_kv::PropsChange;
-use rondel_server::{Guard, Principal, audit::Event};
+use rondel_server::{Guard, Principal, admission::Outcome, audit::Event};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 
@@ -223,7 +226,14 @@ async fn check(
 ) -> Response {
     let (mut answer, answered) = oneshot::channel();
     authorizer.0.env.clone().spawn("admin request", async move {
+        let began = authorizer.0.env.now();
+        let kind = needs.is_data.then(|| request_kind(request.uri().path()));
         let response = serve(&authorizer, needs, request, next, answer.closed()).await;
+
+        if let Some((kind, guard)) = kind.zip(authorizer.guard()) {
+            let latency = authorizer.0.env.now().saturating_duration_since(began);
+            guard.admin_metrics().record(kind, Outcome::of_status(response.status()), latency);
+        }
         let _ = answer.send(response);
     });
     answered.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())

@@ -3,8 +3,11 @@
 //!
 //! Reports are the JSON of the admin API, to which releases only add fields.
 
-use super::{hooks, jobs, node::NodeAdmin, s3, search};
-use crate::api::status::{Connection, NodeStatus};
+use super::{hooks, jobs, last_backup::LastBackup, node::NodeAdmin, s3, search};
+use crate::api::{
+    backup::CompletedBackup,
+    status::{Connection, NodeStatus},
+};
 use futures_util::future::join_all;
 use rondel_core::{
     Cluster, message,
@@ -46,6 +49,7 @@ struct Texts {
     search: Option<(String, Search)>,
     /// The node's name and its scripts.
     scripts: Option<(String, Scripts)>,
+    last_backup: Option<LastBackup>,
     /// Whether a peer has sent [`RepeatSweep`] since the last refresh.
     repeats_sweep: bool,
 }
@@ -91,6 +95,17 @@ pub(crate) struct RepeatSweep {}
 #[derive(Copy)]
 pub(crate) struct AskHookFailures {}
 
+/// Sends a node the sender's [`CompletedBackup`], with `finished_ms` 0 if it has none. The reply is the node's own.
+#[message(id = 8, reply = String, released = none)]
+#[derive(Copy)]
+pub(crate) struct ShareBackup {
+    pub(crate) finished_ms: u64,
+    pub(crate) began_ms: u64,
+    pub(crate) incremental: bool,
+    pub(crate) rows: u64,
+    pub(crate) bytes: u64,
+}
+
 impl Stateless for StatusVnode {}
 
 impl Vnode for StatusVnode {
@@ -108,7 +123,8 @@ impl Vnode for StatusVnode {
             .on::<AskStop>()
             .on::<AskShards>()
             .on::<RepeatSweep>()
-            .on::<AskHookFailures>();
+            .on::<AskHookFailures>()
+            .on::<ShareBackup>();
     }
 
     /// The key encodes a ring position, which selects a partition and thus its owners.
@@ -165,7 +181,23 @@ impl Handle<AskHookFailures> for StatusVnode {
     }
 }
 
+impl Handle<ShareBackup> for StatusVnode {
+    fn handle(&mut self, shared: &Msg<ShareBackup>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        let ShareBackup { finished_ms, began_ms, incremental, rows, bytes } = shared.to_owned();
+        let known = self.0.lock().last_backup.as_ref().and_then(|last| {
+            last.merge(CompletedBackup { finished_ms, began_ms, incremental, rows, bytes });
+            last.get()
+        });
+        Ok(serde_json::json!(known).to_string())
+    }
+}
+
 impl StatusCache {
+    /// Lets peers exchange the record of the last backup with this node.
+    pub(super) fn serve_last_backup(&self, last_backup: &LastBackup) {
+        self.lock().last_backup = Some(last_backup.clone());
+    }
+
     /// Lets peers ask for the hook failures of the node with this name.
     pub(crate) fn serve_hook_failures(&self, name: &str, scripts: &Scripts) {
         self.lock().scripts = Some((name.to_owned(), scripts.clone()));

@@ -10,7 +10,10 @@ use nix::{
     time::{ClockId, clock_gettime},
 };
 use rondel_core::Cluster;
-use rondel_server::snapshot::MetricsSnapshot;
+use rondel_server::{
+    admission::{Api, RequestKind},
+    snapshot::MetricsSnapshot,
+};
 use std::{
     collections::VecDeque,
     fs,
@@ -35,10 +38,11 @@ const SLOW_US: u64 = 100_000;
 /// A series of the history: its name, and how to read its value from a point.
 type Series = (&'static str, fn(&Point) -> Option<f64>);
 
-const SERIES: [Series; 13] = [
+const SERIES: [Series; 14] = [
     ("reads_per_s", |point| Some(point.reads.per_s.round())),
     ("writes_per_s", |point| Some(point.writes.per_s.round())),
     ("failed", |point| Some((point.reads.failed + point.writes.failed) as f64)),
+    ("refused", |point| Some((point.reads.refused + point.writes.refused) as f64)),
     ("processors_busy", |point| Some((point.processors_busy * 100.0).round() / 100.0)),
     ("memory_bytes", |point| Some(point.memory_bytes as f64)),
     ("disk_used_bytes", |point| Some(point.disk_used_bytes as f64)),
@@ -75,11 +79,16 @@ struct Observation {
 struct Point {
     reads: Rate,
     writes: Rate,
+    /// The requests whose failures are a finding. Jobs have their own rule, and pings fail on a node that is not ready.
+    data_requests: Rate,
+    /// The reads and the writes whose latency is a finding. Listings and S3 transfers take as long as they are large.
+    key_requests: [Rate; 2],
     seconds: f64,
     processors_busy: f64,
     memory_bytes: u64,
     disk_used_bytes: u64,
     hints: u64,
+    hook_backlog: u64,
     /// Counted since the process started.
     turned_away: u64,
     unknown_writes: u64,
@@ -87,6 +96,8 @@ struct Point {
     compared: u64,
     replica_operations: u64,
     hot_key_refusals: u64,
+    jobs_ok: u64,
+    jobs_failed: u64,
 }
 
 impl Watch {
@@ -178,6 +189,7 @@ impl WatchState {
             started_often: self.vitals.started_often,
             reads: rates.map(|[reads, _]| reads),
             writes: rates.map(|[_, writes]| writes),
+            apis: self.window(before).map(|(before, now)| now.apis_since(before)).unwrap_or_default(),
             processors: thread::available_parallelism().map_or(0, |count| count.get() as u64),
             processors_busy,
             memory_bytes: machine.memory_bytes,
@@ -192,7 +204,18 @@ impl WatchState {
             link_lag_max_s: self.vitals.link_lag_max_s,
             hottest: self.vitals.hottest,
             lately: self.vitals.lately.clone(),
+            ..Vitals::default()
         };
+    }
+
+    /// Returns the sample at index `before`, and the latest one.
+    fn window(&self, before: usize) -> Option<(&Sample, &Sample)> {
+        Some((&self.looks.get(before)?.sample, &self.looks.back()?.sample))
+    }
+
+    /// Returns the rate of the selected requests over all samples.
+    fn rate(&self, is_selected: impl Fn(Option<Api>, RequestKind) -> bool) -> Rate {
+        self.window(0).and_then(|(before, now)| now.rate_since(before, is_selected)).unwrap_or_default()
     }
 
     /// Returns the request rates and the CPU usage since the sample at index `before`.
@@ -212,9 +235,20 @@ impl WatchState {
         let counted = |names: &[&str]| names.iter().map(|name| count(metrics.sum(name))).sum();
         let first_and_last = self.looks.front().zip(self.looks.back());
         let seconds = first_and_last.map_or(0.0, |(first, last)| last.sample.seconds_since(&first.sample));
+        let jobs = |outcome| count(metrics.sum_where("rondel_mapreduce_jobs_total", "outcome", outcome));
+        let data_requests = self.rate(|_, kind| !matches!(kind, RequestKind::MapReduce | RequestKind::Other));
+        let key_requests = [RequestKind::Read, RequestKind::Write].map(|wanted| {
+            self.rate(|api, kind| kind == wanted && !matches!(api, Some(Api::S3 | Api::Admin)))
+        });
+
         self.points.push_back(Point {
             reads,
             writes,
+            data_requests,
+            key_requests,
+            hook_backlog: counted(&["rondel_script_hook_backlog_writes"]),
+            jobs_ok: jobs("ok"),
+            jobs_failed: jobs("failed") + jobs("timeout") + jobs("refused"),
             seconds,
             processors_busy,
             memory_bytes: machine.memory_bytes,
@@ -223,6 +257,7 @@ impl WatchState {
             turned_away: counted(&[
                 "rondel_cli_pb_connections_refused_total",
                 "rondel_cli_http_connections_refused_total",
+                "rondel_s3_connections_refused_total",
             ]),
             unknown_writes: counted(&["rondel_core_foreign_dots_total"]),
             lacked_items: counted(&["rondel_core_exchanged_rows_total"]),
@@ -245,12 +280,10 @@ fn lately(points: &VecDeque<Point>) -> RecentEvents {
         let before = behind.and_then(|at| points.get(at)).map_or(0, of);
         points.back().map_or(0, of).saturating_sub(before)
     };
-    let done = |point: &Point| count((point.reads.per_s + point.writes.per_s) * point.seconds);
-    let failed = |point: &Point| point.reads.failed + point.writes.failed;
+    let done = |point: &Point| count(point.data_requests.per_s * point.seconds);
+    let failed = |point: &Point| point.data_requests.failed;
     let is_slow = |point: &&Point| {
-        [&point.reads, &point.writes]
-            .into_iter()
-            .any(|rate| rate.per_s > 0.0 && rate.p99_us.is_none_or(|us| us > SLOW_US))
+        point.key_requests.iter().any(|rate| rate.per_s > 0.0 && rate.p99_us.is_none_or(|us| us > SLOW_US))
     };
     let is_whole = points.len() >= POINTS_MAX;
     let lacked = |point: &Point| point.lacked_items;
@@ -272,6 +305,9 @@ fn lately(points: &VecDeque<Point>) -> RecentEvents {
             && points.back().map(|point| point.compared) == points.front().map(|point| point.compared)
             && points.front().is_some_and(|point| point.compared > 0),
         hot_key_refusals: grown(|point| point.hot_key_refusals, 5),
+        jobs: grown(|point| point.jobs_ok + point.jobs_failed, 5),
+        jobs_failed: grown(|point| point.jobs_failed, 5),
+        hook_backlog: last(1).map(|point| point.hook_backlog).min().unwrap_or(0),
         replica_load: replica_load(points),
     }
 }
@@ -367,7 +403,10 @@ mod tests {
     fn a_minute_of_slow_requests_is_nothing_and_most_of_ten_are_something() {
         let slow = Rate { per_s: 1.0, p99_us: Some(SLOW_US * 2), ..Rate::default() };
         let point = |from: u64| {
-            move |at: u64| Point { reads: if at < from { Rate::default() } else { slow }, ..Point::default() }
+            move |at: u64| Point {
+                key_requests: [if at < from { Rate::default() } else { slow }; 2],
+                ..Point::default()
+            }
         };
         assert!(!lately(&points(40, point(36))).is_slow);
         assert!(lately(&points(40, point(10))).is_slow);
@@ -398,7 +437,7 @@ mod tests {
     #[test]
     fn requests_that_failed_count_among_all() {
         let rate = Rate { per_s: 2.0, failed: 1, ..Rate::default() };
-        let now = lately(&points(100, |_| Point { reads: rate, seconds: 15.0, ..Point::default() }));
+        let now = lately(&points(100, |_| Point { data_requests: rate, seconds: 15.0, ..Point::default() }));
         assert_eq!((now.requests, now.failed, now.failed_now), (620, 20, Some(4)));
     }
 }

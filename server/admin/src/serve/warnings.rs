@@ -68,7 +68,7 @@ mod tests {
         told.cluster.trouble = Some("2 of 3 are down".into());
         let warnings = of(&told);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert!(warnings[0].starts_with("2 of 3 are down: Data is served"), "{warnings:?}");
+        assert!(warnings[0].starts_with("2 of 3 are down: Without a consensus majority"), "{warnings:?}");
         assert_eq!(warnings[1], "node1: the disk is full: The node refuses writes, but still serves reads");
     }
 }

@@ -17,7 +17,7 @@ use s3s::{
     auth::{S3Auth, SecretKey},
     s3_error,
 };
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 /// Looks up the secrets of access keys.
 pub(super) struct Secrets(pub(super) Gateway);
@@ -94,6 +94,7 @@ impl Admission {
         let bucket = bucket.and_then(gate::target);
         let on = bucket.as_ref().map_or(On::Type(S3_TYPE), On::Bucket);
         let context = self.gateway.admit_request(&caller.who, on, self.gate.permit(&caller));
+        state.is_rate_limited.store(context.is_err(), Ordering::Relaxed);
         let context = Arc::new(context.map_err(|limit| s3_error!(SlowDown, "{limit}"))?);
 
         let turn = context.turn().await;

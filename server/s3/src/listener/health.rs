@@ -6,10 +6,12 @@ use super::{Service, query::Query};
 use http::{Method, Request, Response, StatusCode, header::AUTHORIZATION};
 use s3s::Body;
 
+pub(super) const PATH_PREFIX: &str = "/minio/health/";
+
 impl Service {
     /// Answers a health check. Returns `None` for other requests, such as signed ones to a bucket named `minio`.
     pub(super) fn check_health<B>(&self, request: &Request<B>) -> Option<Response<Body>> {
-        let check = request.uri().path().strip_prefix("/minio/health/")?;
+        let check = request.uri().path().strip_prefix(PATH_PREFIX)?;
         let query = Query::parse(request.uri().query().unwrap_or_default());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let is_signed = query.is_presigned() || request.headers().contains_key(AUTHORIZATION);

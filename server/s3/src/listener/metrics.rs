@@ -5,6 +5,7 @@ use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use rondel_server::admission::{Api, ClientMetrics, RequestKind};
 use std::time::Duration;
 
 /// The values of the label `operation`. The first stands for all others, and for requests that were not admitted.
@@ -40,7 +41,17 @@ pub(super) fn operation_index(name: &str) -> usize {
     OPERATIONS.iter().position(|known| *known == name).unwrap_or(0)
 }
 
+/// Returns the kind of a request for the client metrics. `route` is the name of its operation, if it has a valid one.
+pub(super) fn request_kind(route: Option<&str>, is_read: bool) -> RequestKind {
+    match route {
+        Some(name) if name.starts_with("List") => RequestKind::List,
+        _ if is_read => RequestKind::Read,
+        _ => RequestKind::Write,
+    }
+}
+
 pub(super) struct Metrics {
+    pub(super) clients: ClientMetrics,
     pub(super) connections: Gauge,
     pub(super) refused: Counter,
     operations: [OperationMetrics; OPERATIONS.len()],
@@ -77,7 +88,12 @@ impl Metrics {
                 received: counter!(RECEIVED, "operation" => operation),
                 sent: counter!(SENT, "operation" => operation),
             });
-            Self { connections: gauge!(CONNECTIONS), refused: counter!(REFUSED), operations }
+            Self {
+                clients: ClientMetrics::new(recorder, Api::S3),
+                connections: gauge!(CONNECTIONS),
+                refused: counter!(REFUSED),
+                operations,
+            }
         })
     }
 

@@ -27,6 +27,8 @@ pub(super) struct RequestState {
     pub(super) route: OnceLock<&'static Route>,
     /// The unverified credential of a form, for the audit log.
     pub(super) form_credential: OnceLock<String>,
+    /// Whether a rate limit has refused the request. S3 answers that with the same error as an overload.
+    pub(super) is_rate_limited: AtomicBool,
     admitted: OnceLock<Admitted>,
     guard: Guard,
     budget: Arc<Budget>,
@@ -58,6 +60,7 @@ impl RequestState {
             guest,
             route: OnceLock::new(),
             form_credential: OnceLock::new(),
+            is_rate_limited: AtomicBool::new(false),
             guard: guard.clone(),
             budget: Arc::clone(budget),
             memory: OnceLock::new(),

@@ -1,0 +1,76 @@
+//! Gauges for capabilities, disk space, quotas, search indexes and backups. A node updates them at each scrape.
+
+use super::{capabilities, node::NodeAdmin};
+use crate::api::{capabilities::CapabilityState, vitals::Vitals};
+use metrics::{describe_gauge, gauge};
+use rondel_core::Cluster;
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, PoisonError},
+};
+
+/// Publishes the gauges to the current recorder.
+#[derive(Debug, Default)]
+pub(super) struct Gauges {
+    /// The capabilities that have ever been published. A gauge can't be removed, so that of an unused one is set to 0.
+    capabilities: Mutex<BTreeSet<String>>,
+}
+
+impl Gauges {
+    pub(super) fn describe() {
+        describe_gauge!(
+            CAPABILITY,
+            "0 while a capability is available, 1 while degraded, 2 while unavailable"
+        );
+        describe_gauge!(DISK_FREE, "Free space on the file system with the data directory");
+        describe_gauge!(DISK_SIZE, "The size of the file system with the data directory");
+        describe_gauge!(QUOTA_USED, "The used share of the fullest storage quota, by scope");
+        describe_gauge!(STOPPED_INDEXES, "Search indexes that this node has stopped updating after an error");
+        describe_gauge!(BACKUP_AGE, "Time since the last complete backup has finished");
+    }
+
+    pub(super) fn publish(&self, node: &NodeAdmin, cluster: &Cluster, vitals: &Vitals) {
+        self.publish_capabilities(node, cluster);
+
+        // The size is 0 until the first sample, and if the file system does not report it.
+        if vitals.disk_bytes > 0 {
+            gauge!(DISK_FREE).set(vitals.disk_free_bytes as f64);
+            gauge!(DISK_SIZE).set(vitals.disk_bytes as f64);
+        }
+        if let Some(age) = node.last_backup().age() {
+            gauge!(BACKUP_AGE).set(age);
+        }
+
+        let Some(guard) = node.guard() else { return };
+        for (scope, share) in guard.quota_use() {
+            gauge!(QUOTA_USED, "scope" => scope).set(share);
+        }
+        if let Some(search) = guard.search() {
+            gauge!(STOPPED_INDEXES)
+                .set(search.status().iter().filter(|index| index.error.is_some()).count() as f64);
+        }
+    }
+
+    fn publish_capabilities(&self, node: &NodeAdmin, cluster: &Cluster) {
+        let current = capabilities::of(node, cluster);
+        let mut published = self.capabilities.lock().unwrap_or_else(PoisonError::into_inner);
+        published.extend(current.iter().map(|capability| capability.name.clone()));
+
+        for name in published.iter() {
+            let value =
+                match current.iter().find(|capability| capability.name == *name).map(|found| found.state) {
+                    None | Some(CapabilityState::Available) => 0.0,
+                    Some(CapabilityState::Degraded) => 1.0,
+                    Some(CapabilityState::Unavailable) => 2.0,
+                };
+            gauge!(CAPABILITY, "capability" => name.clone()).set(value);
+        }
+    }
+}
+
+const CAPABILITY: &str = "rondel_capability_state";
+const DISK_FREE: &str = "rondel_disk_free_bytes";
+const DISK_SIZE: &str = "rondel_disk_size_bytes";
+const QUOTA_USED: &str = "rondel_quota_used_ratio";
+const STOPPED_INDEXES: &str = "rondel_search_stopped_indexes";
+const BACKUP_AGE: &str = "rondel_backup_age_seconds";
