@@ -42,6 +42,22 @@ tests:
       - { series: 'rondel_core_link_lag_seconds{job="rondel", instance="a"}', values: 3x200 70x10 3x270 }
       - { series: 'rondel_cli_certificate_expires_seconds{job="rondel", instance="a"}', values: 2000000-15x480 }
       - { series: 'rondel_core_link_kept_deletes{job="rondel", instance="a"}', values: 0x480 }
+      - { series: 'rondel_capability_state{job="rondel", instance="a", capability="search"}', values: 0x480 }
+      - { series: 'rondel_capability_state{job="rondel", instance="b", capability="search"}', values: 0x200 2x4 0x276 }
+      - { series: 'rondel_s3_connections_refused_total{job="rondel", instance="a"}', values: 3x480 }
+      - { series: 'rondel_disk_free_bytes{job="rondel", instance="a"}', values: 11x480 }
+      - { series: 'rondel_disk_size_bytes{job="rondel", instance="a"}', values: 100x480 }
+      - { series: 'rondel_quota_used_ratio{job="rondel", instance="a", scope="bucket"}', values: 0.89x480 }
+      - { series: 'rondel_backup_age_seconds{job="rondel", instance="a"}', values: 80000+15x480 }
+      - { series: 'rondel_backup_age_seconds{job="rondel", instance="b"}', values: 900000+15x480 }
+      - { series: 'rondel_search_lag_seconds{job="rondel", instance="a", index="i"}', values: 1x200 30x8 1x272 }
+      - { series: 'rondel_search_stopped_indexes{job="rondel", instance="a"}', values: 0x200 1 0x279 }
+      - { series: 'rondel_script_hook_calls_total{job="rondel", instance="a", outcome="rejected"}', values: 0+100x480 }
+      - { series: 'rondel_script_hook_calls_total{job="rondel", instance="a", outcome="failed"}', values: 0x180 1x300 }
+      - { series: 'rondel_script_hook_backlog_writes{job="rondel", instance="a"}', values: 5x200 256x8 5x272 }
+      - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="ok"}', values: 0+20x480 }
+      - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="failed"}', values: 0+1x480 }
+      - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="cancelled"}', values: 0+20x480 }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 10m, exp_samples: [] }
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 51m, exp_samples: [] }
@@ -186,7 +202,7 @@ tests:
         eval_time: 8m
         exp_samples: [{ labels: '{alertname="RondelNodeRestarts"}', value: 1 }]
 
-  - name: one update of twenty fails
+  - name: one update of twenty fails on a node without client metrics
     interval: 15s
     input_series:
       - { series: 'rondel_core_request_seconds_count{job="rondel", operation="update", outcome="ok"}', values: 0+95x60 }
@@ -197,10 +213,10 @@ tests:
       - alertname: RondelRequestsFail
         eval_time: 10m
         exp_alerts:
-          - exp_labels: { severity: critical, job: rondel, operation: update }
+          - exp_labels: { severity: critical, job: rondel, api: core, operation: update }
             exp_annotations:
               summary: Requests fail.
-              description: 5% of update requests to rondel fail.
+              description: 5% of core update requests to rondel fail.
               runbook: docs/operating/operations.md#requests-fail
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -350,7 +366,9 @@ tests:
         exp_samples: [{ labels: '{alertname="RondelRegistersUnavailable"}', value: 1 }]
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 18m
-        exp_samples: [{ labels: '{alertname="RondelMajorityDown"}', value: 1 }]
+        exp_samples:
+          - { labels: '{alertname="RondelMajorityDown"}', value: 1 }
+          - { labels: '{alertname="RondelRegistersUnavailable"}', value: 1 }
 
   - name: a restarted voter stays unconfirmed, and a rolled-back one is out of service
     interval: 15s
@@ -426,3 +444,156 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples: [{ labels: '{alertname="RondelSpoolFails"}', value: 1 }]
+
+  - name: a broken hook fails writes before they reach core
+    interval: 15s
+    input_series:
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="http", operation="write", outcome="ok"}', values: 0x60 }
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="http", operation="write", outcome="failed"}', values: 0+30x60 }
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="pb", operation="write", outcome="ok"}', values: 0+9000x60 }
+      - { series: 'rondel_script_hook_calls_total{job="rondel", instance="a", outcome="failed"}', values: 0+30x60 }
+    promql_expr_test:
+      - expr: count by (alertname, api) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RondelRequestsFail", api="http"}', value: 1 }
+          - { labels: '{alertname="RondelHooksFail"}', value: 1 }
+
+  - name: refusals, errors of clients, failed pings and failures that core has retried are no failures for clients
+    interval: 15s
+    input_series:
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="s3", operation="write", outcome="ok"}', values: 0+10x60 }
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="s3", operation="write", outcome="refused"}', values: 0+10x60 }
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="s3", operation="write", outcome="client_error"}', values: 0+10x60 }
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="s3", operation="write", outcome="failed"}', values: 0x60 }
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="http", operation="other", outcome="failed"}', values: 0+10x60 }
+      - { series: 'rondel_core_request_seconds_count{job="rondel", instance="a", operation="update", outcome="failed"}', values: 0+10x60 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+
+  - name: writes over HTTP are slow, and so are S3 downloads and listings
+    interval: 15s
+    input_series:
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="http", operation="write", le="0.25"}', values: 0+95x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="http", operation="write", le="0.5"}', values: 0+100x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="http", operation="write", le="+Inf"}', values: 0+100x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="s3", operation="read", le="0.25"}', values: 0+95x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="s3", operation="read", le="0.5"}', values: 0+100x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="s3", operation="read", le="+Inf"}', values: 0+100x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="pb", operation="list", le="0.25"}', values: 0+95x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="pb", operation="list", le="0.5"}', values: 0+100x80 }
+      - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="pb", operation="list", le="+Inf"}', values: 0+100x80 }
+    promql_expr_test:
+      - expr: count by (alertname, operation) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="RondelRequestsSlow", operation="write"}', value: 1 }
+
+  - name: the S3 listener is at its connection limit
+    interval: 15s
+    input_series:
+      - { series: 'rondel_cli_pb_connections_refused_total{job="rondel", instance="a"}', values: 0x20 }
+      - { series: 'rondel_s3_connections_refused_total{job="rondel", instance="a"}', values: 0+2x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="RondelClientsTurnedAway"}', value: 1 }
+
+  - name: two of three nodes are down in a cluster with S3 and jobs
+    interval: 15s
+    input_series:
+      - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x80 }
+      - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 3x80 }
+      - { series: 'rondel_voters_down{job="rondel", instance="a"}', values: 2x80 }
+      - { series: 'rondel_capability_state{job="rondel", instance="a", capability="objects"}', values: 1x80 }
+      - { series: 'rondel_capability_state{job="rondel", instance="a", capability="s3"}', values: 2x80 }
+      - { series: 'rondel_capability_state{job="rondel", instance="a", capability="mapreduce"}', values: 2x80 }
+      - { series: 'rondel_capability_state{job="rondel", instance="a", capability="membership"}', values: 2x80 }
+      - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="failed"}', values: 0+1x80 }
+    promql_expr_test:
+      - expr: count by (alertname, capability) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="RondelMajorityDown"}', value: 1 }
+          - { labels: '{alertname="RondelCapabilityUnavailable", capability="s3"}', value: 1 }
+          - { labels: '{alertname="RondelCapabilityUnavailable", capability="mapreduce"}', value: 1 }
+
+  - name: a disk fills up
+    interval: 15s
+    input_series:
+      - { series: 'rondel_disk_free_bytes{job="rondel", instance="a"}', values: 9x40 1x20 }
+      - { series: 'rondel_disk_size_bytes{job="rondel", instance="a"}', values: 100x60 }
+      - { series: 'rondel_disk_full{job="rondel", instance="a"}', values: 0x40 1x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelDiskNearlyFull"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples:
+          - { labels: '{alertname="RondelDiskFull"}', value: 1 }
+
+  - name: a quota is nearly full
+    interval: 15s
+    input_series:
+      - { series: 'rondel_quota_used_ratio{job="rondel", instance="a", scope="user"}', values: 0.9x40 }
+      - { series: 'rondel_quota_used_ratio{job="rondel", instance="a", scope="type"}', values: 0x40 }
+    promql_expr_test:
+      - expr: count by (alertname, scope) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelQuotaNearlyFull", scope="user"}', value: 1 }
+
+  - name: a daily backup is missed, and then made
+    interval: 15s
+    input_series:
+      - { series: 'rondel_backup_age_seconds{job="rondel", instance="a"}', values: 93600+15x40 0+15x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelBackupOld"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+
+  - name: a search index lags on one node, keeps stopping on another, and is being built on a third
+    interval: 15s
+    input_series:
+      - { series: 'rondel_search_lag_seconds{job="rondel", instance="a", index="i"}', values: 30x40 }
+      - { series: 'rondel_search_unverified_cells{job="rondel", instance="a", index="i"}', values: 0x40 }
+      - { series: 'rondel_search_stopped_indexes{job="rondel", instance="b"}', values: 1x8 0x4 1x8 0x4 1x12 }
+      - { series: 'rondel_search_lag_seconds{job="rondel", instance="c", index="i"}', values: 30x40 }
+      - { series: 'rondel_search_unverified_cells{job="rondel", instance="c", index="i"}', values: 9x40 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelSearchBehind", instance="a"}', value: 1 }
+          - { labels: '{alertname="RondelSearchBehind", instance="b"}', value: 1 }
+
+  - name: post-commit hooks do not keep up
+    interval: 15s
+    input_series:
+      - { series: 'rondel_script_hook_backlog_writes{job="rondel", instance="a"}', values: 256x40 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelHooksBehind"}', value: 1 }
+
+  - name: one job of five times out
+    interval: 15s
+    input_series:
+      - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="ok"}', values: 0+4x60 }
+      - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="timeout"}', values: 0+1x60 }
+      - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="pb", operation="mapreduce", outcome="failed"}', values: 0+1x60 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - { labels: '{alertname="RondelJobsFail"}', value: 1 }

@@ -5,7 +5,8 @@
 # warning:  act the same day; the cluster works, with less margin
 #
 # Each cause fires one alert, which suppresses the others. RondelRequestsFail also fires if clients get errors, unless the
-# first alert is critical too. A fork suppresses neither RondelRequestsFail nor RondelNoNodeServes.
+# first alert is critical too. A fork suppresses neither RondelRequestsFail nor RondelNoNodeServes. Nodes that are down do not
+# suppress RondelCapabilityUnavailable and RondelRegistersUnavailable, which say what clients have lost.
 #
 # Each cluster is one Prometheus job, whose name begins with `rondel`. To test the rules:
 #
@@ -42,19 +43,32 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Reads and writes depend on the few remaining replicas, and no node can be added or removed.
+          summary: Members, bucket types and users can't be changed. RondelCapabilityUnavailable names what else fails.
           description: "{{ $value }} of the voters of {{ $labels.job }} are down, so consensus has no majority."
           runbook: docs/operating/operations.md#most-voters-are-down
+
+      # RondelMajorityDown and RondelStateForked cover the capability `membership`.
+      - alert: RondelCapabilityUnavailable
+        expr: |
+          max by (job, capability) (
+            rondel_capability_state{capability!="membership"} == 2 and on (job, instance) rondel_serving == 1
+          ) unless on (job) ALERTS{alertname=~"RondelStateForked|RondelDataLost", alertstate="firing"}
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Clients can't use one of the cluster's features.
+          description: "The capability {{ $labels.capability }} of {{ $labels.job }} is unavailable."
+          runbook: docs/operating/monitoring.md#a-capability-is-unavailable
 
       # A node that is not ready may not have found the other members yet.
       - alert: RondelRegistersUnavailable
         expr: |
           max by (job) (rondel_core_register_unavailable_partitions > 0 and on (job, instance) rondel_serving == 1)
-            unless on (job) ALERTS{alertname=~"RondelStateForked|RondelMajorityDown", alertstate="firing"}
+            unless on (job) ALERTS{alertname="RondelStateForked", alertstate="firing"}
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Reads and writes of some consistent keys fail.
+          summary: Reads and writes of some or all consistent keys, locks and S3 objects fail.
           description: "Half or more of the replicas are down or lost in {{ $value }} partitions of {{ $labels.job }}."
           runbook: docs/operating/operations.md#consistent-keys-are-unavailable
 
@@ -66,7 +80,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Data is served, but members, bucket types and users can't be changed.
+          summary: One voter does not vote, which may block changes of members, bucket types and users.
           description: "{{ $labels.instance }} has restarted or was rolled back, and does not vote until it is confirmed."
           runbook: docs/operating/operations.md#a-voter-stays-unconfirmed
 
@@ -92,10 +106,18 @@ groups:
 
   - name: rondel-requests
     rules:
+      # A node without client listeners, or of a release without client metrics, counts with its requests to core.
+      - record: instance:rondel_requests:rate
+        expr: |
+          rate(rondel_client_requests_total[3m])
+            or label_replace(rate(rondel_core_request_seconds_count[3m]), "api", "core", "", "")
+              unless on (job, instance) rondel_client_requests_total{api!="admin"}
+
+      # Jobs have their own alert, and the pings of a load balancer fail on every node that is not ready.
       - alert: RondelRequestsFail
         expr: |
-          sum by (job, operation) (rate(rondel_core_request_seconds_count{outcome="failed"}[3m]))
-            / sum by (job, operation) (rate(rondel_core_request_seconds_count[3m])) > 0.01
+          sum by (job, api, operation) (instance:rondel_requests:rate{outcome="failed", operation!~"mapreduce|other"})
+            / sum by (job, api, operation) (instance:rondel_requests:rate) > 0.01
             unless on (job) ALERTS{
               alertname=~"RondelNoNodeServes|RondelMajorityDown|RondelRegistersUnavailable|RondelDiskFull",
               alertstate="firing"
@@ -104,13 +126,16 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: Requests fail.
-          description: "{{ $value | humanizePercentage }} of {{ $labels.operation }} requests to {{ $labels.job }} fail."
+          description: "{{ $value | humanizePercentage }} of {{ $labels.api }} {{ $labels.operation }} requests to {{ $labels.job }} fail."
           runbook: docs/operating/operations.md#requests-fail
 
+      # Listings, searches, jobs and S3 transfers take as long as they are large.
       - alert: RondelRequestsSlow
         expr: |
           histogram_quantile(0.99, sum by (job, operation, le) (
-            rate(rondel_core_request_seconds_bucket{operation=~"read|update"}[5m])
+            rate(rondel_client_request_seconds_bucket{api=~"pb|http", operation=~"read|write"}[5m])
+              or rate(rondel_core_request_seconds_bucket{operation=~"read|update"}[5m])
+                unless on (job, instance) rondel_client_requests_total{api!="admin"}
           )) > 0.1
         for: 10m
         labels: { severity: warning }
@@ -120,12 +145,12 @@ groups:
           runbook: docs/operating/operations.md#requests-are-slow
 
       - alert: RondelClientsTurnedAway
-        # A node may have only one of the two client listeners.
+        # A node may lack any of the listeners.
         expr: |
-          (
-            increase(rondel_cli_pb_connections_refused_total[5m]) + increase(rondel_cli_http_connections_refused_total[5m])
-              or increase(rondel_cli_pb_connections_refused_total[5m])
-              or increase(rondel_cli_http_connections_refused_total[5m])
+          sum without (api) (
+            label_replace(increase(rondel_cli_pb_connections_refused_total[5m]), "api", "pb", "", "")
+              or label_replace(increase(rondel_cli_http_connections_refused_total[5m]), "api", "http", "", "")
+              or label_replace(increase(rondel_s3_connections_refused_total[5m]), "api", "s3", "", "")
           ) > 0
         for: 1m
         labels: { severity: critical }
@@ -154,6 +179,15 @@ groups:
           summary: One node refuses writes. The others store hints for it until their disks are full too, and then writes fail.
           description: The disk of {{ $labels.instance }} has less free space than its reserve.
           runbook: docs/operating/operations.md#the-disk-is-full
+
+      - alert: RondelDiskNearlyFull
+        expr: rondel_disk_free_bytes / rondel_disk_size_bytes < 0.1 unless rondel_disk_full == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: One node will refuse writes once its disk is full.
+          description: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free."
+          runbook: docs/operating/monitoring.md#a-disk-is-nearly-full
 
       - alert: RondelStoreStopped
         expr: rondel_core_store_failed == 1
@@ -267,6 +301,70 @@ groups:
           summary: Tombstones and expired values accumulate, because garbage collection is waiting for a linked cluster.
           description: "{{ $labels.instance }} holds {{ $value | humanize }} more of them than a day ago."
           runbook: docs/operating/links.md#while-a-cluster-is-unreachable
+
+  - name: rondel-services
+    rules:
+      - alert: RondelQuotaNearlyFull
+        expr: max by (job, scope) (rondel_quota_used_ratio) >= 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Writes that need more room are refused once a storage quota is full.
+          description: "A {{ $labels.scope }} quota of {{ $labels.job }} is {{ $value | humanizePercentage }} used."
+          runbook: docs/operating/monitoring.md#a-quota-is-nearly-full
+
+      # For daily backups. A cluster that never had a backup lacks the metric.
+      - alert: RondelBackupOld
+        expr: min by (job) (rondel_backup_age_seconds) > 26 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A restore would lose more than a day of writes.
+          description: "The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+          runbook: docs/operating/monitoring.md#the-last-backup-is-old
+
+      # An index that is being built is expected to lag. An indexer that has failed starts again every few seconds.
+      - alert: RondelSearchBehind
+        expr: |
+          max by (job, instance) (rondel_search_lag_seconds > 10 unless rondel_search_unverified_cells > 0)
+            or max by (job, instance) (max_over_time(rondel_search_stopped_indexes[3m]) > 0)
+            unless on (job, instance) rondel_disk_full == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Searches use other replicas, and wait or fail if too few have a current index.
+          description: "A search index on {{ $labels.instance }} lags by over 10 seconds, or has stopped."
+          runbook: docs/operating/monitoring.md#a-search-index-is-behind
+
+      - alert: RondelHooksFail
+        expr: sum by (job) (increase(rondel_script_hook_calls_total{outcome="failed"}[3m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A failed pre-commit hook refuses its write, and a failed post-commit hook is not repeated.
+          description: "{{ $value | humanize }} calls of hooks in {{ $labels.job }} failed within 3 minutes."
+          runbook: docs/operating/monitoring.md#hooks-fail-or-are-behind
+
+      - alert: RondelHooksBehind
+        expr: rondel_script_hook_backlog_writes >= 128
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Post-commit hooks run late, and writers may have to wait for them.
+          description: "{{ $value }} writes on {{ $labels.instance }} wait for their post-commit hooks."
+          runbook: docs/operating/monitoring.md#hooks-fail-or-are-behind
+
+      - alert: RondelJobsFail
+        expr: |
+          sum by (job) (rate(rondel_mapreduce_jobs_total{outcome=~"failed|timeout|refused"}[5m]))
+            / sum by (job) (rate(rondel_mapreduce_jobs_total{outcome!="cancelled"}[5m])) > 0.1
+            unless on (job) ALERTS{alertname="RondelCapabilityUnavailable", capability="mapreduce", alertstate="firing"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: MapReduce jobs fail.
+          description: "{{ $value | humanizePercentage }} of the jobs in {{ $labels.job }} fail, time out or are refused."
+          runbook: docs/operating/monitoring.md#jobs-fail
 
   - name: rondel-transfers
     rules:

@@ -114,5 +114,5 @@ fn state_timelines_take_their_colours_from_value_mappings() {
         dashboard["panels"].as_array().unwrap().iter().filter(|panel| panel["type"] == "state-timeline");
     let modes: Vec<_> =
         timelines.map(|panel| panel["fieldConfig"]["defaults"]["color"]["mode"].clone()).collect();
-    assert_eq!(modes, ["fixed", "fixed"]);
+    assert_eq!(modes, ["fixed", "fixed", "fixed"]);
 }

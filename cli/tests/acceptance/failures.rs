@@ -149,7 +149,7 @@ fn what_befalls_a_cluster_is_named_once_and_goes_by_its_remedy() {
     dev.steer("kill", "node2").ok();
     dev.steer("kill", "node3").ok();
     let words = ["2 of the 3 voters", "start the nodes that are down"];
-    ward.suffers("majority-down", "node1", &words, &["RondelMajorityDown"]);
+    ward.suffers("majority-down", "node1", &words, &["RondelMajorityDown", "RondelCapabilityUnavailable"]);
     dev.steer("kill", "node1").ok();
     finds(&["--dir", dev.dir().to_str().unwrap()], "no-node-answers", &["start the nodes", "--admin"]);
     ward.alerts(&["RondelNoNodeServes"]);
