@@ -17,7 +17,9 @@ fn impatient_rules() -> String {
     let waits = ["1m", "2m", "5m", "10m", "30m", "1h", "2h"].map(|wait| format!("        for: {wait}\n"));
     let waits = waits.iter().map(|wait| (&**wait, "        for: 2s\n"));
     let link_lag = ("(rondel_core_link_lag_seconds) > 60", "(rondel_core_link_lag_seconds) > 15");
-    windows.into_iter().chain(waits).chain([link_lag]).fold(RULES.to_owned(), shorter)
+    // The test machine's own disk may have less than a tenth free. `rondel doctor` warns at this share.
+    let disk = ("rondel_disk_size_bytes < 0.1", "rondel_disk_size_bytes < 0.03");
+    windows.into_iter().chain(waits).chain([link_lag, disk]).fold(RULES.to_owned(), shorter)
 }
 
 /// A Prometheus with the shortened rules that scrapes each cluster as one job.
@@ -72,8 +74,19 @@ impl Prometheus {
         Self::of_cluster(dev).iter().for_each(|prometheus| prometheus.fires("rondel", alerts));
     }
 
+    /// Evaluates an expression, and returns the value of each series.
+    #[track_caller]
+    pub(crate) fn query(&self, expression: &str) -> Vec<f64> {
+        let encoded = expression.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+        let answer = json(&Http::connect(&self.at).get(&format!("/api/v1/query?query={encoded}")).text());
+        assert_eq!(answer["status"], "success", "{expression}: {answer}");
+
+        let series = answer["data"]["result"].as_array().unwrap();
+        series.iter().map(|series| series["value"][1].as_str().unwrap().parse().unwrap()).collect()
+    }
+
     /// Those that fire for a cluster.
-    fn firing(&self, job: &str) -> BTreeSet<String> {
+    pub(crate) fn firing(&self, job: &str) -> BTreeSet<String> {
         let told = json(&Http::connect(&self.at).get("/api/v1/alerts").text());
         let alerts = told["data"]["alerts"].as_array().unwrap();
         let is_of_job = |labels: &serde_json::Value| labels["job"] == job;
