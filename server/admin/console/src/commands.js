@@ -30,7 +30,7 @@ export function commandList(suggestions) {
 
 /** @param {Suggestion[]} suggestions */
 export function commandPanel(suggestions) {
-  return panel(["Commands", "The console is read-only. Make changes in a terminal."], commandList(suggestions));
+  return panel(["Commands", "the console itself changes nothing"], commandList(suggestions));
 }
 
 /**

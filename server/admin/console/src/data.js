@@ -17,6 +17,8 @@ import { heading, link, loaded, panel, table, text } from "./widgets.js";
 /** @import { Address } from "./data-address.js" */
 /** @import { Visit } from "./visit.js" */
 
+/** A longer listing has several columns. */
+const COLUMN_NAMES_MAX = 20;
 const PROPERTY = placeholder("NAME=VALUE");
 
 /** @param {Visit} visit */
@@ -84,12 +86,12 @@ function bucketsPage(visit, type) {
 
   return [
     heading(text(type), {
-      about: ["Bucket type", kind && ` of ${kindName(kind)}`],
+      about: "Bucket type",
       trail: dataTrail({ type }),
       canRefresh: true,
     }),
     panel("Go to a bucket or key", form(dataHref({ type }), lookupFields())),
-    panel("Buckets", listing),
+    panel(["Buckets", kind && `of ${kindName(kind)}`], listing),
     type !== "default" &&
       commandPanel([
         ["Show its properties", commandLine("rondel bucket-type status", [type])],
@@ -117,16 +119,8 @@ function keysPage(visit, type, bucket) {
   ]);
   const forms = h(
     "div.columns",
-    form(
-      dataHref(address),
-      textField("Keys that start with", "prefix", prefix?.text, { isWide: true }),
-      submitButton("Filter"),
-    ),
-    form(
-      dataHref(address),
-      textField("Exact key", "key", "", { isWide: true, isRequired: true }),
-      submitButton("Look up"),
-    ),
+    form(dataHref(address), textField("Keys that start with", "prefix", prefix?.text), submitButton("Filter")),
+    form(dataHref(address), textField("Exact key", "key", "", { isRequired: true }), submitButton("Look up")),
   );
 
   const flags = { type: type !== "default" && type };
@@ -166,7 +160,7 @@ function kindOf(visit, type) {
 function nameList(listed, addressOf) {
   const names = listed.map(({ base64 }) => nameFromBase64(base64));
   return h(
-    "ul.names",
+    names.length > COLUMN_NAMES_MAX ? "ul.names.many" : "ul.names",
     names.map(name => h("li", link(dataHref(addressOf(name)), text(name.text)))),
   );
 }

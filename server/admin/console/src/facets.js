@@ -76,18 +76,12 @@ function rangeCounts({ field, counts, start, end, before, after }) {
 }
 
 /**
- * Returns the filter for the documents in which a field has a value.
+ * Returns the filter for the documents in which a field has exactly this value. A phrase would also match longer ones.
  * @param {string} field
  * @param {string} value
  */
 function valueFilter(field, value) {
-  const name = escapeTerm(field);
-  const quoted = `"${value.replace(/["\\]/g, "\\$&")}"`;
-  // A facet's value may be a number, boolean or time, which only a term matches.
-  if (/^(-?\d+(\.\d+)?(e[+-]?\d+)?|true|false|\d{4}-\d\d-\d\dT[\d:.]+Z)$/i.test(value)) return `${name}:${quoted}`;
-
-  // A phrase would also match longer strings, such as "New York" for "York". A range compares whole strings.
-  return `${name}:[${quoted} TO ${quoted}]`;
+  return `${escapeTerm(field)}:="${value.replace(/["\\]/g, "\\$&")}"`;
 }
 
 /** @param {string} term */

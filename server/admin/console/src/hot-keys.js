@@ -29,7 +29,7 @@ export function hotKeysPage(visit) {
       const partitionRows = partitions
         .slice(0, PARTITIONS_SHOWN_MAX)
         .map(each => [partitionLink(each.partition), text(each.owners.join(", ")), ...trafficCells(each, total)]);
-      const idle = h("p.quiet", "The cluster has had too few requests to tell.");
+      const idle = h("p.quiet", "No key is busy enough to show in the sample.");
 
       return [
         missingNodes(missing),

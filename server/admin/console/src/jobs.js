@@ -69,7 +69,7 @@ function hookTable({ hooks, missing }) {
     const removal = bucket
       ? commandLine("rondel bucket set", [bucket, cleared], { type: type !== "default" && type })
       : commandLine("rondel bucket-type update", [type, cleared]);
-    return [place(type, bucket), text(property), h("code", text(name)), command(removal)];
+    return [place(type, bucket), text(property), hookName(name), command(removal)];
   });
   const columns = ["Bucket", "Stage", "Hook", "Remove the hooks of this stage"];
   return [
@@ -91,12 +91,20 @@ function failureEntry(visit, type, bucket) {
       data.failures.map(({ message, key, hook, node }) => [
         state("bad", text(message)),
         text(key),
-        h("code", text(hook)),
+        hookName(hook),
         h("span.nowrap", text(node)),
       ]),
     ),
   );
   return h("li", h("h3", place(type, bucket)), failures);
+}
+
+/**
+ * Shortens the hash in a script's name. The tooltip has all of it.
+ * @param {string} name
+ */
+function hookName(name) {
+  return h("code", { title: name }, text(name.replace(/(@[0-9a-f]{8})[0-9a-f]+$/, "$1…")));
 }
 
 /**

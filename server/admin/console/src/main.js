@@ -157,7 +157,7 @@ function drawNotice() {
   ]);
 }
 
-/** The title starts with the sign of a problem, so that a tab in the background shows it. */
+/** The title starts with the sign of a problem, so that it shows in the window's title bar too. */
 function drawTitle() {
   const problem = document.querySelector("#notice .sign, #headline .sign:not(.good)")?.textContent;
   const names = [main.querySelector("h1")?.textContent, identity.load("v1/status").data?.cluster.name, "Rondel"];

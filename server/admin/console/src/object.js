@@ -149,7 +149,7 @@ function replicaPanel({ partition, copies, siblings, value }) {
       link(href("nodes", { node: replica.node }), text(replica.node)),
       replica.is_owner ? "owner" : "fallback",
       replica.state === "absent" && !exists ? h("span.quiet", "has no copy") : state(level, words),
-      replica.bytes == null ? "–" : size(replica.bytes),
+      replica.bytes != null && size(replica.bytes),
     ];
   });
 

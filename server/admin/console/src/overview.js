@@ -71,7 +71,7 @@ function figures(status) {
     {
       label: "Stored, with replicas",
       value: size(sum(reports(status).map(node => node.store.file_bytes))),
-      note: freeBytes.length > 0 ? `${size(Math.min(...freeBytes))} free on the fullest disk` : "",
+      note: freeBytes.length > 0 ? `${size(Math.min(...freeBytes))} free on fullest disk` : "",
     },
   ]);
 }
@@ -111,8 +111,8 @@ function requestTable(status) {
 /** @param {Status} status */
 function nodeTable(status) {
   const marks = new Marks(status);
-  const troubledFirst = status.members.toSorted((a, b) => Number(a.state === "up") - Number(b.state === "up"));
-  const rows = troubledFirst.slice(0, NODES_SHOWN_MAX).map(member => {
+  const downFirst = status.members.toSorted((a, b) => Number(b.state === "down") - Number(a.state === "down"));
+  const rows = downFirst.slice(0, NODES_SHOWN_MAX).map(member => {
     const report = reports(status).find(({ name }) => name === member.name);
     const vitals = report?.vitals;
     return [

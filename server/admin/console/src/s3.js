@@ -39,11 +39,7 @@ function bucketsPage(visit) {
       panel("Buckets", rows.length > 0 ? table(["Bucket", "Created"], rows) : emptyState("You have no buckets.")),
       panel(
         "Go to a bucket",
-        form(
-          href("s3"),
-          textField("Bucket", "bucket", "", { isRequired: true, hint: "one that you have a grant on" }),
-          submitButton("Open"),
-        ),
+        form(href("s3"), textField("Bucket", "bucket", "", { isRequired: true }), submitButton("Open")),
       ),
       commandPanel([
         ["Create an access key", commandLine("rondel security add-key", [placeholder("USER")])],
@@ -66,12 +62,7 @@ function folderPage(visit, bucket, prefix) {
 
   const listing = loaded(resource, ({ folders, objects, next }) => {
     const rows = [
-      ...folders.map(each => [
-        link(href("s3", { bucket, prefix: each }), text(each.slice(folder.length))),
-        h("span.quiet", "Folder"),
-        "",
-        "",
-      ]),
+      ...folders.map(each => [link(href("s3", { bucket, prefix: each }), text(each.slice(folder.length))), "", "", ""]),
       ...objects.map(({ key, bytes, modified_ms: modifiedMs, etag }) => [
         link(href("s3", { bucket, key }), text(key.slice(folder.length) || key)),
         timestamp(modifiedMs),

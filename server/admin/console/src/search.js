@@ -34,6 +34,8 @@ const CHARS_MAX = 300;
 const DEPTH_MAX = 10_000;
 /** The ranges of the ring that a node builds or checks one by one. */
 const CELLS = 65_536;
+/** The parameters whose values are lists of field names, separated by commas. */
+const FIELD_LISTS = ["facet", "stats"];
 const OPTIONS = /** @type {const} */ ([
   ["Facets", "facet", "city, tags"],
   ["Range facet", "facet_range", "born,1970,2000,10"],
@@ -102,16 +104,32 @@ function requestOf(params) {
  */
 function searchForm(params, indexes) {
   const options = [
-    OPTIONS.map(([label, name, hint]) => textField(label, name, params.getAll(name).join(", "), { hint })),
+    OPTIONS.map(([label, name, hint]) =>
+      textField(
+        label,
+        name,
+        params
+          .getAll(name)
+          .slice(0, FIELD_LISTS.includes(name) ? undefined : 1)
+          .join(", "),
+        { hint },
+      ),
+    ),
     selectField("If the index is behind", "stale", params.get("stale"), [
       ["", "Wait"],
       ["true", "Accept stale results"],
     ]),
   ];
+  // The form has no field for filters, and one field for the first range facet and query facet.
+  const kept = {
+    filter: params.getAll("filter"),
+    facet_range: params.getAll("facet_range").slice(1),
+    facet_query: params.getAll("facet_query").slice(1),
+  };
   const hasOptions = ["facet_query", "sort", "query_fields", "stale"].some(name => params.has(name));
 
   return form(
-    href("search", { filter: params.getAll("filter") }),
+    href("search", kept),
     selectField(
       "Index",
       "index",
@@ -231,7 +249,7 @@ function indexPanel({ name, schema, attached, nodes }, missing) {
     ["Index", text(name)],
     facts([
       ["Schema", text(schema)],
-      ["Indexes", sources.length > 0 ? h("ul.chips", sources) : "no bucket yet"],
+      ["Covers", sources.length > 0 ? h("ul.chips", sources) : "no bucket yet"],
     ]),
     rows.length > 0 && table(["Node", "State", "#Documents", "#Size", "#Queued", "#Lag"], rows),
     missingNodes(missing),

@@ -25,6 +25,8 @@ import { queryString } from "./url.js";
 export const LIVE_MS = 2000;
 /** The pause between two requests for settings and slow figures. */
 export const SLOW_MS = 15_000;
+/** The longest pause after a temporary failure, also for a resource that is otherwise read once. */
+const RETRY_MS = 5000;
 const RESPONSE_TIMEOUT_MS = 30_000;
 
 export class Visit {
@@ -87,7 +89,8 @@ export class Visit {
       // Repeating a refused request would prompt for a password again and again, and fill the audit log.
       if (!entry.isShown || entry.isRunning || status === 401 || status === 403) continue;
 
-      const pauseMs = status === 0 ? LIVE_MS : entry.everyMs;
+      const isTemporary = status === 0 || status === 503;
+      const pauseMs = isTemporary ? Math.min(entry.everyMs, RETRY_MS) : entry.everyMs;
       if (performance.now() - entry.finishedAt >= pauseMs) void this.#request(url, entry);
     }
   }

@@ -218,7 +218,7 @@ function failureMessage({ status, message, advice }) {
   const remedy = status === 401 ? "reload the page to log in" : advice;
   return h(
     `div.banner.failure.${level}`,
-    { role: "alert" },
+    { role: "alert", "data-status": status },
     h("p", sign(level), prose(sentence(message))),
     remedy && h("p", prose(sentence(remedy))),
   );

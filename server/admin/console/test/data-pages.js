@@ -1,0 +1,161 @@
+// The data browser and the S3 browser.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { commandFor, follow, navigating, open, shows, withPage } from "./browser.js";
+import { rondel, shell } from "./cluster.js";
+import { AWKWARD_KEYS, BIG_ID, MANY_KEYS, MARKUP } from "./fixtures.js";
+
+describe("the data browser", () => {
+  it(
+    "leads from types to a value, and shows markup as text",
+    withPage(async page => {
+      await open(page, "#/data");
+
+      for (const name of ["default", MARKUP, MARKUP]) await follow(page, name);
+
+      assert.equal(await page.innerText("h1"), MARKUP);
+      assert.equal(await page.innerText("pre"), MARKUP);
+      await shows(page, ".chip", `note: ${MARKUP}`);
+    }),
+  );
+
+  it(
+    "pages through keys by keyboard, with reload, back and a prefix",
+    withPage(async page => {
+      const keys = () => page.locator(".names li").allInnerTexts();
+      await open(page, "#/data?type=default&bucket=many");
+      assert.deepEqual(await keys(), MANY_KEYS.slice(0, 100));
+
+      await page.focus("#page-Next");
+      await navigating(page, () => page.keyboard.press("Enter"));
+      await navigating(page, () => page.keyboard.press("Enter"));
+      assert.deepEqual(await keys(), MANY_KEYS.slice(200));
+      assert.equal(await page.locator("#page-Next").count(), 0);
+
+      await follow(page, "Previous");
+      await navigating(page, () => page.reload());
+      assert.deepEqual(await keys(), MANY_KEYS.slice(100, 200));
+      await navigating(page, () => page.goBack());
+      assert.deepEqual(await keys(), MANY_KEYS.slice(200));
+
+      await page.fill("[name=prefix]", "key-01");
+      await navigating(page, () => page.keyboard.press("Enter"));
+      assert.deepEqual(await keys(), MANY_KEYS.slice(10, 20));
+    }),
+  );
+
+  it(
+    "opens awkward keys, and shows commands that a shell runs on exactly those keys",
+    withPage(async page => {
+      for (const shown of AWKWARD_KEYS.keys()) {
+        await open(page, "#/data?type=default&bucket=awkward");
+        await follow(page, shown);
+
+        assert.equal(await page.innerText("pre"), `value of ${shown}`);
+        assert.equal((await shell(await commandFor(page, "Read it"))).trimEnd(), `value of ${shown}`);
+      }
+    }),
+  );
+
+  it(
+    "shows a change after Refresh",
+    withPage(async page => {
+      const refresh = () => navigating(page, () => page.click("#refresh"));
+      await open(page, "#/data?bucket=-scratch&key=-k");
+      await shows(page, "main", "does not exist");
+
+      await shell((await commandFor(page, "Set it")).replace("VALUE", "fresh"));
+      await refresh();
+      assert.equal(await page.innerText("pre"), "fresh");
+
+      await shell(await commandFor(page, "Delete it"));
+      await refresh();
+      await shows(page, "main", /was deleted|does not exist/);
+    }),
+  );
+
+  it(
+    "shows siblings, replicas, and JSON with all its digits",
+    withPage(async page => {
+      await open(page, "#/data?bucket=carts&key=ann");
+      assert.deepEqual((await page.locator("#siblings pre").allInnerTexts()).sort(), ["milk", "tea"]);
+      assert.equal(await page.locator("[data-key=Replicas] tbody tr").count(), 3);
+
+      await open(page, "#/data?bucket=people&key=big");
+      await shows(page, "pre", `"id": ${BIG_ID},`);
+
+      await open(page, "#/data?type=strong&bucket=names&key=ada");
+      assert.equal(await page.innerText("pre"), "user 17");
+      assert.equal(await page.locator("[data-key=Replicas] tbody tr").count(), 3);
+    }),
+  );
+
+  it(
+    "shows CRDTs, and the commands that change them",
+    withPage(async page => {
+      await open(page, "#/data?type=counters&bucket=visits&key=home");
+      assert.equal(await page.innerText("#crdt"), BIG_ID);
+
+      await open(page, "#/data?type=maps&bucket=profiles&key=ann");
+      await shows(page, "#crdt dd dd", MARKUP);
+
+      await open(page, "#/data?type=sets&bucket=tags&key=ann");
+      assert.deepEqual(await page.locator("#crdt li").allInnerTexts(), [MARKUP, "tea"]);
+      await shell((await commandFor(page, "Remove from it")).replace("ELEMENT", "tea"));
+      assert.equal(await rondel("dt", "set", "get", "tags", "ann"), `${MARKUP}\n`);
+
+      await shell(await commandFor(page, "Delete it"));
+      await navigating(page, () => page.click("#refresh"));
+      assert.equal(await page.locator("#crdt li").count(), 0);
+    }),
+  );
+
+  it(
+    "lets a user who may only read one bucket reach its keys",
+    withPage(
+      async page => {
+        await open(page, "#/");
+        await shows(page, ".failure", "rondel.view");
+
+        await follow(page, "Buckets");
+        await follow(page, "default");
+        await shows(page, ".failure", "riak_kv.list_buckets");
+
+        await page.fill("[name=bucket]", "carts");
+        await navigating(page, () => page.keyboard.press("Enter"));
+        await shows(page, ".failure", "riak_kv.list_keys");
+
+        await page.fill("[name=key]", "ann");
+        await navigating(page, () => page.keyboard.press("Enter"));
+        assert.equal(await page.locator("#siblings pre").count(), 2);
+        assert.equal(await page.locator("[data-key=Replicas]").count(), 0);
+
+        await open(page, "#/data?bucket=people&key=big");
+        await shows(page, ".failure", "riak_kv.get");
+        await open(page, "#/users");
+        await shows(page, ".failure", "rondel.administer");
+      },
+      { user: "ann" },
+    ),
+  );
+});
+
+describe("the S3 browser", () => {
+  it(
+    "leads through folders to the versions of a key",
+    withPage(async page => {
+      await open(page, "#/s3");
+
+      for (const name of ["photos", "2026/", "cat.jpg"]) await follow(page, name);
+      const versions = await page.locator("#versions > li").allInnerTexts();
+      assert.equal(versions.length, 2);
+      assert.match(versions[0] ?? "", /latest.*10 B/s);
+      assert.equal(await commandFor(page, "Delete it"), "aws s3 rm s3://photos/2026/cat.jpg");
+
+      for (const name of ["photos", `${MARKUP}/`, MARKUP]) await follow(page, name);
+      const echoed = await shell((await commandFor(page, "Delete it")).replace("aws s3 rm", "printf %s"));
+      assert.equal(echoed, `s3://photos/${MARKUP}/${MARKUP}`);
+    }),
+  );
+});

@@ -1,0 +1,9 @@
+// The suites share one cluster and one browser, so they run in one process. The last one kills nodes.
+
+import "./frame.js";
+import "./cluster-pages.js";
+import "./data-pages.js";
+import "./search-page.js";
+import "./administration-pages.js";
+import "./every-page.js";
+import "./failures.js";
