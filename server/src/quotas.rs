@@ -405,4 +405,13 @@ mod tests {
         assert!(full(2, 100).contains("100 of 100 bytes"), "{}", full(2, 100));
         assert!(full(3, 7).contains("3 of 3 objects"), "{}", full(3, 7));
     }
+
+    #[test]
+    fn the_used_share_is_that_of_the_fuller_limit_and_ignores_a_limit_of_zero() {
+        let total = Total { items: 9, bytes: 50 };
+        let share = |bytes, objects| used_share(Quota { bytes, objects, ..Quota::default() }, total);
+
+        let shares = [share(Some(100), Some(10)), share(Some(100), Some(0)), share(None, None)];
+        assert_eq!(shares, [0.9, 0.5, 0.0]);
+    }
 }

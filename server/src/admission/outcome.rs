@@ -29,7 +29,7 @@ impl Outcome {
         match status.as_u16() {
             ..400 | 404 => Self::Ok,
             401 | 403 | 429 => Self::Refused,
-            400..500 | 501 => Self::ClientError,
+            400..=499 | 501 => Self::ClientError,
             _ => Self::Failed,
         }
     }
