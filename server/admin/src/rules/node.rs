@@ -50,7 +50,7 @@ pub(super) fn findings(
         found.push(Finding::new(
             (Warning, VOTES_UNCONFIRMED),
             format!("{name} does not vote, since its data directory was rolled back"),
-            "It may have forgotten votes. It serves data, and counts as a voter that is down until all voters, or a majority \
+            "It may have forgotten votes. It is ready, but counts as a voter that is down until all voters, or a majority \
              without it, are up.",
             "start the voters that are down; if they are permanently lost: `rondel cluster recover --unsafe`",
         ));
