@@ -112,7 +112,7 @@ fn a_misspelt_bucket_or_field_gets_a_warning(dev: &Dev) {
         |bucket, field| run(dev, &["mapreduce", bucket, "--field", field, "--reduce", "reduce_count_inputs"]);
     assert_eq!(count("orders", "total").ok().trim(), ORDERS.to_string());
     assert!(count("ordrs", "total").err.contains("the bucket `ordrs` does not exist"));
-    assert!(count("orders", "totl").err.contains(r#"no object has the field "totl""#));
+    assert!(count("orders", "totl").err.contains(r#"no object has a value in the field "totl""#));
 }
 
 fn a_hook_that_can_not_run_is_refused(dev: &Dev) {
