@@ -54,6 +54,7 @@ function describeField(name, value) {
   const words = name.replace(/_ms$/, "").replaceAll("_", " ");
   const label = text(words.charAt(0).toUpperCase() + words.slice(1));
 
+  if (typeof value === "boolean") return [label, value ? "yes" : "no"];
   if (typeof value !== "number") return [label, value !== null && jsonTree(value)];
   if (name.endsWith("_ms")) return [label, value > TIMESTAMP_MS_MIN ? timestamp(value) : duration(value)];
   return [label, name.endsWith("bytes") ? size(value) : figure(value)];

@@ -145,7 +145,7 @@ function timeOf({ untilMs, everyMs, values }, index) {
  * @param {boolean} isBytes
  */
 function axisTop(peak, isBytes) {
-  if (peak <= 0) return isBytes ? 1024 : 2;
+  if (peak === 0 || peak === 1) return 2;
   if (isBytes) return 2 ** Math.ceil(Math.log2(peak));
 
   const magnitude = 10 ** Math.floor(Math.log10(peak));

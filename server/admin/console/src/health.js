@@ -29,7 +29,13 @@ export function healthBanner(status) {
   const { level, words } = headline(status);
   const capabilities = status.capabilities ?? [];
   const chips = capabilities.map(each =>
-    h("li.chip", state(LEVELS[each.state] ?? "warn", [text(nameOf(each)), `: ${each.state}`])),
+    h(
+      "li.chip",
+      state(LEVELS[each.state] ?? "warn", [
+        text(nameOf(each)),
+        h(each.state === "available" ? "span.unseen" : "span", `: ${each.state}`),
+      ]),
+    ),
   );
 
   const reasons = [...new Set(capabilities.flatMap(({ reason }) => reason ?? []))].map(reason => {

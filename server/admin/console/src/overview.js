@@ -2,7 +2,7 @@
 
 import { combineRates, loadHistories, loadStatus, Marks, reports } from "./cluster.js";
 import { h } from "./dom.js";
-import { count, figure, latency, size, sum } from "./format.js";
+import { count, enumeration, figure, latency, size, sum } from "./format.js";
 import { findingList, healthBanner } from "./health.js";
 import { loadCharts } from "./load-charts.js";
 import { memberState } from "./nodes.js";
@@ -25,11 +25,16 @@ export function overviewPage(visit) {
     heading("Overview", { about }),
     loaded(resource, status => {
       const findings = status.findings ?? [];
+      const histories = loadHistories(visit);
+      const uncharted = status.members
+        .filter(({ name, state }) => state === "down" && !histories.has(name))
+        .map(({ name }) => name);
       return [
         healthBanner(status),
         findings.length > 0 && panel(["Findings", "as in rondel doctor"], findingList(findings, status.members)),
         figures(status),
-        loadCharts([...loadHistories(visit).values()]),
+        loadCharts([...histories.values()]),
+        uncharted.length > 0 && h("p.quiet", "The charts lack the history of ", text(enumeration(uncharted)), "."),
         h("div.columns", { "data-key": "tables" }, requestTable(status), nodeTable(status)),
         findings.length === 0 &&
           panel(["Findings", "as in rondel doctor"], h("p", state("good", "Nothing needs attention."))),
@@ -71,7 +76,7 @@ function figures(status) {
     {
       label: "Stored, with replicas",
       value: size(sum(reports(status).map(node => node.store.file_bytes))),
-      note: freeBytes.length > 0 ? `${size(Math.min(...freeBytes))} free on fullest disk` : "",
+      note: freeBytes.length > 0 ? `least free: ${size(Math.min(...freeBytes))}` : "",
     },
   ]);
 }

@@ -8,7 +8,7 @@ import { chromium } from "playwright-core";
 import { consoleUrl } from "./cluster.js";
 import { PASSWORD } from "./fixtures.js";
 
-/** @import { BrowserContextOptions, Page } from "playwright-core" */
+/** @import { BrowserContext, BrowserContextOptions, Page } from "playwright-core" */
 
 /** Only a failing test waits this long. */
 const TIMEOUT_MS = Number(process.env.CONSOLE_TIMEOUT_MS ?? 90_000);
@@ -24,31 +24,28 @@ const FLAGS = [
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: FLAGS });
 after(() => browser.close());
 
+/** @typedef {BrowserContextOptions & { user?: string }} PageOptions The user is the administrator by default. */
+
+/** Most tests share one tab, because opening one takes longer than a test. */
+const shared = await openTab({});
+
 /**
- * Returns a test that gets a page of its own.
+ * Returns a test that uses the shared page or, with options, a new one.
  * @param {(page: Page) => Promise<void>} body
- * @param {BrowserContextOptions & { user?: string }} [options] the user is the administrator by default
+ * @param {PageOptions} [options]
  */
-export function withPage(body, { user = "root", baseURL = consoleUrl, ...options } = {}) {
+export function withPage(body, options) {
   return async () => {
-    const context = await browser.newContext({
-      baseURL,
-      httpCredentials: { username: user, password: PASSWORD },
-      ...options,
-    });
-    context.setDefaultTimeout(TIMEOUT_MS);
-    const page = await context.newPage();
-    const problems = await watch(page, baseURL);
-    if (process.env.CONSOLE_FROM_SOURCE) await serveSources(page);
+    const { page, problems } = options ? await openTab(options) : shared;
 
     try {
       await body(page);
       assert.deepEqual(problems, []);
     } catch (error) {
-      console.error(page.url(), problems, await page.innerText("body"));
+      console.error(page.url(), problems.splice(0), await page.innerText("body"));
       throw error;
     } finally {
-      await context.close();
+      await (options ? page.context().close() : reset(page));
     }
   };
 }
@@ -119,6 +116,23 @@ export function stub(page, route, respond) {
   );
 }
 
+/** @param {PageOptions} options */
+async function openTab({ user = "root", baseURL = consoleUrl, ...options }) {
+  const httpCredentials = { username: user, password: PASSWORD };
+  const context = await browser.newContext({ baseURL, httpCredentials, ...options });
+  context.setDefaultTimeout(TIMEOUT_MS);
+  if (process.env.CONSOLE_FROM_SOURCE) await serveSources(context);
+
+  const page = await context.newPage();
+  return { page, problems: await watch(page, baseURL) };
+}
+
+/** @param {Page} page */
+async function reset(page) {
+  await open(page, "#/between-tests");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+}
+
 /**
  * @param {Page} page
  * @param {string} baseUrl
@@ -145,11 +159,11 @@ async function watch(page, baseUrl) {
 
 /**
  * Answers the requests for the console's files from the working directory, under the node's own policy.
- * @param {Page} page
+ * @param {BrowserContext} context
  */
-function serveSources(page) {
+function serveSources(context) {
   const files = /\/(page\.js|page\.css|console\/[\w-]+\.js|)$/;
-  return page.route(
+  return context.route(
     url => files.test(url.pathname),
     async route => {
       const name = files.exec(new URL(route.request().url()).pathname)?.[1]?.replace("console/", "src/");

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { open, shows, withPage } from "./browser.js";
+import { navigating, open, shows, withPage } from "./browser.js";
 import { killNode } from "./cluster.js";
 
 describe("failures", () => {
@@ -35,6 +35,9 @@ describe("failures", () => {
 
       await shows(page, "#headline", /2 of 3 nodes are down\. Unavailable: .*consistent keys.*S3/);
       assert.doesNotMatch(await page.innerText("#headline"), /served|is available/);
+
+      await navigating(page, () => page.reload());
+      await shows(page, "main", "The charts lack the history of node2 and node3");
     }),
   );
 

@@ -9,11 +9,15 @@ import { consoleUrl, sparePort } from "./cluster.js";
 
 /** @import { Page } from "playwright-core" */
 
+/** For a test that replaces the page's clock or its functions. */
+const NEW_PAGE = {};
+
 describe("the frame", () => {
   it(
     "leads by keyboard from the skip link to another page, whose heading gets the focus",
     withPage(async page => {
       await open(page, "#/nodes");
+      await navigating(page, () => page.reload());
 
       await page.keyboard.press("Tab");
       assert.equal(await focusedText(page), "Skip to content");
@@ -86,7 +90,7 @@ describe("the frame", () => {
 
       assert.deepEqual(await requestsInAMinute(true), []);
       assert.deepEqual(await requestsInAMinute(false), ["/v1/links"]);
-    }),
+    }, NEW_PAGE),
   );
 
   it(
@@ -109,17 +113,14 @@ describe("the frame", () => {
 
   it(
     "copies a command",
-    withPage(
-      async page => {
-        await open(page, "#/transfers");
+    withPage(async page => {
+      await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
+      await open(page, "#/transfers");
 
-        await page.locator(".copy").first().click();
+      await page.locator(".copy").first().click();
 
-        await page.waitForFunction(async () => (await navigator.clipboard.readText()) === "rondel transfers --wait");
-        assert.equal(await page.evaluate(() => navigator.clipboard.readText()), "rondel transfers --wait");
-      },
-      { permissions: ["clipboard-read", "clipboard-write"] },
-    ),
+      assert.equal(await page.evaluate(() => navigator.clipboard.readText()), "rondel transfers --wait");
+    }),
   );
 
   it(
