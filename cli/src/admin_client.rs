@@ -67,14 +67,14 @@ pub(crate) async fn post(address: &str, path: &str, body: &impl Serialize) -> an
     from_environment()?.post(address, path, body).await.map_err(explain)
 }
 
-/// As [`AdminClient::post_with_token`].
+/// As [`AdminClient::post_with_token`], for the supervisor of `rondel dev`, which has neither TLS nor users.
 pub(crate) async fn post_json(
     address: &str,
     path: &str,
     token: &str,
     body: &impl Serialize,
 ) -> anyhow::Result<Answer> {
-    from_environment()?.post_with_token(address, path, token, body).await.map_err(explain)
+    AdminClient::default().post_with_token(address, path, token, body).await.map_err(explain)
 }
 
 fn parse_timeout(text: &OsStr) -> anyhow::Result<Duration> {

@@ -46,12 +46,9 @@ export function shell(line) {
   return run("sh", ["-c", line]);
 }
 
-/**
- * Kills a node. The supervisor of `rondel dev` takes no credentials.
- * @param {string} name
- */
+/** @param {string} name */
 export function killNode(name) {
-  return shell(`unset RONDEL_USER RONDEL_PASSWORD RONDEL_CA; rondel dev kill ${name}`);
+  return shell(`rondel dev kill ${name}`);
 }
 
 /**
