@@ -48,7 +48,7 @@ async fn report(
     let Json(backup) = backup?;
 
     node.last_backup().merge(CompletedBackup { finished_ms: cluster.env().unix_ms(), ..backup });
-    node.last_backup().exchange(cluster).await;
+    node.last_backup().exchange(cluster, usize::MAX).await;
     history(State(node)).await
 }
 
@@ -109,23 +109,23 @@ impl LastBackup {
         }
     }
 
-    /// Exchanges the record with the other members for as long as the node runs, so that a node that was down or is new
+    /// Exchanges the record with a few members for as long as the node runs, so that a node that was down or is new
     /// learns it. The pause doubles, since a starting node may not reach its peers yet.
     pub(super) async fn gossip(self, cluster: Cluster) {
         let mut pause = PAUSE_MIN;
         loop {
             self.env.sleep(pause).await;
-            self.exchange(&cluster).await;
+            self.exchange(&cluster, GOSSIP_FANOUT).await;
             pause = PAUSE_MAX.min(2 * pause);
         }
     }
 
-    async fn exchange(&self, cluster: &Cluster) {
+    async fn exchange(&self, cluster: &Cluster, members: usize) {
         let CompletedBackup { finished_ms, began_ms, incremental, rows, bytes } =
             self.get().unwrap_or_default();
         let own = ShareBackup { finished_ms, began_ms, incremental, rows, bytes };
 
-        let others = status_rpc::of_others::<CompletedBackup, _>(cluster, own).await;
+        let others = status_rpc::of_some_others::<CompletedBackup, _>(cluster, own, members).await;
         others.into_values().for_each(|other| self.merge(other));
     }
 }
@@ -151,6 +151,8 @@ fn save(path: &Path, backup: &CompletedBackup) -> io::Result<()> {
 }
 
 const FILE: &str = "last-backup.json";
+/// The members of one round. It is fixed, so that a node's idle traffic does not grow with the cluster.
+const GOSSIP_FANOUT: usize = 2;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_mins(5);
 const CLOCK_SKEW_MAX_MS: u64 = 3_600_000;

@@ -259,12 +259,30 @@ where
     M: Message<Reply = String> + Copy + Send + 'static,
     StatusVnode: Handle<M>,
 {
-    let (service, me) = (cluster.service::<StatusVnode>(), cluster.node());
+    of_some_others(cluster, ask, usize::MAX).await
+}
+
+/// As [`of_others`], for at most `count` members, from a random one on.
+pub(super) async fn of_some_others<T, M>(cluster: &Cluster, ask: M, count: usize) -> BTreeMap<NodeId, T>
+where
+    T: DeserializeOwned,
+    M: Message<Reply = String> + Copy + Send + 'static,
+    StatusVnode: Handle<M>,
+{
+    let service = cluster.service::<StatusVnode>();
     let status = cluster.status();
     let up = status.members.iter().filter(|member| member.state != MemberState::Down);
     let up: BTreeSet<NodeId> = up.map(|member| member.node).collect();
-    let places = places(cluster).into_iter().filter(|(node, _)| *node != me && up.contains(node));
-    let answers = join_all(places.map(|(node, place)| word_of(&service, node, place, ask))).await;
+
+    let mut places = Vec::from_iter(places(cluster));
+    places.retain(|(node, _)| *node != cluster.node() && up.contains(node));
+    if places.len() > count {
+        let first = cluster.env().random_u64() % places.len() as u64;
+        places.rotate_left(usize::try_from(first).unwrap_or_default());
+        places.truncate(count);
+    }
+
+    let answers = join_all(places.into_iter().map(|(node, place)| word_of(&service, node, place, ask))).await;
     let read = |(node, text): (NodeId, String)| Some((node, serde_json::from_str(&text).ok()?));
     answers.into_iter().flatten().filter_map(read).collect()
 }
