@@ -124,9 +124,13 @@ fn an_old_backup_and_a_nearly_full_disk_fire_their_alerts_until_they_are_remedie
     prometheus.fires("rondel", &[]);
 
     let Some(disk) = disk else { return };
-    let length = fs4::available_space(&disk).unwrap() - (8 << 20);
-    let filled = Command::new("fallocate").arg(format!("--length={length}")).arg(disk.join("core")).status();
-    assert!(filled.unwrap().success());
+    // The node may allocate a log segment between the measurement and the allocation, which then fails.
+    eventually("a disk with 8 MiB free", || {
+        let length = fs4::available_space(&disk).unwrap().checked_sub(8 << 20)?;
+        let mut fill = Command::new("fallocate");
+        fill.arg(format!("--length={length}")).arg(disk.join("core"));
+        fill.status().unwrap().success().then_some(())
+    });
     prometheus.fires("rondel", &["RondelDiskNearlyFull"]);
 }
 

@@ -100,7 +100,7 @@ impl Observed {
     fn sloppy_quorums(&self) -> Impairment {
         let (_, cause) = self.coverage()?;
         let reason = match self.ownerless {
-            0 => format!("{cause}, so listings and index queries fail, and reads of absent keys may"),
+            0 => format!("{cause}, so listings and index queries fail, and reads of absent keys may fail"),
             ownerless => {
                 format!("{} no owner up, so their reads and all listings fail", self.have(ownerless))
             }
