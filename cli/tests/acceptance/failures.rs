@@ -217,8 +217,9 @@ fn a_node_that_answers_late_is_named_while_clients_wait_for_it() {
             }
         });
         beside.spawn(|| {
-            while !is_over.load(Relaxed) {
-                dev.kv_at("node1", &["put", "b", "key", "for all", "--w", "all"]);
+            // Writes to one key would be refused at once after its hundredth sibling.
+            for key in (0_u64..).take_while(|_| !is_over.load(Relaxed)) {
+                dev.kv_at("node1", &["put", "b", &format!("new{key}"), "for all", "--w", "all"]);
             }
         });
         let words = ["node2 is slow", "is read last", "check its disk and its load"];

@@ -110,7 +110,12 @@ impl Listing<'_> {
     ) -> Result<Arc<Bucket>, ErrorResponse> {
         let viewer = Viewer { access: node.access()?, who: admitted.principal() };
         let user = if viewer.is_administrator() { None } else { Some(viewer.user()?) };
-        let bucket = find_bucket(store(node)?, &text(query.bucket_name()?)?).await?;
+
+        // As in S3, the request is billed even if the bucket is missing or its policy denies.
+        let name = text(query.bucket_name()?)?;
+        let target = rondel_kv::Bucket::typed(S3_TYPE, name.clone()).map_err(invalid)?;
+        admitted.authorize(&[], On::Bucket(&target))?;
+        let bucket = find_bucket(store(node)?, &name).await?;
 
         if let Some((user, id)) = user {
             let is_allowed = self.policy_allows(&bucket, viewer.who, id).unwrap_or_else(|| {
@@ -120,9 +125,6 @@ impl Listing<'_> {
                 return Err(deny(node, viewer.who, &bucket));
             }
         }
-
-        let target = rondel_kv::Bucket::typed(S3_TYPE, bucket.name.clone()).map_err(invalid)?;
-        admitted.authorize(&[], On::Bucket(&target))?;
         Ok(bucket)
     }
 
