@@ -45,7 +45,7 @@ use rondel_core::{
 };
 use rondel_s3::Store;
 use rondel_server::{
-    admission::Outcome,
+    admission::{Outcome, StreamOutcome},
     gateway::{Gateway, ListenerConfig},
     interfaces::Node,
 };
@@ -209,15 +209,20 @@ impl Service {
 
         // A health check has no route, and its 503 is an answer and not a failure.
         let route = state.route.get().map(|route| route.name);
-        if route.is_some() || !has_health_path {
+        let kind = request_kind(route, is_read);
+        let has_data = is_read && response.status().is_success();
+        if has_data && route.is_some() {
+            let outcome = StreamOutcome::default();
+            self.metrics.clients.record_at_end(&outcome, kind, latency);
+            response = response.map(|body| body.observed(outcome));
+        } else if route.is_some() || !has_health_path {
             let outcome = match state.is_rate_limited.load(Ordering::Relaxed) {
                 true => Outcome::Refused,
-                false => Outcome::of_status(response.status()),
+                false => Outcome::of_status(response.status()).given(response.status(), kind),
             };
-            self.metrics.clients.record(request_kind(route, is_read), outcome, latency);
+            self.metrics.clients.record(kind, outcome, latency);
         }
 
-        let has_data = is_read && response.status().is_success();
         response.map(|body| body.metered(&self.env, state, metrics.sent.clone(), has_data))
     }
 

@@ -6,7 +6,10 @@
 
 use super::Outcome;
 use metrics::{Counter, Histogram, Recorder, Unit, counter, describe_counter, describe_histogram, histogram};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 /// The interface through which a request has arrived. The label `api`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -117,6 +120,37 @@ impl ClientMetrics {
         metrics.requests[outcome as usize].increment(1);
         if matches!(outcome, Outcome::Ok | Outcome::ClientError) {
             metrics.latency.record(latency);
+        }
+    }
+
+    /// Records a request when its streamed response has ended. `latency` is the time until the response began.
+    pub fn record_at_end(&self, stream: &StreamOutcome, kind: RequestKind, latency: Duration) {
+        stream.0.request.get_or_init(|| (self.clone(), kind, latency));
+    }
+}
+
+/// The outcome of a response that can fail after its status was sent. The stream holds a clone, and the request is recorded
+/// when the last clone is dropped.
+#[derive(Clone, Default)]
+pub struct StreamOutcome(Arc<StreamState>);
+
+#[derive(Default)]
+struct StreamState {
+    request: OnceLock<(ClientMetrics, RequestKind, Duration)>,
+    failure: OnceLock<Outcome>,
+}
+
+impl StreamOutcome {
+    /// Notes that the stream has ended with an error.
+    pub fn fail(&self, outcome: Outcome) {
+        self.0.failure.get_or_init(|| outcome);
+    }
+}
+
+impl Drop for StreamState {
+    fn drop(&mut self) {
+        if let Some((metrics, kind, latency)) = self.request.get() {
+            metrics.record(*kind, self.failure.get().copied().unwrap_or(Outcome::Ok), *latency);
         }
     }
 }

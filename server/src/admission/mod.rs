@@ -16,7 +16,7 @@ mod metrics;
 mod outcome;
 mod read_window;
 
-pub use client_metrics::{Api, ClientMetrics, RequestKind};
+pub use client_metrics::{Api, ClientMetrics, RequestKind, StreamOutcome};
 pub(crate) use client_metrics::{CLIENT_REQUESTS, CLIENT_SECONDS};
 pub use context::{Permit, RequestContext};
 pub use memory::{BodyBuffer, RequestMemory};

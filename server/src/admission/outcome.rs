@@ -2,6 +2,7 @@
 //!
 //! All listeners classify their responses here, so that one fault has the same outcome in every API.
 
+use super::RequestKind;
 use axum::http::StatusCode;
 use rondel_mapreduce::is_hook_failure;
 use rondel_proto::riak::{ErrorCode, RiakError};
@@ -10,7 +11,7 @@ use rondel_proto::riak::{ErrorCode, RiakError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The request has succeeded, or has found nothing. Protocol Buffers report an absent key as a success.
+    /// The request has succeeded, or a read has found nothing. Protocol Buffers report an absent key as a success.
     Ok,
     /// The request is invalid, its condition does not hold, or a hook has rejected it on purpose.
     ClientError,
@@ -32,6 +33,13 @@ impl Outcome {
             400..=499 | 501 => Self::ClientError,
             _ => Self::Failed,
         }
+    }
+
+    /// Corrects the outcome of a response with status 404. Only a read of a key finds nothing as a matter of course:
+    /// another request has named a bucket, an index or a route that does not exist.
+    #[must_use]
+    pub fn given(self, status: StatusCode, kind: RequestKind) -> Self {
+        if status == StatusCode::NOT_FOUND && kind != RequestKind::Read { Self::ClientError } else { self }
     }
 
     /// Classifies an error by its code. Only `text` tells a broken hook from one that rejects a write.
@@ -95,6 +103,14 @@ mod tests {
         assert_eq!(of("this node does not have the pre-commit hook `a`"), Outcome::Failed);
         assert_eq!(of_hook("the value has no name"), Outcome::ClientError);
         assert_eq!(of_hook("bad name: ` refuses the write: the script has failed: "), Outcome::ClientError);
+    }
+
+    #[test]
+    fn only_a_read_that_finds_nothing_is_ok() {
+        let missing = |kind| Outcome::of_status(StatusCode::NOT_FOUND).given(StatusCode::NOT_FOUND, kind);
+
+        assert_eq!(missing(RequestKind::Read), Outcome::Ok);
+        assert_eq!([RequestKind::Write, RequestKind::Search].map(missing), [Outcome::ClientError; 2]);
     }
 
     #[test]

@@ -6,10 +6,11 @@
 use super::{
     asked::{ParsedRequest, answer, bucket},
     content, error_code,
-    refusal::{Refusal, stream_extensions},
+    refusal::{Refusal, observed, streamed},
     siblings,
 };
 use crate::{
+    admission::StreamOutcome,
     operations::{Error, Query, has_terms, is_bucket_index},
     riak_json::text,
 };
@@ -37,17 +38,16 @@ pub(super) async fn get(
         }
         first => first,
     };
-    let extensions = stream_extensions(first.as_ref());
-    let pages = stream::iter(first).chain(pages);
+    let outcome = StreamOutcome::default();
+    let pages = observed(stream::iter(first).chain(pages), &outcome);
     if !is_stream {
-        return Ok(answer("application/json", Body::from_stream(whole(form, pages))));
+        return Ok(streamed(answer("application/json", Body::from_stream(whole(form, pages))), outcome));
     }
     let boundary = siblings::boundary(asked.http.env.random_u128());
     let media_type = content::value(format!("multipart/mixed;boundary={boundary}").as_bytes());
     let mut response = Response::new(Body::from_stream(parts(form, boundary, pages)));
-    *response.extensions_mut() = extensions;
     response.headers_mut().insert(header::CONTENT_TYPE, media_type);
-    Ok(response)
+    Ok(streamed(response, outcome))
 }
 
 fn read(asked: &ParsedRequest<'_>, path: &BucketPath, pieces: &[Bytes]) -> Result<(Query, Form), Refusal> {

@@ -9,9 +9,10 @@
 use super::{
     asked::{ParsedRequest, answer, bucket, json},
     error_code, props,
-    refusal::{Refusal, stream_extensions},
+    refusal::{Refusal, observed, streamed},
 };
 use crate::{
+    admission::StreamOutcome,
     operations::{BucketProps, Buckets, Error, Keys, Parts},
     riak::default_type,
     riak_json,
@@ -106,17 +107,15 @@ async fn list(
         }
         first => first,
     };
-    let extensions = stream_extensions(first.as_ref());
-    let names = stream::iter(first).chain(names);
+    let outcome = StreamOutcome::default();
+    let names = observed(stream::iter(first).chain(names), &outcome);
     let told = names
         .map(Some)
         .chain(stream::iter([None]))
         .scan(Teller::new(field, mode, props), |teller, names| ready(teller.tell(names)));
     let told = told.filter(|chunk| ready(!matches!(chunk, Ok(chunk) if chunk.is_empty())));
 
-    let mut response = answer("application/json", Body::from_stream(told));
-    *response.extensions_mut() = extensions;
-    Ok(response)
+    Ok(streamed(answer("application/json", Body::from_stream(told)), outcome))
 }
 
 /// Encodes a listing, batch by batch.

@@ -7,9 +7,10 @@ use super::{
     asked::{ParsedRequest, answer},
     body::Upload,
     content, error_code,
-    refusal::Refusal,
+    refusal::{Refusal, observed, streamed},
     siblings,
 };
+use crate::admission::StreamOutcome;
 use crate::operations::{Error, Parts, engine};
 use axum::{
     body::Body,
@@ -59,15 +60,16 @@ pub(super) async fn serve(asked: &ParsedRequest<'_>, body: &mut Upload) -> Resul
         bytes += next.1.len();
         held.push(Ok(next));
     }
-    let results = stream::iter(held).chain(results);
+    let outcome = StreamOutcome::default();
+    let results = observed(stream::iter(held).chain(results), &outcome);
     if !is_chunked {
-        return Ok(answer(JSON, Body::from_stream(one_list(results))));
+        return Ok(streamed(answer(JSON, Body::from_stream(one_list(results))), outcome));
     }
     let boundary = siblings::boundary(asked.http.env.random_u128());
     let media_type = content::value(format!("multipart/mixed; boundary={boundary}").as_bytes());
     let mut response = Response::new(Body::from_stream(parts(boundary, results)));
     response.headers_mut().insert(header::CONTENT_TYPE, media_type);
-    Ok(response)
+    Ok(streamed(response, outcome))
 }
 
 fn results(events: Parts<Event>) -> Parts<Results> {

@@ -4,16 +4,17 @@
 
 use super::{asked::no_context, content, error_code, map_reduce, props, search};
 use crate::{
-    admission::Outcome,
+    admission::{Outcome, StreamOutcome},
     operations::{Error, Side},
     pbc::words::request_error,
     quotas::QuotaError,
 };
 use axum::{
     body::Body,
-    http::{Extensions, HeaderName, HeaderValue, StatusCode, header},
+    http::{HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use futures_util::{Stream, TryStreamExt as _};
 use rondel_access::Denied;
 use rondel_kv::{NameError, PropsError, PutError, RequestError};
 use rondel_proto::riak::{ErrorCode, QuorumName, RiakError};
@@ -92,14 +93,19 @@ impl Refusal {
     }
 }
 
-/// Returns the extensions for a streamed response whose first item is `first`. If that is an error, they hold the
-/// request's [`Outcome`], which the status 200 does not show.
-pub(super) fn stream_extensions<T>(first: Option<&Result<T, Error>>) -> Extensions {
-    let mut extensions = Extensions::new();
-    if let Some(Err(error)) = first {
-        extensions.insert(Outcome::of_code(error.code(), ""));
-    }
-    extensions
+/// Returns a stream that notes its error in `outcome`, since the status 200 of its response does not show it.
+pub(super) fn observed<T, S: Stream<Item = Result<T, Error>>>(
+    parts: S,
+    outcome: &StreamOutcome,
+) -> impl Stream<Item = Result<T, Error>> + use<T, S> {
+    let outcome = outcome.clone();
+    parts.inspect_err(move |error| outcome.fail(Outcome::of_code(error.code(), "")))
+}
+
+/// Returns a streamed response with the outcome that its stream [notes](observed).
+pub(super) fn streamed(mut response: Response, outcome: StreamOutcome) -> Response {
+    response.extensions_mut().insert(outcome);
+    response
 }
 
 impl IntoResponse for Refusal {

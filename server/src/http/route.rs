@@ -18,7 +18,7 @@ use super::{
     search::{self, SearchResource},
     stats, walk,
 };
-use crate::admission::{Outcome, RequestKind};
+use crate::admission::{Outcome, RequestKind, StreamOutcome};
 use axum::{
     http::{HeaderValue, Method, Request, StatusCode, Uri, header},
     response::{IntoResponse, Response},
@@ -54,17 +54,18 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     let outcome = match &response {
         // A batch that has run has recorded its items.
         Ok(_) if is_batch => None,
-        // A stream that begins with an error has status 200, and carries its outcome.
-        Ok(response) => response.extensions().get().copied().or(Some(Outcome::of_status(response.status()))),
+        Ok(response) => Some(Outcome::of_status(response.status())),
         Err(refusal) => Some(refusal.outcome()),
     };
-    let response = response.unwrap_or_else(Refusal::into_response);
+    let mut response = response.unwrap_or_else(Refusal::into_response);
     body.finish(http).await;
 
     let latency = http.env.now().saturating_duration_since(began);
     http.metrics.answered(operation, response.status(), latency);
-    if let Some(outcome) = outcome {
-        http.metrics.clients.record(kind, outcome, latency);
+    if let Some(stream) = response.extensions_mut().remove::<StreamOutcome>() {
+        http.metrics.clients.record_at_end(&stream, kind, latency);
+    } else if let Some(outcome) = outcome {
+        http.metrics.clients.record(kind, outcome.given(response.status(), kind), latency);
     }
     response
 }

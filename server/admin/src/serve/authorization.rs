@@ -232,7 +232,8 @@ async fn check(
 
         if let Some((kind, guard)) = kind.zip(authorizer.guard()) {
             let latency = authorizer.0.env.now().saturating_duration_since(began);
-            guard.admin_metrics().record(kind, Outcome::of_status(response.status()), latency);
+            let outcome = Outcome::of_status(response.status()).given(response.status(), kind);
+            guard.admin_metrics().record(kind, outcome, latency);
         }
         let _ = answer.send(response);
     });

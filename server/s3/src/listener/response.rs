@@ -9,7 +9,7 @@ use futures_util::{
 use hyper::body::{Body, Frame, SizeHint};
 use metrics::Counter;
 use rondel_core::env::Env;
-use rondel_server::admission::RequestMemory;
+use rondel_server::admission::{Outcome, RequestMemory, StreamOutcome};
 use rondel_spool::SpoolError;
 use std::{
     io,
@@ -44,6 +44,11 @@ impl StreamedBody {
             }
             None => Ok(Self::of(body)),
         }
+    }
+
+    /// Notes in `outcome` if the data can't be read to its end.
+    pub(super) fn observed(self, outcome: StreamOutcome) -> Self {
+        Self::new(self.pieces.inspect_err(move |_| outcome.fail(Outcome::Failed)).boxed(), self.remaining)
     }
 
     /// Paces and bills a response. With `is_revocable` it also ends when its client loses its rights.
