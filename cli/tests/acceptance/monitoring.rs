@@ -101,6 +101,23 @@ fn with_two_of_three_nodes_down_each_capability_is_reported_as_it_behaves() {
 }
 
 #[test]
+fn a_bucket_with_one_replica_is_degraded_and_its_broken_listing_counts_as_failed() {
+    let dev = Dev::start(3);
+    run(&dev, &["bucket-type", "create", "single", "n_val=1", "--activate"]).ok();
+    dev.steer("kill", "node3").ok();
+    eventually("degraded objects", || (states(&dev)[0] == "degraded").then_some(()));
+    assert!(run(&dev, &["status"]).ok().contains("n_val=1"));
+
+    let listing = http(&dev, "GET", "/types/single/buckets/b/keys?keys=stream", "");
+    assert!(listing.status == 200 && listing.text().contains("error"), "{}", listing.text());
+
+    let counted = r#"rondel_client_requests_total{api="http",operation="list",outcome="failed"} 1"#;
+    eventually("a failed listing", || {
+        Http::connect(&dev.address("node1", "admin")).get("/metrics").text().contains(counted).then_some(())
+    });
+}
+
+#[test]
 fn an_old_backup_and_a_nearly_full_disk_fire_their_alerts_until_they_are_remedied() {
     let mut dev = Dev::with(1, &["cluster.replicas=1", "store.disk_reserve_bytes=1MiB"]);
     let Some(prometheus) = Prometheus::of_cluster(&dev) else { return };

@@ -12,14 +12,20 @@ use crate::api::capabilities::{
 };
 use rondel_core::{Cluster, node::MemberState};
 use rondel_proto::id::NodeId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the health of each capability that is in use.
 pub(super) fn of(node: &NodeAdmin, cluster: &Cluster) -> Vec<Capability> {
     let mut types = node.client().map(|client| client.types()).unwrap_or_default();
     types.retain(|kind| kind.active);
     let search = node.guard().and_then(|guard| guard.search());
-    let observed = Observed::of(cluster);
+    let n_vals = || {
+        let own = node.client().map(|client| client.buckets().with_own_props()).unwrap_or_default();
+        let own = own.iter().map(|(_, props)| &**props);
+        let props = own.chain(types.iter().map(|kind| &kind.props));
+        props.filter(|props| !props.is_consistent()).map(|props| props.n_val).collect()
+    };
+    let observed = Observed::of(cluster, n_vals);
 
     let capabilities = [
         ("objects", true, observed.sloppy_quorums()),
@@ -56,6 +62,8 @@ struct Observed {
     uncovered: usize,
     /// Partitions with no owner up.
     ownerless: usize,
+    /// For each `n_val` in use, the partitions with too few of its owners up for a coverage query, if there are any.
+    uncovered_by_n_val: BTreeMap<u8, usize>,
     /// Partitions in which consistent keys have no majority.
     without_majority: usize,
     /// Whether this node has ranges that no owner can rebuild.
@@ -65,7 +73,7 @@ struct Observed {
 }
 
 impl Observed {
-    fn of(cluster: &Cluster) -> Self {
+    fn of(cluster: &Cluster, n_vals: impl FnOnce() -> BTreeSet<u8>) -> Self {
         let status = cluster.status();
         let registers = cluster.register_status();
         let mut observed = Self {
@@ -81,24 +89,33 @@ impl Observed {
         let down: BTreeSet<NodeId> = down.map(|member| member.node).collect();
         // A copy of a large ring is too costly for every status of a healthy cluster.
         if !down.is_empty() {
+            let n_vals = n_vals();
             for slots in cluster.ring().map(|ring| ring.partitions).unwrap_or_default() {
-                observed.count_partition(slots.iter().map(|slot| !down.contains(&slot.owner)));
+                let are_up = Vec::from_iter(slots.iter().map(|slot| !down.contains(&slot.owner)));
+                observed.count_partition(&are_up, &n_vals);
             }
         }
         observed
     }
 
     /// Counts a partition, given whether the owner of each of its slots is up.
-    fn count_partition(&mut self, are_up: impl ExactSizeIterator<Item = bool>) {
-        let n_val = are_up.len().min(N_VAL_DEFAULT);
-        let up = are_up.take(n_val).filter(|is_up| *is_up).count();
+    fn count_partition(&mut self, are_up: &[bool], n_vals: &BTreeSet<u8>) {
+        let up = |n_val: usize| are_up.iter().take(n_val).filter(|is_up| **is_up).count();
+        let is_uncovered = |n_val: usize| up(n_val) < n_val.min(are_up.len()).div_ceil(2);
 
-        self.uncovered += usize::from(up < n_val.div_ceil(2));
-        self.ownerless += usize::from(up == 0);
+        self.uncovered += usize::from(is_uncovered(N_VAL_DEFAULT));
+        self.ownerless += usize::from(up(N_VAL_DEFAULT) == 0);
+        for n_val in n_vals.iter().filter(|n_val| is_uncovered(usize::from(**n_val))) {
+            *self.uncovered_by_n_val.entry(*n_val).or_default() += 1;
+        }
     }
 
     fn sloppy_quorums(&self) -> Impairment {
-        let (_, cause) = self.coverage()?;
+        let (state, cause) = self.coverage()?;
+        if state == Degraded {
+            return Some((state, cause));
+        }
+
         let reason = match self.ownerless {
             0 => format!("{cause}, so listings and index queries fail, and reads of absent keys may fail"),
             ownerless => {
@@ -113,7 +130,11 @@ impl Observed {
             0 if self.has_lost_data => {
                 Some((Unavailable, "some keys are lost on all their owners".to_owned()))
             }
-            0 => None,
+            0 => self.uncovered_by_n_val.first_key_value().map(|(n_val, uncovered)| {
+                let cause =
+                    format!("{} too few owners up for buckets with n_val={n_val}", self.have(*uncovered));
+                (Degraded, format!("{cause}, so their listings, searches and jobs fail, and some reads"))
+            }),
             uncovered => Some((Unavailable, format!("{} too few owners up", self.have(uncovered)))),
         }
     }
@@ -148,7 +169,10 @@ mod tests {
     /// Returns a ring in which `+` is a slot whose owner is up, and `-` one whose owner is down.
     fn ring(partitions: &[&str]) -> Observed {
         let mut observed = Observed { partitions: partitions.len(), ..Observed::default() };
-        partitions.iter().for_each(|slots| observed.count_partition(slots.bytes().map(|slot| slot == b'+')));
+        for slots in partitions {
+            let are_up = Vec::from_iter(slots.bytes().map(|slot| slot == b'+'));
+            observed.count_partition(&are_up, &BTreeSet::from([3]));
+        }
         observed
     }
 
@@ -173,6 +197,22 @@ mod tests {
         );
         assert_eq!(state(observed.sloppy_quorums()), Degraded);
         assert!(ring(&["---"]).sloppy_quorums().unwrap().1.contains("no owner up"));
+    }
+
+    #[test]
+    fn one_owner_down_degrades_buckets_with_one_replica() {
+        let mut observed = Observed { partitions: 2, ..Observed::default() };
+        for are_up in [[false, true, true], [true, false, true]] {
+            observed.count_partition(&are_up, &BTreeSet::from([1, 2, 3]));
+        }
+
+        let (state, reason) = observed.sloppy_quorums().unwrap();
+        assert_eq!(state, Degraded);
+        assert!(
+            reason.starts_with("1 of 2 partitions has too few owners up for buckets with n_val=1"),
+            "{reason}"
+        );
+        assert_eq!(observed.coverage(), Some((Degraded, reason)));
     }
 
     #[test]
