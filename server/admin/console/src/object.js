@@ -61,14 +61,15 @@ export function kindName(kind) {
  * Returns the command that writes a key, with placeholders for the names that the address lacks.
  * @param {string | undefined} kind
  * @param {{ type: string, bucket?: Name, key?: Name }} address
+ * @param {import("./shell.js").Flags} [flags]
  * @returns {CommandLine}
  */
-export function writeCommand(kind, { type, bucket, key }) {
+export function writeCommand(kind, { type, bucket, key }, flags = {}) {
   const crdt = CRDTS.get(kind);
   const command = crdt ? `rondel dt ${kind} ${crdt.update}` : "rondel kv set";
   const operands = [...(key ? [] : [placeholder("KEY")]), placeholder(crdt?.operand ?? "VALUE")];
 
-  if (bucket) return dataCommandLine(command, { type, bucket, key }, operands);
+  if (bucket) return dataCommandLine(command, { type, bucket, key }, operands, flags);
   return commandLine(command, [placeholder("BUCKET"), ...operands], { type: type !== "default" && type });
 }
 
@@ -89,7 +90,7 @@ function siblingPanel(siblings) {
   const values = siblings.filter(({ deleted }) => !deleted).length;
   return panel(
     siblings.length > 1 ? count(siblings.length, "sibling") : "Value",
-    values === 0 && h("p", "This key was deleted. Its tombstone has not been collected yet."),
+    values === 0 && h("p", "This key was deleted, or has expired. Its tombstone has not been collected yet."),
     values > 1 && h("p", sign("warn"), "These values were written concurrently. Setting the key replaces all of them."),
     h("ol.entries", { id: "siblings" }, siblings.map(siblingEntry)),
   );
@@ -162,12 +163,13 @@ function replicaPanel({ partition, copies, siblings, value }) {
  * @param {KeyAddress} address
  * @returns {Suggestion[]}
  */
-function keyCommands({ kind }, address) {
+function keyCommands({ kind, siblings }, address) {
   const crdt = CRDTS.get(kind);
+  const contentType = siblings.find(({ deleted }) => !deleted)?.content_type;
   const part = kind === "map" ? "FIELD" : "ELEMENT";
   return [
     ["Read it", dataCommandLine(crdt ? `rondel dt ${kind} get` : "rondel kv get", address)],
-    [crdt ? "Update it" : "Set it", writeCommand(kind, address)],
+    [crdt ? "Update it" : "Set it", writeCommand(kind, address, { "content-type": contentType })],
     crdt?.canRemove && ["Remove from it", dataCommandLine(`rondel dt ${kind} remove`, address, [placeholder(part)])],
     ["Delete it", dataCommandLine("rondel kv delete", address)],
   ];

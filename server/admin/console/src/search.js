@@ -249,7 +249,7 @@ function indexPanel({ name, schema, attached, nodes }, missing) {
     ["Index", text(name)],
     facts([
       ["Schema", text(schema)],
-      ["Covers", sources.length > 0 ? h("ul.chips", sources) : "no bucket yet"],
+      ["Covers", sources.length > 0 ? h("ul.chips", sources) : "no bucket that you may see"],
     ]),
     rows.length > 0 && table(["Node", "State", "#Documents", "#Size", "#Queued", "#Lag"], rows),
     missingNodes(missing),

@@ -33,14 +33,16 @@ export function commandLine(command, operands = [], flags = {}) {
  * @param {string} command
  * @param {{ type: string, bucket: Name, key?: Name }} address
  * @param {Word[]} [operands] those after the key
+ * @param {Flags} [flags]
  */
-export function dataCommandLine(command, { type, bucket, key }, operands = []) {
+export function dataCommandLine(command, { type, bucket, key }, operands = [], flags = {}) {
   const names = key ? [bucket, key] : [bucket];
   const words = names.map(name => (isTypable(name) ? name.text : base64Of(name)));
   return commandLine(command, [...words, ...operands], {
     type: type !== "default" && type,
     "bucket-base64": !isTypable(bucket),
     "key-base64": key && !isTypable(key),
+    ...flags,
   });
 }
 

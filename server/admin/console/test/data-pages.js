@@ -68,6 +68,7 @@ describe("the data browser", () => {
       await shell((await commandFor(page, "Set it")).replace("VALUE", "fresh"));
       await refresh();
       assert.equal(await page.innerText("pre"), "fresh");
+      assert.match(await commandFor(page, "Set it"), / --content-type text\/plain /);
 
       await shell(await commandFor(page, "Delete it"));
       await refresh();

@@ -121,7 +121,7 @@ fn refused(error: GetError) -> ErrorResponse {
 impl SiblingView {
     fn new(sibling: &Sibling) -> Self {
         let content = &sibling.content;
-        let value = &content.value[..content.value.len().min(VALUE_BYTES_SHOWN)];
+        let value = beginning(&content.value);
         let pairs = |pairs: &[(Vec<u8>, Option<Vec<u8>>)]| {
             let shown = |(name, value): &(Vec<u8>, Option<Vec<u8>>)| {
                 [visible(name), visible(value.as_deref().unwrap_or_default())]
@@ -139,6 +139,17 @@ impl SiblingView {
             metadata: pairs(&content.user_metadata),
             indexes: pairs(&content.indexes),
         }
+    }
+}
+
+/// Returns the part of a value that is shown. The cut does not split a UTF-8 character.
+fn beginning(value: &[u8]) -> &[u8] {
+    let shown = &value[..value.len().min(VALUE_BYTES_SHOWN)];
+    match str::from_utf8(shown) {
+        Err(error) if error.error_len().is_none() && shown.len() < value.len() => {
+            &shown[..error.valid_up_to()]
+        }
+        _ => shown,
     }
 }
 
@@ -205,6 +216,13 @@ fn shown(copies: &[CopyAt]) -> Vec<Copy> {
 mod tests {
     use super::*;
     use rondel_proto::id::NodeId;
+
+    #[test]
+    fn a_long_value_is_cut_between_characters() {
+        let value = format!("a{}", "é".repeat(VALUE_BYTES_SHOWN));
+        assert_eq!(beginning(value.as_bytes()).len(), VALUE_BYTES_SHOWN - 1);
+        assert_eq!(beginning(b"a\xc3"), b"a\xc3");
+    }
 
     #[test]
     fn a_copy_that_differs_from_most_others_is_told() {

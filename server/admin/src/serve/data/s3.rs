@@ -174,8 +174,9 @@ impl Viewer<'_> {
 fn deny(node: &Node, who: &Principal, bucket: &Bucket) -> ErrorResponse {
     let on = format!("s3/{}", bucket.name);
     let permission = Permission::ListKeys;
-    let message =
-        format!("{who} may not list {on}: that takes `{permission}`, and no deny in the bucket's policy");
+    let message = format!(
+        "the user {who} may not list {on}: that takes `{permission}`, and no deny in the bucket's policy"
+    );
 
     if let Some(guard) = node.authorizer.guard() {
         guard.note(&Event { who, what: "s3:ListBucket", on: Some(on), result: "denied", more: None });
