@@ -187,7 +187,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Choice(&["auto", "on", "off"]),
         default: "auto",
         about: "Compression of the data files and of small values. `auto` compresses a new data directory, and \
-            leaves the format of an existing one alone. `on` converts an existing one, which earlier releases \
+            leaves the format of an existing one alone. `on` converts an existing one, which release cfab08f \
             then can't open. `off` compresses no values, and creates uncompressed directories. The `redb` \
             engine ignores it.",
     },
