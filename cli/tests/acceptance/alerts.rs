@@ -108,10 +108,17 @@ impl Prometheus {
         let as_wanted = look_for(|| {
             cause();
             seen = self.firing(job);
+            seen.retain(|alert| wanted.contains(alert) || !is_about_this_machine(alert));
             (seen == wanted).then_some(())
         });
         assert!(as_wanted.is_some(), "{job}: {seen:?} fire instead of {wanted:?}");
     }
+}
+
+/// Whether an alert rightly reports that the disk of the machine which runs the tests is nearly full.
+pub(crate) fn is_about_this_machine(alert: &str) -> bool {
+    let disk = fs4::statvfs(std::env::temp_dir()).unwrap();
+    alert == "RondelDiskNearlyFull" && disk.available_space() < disk.total_space() / 10
 }
 
 /// Single-node alerts. Cluster failures are in [`super::failures`].

@@ -1,7 +1,7 @@
 //! Monitoring of clients' requests and of the services, with real nodes and a real Prometheus.
 
 use crate::{
-    alerts::Prometheus,
+    alerts::{Prometheus, is_about_this_machine},
     harness::{Answer, Dev, Ended, Http, eventually, finds, json, look_for, rondel},
     s3_client::S3,
 };
@@ -259,6 +259,7 @@ fn fires(prometheus: &Prometheus, alerts: &[&str], ignored: &[&str], mut cause: 
         cause();
         firing = prometheus.firing("rondel");
         firing.retain(|alert| alert != "RondelRequestsSlow" && !ignored.contains(&alert.as_str()));
+        firing.retain(|alert| !is_about_this_machine(alert));
         (firing == wanted).then_some(())
     });
     assert_eq!(firing, wanted);
