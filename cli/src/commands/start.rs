@@ -51,7 +51,7 @@ pub(crate) struct Options {
     /// Listen address for HTTP clients, or none [key: listen.http]
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
-    /// Listen address for the admin API, dashboard and metrics [key: listen.admin]
+    /// Listen address for the admin API, console and metrics [key: listen.admin]
     #[arg(long, value_name = "ADDRESS")]
     admin: Option<String>,
     /// Listen address for requests between nodes [key: listen.cluster]

@@ -164,7 +164,7 @@ function queryString({ path, query = {} }: HttpRequest): string {
 function responseError(url: string, { status, headers }: FetchResponse, text: string): RondelError {
   const code = headers.get("x-rondel-error");
   if (code === null && status === 404) {
-    const remedy = "use a node's `http` listener, by default on port 8098, not its admin listener or dashboard";
+    const remedy = "use a node's `http` listener, by default on port 8098, not its admin listener or console";
     return new RondelError("http_error", `${url} is not the address of the HTTP API (status 404): ${remedy}`);
   }
   if (code === null) {

@@ -239,7 +239,7 @@ def _response_error(node: str, reply: Reply) -> RondelError:
         if reply.status == 404:
             text = (
                 "this is not the address of the HTTP API (status 404): use a node's `http` listener, by"
-                " default on port 8098, not its admin listener or dashboard"
+                " default on port 8098, not its admin listener or console"
             )
 
     return request_error(

@@ -89,7 +89,7 @@ pub const KEYS: &[Key] = &[
         name: "listen.admin",
         kind: Kind::Address,
         default: "127.0.0.1:8093",
-        about: "Listen address for the admin API, the dashboard, health checks and Prometheus (HTTP over TCP).",
+        about: "Listen address for the admin API, the console, health checks and Prometheus (HTTP over TCP).",
     },
     Key {
         name: "listen.cluster",
@@ -428,7 +428,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Count { min: 1, max: 366 * 24 * 3600 },
         default: "60",
         about: "The replication lag of this node behind a linked cluster, in seconds, above which `rondel \
-            doctor`, `rondel status` and the dashboard warn (`link-lags`).",
+            doctor`, `rondel status` and the console warn (`link-lags`).",
     },
     Key {
         name: "log.level",
