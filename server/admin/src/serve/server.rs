@@ -92,7 +92,7 @@ impl AdminServer {
     /// Starts serving on `listener` for a node whose start is reported by `phase`.
     ///
     /// Until the node is attached, only health checks and static files are served. With `security_required`, the
-    /// dashboard's page and `/v1/status` do not report the start either.
+    /// console's page and `/v1/status` do not report the start either.
     pub fn start(
         env: &Env,
         listener: Listener,

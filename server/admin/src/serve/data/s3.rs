@@ -34,7 +34,7 @@ pub(super) async fn buckets(State(node): State<Node>, Extension(admitted): Admit
     if !viewer.is_administrator() {
         let (user, id) = viewer.user()?;
         buckets
-            .retain(|bucket| bucket.owner.id == id || viewer.is_granted(user, &S3_PERMISSIONS, &bucket.name));
+            .retain(|bucket| bucket.owner.id == id || viewer.is_granted(user, S3_PERMISSIONS, &bucket.name));
     }
 
     let buckets =

@@ -1,4 +1,4 @@
-//! `GET /v1/search/query`: a search for the command line and the dashboard, with typed values and cursors.
+//! `GET /v1/search/query`: a search for the command line and the console, with typed values and cursors.
 
 use super::{Context, authorize, invalid};
 use crate::{
