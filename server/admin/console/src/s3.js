@@ -142,7 +142,7 @@ function versionEntry(bucket, key, version) {
   const flags = { bucket, key, "version-id": version.id };
   const commands = commandList([
     !version.is_delete_marker && ["Download it", commandLine("aws s3api get-object", [FILE], flags)],
-    ["Delete it for good", commandLine("aws s3api delete-object", [], flags)],
+    ["Delete it permanently", commandLine("aws s3api delete-object", [], flags)],
   ]);
 
   return h(

@@ -97,7 +97,7 @@ fn hooks_behind(node: &NodeStatus) -> Option<Finding> {
 const QUOTA_USED_RATIO_MAX: f64 = 0.9;
 /// A daily backup may be two hours late.
 const BACKUP_AGE_MAX: Duration = Duration::from_hours(26);
-/// A few failed jobs are normal while somebody develops one.
+/// A few failed jobs are normal while a user develops one.
 const JOBS_FAILED_MIN: u64 = 10;
 const JOBS_FAILED_PERCENT: u64 = 10;
 /// Half of the backlog that one bucket may have.
