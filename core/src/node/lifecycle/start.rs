@@ -1,6 +1,6 @@
 //! Node startup: opens the data directory and the store, bootstraps or joins a cluster, and starts the tasks.
 
-use super::{life::Life, rollback, schema_check, uptime};
+use super::{background::Background, life::Life, rollback, schema_check, uptime};
 use crate::{
     consensus::{DecidedFile, DecidedState, PropertySet, Record, Replica},
     dispatch::{
@@ -76,6 +76,7 @@ pub struct Builder {
     store_options: StoreOptions,
     seeds: Vec<SocketAddr>,
     phase: watch::Sender<StartPhase>,
+    pub(super) background: Vec<Background>,
 }
 
 impl std::fmt::Debug for Builder {
@@ -156,6 +157,7 @@ impl Cluster {
             store_options: StoreOptions::default(),
             seeds: Vec::new(),
             phase: watch::Sender::default(),
+            background: Vec::new(),
         }
     }
 }
@@ -247,8 +249,18 @@ impl Builder {
     /// If two services, or two messages of one service, have the same name or number. This is a bug in the application.
     #[boxed]
     pub async fn start(self) -> Result<Cluster, StartError> {
-        let Self { env, mut config, recorder, services, formers, upgrade_after, store_options, seeds, phase } =
-            self;
+        let Self {
+            env,
+            mut config,
+            recorder,
+            services,
+            formers,
+            upgrade_after,
+            store_options,
+            seeds,
+            phase,
+            background,
+        } = self;
         if services.is_empty() {
             tracing::warn!("this node has no service, so the other members consider it down");
         }
@@ -388,7 +400,10 @@ impl Builder {
         node.keep(env.spawn("gossip", node.clone().run_gossip()));
         node.keep(env.spawn("missed", missed::run(node.shared.clone())));
         node.spawn_address_tasks(location, seeds);
-        Ok(Cluster(node))
+
+        let cluster = Cluster(node);
+        background.into_iter().for_each(|work| work.spawn(&cluster));
+        Ok(cluster)
     }
 }
 
