@@ -40,7 +40,8 @@
 //! |---|---|
 //! | common imports | [`prelude`] |
 //! | tables, CRDTs and version vectors | [`table`](mod@table), [`merge`], [`causal`] |
-//! | compare-and-set, locks and leases | [`register`] |
+//! | compare-and-set | [`register`] |
+//! | locks, leader election and scheduled work | [`lease`], [`task`] |
 //! | functions that run where the data is | [`pipe`] |
 //! | indexes that each node derives from its rows | [`local`] |
 //! | services with a custom item format or key placement, and stateless services | [`vnode`](mod@vnode) |
@@ -58,11 +59,13 @@ pub mod causal;
 pub mod cause;
 mod dispatch;
 mod gc;
+mod handler;
 mod handoff;
 // Hidden modules stay public because existing programs import them. The documented modules re-export what builders
 // need.
 #[doc(hidden)]
 pub mod consensus;
+pub mod lease;
 #[doc(hidden)]
 pub mod liveness;
 pub mod local;
@@ -87,6 +90,7 @@ pub mod request;
 pub mod ring;
 pub mod staleness;
 pub mod table;
+pub mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod thread_safe;

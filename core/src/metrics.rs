@@ -102,6 +102,9 @@ pub(crate) struct Metrics {
     pub(crate) voter_unconfirmed: Gauge,
     pub(crate) settled_items: Counter,
     pub(crate) settling_items: Gauge,
+    pub(crate) task_runs: Counter,
+    pub(crate) task_failures: Counter,
+    pub(crate) tasks_exhausted: Counter,
     pub(crate) woken_keys: Counter,
     pub(crate) hints_kept: Gauge,
     pub(crate) watched_keys: Gauge,
@@ -184,6 +187,9 @@ impl Metrics {
                 voter_unconfirmed: gauge!("rondel_core_voter_unconfirmed"),
                 settled_items: counter!("rondel_core_settled_items_total"),
                 settling_items: gauge!("rondel_core_settling_items"),
+                task_runs: counter!("rondel_core_task_runs_total"),
+                task_failures: counter!("rondel_core_task_failures_total"),
+                tasks_exhausted: counter!("rondel_core_tasks_exhausted_total"),
                 woken_keys: counter!("rondel_core_woken_keys_total"),
                 hints_kept: gauge!("rondel_core_hints_kept"),
                 watched_keys: gauge!("rondel_core_watched_keys"),
@@ -392,6 +398,17 @@ fn describe() {
         Unit::Count,
         "collectable items retained because a member is down or holds an older replica"
     );
+    describe_counter!(
+        "rondel_core_task_runs_total",
+        count,
+        "attempts at durable tasks that this node has begun"
+    );
+    describe_counter!(
+        "rondel_core_task_failures_total",
+        count,
+        "attempts at tasks that ended in an error or a panic"
+    );
+    describe_counter!("rondel_core_tasks_exhausted_total", count, "tasks that have used all their attempts");
     describe_counter!("rondel_core_woken_keys_total", count, "timer updates sent by this node");
     describe_gauge!("rondel_core_hints_kept", count, "hints on this node that await delivery");
     describe_gauge!("rondel_core_watched_keys", count, "keys watched by clients of this node");

@@ -5,6 +5,7 @@
 //! * [`reindex`] builds and verifies secondary index entries.
 //! * [`timers`] sends a key an update when its timer is due.
 
+pub(crate) mod due;
 pub(crate) mod expired;
 pub(crate) mod leases;
 pub(crate) mod migrate;

@@ -8,7 +8,7 @@ mod rules;
 
 pub use rules::{
     HealMutant, LoadMutant, LossMutant, MoveMutant, Mutant, PipeMutant, RecoveryMutant, RegisterMutant,
-    RingMutant, SplitMutant, TurnMutant, UpgradeMutant, WatchMutant,
+    RingMutant, SplitMutant, TaskMutant, TurnMutant, UpgradeMutant, WatchMutant,
 };
 
 /// Whether this build has mutants. Other crates guard their own with it.
@@ -76,6 +76,7 @@ families!(
     WatchMutant,
     RecoveryMutant,
     RegisterMutant,
+    TaskMutant,
     PipeMutant,
     RingMutant,
     SplitMutant,

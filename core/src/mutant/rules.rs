@@ -281,6 +281,33 @@ pub enum SplitMutant {
     UnsyncedByPartition,
 }
 
+/// A mutation of the rules of durable tasks (docs/internals/consensus.md).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum TaskMutant {
+    /// A worker trusts its own replica that a task is due.
+    ClaimIgnoresDueTime,
+    /// A claim lasts until its worker finishes.
+    ClaimNeverExpires,
+    /// Only an attempt that returns can exhaust a task.
+    CrashesNotCounted,
+    /// A worker does not renew its claim.
+    NoRenewal,
+    /// A renewal writes the task back, although its claim is void.
+    RenewIgnoresClaim,
+    /// A finished run deletes the task, although its claim is void.
+    FinishIgnoresClaim,
+    /// The pause between attempts does not grow.
+    ConstantBackoff,
+    /// A task is deleted after its last attempt.
+    DropExhausted,
+    /// Each attempt has its own run id.
+    IdPerAttempt,
+    /// The fencing token is the number of the attempt.
+    TokenCountsAttempts,
+}
+
 /// A mutation of overload protection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]

@@ -167,10 +167,14 @@ impl Cluster {
     /// If the service was not added. This is a bug in the application, and shows on its first start.
     #[must_use]
     pub fn service<V: Vnode>(&self) -> Service<V> {
+        self.service_named(V::NAME)
+    }
+
+    pub(crate) fn service_named<V: Vnode>(&self, name: &str) -> Service<V> {
         let services = &self.0.shared.master.services;
-        let index = services.iter().position(|service| service.name == V::NAME);
+        let index = services.iter().position(|service| service.name == name);
         let Some(index) = index else {
-            panic!("service `{}` was not given to the builder: add `.service::<…>(config)`", V::NAME)
+            panic!("service `{name}` was not given to the builder: add `.service::<…>(config)`")
         };
         Service::new(self.0.shared.clone(), index)
     }
@@ -318,7 +322,8 @@ impl Cluster {
     /// Shuts the node down gracefully: stops accepting requests, finishes those in flight, syncs and closes the store,
     /// and releases the data directory.
     ///
-    /// A node that has [left](Cluster::left) first waits up to 30 s for the voters to remove it.
+    /// A node that has [left](Cluster::left) first waits up to 30 s for the voters to remove it. Running
+    /// [tasks](crate::task) get 5 s to finish, and singletons release their leases.
     pub async fn shutdown(&self) {
         if *self.0.shared.lifecycle.left.borrow() {
             let mut state = self.state();

@@ -85,8 +85,8 @@ pub trait Register: Wire {
 /// A stored value whose schema is not the register type's. See [`Register::migrate`].
 #[derive(Debug)]
 pub struct EarlierValue<'a> {
-    schema: u64,
-    bytes: &'a [u8],
+    pub(crate) schema: u64,
+    pub(crate) bytes: &'a [u8],
 }
 
 impl EarlierValue<'_> {

@@ -1,7 +1,7 @@
 //! Linearizable registers: keys that behave as if they had a single replica (docs/internals/consensus.md).
 //!
 //! The owners of a key agree on each change by Paxos, so a register offers atomic compare-and-set. It is unavailable
-//! while half or more of its replicas are. Use registers for locks, leases, unique names and leader election, and
+//! while half or more of its replicas are. Use registers for unique names and balances, [leases](crate::lease) for locks, and
 //! [tables](mod@crate::table) for data that must stay writable during a network partition.
 //!
 //! ```
@@ -79,7 +79,7 @@ pub struct Versioned<R> {
 #[doc(alias = "strong consistency")]
 pub struct Registers<R: Register> {
     cluster: Cluster,
-    service: Service<RegisterVnode<R>>,
+    pub(crate) service: Service<RegisterVnode<R>>,
     n: Option<u8>,
     timeout: Duration,
     frees_room: bool,
@@ -92,7 +92,11 @@ impl Cluster {
     /// If the type was not added, like [`Cluster::service`].
     #[must_use]
     pub fn registers<R: Register>(&self) -> Registers<R> {
-        let service = self.service();
+        self.registers_named(R::NAME)
+    }
+
+    pub(crate) fn registers_named<R: Register>(&self, name: &str) -> Registers<R> {
+        let service = self.service_named(name);
         Registers { cluster: self.clone(), service, n: None, timeout: DEADLINE_DEFAULT, frees_room: false }
     }
 

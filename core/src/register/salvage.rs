@@ -47,15 +47,17 @@ impl<R: Register> LostWrite<R> {
     }
 }
 
-/// [`Register::salvage`] with its type erased. It takes the lost row and the register's current item.
+/// [`Register::salvage`] with its type erased. It takes the service's name, the lost row and the register's current item.
 pub(crate) type SalvageFn = for<'a> fn(
     &'a Cluster,
+    &'a str,
     &'a DetachedRegister,
     Option<Item>,
 ) -> BoxFuture<'a, Result<SalvageOutcome, RegisterError>>;
 
 pub(super) fn erased<'a, R: Register>(
     cluster: &'a Cluster,
+    service: &'a str,
     row: &'a DetachedRegister,
     current: Option<Item>,
 ) -> BoxFuture<'a, Result<SalvageOutcome, RegisterError>> {
@@ -70,7 +72,7 @@ pub(super) fn erased<'a, R: Register>(
             value: lost.value,
             current: versioned(&current)?,
             is_overwritten: current.token > lost.token,
-            registers: cluster.registers().n(row.n),
+            registers: cluster.registers_named(service).n(row.n),
         };
         R::salvage(cluster, write).await
     })

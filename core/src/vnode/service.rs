@@ -149,6 +149,8 @@ pub(crate) struct ErasedService {
     pub(crate) entries: Option<(Arc<IndexFn>, u32)>,
     /// The service's timers, if it has any.
     pub(crate) wake: Option<Arc<Wake>>,
+    /// Whether the timers of these registers start tasks. Those of other registers expire values.
+    pub(crate) holds_tasks: bool,
     /// Returns whether two items are known to have the same index entries.
     pub(crate) has_same_entries: Arc<AlikeFn>,
     /// Returns what readers see of an item at a time in Unix milliseconds. Set only if parts of items expire, or items
@@ -208,6 +210,7 @@ impl ErasedService {
             family: V::family,
             entries: (V::ENTRIES != 0).then(|| (Arc::new(entries::<V>) as Arc<IndexFn>, V::ENTRIES)),
             wake: None,
+            holds_tasks: false,
             has_same_entries: Arc::new(has_same_entries::<V>),
             view: None,
             up: None,
@@ -225,6 +228,12 @@ impl ErasedService {
             self.entries = Some((Arc::new(entries::<V>), V::ENTRIES | WITH_TIMERS));
         }
         Self { wake, ..self }
+    }
+
+    /// Turns a service of registers into that of one type of task. All such types share their implementation.
+    pub(crate) fn for_tasks(self, name: &'static str) -> Self {
+        let code = service_code(name);
+        Self { name, code, wire: code, holds_tasks: true, ..self }
     }
 
     /// Replaces the vnode constructor.

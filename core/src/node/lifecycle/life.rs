@@ -36,6 +36,8 @@ pub(crate) const MEETING_STEP: Duration = Duration::from_millis(100);
 const LOOK_BACK_EVERY: Duration = Duration::from_secs(1);
 /// The retry interval of the stale replica check while no peer has answered.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// How long shutdown waits for tasks to finish and for singletons to release their leases.
+const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// The inputs of the lifecycle task. All of them are monotonic.
 #[derive(Default)]
@@ -52,6 +54,8 @@ pub(crate) struct Life {
     works: AtomicBool,
     /// Shutdown was requested.
     stops: watch::Sender<bool>,
+    /// Has a receiver for each piece of work that shutdown waits for.
+    delays: watch::Sender<()>,
     /// Shutdown is complete.
     ended: watch::Sender<bool>,
 }
@@ -94,6 +98,22 @@ impl crate::node::Cluster {
         let life = &self.0.life;
         if *life.is_removed.borrow() {
             until(&life.has_handed_over, |is_done| *is_done).await;
+        }
+    }
+
+    /// Keeps the node serving after a request to shut down, until the result is dropped or [`SHUTDOWN_DELAY_MAX`] has passed.
+    pub(crate) fn delay_shutdown(&self) -> watch::Receiver<()> {
+        self.0.life.delays.subscribe()
+    }
+
+    /// Runs `work`. Drops it and returns `None` once the node is shutting down, out of service or decommissioned.
+    pub(crate) async fn unless_stopping<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            _ = until(&self.0.life.stops, |stops| *stops) => None,
+            _ = until(&self.0.life.fault, Option::is_some) => None,
+            () = self.left() => None,
+            output = work => Some(output),
         }
     }
 }
@@ -183,6 +203,9 @@ impl Node {
         let stops = until(&node.life.stops, |stops| *stops);
         if let Either::Right(_) = select(pin!(stops), pin!(node.live())).await {
             return;
+        }
+        if !node.life.delays.is_closed() {
+            let _ = node.shared.env.timeout(SHUTDOWN_DELAY_MAX, node.life.delays.closed()).await;
         }
         node.enter(NodeState::Stopped);
         node.close().await;

@@ -194,7 +194,11 @@ impl Builder {
         self.with(register::erased::<R>)
     }
 
-    fn with(mut self, make: impl Fn() -> ErasedService) -> Self {
+    pub(crate) fn has_service(&self, name: &str) -> bool {
+        self.services.iter().any(|service| service.name == name)
+    }
+
+    pub(crate) fn with(mut self, make: impl Fn() -> ErasedService) -> Self {
         let service = make();
         if service.layouts.has_way_back() {
             self.formers.extend(make().into_former());

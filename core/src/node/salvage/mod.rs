@@ -102,7 +102,7 @@ impl Cluster {
         if !row.is_lost(shared, current.as_ref()) {
             return Ok(None);
         }
-        salvage(self, &row, current).await.map(Some).map_err(failed)
+        salvage(self, shared.master.services[service].name, &row, current).await.map(Some).map_err(failed)
     }
 }
 

@@ -86,6 +86,7 @@ impl ErasedService {
                 (Arc::new(of_former) as Arc<IndexFn>, version)
             }),
             wake: today.wake.clone(),
+            holds_tasks: false,
             has_same_entries: with!(|of, up, held, new| {
                 up(held).zip(up(new)).is_some_and(|(held, new)| (of.has_same_entries)(&held, &new))
             }),

@@ -1,0 +1,30 @@
+//! Failures of the application's asynchronous handlers: how core catches them, and when it retries.
+
+use crate::{env::Env, vnode::BoxError};
+use futures_util::FutureExt as _;
+use std::{panic::AssertUnwindSafe, time::Duration};
+
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Bounds the text of a failure, which is logged and may be stored.
+const ERROR_CHARS_MAX: usize = 1000;
+
+/// Runs a handler, and returns its error or its panic as text.
+pub(crate) async fn catch_failure<T>(
+    handler: impl Future<Output = Result<T, BoxError>>,
+) -> Result<T, String> {
+    let error = match AssertUnwindSafe(handler).catch_unwind().await {
+        Ok(Ok(output)) => return Ok(output),
+        Ok(Err(error)) => error.to_string(),
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            format!("panicked: {}", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message"))
+        }
+    };
+    Err(error.chars().take(ERROR_CHARS_MAX).collect())
+}
+
+/// Returns the pause after consecutive `failures`. It doubles from 1 s to `max`, and jitter takes off up to half.
+pub(crate) fn backoff(env: &Env, failures: u32, max: Duration) -> Duration {
+    let pause = (BACKOFF_MIN * 2_u32.saturating_pow(failures.saturating_sub(1))).min(max);
+    env.rng().between(pause / 2, pause)
+}
