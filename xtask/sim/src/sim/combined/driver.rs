@@ -7,6 +7,7 @@ use super::{
     ledger::Semantics,
     node::Node,
     site::{CheckResult, Run, Site, eventually, failed, lock},
+    tasks::Probes,
     workloads::{KEYS, PLAIN, Workload},
 };
 use crate::sim::{check::Violation, pairs::Course, plan::small};
@@ -49,6 +50,7 @@ pub(super) struct Driver {
     pub(super) backup: Option<Backup>,
     /// The number of the next node that joins.
     pub(super) next_node: u32,
+    pub(super) probes: Probes,
 }
 
 /// Performs a run, and returns its first violation, if any.
@@ -67,6 +69,7 @@ pub(in crate::sim) async fn play(
         site: Site::form(&run, scenario.shape, 0).await,
         backup: None,
         next_node: scenario.shape.nodes,
+        probes: Probes::new(sim.rng("tasks")),
     };
     let outcome = driver.play(scenario).await;
     lock(course).answers = *lock(&run.answers);
@@ -80,8 +83,10 @@ impl Driver {
             self.control.note(&format!("episode {index}: {episode:?}"));
             let context = |when| move |violation| format!("{when} episode {index}, {episode:?}: {violation}");
             self.use_healthy_cluster().await.map_err(context("before"))?;
+            self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
             Box::pin(self.perform(*episode)).await.map_err(context("in"))?;
             self.checkpoint().await.map_err(context("after"))?;
+            self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
         }
         self.audit().await.map_err(|violation| format!("at the end: {violation}"))
     }

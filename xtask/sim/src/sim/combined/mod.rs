@@ -12,6 +12,7 @@ mod ledger;
 mod mutants;
 mod node;
 mod site;
+mod tasks;
 mod workloads;
 
 pub(super) use driver::play;

@@ -1,6 +1,6 @@
 //! The services of one node, assembled as `rondel-node` does.
 
-use super::ServiceMutant;
+use super::{ServiceMutant, tasks::Probe};
 use metrics::NoopRecorder;
 use rondel_core::{Cluster, mutant::Mutants, node::Builder};
 use rondel_dt::DtVnode;
@@ -24,7 +24,7 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn add_vnodes(builder: Builder, mutants: Mutants) -> Builder {
         let builder = builder.service::<KvVnode>(VnodeConfig { mutants }).service::<DtVnode>(());
-        rondel_s3::add_services(builder.register::<ConsistentObject>())
+        rondel_s3::add_services(builder.register::<ConsistentObject>()).task::<Probe>()
     }
 
     /// Starts the services' background work. Call it once per process.

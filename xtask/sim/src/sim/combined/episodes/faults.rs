@@ -24,6 +24,7 @@ impl Driver {
         let mut members = Members { current: cluster.nodes(), next: self.next_node, n: 3 };
         let (faults, round) = members.draw_round(Duration::ZERO, &mut self.rng);
         self.next_node = members.next;
+        self.probes.expect(&faults);
         let contract = if faults.0.iter().any(is_rollback) { Contract::SLOPPY } else { contract };
         let caretaker =
             self.control.spawn("caretaker", Caretaker::new(&cluster, &faults, &round.changes).run());
