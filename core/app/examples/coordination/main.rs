@@ -10,53 +10,36 @@
 
 #![expect(clippy::print_stdout, reason = "it answers on its output")]
 
-mod election;
-mod lease;
-mod lock;
 mod names;
 #[cfg(test)]
 mod tests;
 
 use rondel_app::prelude::*;
-use rondel_core::{node::Builder, register::RegisterError};
+use rondel_core::node::Builder;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-/// The timeout of one request. It leaves time for several attempts to renew a lease.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before a request is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long the `lock` command holds its lock.
 const LOCKED_FOR: Duration = Duration::from_secs(5);
 
-/// Whether a later attempt may succeed. After `Unknown`, only an idempotent request may be repeated.
-fn is_transient(error: &RegisterError) -> bool {
-    matches!(
-        error,
-        RegisterError::Unknown
-            | RegisterError::Unavailable
-            | RegisterError::NotEnabled(_)
-            | RegisterError::Request(RequestError::Overloaded | RequestError::NotServing(_))
-    )
-}
-
-fn add_registers(node: Builder) -> Builder {
-    node.register::<lease::Holder>().register::<names::Claim>()
+fn add_services(node: Builder) -> Builder {
+    node.register::<names::Claim>().singleton("leader", async |_node, token| {
+        println!("leading with token {token}");
+        std::future::pending().await
+    })
 }
 
 /// Runs one command, and returns the response.
-async fn execute(node: &Cluster, line: &str) -> Result<String, RegisterError> {
+async fn execute(node: &Cluster, line: &str) -> Result<String> {
     Ok(match line.split_whitespace().collect::<Vec<_>>()[..] {
-        ["leader"] => election::leader(node).await?.unwrap_or_else(|| "no leader".into()),
+        ["leader"] => node.lease("leader").holder().await?.unwrap_or_else(|| "no leader".into()),
         ["lock", name] => {
             let work = async |token| {
                 println!("{name}: locked with token {token}");
                 node.env().sleep(LOCKED_FOR).await;
             };
-            match lock::with_lock(node, &format!("locks/{name}"), work).await? {
-                Some(()) => format!("{name}: unlocked"),
-                None => format!("{name}: the lock was lost"),
-            }
+            node.lease(format!("locks/{name}")).acquire().await?.hold(work).await?;
+            format!("{name}: unlocked")
         }
         ["claim", name, user] => match names::claim(node, name, user).await? {
             true => format!("{name}: belongs to {user}"),
@@ -76,19 +59,12 @@ async fn serve(node: Running) -> Result<()> {
         node.stopping().await;
         Ok(())
     };
-    let lead = async |token| {
-        loop {
-            println!("leading with token {token}");
-            node.env().sleep(lease::TTL).await;
-        }
-    };
     tokio::select! {
         ended = commands => ended,
-        never = election::campaign(&node, lead) => match never {},
         () = node.stopping() => Ok(()),
     }
 }
 
 fn main() -> ExitCode {
-    app().args(&[]).with(add_registers).run(serve)
+    app().args(&[]).with(add_services).run(serve)
 }

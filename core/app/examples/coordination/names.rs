@@ -1,11 +1,13 @@
 //! Unique names: of all users who claim a name, exactly one gets it.
 
-use super::{REQUEST_TIMEOUT, RETRY_PAUSE, is_transient};
 use rondel_core::{
     prelude::*,
     register::{Register, RegisterError, Registers},
 };
+use std::time::Duration;
 
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const ATTEMPTS_MAX: u32 = 10;
 
 /// The owner of a name. It is never changed or deleted.
@@ -35,6 +37,17 @@ pub(super) async fn claim(node: &Cluster, name: &str, user: &str) -> Result<bool
         attempts += 1;
         node.env().sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Whether a later attempt may succeed. After `Unknown`, only an idempotent request may be repeated.
+fn is_transient(error: &RegisterError) -> bool {
+    matches!(
+        error,
+        RegisterError::Unknown
+            | RegisterError::Unavailable
+            | RegisterError::NotEnabled(_)
+            | RegisterError::Request(RequestError::Overloaded | RequestError::NotServing(_))
+    )
 }
 
 async fn try_claim(names: &Registers<Claim>, name: &str, user: &str) -> Result<bool, RegisterError> {
