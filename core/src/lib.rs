@@ -42,6 +42,7 @@
 //! | tables, CRDTs and version vectors | [`table`](mod@table), [`merge`], [`causal`] |
 //! | compare-and-set | [`register`] |
 //! | locks, leader election and scheduled work | [`lease`], [`task`] |
+//! | reacting to changes | [`feed`] |
 //! | functions that run where the data is | [`pipe`] |
 //! | indexes that each node derives from its rows | [`local`] |
 //! | services with a custom item format or key placement, and stateless services | [`vnode`](mod@vnode) |
@@ -58,6 +59,7 @@ pub mod causal;
 #[doc(hidden)]
 pub mod cause;
 mod dispatch;
+pub mod feed;
 mod gc;
 mod handler;
 mod handoff;

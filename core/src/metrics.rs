@@ -3,9 +3,11 @@
 //! Names are `rondel_core_<noun>_<unit>`; labels have few values (services, operations, outcomes). Each node has its
 //! own recorder: nothing here is global, so that many nodes can run in one process.
 
+mod feeds;
 mod value_log;
 
 use crate::store::StoreMeters;
+use feeds::FeedMetrics;
 use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
@@ -79,6 +81,7 @@ pub(crate) struct Metrics {
     pub(crate) services: Vec<ServiceMetrics>,
     pub(crate) registers: RegisterMetrics,
     pub(crate) value_log: ValueLogMetrics,
+    pub(crate) feeds: FeedMetrics,
     pub(crate) fast_reads: Counter,
     pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
@@ -164,6 +167,7 @@ impl Metrics {
                 services: services.iter().map(|service| of_service(service)).collect(),
                 registers: of_registers(),
                 value_log: ValueLogMetrics::register(),
+                feeds: FeedMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),

@@ -5,7 +5,7 @@
 mod holders;
 
 use crate::{
-    consensus::{DecidedState, PropertySet, RegisterSettings},
+    consensus::{DecidedState, FeedRecord, PropertySet, RegisterSettings},
     ring::{
         Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
     },
@@ -80,6 +80,7 @@ pub struct Topology {
     gc_horizon_ms: Option<u64>,
     registers: Option<RegisterSettings>,
     register_services: Vec<u32>,
+    feeds: Vec<Arc<FeedRecord>>,
     /// The format of the cluster state.
     format: u32,
     /// The fallback lists, if they are bounded.
@@ -138,6 +139,7 @@ impl Topology {
             gc_horizon_ms: None,
             registers: None,
             register_services: Vec::new(),
+            feeds: Vec::new(),
             format: 0,
             bound: None,
             released: BTreeMap::new(),
@@ -165,6 +167,7 @@ impl Topology {
         (self.registers, self.register_services) = (state.registers(), state.register_services());
         let layouts = state.catalog.iter().filter_map(PropertySet::layouts);
         self.layouts = layouts.filter_map(|(of, shapes)| Some((of.to_owned(), *shapes.last()?))).collect();
+        self.feeds = state.feeds().map(Arc::new).collect();
         self.format = state.format;
         self.bound_as_in(state);
         self
@@ -173,6 +176,11 @@ impl Topology {
     /// Returns the format of the cluster state. Every member can read it.
     pub(crate) fn format(&self) -> u32 {
         self.format
+    }
+
+    /// Returns the change feeds, sorted by name.
+    pub(crate) fn feeds(&self) -> &[Arc<FeedRecord>] {
+        &self.feeds
     }
 
     /// Returns the settings of registers, if the cluster has enabled them.

@@ -27,6 +27,8 @@ pub const FORMAT_OF_LAYOUTS: u32 = 5;
 pub const FORMAT_OF_REGISTERS: u32 = 6;
 /// The first format that allows ring splits, bounded fallback lists, and keys that are placed by their group.
 pub const FORMAT_OF_SCALE: u32 = 7;
+/// The first format that allows change feeds.
+pub const FORMAT_OF_FEEDS: u32 = 8;
 
 /// A membership change that an operator stages. It takes effect when a plan that includes it is committed.
 #[doc(alias = "staged change")]

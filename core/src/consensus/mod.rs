@@ -15,6 +15,7 @@ mod acceptor;
 mod change;
 mod entry;
 mod fallbacks;
+mod feeds;
 pub mod file;
 mod fork;
 mod layouts;
@@ -40,13 +41,14 @@ pub(crate) use state::tests as state_tests;
 pub use acceptor::{Accepted, Ballot, Record};
 pub(crate) use change::{Change, PlannedMove, Stage, Step, StepKind, TakePlace, UseLayout};
 pub use change::{
-    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS,
-    FORMAT_OF_SCALE, Wish,
+    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS,
+    FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, Wish,
 };
 pub(crate) use entry::AnyDelta;
 pub use entry::{Delta, DeltaRecord, Entry, Refusal, SetAddress, SetStore};
 pub use fallbacks::FALLBACKS_MAX;
 pub(crate) use fallbacks::Release;
+pub(crate) use feeds::{FEEDS, FeedPhase, FeedRecord};
 pub use file::DecidedFile;
 pub use fork::Difference;
 pub use learner::{CATCHUP_ENTRIES_MAX, Catchup, LearnError};

@@ -257,6 +257,7 @@ impl Shared {
             self.topology().map(|before| topology.ranges_with_new_holders(&before)).unwrap_or_default();
         // The first doubt covers requests at the new `ver`. The second voids a round that has used the old lists.
         self.handoff.missed_writes.doubt_in(doubted, self.env.now());
+        self.master.marks().follow(&topology);
         self.routing.topology.send_replace(Some(topology));
         self.handoff.missed_writes.doubt_in(doubted, self.env.now());
         if slots_changed {

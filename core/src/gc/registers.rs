@@ -76,6 +76,9 @@ async fn collect(shared: &Arc<Shared>, service: usize, due: DueRow) {
     if !is_turn || !topology.slots(partition).is_stable() || !owners.iter().all(|(node, _)| reach.up(*node)) {
         return;
     }
+    if shared.master.marks().retain(&target.at).await.unwrap_or(true) {
+        return;
+    }
 
     let mut read = Phase::new(shared, &topology, &target);
     read.send(&owners, &Encoded::new(n, Action::Read { with_item: true }, false));

@@ -23,9 +23,12 @@ use crate::{
         transfer::{Transfer, TransferKind},
     },
     maintenance::reindex,
-    mutant::LossMutant,
+    mutant::{FeedMutant, LossMutant},
     reply::{Failure, FailureCode, ReplyTo},
-    request::missed::{self, AllKept},
+    request::{
+        feed::REPORT_LIFETIME,
+        missed::{self, AllKept},
+    },
     ring::{Occupant, Partition},
     store::{Gap, RowKey, StoreError, row::Row, until_durable},
     topology::Topology,
@@ -119,6 +122,9 @@ impl Refill {
         if self.mark_registers(topology, &partitions_of(topology, &new)).is_err() {
             return;
         }
+        if !new.is_empty() {
+            self.outlast_feed_reports().await;
+        }
         self.known.clone_from(&gaps);
         self.walked.retain(|(gap, _), _| gaps.contains(gap));
         self.lost.retain(|gap| gaps.contains(gap));
@@ -159,6 +165,9 @@ impl Refill {
         if self.mark_registers(topology, &partitions).is_err() {
             return;
         }
+        if filled.iter().any(|gap| self.shared.master.marks().invalidate(gap.first, gap.last).is_err()) {
+            return;
+        }
         let services = self.shared.master.services.iter();
         let services = services.filter(|of| of.storage == Storage::Durable && !of.is_former());
         let again =
@@ -174,6 +183,16 @@ impl Refill {
         self.walked.retain(|(gap, _), _| !filled.contains(gap));
         filled.clear();
         self.shared.peers.gossip_due.notify_one();
+    }
+
+    /// Waits until no feed counts a report of the lost rows. A version that such a read delivers is then on the other
+    /// owners, where the rebuild finds it.
+    async fn outlast_feed_reports(&self) {
+        if !self.shared.master.marks().all().is_empty()
+            && !self.shared.mutants.breaks(FeedMutant::RebuildDuringRead)
+        {
+            self.shared.env.sleep(REPORT_LIFETIME).await;
+        }
     }
 
     /// Registers are rebuilt separately, so that their loss of a majority does not hold up other services.
@@ -292,7 +311,11 @@ impl Refill {
     /// Repairs a batch of corrupt rows from the other owners. Returns whether any was repaired.
     async fn repair(&mut self, topology: &Arc<Topology>) -> bool {
         if self.damaged.len() < DAMAGED_MAX {
-            self.damaged.extend(self.shared.durable.found_damaged());
+            let found = self.shared.durable.found_damaged();
+            if !found.is_empty() {
+                self.outlast_feed_reports().await;
+            }
+            self.damaged.extend(found);
         }
         let some: Vec<RowKey> = self.damaged.drain(..self.damaged.len().min(REPAIRED_AT_ONCE)).collect();
         let this = &*self;

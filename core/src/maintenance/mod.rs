@@ -7,7 +7,9 @@
 
 pub(crate) mod due;
 pub(crate) mod expired;
+pub(crate) mod feeds;
 pub(crate) mod leases;
 pub(crate) mod migrate;
+mod pages;
 pub(crate) mod reindex;
 pub(crate) mod timers;

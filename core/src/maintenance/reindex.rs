@@ -8,10 +8,11 @@
 //! against their items when this release first opens it, after a rebuild, an ownership handoff or the repair of a
 //! corrupt row, and routinely. Until then, queries check the items themselves.
 
+use super::pages::TablePages;
 use crate::{
     dispatch::Shared,
     reply::ReplyTo,
-    store::{RangeQuery, RowKey, Store, StoreError, TableId, Write},
+    store::{RowKey, Store, StoreError, Write},
     vnode::{
         ErasedService,
         entries::item_of,
@@ -21,15 +22,9 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::id::Position;
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
-/// Rows per page.
-const ROWS_AT_ONCE: usize = 256;
-const BYTES_AT_ONCE: usize = 1 << 20;
 /// Timeout for indexing one row.
 const ROW_DEADLINE: Duration = Duration::from_secs(30);
 /// Pause after an error.
@@ -278,39 +273,5 @@ impl<'a> Indexing<'a> {
             outcome.map_err(|failure| StoreError::Damaged(failure.to_string()))?;
         }
         Ok(())
-    }
-}
-
-/// A cursor that reads a range of a table in pages.
-struct TablePages {
-    query: Option<RangeQuery>,
-    /// When the previous page was returned.
-    given: Option<Instant>,
-}
-
-impl TablePages {
-    fn new(table: TableId, (first, last): (Position, Position)) -> Self {
-        let (rows_max, bytes_max) = (ROWS_AT_ONCE, BYTES_AT_ONCE);
-        let query = RangeQuery { table, first, last, after: None, rows_max, bytes_max };
-        Self { query: Some(query), given: None }
-    }
-
-    /// Returns the next page. To leave time for clients, it first sleeps as long as the previous page took to process.
-    async fn next(
-        &mut self,
-        shared: &Shared,
-        store: &Arc<dyn Store>,
-    ) -> Result<Option<Vec<(RowKey, Bytes)>>, StoreError> {
-        let Some(query) = self.query.take() else { return Ok(None) };
-        if let Some(given) = self.given {
-            shared.env.sleep(shared.env.now() - given).await;
-        }
-        let slice = store.range(query.clone()).await?;
-        let rows = slice.rows;
-        if let Some((last, _)) = rows.last().filter(|_| !slice.end) {
-            self.query = Some(RangeQuery { after: Some((last.position, last.key.clone())), ..query });
-        }
-        self.given = Some(shared.env.now());
-        Ok((!rows.is_empty()).then_some(rows))
     }
 }

@@ -4,8 +4,10 @@
 //! the faulty branches.
 
 mod deprecated;
+mod feeds;
 mod rules;
 
+pub use feeds::FeedMutant;
 pub use rules::{
     HealMutant, LoadMutant, LossMutant, MoveMutant, Mutant, PipeMutant, RecoveryMutant, RegisterMutant,
     RingMutant, SplitMutant, TaskMutant, TurnMutant, UpgradeMutant, WatchMutant,
@@ -78,6 +80,7 @@ families!(
     RegisterMutant,
     TaskMutant,
     PipeMutant,
+    FeedMutant,
     RingMutant,
     SplitMutant,
     LoadMutant,

@@ -10,6 +10,7 @@
 mod config;
 mod consensus;
 mod deprecated;
+mod feeds;
 mod gc_horizon;
 mod lifecycle;
 mod links;
@@ -276,7 +277,6 @@ impl Cluster {
         }
     }
 
-    #[cfg(feature = "testing")]
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.0.shared
     }

@@ -319,7 +319,7 @@ impl<R: Register> Registers<R> {
     }
 }
 
-fn versioned<R: Register>(item: &Item) -> Result<Option<Versioned<R>>, RegisterError> {
+pub(crate) fn versioned<R: Register>(item: &Item) -> Result<Option<Versioned<R>>, RegisterError> {
     let decode = |payload: &Payload| definition::decode::<R>(payload.schema, &payload.bytes);
     let value = item.payload.as_ref().map(decode).transpose();
     let value = value.map_err(|refusal| RegisterError::Refused(refusal.to_string()))?;

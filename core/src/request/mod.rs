@@ -18,6 +18,7 @@ mod calls;
 mod corrupt;
 mod cover;
 pub(crate) mod coverage;
+pub(crate) mod feed;
 mod fewer;
 mod first;
 mod holders;

@@ -20,6 +20,7 @@ use super::{
         demand::Demand,
         hot_keys::{Access, TrafficCounter},
     },
+    marks::Marks,
     notify::{audience::Audience, followers::Followers},
     schema::former,
     service::{ErasedService, items_table},
@@ -145,6 +146,10 @@ impl VnodeMaster {
         (0..self.services.len()).filter(|service| self.services[*service].holds_registers())
     }
 
+    pub(crate) fn marks(&self) -> &Marks {
+        &self.context.marks
+    }
+
     pub(crate) fn acceptors(&self) -> &Acceptors {
         &self.context.acceptors
     }
@@ -173,7 +178,7 @@ impl VnodeMaster {
     /// Puts a job into its lane's mailbox, or answers `Overloaded` at once.
     pub(crate) fn submit(&self, job: Job) {
         let home = self.services[job.service].home;
-        let partition = Partition::of(job.at.position, self.lane_bits(job.partition));
+        let partition = Partition::of(job.position(), self.lane_bits(job.partition));
         let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes_per_service;
         let first = if self.services[home].has_short_handlers { self.lanes_per_service } else { 0 };
         self.lanes[first + lane].post(job);
@@ -304,7 +309,13 @@ impl VnodeMaster {
         deadline: Instant,
         reply: ReplyTo,
     ) {
-        let (partition, op) = (topology.partition(at.position), Op::Register(Box::new(op)));
+        let marks = match op {
+            RegisterOp::Vote(Action::Collect(_)) => self.marks().keys_of(&at),
+            _ => Vec::new(),
+        };
+        let op = Op::Register { op: Box::new(op), marks };
+
+        let partition = topology.partition(at.position);
         let fence = Fence { ver: topology.ver(partition), slots: topology.my_slots(partition) };
         self.submit(Job {
             service,
@@ -443,8 +454,10 @@ impl VnodeMaster {
     /// Garbage-collects an item. See [`Op::Settle`].
     pub(crate) fn settle(&self, settling: Settling) {
         let Settling { service, partition, at, digest, age, fence, replicas, deadline, reply } = settling;
-        let hints = super::lane::job::hint_rows(&self.services[service], &at, replicas);
-        let op = Op::Settle { digest, age, hints };
+        let mut blockers = super::lane::job::hint_rows(&self.services[service], &at, replicas);
+        blockers.extend(self.marks().keys_of(&at));
+
+        let op = Op::Settle { digest, age, blockers };
         let request_id = RequestId::default();
         self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
     }

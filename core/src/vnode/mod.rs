@@ -18,6 +18,7 @@ pub(crate) mod handle;
 pub(crate) mod lane;
 mod ledger;
 pub(crate) mod load;
+pub(crate) mod marks;
 pub(crate) mod master;
 pub(crate) mod missed;
 pub(crate) mod notify;
@@ -38,7 +39,10 @@ pub use schema::layouts::Layouts;
 pub(crate) use service::ErasedService;
 pub use state::{Digest, Merged, Settled, State, Stateless, StoredItem};
 pub(crate) use time::{clock::NodeClock, uptime::Uptime};
-pub(crate) use work::register::{RegisterOp, unverified};
+pub(crate) use work::{
+    marks::ReplicaReport,
+    register::{RegisterOp, unverified},
+};
 
 /// The deprecated name of [`StoredItem`]. It is no type alias, because programs could not import variants through one.
 #[doc(hidden)]

@@ -71,6 +71,11 @@ pub(crate) const fn acceptors_table(code: u32) -> TableId {
     TableId(code | 7)
 }
 
+/// The marks of a service's change feeds. See [`super::marks`].
+pub(crate) fn marks_table(code: u32) -> TableId {
+    TableId(code | 8)
+}
+
 /// Returns the key prefix functions of all services.
 pub(crate) fn families(services: &[ErasedService]) -> Families {
     let services = services.iter().filter(|service| !service.is_former());

@@ -205,7 +205,8 @@ impl Inspection {
         let at = self.store();
         let store = LogStore::open(env, &at, StoreConfig::default()).await?;
         let lacking = store.stats().gap_ppm;
-        store.close().await.map_err(|error| self.failed(&at, error))?;
+        let recorded = record_loss(&store, lacking > 0);
+        store.close().await.and(recorded).map_err(|error| self.failed(&at, error))?;
 
         let files = StoreFiles::open(&*self.disk, &at, &StoreConfig::default(), Compression::Auto)?;
         let accepted = files.all().iter().try_for_each(|file| {
@@ -239,7 +240,8 @@ impl Inspection {
         let at = self.store();
         let store = LogStore::open(env, &at, StoreConfig::default()).await?;
         let removed = store.give_up_damaged().await;
-        store.close().await.and(removed).map_err(|error| self.failed(&at, error))
+        let recorded = record_loss(&store, removed.as_ref().map_or(true, |report| report.rows > 0));
+        store.close().await.and(recorded).and(removed).map_err(|error| self.failed(&at, error))
     }
 
     fn store(&self) -> PathBuf {
@@ -262,3 +264,11 @@ impl Inspection {
 
 #[cfg(test)]
 mod tests;
+
+/// Writes [`ACCEPTED_LOSS`](crate::ACCEPTED_LOSS) if rows were given up. Closing the store makes it durable.
+fn record_loss(store: &LogStore, is_lost: bool) -> Result<(), StoreError> {
+    if is_lost {
+        store.apply(vec![crate::Write { at: crate::ACCEPTED_LOSS, value: Some(vec![1].into()) }])?;
+    }
+    Ok(())
+}

@@ -371,6 +371,10 @@ impl Default for StoreConfig {
 pub const IF_LOST: &str = "; if they are lost, start the node under its old name with an empty directory \
  and a new join token: it is rebuilt from the other replicas";
 
+/// The row that tells a node at its next start that an operator has accepted a loss of rows. No service has this table.
+#[doc(hidden)]
+pub const ACCEPTED_LOSS: RowKey = RowKey { table: TableId(8), position: Position(0), key: Bytes::new() };
+
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {

@@ -109,7 +109,8 @@ fn are_all_asked(shared: &Shared, asked: &[u8]) -> bool {
     shared.mutants.breaks(HealMutant::RemoveWhileLinked) || shared.topology().is_some_and(are_asked)
 }
 
-/// Returns for each item whether this node has no hint for it, and either no row or the same row for the grace period.
+/// Returns for each item whether this node has no hint or feed mark for it, and either no row or the same row for the
+/// grace period.
 async fn has_nothing_older(
     shared: &Arc<Shared>,
     topology: &Topology,
@@ -159,7 +160,7 @@ async fn has_nothing_older(
         for _ in 0..replicas {
             is_hinted |= rows.next_row().await?.is_some();
         }
-        answers.push(settled(due, row.as_ref(), is_hinted));
+        answers.push(settled(due, row.as_ref(), is_hinted) && !shared.master.marks().retain(&due.at).await?);
     }
     Ok(answers)
 }

@@ -312,6 +312,7 @@ impl Node {
         self.keep(env.spawn("settling", tombstones::run(shared.clone(), self.links.neighbours.clone())));
         self.keep(env.spawn("draining", self.clone().run_draining()));
         self.keep(env.spawn("gc-horizon", self.clone().run_gc_horizon()));
+        self.keep(env.spawn("feeds", crate::node::Cluster(self.clone()).run_feeds()));
         self.keep(env.spawn("indexing", reindex::run(shared.clone())));
         self.keep(env.spawn("count-expired", expired::run(shared.clone())));
         self.keep(env.spawn("waking", timers::run(shared.clone())));

@@ -48,7 +48,7 @@ use crate::{
     transport::{self, Identity, Transport, TransportConfig},
     vnode::{
         DotSource, ErasedService, HintLedger, MissedWrites, NodeClock, Storage, Vnode, acceptors::Acceptors,
-        lane::context::LaneContext, master::VnodeMaster, schema::former, service::families,
+        lane::context::LaneContext, marks::Marks, master::VnodeMaster, schema::former, service::families,
     },
 };
 use rondel_proto::{
@@ -324,6 +324,7 @@ impl Builder {
                 histories: Arc::default(),
                 audience: Arc::default(),
                 followers: Arc::default(),
+                marks: Arc::new(Marks::new(durable.clone(), config.mutants)),
                 acceptors,
             },
             config.lanes,

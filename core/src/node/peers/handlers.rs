@@ -41,7 +41,7 @@ use crate::{
         },
     },
     replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
-    request::{RequestError, late, missed, pipe, query, scan, totals, watch::listen},
+    request::{RequestError, feed, late, missed, pipe, query, scan, totals, watch::listen},
     vnode::master::core_message,
 };
 use bytes::Bytes;
@@ -223,6 +223,9 @@ fn client_requests(table: &mut ServiceTable) {
     });
     table.spawned(core_message::LISTEN, "listen-serve", |request| async move {
         listen::serve(&request.shared, request.service, request.from, request.body).await
+    });
+    table.spawned(core_message::FEED, "feed-serve", |request| async move {
+        feed::owner::serve(&request.shared, request.service, request.body).await
     });
     table.inline(core_message::LATE, |request| late::serve(&request.shared, &request.topology, request.body));
     table.inline(core_message::KEPT, |request| {

@@ -78,6 +78,7 @@ impl Cluster {
         }
         // This entry comes first, so that a node which can read an outdated register also knows of the loss.
         self.record_register_loss().await?;
+        self.expire_register_feeds().await?;
         let raise = RaiseVersions { partitions: partitions.clone(), by: VERSIONS_SKIPPED };
         node.commit_here(Change::raising(raise, bits, state.format)).await?;
         node.until_known(state.epoch).await;

@@ -18,6 +18,7 @@ use crate::{
     vnode::{
         entries::{Shards, is_due_entry, item_of, row_key, wakes_ms},
         garbage::histories::Histories,
+        marks::{Mark, Marks},
         notify::{audience::Audience, followers::Followers},
         service::{ErasedService, entries_table, families, hints_table, items_table},
         state::{Digest, Settled},
@@ -34,7 +35,7 @@ use tokio::sync::watch;
 /// A lane's state for one store.
 pub(crate) struct Side {
     pub(crate) store: Arc<dyn Store>,
-    shards: Shards,
+    pub(crate) shards: Shards,
     pub(crate) progress: watch::Receiver<Progress>,
     /// The current row's contribution to its hash tree leaf.
     share: Share,
@@ -46,6 +47,9 @@ pub(crate) struct Side {
     histories: Arc<Histories>,
     audience: Arc<Audience>,
     followers: Arc<Followers>,
+    marks: Arc<Marks>,
+    /// The keys and values of the feed marks that the current batch writes or removes.
+    marked: Vec<(Bytes, Option<Mark>)>,
     /// The writes of the current batch.
     pub(crate) batch: Vec<Write>,
     sums: Vec<SumChange>,
@@ -152,6 +156,8 @@ impl Side {
             histories: context.histories.clone(),
             audience: context.audience.clone(),
             followers: context.followers.clone(),
+            marks: context.marks.clone(),
+            marked: Vec::new(),
             batch: Vec::new(),
             sums: Vec::new(),
             totals: Vec::new(),
@@ -196,7 +202,7 @@ impl Side {
         }
     }
 
-    /// Returns a job's row and any of its hint rows, and whether the first came from memory. `None` if a load is
+    /// Returns a job's row and any of its hints or marks, and whether the first came from memory. `None` if a load is
     /// needed.
     pub(crate) fn rows_of(&self, job: &Job, fetched: Option<&Fetched>) -> Option<([Option<Bytes>; 2], bool)> {
         let mut rows = [None, None];
@@ -318,6 +324,12 @@ impl Side {
         self.stage(at, Some(value.freeze()));
     }
 
+    /// Writes or removes a feed mark.
+    pub(crate) fn stage_mark(&mut self, at: RowKey, mark: Option<Mark>) {
+        self.marked.push((at.key.clone(), mark));
+        self.stage(at, mark.map(Mark::encode));
+    }
+
     pub(crate) fn stage(&mut self, at: RowKey, value: Option<Bytes>) {
         if at.table.holds_rows() {
             let share = value.as_deref().map_or(Share::Nothing, Share::of);
@@ -356,6 +368,7 @@ impl Side {
                     self.last = lsn;
                     self.audience.tell(self.staged.iter());
                     self.followers.tell(self.staged.keys(), &self.sums);
+                    self.marks.applied(&mut self.marked);
                     answers
                         .iter_mut()
                         .filter(|(_, outcome)| outcome.is_ok())
@@ -371,6 +384,7 @@ impl Side {
                 }
             }
             self.sums.clear();
+            self.marked.clear();
             self.staged.clear();
         }
         while let Some(rows) = self.parked.next_load() {

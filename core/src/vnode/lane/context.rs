@@ -14,6 +14,7 @@ use crate::{
         garbage::histories::Histories,
         handle::Storage,
         ledger::HintLedger,
+        marks::Marks,
         missed::MissedWrites,
         notify::{audience::Audience, followers::Followers},
         service::ErasedService,
@@ -41,6 +42,7 @@ pub(crate) struct LaneContext {
     pub(crate) histories: Arc<Histories>,
     pub(crate) audience: Arc<Audience>,
     pub(crate) followers: Arc<Followers>,
+    pub(crate) marks: Arc<Marks>,
     pub(crate) acceptors: Acceptors,
 }
 

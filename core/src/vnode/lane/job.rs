@@ -7,7 +7,7 @@ use crate::{
     vnode::{RegisterOp, fence::Fence, fetch::FetchOptions, service::ErasedService, state::Digest},
 };
 use bytes::Bytes;
-use rondel_proto::id::{Actor, Dot, RequestId};
+use rondel_proto::id::{Actor, Dot, Position, RequestId};
 use std::time::{Duration, Instant};
 
 /// One operation on one row.
@@ -53,8 +53,8 @@ pub(crate) enum Op {
     /// Merge an item, write hints for the `stand_in` slots, and reply with the row's digest. `lazy` requests no
     /// immediate sync. With `may_be_belated`, an old item gets a late write marker.
     Absorb { item: Bytes, stand_in: u16, mine: Option<Actor>, lazy: bool, may_be_belated: bool },
-    /// Act on a register as its acceptor.
-    Register(Box<RegisterOp>),
+    /// Act on a register as its acceptor. A collection lists the feed `marks` that would prevent it.
+    Register { op: Box<RegisterOp>, marks: Vec<RowKey> },
     /// Return the item or its digest.
     Fetch(FetchOptions),
     /// Rewrite a row from memory because it is corrupt on disk, and reply whether it was written. A partial row is
@@ -64,9 +64,9 @@ pub(crate) enum Op {
     Sum,
     /// Lower the item's N if it has this digest, and reply whether the digest matched.
     Lower { digest: Digest },
-    /// Garbage-collect the item if the row has had this digest for `age` and the key has no hint. Reply whether it
-    /// changed.
-    Settle { digest: Digest, age: Duration, hints: Vec<RowKey> },
+    /// Garbage-collect the item if the row has had this digest for `age` and none of these hints and feed marks
+    /// exists. Reply whether it changed.
+    Settle { digest: Digest, age: Duration, blockers: Vec<RowKey> },
     /// Prune the item's version vector up to these dots, and reply whether it changed.
     Forget { history: Vec<Dot> },
     /// Remove an item, and quarantine it if `keep` is set.
@@ -79,6 +79,12 @@ pub(crate) enum Op {
     Pass,
     /// Remove a stray replica if it still has this digest and the key has no hint. Reply whether it was removed.
     RemoveStray { digest: Digest, hints: Vec<RowKey> },
+    /// Write this feed mark if the row exists, and reply once that is durable.
+    Mark { mark: RowKey },
+    /// Report the row and whether it has this feed mark, once both are durable.
+    ReportMark { mark: RowKey, with_item: bool },
+    /// Remove a feed mark if it has this version. The job's row is the mark, and runs on the lane of the `item`.
+    ClearMark { item: Position, version: u64 },
 }
 
 impl Op {
@@ -88,6 +94,15 @@ impl Op {
             Self::Coordinate { .. } | Self::Message { .. } => true,
             // A node repairs a corrupt stray replica before it hands it off.
             Self::Absorb { stand_in, .. } => *stand_in != 0 || !has_row,
+            _ => false,
+        }
+    }
+
+    /// Whether the operation garbage-collects a row that a feed may cover.
+    pub(crate) fn collects(&self) -> bool {
+        match self {
+            Self::Settle { .. } => true,
+            Self::Register { marks, .. } => !marks.is_empty(),
             _ => false,
         }
     }
@@ -105,7 +120,10 @@ impl Op {
     pub(crate) fn suits_registers(&self) -> bool {
         matches!(
             self,
-            Self::Register(_)
+            Self::Register { .. }
+                | Self::Mark { .. }
+                | Self::ReportMark { .. }
+                | Self::ClearMark { .. }
                 | Self::Rewrite { .. }
                 | Self::Sum
                 | Self::Index { .. }
@@ -115,10 +133,21 @@ impl Op {
 }
 
 impl Job {
+    /// Returns the position that selects the job's lane.
+    pub(crate) fn position(&self) -> Position {
+        match self.op {
+            Op::ClearMark { item, .. } => item,
+            _ => self.at.position,
+        }
+    }
+
     /// Returns the rows that must be loaded before the job can run, its own first.
     pub(crate) fn rows(&self) -> impl Iterator<Item = &RowKey> {
         let more: &[RowKey] = match &self.op {
-            Op::RemoveStray { hints, .. } | Op::Settle { hints, .. } => hints,
+            Op::RemoveStray { hints, .. } => hints,
+            Op::Settle { blockers, .. } => blockers,
+            Op::Register { marks, .. } => marks,
+            Op::ReportMark { mark, .. } => std::slice::from_ref(mark),
             _ => &[],
         };
         std::iter::once(&self.at).chain(more)

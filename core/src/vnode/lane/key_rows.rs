@@ -1,7 +1,7 @@
 //! The write set of a job: the rows of one key, before and after it runs.
 //!
 //! A job does not write. It states the item's new value, and [`KeyRows::commit`] writes that with all derived state:
-//! index entries, hash tree sums, hints and the partial flag.
+//! index entries, hash tree sums, hints, feed marks and the partial flag.
 
 use super::{
     batch::{Put, Side, hint_key},
@@ -17,6 +17,7 @@ use crate::{
         ctx::Content,
         service::{ErasedService, STRAY_MARK, strays_table},
         state::Digest,
+        work::marks::KeyMarks,
     },
 };
 use bytes::Bytes;
@@ -56,8 +57,8 @@ pub(crate) struct KeyRows {
     pub(crate) held: Content,
     /// This replica's actor for the item. It is never sent.
     pub(crate) mine: Option<Actor>,
-    /// The key has a hint. Set only if the job loads hint rows.
-    pub(crate) is_hinted: bool,
+    /// A hint or a feed still needs the row. Set only for jobs that may remove it.
+    pub(crate) is_retained: bool,
     /// The key is in a lost range or in a slot that is still arriving, so index entries may be missing.
     pub(crate) in_gap: bool,
     /// The change to the item.
@@ -84,7 +85,7 @@ pub(crate) enum After {
 
 impl KeyRows {
     pub(crate) fn found(held: Content, mine: Option<Actor>, in_gap: bool) -> Self {
-        Self { held, mine, in_gap, is_hinted: false, after: After::Same, hints: None, beside: Vec::new() }
+        Self { held, mine, in_gap, is_retained: false, after: After::Same, hints: None, beside: Vec::new() }
     }
 
     /// Returns the item's digest, if there is a readable item.
@@ -95,6 +96,8 @@ impl KeyRows {
 
     /// Adds all changes to the current batch, which the store applies atomically.
     pub(crate) fn commit(self, target: &Target<'_>, side: &mut Side, context: &LaneContext) {
+        KeyMarks { context, side, target, rows: &self }.follow_change();
+
         let Target { service, at, .. } = *target;
         let before = self.held.item();
         match self.after {

@@ -23,13 +23,14 @@ use super::{
     fetch::{self, FetchOptions},
     garbage::settled::LatelySettled,
     handle::Storage,
+    marks::Mark,
     schema::former,
     service::ErasedVnode,
-    work::{Incoming, Run, copies},
+    work::{Incoming, Run, copies, marks::KeyMarks},
 };
 use crate::{
     env::{BoxFuture, Courtesy},
-    mutant::{MoveMutant, Mutant, RingMutant},
+    mutant::{FeedMutant, MoveMutant, Mutant, RingMutant},
     reply::{Failure, FailureCode, Outcome},
     store::{RowKey, StoreError, row::Body},
     topology::Topology,
@@ -215,9 +216,9 @@ impl Lane {
         }
     }
 
-    /// Runs a job on its row. `hint` is any hint row of the key, if the job loads them. A `trusted` row came from
+    /// Runs a job on its row. `other` is any of the hints and marks that the job loads. A `trusted` row came from
     /// memory, which holds only verified rows.
-    fn run_job(&mut self, mut job: Job, [row, hint]: [Option<Bytes>; 2], trusted: bool) {
+    fn run_job(&mut self, mut job: Job, [row, other]: [Option<Bytes>; 2], trusted: bool) {
         let (context, topology) = (self.context.clone(), self.topology.clone());
         let service = &context.services[job.service];
         if let Some(topology) = &topology {
@@ -247,11 +248,19 @@ impl Lane {
             // Don't wait for a sync: a hint that reappears after a crash is just delivered again.
             return job.reply.send(Ok(Reply::yes_or_no(removed).body));
         }
+        if let Op::ClearMark { version, .. } = job.op {
+            let is_any = context.mutants.breaks(FeedMutant::ClearAnyVersion);
+            if row.is_some_and(|mark| Mark::decode(&mark).version == version || is_any) {
+                self.durable.stage_mark(job.at, None);
+            }
+            // Don't wait for a sync: a mark that reappears after a crash at worst repeats a delivery.
+            return job.reply.send(Ok(Bytes::new()));
+        }
         let Some(mut family) = self.family(&job, row, trusted) else {
             return job
                 .fail(Failure::because(FailureCode::Corrupt, "a newer release wrote the row: run that one"));
         };
-        family.is_hinted = hint.is_some();
+        family.is_retained = other.is_some() || (job.op.collects() && !context.marks.are_complete(&job.at));
         let Job { service: index, partition, at, op, fence, request_id, n, mut reply, .. } = job;
         let target = Target { service, index, partition, at: &at, n, topology: topology.as_deref() };
         let call = || Call {
@@ -267,7 +276,7 @@ impl Lane {
         };
         let done = match op {
             Op::Fetch(wanted) => return reply.send(self.fetch(&family, &target, wanted)),
-            Op::Register(op) => self.register(&mut family, &target, *op, &mut reply),
+            Op::Register { op, .. } => self.register(&mut family, &target, *op, &mut reply),
             Op::Message { message, body } => self.message(&mut family, &target, call(), (message, body)),
             Op::Coordinate { message, body, stand_in, retry, early, lazy } => {
                 let run = Run { message, body, stand_in, retry };
@@ -291,7 +300,13 @@ impl Lane {
             Op::Rewrite { asked_all } => Ok(copies::rewrite(&mut family, asked_all)),
             Op::Sum => Ok(copies::sum(&mut family, &target)),
             Op::Index { stray } => Ok(copies::index(&mut family, stray)),
-            Op::RemoveHint { .. } | Op::Pass => unreachable!("answered before the row is decoded"),
+            Op::Mark { mark } => Ok(self.marks(&family, &target).mark(mark)),
+            Op::ReportMark { mark, with_item } => {
+                self.marks(&family, &target).report(mark, other.as_deref().map(Mark::decode), with_item)
+            }
+            Op::RemoveHint { .. } | Op::ClearMark { .. } | Op::Pass => {
+                unreachable!("answered before the row is decoded")
+            }
         };
         match done {
             Ok(Reply { body, when }) => {
@@ -320,7 +335,7 @@ impl Lane {
         let arriving =
             as_owner && self.topology.as_ref().is_some_and(|topology| topology.is_arriving(job.partition));
         let in_gap = context.is_gap(service, &job.at) || arriving;
-        let is_told = matches!(job.op, Op::Fetch(FetchOptions { heedful: true, .. }));
+        let is_told = matches!(job.op, Op::Fetch(FetchOptions { heedful: true, .. }) | Op::ReportMark { .. });
         if in_gap && !is_told && !service.holds_registers() {
             held = held.where_rows_are_lacking();
         }
@@ -337,6 +352,10 @@ impl Lane {
             _ => self.ghosts.get(&job.at).copied(),
         };
         Some(KeyRows::found(held, mine, in_gap))
+    }
+
+    fn marks<'a>(&'a mut self, rows: &'a KeyRows, target: &'a Target<'a>) -> KeyMarks<'a> {
+        KeyMarks { context: &self.context, side: &mut self.durable, target, rows }
     }
 
     /// A replica's answer to a read.

@@ -48,7 +48,10 @@ pub(crate) const PIPE: u16 = 0xFF60;
 /// A question for a responder. See `request::coverage`.
 pub(crate) const COVER: u16 = 0xFF61;
 
-pub(crate) const ALL: [(u16, &str); 20] = [
+/// A request about the marks of a change feed. See `request::feed`.
+pub(crate) const FEED: u16 = 0xFF70;
+
+pub(crate) const ALL: [(u16, &str); 21] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -69,9 +72,10 @@ pub(crate) const ALL: [(u16, &str); 20] = [
     (LISTEN, "listen"),
     (PIPE, "pipe"),
     (COVER, "cover"),
+    (FEED, "feed"),
 ];
 
 /// Returns whether a message carries or requests items or digests, and so depends on the schema version.
 pub(crate) fn concerns_items(message: u16) -> bool {
-    matches!(message, ABSORB | FETCH | RANGE | COMPARE | EXCHANGE | SETTLE | HAND_OVER | LOWER)
+    matches!(message, ABSORB | FETCH | RANGE | COMPARE | EXCHANGE | SETTLE | HAND_OVER | LOWER | FEED)
 }

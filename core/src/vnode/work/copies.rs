@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 /// Removes a stray replica if it still has `digest` and the key has no hint. Replies whether it did.
 pub(in crate::vnode) fn remove_stray(family: &mut KeyRows, target: &Target<'_>, digest: Digest) -> Reply {
-    let goes = family.digest(target) == Some(digest) && !family.is_hinted;
+    let goes = family.digest(target) == Some(digest) && !family.is_retained;
     if goes {
         family.after = After::Gone;
     }

@@ -17,8 +17,8 @@ use rondel_proto::id::Dot;
 use std::time::Duration;
 
 impl Lane {
-    /// Garbage-collects an item if the row has had `digest` for `age` and the key has no hint. Replies whether it
-    /// changed.
+    /// Garbage-collects an item if the row has had `digest` for `age` and the key has no hint or mark. Replies
+    /// whether it changed.
     pub(in crate::vnode) fn settle(
         &mut self,
         family: &mut KeyRows,
@@ -30,7 +30,7 @@ impl Lane {
         let is_old = self.side(service.storage).age_of(digest).is_some_and(|held| held >= age);
         let settled = match family.held.item() {
             _ if self.context.mutants.breaks(HealMutant::RemoveUncompared) => Settled::Nothing,
-            Some((item, _)) if is_old && !family.is_hinted && !family.held.is_partial() => {
+            Some((item, _)) if is_old && !family.is_retained && !family.held.is_partial() => {
                 (service.settled)(item, self.context.uptime.cautious_unix_ms())
             }
             _ => Settled::Same,

@@ -5,6 +5,7 @@ mod absorb;
 mod coordinate;
 pub(super) mod copies;
 mod less;
+pub(super) mod marks;
 pub(super) mod register;
 
 pub(super) use absorb::Incoming;

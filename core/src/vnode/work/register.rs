@@ -120,6 +120,7 @@ impl RegisterRow<'_> {
                     Answer::Done
                 })
             }
+            Action::Collect(_) if self.rows.is_retained => Ok(Answer::Done),
             Action::Collect(ballot) => {
                 if let Some((held, _)) =
                     held.filter(|(it, _)| held_ballot == Some(ballot) && it.payload.is_none())

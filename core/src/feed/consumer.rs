@@ -1,0 +1,276 @@
+//! Push delivery: every node polls its share of a feed, and passes the changes to a [`Consumer`].
+//!
+//! A node has at most one delivery of a key in flight. A key that fails or hangs delays no other.
+
+use super::{CHANGES_MAX, Feed, FeedError, Poll, RawChange};
+use crate::{
+    dispatch::Shared,
+    request::feed::{self, Selection, shard_range},
+};
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use rondel_proto::{boxed, id::Position};
+use std::{
+    collections::BTreeMap,
+    panic::AssertUnwindSafe,
+    pin::pin,
+    time::{Duration, Instant},
+};
+use tokio::sync::Semaphore;
+
+/// The number of parts of the ring. The first live owner of a part's first position delivers its changes.
+const SHARDS: u32 = 16;
+/// The most concurrent calls of a consumer on one node.
+const CALLS_MAX: usize = 16;
+const CALL_TIMEOUT: Duration = Duration::from_mins(10);
+/// A node stops polling while its unfinished deliveries have this many bytes.
+const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+/// The longest poll, after which the node checks its shards and backoffs again.
+const POLL_WAIT: Duration = Duration::from_secs(1);
+/// How long the node waits for a page's deliveries before it polls for more.
+const PAGE_WAIT: Duration = Duration::from_millis(100);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_mins(10);
+/// The most keys whose backoff a node remembers. While it has this many, it delivers all changes singly.
+const FAILED_KEYS_MAX: usize = 4_096;
+/// After this many failed calls in a row the consumer is probably down, and the node pauses between pages.
+const OUTAGE_FAILURES: usize = 16;
+const ERROR_CHARS_MAX: usize = 500;
+
+/// The receiver of a feed's changes: see [`Feed::consume`].
+pub trait Consumer: Send + Sync {
+    /// Returns the most changes per call. A key whose delivery has failed is delivered alone.
+    fn batch_max(&self) -> usize {
+        1
+    }
+
+    /// Adjusts the limits and replication factors of the next poll.
+    ///
+    /// # Errors
+    /// A reason to pause the feed. It becomes the [last error](super::FeedStatus::last_error).
+    fn prepare(&self, poll: &mut Poll) -> Result<(), String> {
+        let _ = poll;
+        Ok(())
+    }
+
+    /// Handles changes. `Ok` acknowledges them. After an error, a panic or ten minutes, their keys back off from a
+    /// second to ten minutes.
+    ///
+    /// **Must** be idempotent. Around a failover, two nodes may deliver the same key in any order.
+    fn deliver<'a>(&'a self, changes: &'a [RawChange]) -> BoxFuture<'a, Result<(), String>>;
+}
+
+impl Feed {
+    /// Delivers this node's share of the changes until the feed has expired or is deleted, and returns that error.
+    /// Every node **must** run it.
+    #[boxed]
+    pub async fn consume(&self, consumer: &dyn Consumer) -> FeedError {
+        let calls = Semaphore::new(CALLS_MAX);
+        let mut delivery = Delivery {
+            feed: self,
+            shared: self.cluster.shared(),
+            consumer,
+            calls: &calls,
+            poll: Poll { wait: POLL_WAIT, ..Poll::default() },
+            running: FuturesUnordered::new(),
+            finished: Vec::new(),
+            in_flight: BTreeMap::new(),
+            failed: BTreeMap::new(),
+            failures_in_a_row: 0,
+            last_error: None,
+        };
+
+        loop {
+            match delivery.step().await {
+                Ok(()) => delivery.report(delivery.last_error.as_deref()),
+                Err(error @ (FeedError::Expired { .. } | FeedError::NotFound(_))) => return error,
+                Err(error) => delivery.pause(&error.to_string()).await,
+            }
+        }
+    }
+}
+
+type Call<'a> = BoxFuture<'a, CallOutcome>;
+type CallOutcome = (Vec<RawChange>, Result<(), String>);
+
+/// One node's deliveries of one feed.
+struct Delivery<'a> {
+    feed: &'a Feed,
+    shared: &'a std::sync::Arc<Shared>,
+    consumer: &'a dyn Consumer,
+    calls: &'a Semaphore,
+    poll: Poll,
+    running: FuturesUnordered<Call<'a>>,
+    finished: Vec<CallOutcome>,
+    /// The keys of the running and finished calls, with their sizes.
+    in_flight: BTreeMap<Bytes, usize>,
+    failed: BTreeMap<Bytes, Backoff>,
+    failures_in_a_row: usize,
+    /// The error of the latest failed call, as long as any key is backing off.
+    last_error: Option<String>,
+}
+
+struct Backoff {
+    pause: Duration,
+    until: Instant,
+}
+
+impl Delivery<'_> {
+    /// Acknowledges the finished calls, polls once, and starts the calls for that page.
+    async fn step(&mut self) -> Result<(), FeedError> {
+        self.acknowledge().await?;
+        while let Err(reason) = self.consumer.prepare(&mut self.poll) {
+            self.pause(&reason).await;
+            self.acknowledge().await?;
+        }
+
+        if self.in_flight.len() >= CHANGES_MAX
+            || self.in_flight.values().sum::<usize>() >= IN_FLIGHT_BYTES_MAX
+        {
+            self.await_calls(PAGE_WAIT).await;
+            return Ok(());
+        }
+
+        let now = self.shared.env.now();
+        let is_deferred = |key: &[u8]| {
+            self.in_flight.contains_key(key)
+                || self.failed.get(key).is_some_and(|backoff| now < backoff.until)
+        };
+        let selection = Selection { ranges: self.own_ranges(), is_deferred: &is_deferred };
+        let page = feed::read(self.shared, &self.feed.record, &self.poll, &selection);
+        let page = beside(&mut self.running, &mut self.finished, page).await?;
+
+        self.poll.cursor = Some(page.cursor);
+        // A key that is no longer pending was skipped, or delivered by another node.
+        self.failed.retain(|_, backoff| !page.is_caught_up && now < backoff.until + BACKOFF_MAX);
+        self.last_error.take_if(|_| self.failed.is_empty());
+
+        self.start_calls(page.changes);
+        self.await_calls(PAGE_WAIT).await;
+        if self.failures_in_a_row >= OUTAGE_FAILURES
+            && self.finished.iter().any(|(_, outcome)| outcome.is_err())
+        {
+            beside(&mut self.running, &mut self.finished, self.shared.env.sleep(POLL_WAIT)).await;
+        }
+        Ok(())
+    }
+
+    fn start_calls(&mut self, changes: Vec<RawChange>) {
+        self.in_flight.extend(changes.iter().map(|change| (change.key.clone(), change.bytes())));
+
+        let may_have_failed = |change: &RawChange| {
+            self.failed.len() >= FAILED_KEYS_MAX || self.failed.contains_key(&change.key)
+        };
+        let (retries, fresh): (Vec<_>, Vec<_>) = changes.into_iter().partition(may_have_failed);
+        let batches = fresh.chunks(self.consumer.batch_max().max(1)).chain(retries.chunks(1));
+
+        let Self { shared, consumer, calls, .. } = *self;
+        for batch in batches.map(<[_]>::to_vec) {
+            self.running.push(Box::pin(async move {
+                let _permit = calls.acquire().await;
+                let call = AssertUnwindSafe(async { consumer.deliver(&batch).await }).catch_unwind();
+                let outcome = match shared.env.timeout(CALL_TIMEOUT, call).await {
+                    Ok(Ok(outcome)) => outcome,
+                    Ok(Err(_)) => Err("the handler panicked".to_owned()),
+                    Err(_) => Err(format!("the handler took more than {CALL_TIMEOUT:?}")),
+                };
+                (batch, outcome)
+            }));
+        }
+    }
+
+    async fn await_calls(&mut self, wait: Duration) {
+        let until = self.shared.env.now() + wait;
+        while let Ok(Some(outcome)) = self.shared.env.timeout_at(until, self.running.next()).await {
+            self.finished.push(outcome);
+        }
+    }
+
+    /// Acknowledges the calls that have succeeded, and makes the keys of the others back off.
+    async fn acknowledge(&mut self) -> Result<(), FeedError> {
+        let mut receipts = Vec::new();
+        for (changes, outcome) in std::mem::take(&mut self.finished) {
+            for change in changes {
+                self.in_flight.remove(&change.key);
+                if outcome.is_ok() {
+                    self.failed.remove(&change.key);
+                    receipts.push(change.receipt);
+                } else {
+                    self.back_off(&change.key);
+                }
+            }
+            self.record(outcome);
+        }
+
+        beside(&mut self.running, &mut self.finished, self.feed.acknowledge(&receipts)).await
+    }
+
+    fn back_off(&mut self, key: &[u8]) {
+        let pause = match self.failed.get(key) {
+            Some(backoff) => (backoff.pause * 2).min(BACKOFF_MAX),
+            None if self.failed.len() < FAILED_KEYS_MAX => BACKOFF_MIN,
+            None => return,
+        };
+        self.failed
+            .insert(Bytes::copy_from_slice(key), Backoff { pause, until: self.shared.env.now() + pause });
+    }
+
+    fn record(&mut self, outcome: Result<(), String>) {
+        let Err(error) = outcome else {
+            if std::mem::take(&mut self.failures_in_a_row) >= OUTAGE_FAILURES {
+                // The outage is over, and was probably not the fault of these keys.
+                let now = self.shared.env.now();
+                self.failed.values_mut().for_each(|backoff| backoff.until = now);
+            }
+            return;
+        };
+
+        self.failures_in_a_row += 1;
+        self.shared.metrics.feeds.delivery_failures.increment(1);
+        if self.last_error.is_none() {
+            tracing::warn!(feed = self.feed.name(), error, "a change could not be delivered; retrying");
+        }
+        self.report(Some(&error));
+        self.last_error = Some(error);
+    }
+
+    async fn pause(&mut self, reason: &str) {
+        self.report(Some(reason));
+        beside(&mut self.running, &mut self.finished, self.shared.env.sleep(POLL_WAIT)).await;
+    }
+
+    fn report(&self, error: Option<&str>) {
+        if let Some(local) = self.shared.master.marks().get(self.feed.id()) {
+            local.set_last_error(error.map(|error| error.chars().take(ERROR_CHARS_MAX).collect()));
+        }
+    }
+
+    fn own_ranges(&self) -> Vec<(u64, u64)> {
+        let Some(topology) = self.shared.topology() else { return Vec::new() };
+        let reach = self.shared.reach(self.feed.record.code);
+
+        let is_own = |(first, _): &(u64, u64)| {
+            let slots = &topology.slots(topology.partition(Position(*first))).slots;
+            let owners = slots.iter().map(|slot| slot.owner.node);
+            // Other partitions of the shard may be available while all these owners are down.
+            let mut candidates = owners.chain(topology.members.keys().copied());
+            candidates.find(|node| reach.up(*node)) == Some(self.shared.me)
+        };
+        (0..SHARDS).map(|index| shard_range(index, SHARDS)).filter(is_own).collect()
+    }
+}
+
+/// Awaits `future` while the running calls make progress.
+async fn beside<T>(
+    running: &mut FuturesUnordered<Call<'_>>,
+    finished: &mut Vec<CallOutcome>,
+    future: impl Future<Output = T>,
+) -> T {
+    let mut future = pin!(future);
+    loop {
+        tokio::select! { biased;
+            Some(outcome) = running.next() => finished.push(outcome),
+            output = &mut future => return output,
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Change handlers: functions that the cluster calls for every change of a table or register type.
+
+use super::{Change, Consumer, FeedDefinition, FeedError, RawChange, definition::check_name, reader::Decode};
+use crate::{
+    Cluster,
+    env::BoxFuture,
+    node::Builder,
+    register::{Register, Versioned},
+    table::Entry,
+    vnode::BoxError,
+};
+use std::time::Duration;
+
+/// The longest pause between attempts to create a handler's feed.
+const CREATE_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// An `async fn(Cluster, Change<T>) -> Result<(), BoxError>`, or a closure that returns such a future.
+pub trait ChangeHandler<T>: Fn(Cluster, Change<T>) -> Self::Future + Send + Sync + 'static {
+    /// The future of one call.
+    type Future: Future<Output = Result<(), BoxError>> + Send + 'static;
+}
+
+impl<T, F, Fut> ChangeHandler<T> for F
+where
+    F: Fn(Cluster, Change<T>) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = Result<(), BoxError>> + Send + 'static,
+{
+    type Future = Fut;
+}
+
+impl Builder {
+    /// Calls `handler` on some node for every existing entry of a durable table, and after every change, until it
+    /// returns `Ok`. A key that fails backs off from a second to ten minutes, and delays no other.
+    ///
+    /// The handler **must** be idempotent: around a failover, calls for one key can repeat and overlap.
+    ///
+    /// The cluster creates the feed `name` unless it exists. If that feed [expires](FeedError::Expired), the nodes log
+    /// an error and call the handler no more. Once it is [deleted](super::Feed::delete), they start again with all
+    /// existing entries.
+    ///
+    /// # Panics
+    /// If `name` is not a valid feed name.
+    #[must_use]
+    pub fn on_change<E: Entry>(self, name: &'static str, handler: impl ChangeHandler<E>) -> Self {
+        self.handle_changes(name, E::NAME, erased(RawChange::entry, handler))
+    }
+
+    /// As [`Builder::on_change`], for a register type. A value's token orders the calls for its key.
+    ///
+    /// # Panics
+    /// If `name` is not a valid feed name.
+    #[must_use]
+    pub fn on_register_change<R: Register>(
+        self,
+        name: &'static str,
+        handler: impl ChangeHandler<Versioned<R>>,
+    ) -> Self {
+        self.handle_changes(name, R::NAME, erased(RawChange::register, handler))
+    }
+
+    fn handle_changes(self, name: &'static str, service: &'static str, call: HandlerFn) -> Self {
+        if let Err(error) = check_name(name) {
+            panic!("`{name}` can't name a change handler: {error}");
+        }
+        self.background("on-change", move |node| Handler { node, name, service, call }.run())
+    }
+}
+
+type HandlerFn = Box<dyn Fn(Cluster, &RawChange) -> BoxFuture<Result<(), BoxError>> + Send + Sync>;
+
+fn erased<T: 'static>(decode: Decode<T>, handler: impl ChangeHandler<T>) -> HandlerFn {
+    Box::new(move |node, raw| {
+        let call = raw.decoded(decode).map(|change| handler(node, change));
+        Box::pin(async move { call?.await })
+    })
+}
+
+struct Handler {
+    node: Cluster,
+    name: &'static str,
+    service: &'static str,
+    call: HandlerFn,
+}
+
+impl Handler {
+    async fn run(self) {
+        let mut pause = Duration::from_secs(1);
+        loop {
+            let mut feeds = self.node.feeds();
+            let error = match feeds.get(self.name) {
+                Ok(feed) if feed.definition().service == self.service => feed.consume(&self).await,
+                _ => match feeds.create(self.name, &FeedDefinition::new(self.service)).await {
+                    Ok(_) => continue,
+                    Err(error) => error,
+                },
+            };
+
+            match error {
+                FeedError::NotFound(_) => continue,
+                FeedError::Unavailable(_) => {
+                    tracing::warn!(feed = self.name, %error, "cannot create a feed yet")
+                }
+                _ => tracing::error!(feed = self.name, %error, "a change handler is not running"),
+            }
+
+            let _ = self.node.env().timeout(pause, feeds.changed()).await;
+            pause = (pause * 2).min(CREATE_PAUSE_MAX);
+        }
+    }
+}
+
+impl Consumer for Handler {
+    fn deliver<'a>(
+        &'a self,
+        changes: &'a [RawChange],
+    ) -> futures_util::future::BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            for change in changes {
+                let call = (self.call)(self.node.clone(), change);
+                call.await.map_err(|error| format!("key `{}`: {error}", change.key.escape_ascii()))?;
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! What the reports of a key's replicas prove. Pure.
+
+use crate::{
+    caspaxos::Quorums,
+    mutant::{FeedMutant, Mutants},
+    ring::PartitionSlots,
+    vnode::ReplicaReport,
+};
+use rondel_proto::id::NodeId;
+use std::ops::RangeInclusive;
+
+/// The reports of a key's owners, all from one partition version.
+pub(super) struct Tally<'a> {
+    slots: &'a PartitionSlots,
+    pub(super) reports: Vec<(NodeId, ReplicaReport)>,
+    /// The highest replication factor of any reported row.
+    pub(super) n: u8,
+    /// While the replication factor changes, majorities need not intersect. All owners of this many slots must then
+    /// report, and all owners of the first `n` must agree.
+    unanimous_n: Option<u8>,
+    mutants: Mutants,
+}
+
+impl<'a> Tally<'a> {
+    pub(super) fn new(
+        slots: &'a PartitionSlots,
+        reports: Vec<(NodeId, ReplicaReport)>,
+        n_vals: Option<&RangeInclusive<u8>>,
+        mutants: Mutants,
+    ) -> Self {
+        let stored =
+            || reports.iter().filter(|(_, report)| report.version.is_some()).map(|(_, report)| report.n);
+        let replicas = u8::try_from(slots.slots.len()).unwrap_or(u8::MAX);
+        let n = stored().max().unwrap_or(replicas).min(replicas);
+
+        let declared =
+            n_vals.filter(|n_vals| n_vals.start() < n_vals.end()).map(|n_vals| n.max(*n_vals.end()));
+        let observed = stored().any(|other| other < n).then_some(n);
+        let unanimous_n =
+            declared.or(observed).filter(|_| !mutants.breaks(FeedMutant::MajorityWhileNChanges));
+        Self { slots, reports, n, unanimous_n, mutants }
+    }
+
+    /// Whether a replica proves that the consumer has acknowledged this version.
+    pub(super) fn is_acknowledged(&self, version: u64) -> bool {
+        let has_version = |report: &ReplicaReport| {
+            report.version == Some(version) || self.mutants.breaks(FeedMutant::WitnessOfOtherVersion)
+        };
+        !self.mutants.breaks(FeedMutant::NoWitness)
+            && self.reports.iter().any(|(_, report)| report.is_witness && has_version(report))
+    }
+
+    /// Returns the distinct versions of the marked rows.
+    pub(super) fn marked_versions(&self) -> Vec<u64> {
+        let marked = self.reports.iter().filter(|(_, report)| report.is_marked);
+        let mut versions: Vec<u64> = marked.filter_map(|(_, report)| report.version).collect();
+        versions.sort_unstable();
+        versions.dedup();
+        versions
+    }
+
+    /// Whether enough owners have reported to include every version that was ever delivered.
+    pub(super) fn has_quorum(&self) -> bool {
+        self.is_quorum(&|node| self.report_of(node).is_some())
+    }
+
+    /// Returns the version that a quorum holds.
+    pub(super) fn agreed_version(&self) -> Option<u64> {
+        let mut versions = self.reports.iter().filter_map(|(_, report)| report.version);
+        versions.find(|version| self.is_quorum(&|node| self.holds(node, *version)))
+    }
+
+    pub(super) fn holds(&self, node: NodeId, version: u64) -> bool {
+        self.report_of(node).is_some_and(|report| report.version == Some(version))
+    }
+
+    /// Returns the owners that have reported another version, with their slots.
+    pub(super) fn lacking(&self, version: u64) -> Vec<(NodeId, u16)> {
+        let mut owners = Quorums::new(self.slots, self.n).acceptors();
+        owners.retain(|(node, _)| self.report_of(*node).is_some() && !self.holds(*node, version));
+        owners
+    }
+
+    /// Whether the nodes that `counts` selects intersect every other quorum of the key.
+    pub(super) fn is_quorum(&self, counts: &dyn Fn(NodeId) -> bool) -> bool {
+        let quorums = Quorums::new(self.slots, self.n);
+        if self.mutants.breaks(FeedMutant::ReadOneOwner) {
+            return quorums.acceptors().iter().any(|(node, _)| counts(*node));
+        }
+        if self.mutants.breaks(FeedMutant::MovingSlotCountsOnce) {
+            return quorums.can_promise(counts);
+        }
+
+        quorums.can_accept(counts)
+            && self.unanimous_n.is_none_or(|most| {
+                let all = Quorums::new(self.slots, most).acceptors();
+                all.iter().all(|(node, _)| self.report_of(*node).is_some())
+                    && quorums.acceptors().iter().all(|(node, _)| counts(*node))
+            })
+    }
+
+    fn report_of(&self, node: NodeId) -> Option<&ReplicaReport> {
+        self.reports.iter().find(|(other, _)| *other == node).map(|(_, report)| report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::{Occupant, Phase, SlotEntry};
+    use rondel_proto::id::{StoreId, Ver};
+
+    /// Returns the version that these reports agree on, given as node, version and replication factor. Nodes 0 to 2 own
+    /// the slots, and the first slot is in `phase` on its way to node 3.
+    fn agreed(
+        phase: Phase,
+        rows: &[(u128, u64, u8)],
+        n_vals: RangeInclusive<u8>,
+        mutants: Mutants,
+    ) -> Option<u64> {
+        let owner = |number| Occupant { node: NodeId(number), store: StoreId(number) };
+        let mut slots: Vec<_> = (0..3).map(|number| SlotEntry::stable(owner(number))).collect();
+        slots[0] = SlotEntry { phase, next: (phase != Phase::Stable).then(|| owner(3)), ..slots[0] };
+
+        let report = |&(node, version, n)| {
+            (NodeId(node), ReplicaReport { version: Some(version), n, ..ReplicaReport::default() })
+        };
+        let reports = rows.iter().map(report).collect();
+        Tally::new(&PartitionSlots { ver: Ver(0), slots }, reports, Some(&n_vals), mutants).agreed_version()
+    }
+
+    #[test]
+    fn a_moving_slot_counts_only_if_both_sides_hold_the_version() {
+        let one_side = [(0, 7, 3), (1, 7, 3), (3, 6, 3)];
+        assert_eq!(agreed(Phase::Dual, &one_side, 3..=3, Mutants::default()), None);
+        assert_eq!(
+            agreed(Phase::Dual, &one_side, 3..=3, Mutants::of(FeedMutant::MovingSlotCountsOnce)),
+            Some(7)
+        );
+
+        let both_sides = [(0, 7, 3), (1, 7, 3), (3, 7, 3)];
+        assert_eq!(agreed(Phase::Dual, &both_sides, 3..=3, Mutants::default()), Some(7));
+        assert_eq!(agreed(Phase::Fill, &both_sides, 3..=3, Mutants::default()), None);
+    }
+
+    #[test]
+    fn surplus_replicas_do_not_outvote_the_only_owner_after_n_was_lowered() {
+        let broken = Mutants::of(FeedMutant::MajorityWhileNChanges);
+        let rows = [(0, 8, 1), (1, 7, 3), (2, 7, 3)];
+        for (rows, n_vals) in [(&rows[..], 1..=1), (&rows[1..], 1..=3)] {
+            assert_eq!(agreed(Phase::Stable, rows, n_vals.clone(), Mutants::default()), None);
+            assert_eq!(agreed(Phase::Stable, rows, n_vals, broken), Some(7));
+        }
+    }
+}

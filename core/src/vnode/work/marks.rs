@@ -1,0 +1,166 @@
+//! A lane's work for change feeds: marking a row, and reporting it together with its mark.
+
+use crate::{
+    mutant::FeedMutant,
+    reply::{Failure, FailureCode},
+    store::RowKey,
+    vnode::{
+        Digest,
+        ctx::Content,
+        lane::{
+            batch::Side,
+            context::LaneContext,
+            key_rows::{After, KeyRows, Reply, Target, When},
+        },
+        marks::{Mark, Place, feed_of, mark_key, register_version},
+    },
+};
+use bytes::{Buf, Bytes};
+
+/// What one replica holds for a key of a feed. Everything that it reports is on disk.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReplicaReport {
+    /// `None` if there is no row.
+    pub(crate) version: Option<u64>,
+    pub(crate) n: u8,
+    /// The replica proves that the consumer has acknowledged this version.
+    pub(crate) is_witness: bool,
+    pub(crate) is_marked: bool,
+    pub(crate) item: Option<Bytes>,
+}
+
+impl ReplicaReport {
+    /// The size of an encoded report without its item.
+    pub(crate) const HEADER_BYTES: usize = 11;
+
+    fn encode(&self) -> Bytes {
+        let Some(version) = self.version else { return Bytes::new() };
+        let flags = [self.n, self.is_witness.into(), self.is_marked.into()];
+        match &self.item {
+            Some(item) => [&version.to_le_bytes()[..], &flags, &[1], item].concat().into(),
+            None => [&version.to_le_bytes()[..], &flags].concat().into(),
+        }
+    }
+
+    pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
+        if bytes.is_empty() {
+            return Some(Self::default());
+        }
+        Some(Self {
+            version: Some(bytes.try_get_u64_le().ok()?),
+            n: bytes.try_get_u8().ok()?,
+            is_witness: bytes.try_get_u8().ok()? == 1,
+            is_marked: bytes.try_get_u8().ok()? == 1,
+            item: bytes.try_get_u8().is_ok().then_some(bytes),
+        })
+    }
+}
+
+/// A job's access to the marks of its key.
+pub(in crate::vnode) struct KeyMarks<'a> {
+    pub(in crate::vnode) context: &'a LaneContext,
+    pub(in crate::vnode) side: &'a mut Side,
+    pub(in crate::vnode) target: &'a Target<'a>,
+    pub(in crate::vnode) rows: &'a KeyRows,
+}
+
+impl KeyMarks<'_> {
+    /// Marks the key for all its feeds if the job changes its version, and removes the marks of a removed row.
+    pub(in crate::vnode) fn follow_change(self) {
+        let Target { service, at, partition, n, topology: Some(topology), .. } = *self.target else { return };
+        let mut feeds = topology.feeds().iter().filter(|feed| feed.covers(service.code, &at.key)).peekable();
+        if feeds.peek().is_none() || !service.is_durable() {
+            return;
+        }
+
+        let mark = match &self.rows.after {
+            After::Item(_)
+                if self.breaks(FeedMutant::FallbackDoesNotMark) && !topology.is_mine(partition, n) =>
+            {
+                return;
+            }
+            After::Item(put) if self.breaks(FeedMutant::OnlyCoordinatorMarks) && put.mine.is_none() => return,
+            After::Item(put) => {
+                let mark = self.mark_of(&put.item, put.n_val, put.digest);
+                let held = self.rows.held.item().zip(self.side.notes.digest);
+                if held.is_some_and(|((item, _), digest)| self.version(item, Digest(digest)) == mark.version)
+                {
+                    return;
+                }
+                Some(mark)
+            }
+            After::Gone => None,
+            After::Same | After::Whole | After::Indexed(_) => return,
+        };
+
+        let place = Place::of(at);
+        for feed in feeds {
+            self.side.stage_mark(mark_key(service.code, self.side.shards, feed.id, &place), mark);
+        }
+    }
+
+    /// Marks an existing row for one feed. A corrupt row is marked when it is replaced.
+    pub(in crate::vnode) fn mark(self, at: RowKey) -> Reply {
+        if let Some(mark) = self.current_mark() {
+            self.side.stage_mark(at, Some(mark));
+        }
+        Reply::written(Bytes::new(), false)
+    }
+
+    /// Reports the row with the mark `stored` at `at`, once both are durable.
+    pub(in crate::vnode) fn report(
+        self,
+        at: RowKey,
+        stored: Option<Mark>,
+        with_item: bool,
+    ) -> Result<Reply, Failure> {
+        let Target { service, at: item, .. } = *self.target;
+        let feed = feed_of(&at.key).and_then(|feed| self.context.marks.get(feed));
+        let feed = feed.ok_or_else(|| Failure::new(FailureCode::NotReady))?;
+
+        let current = self.current_mark();
+        let is_intact = !self.context.is_gap(service, item)
+            && !self.rows.held.is_partial()
+            && (current.is_some() || matches!(self.rows.held, Content::Absent));
+        if !is_intact && !self.breaks(FeedMutant::LostRangeCounts) {
+            return Err(Failure::new(FailureCode::Corrupt));
+        }
+
+        // The mark is corrupt, has lost its row, or is from before a change of schema or replication factor.
+        let identity = |mark: Mark| (mark.version, mark.n);
+        if stored.is_some() && stored.map(identity) != current.map(identity) {
+            self.side.stage_mark(at, current);
+        }
+
+        let report = ReplicaReport {
+            version: current.map(|mark| mark.version),
+            n: current.map_or(0, |mark| mark.n),
+            is_witness: stored.is_none() && feed.is_ready_at(item.position),
+            is_marked: stored.is_some(),
+            item: self.rows.held.item().filter(|_| with_item).map(|(item, _)| item.clone()),
+        };
+        let when = if self.breaks(FeedMutant::AnswerFromMemory) { When::Now } else { When::Durable };
+        Ok(Reply { body: report.encode(), when })
+    }
+
+    fn current_mark(&self) -> Option<Mark> {
+        let (item, n) = self.rows.held.item()?;
+        Some(self.mark_of(item, n, self.rows.digest(self.target)?))
+    }
+
+    fn mark_of(&self, item: &Bytes, n: u8, digest: Digest) -> Mark {
+        let bytes = u32::try_from(item.len()).unwrap_or(u32::MAX);
+        Mark { version: self.version(item, digest), since_ms: self.context.uptime.now_ms(), bytes, n }
+    }
+
+    fn version(&self, item: &Bytes, digest: Digest) -> u64 {
+        match self.target.service.holds_registers() {
+            true => register_version(item, self.context.mutants).unwrap_or(digest.0),
+            false => digest.0,
+        }
+    }
+
+    fn breaks(&self, mutant: FeedMutant) -> bool {
+        self.context.mutants.breaks(mutant)
+    }
+}
