@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The register's value while a lease is held.
 #[wire(crate = rondel_proto, released = none)]
-pub(super) struct Holder {
+pub(crate) struct Holder {
     pub(super) node: String,
     /// The random id of the acquisition, by which a retry recognises its own earlier write.
     acquisition: u64,

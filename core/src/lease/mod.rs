@@ -13,7 +13,7 @@
 //! protected resource must refuse tokens below the highest that it has seen. A register or an outside system can do
 //! that. A table can't, because two nodes may run its updates.
 
-mod holder;
+pub(crate) mod holder;
 pub(crate) mod renewal;
 mod singleton;
 

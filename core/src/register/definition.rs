@@ -171,12 +171,12 @@ impl<R: Register> fmt::Debug for Draft<'_, R> {
 /// The registry of a register type's operations.
 pub struct Operations<R> {
     pub(super) functions: FxHashMap<u16, OperationFn>,
-    pub(super) listed: Vec<Listed>,
+    pub(crate) listed: Vec<Listed>,
     of: PhantomData<fn() -> R>,
 }
 
 impl<R: Register> Operations<R> {
-    pub(super) fn of_type() -> Self {
+    pub(crate) fn of_type() -> Self {
         let mut operations = Self { functions: FxHashMap::default(), listed: Vec::new(), of: PhantomData };
         R::operations(&mut operations);
         operations

@@ -28,7 +28,7 @@
 
 mod handle;
 mod queue;
-mod record;
+pub(crate) mod record;
 mod worker;
 
 pub use handle::{FailedPage, TaskState, TaskStatus, Tasks};

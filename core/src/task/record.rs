@@ -18,7 +18,7 @@ const INTERRUPTED: &str = "the attempt was interrupted: its node stopped, or cou
 
 /// A task of any type.
 #[wire(crate = rondel_proto, released = none)]
-pub(super) struct Record {
+pub(crate) struct Record {
     schema: u64,
     payload: Vec<u8>,
     pub(super) run_id: u128,

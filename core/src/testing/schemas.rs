@@ -5,10 +5,12 @@
 
 use crate::{
     consensus::{Record, file::DecidedUpdate},
+    lease::holder::Holder,
     membership::data_dir,
     node::peers::control,
-    register::{self, Register},
+    register::{self, Operations, Register},
     table::{Entry, Keyed, lives},
+    task::record::Record as TaskRecord,
     vnode::{ErasedService, Listed, Storage, Vnode, schema::layouts::LayoutBook},
 };
 use rondel_proto::Schema;
@@ -49,7 +51,13 @@ pub fn schemas_of_core() -> String {
     record("Record", [Record::SHAPE, Record::HASH]);
     record("DecidedUpdate", [DecidedUpdate::SHAPE, DecidedUpdate::HASH]);
     record("LayoutBook", [LayoutBook::SHAPE, LayoutBook::HASH]);
-    out
+    record("LeaseHolder", [Holder::SHAPE, Holder::HASH]);
+    record("TaskRecord", [TaskRecord::SHAPE, TaskRecord::HASH]);
+    out + &operations::<Holder>() + &operations::<TaskRecord>()
+}
+
+fn operations<R: Register>() -> String {
+    lines(R::NAME, Operations::<R>::of_type().listed)
 }
 
 fn lines(service: &str, mut messages: Vec<Listed>) -> String {
