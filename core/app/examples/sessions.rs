@@ -84,7 +84,6 @@ async fn serve(node: Running) -> Result<()> {
     let [address] = node.args() else {
         return Err("name the address for HTTP, as in `sessions --data a 127.0.0.1:8000`".into());
     };
-    let listener = tokio::net::TcpListener::bind(address).await?;
     let on_get = async |State(sessions): State<Table<Session>>, Path(id): Path<String>| {
         visit(&sessions, &id)
             .await
@@ -98,10 +97,7 @@ async fn serve(node: Running) -> Result<()> {
         sessions.end(id).await.map_err(failed)
     };
     let routes = Router::new().route("/{id}", get(on_get).put(on_put).delete(on_delete));
-    let routes = routes.with_state(node.table::<Session>());
-    let stopping = async move { node.stopping().await };
-    axum::serve(listener, routes).with_graceful_shutdown(stopping).await?;
-    Ok(())
+    node.serve_http(address, routes.with_state(node.table::<Session>())).await
 }
 
 fn main() -> ExitCode {

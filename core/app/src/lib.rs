@@ -56,6 +56,7 @@
 mod commands;
 #[doc(hidden)]
 pub mod escape;
+mod flag;
 mod http;
 #[doc(hidden)]
 pub mod log_filter;
@@ -65,13 +66,18 @@ mod settings;
 mod socket;
 mod text_file;
 
+/// The HTTP framework of [`Running::serve_http`].
+pub use axum;
+pub use flag::Flag;
 pub use run::Running;
 
+use flag::AnyFlag;
 use rondel_core::{
     node::{Builder, NodeConfig},
     table::Entry,
     vnode::{BoxError, Storage, Vnode},
 };
+use std::{fmt::Display, str::FromStr};
 
 /// The usual imports of a program: `rondel_core::prelude` and this crate's main items.
 pub mod prelude {
@@ -90,6 +96,7 @@ pub struct App {
     config: Option<NodeConfig>,
     /// The names of the program's own arguments, if it has declared them.
     args: Option<Vec<String>>,
+    flags: Vec<Box<dyn AnyFlag>>,
     parts: Vec<Box<dyn FnOnce(Builder) -> Builder>>,
 }
 
@@ -102,13 +109,13 @@ impl std::fmt::Debug for App {
 /// Creates a program that reads its settings from the command line, the environment and the `--config` file, in that
 /// order of precedence.
 pub fn app() -> App {
-    App { config: None, args: None, parts: Vec::new() }
+    App { config: None, args: None, flags: Vec::new(), parts: Vec::new() }
 }
 
 impl App {
     /// Creates a program with a fixed node configuration. It ignores the command line.
     pub fn of(config: NodeConfig) -> Self {
-        Self { config: Some(config), args: None, parts: Vec::new() }
+        Self { config: Some(config), ..app() }
     }
 
     /// Declares the program's own arguments ([`Running::args`]): `&["ROOM", "NAME"]`, or `&[]` for none.
@@ -117,6 +124,24 @@ impl App {
     /// cluster. Without a declaration, only arguments that resemble a command are rejected.
     pub fn args(mut self, names: &[&str]) -> Self {
         self.args = Some(names.iter().map(ToString::to_string).collect());
+        self
+    }
+
+    /// Declares a flag of the program. `--help` lists it, and an invalid value is refused before the node starts.
+    ///
+    /// # Panics
+    /// If the name is not a word like `batch-size`, or if the node or the program already has such a flag.
+    pub fn flag<T: FromStr<Err: Display> + Display + Clone + 'static>(mut self, flag: &Flag<T>) -> Self {
+        let name = flag.name();
+        let is_word =
+            name.split(['-', '_']).all(|part| !part.is_empty() && part.chars().all(char::is_alphanumeric));
+        assert!(is_word, "`{name}` cannot name a flag: use a word like `batch-size`");
+        assert!(
+            settings::names(&self.flags).chain(["help"]).all(|taken| taken != name),
+            "--{name} exists already"
+        );
+
+        self.flags.push(Box::new(flag.clone()));
         self
     }
 
@@ -137,10 +162,18 @@ impl App {
     }
 }
 
-/// Runs the examples of the builders' guides as doctests.
+/// Runs the examples of the builders' reference pages as doctests. The guide's code is the example `tea-time`.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/building/building-on-core.md")]
-mod building_on_core {}
+#[doc = include_str!("../../../docs/building/tables.md")]
+mod tables {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/background-work.md")]
+mod background_work {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/deploying.md")]
+mod deploying {}
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/core-in-detail.md")]

@@ -17,6 +17,7 @@ use rondel_core::{
     vnode::BoxError,
 };
 use std::{
+    fmt::Display,
     io::{IsTerminal as _, Write as _},
     net::SocketAddr,
     ops::Deref,
@@ -25,7 +26,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::TcpListener,
+    net::{TcpListener, ToSocketAddrs},
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
 };
@@ -55,6 +56,25 @@ impl Running {
     pub async fn stopping(&self) {
         // The sender lives as long as the program.
         let _ = self.stopping.clone().wait_for(|stops| *stops).await;
+    }
+
+    /// Serves HTTP until the program must [stop](Self::stopping), and then finishes the requests in flight.
+    ///
+    /// # Errors
+    /// If the address is in use, not local, or not permitted.
+    pub async fn serve_http(
+        &self,
+        address: impl ToSocketAddrs + Display,
+        routes: axum::Router,
+    ) -> Result<()> {
+        let listener = TcpListener::bind(&address)
+            .await
+            .map_err(|error| format!("cannot listen for HTTP at {address}: {error}"))?;
+        let address = listener.local_addr()?;
+        tracing::info!(%address, "serving HTTP");
+
+        let node = self.clone();
+        Ok(axum::serve(listener, routes).with_graceful_shutdown(async move { node.stopping().await }).await?)
     }
 
     /// Returns the positional arguments of the command line.
@@ -115,8 +135,11 @@ impl App {
         // A program that reads no command line gets no arguments to check.
         let declared_args = self.args.as_deref().filter(|_| self.config.is_none());
         let settings = match self.config {
-            Some(node) => Settings::of(node),
-            None => match Settings::read(&program, declared_args, std::env::args_os()) {
+            Some(node) => {
+                self.flags.iter().try_for_each(|flag| flag.set(None))?;
+                Settings::of(node)
+            }
+            None => match Settings::read(&program, declared_args, &self.flags, std::env::args_os()) {
                 Ok(settings) => settings,
                 Err(Unread::Usage(error)) => return Ok(End::Usage(error)),
                 Err(Unread::Value(error)) => return Err(error),

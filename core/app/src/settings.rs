@@ -1,6 +1,6 @@
 //! Configuration from the command line, the environment and the `--config` file, in that order of precedence.
 
-use crate::{commands, program::Program, text_file};
+use crate::{commands, flag::AnyFlag, program::Program, text_file};
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
 use rondel_core::{
     membership::JoinToken,
@@ -83,19 +83,31 @@ impl Settings {
     pub(crate) fn read(
         program: &Program,
         own_args: Option<&[String]>,
+        own_flags: &[Box<dyn AnyFlag>],
         args: impl IntoIterator<Item = OsString>,
     ) -> Result<Self, Unread> {
         let odd = |arg: OsString| format!("`{}` is not valid UTF-8", arg.display());
         let args: Vec<String> =
             args.into_iter().map(|arg| arg.into_string().map_err(odd)).collect::<Result<_, _>>()?;
-        let CommandLine { flags, words, are_words_escaped } = CommandLine::split(args);
-        let matches = command(program, own_args).try_get_matches_from(flags).map_err(Unread::Usage)?;
+        let CommandLine { flags, words, are_words_escaped } = CommandLine::split(args, own_flags);
+        let matches =
+            command(program, own_args, own_flags).try_get_matches_from(flags).map_err(Unread::Usage)?;
         let file_name = matches.get_one::<String>("config").cloned().unwrap_or_default();
         if file_name.is_empty() && matches.value_source("config") == Some(ValueSource::CommandLine) {
             return Err("--config is empty: name a file, or leave the flag out".into());
         }
-        let file = if file_name.is_empty() { BTreeMap::new() } else { read_file(&file_name)? };
-        let settings = Layers { matches, file, file_name }.settings(program)?;
+        let file = if file_name.is_empty() { BTreeMap::new() } else { read_file(&file_name, own_flags)? };
+
+        let layers = Layers { matches, file, file_name };
+        for flag in own_flags {
+            match layers.given(flag.name()) {
+                Some((value, place)) => {
+                    flag.set(Some(value)).map_err(|error| format!("{place} is `{value}`: {error}"))?
+                }
+                None => flag.set(None)?,
+            }
+        }
+        let settings = layers.settings(program)?;
         Ok(Self { words, are_words_escaped, ..settings })
     }
 
@@ -103,6 +115,11 @@ impl Settings {
     pub(crate) fn has_command(&self) -> bool {
         !self.are_words_escaped && commands::Command::is_meant_by(&self.words)
     }
+}
+
+/// Returns the names of all settings.
+pub(crate) fn names(own_flags: &[Box<dyn AnyFlag>]) -> impl Iterator<Item = &'static str> {
+    SETTINGS.iter().map(|(name, ..)| *name).chain(own_flags.iter().map(|flag| flag.name()))
 }
 
 /// Whether a data directory belongs to a cluster already.
@@ -120,21 +137,23 @@ struct CommandLine {
 }
 
 impl CommandLine {
-    fn split(args: Vec<String>) -> Self {
+    fn split(args: Vec<String>, own_flags: &[Box<dyn AnyFlag>]) -> Self {
         let mut args = args.into_iter();
         let mut line = Self { flags: args.next().into_iter().collect(), ..Self::default() };
         while let Some(arg) = args.next() {
             let name = arg.strip_prefix("--").and_then(|flag| flag.split('=').next());
             let is_setting = SETTINGS.iter().any(|(setting, _, _)| name == Some(setting));
             let is_in_command = line.words.first().is_some_and(|word| word == commands::GROUP);
-            if is_setting {
+            // A command has flags of its own, such as `--force`, which the program's must not shadow.
+            let own = own_flags.iter().find(|flag| name == Some(flag.name()) && !is_in_command);
+            if is_setting || own.is_some_and(|flag| !flag.is_switch()) {
                 let value = if arg.contains('=') { None } else { args.next() };
                 line.flags.extend([arg].into_iter().chain(value));
             } else if arg == "--" {
                 line.are_words_escaped = line.words.is_empty();
                 line.words.extend(is_in_command.then_some(arg).into_iter().chain(args.by_ref()));
             } else if arg.starts_with('-') && arg != "-" && !is_in_command {
-                // Help, or an unknown flag for clap to report.
+                // Help, a switch, or an unknown flag for clap to report.
                 line.flags.push(arg);
             } else {
                 line.words.push(arg);
@@ -145,40 +164,52 @@ impl CommandLine {
 }
 
 /// Defines the node's flags. The strings are leaked because clap needs `'static` ones.
-fn command(program: &Program, own_args: Option<&[String]>) -> Command {
+fn command(program: &Program, own_args: Option<&[String]>, own_flags: &[Box<dyn AnyFlag>]) -> Command {
     let program: &'static str = program.to_string().leak();
     let prefix: String = program
         .chars()
         .map(|it| if it.is_ascii_alphanumeric() { it.to_ascii_uppercase() } else { '_' })
         .collect();
-    let flags = SETTINGS.map(|(name, value, help)| {
-        let variable: &'static str = format!("{prefix}_{}", name.to_ascii_uppercase()).leak();
-        Arg::new(name).long(name).value_name(value).help(help).env(variable).hide_env_values(true)
+    let arg = |name: &'static str| {
+        let variable: &'static str =
+            format!("{prefix}_{}", name.to_ascii_uppercase().replace('-', "_")).leak();
+        Arg::new(name).long(name).env(variable).hide_env_values(true)
+    };
+    let own_flags = own_flags.iter().map(|flag| {
+        let arg = arg(flag.name()).help(flag.help());
+        match flag.is_switch() {
+            true => arg.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true"),
+            false => arg.value_name("VALUE").allow_negative_numbers(true),
+        }
     });
+    let flags = own_flags.chain(SETTINGS.map(|(name, value, help)| arg(name).value_name(value).help(help)));
+
     let own_args = own_args.map_or_else(|| "[ARG]...".to_owned(), |names| names.join(" "));
     let starts = format!("{program} [OPTIONS] {own_args}");
     let usage = format!("{}\n       {program} [OPTIONS] COMMAND", starts.trim_end());
     Command::new(program).args(flags).override_usage(usage).after_help(commands::Command::summary())
 }
 
-fn read_file(name: &str) -> Result<BTreeMap<String, String>, BoxError> {
+fn read_file(name: &str, own_flags: &[Box<dyn AnyFlag>]) -> Result<BTreeMap<String, String>, BoxError> {
     let table: toml::Table =
         text_file::read(name)?.parse().map_err(|error| format!("{name} is not valid TOML: {error}"))?;
     table
         .into_iter()
         .map(|(key, value)| {
-            if key == "config" || !SETTINGS.iter().any(|(name, _, _)| *name == key) {
-                let known: Vec<&str> =
-                    SETTINGS.iter().map(|(name, _, _)| *name).filter(|it| *it != "config").collect();
+            if key == "config" || !names(own_flags).any(|name| name == key) {
+                let known: Vec<&str> = names(own_flags).filter(|it| *it != "config").collect();
                 return Err(format!(
                     "{name}: `{key}` is not a setting; valid settings: {}",
                     known.join(", ")
                 )
                 .into());
             }
+            let is_own = own_flags.iter().any(|flag| flag.name() == key);
             let value = match value {
                 toml::Value::String(text) => text,
                 toml::Value::Integer(number) => number.to_string(),
+                toml::Value::Float(number) if is_own => number.to_string(),
+                toml::Value::Boolean(is_on) if is_own => is_on.to_string(),
                 _ => return Err(format!("{name}: `{key}` takes a string or a number").into()),
             };
             Ok((key, value))
@@ -281,10 +312,15 @@ impl Layers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Flag;
 
     fn read(args: &[&str]) -> Result<Settings, String> {
+        read_with(&[Box::new(Flag::new("workers", 16_u8, "Jobs at once"))], args)
+    }
+
+    fn read_with(own_flags: &[Box<dyn AnyFlag>], args: &[&str]) -> Result<Settings, String> {
         let args = ["/usr/bin/count"].iter().chain(args).map(OsString::from);
-        Settings::read(&Program::at(Some("count")), None, args).map_err(|unread| match unread {
+        Settings::read(&Program::at(Some("count")), None, own_flags, args).map_err(|unread| match unread {
             Unread::Usage(error) => error.to_string(),
             Unread::Value(error) => error.to_string(),
         })
@@ -306,6 +342,22 @@ mod tests {
         let settings = read(&["--config", path, "--zone", "b", "--http", "off", "say", "hello"]).unwrap();
         assert_eq!((settings.node.listen.port(), settings.node.zone.as_str()), (7500, "b"));
         assert_eq!((settings.http, settings.words), (None, vec!["say".to_owned(), "hello".into()]));
+    }
+
+    #[test]
+    fn own_flags_come_from_the_command_line_the_file_or_their_default() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "low = 1\nmid = 0.5").unwrap();
+        let numbers = ["low", "mid", "top"].map(|name| Flag::new(name, 9.0, ""));
+        let force = Flag::switch("force", "");
+        let app = numbers.iter().fold(crate::app().flag(&force), crate::App::flag);
+
+        let args = ["--config", file.path().to_str().unwrap(), "--low", "-2", "--force", "ann"];
+        assert_eq!(read_with(&app.flags, &args).unwrap().words, ["ann"]);
+        assert_eq!((numbers.map(|flag| flag.get()), force.get()), ([-2.0, 0.5, 9.0], true));
+
+        let command = ["cluster", "leave", "b", "--force"];
+        assert_eq!(read_with(&app.flags, &command).unwrap().words, command);
     }
 
     #[test]
@@ -349,6 +401,9 @@ mod tests {
             (&["--config", ""], "--config is empty"),
             (&["--join", "@/nowhere"], "--join: cannot read /nowhere"),
             (&["leave", "--force"], "--force"),
+            (&["--wrokers", "1"], "--workers"),
+            (&["--workers", "-1"], "--workers is `-1`"),
+            (&["--help"], "Jobs at once"),
             (&["--prot", "1"], "--port"),
         ] {
             let error = read(args).unwrap_err();

@@ -37,7 +37,7 @@ pub(crate) struct Start {
     port: u16,
     pub(crate) origin: [String; 2],
     /// The program's own arguments.
-    words: Vec<String>,
+    pub(crate) words: Vec<String>,
 }
 
 pub(crate) struct Node {

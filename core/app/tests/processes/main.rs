@@ -7,7 +7,7 @@ mod members;
 
 use harness::{LOOK_EVERY, Node, Start, Status, http, reserve_ports, within_deadline};
 use rondel_core::env::Env;
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_counts_on_though_each_node_is_killed_once() {
@@ -118,6 +118,29 @@ async fn a_job_is_done_by_another_node_when_its_worker_is_killed() {
     within_deadline("the first worker", until_there(&begun)).await;
     nodes[worker].child.kill().await.unwrap();
     within_deadline("the second worker", until_there(&done)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_tasks_survive_the_kill_of_all_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut starts, mut nodes) = Start::three("scheduler", &dir, [&["--workers", "0"]; 3]).await;
+    let mut names: BTreeSet<String> = (0..30).map(|number| number.to_string()).collect();
+    for name in &names {
+        nodes[0].type_in(&format!("in 0 {name}")).await;
+        assert_eq!(nodes[0].line().await, format!("scheduled {name}"));
+    }
+
+    for node in &mut nodes {
+        node.child.kill().await.unwrap();
+    }
+    // Only this node gets workers.
+    starts[1].words.clear();
+    let mut nodes = starts.each_ref().map(Start::node);
+
+    while !names.is_empty() {
+        let line = nodes[1].line().await;
+        assert!(names.remove(line.split(' ').nth(1).unwrap()), "{line}");
+    }
 }
 
 async fn until_there(path: &Path) {
