@@ -10,6 +10,21 @@ mod coordination;
 mod jobs;
 #[path = "../examples/sessions.rs"]
 mod sessions;
-
+#[path = "../examples/tea-time/main.rs"]
+mod tea_time;
 #[path = "../examples/words.rs"]
 mod words;
+
+#[test]
+fn the_guide_shows_exactly_the_files_of_its_example() {
+    let guide = include_str!("../../../docs/building/building-on-core.md");
+    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/tea-time")).unwrap();
+    let files: Vec<_> = files.map(Result::unwrap).collect();
+
+    for file in &files {
+        let code = std::fs::read_to_string(file.path()).unwrap();
+        let listing = format!("`src/{}`:\n\n```rust\n{code}```", file.file_name().display());
+        assert!(guide.contains(&listing), "the guide lacks {listing}");
+    }
+    assert_eq!(guide.matches("```rust").count(), files.len());
+}

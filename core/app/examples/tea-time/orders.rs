@@ -1,0 +1,38 @@
+//! The table of orders.
+
+use rondel_app::prelude::*;
+
+#[wire]
+#[derive(Default, Mergeable)]
+pub(super) struct Order {
+    cups: Latest<u8>,
+    is_served: Greatest<bool>,
+}
+
+#[table("orders")]
+impl Order {
+    #[update(1)]
+    pub(super) fn place(&mut self, cups: u8, ctx: &mut Ctx<Self>) -> Result<(), Refusal> {
+        if cups == 0 {
+            return Err(Refusal::Because("order at least one cup".into()));
+        }
+        self.cups.set(cups, ctx)
+    }
+
+    #[update(2)]
+    pub(super) fn serve(&mut self) -> bool {
+        self.is_served.put(true)
+    }
+
+    /// The cups that the customer still waits for.
+    #[read]
+    pub(super) fn waiting(&self) -> u8 {
+        if *self.is_served.get() { 0 } else { self.cups.get().copied().unwrap_or(0) }
+    }
+
+    fn entries(&self, key: &[u8], out: &mut Index) {
+        if self.waiting() > 0 {
+            out.add(b"waiting", key);
+        }
+    }
+}
