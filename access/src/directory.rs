@@ -9,7 +9,7 @@ use crate::{
     keys::{self, KeyRecord},
     permission::{On, Permission},
     quotas::{self, Quotas},
-    who::{Credential, Session},
+    who::{Credential, Kind, Session},
 };
 use ipnet::IpNet;
 use rondel_core::{consensus::PropertySet, node::PropertySets};
@@ -277,6 +277,15 @@ impl Directory {
     pub(crate) fn person_of(&self, session: &Session) -> Option<&Person> {
         let person = self.person(&session.name)?;
         (person.id == session.id && person.accepts(&session.credential, session.from)).then_some(person)
+    }
+
+    /// Returns the user whose grants a login has outside S3.
+    pub(crate) fn person_of_login(&self, login: &Kind) -> Option<&Person> {
+        match login {
+            Kind::User(session) => self.person_of(session),
+            Kind::Delegate { name, id } => self.person(name).filter(|person| person.id == *id),
+            Kind::Key(_) | Kind::Machine => None,
+        }
     }
 
     pub(crate) fn guest_may(&self, permission: Permission, on: On<'_>) -> bool {

@@ -164,8 +164,7 @@ impl Access {
         }
         let person = match who.login.as_ref().filter(|_| who.is_private).map(|login| &login.0) {
             Some(Kind::Machine) => return Ok(()),
-            Some(Kind::User(session)) => directory.person_of(session),
-            Some(Kind::Key(_)) | None => None,
+            login => login.and_then(|login| directory.person_of_login(login)),
         };
         for &permission in needs {
             let is_granted = match person {
@@ -192,8 +191,7 @@ impl Access {
         let directory = self.directory();
         let is_known = match who.login.as_ref().filter(|_| who.is_private).map(|login| &login.0) {
             Some(Kind::Machine) => true,
-            Some(Kind::User(session)) => directory.person_of(session).is_some(),
-            Some(Kind::Key(_)) | None => false,
+            login => login.is_some_and(|login| directory.person_of_login(login).is_some()),
         };
         match self.security_of(&directory) {
             Security::Closed if !is_known => {
@@ -201,6 +199,13 @@ impl Access {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns the id of the user whose grants a client has, or `None` for a guest and for a revoked login.
+    #[must_use]
+    pub fn id_of(&self, who: &Principal) -> Option<u64> {
+        let login = who.login.as_ref().filter(|_| who.is_private)?;
+        self.directory().person_of_login(&login.0).map(|person| person.id)
     }
 
     /// Whether guests have any grant.

@@ -25,6 +25,13 @@ impl Principal {
         Self { from: None, is_private: true, login: Some(Login(Kind::Machine)) }
     }
 
+    /// Returns the identity under which a node works for an absent user. It has the user's current grants, and becomes a
+    /// guest once no user has this name and [id](crate::Access::user_id).
+    #[must_use]
+    pub fn on_behalf_of(name: &str, id: u64) -> Self {
+        Self { from: None, is_private: true, login: Some(Login(Kind::Delegate { name: name.into(), id })) }
+    }
+
     /// Returns the user's name, if the client has logged in as a user.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
@@ -37,6 +44,7 @@ impl Principal {
         match &self.login.as_ref()?.0 {
             Kind::User(session) => Some(&session.name),
             Kind::Key(holder) => Some(&holder.name),
+            Kind::Delegate { name, .. } => Some(name),
             Kind::Machine => None,
         }
     }
@@ -60,6 +68,11 @@ pub(crate) enum Kind {
     User(Arc<Session>),
     /// A login for one S3 request. Other interfaces treat it as a guest.
     Key(KeyHolder),
+    /// The node acts for a user who is not connected.
+    Delegate {
+        name: Arc<str>,
+        id: u64,
+    },
     Machine,
 }
 

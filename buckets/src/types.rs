@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     fmt::{self, Write},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -290,6 +291,15 @@ impl Buckets {
     /// As [`Buckets::props`].
     pub fn least_n_val(&self, bucket: &Bucket) -> Result<u8, NameError> {
         Ok(self.known_types().of_bucket(bucket)?.1.least)
+    }
+
+    /// Returns the replication factors that a bucket's keys may have. There are several while `n_val` is changing.
+    ///
+    /// # Errors
+    /// As [`Buckets::props`].
+    pub fn written_n_vals(&self, bucket: &Bucket) -> Result<RangeInclusive<u8>, NameError> {
+        let (_, ReplicaCountRange { least, most }) = self.known_types().of_bucket(bucket)?;
+        Ok(least..=most)
     }
 
     /// Returns the lowest replication factor across all buckets of a type, and whether any of them keeps siblings. With

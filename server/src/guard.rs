@@ -7,6 +7,7 @@
 use crate::{
     admission::{AdmissionMetrics, RequestContext},
     audit::{Audit, Event},
+    feeds::RETENTION_MAX_DEFAULT,
     ledger::Ledger,
     quotas::Quotas,
     services::ServiceRegistry,
@@ -30,6 +31,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 /// The audit log truncates the user name of a failed login to this length. No valid name is longer.
@@ -58,6 +60,7 @@ struct Inner {
     map_reduce: Option<Arc<MapReduce>>,
     /// `None` if the node has no full-text search.
     search: Option<Arc<Search>>,
+    feed_retention_max: Duration,
     /// Shared by all copies of a guard, since the listeners are bound after some are made.
     listeners: Arc<OnceLock<BTreeMap<String, SocketAddr>>>,
 }
@@ -97,6 +100,7 @@ impl Guard {
             registry: None,
             map_reduce: None,
             search: None,
+            feed_retention_max: RETENTION_MAX_DEFAULT,
             listeners: Arc::default(),
         }))
     }
@@ -173,6 +177,16 @@ impl Guard {
     #[must_use]
     pub fn search(&self) -> Option<&Search> {
         self.0.search.as_deref()
+    }
+
+    /// Limits the retention of the feeds that clients create. Default: [`RETENTION_MAX_DEFAULT`].
+    #[must_use]
+    pub fn with_feed_retention_max(self, max: Duration) -> Self {
+        self.with(|inner| inner.feed_retention_max = max)
+    }
+
+    pub(crate) fn feed_retention_max(&self) -> Duration {
+        self.0.feed_retention_max
     }
 
     /// Checks that a client may attach the search index that a property change names, to a bucket or bucket type.

@@ -21,7 +21,7 @@ pub(crate) fn check_type_name(name: &[u8]) -> Result<(), Error> {
     check_length("a name", name, NAME_BYTES_MAX)
 }
 
-fn check_length(what: &str, bytes: &[u8], max: usize) -> Result<(), Error> {
+pub(crate) fn check_length(what: &str, bytes: &[u8], max: usize) -> Result<(), Error> {
     if bytes.len() > max {
         return Err(Error::Bad(format!("{what} has {} bytes; at most {max} are allowed", bytes.len())));
     }

@@ -67,6 +67,12 @@ impl ConsistentObject {
     }
 }
 
+impl From<ConsistentObject> for Fetched {
+    fn from(object: ConsistentObject) -> Self {
+        object.into_fetched(false)
+    }
+}
+
 impl Register for ConsistentObject {
     const NAME: &'static str = "kv-strong";
     const INDEX_VERSION: u32 = 1;

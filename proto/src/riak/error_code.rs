@@ -31,7 +31,7 @@ pub enum ErrorCode {
     TooLarge,
     /// The object would have too many siblings.
     TooManySiblings,
-    /// The object, search index, schema or path does not exist.
+    /// The object, search index, schema, feed or path does not exist.
     NotFound,
     /// No active bucket type has this name.
     UnknownBucketType,
@@ -69,6 +69,8 @@ pub enum ErrorCode {
     OutcomeUnknown,
     /// The node can't produce a response.
     Internal,
+    /// A change feed may have missed changes, or was replaced. Its consumer must start over.
+    CursorExpired,
 }
 
 impl ErrorCode {
@@ -97,6 +99,7 @@ impl ErrorCode {
         Self::QuorumUnmet,
         Self::OutcomeUnknown,
         Self::Internal,
+        Self::CursorExpired,
     ];
 
     /// Returns the code with this [name](Self::name), if this release knows it.
@@ -168,6 +171,7 @@ impl ErrorCode {
             Self::QuorumUnmet => ("quorum_unmet", RetryClass::Indeterminate),
             Self::OutcomeUnknown => ("outcome_unknown", RetryClass::Indeterminate),
             Self::Internal => ("internal", RetryClass::Fatal),
+            Self::CursorExpired => ("cursor_expired", RetryClass::Permanent),
         }
     }
 }

@@ -55,7 +55,7 @@ pub enum RequestKind {
     Search,
     /// A MapReduce job.
     MapReduce,
-    /// A ping, a login, or a request for settings.
+    /// A ping, a login, or a request for settings or for a change feed.
     Other,
 }
 
@@ -121,6 +121,11 @@ impl ClientMetrics {
         if matches!(outcome, Outcome::Ok | Outcome::ClientError) {
             metrics.latency.record(latency);
         }
+    }
+
+    /// Records a long poll. Its duration is mostly the wait that its client has asked for, and so is no latency.
+    pub(crate) fn record_poll(&self, outcome: Outcome) {
+        self.kinds[RequestKind::Other as usize].requests[outcome as usize].increment(1);
     }
 
     /// Records a request when its streamed response has ended. `latency` is the time until the response began.

@@ -55,6 +55,7 @@ impl Outcome {
             | ErrorCode::UnknownBucketType
             | ErrorCode::WrongDataType
             | ErrorCode::PreconditionFailed
+            | ErrorCode::CursorExpired
             | ErrorCode::Conflict => Self::ClientError,
             ErrorCode::Unauthenticated
             | ErrorCode::PermissionDenied

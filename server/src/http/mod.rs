@@ -16,6 +16,7 @@ mod data_types;
 mod disconnect;
 mod discovery;
 mod error_code;
+mod feeds;
 mod index;
 mod lists;
 mod login;
@@ -121,6 +122,8 @@ pub struct Http {
     budget: Arc<Budget>,
     reads: ReadWindows,
     stats: Arc<stats::Stats>,
+    /// Ends long polls at shutdown. [`Http::serve`] sets it.
+    stop: watch::Receiver<bool>,
 }
 
 impl Http {
@@ -139,7 +142,8 @@ impl Http {
         let stats = stats::Stats::new(&env, Box::new(read_metrics));
         let server = Server::new(cluster, client, guard.clone());
         let reads = ReadWindows::new(&env);
-        Self { env, cluster: cluster.clone(), server, guard, limits, metrics, budget, reads, stats }
+        let (_, stop) = watch::channel(false);
+        Self { env, cluster: cluster.clone(), server, guard, limits, metrics, budget, reads, stats, stop }
     }
 
     /// Serves clients until `stop` turns true (or its sender is gone), and then until all requests are answered.
@@ -163,7 +167,7 @@ impl Http {
             has_title_case: true,
             broken: self.metrics.connections_broken.clone(),
         });
-        let http = Arc::new(self);
+        let http = Arc::new(Self { stop: stop.clone(), ..self });
         let converse = |stream, stop| {
             let http = Arc::clone(&http);
             Arc::clone(&connections).converse(stream, stop, move |met, request| {

@@ -5,6 +5,7 @@ use super::{
     HttpLimits,
     batch::BatchResource,
     discovery::{DiscoveryResource, OPENAPI},
+    feeds::FeedResource,
     route::Route,
     search::SearchResource,
     tests::{told, with_listener},
@@ -84,6 +85,10 @@ routes! {
     (Route::Search(SearchResource::Schema(_)), _) => "search",
     (Route::Batch(BatchResource { is_put: false, .. }), _) => "batch",
     (Route::Batch(BatchResource { is_put: true, .. }), _) => "batch",
+    (Route::Feed(FeedResource::List), _) => "feeds",
+    (Route::Feed(FeedResource::Feed(_)), _) => "feeds",
+    (Route::Feed(FeedResource::Next(_)), _) => "feeds",
+    (Route::Feed(FeedResource::Skip(_)), _) => "feeds",
     (Route::Discovery(DiscoveryResource::Listeners), _) => "discovery",
     (Route::Discovery(DiscoveryResource::OpenApi), _) => "discovery",
 }

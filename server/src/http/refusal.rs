@@ -2,7 +2,7 @@
 //!
 //! Reference: `handle_common_error` in riak_kv_wm_object.erl. Where Riak prints an Erlang term, there is a sentence here.
 
-use super::{asked::no_context, content, error_code, map_reduce, props, search};
+use super::{asked::no_context, content, error_code, feeds, map_reduce, props, search};
 use crate::{
     admission::{Outcome, StreamOutcome},
     operations::{Error, Side},
@@ -139,17 +139,18 @@ impl From<Error> for Refusal {
             .with(header::CONNECTION, HeaderValue::from_static("Upgrade")),
             Error::Denied(Denied::NeedsLogin) => Self::unauthorized(""),
             Error::Denied(denied) => Self::new(StatusCode::FORBIDDEN, format!("{denied}\n")),
-            Error::RaisesReplicas { .. } | Error::HoldsDataType(_) => {
+            Error::RaisesReplicas { .. } | Error::HoldsDataType(_) | Error::TooManyFeeds => {
                 Self::new(StatusCode::FORBIDDEN, format!("{error}\n"))
             }
             Error::Quota(exceeded @ QuotaError::Full { .. }) => {
                 Self::new(StatusCode::FORBIDDEN, format!("{exceeded}\n"))
             }
-            Error::Quota(exceeded @ (QuotaError::TooOften { .. } | QuotaError::TooMuch { .. })) => {
-                Self::new(StatusCode::TOO_MANY_REQUESTS, format!("{exceeded}\n"))
+            Error::Quota(QuotaError::TooOften { .. } | QuotaError::TooMuch { .. }) | Error::TooManyPolls => {
+                Self::new(StatusCode::TOO_MANY_REQUESTS, format!("{error}\n"))
                     .with(header::RETRY_AFTER, HeaderValue::from_static("1"))
             }
             Error::Riak(error) => Self::of_riak(error),
+            Error::Feed(error) => feeds::refusal(&error),
             Error::Job(error) => map_reduce::refusal(&error),
             Error::Search(error) => Self::new(search::status(&error), format!("{error}\n")),
             Error::Request(request, side) => Self::of_request(request, side, code),

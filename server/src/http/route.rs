@@ -8,6 +8,7 @@ use super::{
     body::{self, Upload},
     browsers, data_types,
     discovery::DiscoveryResource,
+    feeds::FeedResource,
     index, lists,
     login::{self, ConnectionIdentity},
     map_reduce,
@@ -38,6 +39,7 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     let route = Route::of(resource, &path);
     let kind = route.as_ref().map_or(RequestKind::Other, |route| route.kind(operation));
     let is_batch = matches!(route, Some(Route::Batch(_)));
+    let is_poll = matches!(route, Some(Route::Feed(FeedResource::Next(_))));
 
     let who = login::who(&http.guard, met, &head.headers).await;
     let response = match (route, who.and_then(|who| ParsedRequest::new(http, who, head))) {
@@ -59,6 +61,11 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     };
     let mut response = response.unwrap_or_else(Refusal::into_response);
     body.finish(http).await;
+
+    if is_poll && let Some(outcome) = outcome {
+        http.metrics.clients.record_poll(outcome.given(response.status(), kind));
+        return response;
+    }
 
     let latency = http.env.now().saturating_duration_since(began);
     http.metrics.answered(operation, response.status(), latency);
@@ -89,6 +96,7 @@ pub(super) enum Route {
     Riak(Resource),
     Search(SearchResource),
     Batch(BatchResource),
+    Feed(FeedResource),
     Discovery(DiscoveryResource),
 }
 
@@ -98,6 +106,7 @@ impl Route {
             .map(Self::Riak)
             .or_else(|| SearchResource::of(path).map(Self::Search))
             .or_else(|| BatchResource::of(path).map(Self::Batch))
+            .or_else(|| FeedResource::of(path).map(Self::Feed))
             .or_else(|| DiscoveryResource::of(path).map(Self::Discovery))
     }
 
@@ -117,6 +126,8 @@ impl Route {
         match self {
             Self::Riak(Resource::MapReduce) | Self::Search(SearchResource::Query(_)) => true,
             Self::Batch(batch) => !batch.is_put,
+            // An interrupted acknowledgement only causes another delivery.
+            Self::Feed(FeedResource::Next(_)) => true,
             _ => asked.is_read(),
         }
     }
@@ -144,6 +155,7 @@ impl Route {
             // Boxed, so that a search or a batch does not enlarge the future of every request.
             Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await,
             Self::Batch(resource) => Box::pin(batch::serve(asked, resource, upload)).await,
+            Self::Feed(resource) => Box::pin(resource.serve(asked, upload)).await,
             Self::Discovery(resource) => resource.serve(asked),
         };
         if let Some(slot) = &slot {

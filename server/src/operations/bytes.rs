@@ -1,7 +1,10 @@
 //! Response sizes for metering: the bytes of keys and values.
 
 use super::{Parts, UpdateOutcome};
-use crate::admission::{Metered, RequestContext};
+use crate::{
+    admission::{Metered, RequestContext},
+    feeds::{Change, ChangedValue},
+};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rondel_core::node::ServedSlot;
@@ -14,7 +17,7 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// A response with a size in bytes of keys and values.
-trait Weigh {
+pub(crate) trait Weigh {
     /// Whether a stream of these waits for its user's bandwidth limit, because it can carry any number of values.
     const IS_PACED: bool = false;
 
@@ -42,6 +45,16 @@ impl Weigh for rondel_dt::Fetched {
 impl Weigh for UpdateOutcome {
     fn len_bytes(&self) -> usize {
         self.value.len_bytes()
+    }
+}
+
+impl Weigh for Change {
+    fn len_bytes(&self) -> usize {
+        let value_bytes = match &self.value {
+            ChangedValue::Object(object) => object.len_bytes(),
+            ChangedValue::DataType(_, value) => value.len_bytes(),
+        };
+        self.key.len() + value_bytes
     }
 }
 

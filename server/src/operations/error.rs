@@ -1,8 +1,9 @@
 //! Errors of operations. Each interface maps them to its own responses.
 
+use super::feeds::{FEEDS_PER_OWNER_MAX, POLLS_MAX};
 use crate::{admission::AdmissionError, quotas::QuotaError};
 use rondel_access::Denied;
-use rondel_core::request::RequestError;
+use rondel_core::{feed::FeedError, request::RequestError};
 use rondel_dt::UpdateError;
 use rondel_kv::{BadContext, DeleteError, GetError, ListError, NameError, PropsError, PutError, QueryError};
 use rondel_mapreduce::JobError;
@@ -58,6 +59,13 @@ pub(crate) enum Error {
     /// A search, or a request for an index or a schema, has failed.
     #[error(transparent)]
     Search(#[from] rondel_search::Error),
+    /// A request for a change feed has failed.
+    #[error(transparent)]
+    Feed(#[from] FeedError),
+    #[error("a user has at most {FEEDS_PER_OWNER_MAX} feeds: delete one")]
+    TooManyFeeds,
+    #[error("a node serves at most {POLLS_MAX} polls of a feed at once: use fewer readers, or more nodes")]
+    TooManyPolls,
     /// A change of properties has failed.
     #[error(transparent)]
     Props(PropsError),

@@ -3,7 +3,7 @@
 use super::Error;
 use crate::quotas::QuotaError;
 use rondel_access::{Denied, LoginError};
-use rondel_core::{cause::Cause, node::ChangeError, request::RequestError};
+use rondel_core::{cause::Cause, feed::FeedError, node::ChangeError, request::RequestError};
 use rondel_kv::{NameError, PropsError, PutError};
 use rondel_mapreduce::JobError;
 use rondel_proto::riak::ErrorCode;
@@ -25,6 +25,9 @@ impl Error {
             Self::Request(error, _) => of_request(error),
             Self::Write(error) => of_put(error),
             Self::Job(error) => of_job(error),
+            Self::Feed(error) => of_feed(error),
+            Self::TooManyFeeds => ErrorCode::QuotaExceeded,
+            Self::TooManyPolls => ErrorCode::RateLimited,
             Self::Props(error) => of_props(error),
             // A change of an index or schema may still be committed.
             Self::Search(SearchError::Unavailable(_)) => ErrorCode::OutcomeUnknown,
@@ -69,6 +72,17 @@ pub(crate) fn of_request(error: &RequestError) -> ErrorCode {
         RequestError::Unknown | RequestError::Repeated | RequestError::BadAnswer(_) => {
             ErrorCode::OutcomeUnknown
         }
+    }
+}
+
+fn of_feed(error: &FeedError) -> ErrorCode {
+    match error {
+        FeedError::NotFound(_) => ErrorCode::NotFound,
+        FeedError::Conflict(_) => ErrorCode::Refused,
+        FeedError::Expired { .. } => ErrorCode::CursorExpired,
+        FeedError::Invalid(_) => ErrorCode::InvalidRequest,
+        FeedError::Unavailable(_) => ErrorCode::Unavailable,
+        _ => ErrorCode::Internal,
     }
 }
 

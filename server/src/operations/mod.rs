@@ -11,6 +11,7 @@ pub mod copies;
 mod data_types;
 mod error;
 pub(crate) mod error_code;
+mod feeds;
 mod lists;
 mod map_reduce;
 mod objects;
@@ -21,9 +22,11 @@ mod ring;
 pub(crate) mod search;
 mod services;
 
+pub(crate) use self::bytes::Weigh;
 pub(crate) use consistent::Conditional;
 pub(crate) use data_types::{Fetch, Holds, Update, UpdateOutcome};
 pub(crate) use error::{Error, Side};
+pub(crate) use feeds::FeedPage;
 pub(crate) use lists::{Buckets, Keys, Preflist};
 pub(crate) use map_reduce::engine;
 pub(crate) use objects::{Delete, FoundValue, Get, Put};
@@ -145,6 +148,7 @@ pub(crate) fn parts<T: Send + 'static>(
 pub(crate) struct Server {
     services: Arc<Services>,
     guard: Guard,
+    polls: Arc<feeds::RunningPolls>,
 }
 
 impl Server {
@@ -152,7 +156,7 @@ impl Server {
         let registry =
             guard.registry().cloned().unwrap_or_else(|| ServiceRegistry::new(cluster, client.clone()));
         guard.watch(cluster, &Usage::from_registry(&registry));
-        Self { services: Arc::new(Services::new(client, registry)), guard }
+        Self { services: Arc::new(Services::new(client, registry)), guard, polls: Arc::default() }
     }
 
     pub(crate) fn guard(&self) -> &Guard {

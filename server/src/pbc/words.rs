@@ -31,6 +31,9 @@ impl From<Error> for RiakError {
             | Error::Context(_)
             | Error::Query(_)
             | Error::Job(_)
+            | Error::Feed(_)
+            | Error::TooManyFeeds
+            | Error::TooManyPolls
             | Error::Write(_) => Self::coded(code, error),
         }
     }

@@ -124,7 +124,7 @@ fn tuples<const N: usize>(json: Json) -> Result<Vec<[Vec<u8>; N]>, String> {
     tuples.into_iter().map(tuple).collect()
 }
 
-fn bytes(json: Json) -> Result<Vec<u8>, String> {
+pub(super) fn bytes(json: Json) -> Result<Vec<u8>, String> {
     if let Json::Text(text) = json {
         return Ok(text.into_bytes());
     }

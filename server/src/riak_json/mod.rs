@@ -5,9 +5,11 @@
 
 pub(crate) mod batch;
 mod change;
+mod fields;
 mod pairs;
 
 pub(crate) use change::change;
+pub(crate) use fields::Fields;
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;

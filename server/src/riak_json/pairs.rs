@@ -17,7 +17,8 @@ pub(super) enum Json {
     Text(String),
     List(Vec<Json>),
     Pairs(Vec<(String, Json)>),
-    /// A fraction, a boolean or null, which no operation uses.
+    Null,
+    /// A fraction or a boolean, which no operation uses.
     Other,
 }
 
@@ -81,7 +82,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 
     fn visit_unit<E>(self) -> Result<Json, E> {
-        Ok(Json::Other)
+        Ok(Json::Null)
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Json, E> {

@@ -1,0 +1,95 @@
+//! Who may use a feed, and what its pages cost.
+//!
+//! Acknowledging consumes changes, so a feed belongs to its creator and to administrators. A feed that was created
+//! without a login belongs to every client that could create it now, so that its consumer survives enabling security.
+
+use super::{BucketFeed, Change, FeedOwner};
+use crate::{
+    Guard,
+    admission::{Permit, RequestContext},
+    operations::Weigh as _,
+};
+use futures_util::future::BoxFuture;
+use rondel_access::{Denied, On, Permission, Principal};
+use std::{future::ready, sync::Arc};
+
+/// A page reveals keys and values.
+const PAGE_PERMISSIONS: &[Permission] = &[Permission::Get, Permission::ListKeys];
+
+/// The rights that a client must keep while it waits for a page.
+struct PagePermit {
+    guard: Guard,
+    who: Principal,
+    feed: BucketFeed,
+}
+
+impl BucketFeed {
+    /// Returns the identity under which the nodes push the feed's changes: its owner, or else a guest.
+    #[must_use]
+    pub fn principal(&self) -> Principal {
+        match &self.spec.owner {
+            Some(owner) => Principal::on_behalf_of(&owner.name, owner.id),
+            None => Principal { is_private: true, ..Principal::default() },
+        }
+    }
+
+    /// Checks that a client may receive a page now. The caller [charges](RequestContext::charged) the context against
+    /// the rate limits, and [bills](bill) the page.
+    pub(crate) fn admit(&self, guard: &Guard, who: &Principal) -> Result<RequestContext, Denied> {
+        let permit = PagePermit { guard: guard.clone(), who: who.clone(), feed: self.clone() };
+        permit.check_now()?;
+        Ok(RequestContext::new(guard, who).with_permit(On::Bucket(&self.spec.bucket), Some(Arc::new(permit))))
+    }
+
+    /// Whether the feed belongs to a client. With security off, every client is an administrator.
+    pub(crate) fn belongs_to(&self, guard: &Guard, who: &Principal) -> bool {
+        let may =
+            |permission, on| guard.access().is_none_or(|access| access.may(who, &[permission], on).is_ok());
+
+        may(Permission::Administer, On::Cluster)
+            || match self.spec.owner {
+                Some(_) => self.spec.owner == FeedOwner::of(guard, who),
+                None => may(Permission::SetBucket, On::Bucket(&self.spec.bucket)),
+            }
+    }
+
+    /// Refuses a client to whom the feed does not belong. The error reveals neither the bucket nor the owner.
+    pub(crate) fn check_owner(&self, guard: &Guard, who: &Principal) -> Result<(), Denied> {
+        if self.belongs_to(guard, who) {
+            return Ok(());
+        }
+
+        guard.may(who, Permission::Administer).map_err(|mut denied| {
+            if let Denied::Lacks { on, .. } = &mut denied {
+                *on = format!("{on}, and does not own the feed `{}`", self.feed.name());
+            }
+            denied
+        })
+    }
+}
+
+impl FeedOwner {
+    /// Returns the client's user, or `None` for a guest and for a revoked login.
+    pub(crate) fn of(guard: &Guard, who: &Principal) -> Option<Self> {
+        Some(Self { id: guard.access()?.id_of(who)?, name: who.user()?.to_owned() })
+    }
+}
+
+/// Bills each change of a page as a get. The charged request itself pays for the first.
+pub(crate) fn bill(request: &RequestContext, changes: &[Change]) {
+    request.count_items(changes.len().saturating_sub(1) as u64);
+    request.count_sent(changes.iter().map(|change| change.len_bytes() as u64).sum());
+}
+
+impl PagePermit {
+    fn check_now(&self) -> Result<(), Denied> {
+        self.feed.check_owner(&self.guard, &self.who)?;
+        self.guard.may_on(&self.who, PAGE_PERMISSIONS, On::Bucket(&self.feed.spec.bucket))
+    }
+}
+
+impl Permit for PagePermit {
+    fn check(&self) -> BoxFuture<'_, Result<(), Denied>> {
+        Box::pin(ready(self.check_now()))
+    }
+}

@@ -1,0 +1,133 @@
+//! The definition of a feed on a bucket, and its encoding as one of core's.
+
+use bytes::Bytes;
+use rondel_buckets::{Bucket, Buckets, NameError, parts};
+use rondel_core::{
+    feed::{FeedDefinition, FeedError, RETENTION_DEFAULT, Start},
+    register::Register as _,
+    vnode::Vnode as _,
+};
+use rondel_dt::DtVnode;
+use rondel_kv::{ConsistentObject, KvVnode};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The keys that a feed covers, and who receives their changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FeedSpec {
+    /// The bucket, with its type.
+    pub bucket: Bucket,
+    /// The feed covers the keys that start with these bytes.
+    pub prefix: Bytes,
+    /// Whether existing keys are delivered.
+    pub start: Start,
+    /// The feed expires once a change has been unacknowledged for this long.
+    pub retention: Duration,
+    /// Where the nodes push the changes; `None` if a client polls them.
+    pub target: Option<FeedTarget>,
+    /// `None` if the feed's creator was not logged in.
+    pub owner: Option<FeedOwner>,
+}
+
+/// The receiver of a feed's pushed changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum FeedTarget {
+    /// The webhook with this name in the nodes' configuration.
+    Webhook(String),
+    /// The post-commit script with this name.
+    Hook(String),
+}
+
+/// The user who has created a feed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FeedOwner {
+    /// The user's name.
+    pub name: String,
+    /// Distinguishes the user from a later user of the same name.
+    pub id: u64,
+}
+
+/// The JSON in [`FeedDefinition::metadata`].
+#[derive(Serialize, Deserialize)]
+struct Metadata {
+    owner_id: Option<u64>,
+    target: Option<FeedTarget>,
+}
+
+impl FeedSpec {
+    /// Returns the default definition for a bucket.
+    #[must_use]
+    pub fn new(bucket: Bucket) -> Self {
+        Self {
+            bucket,
+            prefix: Bytes::new(),
+            start: Start::Beginning,
+            retention: RETENTION_DEFAULT,
+            target: None,
+            owner: None,
+        }
+    }
+
+    /// Reverses [`to_definition`](Self::to_definition). Returns `None` for any other definition.
+    #[must_use]
+    pub fn from_definition(definition: &FeedDefinition) -> Option<Self> {
+        if ![KvVnode::NAME, DtVnode::NAME, ConsistentObject::NAME].contains(&definition.service.as_str()) {
+            return None;
+        }
+
+        let [kind, name, prefix] = parts(&definition.prefix)?.map(Bytes::copy_from_slice);
+        let Metadata { owner_id, target } = serde_json::from_slice(&definition.metadata).ok()?;
+        Some(Self {
+            bucket: Bucket::typed(kind, name).ok()?,
+            prefix,
+            start: definition.start,
+            retention: definition.retention,
+            target,
+            owner: owner_id.map(|id| FeedOwner { name: definition.owner.clone(), id }),
+        })
+    }
+
+    /// Returns core's definition, with the service and the placement that the bucket's type has in this cluster.
+    ///
+    /// # Errors
+    /// [`NameError::UnknownType`], also for an inactive type.
+    pub fn to_definition(&self, buckets: &Buckets) -> Result<FeedDefinition, NameError> {
+        let props = buckets.props(&self.bucket)?;
+        let service = match props.datatype {
+            Some(_) => DtVnode::NAME,
+            None if props.is_consistent() => ConsistentObject::NAME,
+            None => KvVnode::NAME,
+        };
+        let metadata =
+            Metadata { owner_id: self.owner.as_ref().map(|owner| owner.id), target: self.target.clone() };
+
+        let mut definition = FeedDefinition::new(service);
+        definition.prefix = [&buckets.place(&self.bucket.prefix())[..], &self.prefix[..]].concat();
+        definition.start = self.start;
+        definition.retention = self.retention;
+        definition.owner = self.owner.as_ref().map(|owner| owner.name.clone()).unwrap_or_default();
+        definition.metadata = serde_json::json!(metadata).to_string().into_bytes();
+        Ok(definition)
+    }
+
+    pub(crate) fn webhook(&self) -> Option<&str> {
+        if let Some(FeedTarget::Webhook(name)) = &self.target { Some(name) } else { None }
+    }
+
+    pub(crate) fn hook(&self) -> Option<&str> {
+        if let Some(FeedTarget::Hook(script)) = &self.target { Some(script) } else { None }
+    }
+}
+
+impl FeedTarget {
+    /// Returns the target that a request names, if any.
+    pub(crate) fn of(webhook: Option<String>, hook: Option<String>) -> Result<Option<Self>, FeedError> {
+        if webhook.is_some() && hook.is_some() {
+            return Err(FeedError::Invalid("a feed has a `webhook` or a `hook`, but not both".into()));
+        }
+        Ok(webhook.map(Self::Webhook).or(hook.map(Self::Hook)))
+    }
+}

@@ -1,0 +1,260 @@
+//! Operations on change feeds. A request names only its feed, so each looks up the bucket before its admission.
+
+use super::{Error, On, Permission, Principal, Server};
+use crate::{
+    admission::{AdmissionError, RequestMemory},
+    audit::Event,
+    feeds::{self, BucketFeed, Change, FeedOwner, FeedSpec},
+};
+use rondel_access::Security;
+use rondel_core::{
+    Cluster,
+    feed::{Cursor, FeedError, FeedStatus, Poll, RETENTION_DEFAULT},
+};
+use rondel_kv::Bucket;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+/// The most feeds of one user, including expired ones. While security is enabled, all guests count as one user.
+pub(super) const FEEDS_PER_OWNER_MAX: usize = 16;
+/// The most concurrent polls of one feed on a listener. One write wakes them all, and each then reads a page.
+pub(super) const POLLS_MAX: usize = 64;
+/// A poll's page has at most this many bytes, divided by the number of its feed's running polls.
+const POLLS_BYTES: usize = 32 << 20;
+/// No longer name is valid, so errors and the audit log need not repeat one.
+const NAME_BYTES_MAX: usize = 64;
+
+/// The response to a poll.
+pub(crate) struct FeedPage {
+    pub(crate) bucket: Bucket,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) cursor: Cursor,
+    pub(crate) is_caught_up: bool,
+}
+
+/// The running polls by feed id. Each holds a clone of its feed's `Arc`.
+#[derive(Default)]
+pub(super) struct RunningPolls(Mutex<BTreeMap<u64, Arc<()>>>);
+
+impl Server {
+    /// Returns the retention of a feed whose creator has asked for this many seconds, if any.
+    pub(crate) fn feed_retention(&self, seconds: Option<u64>) -> Duration {
+        seconds.map_or(RETENTION_DEFAULT.min(self.guard.feed_retention_max()), Duration::from_secs)
+    }
+
+    /// Creates a feed for the client unless it exists. Returns the feed, and whether it is new.
+    pub(crate) async fn create_feed(
+        &self,
+        who: &Principal,
+        name: &str,
+        spec: FeedSpec,
+    ) -> Result<(BucketFeed, bool), Error> {
+        let bucket = spec.bucket.clone();
+        let request = self.guard.admit(who, &[Permission::SetBucket], On::Bucket(&bucket))?;
+        check_name(name)?;
+
+        request.pace().await;
+        let created = self.insert_feed(who, name, spec).await;
+        self.audit_feed(who, "create", name, &bucket, created.is_ok());
+        created
+    }
+
+    /// Returns the feeds that belong to the client.
+    pub(crate) async fn list_feeds(&self, who: &Principal) -> Result<Vec<(BucketFeed, FeedStatus)>, Error> {
+        let request = self.guard.admit_unparsed(who)?;
+        request.authorize(&[], On::Cluster)?;
+        if let Some(why) = self.feed_cluster().state().borrow().reason() {
+            return Err(FeedError::Unavailable(why.to_string()).into());
+        }
+
+        let mut feeds = BucketFeed::list(self.feed_cluster());
+        feeds.retain(|feed| feed.belongs_to(&self.guard, who));
+        let _turn = request.turn().await;
+        Ok(BucketFeed::with_statuses(feeds).await)
+    }
+
+    /// Needs no grant, so that an owner can see that a lost one has paused the feed.
+    pub(crate) async fn feed_status(
+        &self,
+        who: &Principal,
+        name: &str,
+    ) -> Result<(BucketFeed, FeedStatus), Error> {
+        let feed = self.own_feed(who, name)?;
+        let request = self.guard.admit(who, &[], On::Bucket(&feed.spec.bucket))?;
+
+        let _turn = request.turn().await;
+        Ok(feed.with_status().await)
+    }
+
+    pub(crate) async fn delete_feed(&self, who: &Principal, name: &str) -> Result<(), Error> {
+        let BucketFeed { feed, spec } = self.own_feed(who, name)?;
+        let request = self.guard.admit(who, &[Permission::SetBucket], On::Bucket(&spec.bucket))?;
+
+        request.pace().await;
+        let deleted = feed.delete().await;
+        self.audit_feed(who, "delete", name, &spec.bucket, deleted.is_ok());
+        Ok(deleted?)
+    }
+
+    /// Acknowledges a key's current state without delivering it, and returns whether it was pending.
+    pub(crate) async fn skip_change(&self, who: &Principal, name: &str, key: &[u8]) -> Result<bool, Error> {
+        let feed = self.own_feed(who, name)?;
+        let request = feed.admit(&self.guard, who)?.charged().map_err(AdmissionError::from)?;
+        let row = self.services.kv.buckets().row(&feed.spec.bucket, key)?;
+        if !key.starts_with(&feed.spec.prefix) {
+            return Err(Error::Bad("the key does not start with the feed's prefix".into()));
+        }
+
+        let _turn = request.turn().await;
+        let skipped = feed.feed.skip(&row).await;
+        self.audit_feed(who, "skip a change of", name, &feed.spec.bucket, skipped.is_ok());
+        Ok(skipped?)
+    }
+
+    /// Acknowledges the poll's receipts, also beyond a rate limit, and waits for the next page.
+    pub(crate) async fn poll_feed(
+        &self,
+        who: &Principal,
+        name: &str,
+        mut poll: Poll,
+        request_bytes: usize,
+    ) -> Result<FeedPage, Error> {
+        let feed = self.own_feed(who, name)?;
+        let mut request = feed.admit(&self.guard, who)?;
+        if feed.spec.target.is_some() {
+            return Err(Error::Bad(format!(
+                "the feed `{name}` is pushed to a webhook or hook, and can't be read"
+            )));
+        }
+
+        // A waiting poll holds neither a turn nor the reserved memory of a large request.
+        drop(request.turn().await);
+        if request_bytes > RequestMemory::SMALL_BYTES {
+            poll.wait = Duration::ZERO;
+        }
+        let _running = self.polls.enter(feed.feed.id(), &mut poll)?;
+
+        if poll.limit > 0 {
+            request = match request.charged() {
+                Ok(request) => request,
+                Err(limit) => {
+                    feed.feed.acknowledge(&poll.receipts).await?;
+                    return Err(AdmissionError::from(limit).into());
+                }
+            };
+        }
+
+        let buckets = self.services.kv.buckets();
+        feed.prepare(buckets, &mut poll)?;
+        let mut page = request.while_permitted(feed.feed.next(&poll)).await??;
+        request.reauthorize().await?;
+
+        // If `n_val` has changed during the wait, the page may rest on too few replicas. Its changes stay pending.
+        if poll.n_vals != Some(buckets.written_n_vals(&feed.spec.bucket)?) {
+            page.changes.clear();
+            page.is_caught_up = false;
+        }
+
+        let changes = feed.decode(buckets, &page.changes, self.guard.env().unix_ms())?;
+        feeds::bill(&request, &changes);
+        Ok(FeedPage {
+            bucket: feed.spec.bucket,
+            changes,
+            cursor: page.cursor,
+            is_caught_up: page.is_caught_up,
+        })
+    }
+
+    async fn insert_feed(
+        &self,
+        who: &Principal,
+        name: &str,
+        mut spec: FeedSpec,
+    ) -> Result<(BucketFeed, bool), Error> {
+        let cluster = self.feed_cluster();
+        match BucketFeed::named(cluster, name) {
+            Ok(held) if held.belongs_to(&self.guard, who) => spec.owner = held.spec.owner,
+            Ok(_) => return Err(FeedError::Conflict(name.to_owned()).into()),
+            Err(_) => {
+                spec.owner = FeedOwner::of(&self.guard, who);
+                self.check_feed_limits(name, &spec)?;
+            }
+        }
+
+        let definition = spec.to_definition(self.services.kv.buckets())?;
+        let is_new = cluster.feeds().create(name, &definition).await?;
+        let feed = BucketFeed::named(cluster, name)?;
+
+        // Concurrent requests may all have passed the first check.
+        if is_new && let Err(exceeded) = self.check_feed_limits(name, &spec) {
+            feed.feed.delete().await?;
+            return Err(exceeded);
+        }
+        Ok((feed, is_new))
+    }
+
+    fn check_feed_limits(&self, name: &str, spec: &FeedSpec) -> Result<(), Error> {
+        let max_s = self.guard.feed_retention_max().as_secs();
+        if !(1..=max_s).contains(&spec.retention.as_secs()) {
+            return Err(Error::Bad(format!(
+                "`retention_s` must be from 1 to {max_s}, the node's `feeds.retention_max`"
+            )));
+        }
+
+        let feeds = BucketFeed::list(self.feed_cluster());
+        let others = feeds.iter().filter(|other| other.spec.owner == spec.owner && other.feed.name() != name);
+        if self.guard.security() != Security::Off && others.count() >= FEEDS_PER_OWNER_MAX {
+            self.guard.metrics().quota_exceeded.increment(1);
+            return Err(Error::TooManyFeeds);
+        }
+        Ok(())
+    }
+
+    fn own_feed(&self, who: &Principal, name: &str) -> Result<BucketFeed, Error> {
+        self.guard.screen(who)?;
+        check_name(name)?;
+
+        let feed = BucketFeed::named(self.feed_cluster(), name)?;
+        feed.check_owner(&self.guard, who)?;
+        Ok(feed)
+    }
+
+    fn audit_feed(&self, who: &Principal, verb: &str, name: &str, bucket: &Bucket, is_ok: bool) {
+        self.guard.note(&Event {
+            who,
+            what: "feed",
+            on: Some(On::Bucket(bucket).to_string()),
+            result: if is_ok { "ok" } else { "failed" },
+            more: Some(format!("{verb} {name}").into()),
+        });
+    }
+
+    fn feed_cluster(&self) -> &Cluster {
+        self.services.registry.cluster()
+    }
+}
+
+impl RunningPolls {
+    /// Counts a poll until the result is dropped, and limits the size of its page.
+    fn enter(&self, feed: u64, poll: &mut Poll) -> Result<Arc<()>, Error> {
+        let mut feeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        feeds.retain(|_, polls| Arc::strong_count(polls) > 1);
+
+        // The map's own reference stands for the new poll.
+        let polls = feeds.entry(feed).or_default();
+        let count = Arc::strong_count(polls);
+        if count > POLLS_MAX {
+            return Err(Error::TooManyPolls);
+        }
+
+        poll.bytes_max = poll.bytes_max.min(POLLS_BYTES / count);
+        Ok(Arc::clone(polls))
+    }
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    crate::limits::check_length("a feed's name", name.as_bytes(), NAME_BYTES_MAX)
+}
