@@ -118,10 +118,10 @@ impl RondelBatchResult {
     }
 }
 
-fn put(out: &mut BytesMut, code: u8, message: &impl Message) {
+pub(super) fn put(out: &mut BytesMut, code: u8, message: &impl Message) {
     let length = 1 + message.encoded_len();
     out.reserve(4 + length);
-    // A batch is far below 4 GiB. A reader would refuse a frame of that length.
+    // A batch or a page is far below 4 GiB. A reader would refuse a frame of that length.
     out.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     out.put_u8(code);
     message.encode(out).expect("a BytesMut grows");

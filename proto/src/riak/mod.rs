@@ -8,6 +8,7 @@
 //! * [`quorum`]: how many replicas a request asks for;
 //! * [`ring`]: Rondel's own messages for ring-aware clients;
 //! * [`batch`]: Rondel's own messages for batches of gets and puts;
+//! * [`feed`]: Rondel's own messages for change feeds;
 //! * [`error`]: the error messages that clients parse;
 //! * [`error_code`]: Rondel's stable codes for them;
 //! * [`vclock`]: version vectors that come from a Riak cluster.
@@ -18,6 +19,7 @@ pub mod batch;
 pub mod code;
 pub mod error;
 pub mod error_code;
+pub mod feed;
 pub mod http;
 pub mod messages;
 pub mod pbc;

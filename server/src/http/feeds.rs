@@ -133,14 +133,17 @@ async fn create(asked: &ParsedRequest<'_>, name: &str, body: &[u8]) -> Result<Re
 }
 
 async fn next(asked: &ParsedRequest<'_>, name: &str, body: &[u8]) -> Result<Response, Error> {
-    let poll = parse_poll(body)?;
-    let may_wait = !poll.wait.is_zero();
-    let request_bytes = body.len().max(asked.memory.reserved_bytes());
+    let mut poll = parse_poll(body)?;
+    // A large request has reserved memory, which it must not hold while it waits.
+    if asked.memory.reserved_bytes() > 0 {
+        poll.wait = Duration::ZERO;
+    }
 
+    let may_wait = !poll.wait.is_zero();
     let mut stop = asked.http.stop.clone();
     let FeedPage { bucket, changes, cursor, is_caught_up } = tokio::select! {
         biased;
-        page = asked.http.server.poll_feed(&asked.who, name, poll, request_bytes) => page?,
+        page = asked.http.server.poll_feed(&asked.who, name, poll) => page?,
         _ = stop.wait_for(|&stop| stop), if may_wait => {
             return Err(FeedError::Unavailable("the node is stopping".into()).into());
         }

@@ -2,7 +2,7 @@
 
 use super::{Error, On, Permission, Principal, Server};
 use crate::{
-    admission::{AdmissionError, RequestMemory},
+    admission::AdmissionError,
     audit::Event,
     feeds::{self, BucketFeed, Change, FeedOwner, FeedSpec},
 };
@@ -120,7 +120,6 @@ impl Server {
         who: &Principal,
         name: &str,
         mut poll: Poll,
-        request_bytes: usize,
     ) -> Result<FeedPage, Error> {
         let feed = self.own_feed(who, name)?;
         let mut request = feed.admit(&self.guard, who)?;
@@ -130,11 +129,8 @@ impl Server {
             )));
         }
 
-        // A waiting poll holds neither a turn nor the reserved memory of a large request.
+        // A poll that kept its turn while it waits would stall other requests.
         drop(request.turn().await);
-        if request_bytes > RequestMemory::SMALL_BYTES {
-            poll.wait = Duration::ZERO;
-        }
         let _running = self.polls.enter(feed.feed.id(), &mut poll)?;
 
         if poll.limit > 0 {

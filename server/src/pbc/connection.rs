@@ -20,6 +20,7 @@ use rondel_access::Security;
 use rondel_core::env::{BoxFuture, Stream};
 use rondel_proto::riak::{
     Code, Coded, ErrorCode, RiakError,
+    feed::{self, FeedMessage as _, RondelFeedReq, RondelPollReq},
     messages::*,
     pbc::{self, DecodeError, Frame, FrameError},
     ring::{self, RondelRingReq},
@@ -177,6 +178,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             return Ok(Next::Tls);
         }
         let served = match payload {
+            Ok(payload) if code == feed::POLL_CODE => Box::pin(self.poll_feed(payload, stopping)).await,
             Ok(payload) => self.answer(Frame { code, payload }).await,
             Err(refusal) => Err(refusal.into()),
         };
@@ -210,10 +212,14 @@ impl<'a, S: PbService> Connection<'a, S> {
         self.is_streaming = false;
         self.active = self.shared.env.now();
         let latency = self.active.saturating_duration_since(began);
-        self.shared.metrics.answered(code, ok, latency);
-        // A batch that has run has recorded its items.
-        if code != BATCH_CODE || !ok {
-            self.shared.metrics.clients.record(request_kind(code), outcome, latency);
+        if code == feed::POLL_CODE {
+            self.shared.metrics.clients.record_poll(outcome);
+        } else {
+            self.shared.metrics.answered(code, ok, latency);
+            // A batch that has run has recorded its items.
+            if code != BATCH_CODE || !ok {
+                self.shared.metrics.clients.record(request_kind(code), outcome, latency);
+            }
         }
         // Clients log in only when they connect, so a pool would keep this connection and fail on it for ever.
         // A batch succeeds even if all its items are denied.
@@ -254,6 +260,11 @@ impl<'a, S: PbService> Connection<'a, S> {
         if frame.code == BATCH_CODE {
             self.read_slot = Some(self.shared.reads.enter(who, b"", b"").await);
             Box::pin(super::batch::answer(self.shared, who, payload)).await?.put(&mut self.out);
+            return Ok(());
+        }
+        if frame.code == feed::REQUEST_CODE {
+            let request = RondelFeedReq::read(payload).map_err(RiakError::invalid)?;
+            Box::pin(service.manage_feed(who, request)).await?.put(&mut self.out);
             return Ok(());
         }
         let code = Code::from_number(frame.code).ok_or(RiakError::UnknownCode(frame.code))?;
@@ -324,6 +335,31 @@ impl<'a, S: PbService> Connection<'a, S> {
             Code::RpbStartTls => return Err(RiakError::SecurityOff.into()),
             other => return Err(RiakError::not_served(other).into()),
         }
+        Ok(())
+    }
+
+    /// Handles a long poll. At shutdown, a connection that waits for changes is closed like an idle one.
+    async fn poll_feed(
+        &mut self,
+        payload: Bytes,
+        stopping: &mut (impl Future<Output = ()> + Unpin),
+    ) -> Result<(), Refusal> {
+        let is_large = payload.len() > RequestMemory::SMALL_BYTES;
+        let mut request = RondelPollReq::read(payload).map_err(RiakError::invalid)?;
+        // A large request has reserved memory, which it must not hold while it waits.
+        if is_large {
+            request.wait_ms = 0;
+        }
+
+        let who = self.who.clone();
+        let may_wait = request.wait_ms > 0;
+        let page = self.shared.service.poll_feed(&who, request);
+        let page = tokio::select! {
+            biased;
+            page = self.while_connected(page) => page??,
+            () = stopping, if may_wait => return Err(End::Stopping.into()),
+        };
+        page.put(&mut self.out);
         Ok(())
     }
 

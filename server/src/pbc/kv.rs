@@ -8,7 +8,7 @@
 use super::{
     PbService,
     contents::{content_of, contents},
-    props, search,
+    feeds, props, search,
     words::{of_list, of_props},
 };
 use crate::{
@@ -29,6 +29,7 @@ use rondel_kv::{Client, Condition, PutOptions};
 use rondel_proto::riak::{
     ErrorCode, RiakError,
     batch::{RondelBatchReq, RondelBatchResp},
+    feed::{RondelFeedReq, RondelFeedResp, RondelPollReq, RondelPollResp},
     messages::*,
     ring::{RondelRingReq, RondelRingResp},
 };
@@ -211,6 +212,18 @@ impl PbService for KvService {
 
     async fn batch(&self, who: &Principal, request: RondelBatchReq) -> Result<RondelBatchResp, RiakError> {
         Ok(super::batch::run(self, who, request).await)
+    }
+
+    async fn manage_feed(
+        &self,
+        who: &Principal,
+        request: RondelFeedReq,
+    ) -> Result<RondelFeedResp, RiakError> {
+        feeds::manage(&self.server, who, request).await.map_err(of_list)
+    }
+
+    async fn poll_feed(&self, who: &Principal, request: RondelPollReq) -> Result<RondelPollResp, RiakError> {
+        feeds::poll(&self.server, who, request).await.map_err(of_list)
     }
 
     async fn delete(&self, who: &Principal, request: RpbDelReq) -> Result<(), RiakError> {

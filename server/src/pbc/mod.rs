@@ -10,6 +10,7 @@ mod batch;
 mod bounds;
 mod connection;
 mod contents;
+mod feeds;
 mod index;
 mod kv;
 mod map_reduce;
@@ -38,6 +39,7 @@ use rondel_core::env::{Env, Listener};
 use rondel_proto::riak::{
     Code, ErrorCode, RiakError,
     batch::{REQUEST_CODE as BATCH_CODE, RondelBatchReq, RondelBatchResp},
+    feed::{self, RondelFeedReq, RondelFeedResp, RondelPollReq, RondelPollResp},
     messages::*,
     pbc,
     ring::{self, RondelRingReq, RondelRingResp},
@@ -266,6 +268,26 @@ pub trait PbService: Send + Sync + 'static {
     ) -> impl Future<Output = Result<RondelBatchResp, RiakError>> + Send {
         let _ = (who, request);
         ready(Err(RiakError::UnknownCode(BATCH_CODE)))
+    }
+
+    /// Creates, describes or deletes change feeds, or skips a change. The default refuses the request.
+    fn manage_feed(
+        &self,
+        who: &Principal,
+        request: RondelFeedReq,
+    ) -> impl Future<Output = Result<RondelFeedResp, RiakError>> + Send {
+        let _ = (who, request);
+        ready(Err(RiakError::UnknownCode(feed::REQUEST_CODE)))
+    }
+
+    /// Waits for the next changes of a feed. The listener may drop the future. The default refuses the request.
+    fn poll_feed(
+        &self,
+        who: &Principal,
+        request: RondelPollReq,
+    ) -> impl Future<Output = Result<RondelPollResp, RiakError>> + Send {
+        let _ = (who, request);
+        ready(Err(RiakError::UnknownCode(feed::POLL_CODE)))
     }
 }
 

@@ -1,0 +1,108 @@
+//! Change feeds over Protocol Buffers.
+
+use super::contents::contents;
+use crate::{
+    data_types,
+    feeds::{BucketFeed, Change, ChangedValue, FeedSpec, FeedTarget},
+    operations::{Error, Principal, Server},
+    riak::bucket,
+    services::kind_of,
+};
+use rondel_core::feed::{FeedStatus, Poll, Start};
+use rondel_proto::riak::{feed::*, messages::RpbGetResp};
+use std::time::Duration;
+
+pub(super) async fn manage(
+    server: &Server,
+    who: &Principal,
+    request: RondelFeedReq,
+) -> Result<RondelFeedResp, Error> {
+    let name = &request.name;
+    let mut response = RondelFeedResp::default();
+
+    match FeedAction::try_from(request.action) {
+        Ok(FeedAction::List) => {
+            response.feeds = server.list_feeds(who).await?.into_iter().map(status).collect()
+        }
+        Ok(FeedAction::Status) => response.feeds.push(status(server.feed_status(who, name).await?)),
+        Ok(FeedAction::Create) => {
+            let spec = spec(server, request.definition.unwrap_or_default())?;
+            (_, response.created) = server.create_feed(who, name, spec).await?;
+        }
+        Ok(FeedAction::Delete) => server.delete_feed(who, name).await?,
+        Ok(FeedAction::Skip) => response.skipped = server.skip_change(who, name, &request.key).await?,
+        _ => return Err(Error::Bad(format!("there is no feed action {}", request.action))),
+    }
+    Ok(response)
+}
+
+pub(super) async fn poll(
+    server: &Server,
+    who: &Principal,
+    request: RondelPollReq,
+) -> Result<RondelPollResp, Error> {
+    let mut poll = Poll::default();
+    poll.cursor = request.cursor.as_deref().map(str::parse).transpose()?;
+    poll.receipts = request.ack.iter().map(|receipt| receipt.parse()).collect::<Result<_, _>>()?;
+    poll.limit = request.limit.map_or(poll.limit, |limit| limit as usize);
+    poll.wait = Duration::from_millis(request.wait_ms.into());
+    poll.shard = (request.shard, request.shards.unwrap_or(1));
+
+    let page = server.poll_feed(who, &request.name, poll).await?;
+
+    let mut response = RondelPollResp::default();
+    response.changes = page.changes.into_iter().map(change).collect();
+    response.cursor = page.cursor.to_string();
+    response.caught_up = page.is_caught_up;
+    Ok(response)
+}
+
+fn spec(server: &Server, definition: RondelFeedDefinition) -> Result<FeedSpec, Error> {
+    Ok(FeedSpec {
+        bucket: bucket(definition.r#type, definition.bucket)?,
+        prefix: definition.prefix,
+        start: if definition.from_now { Start::Now } else { Start::Beginning },
+        retention: server.feed_retention(definition.retention_s),
+        target: FeedTarget::of(definition.webhook, definition.hook)?,
+        owner: None,
+    })
+}
+
+fn status((feed, backlog): (BucketFeed, FeedStatus)) -> RondelFeedStatus {
+    let mut status = RondelFeedStatus::default();
+    status.name = feed.feed.name().into();
+    status.state = feed.state_name().into();
+    status.owner = feed.spec.owner.as_ref().map(|owner| owner.name.clone());
+    status.pending = backlog.pending;
+    status.oldest_s = backlog.oldest.as_secs();
+    status.last_error = backlog.last_error;
+
+    let definition = &mut status.definition;
+    definition.r#type = Some(feed.spec.bucket.kind().clone());
+    definition.bucket = feed.spec.bucket.name().clone();
+    definition.from_now = feed.spec.start == Start::Now;
+    definition.retention_s = Some(feed.spec.retention.as_secs());
+    definition.webhook = feed.spec.webhook().map(str::to_owned);
+    definition.hook = feed.spec.hook().map(str::to_owned);
+    definition.prefix = feed.spec.prefix;
+    status
+}
+
+fn change(change: Change) -> RondelChange {
+    let mut message = RondelChange::default();
+    message.key = change.key;
+    message.version = change.version;
+    message.receipt = change.receipt.to_string();
+
+    match change.value {
+        ChangedValue::Object(Some(object)) if !object.is_deleted() => {
+            let vclock = Some(object.context.to_bytes());
+            message.object = Some(RpbGetResp { content: contents(object), vclock, unchanged: None });
+        }
+        ChangedValue::DataType(datatype, value @ Some(_)) => {
+            message.crdt = Some(data_types::fetched(kind_of(datatype), value, true));
+        }
+        ChangedValue::Object(_) | ChangedValue::DataType(_, None) => {}
+    }
+    message
+}
