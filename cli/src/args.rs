@@ -2,8 +2,8 @@
 
 use crate::{
     commands::{
-        backup, bench, bucket, bucket_type, cluster, config, dev, doctor, dt, hook, jobs, kv, link, lock,
-        manual, mapreduce, new, profile, quota, repair, s3, search, security, shell, staleness, start,
+        backup, bench, bucket, bucket_type, cluster, config, dev, doctor, dt, feed, hook, jobs, kv, link,
+        lock, manual, mapreduce, new, profile, quota, repair, s3, search, security, shell, staleness, start,
         status, store, top, transfers, usage,
     },
     examples,
@@ -30,7 +30,7 @@ const AFTER_HELP: &str = "Environment: RONDEL_URL names nodes by their URLs, and
     certificates that verify the servers, and enables TLS. RONDEL_ADMIN_TIMEOUT_S is the timeout of an admin \
     request, in seconds.\n\nExit codes: 0 success, 1 failure, 2 invalid command line, 3 the object has \
     siblings, 4 not found, 5 no node answers or too few nodes are up, 6 conflict in a consistent bucket, \
-    130 an import, an export or the wait for a lock was interrupted by Ctrl-C";
+    7 the feed has expired, 130 an import, an export or the wait for a lock was interrupted by Ctrl-C";
 
 /// What to do.
 #[derive(Subcommand, Debug)]
@@ -52,6 +52,9 @@ pub(crate) enum Command {
     /// Read and write the key-value store
     #[command(subcommand)]
     Kv(kv::Command),
+    /// Create, read and manage change feeds
+    #[command(subcommand)]
+    Feed(feed::Command),
     /// Run a command while holding a cluster-wide lock
     Lock(lock::Options),
     /// Search an index by full text, or manage search indexes

@@ -71,6 +71,14 @@ rondel kv import cities.csv --bucket cities
 rondel kv import cities.jsonl --into cities-copy --ttl 30d
 rondel kv export cities --output cities.jsonl
 rondel kv export cities --csv > cities.csv
+rondel feed create mail orders
+rondel feed create audit users --prefix eu/ --from now --retention 12h
+rondel feed read mail
+rondel feed read mail --idle 2s --shard 0/4 --format json
+rondel feed list
+rondel feed status mail
+rondel feed skip mail order-17
+rondel feed delete mail
 rondel lock nightly-report -- ./report.sh --all
 rondel lock migration --ttl 30 --timeout 5m -- ./migrate
 rondel lock maintenance --no-wait

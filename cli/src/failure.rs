@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     Unavailable,
     /// A key of a consistent bucket is not as the command requires, or a lock is held by another process.
     Conflict,
+    /// A change feed has expired, so its consumer may have missed changes.
+    Expired,
     /// The user interrupted the command.
     Interrupted,
 }
@@ -34,6 +36,7 @@ impl Kind {
             Self::NotFound => 4,
             Self::Unavailable => 5,
             Self::Conflict => 6,
+            Self::Expired => 7,
             // The shell convention for SIGINT.
             Self::Interrupted => 130,
         }

@@ -242,7 +242,7 @@ impl Client {
         }
     }
 
-    fn attempts(&self) -> Attempts {
+    pub(crate) fn attempts(&self) -> Attempts {
         Attempts::new(&self.servers, self.options.persistence).with_waiter(self.waiter.clone())
     }
 }

@@ -75,17 +75,33 @@ impl Connection {
 
     /// Asks for the ring. The response is refused by its declared length if that is too long.
     pub(crate) async fn ring(&mut self, request: &RondelRingReq) -> Result<RondelRingResp, ConnectionError> {
-        request.put(self.begin()?);
+        let mut frame = BytesMut::new();
+        request.put(&mut frame);
+        let payload =
+            self.extension(&frame, ring::RESPONSE_CODE, Duration::ZERO, ring::RESPONSE_BYTES_MAX).await?;
+        RondelRingResp::read(payload).map_err(routing::invalid)
+    }
+
+    /// Sends a frame of one of Rondel's extensions, and returns the payload of its response, which has the code `want`.
+    /// The server may take `wait` longer than the timeout.
+    pub(crate) async fn extension(
+        &mut self,
+        request: &[u8],
+        want: u8,
+        wait: Duration,
+        bytes_max: usize,
+    ) -> Result<Bytes, ConnectionError> {
+        self.begin()?.extend_from_slice(request);
         self.flush().await?;
-        let frame = next_frame_within(&mut self.stream, &mut self.received, ring::RESPONSE_BYTES_MAX);
-        let frame = runtime::timeout(self.timeout, frame).await??;
+        let frame = next_frame_within(&mut self.stream, &mut self.received, bytes_max);
+        let frame = runtime::timeout(self.timeout.saturating_add(wait), frame).await??;
         let payload = match frame.code {
-            ring::RESPONSE_CODE => Ok(frame.payload),
+            code if code == want => Ok(frame.payload),
             code if code == Code::RpbErrorResp.number() => Err(server_error(frame.payload)?),
-            code => return Err(routing::invalid(format!("received message {code}, expected the ring"))),
+            code => return Err(routing::invalid(format!("received message {code}, expected {want}"))),
         };
         self.in_flight = false;
-        RondelRingResp::read(payload?).map_err(routing::invalid)
+        payload
     }
 
     /// Pings the server.

@@ -175,6 +175,12 @@ impl Error {
         self.cause.is_conflict()
     }
 
+    /// Whether a change feed has expired or was replaced, so that its consumer may have missed changes.
+    #[must_use]
+    pub fn is_feed_expired(&self) -> bool {
+        self.code() == Some(ErrorCode::CursorExpired)
+    }
+
     /// As [`ConnectionError::is_lost_majority`].
     #[must_use]
     pub fn is_lost_majority(&self) -> bool {

@@ -37,7 +37,7 @@
 //!
 //! [`Bucket::get_many`] and [`Bucket::put_many`] send many keys in one message.
 //!
-//! For full-text search, see [`SearchIndex`].
+//! For full-text search, see [`SearchIndex`]. To follow the changes of a bucket, see [`Feed`].
 //!
 //! To authenticate to a cluster with security enabled, use [`Client::with_login`].
 //!
@@ -54,6 +54,7 @@ mod connection;
 mod consistent_tests;
 mod data_types;
 mod error;
+mod feed;
 mod line;
 mod object;
 mod rate_limit;
@@ -74,6 +75,7 @@ pub use client::{Client, Options};
 pub use connection::{Connection, Found, Listing};
 pub use data_types::{Counter, GrowingSet, HyperLogLog, Map, MapChange, MapHandle, Set};
 pub use error::{ConnectionError, Error};
+pub use feed::{Change, Crdt, Feed, FeedOptions, FeedStatus};
 pub use object::{Context, Object, Value};
 pub use rate_limit::RateLimitWaiter;
 pub use rondel_proto::riak::{ErrorCode, QuorumArg, messages};

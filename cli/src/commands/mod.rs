@@ -9,6 +9,7 @@ pub(crate) mod config;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod dt;
+pub(crate) mod feed;
 pub(crate) mod hook;
 pub(crate) mod jobs;
 pub(crate) mod kv;
@@ -57,6 +58,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Dev(options) => dev::run(options, output),
         Command::Doctor(options) => doctor::run(&options, output),
         Command::Dt(command) => dt::run(command, output),
+        Command::Feed(command) => feed::run(command, output),
         Command::Help(options) => manual::help(&options),
         Command::Hook(command) => hook::run(command, output),
         Command::Jobs(options) => jobs::run(options, output),

@@ -10,7 +10,7 @@ use rondel_proto::riak::messages::{
 pub struct Map(Vec<MapEntry>);
 
 impl Map {
-    pub(super) fn of(entries: Vec<MapEntry>) -> Self {
+    pub(crate) fn of(entries: Vec<MapEntry>) -> Self {
         Self(entries)
     }
 

@@ -6,7 +6,7 @@
 mod fields;
 mod shown;
 
-pub(super) use shown::value_json;
+pub(super) use shown::{ValueReport, value_json};
 
 use super::kv::{Connection, ObjectArgs, ObjectNames, context_from, gave_up, name, removal_context};
 use crate::{
@@ -19,7 +19,6 @@ use clap::{Args, Subcommand};
 use fields::{FieldChange, FieldPath};
 use rondel_client::Client;
 use rondel_proto::riak::messages::*;
-use shown::ValueReport;
 use std::ffi::OsString;
 
 /// What to do with data types.

@@ -13,7 +13,7 @@ use std::io::{self, Write};
 
 /// A value that was read, or is the result of an update.
 #[derive(Serialize)]
-pub(super) struct ValueReport {
+pub(crate) struct ValueReport {
     #[serde(flatten)]
     names: JsonNames,
     value: CrdtValue,
@@ -58,7 +58,7 @@ pub(crate) fn value_json(read: DtFetchResp) -> Option<String> {
 }
 
 impl ValueReport {
-    pub(super) fn read(object: &ObjectNames, read: DtFetchResp) -> Self {
+    pub(crate) fn read(object: &ObjectNames, read: DtFetchResp) -> Self {
         let held = CrdtValue::new(read.r#type, read.value.unwrap_or_default());
         Self::new(object, held, read.context, AsText::Whole)
     }

@@ -111,7 +111,7 @@ fn siblings(contents: &[RpbContent]) -> String {
 
 /// An object as it is shown.
 #[derive(Serialize)]
-struct Object {
+pub(crate) struct Object {
     #[serde(flatten)]
     names: JsonNames,
     context: Option<String>,
@@ -148,7 +148,7 @@ struct Sibling {
 }
 
 impl Object {
-    fn new(names: &ObjectNames, answer: &RpbGetResp) -> Self {
+    pub(crate) fn new(names: &ObjectNames, answer: &RpbGetResp) -> Self {
         let contents = distinct(&answer.content);
         Self {
             names: names.told(),

@@ -21,7 +21,8 @@ mod ttl;
 mod walk;
 mod watch;
 
-pub(super) use names::{JsonNames, ObjectArgs, ObjectNames, name};
+pub(super) use get::Object as ObjectReport;
+pub(super) use names::{BucketArgs, JsonNames, ObjectArgs, ObjectNames, PrefixArgs, name};
 pub(super) use replace::Overwrite;
 
 use crate::{
@@ -106,7 +107,7 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Makes all clients of this command wait for the user's rate limit instead of failing.
-    fn wait_for_rate_limits(&self, output: Output) {
+    pub(super) fn wait_for_rate_limits(&self, output: Output) {
         self.waiter.get_or_init(|| output.rate_limit_waiter());
     }
 

@@ -30,14 +30,14 @@ impl BucketArgs {
     ///
     /// # Errors
     /// It is not Base64.
-    pub(super) fn name(&self) -> anyhow::Result<Bytes> {
+    pub(crate) fn name(&self) -> anyhow::Result<Bytes> {
         name(&self.bucket, self.bucket_base64)
     }
 }
 
 /// Flags that name the beginning of keys.
 #[derive(Args, Debug, Clone)]
-pub(super) struct PrefixArgs {
+pub(crate) struct PrefixArgs {
     /// Only keys that begin with this
     #[arg(long, value_name = "TEXT")]
     prefix: Option<OsString>,
@@ -55,7 +55,7 @@ impl PrefixArgs {
     ///
     /// # Errors
     /// It is not Base64.
-    pub(super) fn bytes(&self) -> anyhow::Result<Bytes> {
+    pub(crate) fn bytes(&self) -> anyhow::Result<Bytes> {
         self.prefix.as_deref().map_or(Ok(Bytes::new()), |prefix| name(prefix, self.prefix_base64))
     }
 }

@@ -1,0 +1,167 @@
+//! `rondel feed`: creates, reads and manages change feeds over Protocol Buffers.
+
+mod read;
+mod reports;
+
+use super::{
+    kv::{self, BucketArgs, Connection, PrefixArgs, gave_up},
+    times::retention,
+};
+use crate::{
+    failure::{Kind, failure_of},
+    output::{Output, visible},
+    rt,
+};
+use clap::{Args, Subcommand, ValueEnum};
+use reports::{Description, Listing, Outcome};
+use rondel_client::{Error, ErrorCode, Feed, FeedOptions};
+use std::{ffi::OsString, time::Duration};
+
+/// What to do with change feeds.
+#[derive(Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Create a feed of a bucket's changes, unless it exists
+    Create(Box<CreateOptions>),
+    /// Print a line for each change, and acknowledge it; if the feed has expired the exit code is 7
+    Read(read::Options),
+    /// List your feeds, or all feeds for an administrator
+    #[command(visible_alias = "ls")]
+    List(ListOptions),
+    /// Show a feed's definition, state and backlog
+    Status(FeedArgs),
+    /// Delete a feed and its pending changes
+    Delete(FeedArgs),
+    /// Acknowledge a key's pending change without delivering it
+    Skip(SkipOptions),
+}
+
+/// Flags that name a feed.
+#[derive(Args, Debug)]
+pub(crate) struct FeedArgs {
+    /// The feed's name
+    name: String,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `rondel feed create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateOptions {
+    #[command(flatten)]
+    feed: FeedArgs,
+    #[command(flatten)]
+    bucket: BucketArgs,
+    /// The bucket type
+    #[arg(long = "type", value_name = "TYPE", default_value = "default")]
+    bucket_type: String,
+    #[command(flatten)]
+    prefix: PrefixArgs,
+    /// Where the feed begins
+    #[arg(long, value_enum, ignore_case = true, default_value = "start")]
+    from: Origin,
+    /// The feed expires once a change has been unacknowledged for this long [default: 3d]
+    #[arg(long, value_name = "TIME", value_parser = retention)]
+    retention: Option<u64>,
+    /// Push the changes to this webhook of the nodes' configuration
+    #[arg(long, value_name = "TARGET", conflicts_with = "hook")]
+    webhook: Option<String>,
+    /// Run this stored post-commit script for each change
+    #[arg(long, value_name = "SCRIPT")]
+    hook: Option<String>,
+}
+
+#[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    /// Deliver the existing keys, and then their changes
+    Start,
+    /// Deliver only later changes; all nodes must be up
+    Now,
+}
+
+/// Arguments of `rondel feed list`.
+#[derive(Args, Debug)]
+pub(crate) struct ListOptions {
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `rondel feed skip`.
+#[derive(Args, Debug)]
+pub(crate) struct SkipOptions {
+    #[command(flatten)]
+    feed: FeedArgs,
+    /// The key
+    key: OsString,
+    /// The key is in Base64, as `--format json` prints binary names
+    #[arg(long)]
+    key_base64: bool,
+}
+
+/// Runs a `rondel feed` subcommand on a single-threaded runtime.
+pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
+    rt::single_threaded()?.block_on(Box::pin(async {
+        match command {
+            Command::Create(options) => create(*options, output).await?,
+            Command::Read(options) => read::run(&options, output).await?,
+            Command::List(options) => {
+                let feeds = options.connection.client()?.feeds().await.map_err(explain)?;
+                output.report(&Listing { feeds: feeds.into_iter().map(Description).collect() })?;
+            }
+            Command::Status(feed) => {
+                output.report(&Description(feed.open()?.status().await.map_err(explain)?))?
+            }
+            Command::Delete(feed) => {
+                feed.open()?.delete().await.map_err(explain)?;
+                output.report(&Outcome::Delete { name: feed.name, deleted: true })?;
+            }
+            Command::Skip(SkipOptions { feed, key, key_base64 }) => {
+                let skipped = feed.open()?.skip(kv::name(&key, key_base64)?).await.map_err(explain)?;
+                output.report(&Outcome::Skip { name: feed.name, skipped })?;
+            }
+        }
+        Ok(())
+    }))
+}
+
+impl FeedArgs {
+    fn open(&self) -> anyhow::Result<Feed> {
+        Ok(self.connection.client()?.feed(&self.name))
+    }
+}
+
+async fn create(options: CreateOptions, output: Output) -> anyhow::Result<()> {
+    let FeedArgs { name, connection } = options.feed;
+    let client = connection.client()?;
+    let bucket_name = options.bucket.name()?;
+    let bucket = client.typed_bucket(options.bucket_type.clone(), bucket_name.clone());
+
+    let mut settings = FeedOptions::default();
+    settings.prefix = options.prefix.bytes()?;
+    settings.from_now = options.from == Origin::Now;
+    settings.retention = options.retention.map(Duration::from_secs);
+    settings.webhook = options.webhook;
+    settings.hook = options.hook;
+    let created = client.feed(&name).create(&bucket, settings).await.map_err(explain)?;
+
+    // A user who may not query the bucket gets no warning.
+    if created && bucket.keys().next_page().await.is_ok_and(|page| page.is_none_or(|keys| keys.is_empty())) {
+        output.warn(format!(
+            "the bucket `{}` of the type `{}` is empty: check that both are spelt correctly",
+            visible(&bucket_name),
+            options.bucket_type
+        ));
+    }
+    Ok(output.report(&Outcome::Create { name, created })?)
+}
+
+fn explain(error: Error) -> anyhow::Error {
+    let (kind, advice) = match error.code() {
+        Some(ErrorCode::NotFound) => (Kind::NotFound, "`rondel feed list` shows the feeds"),
+        Some(ErrorCode::CursorExpired) => {
+            (Kind::Expired, "run `rondel feed delete`, and then `rondel feed create`")
+        }
+        Some(ErrorCode::Unsupported) => (Kind::Failed, "upgrade the nodes to a release with change feeds"),
+        _ => return gave_up(error),
+    };
+    failure_of(kind, error.cause, advice)
+}
