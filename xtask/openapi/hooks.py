@@ -16,6 +16,7 @@ NAMES = {
     "from": ["1"],
     "to": ["2000"],
     "step": ["_,_,1"],
+    "feed": ["books", "other"],
     "index": ["books"],
     "schema": ["_yz_default", "custom"],
 }
@@ -25,6 +26,9 @@ STEERED = 0.75
 
 @schemathesis.hook
 def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
+    if case.path.endswith("/next") and isinstance(case.body, dict) and "wait_ms" in case.body:
+        case.body["wait_ms"] = 1
+
     # Seeded by the request, so that a failure repeats while it is shrunk.
     choices = random.Random(ascii((case.path, case.path_parameters, case.query, case.body)))
     if choices.random() > STEERED:
@@ -33,6 +37,10 @@ def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
     case.path_parameters = {name: choices.choice(NAMES[name]) for name in case.path_parameters}
     if "/datatypes" in case.path:
         case.path_parameters["type"] = choices.choice(["counters", "sets", "maps"])
+    if case.path.endswith("/next"):
+        case.body = {}
+    if case.path == "/feeds/{feed}" and case.method.upper() == "PUT":
+        case.body = {"type": choices.choice(NAMES["type"]), "bucket": "books"}
     if case.path == "/mapred" and isinstance(case.body, dict):
         query = choices.choice([case.body.get("query"), [], [{"map": {"name": "Riak.mapValuesJson"}}]])
         case.body = {"inputs": "books", "query": query}
