@@ -55,10 +55,10 @@ fn every_route_is_authenticated_billed_limited_revocable_and_audited() {
 
     let revoke = format!("security revoke {} on any from ann", data_permissions());
     open_s3_transfers_end(&node, &revoke);
-    // Every user may list the buckets that it owns.
-    for route in
-        routes.iter().filter(|route| route.name != "ListBuckets" && !route.name.contains("/data/s3/buckets"))
-    {
+    // Every user may list the buckets and feeds that it owns.
+    for route in routes.iter().filter(|route| {
+        !["ListBuckets", "GET /feeds"].contains(&&*route.name) && !route.name.contains("/data/s3/buckets")
+    }) {
         node.assert_denied(route, true);
     }
 
@@ -110,9 +110,12 @@ impl Fixture {
         assert_eq!(owner.put("/docs", b"").status, 200);
         assert_eq!(owner.put("/docs/large", &vec![0; LARGE_BYTES]).status, 200);
 
+        run(&dev, "kv set fed k v");
         for command in [
             r#"bucket-type create sets {"props":{"datatype":"set"}}"#,
             "bucket-type activate sets",
+            "feed create f fed",
+            "feed create g fed",
             "security add-user ann",
             "security add-user bob",
             "security add-source all 127.0.0.0/8 trust",

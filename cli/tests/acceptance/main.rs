@@ -30,6 +30,7 @@ mod durability;
 mod error_codes;
 mod failures;
 mod fallbacks;
+mod feeds;
 mod harness;
 mod health;
 mod hostile;

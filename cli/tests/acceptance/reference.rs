@@ -1,7 +1,7 @@
 //! The reference pages that are written by hand agree with the program.
 
 use crate::harness::{Http, Node};
-use rondel_proto::riak::{Code, RiakError, batch, ring};
+use rondel_proto::riak::{Code, RiakError, batch, feed, ring};
 use std::{
     collections::BTreeSet,
     fs,
@@ -32,11 +32,15 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
     let served = (0..=u8::MAX).filter_map(Code::from_number).filter(is_served);
     let mut served: BTreeSet<String> =
         served.map(|code| format!("| {} | `{}`", code.number(), code.name())).collect();
-    // The ring and batch requests are not among Riak's codes.
+    // The ring, batch and feed requests are not among Riak's codes.
     assert_eq!(respond(ring::REQUEST_CODE)[0], ring::RESPONSE_CODE);
     served.insert(format!("| {} | `RondelRingReq`", ring::REQUEST_CODE));
     assert_eq!(respond(batch::REQUEST_CODE)[0], batch::RESPONSE_CODE);
     served.insert(format!("| {} | `RondelBatchReq`", batch::REQUEST_CODE));
+    assert_eq!(respond(feed::REQUEST_CODE)[0], feed::RESPONSE_CODE);
+    served.insert(format!("| {} | `RondelFeedReq`", feed::REQUEST_CODE));
+    assert!(String::from_utf8_lossy(&respond(feed::POLL_CODE)).contains("there is no feed"));
+    served.insert(format!("| {} | `RondelPollReq`", feed::POLL_CODE));
     let page = include_str!("../../../docs/using/protocol-buffers.md");
     let rows = page.lines().filter(|line| line.starts_with("| ") && line[2..].starts_with(char::is_numeric));
     let listed = rows.map(|row| row[..row.find("` |").unwrap() + 1].to_owned());

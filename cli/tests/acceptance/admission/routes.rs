@@ -2,7 +2,13 @@
 
 use bytes::BytesMut;
 use rondel_proto::riak::{
-    Code, Coded, batch::RondelBatchReq, http::Resource, messages::*, pbc, ring::RondelRingReq,
+    Code, Coded,
+    batch::RondelBatchReq,
+    feed::{FeedAction, FeedMessage as _, RondelFeedReq, RondelPollReq},
+    http::Resource,
+    messages::*,
+    pbc,
+    ring::RondelRingReq,
 };
 use std::{fs, path::Path};
 
@@ -55,6 +61,12 @@ const HTTP: &[(&str, &str, &str)] = &[
     ("POST", "/buckets/b/counters/c", "1"),
     ("POST", "/buckets/b/batch/get", r#"{"keys":["k"]}"#),
     ("POST", "/buckets/b/batch/put", r#"{"items":[{"key":"k","value":"1"}]}"#),
+    ("GET", "/feeds", ""),
+    ("GET", "/feeds/f", ""),
+    ("POST", "/feeds/f/next", "{}"),
+    ("POST", "/feeds/f/skip", r#"{"key":"k"}"#),
+    ("DELETE", "/feeds/g", ""),
+    ("PUT", "/feeds/g", r#"{"bucket":"fed"}"#),
     ("GET", "/search/query/i?q=a", ""),
     ("GET", "/solr/i/select?q=a", ""),
     ("GET", "/search/index", ""),
@@ -123,11 +135,19 @@ fn messages() -> Vec<Route> {
     items.put(&mut batch);
     let mut ring = BytesMut::new();
     RondelRingReq::default().put(&mut ring);
+    let mut feed = BytesMut::new();
+    RondelFeedReq::new(FeedAction::Status, "f").put(&mut feed);
+    let mut poll = BytesMut::new();
+    let mut request = RondelPollReq::default();
+    request.name = "f".into();
+    request.put(&mut poll);
 
     let frames = [
         get,
         batch.into(),
         ring.into(),
+        feed.into(),
+        poll.into(),
         frame(&RpbPutReq { bucket: b(), ..Default::default() }),
         frame(&RpbDelReq { bucket: b(), key: k(), ..Default::default() }),
         frame(&DtFetchReq { r#type: "sets".into(), bucket: b(), key: k(), ..Default::default() }),

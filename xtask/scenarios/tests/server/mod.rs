@@ -6,6 +6,7 @@ mod backup;
 mod batch;
 mod consistent;
 mod fast_reads;
+mod feeds;
 mod folds;
 mod notes;
 mod quotas;
