@@ -597,3 +597,26 @@ tests:
         eval_time: 13m
         exp_samples:
           - { labels: '{alertname="RondelJobsFail"}', value: 1 }
+
+  - name: a feed falls behind on two nodes, expires, and is deleted
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_feed_retention_used_ratio{job="rondel", instance="a"}', values: 0.2x9 0.3x9 0x20 }
+      - { series: 'rondel_core_feed_retention_used_ratio{job="rondel", instance="b"}', values: 0.2x9 0.9x9 0x20 }
+      - { series: 'rondel_core_feeds_expired{job="rondel", instance="a"}', values: 0x19 1x9 0x10 }
+      - { series: 'rondel_core_feeds_expired{job="rondel", instance="b"}', values: 0x19 1x9 0x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="RondelFeedLags"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="RondelFeedExpired"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples: []

@@ -377,6 +377,26 @@ groups:
           description: "The spool of {{ $labels.instance }} is full or failing."
           runbook: docs/using/limits.md#slow-clients
 
+  - name: rondel-feeds
+    rules:
+      - alert: RondelFeedLags
+        expr: max by (job) (rondel_core_feed_retention_used_ratio) > 0.25
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A change feed will expire unless its consumer catches up.
+          description: "A change in {{ $labels.job }} has been pending for {{ $value | humanizePercentage }} of its feed's retention."
+          runbook: docs/operating/monitoring.md#a-feed-lags
+
+      - alert: RondelFeedExpired
+        expr: max by (job) (rondel_core_feeds_expired) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The consumer of a change feed gets no more changes, and may have missed some.
+          description: "Expired feeds in {{ $labels.job }}: {{ $value }}."
+          runbook: docs/operating/monitoring.md#a-feed-has-expired
+
   - name: rondel-s3
     rules:
       - alert: RondelS3ChunksMissing
