@@ -2,6 +2,7 @@
 
 use super::{
     capabilities::{Capability, CapabilityState, MEMBERSHIP},
+    feeds::FeedProblem,
     registers::RegisterStatus,
     s3::NodeReport,
     search::SearchStatus,
@@ -10,7 +11,7 @@ use super::{
 use crate::rules::{self, Finding};
 use indicatif::{HumanCount, HumanDuration};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The cluster as one node sees it: `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -201,6 +202,9 @@ pub struct ClusterStatus {
     /// The bucket types that have oversized buckets. Only `GET /v1/status?of=all` looks for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub large_groups: Vec<LargeGroups>,
+    /// The problems of change feeds, by feed. Only `GET /v1/status?of=all` looks for them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub feed_problems: BTreeMap<String, Vec<FeedProblem>>,
 }
 
 /// The buckets of a type with `placement=bucket` that exceed the advised 100,000 keys or 1 GiB.

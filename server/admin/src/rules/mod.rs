@@ -3,6 +3,7 @@
 //! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operating/operations.md` lists every rule.
 
 mod cluster;
+mod feeds;
 mod load;
 mod member;
 mod node;
@@ -112,6 +113,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(status.cluster.large_groups.iter().map(placement::finding));
     found.extend(search::findings(&speaking));
     found.extend(s3::findings(&speaking));
+    found.extend(feeds::findings(status));
     found.sort_by_key(|finding| finding.severity);
     found
 }

@@ -12,7 +12,7 @@ use rondel_core::Cluster;
 use std::sync::Arc;
 
 /// The released commits that lack a format, newest first, each with the newest format of the cluster state that it reads.
-const RELEASES: [(&str, u32); 3] = [("cfab08f", 5), ("f49355a", 2), ("c30bbff", 1)];
+const RELEASES: [(&str, u32); 4] = [("1249768", 7), ("cfab08f", 5), ("f49355a", 2), ("c30bbff", 1)];
 
 /// Serves a request. A failed request gets the warning too, because the format is raised before the change that needs it.
 pub(super) async fn warn(State(node): State<Arc<NodeAdmin>>, request: Request, next: Next) -> Response {
@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn the_warning_names_the_newest_release_that_the_change_excludes() {
         for (before, after, commit) in
-            [(1, 2, "c30bbff"), (2, 5, "f49355a"), (1, 6, "cfab08f"), (5, 7, "cfab08f")]
+            [(1, 2, "c30bbff"), (2, 5, "f49355a"), (1, 6, "cfab08f"), (5, 7, "cfab08f"), (5, 8, "1249768")]
         {
             assert!(warning(before, after).unwrap().contains(commit), "{before} to {after}");
         }

@@ -13,6 +13,7 @@ mod cluster;
 mod data;
 mod discovery;
 mod downgrades;
+mod feeds;
 mod forks;
 mod gauges;
 mod hints;

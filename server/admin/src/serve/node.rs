@@ -4,6 +4,7 @@ use super::{
     admin::AdminService,
     capabilities,
     cluster::Names,
+    feeds,
     gauges::Gauges,
     hints::Rates,
     large_groups::GroupSearch,
@@ -361,14 +362,16 @@ impl AdminService for NodeAdmin {
             let large_groups = async {
                 Some(self.group_search.latest(cluster.env(), self.client()?, self.registry()?).await)
             };
-            let (others, items, large_groups) = tokio::join!(
+            let (others, items, large_groups, feed_problems) = tokio::join!(
                 status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}),
                 self.items_set_aside(cluster),
-                large_groups
+                large_groups,
+                feeds::problems(cluster)
             );
             others.into_values().for_each(|node| told.add_report(node));
             told.cluster.set_aside_items = items;
             told.cluster.large_groups = large_groups.unwrap_or_default();
+            told.cluster.feed_problems = feed_problems;
             told.evaluate_rules();
         }
         Ok(told)
@@ -497,6 +500,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             staged: 0,
             set_aside_items: 0,
             large_groups: Vec::new(),
+            feed_problems: BTreeMap::new(),
         },
         members: members(&status.members),
         capabilities: Vec::new(),

@@ -8,7 +8,7 @@ use super::{
     authorization::{Authorizer, Caller},
     backup, bucket_types, cluster,
     data::{self, ListingPolicy},
-    discovery, downgrades, hooks, jobs, last_backup, links,
+    discovery, downgrades, feeds, hooks, jobs, last_backup, links,
     listener::AdminListener,
     local_socket,
     node::NodeAdmin,
@@ -109,6 +109,7 @@ impl AdminServer {
             .merge(bucket_types::router(&authorizer, node.clone()))
             .merge(data::router(&authorizer, node.clone(), s3_policy.clone()))
             .merge(discovery::router(&authorizer))
+            .merge(feeds::router(&authorizer, node.clone()))
             .merge(hooks::router(&authorizer, node.clone()))
             .merge(jobs::router(&authorizer, node.clone()))
             .merge(search::router(&authorizer, node.clone()))
