@@ -1,4 +1,4 @@
-//! Backup and restore: a cluster's objects and CRDTs, and its bucket, user and search settings.
+//! Backup and restore: a cluster's objects and CRDTs, and its bucket, user, search and feed settings.
 //!
 //! Core's scan includes every write that was acknowledged before it began.
 //!
@@ -7,6 +7,7 @@
 
 mod consistent;
 mod dependencies;
+mod feeds;
 mod mutant;
 mod old_writes;
 mod origin;
@@ -455,6 +456,7 @@ impl Backups {
                 properties.current().iter().filter(|(name, _)| is_backed_up(service, name)).map(told),
             );
         }
+        sets.extend(feeds::settings(cluster));
         Settings {
             cluster: status.cluster.unwrap_or_default(),
             lineage: status.lineage.map(|lineage| lineage.to_string()).unwrap_or_default(),
@@ -465,6 +467,7 @@ impl Backups {
     }
 
     /// Restores the property sets that this cluster lacks, and returns their names. Existing sets are kept.
+    /// A change feed is restored as expired.
     ///
     /// # Errors
     /// [`ChangeError`]; some sets may have been committed. `Refused` also if a bucket type is strongly consistent in only
@@ -492,6 +495,12 @@ impl Backups {
                     |held: Option<&PropertySet>| Ok::<_, ChangeError>(Some(held.unwrap_or(&set).clone()));
                 properties.change(&setting.name, to).await?;
                 new.push(format!("{service}/{}", setting.name));
+            }
+        }
+
+        for setting in settings.iter().filter(|setting| setting.is_feed()) {
+            if feeds::restore(self.registry.cluster(), setting).await? {
+                new.push(format!("{}/{}", setting.service, setting.name));
             }
         }
         Ok(new)

@@ -28,8 +28,12 @@ impl Restore<'_> {
             format!("{name} has changed since this backup, and is taken from a later one; --revive-users prevents that")
         }));
 
+        let (feeds, missing): (Vec<_>, Vec<_>) = missing.into_iter().partition(Setting::is_feed);
         if self.options.dry_run {
-            report.settings = missing.iter().map(full_name).collect();
+            report.settings = missing.iter().chain(&feeds).map(full_name).collect();
+            report.warnings.extend(
+                feeds.iter().map(|feed| format!("the feed {} would be restored as expired", feed.name)),
+            );
             return Ok(missing);
         }
 
@@ -38,6 +42,9 @@ impl Restore<'_> {
         }
         for batch in missing.chunks(BATCH_SETTINGS) {
             report.settings.extend(self.adopt(batch.to_vec()).await?);
+        }
+        for feed in feeds {
+            self.restore_feed(feed, report).await;
         }
 
         if self.options.includes_users() && !self.is_in_place {
@@ -51,6 +58,22 @@ impl Restore<'_> {
             }
         }
         Ok(missing)
+    }
+
+    /// Restores a feed as expired. A failure is only a warning, so that the data is restored anyway.
+    async fn restore_feed(&self, feed: Setting, report: &mut RestoreReport) {
+        let name = feed.name.clone();
+        let outcome = match self.adopt(vec![feed]).await {
+            Ok(new) if new.is_empty() => {
+                "is not restored: it exists by now, or the node's release has no feeds".into()
+            }
+            Ok(new) => {
+                report.settings.extend(new);
+                format!("is restored as expired: run `rondel feed delete {name}`, and create it again")
+            }
+            Err(error) => format!("is not restored: {error}"),
+        };
+        report.warnings.push(format!("the feed {name} {outcome}"));
     }
 
     /// Sends settings, and returns the names of those that the cluster lacked.
