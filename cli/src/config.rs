@@ -28,7 +28,11 @@ pub(crate) fn read(flags: &Flags) -> anyhow::Result<Layers> {
     if let Some(path) = &flags.config {
         layers.file(path, &read_file(path)?);
     }
-    layers.environment(|name| env::var(name).ok());
+    for (name, text) in env::vars_os() {
+        if let (Some(name), Some(text)) = (name.to_str(), text.to_str()) {
+            layers.variable(name, text);
+        }
+    }
     for assignment in &flags.set {
         layers.assignment(assignment);
     }

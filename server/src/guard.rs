@@ -14,6 +14,7 @@ use crate::{
     shares::{Shares, Turn},
     tls::{Line, Tls, TlsFiles},
     usage::Usage,
+    webhooks::Webhook,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ipnet::IpNet;
@@ -61,6 +62,7 @@ struct Inner {
     /// `None` if the node has no full-text search.
     search: Option<Arc<Search>>,
     feed_retention_max: Duration,
+    webhooks: Arc<[Webhook]>,
     /// Shared by all copies of a guard, since the listeners are bound after some are made.
     listeners: Arc<OnceLock<BTreeMap<String, SocketAddr>>>,
 }
@@ -101,6 +103,7 @@ impl Guard {
             map_reduce: None,
             search: None,
             feed_retention_max: RETENTION_MAX_DEFAULT,
+            webhooks: Arc::default(),
             listeners: Arc::default(),
         }))
     }
@@ -187,6 +190,16 @@ impl Guard {
 
     pub(crate) fn feed_retention_max(&self) -> Duration {
         self.0.feed_retention_max
+    }
+
+    /// Sets the targets to which change feeds may post. By default there are none.
+    #[must_use]
+    pub fn with_webhooks(self, webhooks: Vec<Webhook>) -> Self {
+        self.with(|inner| inner.webhooks = webhooks.into())
+    }
+
+    pub(crate) fn webhooks(&self) -> &[Webhook] {
+        &self.0.webhooks
     }
 
     /// Checks that a client may attach the search index that a property change names, to a bucket or bucket type.

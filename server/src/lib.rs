@@ -37,6 +37,7 @@ mod tests;
 mod timeouts;
 pub mod tls;
 pub mod usage;
+pub mod webhooks;
 
 pub use guard::Guard;
 pub use operations::{browse, copies};

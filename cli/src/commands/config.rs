@@ -48,25 +48,31 @@ fn check(flags: &Flags, output: Output) -> anyhow::Result<()> {
     config.check_tls(Duration::from_millis(rt::unix_ms())).advise(|| {
         "correct the files that tls.cert, tls.key, tls.client_ca and tls.client_crl name".into()
     })?;
+    config.load_webhooks(rondel_import::read_text)?;
     Ok(output.report(&CheckReport { ok: true })?)
 }
 
 fn show(flags: &Flags, output: Output) -> anyhow::Result<()> {
     let layers = config::read(flags)?;
-    output.report(&ConfigReport { keys: KEYS.iter().map(|key| shown(key, &layers)).collect() })?;
+    output.report(&ConfigReport { keys: KEYS.iter().flat_map(|key| shown(key, &layers)).collect() })?;
     for problem in layers.problems() {
         output.note(format!("ignored as invalid: {problem}"));
     }
     Ok(())
 }
 
-fn shown(key: &Key, layers: &Layers) -> ShownKey {
-    let (value, place) = match layers.get(key.name) {
-        Some((_, place)) if key.kind == Kind::Secret => (Some("(secret)".into()), place.clone()),
-        Some((value, place)) => (Some(value.to_string()), place.clone()),
-        None => (None, ConfigPlace::Default),
+fn shown(key: &Key, layers: &Layers) -> Vec<ShownKey> {
+    let shown = |name: String| {
+        let (value, place) = match layers.get(&name) {
+            Some((_, place)) if matches!(key.kind, Kind::Secret | Kind::Url) => {
+                (Some("(secret)".into()), place.clone())
+            }
+            Some((value, place)) => (Some(value.to_string()), place.clone()),
+            None => (None, ConfigPlace::Default),
+        };
+        ShownKey { key: name, value, from: place }
     };
-    ShownKey { key: key.name, value, from: place }
+    layers.names_of(key).into_iter().map(shown).collect()
 }
 
 fn describe(options: &Describe, output: Output) -> anyhow::Result<()> {
@@ -104,7 +110,7 @@ struct ConfigReport {
 
 #[derive(Serialize)]
 struct ShownKey {
-    key: &'static str,
+    key: String,
     value: Option<String>,
     from: ConfigPlace,
 }
@@ -114,7 +120,7 @@ impl Report for ConfigReport {
         let mut table = Table::new(["KEY", "VALUE", "FROM"]);
         for key in &self.keys {
             let value = key.value.clone().unwrap_or_else(|| "-".into());
-            table.row([key.key.into(), value, key.from.to_string()]);
+            table.row([key.key.clone(), value, key.from.to_string()]);
         }
         table.write(out)
     }
@@ -179,7 +185,7 @@ mod tests {
         let mut layers = Layers::defaults();
         layers.assignment("cluster.join=hunter2");
         let key = KEYS.iter().find(|key| key.name == "cluster.join").unwrap();
-        assert_eq!(shown(key, &layers).value.as_deref(), Some("(secret)"));
+        assert_eq!(shown(key, &layers)[0].value.as_deref(), Some("(secret)"));
     }
 
     #[test]

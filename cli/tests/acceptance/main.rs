@@ -47,6 +47,7 @@ mod monitoring;
 mod object_storage_commands;
 mod one_address;
 mod operator_commands;
+mod pushed_feeds;
 mod python_client;
 mod quotas;
 mod recovery;

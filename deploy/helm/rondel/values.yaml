@@ -34,6 +34,11 @@ tls:
 login:
   secretName: ""
 
+# A secret whose entries appear in /etc/rondel/webhooks, for the settings webhooks.NAME.secret_file and ca_file. Settings
+# become environment variables, so NAME can't have a hyphen.
+webhooks:
+  secretName: ""
+
 # Whether the nodes listen for S3 clients, on port 8080. Run `rondel s3 enable` once afterwards.
 s3:
   enabled: false

@@ -3,9 +3,11 @@
 //! A script is an object whose key is its hash, and a hook's name contains that hash. So all nodes run the same code,
 //! backups and links carry it like other data, and only a change of the bucket's properties changes a hook.
 
+mod durable;
 mod failures;
 mod writes;
 
+pub use durable::DurableHook;
 pub use failures::{HookFailure, is_hook_failure};
 
 use crate::{
@@ -193,7 +195,7 @@ pub fn dry_run_hook(
     content: &Content,
     now_ms: u64,
 ) -> Result<Result<Value, String>, String> {
-    check_size(content)?;
+    check_size([content])?;
     let name: [&[u8]; 3] = [bucket.kind(), bucket.name(), key];
     let response = Engine::default().answer(Request {
         function: Some(Function { code, arg: "null".into() }),
@@ -224,13 +226,7 @@ impl Scripts {
     /// Returns the runner for [`Hooks::scripts`](rondel_kv::Hooks::scripts).
     #[must_use]
     pub fn hooks(&self) -> impl ScriptHooks + use<> {
-        HookRunner {
-            scripts: self.clone(),
-            cache: Arc::default(),
-            backlog_writes: Arc::new(Shares::new(BACKLOG_WRITES_MAX, BACKLOG_WRITES_PER_BUCKET_MAX)),
-            backlog_kib: Arc::new(Semaphore::new(BACKLOG_KIB_MAX as usize)),
-            key_locks: Arc::new(Shares::new(Semaphore::MAX_PERMITS, 1)),
-        }
+        HookRunner::new(self)
     }
 }
 
@@ -247,7 +243,7 @@ impl ScriptHooks for HookRunner {
                 return Ok(write.content);
             }
             let metrics = runner.scripts.metrics();
-            check_size(&write.content).inspect_err(|_| metrics.hooks_rejected.increment(1))?;
+            check_size([&write.content]).inspect_err(|_| metrics.hooks_rejected.increment(1))?;
 
             let result = runner.scripts.env().timeout(HOOK_DEADLINE, runner.call(&name, &write)).await;
             let verdict = result
@@ -309,8 +305,8 @@ fn is_exempt(stage: HookStage, name: &str, write: &HookedWrite) -> bool {
         && write.client.buckets().type_props(DEFAULT_TYPE).is_ok_and(|props| stage.has_hook(&props, name))
 }
 
-fn check_size(content: &Content) -> Result<(), String> {
-    match content.bytes() {
+fn check_size<'a>(siblings: impl IntoIterator<Item = &'a Content>) -> Result<(), String> {
+    match siblings.into_iter().map(Content::bytes).sum() {
         ..=VALUE_BYTES_MAX => Ok(()),
         bytes => {
             Err(format!("the value has {bytes} bytes; at most {VALUE_BYTES_MAX} are passed to a script"))
@@ -330,28 +326,52 @@ fn parse_result(results: &[Vec<u8>]) -> Result<Value, String> {
 }
 
 impl HookRunner {
-    async fn run_post_commit(&self, name: &str, write: &HookedWrite) -> Result<(), String> {
-        check_size(&write.content)?;
-        let writes = ReturnedWrite::parse_all(&self.call(name, write).await?)?;
+    fn new(scripts: &Scripts) -> Self {
+        Self {
+            scripts: scripts.clone(),
+            cache: Arc::default(),
+            backlog_writes: Arc::new(Shares::new(BACKLOG_WRITES_MAX, BACKLOG_WRITES_PER_BUCKET_MAX)),
+            backlog_kib: Arc::new(Semaphore::new(BACKLOG_KIB_MAX as usize)),
+            key_locks: Arc::new(Shares::new(Semaphore::MAX_PERMITS, 1)),
+        }
+    }
 
+    async fn run_post_commit(&self, name: &str, write: &HookedWrite) -> Result<(), String> {
+        check_size([&write.content])?;
+        let writes = ReturnedWrite::parse_all(&self.call(name, write).await?)?;
+        self.perform(writes, &write.client).await
+    }
+
+    async fn perform(&self, writes: Vec<ReturnedWrite>, client: &Client) -> Result<(), String> {
         for returned in writes {
             let _lock = self.key_locks.acquire((returned.bucket.clone(), returned.key.clone())).await;
-            returned.perform(&write.client, self.scripts.env()).await?;
+            returned.perform(client, self.scripts.env()).await?;
         }
         Ok(())
     }
 
     async fn call(&self, name: &str, write: &HookedWrite) -> Result<Value, String> {
+        let object = ObjectJson::written(name_of(write), &write.content);
+        self.call_with(name, &write.client, &write.bucket, object).await
+    }
+
+    async fn call_with(
+        &self,
+        name: &str,
+        client: &Client,
+        bucket: &Bucket,
+        object: ObjectJson<'_>,
+    ) -> Result<Value, String> {
         let name = name.parse::<ScriptName>()?;
         let cached = self.cached().get(name.hash.as_bytes()).cloned();
         let function = match cached {
             Some(function) => function,
-            None => self.fetch(&name, &write.client).await?,
+            None => self.fetch(&name, client).await?,
         };
 
         let invocation =
-            Invocation::of_hook(name.hash, &write.bucket.prefix(), function, self.scripts.env().unix_ms());
-        let arguments = json::encode(&[ObjectJson::written(name_of(write), &write.content)]);
+            Invocation::of_hook(name.hash, &bucket.prefix(), function, self.scripts.env().unix_ms());
+        let arguments = json::encode(&[object]);
         parse_result(&self.scripts.call(&invocation, vec![arguments]).await.map_err(|error| error.why)?)
     }
 

@@ -45,7 +45,15 @@ impl<'a> ObjectJson<'a> {
 
     /// Describes a write.
     pub(crate) fn written(name: [&'a [u8]; 3], content: &'a Content) -> Self {
-        Self { values: vec![ValueJson::of(content, None)], ..Self::named(name) }
+        Self::of_contents(name, std::slice::from_ref(content))
+    }
+
+    /// Describes siblings without their versions.
+    pub(crate) fn of_contents(name: [&'a [u8]; 3], contents: &'a [Content]) -> Self {
+        Self {
+            values: contents.iter().map(|content| ValueJson::of(content, None)).collect(),
+            ..Self::named(name)
+        }
     }
 
     fn named(name: [&'a [u8]; 3]) -> Self {

@@ -2,7 +2,7 @@
 
 use rondel_core::{membership::token::TokenError, node::StartError, ring::BitsError};
 use rondel_kv::PropsError;
-use rondel_server::tls::TlsError;
+use rondel_server::{tls::TlsError, webhooks::WebhookConfigError};
 use std::{
     io,
     net::{IpAddr, SocketAddr},
@@ -102,4 +102,7 @@ pub enum NodeError {
         /// The cause.
         source: io::Error,
     },
+    /// A file of a webhook target can't be used.
+    #[error(transparent)]
+    Webhook(WebhookConfigError),
 }

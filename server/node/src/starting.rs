@@ -29,7 +29,7 @@ use rondel_core::{
 use rondel_mapreduce::{Launcher, MapReduce, Scripts};
 use rondel_s3::Store;
 use rondel_search::Search;
-use rondel_server::{Guard, audit::Audit, interfaces, tls::Tls};
+use rondel_server::{Guard, audit::Audit, feeds::Pusher, interfaces, tls::Tls, webhooks::Webhook};
 use rondel_spool::Spool;
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
@@ -52,12 +52,13 @@ pub struct StartingNode {
     recorder: Arc<PrometheusRecorder>,
     tls: Tls,
     audit: Audit,
+    webhooks: Vec<Webhook>,
     launcher: Option<Arc<dyn Launcher>>,
     commit: Option<&'static str>,
 }
 
 impl StartingNode {
-    /// Binds the TCP listeners and starts the admin listener. `read_text` reads the join token, if that is in a file.
+    /// Binds the TCP listeners and starts the admin listener. `read_text` reads the files of the join token and webhooks.
     ///
     /// Raises the process's limit on open files to its hard limit.
     ///
@@ -70,6 +71,7 @@ impl StartingNode {
         let connections_max = connections_max(interfaces.len());
         let tls = Tls::new(env, config.tls.clone(), certificate_names(&config, &interfaces), &*recorder);
         tls.check().map_err(NodeError::Tls)?;
+        let webhooks = config.load_webhooks(read_text).map_err(NodeError::Webhook)?;
         let status = StatusCache::default();
         let builder =
             Cluster::builder(env.clone(), node_config(&config, read_text)?).recorder(recorder.clone());
@@ -97,6 +99,7 @@ impl StartingNode {
             recorder,
             tls,
             audit,
+            webhooks,
             launcher: None,
             commit: None,
         })
@@ -151,6 +154,8 @@ impl StartingNode {
             .with_recorder(&*self.recorder)
             .with_spool(spool)
             .with_registry(&registry)
+            .with_webhooks(self.webhooks)
+            .with_feed_retention_max(Duration::from_secs(config.feed_retention_max_s))
             .with_search(search.clone());
         if config.runs_map_reduce {
             let engine = MapReduce::new(&cluster, client.clone(), scripts.clone()).with_search(search);
@@ -162,7 +167,7 @@ impl StartingNode {
         parts.registry = registry;
         parts.configured.clone_from(&config.said_of_cluster);
         parts.link_lag_max_s = config.link_lag_max_s;
-        parts.scripts = Some(scripts);
+        parts.scripts = Some(scripts.clone());
         parts.commit = self.commit;
         parts.s3_policy = Some(rondel_s3_api::policy_allows_listing);
         admin.attach(parts);
@@ -187,6 +192,7 @@ impl StartingNode {
             connections_max: self.connections_max,
         };
         let (stop_clients, clients_stopping) = watch::channel(false);
+        env.spawn("pushed feeds", Pusher::new(&node, scripts).run(clients_stopping.clone()));
         let open = |key: &str| match interfaces::all().iter().find(|interface| interface.key == key) {
             Some(interface) => (interface.open)(&node),
             None => rondel_s3_api::open(&node, s3_store.clone(), s3_api_config(&config)),

@@ -5,10 +5,13 @@
 
 mod change;
 mod permissions;
+mod push;
 mod spec;
+mod target;
 
 pub(crate) use change::{Change, ChangedValue};
 pub(crate) use permissions::bill;
+pub use push::Pusher;
 pub use spec::{FeedOwner, FeedSpec, FeedTarget};
 
 use crate::{operations::Error, riak_json::batch::text};

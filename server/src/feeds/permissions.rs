@@ -14,7 +14,7 @@ use rondel_access::{Denied, On, Permission, Principal};
 use std::{future::ready, sync::Arc};
 
 /// A page reveals keys and values.
-const PAGE_PERMISSIONS: &[Permission] = &[Permission::Get, Permission::ListKeys];
+pub(super) const PAGE_PERMISSIONS: &[Permission] = &[Permission::Get, Permission::ListKeys];
 
 /// The rights that a client must keep while it waits for a page.
 struct PagePermit {
@@ -42,7 +42,8 @@ impl BucketFeed {
     }
 
     /// Whether the feed belongs to a client. With security off, every client is an administrator.
-    pub(crate) fn belongs_to(&self, guard: &Guard, who: &Principal) -> bool {
+    #[must_use]
+    pub fn belongs_to(&self, guard: &Guard, who: &Principal) -> bool {
         let may =
             |permission, on| guard.access().is_none_or(|access| access.may(who, &[permission], on).is_ok());
 

@@ -177,6 +177,8 @@ impl Server {
             Err(_) => {
                 spec.owner = FeedOwner::of(&self.guard, who);
                 self.check_feed_limits(name, &spec)?;
+                spec.check_target(&self.guard, who)?;
+                spec.verify_hook(&self.services.kv).await?;
             }
         }
 

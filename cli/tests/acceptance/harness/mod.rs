@@ -7,6 +7,7 @@ mod dev;
 mod http;
 mod node;
 mod ports;
+mod receiver;
 mod volume;
 
 pub(crate) use authority::Authority;
@@ -16,6 +17,7 @@ pub(crate) use dev::Dev;
 pub(crate) use http::{Answer, Http, begin_tls};
 pub(crate) use node::{Node, start};
 pub(crate) use ports::free_ports;
+pub(crate) use receiver::{Post, Receiver};
 pub(crate) use volume::{Volume, on_own_file_system, skipped};
 
 use nix::{

@@ -140,8 +140,15 @@ spec:
             {{- if (.Values.login).secretName }}
             - {name: login, mountPath: /etc/rondel/login, readOnly: true}
             {{- end }}
-      {{- if or .Values.tls.secretName (.Values.login).secretName }}
+            {{- if (.Values.webhooks).secretName }}
+            - {name: webhooks, mountPath: /etc/rondel/webhooks, readOnly: true}
+            {{- end }}
+      {{- if or .Values.tls.secretName (.Values.login).secretName (.Values.webhooks).secretName }}
       volumes:
+        {{- with (.Values.webhooks).secretName }}
+        - name: webhooks
+          secret: {secretName: {{ . | quote }}, defaultMode: 0440}
+        {{- end }}
         {{- with .Values.tls.secretName }}
         - name: tls
           secret: {secretName: {{ . | quote }}, defaultMode: 0440}

@@ -8,7 +8,7 @@ use rondel_admin::api::cluster::CAPACITY_MAX;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Key {
-    /// The dotted name: section and key in the file.
+    /// The dotted name: section and key in the file. `NAME` in it stands for a name that the operator chooses.
     pub name: &'static str,
     /// The values that the key accepts.
     pub kind: Kind,
@@ -23,7 +23,25 @@ impl Key {
     pub fn variable(&self) -> String {
         format!("RONDEL_{}", self.name.replace('.', "_").to_uppercase())
     }
+
+    /// Returns what `name` has in place of this key's `NAME`, if the rest matches.
+    pub(super) fn section_in<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let (before, after) = self.name.split_once(PLACEHOLDER)?;
+        name.strip_prefix(before)?.strip_suffix(after)
+    }
+
+    /// Returns the name that an environment variable sets, if this key has a `NAME` and the rest matches.
+    pub(super) fn name_for_variable(&self, variable: &str) -> Option<String> {
+        let (before, after) = self.name.split_once(PLACEHOLDER)?;
+        let words = variable.strip_prefix("RONDEL_")?.to_lowercase();
+        let section =
+            words.strip_prefix(&before.replace('.', "_"))?.strip_suffix(&after.replace('.', "_"))?;
+        Some(format!("{before}{section}{after}"))
+    }
 }
+
+/// The part of a key's name that the operator chooses.
+pub(super) const PLACEHOLDER: &str = "NAME";
 
 /// All keys, in the order of the documentation.
 pub const KEYS: &[Key] = &[
@@ -391,6 +409,41 @@ pub const KEYS: &[Key] = &[
             on all nodes alike.",
     },
     Key {
+        name: "feeds.retention_max",
+        kind: Kind::Duration,
+        default: "7d",
+        about: "The longest retention that a new change feed may ask for. A feed that nobody reads delays tombstone \
+            garbage collection for that long. Set the same value on all nodes.",
+    },
+    Key {
+        name: "webhooks.NAME.url",
+        kind: Kind::Url,
+        default: "",
+        about: "The URL of the webhook target NAME, to which change feeds can post. It is never shown, so it may \
+            contain a token. NAME has lower-case letters, digits, hyphens and underscores. Define the same \
+            targets on all nodes.",
+    },
+    Key {
+        name: "webhooks.NAME.secret_file",
+        kind: Kind::Path,
+        default: "",
+        about: "The file with the secret that signs the target's requests, as `openssl rand -base64 32` prints it. \
+            Required. Each further line adds a signature, for a rotation.",
+    },
+    Key {
+        name: "webhooks.NAME.ca_file",
+        kind: Kind::Path,
+        default: "",
+        about: "The CA certificates that an https target is verified against (PEM). Defaults to those of the system.",
+    },
+    Key {
+        name: "webhooks.NAME.users",
+        kind: Kind::Users,
+        default: "",
+        about: "The comma-separated users whose feeds may post to the target, or `*` for all. Administrators always \
+            may, as does every client while security is off.",
+    },
+    Key {
         name: "s3.domain",
         kind: Kind::Domain,
         default: "",
@@ -446,7 +499,7 @@ pub const KEYS: &[Key] = &[
 
 /// Returns the key with this name.
 pub(crate) fn find(name: &str) -> Option<&'static Key> {
-    KEYS.iter().find(|key| key.name == name)
+    KEYS.iter().find(|key| key.name == name || key.section_in(name).is_some())
 }
 
 /// Returns the known key with the most similar name, if any is similar enough.

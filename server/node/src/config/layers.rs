@@ -2,11 +2,15 @@
 //! wins. The problems of all layers are collected, each with its source, before the configuration is refused.
 
 use super::{
-    keys::{KEYS, Key, find, nearest},
-    value::Value,
+    keys::{KEYS, Key, PLACEHOLDER, find, nearest},
+    value::{Value, check_section_name},
 };
 use serde::Serialize;
-use std::{collections::BTreeMap, fmt, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::Path,
+};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -73,7 +77,7 @@ impl fmt::Display for Problem {
 /// The values of all keys, each with its source. A later layer overrides an earlier one.
 #[derive(Debug)]
 pub struct Layers {
-    values: BTreeMap<&'static str, (Value, ConfigPlace)>,
+    values: BTreeMap<String, (Value, ConfigPlace)>,
     problems: Vec<Problem>,
 }
 
@@ -82,7 +86,7 @@ impl Layers {
     pub fn defaults() -> Self {
         let mut layers = Self { values: BTreeMap::new(), problems: Vec::new() };
         for key in KEYS.iter().filter(|key| !key.default.is_empty()) {
-            layers.set(key, key.default, ConfigPlace::Default);
+            layers.set(key, key.name, key.default, ConfigPlace::Default);
         }
         layers
     }
@@ -106,10 +110,21 @@ impl Layers {
 
     /// Adds the variables that name a key. `variable` looks one up by name.
     pub fn environment(&mut self, variable: impl Fn(&str) -> Option<String>) {
-        for key in KEYS {
+        for key in KEYS.iter().filter(|key| !key.name.contains(PLACEHOLDER)) {
             let name = key.variable();
             if let Some(text) = variable(&name) {
-                self.set(key, &text, ConfigPlace::Variable(name));
+                self.set(key, key.name, &text, ConfigPlace::Variable(name));
+            }
+        }
+    }
+
+    /// Adds an environment variable if it names a key. Unlike [`Self::environment`], this also sets the keys with a
+    /// `NAME`, such as `webhooks.NAME.url`.
+    pub fn variable(&mut self, variable: &str, text: &str) {
+        for key in KEYS {
+            let fixed_name = || (key.variable() == variable).then(|| key.name.to_owned());
+            if let Some(name) = key.name_for_variable(variable).or_else(fixed_name) {
+                self.set(key, &name, text, ConfigPlace::Variable(variable.to_owned()));
             }
         }
     }
@@ -118,7 +133,7 @@ impl Layers {
     pub fn flag(&mut self, flag: &str, name: &str, text: &str) {
         let place = ConfigPlace::Flag(flag.into());
         match find(name) {
-            Some(key) => self.set(key, text, place),
+            Some(key) => self.set(key, name, text, place),
             None => self.complain(place, unknown(name)),
         }
     }
@@ -139,6 +154,20 @@ impl Layers {
         self.values.get(name)
     }
 
+    /// Returns the names under which a key can have a value: its own, or one for each section that replaces its `NAME`.
+    pub fn names_of(&self, key: &Key) -> Vec<String> {
+        let sections = self.section_names();
+        if sections.is_empty() || !key.name.contains(PLACEHOLDER) {
+            return vec![key.name.to_owned()];
+        }
+        sections.iter().map(|section| key.name.replace(PLACEHOLDER, section)).collect()
+    }
+
+    /// Returns the names that the operator has put in place of `NAME`.
+    pub(super) fn section_names(&self) -> BTreeSet<String> {
+        self.values.keys().filter_map(|name| find(name)?.section_in(name)).map(str::to_owned).collect()
+    }
+
     /// Returns the problems of all layers so far.
     pub fn problems(&self) -> &[Problem] {
         &self.problems
@@ -154,16 +183,19 @@ impl Layers {
         self.problems.push(Problem { place, text });
     }
 
-    fn set(&mut self, key: &'static Key, text: &str, place: ConfigPlace) {
+    fn set(&mut self, key: &'static Key, name: &str, text: &str, place: ConfigPlace) {
+        if let Some(Err(why)) = key.section_in(name).map(check_section_name) {
+            return self.complain(place, format!("{name} {why}"));
+        }
         if text.is_empty() && key.default.is_empty() {
-            self.values.remove(key.name);
+            self.values.remove(name);
             return;
         }
         match key.kind.parse(text) {
             Ok(value) => {
-                self.values.insert(key.name, (value, place));
+                self.values.insert(name.to_owned(), (value, place));
             }
-            Err(why) => self.complain(place, format!("{} {why}", key.name)),
+            Err(why) => self.complain(place, format!("{name} {why}")),
         }
     }
 
@@ -176,9 +208,12 @@ impl Layers {
             };
             let here = place(word.span().start);
             match (find(&name), value.get_ref()) {
-                (Some(key), _) => self.entry(key, value, here),
+                (Some(key), _) => self.entry(key, &name, value, here),
                 (None, DeValue::Table(table)) if is_section(&name) => self.table(&name, table, place),
-                (None, DeValue::Table(table)) if !table.is_empty() && prefix.is_empty() => {
+                (None, DeValue::Table(table))
+                    if !table.is_empty()
+                        && (prefix.is_empty() || is_section(&format!("{prefix}.{PLACEHOLDER}"))) =>
+                {
                     self.table(&name, table, place);
                 }
                 (None, _) if is_section(&name) => {
@@ -192,18 +227,19 @@ impl Layers {
         }
     }
 
-    fn entry(&mut self, key: &'static Key, value: &Spanned<DeValue<'_>>, place: ConfigPlace) {
+    fn entry(&mut self, key: &'static Key, name: &str, value: &Spanned<DeValue<'_>>, place: ConfigPlace) {
         match value.get_ref() {
-            DeValue::String(text) if !key.kind.is_number() => self.set(key, text, place),
+            DeValue::String(text) if !key.kind.is_number() => self.set(key, name, text, place),
             DeValue::Integer(number) if key.kind.is_number() || key.kind.may_be_number() => {
-                self.set(key, &number.to_string(), place)
+                self.set(key, name, &number.to_string(), place)
             }
-            DeValue::Boolean(truth) if key.kind.may_be_truth() => self.set(key, &truth.to_string(), place),
+            DeValue::Boolean(truth) if key.kind.may_be_truth() => {
+                self.set(key, name, &truth.to_string(), place)
+            }
             other => {
                 let wanted =
                     if key.kind.is_number() { "a number without quotes" } else { "a string in quotes" };
-                let text =
-                    format!("{} is a TOML {}; give {wanted} ({})", key.name, other.type_str(), key.kind);
+                let text = format!("{name} is a TOML {}; give {wanted} ({})", other.type_str(), key.kind);
                 self.complain(place, text);
             }
         }

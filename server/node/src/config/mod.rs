@@ -6,18 +6,23 @@ mod filter;
 mod keys;
 mod layers;
 mod value;
+mod webhooks;
 
 pub use filter::{FilterError, check_filter};
 pub use keys::{KEYS, Key};
 pub use layers::{ConfigPlace, Layers, Problem};
-use value::hosts;
+use value::list_items;
 pub use value::{Kind, Value, parse_bytes, parse_rate};
 
 use ipnet::IpNet;
 use rondel_admin::api::security::networks;
 use rondel_core::store::{Backend, Compression, StoreOptions};
 use rondel_kv::{PropsChange, SyncOnWrite};
-use rondel_server::{interfaces, tls::TlsFiles};
+use rondel_server::{
+    interfaces,
+    tls::TlsFiles,
+    webhooks::{Webhook, WebhookConfig, WebhookConfigError},
+};
 use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
@@ -113,6 +118,10 @@ pub struct Config {
     pub(crate) runs_map_reduce: bool,
     /// Whether the node runs JavaScript and WebAssembly.
     pub(crate) runs_scripts: bool,
+    /// The longest retention of a new change feed.
+    pub(crate) feed_retention_max_s: u64,
+    /// The targets to which change feeds may post.
+    webhooks: Vec<WebhookConfig>,
     /// The settings of object storage.
     pub(crate) s3: S3Settings,
     /// The replication lag, in seconds, above which the doctor warns about this node.
@@ -199,6 +208,14 @@ impl Config {
         self.tls.check(now)
     }
 
+    /// Reads the secrets and CA certificates of the webhook targets.
+    ///
+    /// # Errors
+    /// The first problem with a file.
+    pub fn load_webhooks(&self, read_text: ReadText) -> Result<Vec<Webhook>, WebhookConfigError> {
+        self.webhooks.iter().map(|target| Webhook::load(target, read_text)).collect()
+    }
+
     /// Returns the `host:port` at which clients reach the Protocol Buffers listener that is bound to `bound`, or `None`
     /// if the node advertises none.
     pub(crate) fn advertised_pb(&self, bound: SocketAddr) -> Option<String> {
@@ -274,7 +291,7 @@ impl Config {
                 client_crl: maybe_path(&layers, "tls.client_crl"),
             },
             tls_names: text(&layers, "tls.names")
-                .map_or_else(Vec::new, |text| hosts(&text).map(str::to_owned).collect()),
+                .map_or_else(Vec::new, |text| list_items(&text).map(str::to_owned).collect()),
             plain_from: text(&layers, "tls.plain_from")
                 .and_then(|text| networks(&text).ok())
                 .unwrap_or_default(),
@@ -282,6 +299,8 @@ impl Config {
             audit_file: maybe_path(&layers, "audit.file"),
             runs_map_reduce: text(&layers, "mapreduce.enabled").as_deref() == Some("true"),
             runs_scripts: text(&layers, "scripts.enabled").as_deref() == Some("true"),
+            feed_retention_max_s: number(&layers, "feeds.retention_max"),
+            webhooks: webhooks::targets(&layers),
             s3: S3Settings {
                 domain: text(&layers, "s3.domain"),
                 region: text(&layers, "s3.region").unwrap_or_default(),
@@ -355,6 +374,7 @@ fn check_together(layers: &mut Layers) {
             layers.complain_about(one, format!("is set, and {other} is not; both are needed"));
         }
     }
+    webhooks::check(layers);
     let cluster = address(layers, "listen.cluster");
     match host(layers, "advertise.host") {
         None if cluster.ip().is_unspecified() => layers.complain_about(

@@ -3,6 +3,7 @@
 use super::check_filter;
 use rondel_admin::api::security::networks;
 use rondel_kv::PropsChange;
+use rondel_server::webhooks::WebhookUrl;
 use std::{
     fmt,
     net::{IpAddr, SocketAddr},
@@ -60,6 +61,12 @@ pub enum Kind {
     Label,
     /// A host name or IP address and a port, or the word `none`.
     EndpointOrNone,
+    /// Seconds, or a number with a unit, such as `12h`.
+    Duration,
+    /// An `http` or `https` URL, which is never shown.
+    Url,
+    /// Names of users, with commas between them; or `*`.
+    Users,
 }
 
 /// A value that fits its key's kind.
@@ -74,7 +81,7 @@ pub enum Value {
     Address(SocketAddr),
     /// An IP address.
     Host(IpAddr),
-    /// A number, or an amount in bytes.
+    /// A number, or an amount in bytes or seconds.
     Number(u64),
 }
 
@@ -110,7 +117,11 @@ impl Kind {
                 "is `{text}`; give a host and a port that clients can connect to, such as db1.example.org:8087 or \
                  [2001:db8::7]:8087, or none"
             )),
-            Self::Secret => Ok(Value::Text(text.into())),
+            Self::Secret | Self::Users => Ok(Value::Text(text.into())),
+            Self::Url => text.parse::<WebhookUrl>().map(|_| Value::Text(text.into())).map_err(Into::into),
+            Self::Duration => parse_seconds(text)
+                .map(Value::Number)
+                .ok_or_else(|| format!("is `{text}`; give seconds, or a duration such as 90m, 12h or 30d")),
             Self::Count { min, max } => parse_number(text, min, max),
             Self::PowerOfTwo { min, max } => match parse_number(text, min, max)? {
                 Value::Number(number) if !number.is_power_of_two() => {
@@ -128,7 +139,7 @@ impl Kind {
                     Err(format!("has `{wrong}`; give networks such as 10.0.0.0/8,::1/128, or none"))
                 }
             },
-            Self::Hosts => match hosts(text).find(|name| !is_host(name)) {
+            Self::Hosts => match list_items(text).find(|name| !is_host(name)) {
                 None => Ok(Value::Text(text.into())),
                 Some(wrong) => Err(format!("has `{wrong}`; give names such as db.example.org,db")),
             },
@@ -155,7 +166,7 @@ impl Kind {
 
     /// Whether a file may give the value as a number instead of a string.
     pub(crate) fn may_be_number(self) -> bool {
-        matches!(self, Self::Bytes { .. } | Self::Property(_))
+        matches!(self, Self::Bytes { .. } | Self::Duration | Self::Property(_))
     }
 
     /// Whether a file may give the value as a boolean instead of a string.
@@ -184,6 +195,9 @@ impl fmt::Display for Kind {
             Self::Bytes { .. } => out.write_str("amount such as 64MiB"),
             Self::Networks => out.write_str("networks, or none"),
             Self::Hosts => out.write_str("host names"),
+            Self::Duration => out.write_str("duration such as 12h"),
+            Self::Url => out.write_str("http or https URL"),
+            Self::Users => out.write_str("user names, or *"),
             Self::Domain => out.write_str("domain name"),
             Self::Label => out.write_str("lower-case name"),
             Self::Choice(words) => out.write_str(&words.join(" | ")),
@@ -205,8 +219,8 @@ impl fmt::Display for Value {
     }
 }
 
-/// Splits a comma-separated list of host names.
-pub(crate) fn hosts(text: &str) -> impl Iterator<Item = &str> {
+/// Splits a comma-separated list.
+pub(crate) fn list_items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|name| !name.is_empty())
 }
 
@@ -244,6 +258,24 @@ fn parse_name(text: &str) -> Result<Value, String> {
         return Err(format!("is `{text}`; give 1 to {NAME_BYTES_MAX} visible ASCII characters"));
     }
     Ok(Value::Text(text.into()))
+}
+
+/// Checks what stands in place of a key's `NAME`. It must survive the round trip through a variable's name.
+pub(super) fn check_section_name(name: &str) -> Result<(), String> {
+    let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(fits) {
+        return Ok(());
+    }
+    Err(format!(
+        "has the name `{name}`; give 1 to {NAME_BYTES_MAX} lower-case letters, digits, hyphens and underscores"
+    ))
+}
+
+/// Parses a duration in the syntax of the bucket property `ttl`.
+fn parse_seconds(text: &str) -> Option<u64> {
+    let mut change = PropsChange::default();
+    change.set_text("ttl", text).ok()?;
+    change.to_json()["ttl"].as_u64()
 }
 
 fn parse_number(text: &str, min: u64, max: u64) -> Result<Value, String> {

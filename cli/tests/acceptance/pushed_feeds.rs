@@ -1,0 +1,274 @@
+//! Webhooks and durable hooks, and feeds in backups and `rondel doctor`.
+
+use crate::harness::{
+    Authority, Dev, Ended, Http, Post, RONDEL, Receiver, Running, eventually, finds, free_ports, json, rondel,
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ring::hmac;
+use serde_json::Value;
+use std::{fs, net::TcpListener, process::Command};
+use tempfile::TempDir;
+
+const KEYS: usize = 30;
+const SECRETS: [[u8; 32]; 2] = [[1; 32], [2; 32]];
+/// The URLs and the receiver's responses contain this, and nothing may show it.
+const TOKEN: &str = "hunter2";
+
+#[test]
+fn a_failing_target_and_a_killed_node_lose_no_change() {
+    let files = secrets();
+    let port = free_ports(1);
+    let dev = start(3, &target(&files, "shop", &format!("http://127.0.0.1:{port}")));
+    dev.load("orders", KEYS);
+
+    refused(&dev, "feed create posts orders --webhook shopp", "no webhook `shopp`");
+    run(&dev, "feed create posts orders --webhook shop").ok();
+    fails_with(&dev, "posts", "the webhook `shop` can't be reached");
+
+    // The destination refuses the hook's writes, so node3 dies with both feeds' changes unacknowledged.
+    let copy = upload(&dev, "bucket_type: 'later', bucket: 'copies'");
+    run(&dev, &format!("feed create copy orders --hook {copy}")).ok();
+    let receiver = Receiver::start(TcpListener::bind(("127.0.0.1", port)).unwrap(), None, |_| None);
+    fails_with(&dev, "copy", "one of its writes has failed");
+    run(&dev, "bucket-type create later").ok();
+    eventually("hanging requests", || (receiver.posts().len() >= KEYS / 2).then_some(()));
+    dev.steer("kill", "node3").ok();
+    run(&dev, "bucket-type activate later").ok();
+
+    receiver.respond(|body| Some(if body.contains("\"key 7\"") { 307 } else { 200 }));
+    eventually("all keys but one", || (receiver.accepted().len() == KEYS - 1).then_some(()));
+    fails_with(&dev, "posts", "key \"key 7\": the webhook `shop` responded with 307");
+    doctor_finds(&dev, "feed-fails", "`rondel feed skip posts KEY`");
+
+    let copies = || run(&dev, "kv list copies --type later").out.lines().count();
+    eventually("a copy of each key", || (copies() == KEYS).then_some(()));
+    run(&dev, "feed skip posts 'key 7'").ok();
+    run(&dev, "kv delete orders 'key 1'").ok();
+    eventually("the posted delete", || (receiver.accepted()["key 1"]["status"] == 404).then_some(()));
+    eventually("the copied delete", || (copies() == KEYS - 1).then_some(()));
+    eventually("the end of the findings", || (!run(&dev, "doctor").out.contains("the feed")).then_some(()));
+
+    assert_eq!(run(&dev, "kv get copies 'key 2' --type later").ok().trim(), "value 2 of orders");
+    assert_eq!(receiver.accepted()["key 2"]["values"][0]["value"], "value 2 of orders");
+    receiver.posts().iter().for_each(check_signed);
+    assert!(!dev.log("node1").contains(TOKEN));
+}
+
+#[test]
+fn an_https_webhook_needs_a_trusted_certificate_and_its_owner_s_rights() {
+    let files = secrets();
+    let authority = Authority::new("receivers");
+    authority.issue("localhost", &path(&files, "server"));
+    fs::write(path(&files, "shop"), authority.pem()).unwrap();
+    fs::write(path(&files, "other"), Authority::new("other").pem()).unwrap();
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let origin = format!("https://localhost:{}", listener.local_addr().unwrap().port());
+    let receiver = Receiver::start(listener, Some(&path(&files, "server")), |_| Some(200));
+    let mut settings = vec!["webhooks.shop.users=bob, ann".to_owned()];
+    for name in ["shop", "other"] {
+        settings.extend(target(&files, name, &origin));
+        settings.push(format!("webhooks.{name}.ca_file={}", path(&files, name)));
+    }
+
+    let dev = start(1, &settings);
+    let script = upload(&dev, "bucket: 'copies'");
+    dev.load("orders", KEYS);
+    run(&dev, "feed create untrusted orders --webhook other").ok();
+    fails_with(&dev, "untrusted", "its certificate is not trusted");
+
+    run(&dev, "security add-user ann password=rosebud").ok();
+    run(
+        &dev,
+        "security grant riak_core.set_bucket,riak_kv.get,riak_kv.list_keys,riak_kv.put on default to ann",
+    )
+    .ok();
+    run(&dev, "security enable --closed").ok();
+    let login = format!("Authorization: Basic {}", BASE64_STANDARD.encode("ann:rosebud"));
+    let ask = |listener, method, path, body: &str| {
+        let headers = [&login, "Content-Type: application/json"];
+        Http::connect(&dev.address("node1", listener)).ask(method, path, &headers, body.as_bytes())
+    };
+    for (kind, name, status, text) in [
+        ("webhook", "other", 403, "webhooks.other.users"),
+        ("hook", &script, 403, "riak_kv.mapreduce"),
+        ("webhook", "shop", 201, "active"),
+    ] {
+        let answer =
+            ask("http", "PUT", "/feeds/mine", &format!(r#"{{"bucket":"orders","{kind}":"{name}"}}"#));
+        assert!(answer.status == status && answer.text().contains(text), "{}", answer.text());
+    }
+    eventually("all keys", || (receiver.accepted().len() == KEYS).then_some(()));
+
+    run(&dev, "security revoke riak_kv.get on default from ann").ok();
+    assert_eq!(ask("http", "PUT", "/buckets/orders/keys/late", "1").status, 204);
+    let listed = eventually("a pause", || {
+        Some(ask("admin", "GET", "/v1/feeds", "").text()).filter(|text| text.contains("paused"))
+    });
+    assert!(listed.contains("riak_kv.get") && !listed.contains("untrusted"), "{listed}");
+    assert!(!receiver.accepted().contains_key("late"));
+
+    run(&dev, "security grant riak_kv.get on default to ann").ok();
+    eventually("the late key", || receiver.accepted().remove("late"));
+    let mut posts = receiver.posts();
+    let last = posts.pop().unwrap();
+    assert!(posts.iter().any(|post| post.connection == last.connection), "no connection was reused");
+
+    eventually("a billed get for each change", || {
+        let today = time::OffsetDateTime::now_utc();
+        let month = format!("{}-{:02}", today.year(), u8::from(today.month()));
+        let usage = json(&run(&dev, &format!("usage --month {month} --format json")).ok());
+        let mut lines = usage["lines"].as_array().unwrap().iter();
+        lines.any(|line| line["user"] == "ann" && line["requests"].as_u64() > Some(KEYS as u64)).then_some(())
+    });
+}
+
+#[test]
+fn a_durable_hook_that_could_loop_or_lacks_its_script_says_so() {
+    let dev = Dev::start(1);
+    let script = upload(&dev, "bucket: 'orders'");
+    dev.load("orders", 1);
+
+    refused(&dev, "feed create loop orders --hook copy.js", "as `rondel hook upload` prints it");
+    run(&dev, &format!("feed create loop orders --hook {script}")).ok();
+    fails_with(&dev, "loop", "could loop");
+
+    run(&dev, &format!("kv delete rondel-scripts {}", script.split_once('@').unwrap().1)).ok();
+    fails_with(&dev, "loop", "its script is not stored");
+    refused(&dev, &format!("feed create other orders --hook {script}"), "its script is not stored");
+}
+
+#[test]
+fn a_restore_expires_missing_feeds_and_keeps_existing_ones() {
+    let dev = Dev::with(1, &["feeds.retention_max=1h"]);
+    let backups = dev.scratch("backups").display().to_string();
+    refused(&dev, "feed create long orders --retention 2h", "feeds.retention_max");
+    run(&dev, "feed create kept orders").ok();
+    run(&dev, "feed create lost orders --prefix key --from now --retention 16s").ok();
+    dev.load("orders", 1);
+    run(&dev, &format!("backup create '{backups}'")).ok();
+
+    doctor_finds(&dev, "feed-lags", "`rondel feed delete lost`");
+    let before = feed(&dev, "lost");
+    run(&dev, "feed delete lost").ok();
+    let report = run(&dev, &format!("backup restore '{backups}'")).ok();
+    assert!(report.contains("the feed lost is restored as expired") && !report.contains("kept"), "{report}");
+
+    let after = feed(&dev, "lost");
+    for field in ["type", "bucket", "prefix", "from", "retention_s"] {
+        assert_eq!(after[field], before[field]);
+    }
+    assert_eq!([&after["state"], &feed(&dev, "kept")["state"]], ["expired", "active"]);
+
+    doctor_finds(&dev, "feed-expired", "restored from a backup");
+    run(&dev, "feed status lost").ok();
+    run(&dev, "feed delete lost").ok();
+    run(&dev, "feed create lost orders").ok();
+    assert!(!run(&dev, "doctor").out.contains("the feed"));
+}
+
+#[test]
+fn config_check_validates_targets_and_no_command_shows_their_urls() {
+    let files = secrets();
+    let file = path(&files, "rondel.toml");
+    fs::write(&file, format!("[webhooks.my_shop]\nurl = 'http://[::1]:1/{TOKEN}'")).unwrap();
+    let config = |verb: &str, setting: &str| {
+        // `Running` removes inherited variables whose names begin with RONDEL_.
+        let variable = format!("RONDEL_WEBHOOKS_MY_SHOP_SECRET_FILE={}", path(&files, "secrets"));
+        let arguments = [&variable, RONDEL, "config", verb, "--config", &file, "--set", setting];
+        let ended = Running::spawn(Command::new("env").args(arguments)).ended();
+        assert!(!format!("{ended:?}").contains(TOKEN), "{ended:?}");
+        ended
+    };
+
+    config("check", "webhooks.my_shop.users=*").ok();
+    assert!(config("show", "webhooks.my_shop.users=*").ok().contains("webhooks.my_shop.url"));
+    for (setting, problem) in [
+        (format!("my_shop.url=ftp://localhost/{TOKEN}"), "must begin with http"),
+        (format!("my_shop.url=http://ann:{TOKEN}@localhost"), "password"),
+        (format!("my_shop.url=http://localhost:70000/{TOKEN}"), "invalid port"),
+        (format!("my_shop.secret_file={file}"), "base64"),
+        (format!("my_shop.ca_file={file}"), "https://"),
+        ("my_shop.secret_file=".into(), "webhooks.my_shop.secret_file is not"),
+        ("Shop.users=ann".into(), "lower-case"),
+    ] {
+        config("check", &format!("webhooks.{setting}")).fails(1, &[problem]);
+    }
+}
+
+fn check_signed(post: &Post) {
+    let message =
+        format!("{}.{}.{}", post.headers["webhook-id"], post.headers["webhook-timestamp"], post.body);
+    let tags =
+        SECRETS.map(|secret| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), message.as_bytes()));
+    let signatures = tags.map(|tag| format!("v1,{}", BASE64_STANDARD.encode(tag)));
+
+    assert_eq!(post.headers["webhook-signature"], signatures.join(" "));
+    assert_eq!(post.request_line, format!("POST /in?token={TOKEN} HTTP/1.1"));
+}
+
+/// Returns a directory with the file `secrets`.
+fn secrets() -> TempDir {
+    let files = tempfile::tempdir().unwrap();
+    let [old, new] = SECRETS.map(|secret| BASE64_STANDARD.encode(secret));
+    fs::write(path(&files, "secrets"), format!("{old}\r\nwhsec_{new}\n")).unwrap();
+    files
+}
+
+fn path(files: &TempDir, name: &str) -> String {
+    files.path().join(name).display().to_string()
+}
+
+fn target(files: &TempDir, name: &str, origin: &str) -> [String; 2] {
+    [
+        format!("webhooks.{name}.url={origin}/in?token={TOKEN}"),
+        format!("webhooks.{name}.secret_file={}", path(files, "secrets")),
+    ]
+}
+
+fn start(nodes: u16, settings: &[String]) -> Dev {
+    Dev::with(nodes, &settings.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+/// Stores a script that copies puts and deletes, and returns its name.
+fn upload(dev: &Dev, destination: &str) -> String {
+    let file = dev.scratch("copy.js");
+    let write = "key, data: value.data, delete: 'X-Riak-Deleted' in value.metadata";
+    fs::write(&file, format!("({{ key, values: [value] }}) => [{{ {destination}, {write} }}]")).unwrap();
+    run(dev, &format!("hook upload '{}'", file.display())).ok().trim().to_owned()
+}
+
+fn run(dev: &Dev, command: &str) -> Ended {
+    rondel(
+        shlex::split(command).unwrap().into_iter().chain(["--dir".into(), dev.dir().display().to_string()]),
+    )
+}
+
+#[track_caller]
+fn refused(dev: &Dev, command: &str, cause: &str) {
+    let ended = run(dev, command);
+    assert!(ended.code != Some(0) && ended.err.contains(cause), "{ended:?}");
+}
+
+/// Returns a feed as the admin API lists it, or null.
+fn feed(dev: &Dev, name: &str) -> Value {
+    let text = Http::connect(&dev.address("node1", "admin")).get("/v1/feeds").text();
+    assert!(!text.contains(TOKEN), "{text}");
+    json(&text)["feeds"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|feed| feed["name"] == name)
+        .cloned()
+        .unwrap_or_default()
+}
+
+#[track_caller]
+fn fails_with(dev: &Dev, name: &str, cause: &str) {
+    eventually(cause, || feed(dev, name)["last_error"].as_str()?.contains(cause).then_some(()));
+}
+
+#[track_caller]
+fn doctor_finds(dev: &Dev, rule: &str, text: &str) {
+    finds(&["--dir", dev.dir().to_str().unwrap()], rule, &[text]);
+}

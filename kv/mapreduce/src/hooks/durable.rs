@@ -1,0 +1,62 @@
+//! Post-commit scripts that a change feed calls. The feed repeats a call that fails.
+
+use super::{HookRunner, ReturnedWrite, ScriptName, check_size};
+use crate::{object::ObjectJson, workers::Scripts};
+use rondel_kv::{Bucket, Client, Content};
+use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
+
+/// How long calls rely on the cached script. Otherwise a deleted script would go unnoticed until a restart.
+const CACHE_TIME: Duration = Duration::from_secs(1);
+
+/// The script of one feed on one node.
+pub struct DurableHook {
+    runner: HookRunner,
+    client: Client,
+    name: String,
+    cached_until: Mutex<Instant>,
+}
+
+impl DurableHook {
+    /// Returns the hook for a `script:LABEL@HASH`. It reads its script and writes through `client`.
+    #[must_use]
+    pub fn new(scripts: &Scripts, client: Client, name: &str) -> Self {
+        let cached_until = Mutex::new(scripts.env().now());
+        Self { runner: HookRunner::new(scripts), client, name: name.to_owned(), cached_until }
+    }
+
+    /// Calls the script with a key's siblings, or with a tombstone, and performs its writes. `has_hook` tells whether a
+    /// durable hook covers a key, which the script then must not write.
+    ///
+    /// # Errors
+    /// The cause, which may quote the value. Some writes may have been performed.
+    pub async fn run(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        siblings: &[Content],
+        has_hook: &(dyn Fn(&Bucket, &[u8]) -> bool + Sync),
+    ) -> Result<(), String> {
+        check_size(siblings)?;
+        self.refresh_script().await?;
+
+        let object = ObjectJson::of_contents([bucket.kind(), bucket.name(), key], siblings);
+        let result = self.runner.call_with(&self.name, &self.client, bucket, object).await?;
+        let writes = ReturnedWrite::parse_all(&result)?;
+        if writes.iter().any(|write| has_hook(&write.bucket, &write.key)) {
+            return Err("it writes to a key that has a durable hook too, which could loop".into());
+        }
+
+        self.runner.perform(writes, &self.client).await
+    }
+
+    async fn refresh_script(&self) -> Result<(), String> {
+        let env = self.runner.scripts.env();
+        let mut cached_until = self.cached_until.lock().await;
+        if *cached_until <= env.now() {
+            self.runner.fetch(&self.name.parse::<ScriptName>()?, &self.client).await?;
+            *cached_until = env.now() + CACHE_TIME;
+        }
+        Ok(())
+    }
+}

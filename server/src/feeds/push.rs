@@ -1,0 +1,223 @@
+//! Pushed feeds: every node passes its share of their changes to a webhook or a durable hook.
+//!
+//! Core shards, batches and retries the deliveries. This module authorizes and bills each as a request of the owner.
+
+use super::{BucketFeed, Change, ChangedValue, FeedTarget, bill};
+use crate::{Guard, admission::RequestContext, interfaces::Node};
+use futures_util::future::BoxFuture;
+use rondel_core::{
+    Cluster,
+    env::TaskHandle,
+    feed::{Consumer, FeedState, Poll, RawChange},
+};
+use rondel_kv::{Bucket, Client, Content};
+use rondel_mapreduce::{DurableHook, Scripts};
+use serde_json::{Value, json};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use tokio::sync::watch;
+
+/// The most changes in one request to a webhook.
+const WEBHOOK_CHANGES_MAX: usize = 100;
+/// The most stored bytes in a page with several changes. Many web servers refuse a body of over 1 MiB by default.
+const WEBHOOK_PAGE_BYTES_MAX: usize = 512 << 10;
+/// How long a delivery waits before it tries its owner's rate limit again.
+const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(250);
+
+/// Runs the pushed feeds on one node.
+#[derive(Clone)]
+pub struct Pusher {
+    cluster: Cluster,
+    client: Client,
+    guard: Guard,
+    scripts: Scripts,
+}
+
+impl Pusher {
+    /// Returns a pusher that posts to the [webhooks](Guard::with_webhooks) of the node's guard.
+    #[must_use]
+    pub fn new(node: &Node<'_>, scripts: Scripts) -> Self {
+        Self {
+            cluster: node.cluster.clone(),
+            client: node.client.clone(),
+            guard: node.guard.clone(),
+            scripts,
+        }
+    }
+
+    /// Keeps a task running for each active feed with a target, until `stop` turns true or its sender is dropped.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let mut feeds = self.cluster.feeds();
+        let mut tasks = BTreeMap::new();
+        loop {
+            let mut ended = std::mem::take(&mut tasks);
+            for feed in self.pushed_feeds() {
+                let id = feed.feed.id();
+                tasks.insert(id, ended.remove(&id).unwrap_or_else(|| self.spawn(feed)));
+            }
+            ended.values().for_each(TaskHandle::abort);
+
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => break,
+                () = feeds.changed() => {}
+            }
+        }
+        tasks.values().for_each(TaskHandle::abort);
+    }
+
+    fn pushed_feeds(&self) -> impl Iterator<Item = BucketFeed> {
+        let feeds = BucketFeed::list(&self.cluster).into_iter();
+        feeds.filter(|feed| feed.spec.target.is_some() && feed.feed.state() == FeedState::Active)
+    }
+
+    fn spawn(&self, feed: BucketFeed) -> TaskHandle {
+        let node = self.clone();
+        self.cluster.env().spawn("pushed feed", async move {
+            let sink = match &feed.spec.target {
+                Some(FeedTarget::Webhook(name)) => Sink::Webhook(name.clone()),
+                Some(FeedTarget::Hook(name)) => {
+                    Sink::Hook(Box::new(DurableHook::new(&node.scripts, node.client.clone(), name)))
+                }
+                None => return,
+            };
+            feed.feed.consume(&PushConsumer { node, feed: &feed, sink }).await;
+        })
+    }
+
+    fn has_hook(&self, bucket: &Bucket, key: &[u8]) -> bool {
+        let mut specs = self.pushed_feeds().map(|feed| feed.spec);
+        specs.any(|spec| spec.hook().is_some() && spec.bucket == *bucket && key.starts_with(&spec.prefix))
+    }
+}
+
+struct PushConsumer<'a> {
+    node: Pusher,
+    feed: &'a BucketFeed,
+    sink: Sink,
+}
+
+enum Sink {
+    Webhook(String),
+    Hook(Box<DurableHook>),
+}
+
+impl Consumer for PushConsumer<'_> {
+    fn batch_max(&self) -> usize {
+        match self.sink {
+            Sink::Webhook(_) => WEBHOOK_CHANGES_MAX,
+            Sink::Hook(_) => 1,
+        }
+    }
+
+    fn prepare(&self, poll: &mut Poll) -> Result<(), String> {
+        self.authorize()?;
+        if let Sink::Webhook(_) = self.sink {
+            poll.bytes_max = WEBHOOK_PAGE_BYTES_MAX;
+        }
+        self.feed.prepare(self.node.client.buckets(), poll).map_err(|error| error.to_string())
+    }
+
+    fn deliver<'a>(&'a self, changes: &'a [RawChange]) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let request = self.admit().await?;
+            let now_ms = self.node.cluster.env().unix_ms();
+            let changes = self
+                .feed
+                .decode(self.node.client.buckets(), changes, now_ms)
+                .map_err(|error| error.to_string())?;
+            bill(&request, &changes);
+            request.settle();
+
+            match &self.sink {
+                Sink::Webhook(name) => self.post(name, changes).await,
+                Sink::Hook(hook) => self.call(hook, changes).await,
+            }
+        })
+    }
+}
+
+impl PushConsumer<'_> {
+    /// Returns the reason to pause the feed, if there is one.
+    fn authorize(&self) -> Result<(), String> {
+        let guard = &self.node.guard;
+        let who = self.feed.principal();
+        if !self.feed.belongs_to(guard, &who) {
+            return Err(
+                "paused: the feed's owner was removed, or it has none; delete it, and create it as a user"
+                    .into(),
+            );
+        }
+
+        let checked = self.feed.spec.check_target(guard, &who);
+        checked.map_err(|error| format!("paused on {}: {error}", self.node.cluster.name()))
+    }
+
+    /// Waits until the owner's rate limits allow a request.
+    async fn admit(&self) -> Result<RequestContext, String> {
+        loop {
+            let request = self.feed.admit(&self.node.guard, &self.feed.principal());
+            if let Ok(request) = request.map_err(|denied| denied.to_string())?.charged() {
+                request.pace().await;
+                return self.authorize().map(|()| request);
+            }
+            self.node.cluster.env().sleep(RATE_LIMIT_PAUSE).await;
+        }
+    }
+
+    async fn post(&self, name: &str, changes: Vec<Change>) -> Result<(), String> {
+        let webhook = self.node.guard.webhook(name).map_err(|error| error.to_string())?;
+        let subject = match &changes[..] {
+            [change] => about(&change.key),
+            _ => String::new(),
+        };
+        let id = self.message_id(&changes);
+
+        let to_json = |change: Change| {
+            let mut json = change.into_json(&self.feed.spec.bucket);
+            json.as_object_mut().and_then(|fields| fields.shift_remove("receipt"));
+            json
+        };
+        let changes: Value = changes.into_iter().map(to_json).collect();
+        let body = json!({ "feed": self.feed.feed.name(), "changes": changes }).to_string();
+        drop(changes);
+
+        let posted = webhook.post(self.node.cluster.env(), &id, body.into()).await;
+        posted.map_err(|error| format!("{subject}the webhook `{name}` {error}"))
+    }
+
+    /// Returns an id that is the same whenever this feed sends these versions of these keys.
+    fn message_id(&self, changes: &[Change]) -> String {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&self.feed.feed.id().to_le_bytes());
+        for change in changes {
+            hasher.update(blake3::hash(&change.key).as_bytes()).update(change.version.as_bytes());
+        }
+        format!("msg_{:.32}", hasher.finalize().to_hex())
+    }
+
+    async fn call(&self, hook: &DurableHook, changes: Vec<Change>) -> Result<(), String> {
+        let has_hook = |bucket: &Bucket, key: &[u8]| self.node.has_hook(bucket, key);
+        for Change { key, value, .. } in changes {
+            let outcome = hook.run(&self.feed.spec.bucket, &key, &hook_values(value), &has_hook).await;
+            outcome.map_err(|why| format!("{}the hook has failed: {why}", about(&key)))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns an object's live siblings, newest first, or else one tombstone.
+fn hook_values(value: ChangedValue) -> Vec<Content> {
+    let mut siblings = match value {
+        ChangedValue::Object(Some(object)) if !object.is_deleted() => object.siblings,
+        _ => return vec![Content { tombstone: true, ..Content::default() }],
+    };
+
+    siblings.retain(|sibling| !sibling.content.tombstone);
+    siblings.sort_by_key(|sibling| Reverse(sibling.last_modified_us()));
+    siblings.into_iter().map(|sibling| sibling.content).collect()
+}
+
+/// Returns the beginning of an error about a key. A long key is cut off, to leave room for the cause.
+fn about(key: &[u8]) -> String {
+    format!("key {:.200}: ", crate::riak_json::batch::text(key).to_string())
+}

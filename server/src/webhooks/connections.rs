@@ -1,0 +1,156 @@
+//! The pool of HTTP/1.1 connections to one webhook target. It uses no proxy, and follows no redirect.
+
+use super::{PostError, TIMEOUT, WebhookUrl};
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::{Request, Response, StatusCode, body::Incoming, client::conn::http1};
+use hyper_util::rt::TokioIo;
+use rondel_core::env::{Env, tls_crypto};
+use rondel_pki::PemFile;
+use rustls::{CertificateError, ClientConfig, RootCertStore};
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    sync::Semaphore,
+};
+use tokio_rustls::TlsConnector;
+
+/// The most connections of a node to one target, for all feeds together.
+const CONNECTIONS_MAX: usize = 32;
+/// A firewall may have silently dropped a connection that has been idle for longer.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// The node closes a connection rather than discard a larger response body.
+const DRAIN_BYTES_MAX: usize = 64 << 10;
+/// The node closes a connection rather than wait longer for the response body.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Sender = http1::SendRequest<Full<Bytes>>;
+
+pub(super) struct Connections {
+    url: WebhookUrl,
+    tls: Option<TlsConnector>,
+    permits: Semaphore,
+    /// The unused connections, each with the time until which it may be reused.
+    idle: Mutex<Vec<(Sender, Instant)>>,
+}
+
+impl Connections {
+    /// Returns an empty pool that trusts the CA certificates in `pem`, or else those of the system.
+    pub(super) fn new(url: &WebhookUrl, pem: Option<&str>) -> Result<Self, String> {
+        if pem.is_some() && !url.is_https {
+            return Err("the URL does not begin with https://".into());
+        }
+
+        let tls = url.is_https.then(|| tls_connector(pem)).transpose()?;
+        Ok(Self { url: url.clone(), tls, permits: Semaphore::new(CONNECTIONS_MAX), idle: Mutex::default() })
+    }
+
+    /// Sends a request, possibly twice, and returns the status of the response.
+    pub(super) async fn send(
+        &self,
+        env: &Env,
+        request: Request<Full<Bytes>>,
+    ) -> Result<StatusCode, PostError> {
+        let _permit = self.permits.acquire().await;
+        let exchange = env.timeout(TIMEOUT, self.exchange(env, request)).await;
+        let (sender, response) = exchange.map_err(|_| PostError::Timeout)??;
+        let status = response.status();
+
+        let body = Limited::new(response.into_body(), DRAIN_BYTES_MAX).collect();
+        if let Ok(Ok(_)) = env.timeout(DRAIN_TIMEOUT, body).await {
+            self.idle().push((sender, env.now() + IDLE_MAX));
+        }
+        Ok(status)
+    }
+
+    async fn exchange(
+        &self,
+        env: &Env,
+        request: Request<Full<Bytes>>,
+    ) -> Result<(Sender, Response<Incoming>), PostError> {
+        // The target may close an idle connection at any moment, so only a failure on a new one counts.
+        if let Some(mut sender) = self.take_idle(env.now())
+            && sender.ready().await.is_ok()
+            && let Ok(response) = sender.send_request(request.clone()).await
+        {
+            return Ok((sender, response));
+        }
+
+        let mut sender = self.connect(env).await?;
+        let response = sender.send_request(request).await?;
+        Ok((sender, response))
+    }
+
+    async fn connect(&self, env: &Env) -> Result<Sender, PostError> {
+        let host = self.url.host.to_str();
+        let stream = TcpStream::connect((&*host, self.url.port)).await.map_err(PostError::Connect)?;
+        stream.set_nodelay(true).map_err(PostError::Connect)?;
+
+        let Some(tls) = &self.tls else { return start_http(env, stream).await };
+        let stream = tls.connect(self.url.host.clone(), stream).await;
+        start_http(env, stream.map_err(|error| PostError::Tls(tls_cause(&error)))?).await
+    }
+
+    fn take_idle(&self, now: Instant) -> Option<Sender> {
+        let mut idle = self.idle();
+        idle.retain(|(sender, until)| now < *until && !sender.is_closed());
+        idle.pop().map(|(sender, _)| sender)
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(Sender, Instant)>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Spawns the task that drives a connection until its sender is dropped.
+async fn start_http(
+    env: &Env,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<Sender, PostError> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // An error also reaches the request in progress.
+    env.spawn("webhook connection", async move { drop(connection.await) });
+    Ok(sender)
+}
+
+fn tls_connector(pem: Option<&str>) -> Result<TlsConnector, String> {
+    let provider = Arc::new(tls_crypto());
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?;
+
+    let builder = if let Some(pem) = pem {
+        let verifier = PemFile::parse(pem.as_bytes())
+            .and_then(|trusted| rondel_pki::server_verifier(&trusted, provider))
+            .map_err(|error| error.to_string())?;
+        builder.dangerous().with_custom_certificate_verifier(verifier)
+    } else {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        if roots.is_empty() {
+            return Err("it is not set, and this system has no CA certificates".into());
+        }
+        builder.with_root_certificates(roots)
+    };
+    Ok(Arc::new(builder.with_no_client_auth()).into())
+}
+
+fn tls_cause(error: &io::Error) -> &'static str {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(error)) => match error {
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                "its certificate has expired"
+            }
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                "its certificate is for another host"
+            }
+            _ => "its certificate is not trusted; check the target's `ca_file`",
+        },
+        _ => "check that its port serves HTTPS",
+    }
+}

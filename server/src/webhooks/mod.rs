@@ -1,0 +1,135 @@
+//! Webhook targets: the HTTP endpoints to which a node may post signed JSON (docs/using/webhooks.md).
+//!
+//! Only a node's configuration defines a target, so no client can aim a request at an address of its choice. A URL may
+//! contain a token, and a response may contain anything, so no error quotes either.
+
+mod connections;
+mod signature;
+mod url;
+
+pub use url::WebhookUrl;
+
+use bytes::Bytes;
+use connections::Connections;
+use http_body_util::Full;
+use hyper::{Request, StatusCode, header};
+use rondel_core::env::Env;
+use signature::SigningKeys;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// How long a target has to accept the connection and send its status.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The section `webhooks.NAME` of a node's configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WebhookConfig {
+    /// The name by which feeds refer to the target.
+    pub name: String,
+    /// Where the node posts.
+    pub url: WebhookUrl,
+    /// The file with the signing secrets.
+    pub secret_file: PathBuf,
+    /// The CA certificates for an `https` URL. Default: those of the system.
+    pub ca_file: Option<PathBuf>,
+    /// The users who may use the target, besides administrators. `*` matches every client.
+    pub users: Vec<String>,
+}
+
+impl WebhookConfig {
+    /// Returns the configuration of a target that only administrators may use.
+    #[must_use]
+    pub fn new(name: &str, url: WebhookUrl, secret_file: PathBuf) -> Self {
+        Self { name: name.to_owned(), url, secret_file, ca_file: None, users: Vec::new() }
+    }
+}
+
+/// A file of a webhook target is unusable.
+#[derive(Debug, thiserror::Error)]
+#[error("webhooks.{name}.{key} can't be used: {why}")]
+pub struct WebhookConfigError {
+    name: String,
+    key: &'static str,
+    why: String,
+}
+
+/// A target with its secrets and its open connections.
+pub struct Webhook {
+    config: WebhookConfig,
+    keys: SigningKeys,
+    connections: Connections,
+}
+
+impl Webhook {
+    /// Reads a target's files with `read_text`. Opens no connection.
+    ///
+    /// # Errors
+    /// [`WebhookConfigError`].
+    pub fn load(
+        config: &WebhookConfig,
+        read_text: fn(&Path) -> io::Result<String>,
+    ) -> Result<Self, WebhookConfigError> {
+        let read = |path: &Path| read_text(path).map_err(|error| format!("{}: {error}", path.display()));
+        let unusable = |key, why| WebhookConfigError { name: config.name.clone(), key, why };
+
+        let keys = read(&config.secret_file).and_then(|text| SigningKeys::parse(&text));
+        let keys = keys.map_err(|why| unusable("secret_file", why))?;
+
+        let authorities = config.ca_file.as_deref().map(read).transpose();
+        let connections = authorities.and_then(|pem| Connections::new(&config.url, pem.as_deref()));
+        let connections = connections.map_err(|why| unusable("ca_file", why))?;
+
+        Ok(Self { config: config.clone(), keys, connections })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.config.name
+    }
+
+    /// Whether the target's `users` match a user, or with `None` a guest.
+    pub(crate) fn lists(&self, user: Option<&str>) -> bool {
+        self.config.users.iter().any(|listed| listed == "*" || Some(listed.as_str()) == user)
+    }
+
+    /// Posts a JSON body. A repeated message should have the same `id`, which must be ASCII without dots.
+    pub(crate) async fn post(&self, env: &Env, id: &str, body: Bytes) -> Result<(), PostError> {
+        let timestamp_s = env.unix_time().as_secs();
+        let request = Request::post(&self.config.url.path)
+            .header(header::HOST, &self.config.url.authority)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::USER_AGENT, concat!("rondel/", env!("CARGO_PKG_VERSION")))
+            .header("webhook-id", id)
+            .header("webhook-timestamp", timestamp_s)
+            .header("webhook-signature", self.keys.sign(id, timestamp_s, &body))
+            .body(Full::new(body))
+            .expect("the URL has been parsed, and the other headers are ASCII");
+
+        match self.connections.send(env, request).await? {
+            status if status.is_success() => Ok(()),
+            status if status.is_redirection() => Err(PostError::Redirect(status)),
+            status => Err(PostError::Status(status)),
+        }
+    }
+}
+
+/// A target has not acknowledged a message, though it may have received it. The text follows the target's name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PostError {
+    #[error("can't be reached: {0}")]
+    Connect(io::Error),
+    /// The errors of rustls name the host, so this has a fixed text.
+    #[error("failed the TLS handshake: {0}")]
+    Tls(&'static str),
+    #[error("sent no valid response: {0}")]
+    Http(#[from] hyper::Error),
+    #[error("did not respond within {TIMEOUT:?}")]
+    Timeout,
+    #[error("responded with {0}, and redirects are not followed")]
+    Redirect(StatusCode),
+    #[error("responded with {0}")]
+    Status(StatusCode),
+}
