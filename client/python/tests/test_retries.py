@@ -204,3 +204,52 @@ def test_loopback_ignores_a_proxy(
     monkeypatch.setenv("no_proxy", "")
     node.script = [FOUND]
     assert run([node.url], lambda client: client.bucket("b").get("k")).value == 1
+
+
+def feed_page(*keys: str, caught_up: bool = False) -> dict[str, Any]:
+    deleted = {"type": "default", "bucket": "b", "status": 404, "version": "1"}
+    changes = [deleted | {"key": key, "receipt": key} for key in keys]
+    return {"changes": changes, "cursor": "c", "caught_up": caught_up}
+
+
+def read_feed(client: Any, **options: Any) -> Any:
+    reader = client.feed("f").read(idle=0, **options)
+
+    async def read_async() -> list[str]:
+        async with reader:
+            return [change.key async for change in reader]
+
+    if isinstance(client, rondel.AsyncClient):
+        return read_async()
+    with reader:
+        return [change.key for change in reader]
+
+
+def test_a_feed_repeats_its_receipts_and_ends_only_when_caught_up(
+    node: MockNode, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The outage outlasts the attempts of one call.
+    monkeypatch.setattr("rondel._cluster.EXTRA_ATTEMPTS", 0)
+    monkeypatch.setattr("rondel._feeds.BACKOFF_MAX_S", 0)
+    outage: list[Any] = [HANG_UP, (503, {}), (429, {})]
+    node.script = [feed_page("a"), *outage, feed_page(), feed_page("b"), feed_page(caught_up=True)]
+
+    assert run([node.url], read_feed) == ["a", "b"]
+    assert [json.loads(body)["ack"] for body in node.bodies] == [[], *[["a"]] * 4, [], ["b"]]
+
+    node.script = outage
+    with pytest.raises(rondel.UnavailableError):
+        run([node.url], lambda client: read_feed(client, retry_for=0))
+
+
+def test_a_slow_loop_acknowledges_within_a_page(
+    node: MockNode, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("rondel._feeds.ACKNOWLEDGE_INTERVAL_S", -1)
+    node.script = [feed_page("a", "b"), feed_page(), feed_page(caught_up=True)]
+
+    assert run([node.url], read_feed) == ["a", "b"]
+    assert [(poll["ack"], poll["limit"]) for poll in map(json.loads, node.bodies[1:])] == [
+        (["a"], 0),
+        (["b"], 100),
+    ]

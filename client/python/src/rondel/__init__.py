@@ -7,6 +7,8 @@ from ._async import (
     AsyncBucket,
     AsyncClient,
     AsyncCounter,
+    AsyncFeed,
+    AsyncFeedReader,
     AsyncGrowOnlySet,
     AsyncHyperLogLog,
     AsyncLock,
@@ -21,6 +23,7 @@ from ._errors import (
     ConfigurationError,
     ConflictError,
     DecodeError,
+    FeedExpiredError,
     LockHeldError,
     LockLostError,
     NotConsistentError,
@@ -29,9 +32,23 @@ from ._errors import (
     SiblingsError,
     UnavailableError,
 )
+from ._feeds import Change, FeedStatus, Page
 from ._objects import Quorums, Resolver
 from ._search import Hit, SearchResult, quote
-from ._sync import Bucket, Client, Counter, GrowOnlySet, HyperLogLog, Lock, Map, SearchIndex, Set, connect
+from ._sync import (
+    Bucket,
+    Client,
+    Counter,
+    Feed,
+    FeedReader,
+    GrowOnlySet,
+    HyperLogLog,
+    Lock,
+    Map,
+    SearchIndex,
+    Set,
+    connect,
+)
 from ._values import Context, Entry
 from ._wire import Key
 
@@ -39,6 +56,8 @@ __all__ = [
     "AsyncBucket",
     "AsyncClient",
     "AsyncCounter",
+    "AsyncFeed",
+    "AsyncFeedReader",
     "AsyncGrowOnlySet",
     "AsyncHyperLogLog",
     "AsyncLock",
@@ -47,6 +66,7 @@ __all__ = [
     "AsyncSet",
     "BatchError",
     "Bucket",
+    "Change",
     "Client",
     "ConfigurationError",
     "ConflictError",
@@ -54,6 +74,10 @@ __all__ = [
     "Counter",
     "DecodeError",
     "Entry",
+    "Feed",
+    "FeedExpiredError",
+    "FeedReader",
+    "FeedStatus",
     "GrowOnlySet",
     "Hit",
     "HyperLogLog",
@@ -64,6 +88,7 @@ __all__ = [
     "Map",
     "NotConsistentError",
     "OutcomeUnknownError",
+    "Page",
     "Quorums",
     "Resolver",
     "RondelError",

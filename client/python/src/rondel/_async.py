@@ -1,7 +1,7 @@
 """The asyncio client. Its methods are the operations of the other modules, run by an `AsyncDriver`."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Self, Unpack
 
 from ._client import ClientOperations
@@ -14,6 +14,7 @@ from ._crdts import (
     SetOperations,
 )
 from ._drivers import AsyncDriver, AsyncHandle, async_iterating, awaitable
+from ._feeds import Change, FeedOperations, Page, ReaderOperations, ReadOptions
 from ._lease import Lease, LockOptions, LockState
 from ._objects import BucketOperations, Quorums, Resolver
 from ._search import SearchOperations
@@ -34,6 +35,7 @@ class AsyncClient(AsyncHandle[ClientOperations]):
 
     ping = awaitable(ClientOperations.ping)
     buckets = awaitable(ClientOperations.buckets)
+    feeds = awaitable(ClientOperations.feeds)
     map_reduce = awaitable(ClientOperations.map_reduce)
 
     def bucket(
@@ -76,6 +78,10 @@ class AsyncClient(AsyncHandle[ClientOperations]):
     def search_index(self, name: str) -> "AsyncSearchIndex":
         """Returns a full-text index, which need not exist yet."""
         return AsyncSearchIndex(self._driver, SearchOperations(self._operations.cluster, name))
+
+    def feed(self, name: str) -> "AsyncFeed":
+        """Returns a change feed, which need not exist yet."""
+        return AsyncFeed(self._driver, FeedOperations(self._operations.cluster, name))
 
     def lock(self, name: Key, **options: Unpack[LockOptions]) -> "AsyncLock":
         """Returns a cluster-wide lock, not yet acquired. It is the same lock as that of `rondel lock`."""
@@ -162,6 +168,47 @@ class AsyncSearchIndex(AsyncHandle[SearchOperations]):
     detach = awaitable(SearchOperations.detach)
     search = awaitable(SearchOperations.search)
     search_all = async_iterating(SearchOperations.search_all)
+
+
+class AsyncFeed(AsyncHandle[FeedOperations]):
+    """A named subscription to the changes of a bucket."""
+
+    create = awaitable(FeedOperations.create)
+    status = awaitable(FeedOperations.status)
+    delete = awaitable(FeedOperations.delete)
+    skip = awaitable(FeedOperations.skip)
+
+    def read(self, **options: Unpack[ReadOptions]) -> "AsyncFeedReader":
+        """Returns a reader of the unacknowledged changes, for use in `async with`."""
+        return AsyncFeedReader(self._driver, ReaderOperations(self._operations, options))
+
+
+class AsyncFeedReader(AsyncHandle[ReaderOperations]):
+    """Iterates over changes in one task, and acknowledges each when its loop asks for the next.
+
+    A change at which a loop raises or breaks stays pending, even if another loop continues with this reader.
+    """
+
+    async def __aiter__(self) -> AsyncIterator[Change]:
+        async for page in self._pages(1):
+            yield page.changes[0]
+
+    def pages(self) -> AsyncIterator[Page]:
+        """Iterates over pages, and acknowledges each as a whole when the loop asks for the next."""
+        return self._pages(self._operations.page_size)
+
+    async def __aenter__(self) -> Self:
+        self._operations.is_open = True
+        return self
+
+    async def __aexit__(self, error_type: object, *_: object) -> None:
+        await self._driver.run(self._operations.close(is_unwinding=error_type is not None))
+
+    async def _pages(self, size: int) -> AsyncIterator[Page]:
+        # Long polls take no call slot, since idle readers would starve the other calls.
+        while page := await self._driver.run(self._operations.take(size), queued=False):
+            yield page
+            self._operations.acknowledge(page.changes)
 
 
 class AsyncLock(LockState):

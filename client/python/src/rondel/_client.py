@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ._cluster import Cluster, Deadline, Effect, Request
+from ._feeds import FeedStatus, decode_status
 from ._steps import Steps
 from ._wire import Key, dump_json, segment, unpack
 
@@ -28,6 +29,11 @@ class ClientOperations:
             Request("GET", path, Effect.READ, {"buckets": "true"}, is_long=True)
         )
         return [unpack(name) for name in body["buckets"]]
+
+    def feeds(self) -> Steps[list[FeedStatus]]:
+        """Returns the change feeds that the user may see."""
+        body = yield from self.cluster.call_json(Request("GET", "/feeds", Effect.READ))
+        return [decode_status(feed) for feed in body["feeds"]]
 
     def map_reduce(
         self, inputs: Any, phases: Sequence[Mapping[str, Any]], *, timeout: float = 60

@@ -222,7 +222,8 @@ def _transport_error(node: str, cause: httpx.RequestError) -> RondelError:
 
 def _response_error(node: str, reply: Reply) -> RondelError:
     try:
-        text = json.loads(reply.body)["error"]["msg"]
+        body = json.loads(reply.body)
+        text = body["message"] if "message" in body else body["error"]["msg"]
     except (ValueError, KeyError, TypeError):
         text = reply.body[:2000].decode(errors="replace").strip()
 

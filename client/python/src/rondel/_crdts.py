@@ -168,6 +168,13 @@ class MapOperations(CrdtOperations):
             yield from self._apply(additions, deadline)
 
 
+def decode_crdt(value: Any) -> Any:
+    """Returns the JSON value of any CRDT as its `get` would."""
+    if isinstance(value, dict):
+        return _map_value(value)
+    return set(map(unpack, value)) if isinstance(value, list) else value
+
+
 def _amount(amount: int) -> int:
     if isinstance(amount, bool) or not isinstance(amount, int):
         raise TypeError(f"a counter changes by an int, not by {type(amount).__name__}")

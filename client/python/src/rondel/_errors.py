@@ -86,6 +86,12 @@ class LockLostError(RondelError):
     code = "lock_lost"
 
 
+class FeedExpiredError(RondelError):
+    """A feed may have missed changes. Discard what was built from it, delete it, and create it again."""
+
+    code = "cursor_expired"
+
+
 def explain(code: str, text: str) -> str:
     """Returns a server's message, with what Riak's terse wording leaves out."""
     if code == "conflict":
@@ -105,6 +111,8 @@ def request_error(message: str, code: str, *, retryable: bool, outcome_unknown: 
         error = OutcomeUnknownError(message)
     elif code == "conflict":
         error = ConflictError(message)
+    elif code == "cursor_expired":
+        error = FeedExpiredError(message)
     elif retryable:
         error = UnavailableError(message)
     else:

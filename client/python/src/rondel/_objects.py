@@ -290,32 +290,7 @@ class BucketOperations:
         return outcomes + [UnavailableError("not sent, because an earlier batch failed") for _ in unsent]
 
     def _entry(self, key: Key, result: Fields) -> Entry | None:
-        if result["status"] == 404:
-            return None
-
-        context = Context(result["vclock"], result.get("token"))
-        values = result["values"]
-        # Identical siblings hold nothing to merge.
-        if all(fields == values[0] for fields in values[1:]):
-            return Entry(key, values[0], context)
-
-        siblings = [Entry(key, fields, context) for fields in values]
-        if self._resolver is None:
-            error = SiblingsError(f"{key!r} has {len(siblings)} siblings: pass a resolver to bucket()")
-            error.siblings = siblings
-            error.context = context
-            raise error
-
-        merged = self._resolver([sibling.value for sibling in siblings])
-        if merged is None:
-            if not any(sibling.deleted for sibling in siblings):
-                raise TypeError(
-                    "the resolver returned None, but no sibling is deleted: it must return a value"
-                )
-            return None
-
-        previous = merge_attributes([sibling for sibling in siblings if not sibling.deleted])
-        return Entry(key, encode(merged, {}, previous), context)
+        return resolve_entry(key, result, self._resolver)
 
     def _require_consistent(self, key: Key, deadline: Deadline) -> Steps[None]:
         known = self._cluster.consistent_types
@@ -345,6 +320,34 @@ class BucketOperations:
             return matches(page), page.get("continuation")
 
         return fetch_page
+
+
+def resolve_entry(key: Key, result: Fields, resolver: Resolver | None) -> Entry | None:
+    """Returns the entry of a read, with its siblings merged."""
+    if result["status"] == 404:
+        return None
+
+    context = Context(result["vclock"], result.get("token"))
+    values = result["values"]
+    # Identical siblings hold nothing to merge.
+    if all(fields == values[0] for fields in values[1:]):
+        return Entry(key, values[0], context)
+
+    siblings = [Entry(key, fields, context) for fields in values]
+    if resolver is None:
+        error = SiblingsError(f"{key!r} has {len(siblings)} siblings: pass a resolver to bucket() or read()")
+        error.siblings = siblings
+        error.context = context
+        raise error
+
+    merged = resolver([sibling.value for sibling in siblings])
+    if merged is None:
+        if not any(sibling.deleted for sibling in siblings):
+            raise TypeError("the resolver returned None, but no sibling is deleted: it must return a value")
+        return None
+
+    previous = merge_attributes([sibling for sibling in siblings if not sibling.deleted])
+    return Entry(key, encode(merged, {}, previous), context)
 
 
 def context_of(result: Fields) -> Context | None:

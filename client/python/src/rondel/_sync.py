@@ -2,7 +2,7 @@
 
 import contextlib
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Self, Unpack
 
 from ._client import ClientOperations
@@ -15,6 +15,7 @@ from ._crdts import (
     SetOperations,
 )
 from ._drivers import Driver, Handle, StoppedError, blocking, iterating
+from ._feeds import Change, FeedOperations, Page, ReaderOperations, ReadOptions
 from ._lease import Lease, LockOptions, LockState
 from ._objects import BucketOperations, Quorums, Resolver
 from ._search import SearchOperations
@@ -38,6 +39,7 @@ class Client(Handle[ClientOperations]):
 
     ping = blocking(ClientOperations.ping)
     buckets = blocking(ClientOperations.buckets)
+    feeds = blocking(ClientOperations.feeds)
     map_reduce = blocking(ClientOperations.map_reduce)
 
     def bucket(
@@ -74,6 +76,10 @@ class Client(Handle[ClientOperations]):
     def search_index(self, name: str) -> "SearchIndex":
         """Returns a full-text index, which need not exist yet."""
         return SearchIndex(self._driver, SearchOperations(self._operations.cluster, name))
+
+    def feed(self, name: str) -> "Feed":
+        """Returns a change feed, which need not exist yet."""
+        return Feed(self._driver, FeedOperations(self._operations.cluster, name))
 
     def lock(self, name: Key, **options: Unpack[LockOptions]) -> "Lock":
         """Returns a cluster-wide lock, not yet acquired. It is the same lock as that of `rondel lock`."""
@@ -160,6 +166,46 @@ class SearchIndex(Handle[SearchOperations]):
     detach = blocking(SearchOperations.detach)
     search = blocking(SearchOperations.search)
     search_all = iterating(SearchOperations.search_all)
+
+
+class Feed(Handle[FeedOperations]):
+    """A named subscription to the changes of a bucket."""
+
+    create = blocking(FeedOperations.create)
+    status = blocking(FeedOperations.status)
+    delete = blocking(FeedOperations.delete)
+    skip = blocking(FeedOperations.skip)
+
+    def read(self, **options: Unpack[ReadOptions]) -> "FeedReader":
+        """Returns a reader of the unacknowledged changes, for use in `with`."""
+        return FeedReader(self._driver, ReaderOperations(self._operations, options))
+
+
+class FeedReader(Handle[ReaderOperations]):
+    """Iterates over changes in one thread, and acknowledges each when its loop asks for the next.
+
+    A change at which a loop raises or breaks stays pending, even if another loop continues with this reader.
+    """
+
+    def __iter__(self) -> Iterator[Change]:
+        for page in self._pages(1):
+            yield page.changes[0]
+
+    def pages(self) -> Iterator[Page]:
+        """Iterates over pages, and acknowledges each as a whole when the loop asks for the next."""
+        return self._pages(self._operations.page_size)
+
+    def __enter__(self) -> Self:
+        self._operations.is_open = True
+        return self
+
+    def __exit__(self, error_type: object, *_: object) -> None:
+        self._driver.run(self._operations.close(is_unwinding=error_type is not None))
+
+    def _pages(self, size: int) -> Iterator[Page]:
+        while page := self._driver.run(self._operations.take(size)):
+            yield page
+            self._operations.acknowledge(page.changes)
 
 
 class Lock(LockState):
