@@ -15,7 +15,8 @@ REPOSITORY = PACKAGE.parents[1]
 RONDEL = Path(os.environ.get("RONDEL", REPOSITORY / "target/debug/rondel")).resolve()
 
 #: Candidates for `--base-port`, below the ports that the kernel gives to outgoing connections.
-BASE_PORTS = range(22100, 22870, 30)
+#: Each has room for four nodes.
+BASE_PORTS = range(22100, 22860, 40)
 
 
 class DevCluster:
