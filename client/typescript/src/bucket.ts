@@ -347,30 +347,39 @@ export class Bucket<T = unknown> {
   }
 
   #resolve(key: ByteString, object: WireObject): ResolvedObject<T> {
-    const { values = [], vclock: context = "" } = object;
-    const [newest, ...older] = values.filter((sibling) => "value" in sibling);
-    if (!newest) return { entry: null };
-
-    const { raw = false, resolver } = this.#options;
-    const decode = (wire: WireContent): Content<T> => decodeContent(wire, raw, key) as Content<T>;
-    const version = { key, context, token: tokenOf(object) };
-    this.#isKnownConsistent ||= version.token !== undefined;
-    if (values.length === 1) return { entry: { ...decode(newest), ...version }, stored: newest };
-
-    const siblings = values.map((sibling): Sibling<T> =>
-      "value" in sibling ? { ...decode(sibling), deleted: false } : { deleted: true },
-    );
-    if (!resolver) throw new SiblingsError(key, siblings, context);
-
-    const value = resolver(siblings, key);
-    if (value === DELETED) return { entry: null };
-    if (value === undefined || value instanceof Promise) {
-      throw new TypeError(`the resolver must return a value or DELETED for "${displayText(key)}", synchronously`);
-    }
-
-    const stored = mergeDescriptions(newest, older);
-    return { entry: { ...decode(stored), ...version, value }, stored };
+    this.#isKnownConsistent ||= object.token !== undefined;
+    return resolveObject(key, object, this.#options);
   }
+}
+
+/**
+ * Decodes a read object, and merges its siblings.
+ *
+ * @internal
+ */
+export function resolveObject<T>(key: ByteString, object: WireObject, options: BucketOptions<T>): ResolvedObject<T> {
+  const { values = [], vclock: context = "" } = object;
+  const [newest, ...older] = values.filter((sibling) => "value" in sibling);
+  if (!newest) return { entry: null };
+
+  const { raw = false, resolver } = options;
+  const decode = (wire: WireContent): Content<T> => decodeContent(wire, raw, key) as Content<T>;
+  const version = { key, context, token: tokenOf(object) };
+  if (values.length === 1) return { entry: { ...decode(newest), ...version }, stored: newest };
+
+  const siblings = values.map((sibling): Sibling<T> =>
+    "value" in sibling ? { ...decode(sibling), deleted: false } : { deleted: true },
+  );
+  if (!resolver) throw new SiblingsError(key, siblings, context);
+
+  const value = resolver(siblings, key);
+  if (value === DELETED) return { entry: null };
+  if (value === undefined || value instanceof Promise) {
+    throw new TypeError(`the resolver must return a value or DELETED for "${displayText(key)}", synchronously`);
+  }
+
+  const stored = mergeDescriptions(newest, older);
+  return { entry: { ...decode(stored), ...version, value }, stored };
 }
 
 function ttlOf({ ttlSeconds }: ContentOptions): number | undefined {

@@ -1,7 +1,8 @@
-/** The entry point: a client, which hands out buckets, CRDTs, locks and search indexes. */
+/** The entry point: a client, which hands out buckets, CRDTs, feeds, locks and search indexes. */
 
 import { Bucket, type BucketOptions } from "./bucket.js";
 import { fromWire, pathSegment, type ByteString, type WireBytes } from "./bytes.js";
+import type { FeedOptions } from "./change.js";
 import { resolveConfig, type ConnectOptions } from "./config.js";
 import {
   Counter,
@@ -13,6 +14,7 @@ import {
 } from "./data-types.js";
 import type { CallOptions } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
+import { Feed, listFeeds, type FeedStatus } from "./feed.js";
 import { stringifyJson } from "./json.js";
 import { Lease, type Lock, type LockOptions } from "./lock.js";
 import { checkOptions } from "./options.js";
@@ -96,6 +98,16 @@ export class Client {
 
   searchIndex(name: string): SearchIndex {
     return new SearchIndex(this.#transport, name);
+  }
+
+  /** Returns a change feed, which need not exist yet. Reads do not check the type `T` of its values. */
+  feed<T = unknown>(name: string, options: FeedOptions<T> = {}): Feed<T> {
+    return new Feed(this.#transport, name, options);
+  }
+
+  /** Returns the change feeds that the user may see. */
+  feeds(options: CallOptions = {}): Promise<FeedStatus[]> {
+    return listFeeds(this.#transport, options);
   }
 
   /** Waits for a lock, and returns it. After `waitMs` it throws, with the code `lock_held` if another client has it. */

@@ -129,7 +129,7 @@ function decodeValue(wire: WireContent, key: ByteString): unknown {
     return parseJson(text.replace(/^\uFEFF/, ""));
   } catch (cause) {
     const format = charset ? `${type.replace(CHARSET_PARAMETER, "")} in ${charset}` : type;
-    const message = `cannot decode the value of "${displayText(key)}" as ${format}: use a bucket with raw: true`;
+    const message = `cannot decode the value of "${displayText(key)}" as ${format}: use a bucket or feed with raw: true`;
     throw new RondelError("undecodable", message, { cause });
   }
 }

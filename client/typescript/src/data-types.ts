@@ -194,6 +194,12 @@ export class ObservedRemoveMap extends DataType {
   }
 }
 
+/** Decodes the value of any CRDT. */
+export function decodeDataType(wire: unknown): unknown {
+  if (Array.isArray(wire)) return (wire as WireBytes[]).map(fromWire);
+  return typeof wire === "object" ? decodeMap(wire) : wire;
+}
+
 function checkedAmount(amount: unknown): unknown {
   if (typeof amount === "bigint" || Number.isSafeInteger(amount)) return amount;
   throw new RangeError(`an increment must be a safe integer or a bigint, not ${String(amount)}`);

@@ -179,10 +179,11 @@ function responseError(url: string, { status, headers }: FetchResponse, text: st
   });
 }
 
-/** Returns the message of Solr's error format, or else the whole body. */
+/** Returns the message of an expired feed or of Solr's error format, or else the whole body. */
 function errorMessage(text: string): string {
   try {
-    return (JSON.parse(text) as { error?: { msg?: string } }).error?.msg ?? text.trim();
+    const body = JSON.parse(text) as { message?: string; error?: { msg?: string } };
+    return body.message ?? body.error?.msg ?? text.trim();
   } catch {
     return text.trim();
   }

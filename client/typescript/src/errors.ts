@@ -44,9 +44,19 @@ export class ConflictError extends RondelError {
   }
 }
 
+/** A feed may have missed changes. Discard what was built from it, delete it, and create it again. */
+export class FeedExpiredError extends RondelError {
+  override name = "FeedExpiredError";
+
+  constructor(message: string) {
+    super("cursor_expired", message);
+  }
+}
+
 /** Returns the error for a code that a server has sent. */
 export function serverError(code: string, message: string, details: ErrorDetails): RondelError {
   if (code === "conflict") return new ConflictError(`the key has another version (${message})`);
+  if (code === "cursor_expired") return new FeedExpiredError(message);
   if (code !== "unauthenticated") return new RondelError(code, message, details);
 
   const remedy =

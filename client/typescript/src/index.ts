@@ -13,6 +13,7 @@ export type {
   WriteResult,
 } from "./bucket.js";
 export type { ByteString } from "./bytes.js";
+export type { Change, FeedOptions } from "./change.js";
 export { connect, type Client, type MapReduceJob } from "./client.js";
 export type { ConnectOptions } from "./config.js";
 export type { Content, ContentOptions, Term } from "./content.js";
@@ -29,7 +30,9 @@ export type {
   Snapshot,
 } from "./data-types.js";
 export type { CallOptions } from "./deadline.js";
-export { ConflictError, OutcomeUnknownError, RondelError } from "./errors.js";
+export { ConflictError, FeedExpiredError, OutcomeUnknownError, RondelError } from "./errors.js";
+export type { FeedReadOptions, Page } from "./feed-reader.js";
+export type { Feed, FeedDefinition, FeedStatus } from "./feed.js";
 export { parseJson, stringifyJson } from "./json.js";
 export type { IndexMatch, KeysOptions, PageOptions, QueryOptions, TermRange } from "./listing.js";
 export type { Lock, LockOptions } from "./lock.js";

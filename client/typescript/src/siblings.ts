@@ -22,7 +22,7 @@ export class SiblingsError<T = unknown> extends RondelError {
   readonly context: string;
 
   constructor(key: ByteString, siblings: Sibling<T>[], context: string) {
-    super("siblings", `"${displayText(key)}" has ${siblings.length} siblings: give the bucket a resolver`);
+    super("siblings", `"${displayText(key)}" has ${siblings.length} siblings: give the bucket or feed a resolver`);
     this.key = key;
     this.siblings = siblings;
     this.context = context;

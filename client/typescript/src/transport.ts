@@ -46,8 +46,9 @@ export class Transport {
     return [...this.#config.urls];
   }
 
-  deadline(options: CallOptions): Deadline {
-    return new Deadline(options.timeoutMs ?? this.#config.timeoutMs, options.signal);
+  /** Returns a call's deadline, extended by the `waitMs` for which a long poll asks the node to wait. */
+  deadline(options: CallOptions, waitMs = 0): Deadline {
+    return new Deadline((options.timeoutMs ?? this.#config.timeoutMs) + waitMs, options.signal);
   }
 
   async request(effect: Effect, request: HttpRequest, deadline: Deadline): Promise<HttpResponse> {

@@ -44,11 +44,23 @@ async function underKills(count: number, kills: number, step: (index: number) =>
 }
 
 describe("failures", () => {
-  it("a cart loses no item while nodes are killed", async () => {
+  it("a cart and its feed lose no item while nodes are killed", async () => {
     const carts = openCarts(connect(urls));
     const items = Array.from({ length: 120 }, (_, index) => `item ${index}`);
 
-    await underKills(items.length, 2, (index) => addItem(carts, "busy", `item ${index}`));
+    const feed = connect(urls).feed("busy-cart");
+    await feed.create(carts, { prefix: "busy" });
+    const awaitAllItems = async (): Promise<void> => {
+      for await (const change of feed.changes({ signal: AbortSignal.timeout(300_000) })) {
+        const stored = Buffer.concat(change.rawSiblings.flatMap((sibling) => sibling.value ?? []));
+        if (items.every((item) => stored.includes(JSON.stringify(item)))) return;
+      }
+    };
+
+    await Promise.all([
+      awaitAllItems(),
+      underKills(items.length, 2, (index) => addItem(carts, "busy", `item ${index}`)),
+    ]);
     assert.deepEqual((await carts.get("busy"))?.value.items.sort(), items.sort());
   });
 

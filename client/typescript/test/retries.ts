@@ -56,7 +56,34 @@ async function mock(test: TestContext, ...replies: Reply[]): Promise<MockNode> {
   return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`, requests };
 }
 
+function feedPage(keys: string[], isCaughtUp = false): Reply {
+  const changes = keys.map((key) => ({ type: "default", bucket: "b", key, status: 404, version: "1", receipt: key }));
+  return (response) => response.end(JSON.stringify({ changes, cursor: "c", caught_up: isCaughtUp }));
+}
+
 describe("retries", () => {
+  it("repeats a feed's receipts through an outage, and ends only when caught up", async (test) => {
+    const outage = [hangUp, refusal("unavailable", false, true), refusal("rate_limited", false, true)];
+    const node = await mock(
+      test,
+      feedPage(["a"]),
+      ...outage,
+      feedPage([]),
+      feedPage(["b"]),
+      feedPage([], true),
+      hangUp,
+    );
+    const feed = connect(node.url, { attempts: 2 }).feed("f");
+
+    const keys = [];
+    for await (const change of feed.changes({ idleMs: 0 })) keys.push(change.key);
+
+    const receipts = node.requests.map(({ body }) => (JSON.parse(body) as { ack: string[] }).ack.join());
+    assert.deepEqual(keys, ["a", "b"]);
+    assert.deepEqual(receipts, ["", "a", "a", "a", "a", "", "b"]);
+    await assert.rejects(feed.changes({ retryForMs: 0 }).next(), { code: "connection_lost" });
+  });
+
   it("repeats a put with the same request id and context", async (test) => {
     const node = await mock(test, found, hangUp, refusal("timeout", true, true), written);
     await connect(node.url).bucket("b").set("k", 2);

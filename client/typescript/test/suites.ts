@@ -5,6 +5,7 @@ import "./config.js";
 import "./retries.js";
 import "./objects.js";
 import "./data-types.js";
+import "./feeds.js";
 import "./locks.js";
 import "./search.js";
 import "./manual.js";
