@@ -4,6 +4,7 @@ import { backupsPage } from "./backups.js";
 import { copyCommand } from "./commands.js";
 import { dataPage } from "./data.js";
 import { byId, h, patch } from "./dom.js";
+import { feedsPage } from "./feeds.js";
 import { clock } from "./format.js";
 import { formTarget } from "./forms.js";
 import { hotKeysPage } from "./hot-keys.js";
@@ -35,6 +36,7 @@ const SECTIONS = {
     ["s3", "S3", s3Page],
     ["search", "Search", searchPage],
     ["jobs", "Jobs and hooks", jobsPage],
+    ["feeds", "Feeds", feedsPage],
   ],
   Administration: [
     ["users", "Users", usersPage],

@@ -32,6 +32,7 @@ interface Routes {
   "v1/jobs": { jobs: Job[]; missing?: string[] };
   "v1/hooks": { hooks: Hook[]; failing_buckets?: [string, string][]; missing?: string[] };
   "v1/hooks/failures": { failures: { node: string; hook: string; key: string; message: string }[] };
+  "v1/feeds": { feeds: Feed[] };
   "v1/security": Security;
   "v1/security/roles": { roles: Record<string, Role>; without_source?: string[] };
   "v1/security/keys": { keys: { id: string; user: string; created_s: number }[] };
@@ -301,6 +302,22 @@ interface Quota {
   objects?: number | null;
   requests?: number | null;
   bandwidth?: number | null;
+}
+/** A byte string: text, or Base64 if it is not UTF-8. */
+type JsonBytes = string | { base64: string };
+interface Feed {
+  name: string;
+  type: string;
+  bucket: JsonBytes;
+  prefix: JsonBytes;
+  retention_s: number;
+  owner?: string;
+  webhook?: string;
+  hook?: string;
+  state: string;
+  pending: number;
+  oldest_s: number;
+  last_error?: string;
 }
 interface Link {
   name: string;

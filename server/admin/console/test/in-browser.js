@@ -4,6 +4,7 @@ import "./frame.js";
 import "./cluster-pages.js";
 import "./data-pages.js";
 import "./search-page.js";
+import "./feeds-page.js";
 import "./administration-pages.js";
 import "./every-page.js";
 import "./failures.js";

@@ -84,6 +84,7 @@ const MODULES: &[(&str, &str)] = &[
     ("data.js", include_str!("../../console/src/data.js")),
     ("dom.js", include_str!("../../console/src/dom.js")),
     ("facets.js", include_str!("../../console/src/facets.js")),
+    ("feeds.js", include_str!("../../console/src/feeds.js")),
     ("format.js", include_str!("../../console/src/format.js")),
     ("forms.js", include_str!("../../console/src/forms.js")),
     ("health.js", include_str!("../../console/src/health.js")),
