@@ -19,6 +19,7 @@ use rondel_server::{
     tls::{Tls, TlsFiles},
 };
 use serde_json::json;
+use std::time::Duration;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::watch,
@@ -141,6 +142,22 @@ fn quotas_limit_feeds_and_pages_but_not_acknowledgements() {
         assert_eq!(page.len(), 50);
         assert_eq!(node.poll(&ann, "t0", &page).await, Err(ErrorCode::RateLimited));
         assert_eq!(node.poll(root, "t0", &[]).await, Ok(Vec::new()));
+    });
+}
+
+#[test]
+fn a_change_is_delivered_and_acknowledged_on_a_full_disk() {
+    run(1, async |cluster, node, root| {
+        node.create(root, "f", "default").await.unwrap();
+        node.put("default", KEY).await;
+        cluster.control().disk(0).set_capacity(8 << 20);
+        cluster.control().sleep(Duration::from_secs(20)).await;
+        let put = RpbPutReq { bucket: "b".into(), ..Default::default() };
+        assert_eq!(node.pb.put(root, put).await.unwrap_err().code(), Some(ErrorCode::DiskFull));
+
+        let page = node.poll(root, "f", &[]).await.unwrap();
+        assert_eq!(page.len(), 1);
+        assert_eq!(node.poll(root, "f", &page).await, Ok(Vec::new()));
     });
 }
 
