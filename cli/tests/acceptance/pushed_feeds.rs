@@ -74,13 +74,13 @@ fn an_https_webhook_needs_a_trusted_certificate_and_its_owner_s_rights() {
     let dev = start(1, &settings);
     let script = upload(&dev, "bucket: 'copies'");
     dev.load("orders", KEYS);
-    run(&dev, "feed create untrusted orders --webhook other").ok();
+    run(&dev, "feed create untrusted rondel-scripts --webhook other").ok();
     fails_with(&dev, "untrusted", "its certificate is not trusted");
 
     run(&dev, "security add-user ann password=rosebud").ok();
     run(
         &dev,
-        "security grant riak_core.set_bucket,riak_kv.get,riak_kv.list_keys,riak_kv.put on default to ann",
+        "security grant riak_core.set_bucket,riak_kv.get,riak_kv.list_keys,riak_kv.put on default orders to ann",
     )
     .ok();
     run(&dev, "security enable --closed").ok();
@@ -100,7 +100,7 @@ fn an_https_webhook_needs_a_trusted_certificate_and_its_owner_s_rights() {
     }
     eventually("all keys", || (receiver.accepted().len() == KEYS).then_some(()));
 
-    run(&dev, "security revoke riak_kv.get on default from ann").ok();
+    run(&dev, "security revoke riak_kv.get on default orders from ann").ok();
     assert_eq!(ask("http", "PUT", "/buckets/orders/keys/late", "1").status, 204);
     let listed = eventually("a pause", || {
         Some(ask("admin", "GET", "/v1/feeds", "").text()).filter(|text| text.contains("paused"))
@@ -108,7 +108,7 @@ fn an_https_webhook_needs_a_trusted_certificate_and_its_owner_s_rights() {
     assert!(listed.contains("riak_kv.get") && !listed.contains("untrusted"), "{listed}");
     assert!(!receiver.accepted().contains_key("late"));
 
-    run(&dev, "security grant riak_kv.get on default to ann").ok();
+    run(&dev, "security grant riak_kv.get on default orders to ann").ok();
     eventually("the late key", || receiver.accepted().remove("late"));
     let mut posts = receiver.posts();
     let last = posts.pop().unwrap();
