@@ -21,6 +21,7 @@ use std::{ffi::OsString, time::Duration};
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Create a feed of a bucket's changes, unless it exists
+    #[command(after_help = "The first feed rules out a downgrade to release 1249768 or older.")]
     Create(Box<CreateOptions>),
     /// Print a line for each change, and acknowledge it; if the feed has expired the exit code is 7
     Read(read::Options),
