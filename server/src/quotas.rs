@@ -218,9 +218,19 @@ impl Quotas {
 
     /// Whether a client's user has a limit on its request rate or its bandwidth.
     pub(crate) fn is_rate_limited(&self, who: &Principal) -> bool {
-        let Some(quotas) = self.0.access.as_ref().map(Access::quotas) else { return false };
+        let limits = self.rate_limits(who);
+        limits.requests.is_some() || limits.bytes.is_some()
+    }
+
+    pub(crate) fn rate_limits(&self, who: &Principal) -> Limits {
+        let Some(quotas) = self.0.access.as_ref().map(Access::quotas) else { return Limits::default() };
         let quota = quotas.get(&Limited::User(who.user().unwrap_or(GUEST).to_owned()));
-        quota.is_some_and(|quota| quota.requests.is_some() || quota.bandwidth.is_some())
+        quota.map(|quota| Limits { requests: quota.requests, bytes: quota.bandwidth }).unwrap_or_default()
+    }
+
+    /// Whether background work can be charged to a user now, and still leave room for the user's own requests.
+    pub(crate) fn has_spare_rate(&self, who: &Principal) -> bool {
+        self.0.rates.has_spare(who.user().unwrap_or(GUEST))
     }
 
     /// Fails if a quota that covers this bucket or bucket type is full.

@@ -143,6 +143,12 @@ impl Rates {
         });
     }
 
+    /// Whether a user has at least half of each burst left.
+    pub(crate) fn has_spare(&self, user: &str) -> bool {
+        let until = self.0.env.now() + BURST / 2;
+        self.users().get(user).is_none_or(|pace| pace.requests.over.max(pace.bytes.over) <= until)
+    }
+
     /// Admits a request, or returns the limit that it exceeds.
     pub(crate) fn admit(&self, user: &str, limits: Limits) -> Result<(), Beyond> {
         let now = self.0.env.now();

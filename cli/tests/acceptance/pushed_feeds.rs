@@ -124,6 +124,21 @@ fn an_https_webhook_needs_a_trusted_certificate_and_its_owner_s_rights() {
 }
 
 #[test]
+fn a_backlog_leaves_room_in_the_rate_limit_for_its_owner() {
+    let files = secrets();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let dev = start(1, &target(&files, "shop", &format!("http://{}", listener.local_addr().unwrap())));
+    let receiver = Receiver::start(listener, None, |_| Some(200));
+    dev.load("orders", 200);
+    run(&dev, "quota set --user guest requests=10").ok();
+    run(&dev, "feed create posts orders --webhook shop").ok();
+
+    eventually("a burst of changes", || (receiver.accepted().len() >= 10).then_some(()));
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    assert_eq!(http.ask("DELETE", "/feeds/posts", &[], b"").status, 204);
+}
+
+#[test]
 fn a_durable_hook_that_could_loop_or_lacks_its_script_says_so() {
     let dev = Dev::start(1);
     let script = upload(&dev, "bucket: 'orders'");

@@ -3,7 +3,7 @@
 //! Core shards, batches and retries the deliveries. This module authorizes and bills each as a request of the owner.
 
 use super::{BucketFeed, Change, ChangedValue, FeedTarget, bill};
-use crate::{Guard, admission::RequestContext, interfaces::Node};
+use crate::{Guard, admission::RequestContext, interfaces::Node, rates::Limits};
 use futures_util::future::BoxFuture;
 use rondel_core::{
     Cluster,
@@ -20,6 +20,8 @@ use tokio::sync::watch;
 const WEBHOOK_CHANGES_MAX: usize = 100;
 /// The most stored bytes in a page with several changes. Many web servers refuse a body of over 1 MiB by default.
 const WEBHOOK_PAGE_BYTES_MAX: usize = 512 << 10;
+/// A request takes at most this part of its owner's limits per second, which all nodes share.
+const RATE_LIMIT_DIVISOR: u64 = 32;
 /// How long a delivery waits before it tries its owner's rate limit again.
 const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(250);
 
@@ -104,7 +106,7 @@ enum Sink {
 impl Consumer for PushConsumer<'_> {
     fn batch_max(&self) -> usize {
         match self.sink {
-            Sink::Webhook(_) => WEBHOOK_CHANGES_MAX,
+            Sink::Webhook(_) => within(self.rate_limits().requests, WEBHOOK_CHANGES_MAX),
             Sink::Hook(_) => 1,
         }
     }
@@ -112,7 +114,7 @@ impl Consumer for PushConsumer<'_> {
     fn prepare(&self, poll: &mut Poll) -> Result<(), String> {
         self.authorize()?;
         if let Sink::Webhook(_) = self.sink {
-            poll.bytes_max = WEBHOOK_PAGE_BYTES_MAX;
+            poll.bytes_max = within(self.rate_limits().bytes, WEBHOOK_PAGE_BYTES_MAX);
         }
         self.feed.prepare(self.node.client.buckets(), poll).map_err(|error| error.to_string())
     }
@@ -152,13 +154,23 @@ impl PushConsumer<'_> {
         checked.map_err(|error| format!("paused on {}: {error}", self.node.cluster.name()))
     }
 
-    /// Waits until the owner's rate limits allow a request.
+    fn rate_limits(&self) -> Limits {
+        self.node.guard.quotas().rate_limits(&self.feed.principal())
+    }
+
+    /// Waits until the owner's rate limits have room to spare. Otherwise a backlog would lock the owner out.
     async fn admit(&self) -> Result<RequestContext, String> {
+        let guard = &self.node.guard;
+        let who = self.feed.principal();
         loop {
-            let request = self.feed.admit(&self.node.guard, &self.feed.principal());
-            if let Ok(request) = request.map_err(|denied| denied.to_string())?.charged() {
-                request.pace().await;
-                return self.authorize().map(|()| request);
+            let request = self.feed.admit(guard, &who).map_err(|denied| denied.to_string())?;
+            drop(request.turn().await);
+            self.authorize()?;
+
+            if guard.quotas().has_spare_rate(&who)
+                && let Ok(request) = request.charged()
+            {
+                return Ok(request);
             }
             self.node.cluster.env().sleep(RATE_LIMIT_PAUSE).await;
         }
@@ -203,6 +215,13 @@ impl PushConsumer<'_> {
         }
         Ok(())
     }
+}
+
+/// Lowers the maximum size of a request to suit a rate limit.
+fn within(limit: Option<u64>, max: usize) -> usize {
+    limit
+        .and_then(|limit| usize::try_from(limit / RATE_LIMIT_DIVISOR).ok())
+        .map_or(max, |part| part.clamp(1, max))
 }
 
 /// Returns an object's live siblings, newest first, or else one tombstone.
