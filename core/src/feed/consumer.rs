@@ -5,15 +5,16 @@
 use super::{CHANGES_MAX, Feed, FeedError, Poll, RawChange};
 use crate::{
     dispatch::Shared,
+    handler::{backoff, catch_failure},
     request::feed::{self, Selection, shard_range},
 };
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use rondel_proto::{boxed, id::Position};
 use std::{
     collections::BTreeMap,
-    panic::AssertUnwindSafe,
     pin::pin,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
@@ -29,13 +30,11 @@ const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 const POLL_WAIT: Duration = Duration::from_secs(1);
 /// How long the node waits for a page's deliveries before it polls for more.
 const PAGE_WAIT: Duration = Duration::from_millis(100);
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_mins(10);
 /// The most keys whose backoff a node remembers. While it has this many, it delivers all changes singly.
 const FAILED_KEYS_MAX: usize = 4_096;
 /// After this many failed calls in a row the consumer is probably down, and the node pauses between pages.
 const OUTAGE_FAILURES: usize = 16;
-const ERROR_CHARS_MAX: usize = 500;
 
 /// The receiver of a feed's changes: see [`Feed::consume`].
 pub trait Consumer: Send + Sync {
@@ -96,7 +95,7 @@ type CallOutcome = (Vec<RawChange>, Result<(), String>);
 /// One node's deliveries of one feed.
 struct Delivery<'a> {
     feed: &'a Feed,
-    shared: &'a std::sync::Arc<Shared>,
+    shared: &'a Arc<Shared>,
     consumer: &'a dyn Consumer,
     calls: &'a Semaphore,
     poll: Poll,
@@ -111,7 +110,7 @@ struct Delivery<'a> {
 }
 
 struct Backoff {
-    pause: Duration,
+    failures: u32,
     until: Instant,
 }
 
@@ -168,12 +167,10 @@ impl Delivery<'_> {
         for batch in batches.map(<[_]>::to_vec) {
             self.running.push(Box::pin(async move {
                 let _permit = calls.acquire().await;
-                let call = AssertUnwindSafe(async { consumer.deliver(&batch).await }).catch_unwind();
-                let outcome = match shared.env.timeout(CALL_TIMEOUT, call).await {
-                    Ok(Ok(outcome)) => outcome,
-                    Ok(Err(_)) => Err("the handler panicked".to_owned()),
-                    Err(_) => Err(format!("the handler took more than {CALL_TIMEOUT:?}")),
-                };
+                let call = catch_failure(async { Ok(consumer.deliver(&batch).await?) });
+                let outcome = shared.env.timeout(CALL_TIMEOUT, call).await;
+                let outcome =
+                    outcome.unwrap_or_else(|_| Err(format!("a call took more than {CALL_TIMEOUT:?}")));
                 (batch, outcome)
             }));
         }
@@ -206,13 +203,14 @@ impl Delivery<'_> {
     }
 
     fn back_off(&mut self, key: &[u8]) {
-        let pause = match self.failed.get(key) {
-            Some(backoff) => (backoff.pause * 2).min(BACKOFF_MAX),
-            None if self.failed.len() < FAILED_KEYS_MAX => BACKOFF_MIN,
+        let failures = match self.failed.get(key) {
+            Some(earlier) => earlier.failures.saturating_add(1),
+            None if self.failed.len() < FAILED_KEYS_MAX => 1,
             None => return,
         };
-        self.failed
-            .insert(Bytes::copy_from_slice(key), Backoff { pause, until: self.shared.env.now() + pause });
+
+        let until = self.shared.env.now() + backoff(&self.shared.env, failures, BACKOFF_MAX);
+        self.failed.insert(Bytes::copy_from_slice(key), Backoff { failures, until });
     }
 
     fn record(&mut self, outcome: Result<(), String>) {
@@ -241,7 +239,7 @@ impl Delivery<'_> {
 
     fn report(&self, error: Option<&str>) {
         if let Some(local) = self.shared.master.marks().get(self.feed.id()) {
-            local.set_last_error(error.map(|error| error.chars().take(ERROR_CHARS_MAX).collect()));
+            local.set_last_error(error.map(str::to_owned));
         }
     }
 
