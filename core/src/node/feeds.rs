@@ -2,19 +2,24 @@
 
 use super::{ChangeError, Cluster};
 use crate::{
+    caspaxos::Quorums,
     consensus::FORMAT_OF_FEEDS,
     feed::{Feed, FeedError, FeedState},
     maintenance::feeds::{scan, sweep},
     mutant::FeedMutant,
     reply::Failure,
-    request::feed::owner::{Owner, store_failed},
+    request::{
+        N_DEFAULT,
+        feed::owner::{Owner, store_failed},
+    },
     store::{ACCEPTED_LOSS, Write},
+    topology::Topology,
     vnode::{
         BoxError,
         marks::{Mark, Place},
     },
 };
-use futures_util::future::join;
+use futures_util::future::join3;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -47,7 +52,7 @@ impl Cluster {
         while self.shared().topology().is_none_or(|topology| topology.format() < FORMAT_OF_FEEDS) {
             feeds.changed().await;
         }
-        join(self.keep_marks(), self.watch_backlogs()).await;
+        join3(self.keep_marks(), self.watch_backlogs(), self.watch_majorities()).await;
     }
 
     async fn expire_after_accepted_loss(&self) -> Result<(), BoxError> {
@@ -58,6 +63,25 @@ impl Cluster {
             store.apply(vec![Write { at: ACCEPTED_LOSS, value: None }])?;
         }
         Ok(())
+    }
+
+    /// Expires the feeds whenever a partition loses half of its stores, since its keys may go back.
+    async fn watch_majorities(&self) {
+        let mut feeds = self.feeds();
+        let is_lost = || self.shared().topology().is_some_and(|topology| has_lost_majority(&topology));
+        loop {
+            let was_lost = is_lost();
+            feeds.changed().await;
+            if was_lost || !is_lost() {
+                continue;
+            }
+
+            for feed in feeds.list() {
+                while feed.expire("half of the replicas of some keys were lost at once").await.is_err() {
+                    self.env().sleep(TICK).await;
+                }
+            }
+        }
     }
 
     async fn keep_marks(&self) {
@@ -193,4 +217,10 @@ impl Cluster {
         metrics.retention_used_ratio.set(retention_used);
         metrics.expired.set(expired.count() as f64);
     }
+}
+
+/// Whether half or more of a partition's slots are being filled because their stores are gone.
+fn has_lost_majority(topology: &Topology) -> bool {
+    let n = N_DEFAULT.min(topology.replicas());
+    topology.placement().iter().any(|(_, slots)| !Quorums::new(slots, n).can_accept(|_| true))
 }

@@ -12,7 +12,7 @@ use crate::{
     vnode::{
         entries::item_of,
         lane::batch::has_entry,
-        service::{entries_table, hints_table, items_table},
+        service::{entries_table, hints_table, items_table, marks_table},
     },
 };
 use bytes::Bytes;
@@ -105,6 +105,19 @@ impl Cluster {
             }
         }
         Ok(rows)
+    }
+
+    /// Returns the number of rows that this node stores for change feeds.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the store fails.
+    pub async fn feed_rows(&self) -> Result<usize, StoreError> {
+        let shared = self.shared();
+        let mut count = 0;
+        for service in shared.master.services.iter().filter(|service| !service.is_former()) {
+            count += walk(&shared.durable, marks_table(service.code)).await?.len();
+        }
+        Ok(count)
     }
 }
 

@@ -227,3 +227,37 @@ impl<'a> Owner<'a> {
         answer
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        feed::FeedDefinition,
+        mutant::Mutants,
+        testing::{Shape, Sim},
+        vnode::fixture::{cluster, partition_of_key, row_of_key},
+    };
+
+    /// Returns whether an owner reports at its own partition version, and at another.
+    fn reports_by_version(mutants: Mutants) -> Vec<bool> {
+        let sim = Sim::new(1);
+        let cluster = cluster(&sim, Shape::of(1), mutants);
+        sim.run_until(async {
+            cluster.form().await;
+            let node = cluster.node(0).await;
+            node.feeds().create("feed", &FeedDefinition::new("highest")).await.unwrap();
+
+            let owner = Owner::new(node.shared(), node.feeds().get("feed").unwrap().id()).unwrap();
+            let Ver(ver) = owner.topology.ver(partition_of_key(node.shared()));
+            let key = row_of_key(node.shared()).key;
+            let query = |ver| KeyQuery { key: key.to_vec(), ver, slots: 1, with_item: false };
+            owner.report(vec![query(ver), query(ver + 1)]).await.iter().map(Option::is_some).collect()
+        })
+    }
+
+    #[test]
+    fn an_owner_reports_only_at_the_partition_version_of_the_coordinator() {
+        assert_eq!(reports_by_version(Mutants::default()), [true, false]);
+        assert_eq!(reports_by_version(Mutants::of(FeedMutant::ReadIgnoresFence)), [true, true]);
+    }
+}

@@ -7,6 +7,7 @@ mod counter;
 mod durable;
 mod ending;
 mod events;
+mod feeds;
 mod first_owner;
 mod flat_cost;
 mod forks;
