@@ -1,9 +1,10 @@
 //! Performs the episodes of a run in order, runs clients during them, and checks the cluster after each.
 
 use super::{
-    Scenario,
+    Episode, Scenario,
     backup::Backup,
     client::{Client, Contract},
+    feeds::Mirror,
     ledger::Semantics,
     node::Node,
     site::{CheckResult, Run, Site, eventually, failed, lock},
@@ -79,16 +80,34 @@ pub(in crate::sim) async fn play(
 impl Driver {
     async fn play(&mut self, scenario: &Scenario) -> CheckResult {
         self.prepare().await.map_err(|violation| format!("at the start: {violation}"))?;
+        let mut mirrors = Mirror::create_some(&self.site, self.control.rng("feeds")).await?;
+
         for (index, episode) in scenario.episodes.iter().enumerate() {
             self.control.note(&format!("episode {index}: {episode:?}"));
             let context = |when| move |violation| format!("{when} episode {index}, {episode:?}: {violation}");
             self.use_healthy_cluster().await.map_err(context("before"))?;
             self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
-            Box::pin(self.perform(*episode)).await.map_err(context("in"))?;
+            self.perform_with_consumers(*episode, &mut mirrors).await.map_err(context("in"))?;
             self.checkpoint().await.map_err(context("after"))?;
+            for mirror in &mut mirrors {
+                mirror.check(&self.site, *episode).await.map_err(context("after"))?;
+            }
             self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
         }
         self.audit().await.map_err(|violation| format!("at the end: {violation}"))
+    }
+
+    async fn perform_with_consumers(&mut self, episode: Episode, mirrors: &mut [Mirror]) -> CheckResult {
+        let site = self.site.clone();
+        let is_over = Cell::new(false);
+        let consumers = try_join_all(mirrors.iter_mut().map(|mirror| mirror.consume(&site, &is_over)));
+
+        let performed = async {
+            let outcome = Box::pin(self.perform(episode)).await;
+            is_over.set(true);
+            outcome
+        };
+        try_join(performed, consumers).await.map(drop)
     }
 
     async fn prepare(&mut self) -> CheckResult {

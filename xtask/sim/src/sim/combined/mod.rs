@@ -8,6 +8,7 @@ mod backup;
 mod client;
 mod driver;
 mod episodes;
+mod feeds;
 mod ledger;
 mod mutants;
 mod node;

@@ -1,6 +1,6 @@
 //! The mutants that combined runs must detect.
 
-use rondel_core::mutant::{LossMutant, Mutants, RecoveryMutant, TaskMutant};
+use rondel_core::mutant::{FeedMutant, LossMutant, Mutants, RecoveryMutant, TaskMutant};
 use rondel_s3::mutant::Mutant as S3Mutant;
 use rondel_server::backup::RestoreMutant;
 
@@ -31,6 +31,8 @@ pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<Servic
         loss("drop-stray-registers", LossMutant::DropStrayRegisters),
         loss("return-with-tombstones", LossMutant::ReturnWithTombstones),
         ("task-id-per-attempt", Mutants::of(TaskMutant::IdPerAttempt), None),
+        ("feed-clears-any-version", Mutants::of(FeedMutant::ClearAnyVersion), None),
+        ("feed-without-scan", Mutants::of(FeedMutant::NoScan), None),
         s3("sweep-after-loss", S3Mutant::SweepAfterLoss),
         s3("restore-trusts-head", S3Mutant::RestoreTrustsHead),
         restore("restore-merges-over-removals", RestoreMutant::MergeOverRemovals),

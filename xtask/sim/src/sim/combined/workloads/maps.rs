@@ -4,6 +4,7 @@ use super::{Failure, Profile, Quorum, Reading, Update, Workload, parse_key};
 use crate::sim::{
     combined::{
         backup::Backup,
+        feeds::{FeedSource, contains},
         ledger::{Key, Semantics, Versions},
         node::Node,
         site::CheckResult,
@@ -11,8 +12,13 @@ use crate::sim::{
     tally,
 };
 use async_trait::async_trait;
-use rondel_core::{proto::Msg, request::Options};
-use rondel_dt::{Context, Fetched, Kind, UpdateOptions, Value};
+use rondel_core::{
+    feed::{FeedDefinition, FeedError, RawChange},
+    proto::Msg,
+    request::Options,
+    vnode::Vnode as _,
+};
+use rondel_dt::{Context, DtVnode, Fetched, Kind, UpdateOptions, Value};
 
 const BUCKET: &str = "maps";
 
@@ -70,9 +76,30 @@ impl Workload for Maps {
         names.iter().map(|name| parse_key(name)).collect()
     }
 
+    fn feed_source(&self) -> Option<&dyn FeedSource> {
+        Some(self)
+    }
+
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
         let facts = backup.item(BUCKET, key).map(Msg::from_bytes).transpose().map_err(Failure::wrong)?;
         Ok(reading(facts.and_then(|facts| Fetched::from_facts(&facts, Kind::Map)))?.versions)
+    }
+}
+
+impl FeedSource for Maps {
+    fn definition(&self) -> FeedDefinition {
+        let mut definition = FeedDefinition::new(DtVnode::NAME);
+        definition.prefix = rondel_kv::Bucket::new(BUCKET).expect("the name is not empty").prefix();
+        definition
+    }
+
+    fn versions_in(&self, change: &RawChange) -> Result<Versions, Failure> {
+        let facts = change.item().map_err(Failure::wrong)?;
+        Ok(reading(facts.and_then(|facts| Fetched::from_facts(&facts, Kind::Map)))?.versions)
+    }
+
+    fn follows(&self, later: &RawChange, earlier: &RawChange) -> Result<bool, FeedError> {
+        contains::<DtVnode>(later, earlier)
     }
 }
 

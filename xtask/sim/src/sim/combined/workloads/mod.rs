@@ -10,6 +10,7 @@ mod search;
 
 use super::{
     backup::Backup,
+    feeds::FeedSource,
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
     site::{CheckResult, Site},
@@ -45,6 +46,11 @@ pub(super) trait Workload: Send + Sync {
 
     /// Returns the versions of a key in a backup.
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure>;
+
+    /// Returns how a change feed shows the keys, if the service offers feeds.
+    fn feed_source(&self) -> Option<&dyn FeedSource> {
+        None
+    }
 
     /// Runs maintenance that an operator may start at any time.
     async fn maintain(&self, _node: &Node) -> Result<(), Failure> {
@@ -137,7 +143,7 @@ pub(super) fn group_of(version: Version) -> u32 {
     version % 2
 }
 
-fn parse_key(name: &[u8]) -> Result<Key, Failure> {
+pub(super) fn parse_key(name: &[u8]) -> Result<Key, Failure> {
     let key = str::from_utf8(name).ok().and_then(|name| name.parse().ok()).filter(|key| *key < KEYS);
     key.ok_or_else(|| Failure::Wrong(format!("no client has written the key `{}`", name.escape_ascii())))
 }

@@ -3,16 +3,22 @@
 use super::{Failure, Profile, Quorum, Reading, Update, Workload, group_of, parse_key};
 use crate::sim::combined::{
     backup::Backup,
+    feeds::{FeedSource, contains},
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
     site::{CheckResult, failed, lock},
 };
 use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
-use rondel_core::proto::Msg;
+use rondel_core::{
+    feed::{FeedDefinition, FeedError, RawChange},
+    proto::Msg,
+    register::Register as _,
+    vnode::Vnode as _,
+};
 use rondel_kv::{
-    Bucket, Content, Context, DeleteError, DeleteOptions, GetOptions, ListOptions, Object, PropsChange,
-    PutError, PutOptions, QueryOptions, Sibling, Terms, view,
+    Bucket, ConsistentObject, Content, Context, DeleteError, DeleteOptions, GetOptions, KvVnode, ListOptions,
+    Object, PropsChange, PutError, PutOptions, QueryOptions, Sibling, Terms, view,
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Mutex};
@@ -43,6 +49,14 @@ impl Objects {
     pub(super) async fn set_props(&self, node: &Node, props: Value) -> CheckResult {
         let changed = node.kv.buckets().set_bucket_props(&self.bucket, &props_change(&props)).await;
         changed.map_err(failed("a change of properties"))
+    }
+
+    fn stored_versions(&self, object: &Msg<Object>) -> Result<Versions, Failure> {
+        let mut siblings = view(object, 0);
+        if self.profile.semantics == Semantics::LastWriteWins {
+            siblings.truncate(1);
+        }
+        self.versions(&siblings)
     }
 
     fn versions(&self, siblings: &[Sibling]) -> Result<Versions, Failure> {
@@ -147,6 +161,10 @@ impl Workload for Objects {
         page.map_err(Failure::refused)?.matches.iter().map(|found| parse_key(&found.key)).collect()
     }
 
+    fn feed_source(&self) -> Option<&dyn FeedSource> {
+        Some(self)
+    }
+
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
         let Some(item) = backup.item(self.profile.name, key) else { return Ok(Versions::new()) };
         if self.profile.semantics == Semantics::Linearizable {
@@ -155,11 +173,35 @@ impl Workload for Objects {
                 Msg::<Content>::from_bytes(item.slice(size_of::<u64>()..)).map_err(Failure::wrong)?;
             return Ok([self.version(&content.to_owned())?].into());
         }
-        let mut siblings = view(&Msg::<Object>::from_bytes(item).map_err(Failure::wrong)?, 0);
-        if self.profile.semantics == Semantics::LastWriteWins {
-            siblings.truncate(1);
+        self.stored_versions(&Msg::from_bytes(item).map_err(Failure::wrong)?)
+    }
+}
+
+impl FeedSource for Objects {
+    fn definition(&self) -> FeedDefinition {
+        let is_consistent = self.profile.semantics == Semantics::Linearizable;
+        let mut definition =
+            FeedDefinition::new(if is_consistent { ConsistentObject::NAME } else { KvVnode::NAME });
+        definition.prefix = self.bucket.prefix();
+        definition
+    }
+
+    fn versions_in(&self, change: &RawChange) -> Result<Versions, Failure> {
+        if self.profile.semantics == Semantics::Linearizable {
+            let found = change.register::<ConsistentObject>().map_err(Failure::wrong)?;
+            return found.iter().map(|found| self.version(found.value.content())).collect();
         }
-        self.versions(&siblings)
+        let object = change.item().map_err(Failure::wrong)?;
+        self.stored_versions(&object.ok_or_else(|| Failure::wrong("a change has no object"))?)
+    }
+
+    fn follows(&self, later: &RawChange, earlier: &RawChange) -> Result<bool, FeedError> {
+        if self.profile.semantics != Semantics::Linearizable {
+            return contains::<KvVnode>(later, earlier);
+        }
+        // A delete shows no token.
+        let values = later.register::<ConsistentObject>()?.zip(earlier.register::<ConsistentObject>()?);
+        Ok(values.is_none_or(|(later, earlier)| later.token >= earlier.token))
     }
 }
 
