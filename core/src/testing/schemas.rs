@@ -4,11 +4,12 @@
 //! compare them in a test, which then catches a change to a released message or item before a node does.
 
 use crate::{
-    consensus::{Record, file::DecidedUpdate},
+    consensus::{FeedRecord, Record, file::DecidedUpdate},
     lease::holder::Holder,
     membership::data_dir,
     node::peers::control,
     register::{self, Operations, Register},
+    request::feed,
     table::{Entry, Keyed, lives},
     task::record::Record as TaskRecord,
     vnode::{ErasedService, Listed, Storage, Vnode, schema::layouts::LayoutBook},
@@ -45,12 +46,13 @@ pub fn schemas_of_core() -> String {
     let mut record = |name: &str, [shape, released]: [u64; 2]| {
         writeln!(out, "rondel-files - {name} {shape:016x} {released:016x}").expect("a string takes all text");
     };
-    for (name, hashes) in data_dir::schemas() {
+    for (name, hashes) in data_dir::schemas().into_iter().chain(feed::message::schemas()) {
         record(name, hashes);
     }
     record("Record", [Record::SHAPE, Record::HASH]);
     record("DecidedUpdate", [DecidedUpdate::SHAPE, DecidedUpdate::HASH]);
     record("LayoutBook", [LayoutBook::SHAPE, LayoutBook::HASH]);
+    record("FeedRecord", [FeedRecord::SHAPE, FeedRecord::HASH]);
     record("LeaseHolder", [Holder::SHAPE, Holder::HASH]);
     record("TaskRecord", [TaskRecord::SHAPE, TaskRecord::HASH]);
     out + &operations::<Holder>() + &operations::<TaskRecord>()

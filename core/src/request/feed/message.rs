@@ -2,6 +2,18 @@
 
 use rondel_proto::wire;
 
+/// Returns the names and schema hashes of the messages.
+#[cfg(feature = "testing")]
+pub(crate) fn schemas() -> [(&'static str, [u64; 2]); 3] {
+    use rondel_proto::Schema as _;
+
+    [
+        ("FeedRequest", [Request::SHAPE, Request::HASH]),
+        ("FeedListing", [Listing::SHAPE, Listing::HASH]),
+        ("FeedBacklog", [MemberBacklog::SHAPE, MemberBacklog::HASH]),
+    ]
+}
+
 #[wire(crate = rondel_proto, released = none)]
 pub(super) struct Request {
     pub(super) feed: u64,

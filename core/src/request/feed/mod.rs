@@ -5,7 +5,7 @@
 
 mod coordinator;
 mod error;
-mod message;
+pub(crate) mod message;
 pub(crate) mod owner;
 mod poll;
 mod resolve;
