@@ -86,11 +86,14 @@ impl Driver {
             self.control.note(&format!("episode {index}: {episode:?}"));
             let context = |when| move |violation| format!("{when} episode {index}, {episode:?}: {violation}");
             self.use_healthy_cluster().await.map_err(context("before"))?;
+            let earlier_site = self.site.clone();
             self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
             self.perform_with_consumers(*episode, &mut mirrors).await.map_err(context("in"))?;
             self.checkpoint().await.map_err(context("after"))?;
+
+            let is_new_cluster = !Arc::ptr_eq(&earlier_site, &self.site);
             for mirror in &mut mirrors {
-                mirror.check(&self.site, *episode).await.map_err(context("after"))?;
+                mirror.check(&self.site, *episode, is_new_cluster).await.map_err(context("after"))?;
             }
             self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
         }

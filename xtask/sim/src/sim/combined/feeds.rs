@@ -88,16 +88,10 @@ impl Mirror {
     }
 
     /// Drains the feed of a cluster that is at a checkpoint, and compares the mirror with the ledger.
-    pub(super) async fn check(&mut self, site: &Site, episode: Episode) -> CheckResult {
-        use Episode::*;
-
+    pub(super) async fn check(&mut self, site: &Site, episode: Episode, is_new_cluster: bool) -> CheckResult {
         let ended = match self.drain(site).await? {
-            Some(FeedError::Expired { .. })
-                if matches!(episode, LoseRange | LoseMajority | Recover | UnwitnessedRollback) =>
-            {
-                true
-            }
-            Some(FeedError::NotFound(_)) if episode == RestoreIntoNew => true,
+            Some(FeedError::Expired { .. }) if gives_up_data(site, episode) => true,
+            Some(FeedError::NotFound(_)) if is_new_cluster => true,
             Some(error) => return Err(self.describe(&error.to_string())),
             None => false,
         };
@@ -204,5 +198,14 @@ impl Mirror {
 
     fn describe(&self, problem: &str) -> String {
         format!("in the feed of `{}`, {problem}", self.workload.profile().name)
+    }
+}
+
+fn gives_up_data(site: &Site, episode: Episode) -> bool {
+    match episode {
+        Episode::LoseRange | Episode::LoseMajority | Episode::Recover | Episode::UnwitnessedRollback => true,
+        // Runs without registers have a bucket with one replica, whose loss the operator accepts.
+        Episode::WitnessedRollback => !site.run.scenario.has_registers,
+        _ => false,
     }
 }
