@@ -1,7 +1,7 @@
 //! The read of marked keys: finds the state to deliver, or a witness of its acknowledgement.
 //!
 //! A state is delivered only once a quorum has it, or a later one, on disk. Where replicas differ, the coordinator merges
-//! them and writes the result back [ABD], so a key that changes faster than it can be read is still delivered.
+//! them and writes the result back, so a key that changes faster than it can be read is still delivered.
 
 use super::{
     Coordinator, FeedError, REPORT_LIFETIME, RawChange, Receipt,
@@ -27,6 +27,10 @@ use rondel_proto::{
     id::NodeId,
 };
 use std::{collections::BTreeMap, ops::RangeInclusive, time::Instant};
+
+/// An item that expires within this time is delivered as expired. A table deletes an entry by making it expire at once,
+/// on a node whose clock may be ahead, and no later change would report that.
+const CLOCK_SKEW_MS: u64 = 1_000;
 
 /// The outcome for one key.
 pub(super) enum Resolution {
@@ -224,7 +228,7 @@ impl Coordinator<'_> {
     fn changed(&self, item: &RowKey, version: u64, state: Bytes) -> Resolution {
         let issued_ms = self.shared.env.unix_ms();
         let receipt = Receipt { feed: self.feed.id, version, issued_ms, key: item.key.clone() };
-        let shown = self.of().shown(state, issued_ms);
+        let shown = self.of().shown(state, issued_ms + CLOCK_SKEW_MS);
         Resolution::Changed(RawChange { key: item.key.clone(), version, receipt, item: shown })
     }
 }
