@@ -120,6 +120,7 @@ impl Delivery<'_> {
         self.acknowledge().await?;
         while let Err(reason) = self.consumer.prepare(&mut self.poll) {
             self.pause(&reason).await;
+            // This also fails once the feed has expired or is deleted.
             self.acknowledge().await?;
         }
 
@@ -138,6 +139,12 @@ impl Delivery<'_> {
         let selection = Selection { ranges: self.own_ranges(), is_deferred: &is_deferred };
         let page = feed::read(self.shared, &self.feed.record, &self.poll, &selection);
         let page = beside(&mut self.running, &mut self.finished, page).await?;
+
+        // If `n_val` has changed during the wait, the page may rest on too few replicas. Its changes stay pending.
+        let n_vals = self.poll.n_vals.clone();
+        if self.consumer.prepare(&mut self.poll).is_err() || self.poll.n_vals != n_vals {
+            return Ok(());
+        }
 
         self.poll.cursor = Some(page.cursor);
         // A key that is no longer pending was skipped, or delivered by another node.
