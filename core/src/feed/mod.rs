@@ -90,7 +90,7 @@ impl Feeds {
         records.map(|record| Feed::new(&self.cluster, record)).collect()
     }
 
-    /// Returns the feed with this name.
+    /// Returns the feed that this node knows by this name.
     ///
     /// # Errors
     /// [`FeedError::NotFound`], or [`FeedError::Unavailable`] if this node is not ready.
@@ -98,6 +98,18 @@ impl Feeds {
         let topology = self.cluster.shared().topology_for_requests().map_err(FeedError::Unavailable)?;
         let record = topology.feeds().iter().find(|record| record.name == name);
         Ok(Feed::new(&self.cluster, record.ok_or_else(|| FeedError::NotFound(name.to_owned()))?))
+    }
+
+    /// Returns the feed with this name, for a consumer that may have come from another node with `cursor`.
+    ///
+    /// A node that is behind must not report a healthy feed as missing or expired. So unless the feed is active and
+    /// matches the cursor, the node first catches up with a majority of the voters.
+    ///
+    /// # Errors
+    /// [`FeedError::NotFound`], or [`FeedError::Unavailable`] if this node can't tell.
+    #[boxed]
+    pub async fn find(&self, name: &str, cursor: Option<&Cursor>) -> Result<Feed, FeedError> {
+        self.find_expected(name, &|feed| cursor.is_none_or(|cursor| cursor.feed == feed.id())).await
     }
 
     /// Waits until the feeds may have changed since the last call, or since this handle was created.
@@ -159,6 +171,24 @@ impl Feeds {
         Ok(())
     }
 
+    async fn find_expected(
+        &self,
+        name: &str,
+        is_expected: &(dyn Fn(&Feed) -> bool + Sync),
+    ) -> Result<Feed, FeedError> {
+        match self.get(name) {
+            Ok(feed) if feed.state() == FeedState::Active && is_expected(&feed) => return Ok(feed),
+            Err(error @ FeedError::Unavailable(_)) => return Err(error),
+            _ => {}
+        }
+
+        if !self.cluster.catch_up().await {
+            let why = "this node can't look up the feed, because it reaches no majority of the voters";
+            return Err(FeedError::Unavailable(why.into()));
+        }
+        self.get(name)
+    }
+
     /// Returns the feed with this name, and whether this call has committed it.
     async fn insert(
         &self,
@@ -166,8 +196,9 @@ impl Feeds {
         definition: &FeedDefinition,
         phase: FeedPhase,
     ) -> Result<(Feed, bool), FeedError> {
-        if let Ok(feed) = self.get(name) {
-            return Ok((feed, false));
+        match self.find_expected(name, &|feed| feed.definition() == &definition.rounded()).await {
+            Err(FeedError::NotFound(_)) => {}
+            found => return Ok((found?, false)),
         }
 
         let shared = self.cluster.shared();

@@ -19,7 +19,7 @@ use futures_util::{StreamExt as _, stream};
 use rondel_buckets::Buckets;
 use rondel_core::{
     Cluster,
-    feed::{Feed, FeedError, FeedState, FeedStatus, Poll, Start},
+    feed::{Cursor, Feed, FeedError, FeedState, FeedStatus, Poll, Start},
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -86,8 +86,13 @@ impl BucketFeed {
         json
     }
 
-    pub(crate) fn named(cluster: &Cluster, name: &str) -> Result<Self, FeedError> {
-        Self::of(cluster.feeds().get(name)?).ok_or_else(|| FeedError::NotFound(name.to_owned()))
+    pub(crate) async fn find(
+        cluster: &Cluster,
+        name: &str,
+        cursor: Option<&Cursor>,
+    ) -> Result<Self, FeedError> {
+        Self::of(cluster.feeds().find(name, cursor).await?)
+            .ok_or_else(|| FeedError::NotFound(name.to_owned()))
     }
 
     pub(crate) async fn with_status(self) -> (Self, FeedStatus) {

@@ -82,7 +82,7 @@ impl Server {
         who: &Principal,
         name: &str,
     ) -> Result<(BucketFeed, FeedStatus), Error> {
-        let feed = self.own_feed(who, name)?;
+        let feed = self.own_feed(who, name, None).await?;
         let request = self.guard.admit(who, &[], On::Bucket(&feed.spec.bucket))?;
 
         let _turn = request.turn().await;
@@ -90,7 +90,7 @@ impl Server {
     }
 
     pub(crate) async fn delete_feed(&self, who: &Principal, name: &str) -> Result<(), Error> {
-        let BucketFeed { feed, spec } = self.own_feed(who, name)?;
+        let BucketFeed { feed, spec } = self.own_feed(who, name, None).await?;
         let request = self.guard.admit(who, &[Permission::SetBucket], On::Bucket(&spec.bucket))?;
 
         request.pace().await;
@@ -101,7 +101,7 @@ impl Server {
 
     /// Acknowledges a key's current state without delivering it, and returns whether it was pending.
     pub(crate) async fn skip_change(&self, who: &Principal, name: &str, key: &[u8]) -> Result<bool, Error> {
-        let feed = self.own_feed(who, name)?;
+        let feed = self.own_feed(who, name, None).await?;
         let request = feed.admit(&self.guard, who)?.charged().map_err(AdmissionError::from)?;
         let row = self.services.kv.buckets().row(&feed.spec.bucket, key)?;
         if !key.starts_with(&feed.spec.prefix) {
@@ -121,7 +121,7 @@ impl Server {
         name: &str,
         mut poll: Poll,
     ) -> Result<FeedPage, Error> {
-        let feed = self.own_feed(who, name)?;
+        let feed = self.own_feed(who, name, poll.cursor.as_ref()).await?;
         let mut request = feed.admit(&self.guard, who)?;
         if feed.spec.target.is_some() {
             return Err(Error::Bad(format!(
@@ -171,9 +171,10 @@ impl Server {
         mut spec: FeedSpec,
     ) -> Result<(BucketFeed, bool), Error> {
         let cluster = self.feed_cluster();
-        match BucketFeed::named(cluster, name) {
+        match BucketFeed::find(cluster, name, None).await {
             Ok(held) if held.belongs_to(&self.guard, who) => spec.owner = held.spec.owner,
             Ok(_) => return Err(FeedError::Conflict(name.to_owned()).into()),
+            Err(error @ FeedError::Unavailable(_)) => return Err(error.into()),
             Err(_) => {
                 spec.owner = FeedOwner::of(&self.guard, who);
                 self.check_feed_limits(name, &spec)?;
@@ -184,7 +185,7 @@ impl Server {
 
         let definition = spec.to_definition(self.services.kv.buckets())?;
         let is_new = cluster.feeds().create(name, &definition).await?;
-        let feed = BucketFeed::named(cluster, name)?;
+        let feed = BucketFeed::find(cluster, name, None).await?;
 
         // Concurrent requests may all have passed the first check.
         if is_new && let Err(exceeded) = self.check_feed_limits(name, &spec) {
@@ -211,11 +212,16 @@ impl Server {
         Ok(())
     }
 
-    fn own_feed(&self, who: &Principal, name: &str) -> Result<BucketFeed, Error> {
+    async fn own_feed(
+        &self,
+        who: &Principal,
+        name: &str,
+        cursor: Option<&Cursor>,
+    ) -> Result<BucketFeed, Error> {
         self.guard.screen(who)?;
         check_name(name)?;
 
-        let feed = BucketFeed::named(self.feed_cluster(), name)?;
+        let feed = BucketFeed::find(self.feed_cluster(), name, cursor).await?;
         feed.check_owner(&self.guard, who)?;
         Ok(feed)
     }

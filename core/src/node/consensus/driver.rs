@@ -252,16 +252,18 @@ impl ConsensusDriver {
         Ok(self.driver.lock().await.replica.on_pull(pull).encode())
     }
 
-    /// Fetches the committed entries that a peer has and this node lacks.
+    /// Fetches the committed entries that a peer has and this node lacks. Returns whether that has succeeded.
     #[boxed]
-    pub(crate) async fn pull(&self, node: &Arc<Node>, from: NodeId) {
+    pub(crate) async fn pull(&self, node: &Arc<Node>, from: NodeId) -> bool {
         let pull = self.driver.lock().await.replica.pull();
-        let Ok(StatePullReply::Catchup(catchup)) = node.ask(from, &pull).await else { return };
+        let Ok(StatePullReply::Catchup(catchup)) = node.ask(from, &pull).await else { return false };
         let mut driver = self.step(node).await;
         let effects = driver.replica.learn(catchup);
         if let Err(error) = self.carry_out(node, &mut driver, effects).await {
             tracing::error!(%error, "the decided sequence can't be persisted");
+            return false;
         }
+        true
     }
 
     /// Executes effects in order. The driver stays locked, so records are persisted in the order of the steps.

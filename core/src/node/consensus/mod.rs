@@ -1,5 +1,6 @@
 //! A node's part in [consensus](crate::consensus): it drives the Paxos replica, proposes changes, and handles forks and recovery.
 
+pub(super) mod catch_up;
 pub(super) mod driver;
 pub(super) mod forks;
 pub(super) mod proposing;
@@ -13,4 +14,5 @@ pub(super) struct Consensus {
     pub(super) safeguards: safeguards::SafeguardsFile,
     pub(super) eligibility: voting::VotingEligibility,
     pub(super) forks: forks::Forks,
+    pub(super) last_catch_up: catch_up::LastCatchUp,
 }

@@ -20,8 +20,8 @@ use crate::{
     node::{
         Cluster, Node, NodeConfig, Origin, StartPhase,
         consensus::{
-            Consensus, driver::ConsensusDriver, forks::Forks, safeguards::SafeguardsFile,
-            voting::VotingEligibility,
+            Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, forks::Forks,
+            safeguards::SafeguardsFile, voting::VotingEligibility,
         },
         links::Links,
         membership::{
@@ -372,6 +372,7 @@ impl Builder {
                 safeguards,
                 eligibility: VotingEligibility::new(is_restart, data.boot_number() == 1),
                 forks: Forks::default(),
+                last_catch_up: LastCatchUp::default(),
             },
             data,
             clock,

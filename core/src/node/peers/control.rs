@@ -87,9 +87,9 @@ impl Node {
         }
         if let Some(ahead) = wanted.behind {
             let node = self.clone();
-            self.shared
-                .env
-                .spawn("sequence-pull", async move { node.consensus.driver.pull(&node, ahead).await });
+            self.shared.env.spawn("sequence-pull", async move {
+                node.consensus.driver.pull(&node, ahead).await;
+            });
         }
     }
 

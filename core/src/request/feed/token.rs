@@ -15,7 +15,7 @@ const TEXT_BYTES_MAX: usize = 2 * KEY_BYTES_MAX;
 /// A consumer's position in its pass around the ring. It ensures fairness, and records no progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
-    pub(super) feed: u64,
+    pub(crate) feed: u64,
     pub(super) after: Place,
 }
 

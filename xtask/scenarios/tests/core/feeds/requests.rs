@@ -182,3 +182,27 @@ fn only_feeds_that_share_a_key_count_towards_its_limit() {
         assert_eq!(bits(&rig.drain(0).await), [2]);
     });
 }
+
+#[test]
+fn a_node_that_is_behind_reports_no_healthy_feed_as_missing_or_expired() {
+    run(3, Mutants::default(), async |rig| {
+        let [current, _, behind] = rig.owners;
+        let stale = rig.node(behind).await.feeds();
+        rig.create(of_bits()).await;
+        rig.cut_off(Some(behind)).await;
+
+        rig.feed(current).await.delete().await.unwrap();
+        rig.create(of_bits()).await;
+        rig.node(current).await.feeds().create("new", &of_bits()).await.unwrap();
+        let recreated = rig.feed(current).await;
+        let cursor = recreated.next(&Poll::default()).await.unwrap().cursor;
+
+        assert!(matches!(stale.get("new"), Err(FeedError::NotFound(_))));
+        assert!(matches!(stale.find("new", None).await, Err(FeedError::Unavailable(_))));
+        assert!(matches!(stale.find(FEED, Some(&cursor)).await, Err(FeedError::Unavailable(_))));
+
+        rig.cut_off(Some(current)).await;
+        assert_eq!(stale.find(FEED, Some(&cursor)).await.unwrap().id(), recreated.id());
+        assert!(matches!(stale.find("absent", None).await, Err(FeedError::NotFound(_))));
+    });
+}

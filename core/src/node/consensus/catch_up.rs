@@ -1,0 +1,51 @@
+//! Brings a node's cluster state up to date, before the node gives an answer that a stale state would falsify.
+
+use crate::node::{Cluster, Node};
+use rondel_proto::boxed;
+use std::{sync::Arc, time::Instant};
+use tokio::sync::{Mutex, mpsc};
+
+/// The start of the last round of pulls, and whether it reached a majority. Concurrent callers share the next round.
+#[derive(Default)]
+pub(in crate::node) struct LastCatchUp(Mutex<Option<(Instant, bool)>>);
+
+impl Cluster {
+    /// Learns the entries that a majority of the voters know to be committed. Returns whether a majority has answered.
+    #[boxed]
+    pub(crate) async fn catch_up(&self) -> bool {
+        let called = self.env().now();
+        let mut last = self.0.consensus.last_catch_up.0.lock().await;
+        if let Some((_, has_majority)) = last.filter(|(started, _)| *started > called) {
+            return has_majority;
+        }
+
+        let started = self.env().now();
+        let has_majority = self.0.pull_from_voters().await;
+        *last = Some((started, has_majority));
+        has_majority
+    }
+}
+
+impl Node {
+    async fn pull_from_voters(self: &Arc<Self>) -> bool {
+        let state = self.consensus.driver.state().await;
+        let (sender, mut answers) = mpsc::unbounded_channel();
+        for voter in state.voters.iter().map(|voter| voter.node) {
+            let node = self.clone();
+            let sender = sender.clone();
+            // A pull must not be cancelled while it persists entries.
+            self.shared.env.spawn("state pull", async move {
+                if voter == node.shared.me || node.consensus.driver.pull(&node, voter).await {
+                    let _ = sender.send(());
+                }
+            });
+        }
+        drop(sender);
+
+        let mut answered = 0;
+        while !state.is_majority(answered) && answers.recv().await.is_some() {
+            answered += 1;
+        }
+        state.is_majority(answered)
+    }
+}
