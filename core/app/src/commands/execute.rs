@@ -1,6 +1,6 @@
 //! Executes an admin command on the running node, and returns the text to print.
 
-use super::{ClusterCommand, Command, registers, report};
+use super::{ClusterCommand, Command, feeds, registers, report};
 use crate::{Result, program::Program};
 use rondel_core::{
     Cluster,
@@ -34,7 +34,9 @@ struct Executor<'a> {
 impl Executor<'_> {
     async fn run(&self, command: Command) -> Result<String> {
         match command {
-            Command::Status => Ok(report::status(self.cluster, self.program)),
+            Command::Status => {
+                Ok(report::status(self.cluster, self.program) + &feeds::alerts(self.cluster, self.program))
+            }
             Command::Token => self.token().await,
             Command::Commit => {
                 Ok(self.ring_changes().await + &self.committed(&self.plan_and_commit().await?))
@@ -95,6 +97,7 @@ impl Executor<'_> {
                 let resolution = cluster.resolve_fork(self.member(&keep)?, dry_run).await?;
                 Ok(report::fork_resolution(&keep, dry_run, &resolution))
             }
+            ClusterCommand::Feed(command) => command.run(cluster).await,
             ClusterCommand::SetAside { restore, discard } => self.set_aside(restore, discard).await,
         }
     }

@@ -3,6 +3,7 @@
 //! Except for four shortcuts, all are subcommands of `cluster`, which leaves other words free for the program.
 
 mod execute;
+mod feeds;
 mod registers;
 mod report;
 pub(crate) mod slips;
@@ -148,6 +149,9 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         discard: bool,
     },
+    /// List and delete change feeds, or skip a change
+    #[command(subcommand)]
+    Feed(feeds::FeedCommand),
 }
 
 impl Command {

@@ -2,6 +2,7 @@
 
 use super::*;
 use rondel_core::{
+    feed::FeedDefinition,
     prelude::*,
     register::Register,
     testing::{Shape, Sim, TestCluster},
@@ -220,5 +221,35 @@ fn removing_most_replicas_of_registers_needs_the_flag() {
         assert_has(&committed, "the loss is accepted");
         cluster.control().sleep(DETECTION).await;
         assert!(owners.set("key", &Owner { id: 8 }).await.unwrap() > token);
+    });
+}
+
+#[test]
+fn feeds_are_listed_skipped_and_deleted() {
+    simulate(3, async |cluster| {
+        let node = cluster.node(0).await;
+        node.feed::<Count>("totals").open().await.unwrap();
+        node.table::<Count>().add("visits").await.unwrap();
+        node.env().sleep(DETECTION).await;
+
+        assert_has(&run(cluster, "cluster feed list").await.unwrap(), "totals on count: 1 pending");
+        assert_has(&run(cluster, "cluster feed skip totals visit").await.unwrap_err(), "no pending change");
+        run(cluster, "cluster feed skip totals visits").await.unwrap();
+        assert_has(&run(cluster, "cluster feed list").await.unwrap(), "0 pending");
+
+        run(cluster, "cluster feed delete totals").await.unwrap();
+        assert_has(&run(cluster, "cluster feed list").await.unwrap(), "there are no feeds");
+        assert_has(&run(cluster, "cluster feed delete totals").await.unwrap_err(), "totals");
+    });
+}
+
+#[test]
+fn the_status_names_an_expired_feed_and_the_remedy() {
+    simulate(3, async |cluster| {
+        let feeds = cluster.node(0).await.feeds();
+        feeds.create_expired("totals", &FeedDefinition::new("count"), "it was restored").await.unwrap();
+
+        let status = run(cluster, "status").await.unwrap();
+        assert_has(&status, "because it was restored: run `count cluster feed delete totals`");
     });
 }
