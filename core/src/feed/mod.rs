@@ -58,13 +58,15 @@ use crate::{
     topology::Topology,
 };
 use rondel_proto::boxed;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 /// The most feeds of a cluster, including expired ones.
 pub const FEEDS_MAX: usize = 256;
 /// The most feeds that cover one key. Each adds a small row to every write of the key.
 pub const FEEDS_PER_KEY_MAX: usize = 8;
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to the feeds of a cluster. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -102,14 +104,14 @@ impl Feeds {
 
     /// Returns the feed with this name, for a consumer that may have come from another node with `cursor`.
     ///
-    /// A node that is behind must not report a healthy feed as missing or expired. So unless the feed is active and
-    /// matches the cursor, the node first catches up with a majority of the voters.
+    /// A node that is behind must neither report a healthy feed as missing or expired, nor issue a cursor of a deleted
+    /// one. So unless the cursor is that of an active feed, the node first catches up with a majority of the voters.
     ///
     /// # Errors
     /// [`FeedError::NotFound`], or [`FeedError::Unavailable`] if this node can't tell.
     #[boxed]
     pub async fn find(&self, name: &str, cursor: Option<&Cursor>) -> Result<Feed, FeedError> {
-        self.find_expected(name, &|feed| cursor.is_none_or(|cursor| cursor.feed == feed.id())).await
+        self.find_expected(name, &|feed| cursor.is_some_and(|cursor| cursor.feed == feed.id())).await
     }
 
     /// Waits until the feeds may have changed since the last call, or since this handle was created.
@@ -182,7 +184,7 @@ impl Feeds {
             _ => {}
         }
 
-        if !self.cluster.catch_up().await {
+        if !self.cluster.env().timeout(CATCH_UP_TIMEOUT, self.cluster.catch_up()).await.unwrap_or(false) {
             let why = "this node can't look up the feed, because it reaches no majority of the voters";
             return Err(FeedError::Unavailable(why.into()));
         }

@@ -199,6 +199,7 @@ fn a_node_that_is_behind_reports_no_healthy_feed_as_missing_or_expired() {
 
         assert!(matches!(stale.get("new"), Err(FeedError::NotFound(_))));
         assert!(matches!(stale.find("new", None).await, Err(FeedError::Unavailable(_))));
+        assert!(matches!(stale.find(FEED, None).await, Err(FeedError::Unavailable(_))));
         assert!(matches!(stale.find(FEED, Some(&cursor)).await, Err(FeedError::Unavailable(_))));
 
         rig.cut_off(Some(current)).await;
