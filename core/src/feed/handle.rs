@@ -73,12 +73,13 @@ impl Feed {
     /// Acknowledges a key's current state without delivering it, and returns whether it was pending.
     ///
     /// # Errors
-    /// [`FeedError::Unavailable`] if the key lacks a majority of its owners.
+    /// [`FeedError::Unavailable`] if the key lacks a majority of its owners, or a new feed's scan has not reached it.
     #[boxed]
     pub async fn skip(&self, key: &[u8]) -> Result<bool, FeedError> {
         let coordinator = self.coordinator()?;
         let Some(change) = coordinator.pending_change(key).await? else { return Ok(false) };
 
+        coordinator.await_scan(change.key).await?;
         coordinator.acknowledge(&[change.receipt]).await?;
         Ok(true)
     }

@@ -31,6 +31,8 @@ use std::{
 
 /// How long the coordinator waits for the other members once most have responded.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
+/// The pause between two checks of whether a scan has reached a key.
+const SCAN_PAUSE: Duration = Duration::from_millis(200);
 const RECEIPT_LIFETIME_MAX: Duration = Duration::from_hours(1);
 
 /// One step of a feed request, under one topology.
@@ -125,6 +127,24 @@ impl<'a> Coordinator<'a> {
         Err(FeedError::Unavailable(format!(
             "a feed from now needs all members up; these did not respond: {names}"
         )))
+    }
+
+    /// Waits until an owner lists a pending key. Before that, the owners' scans would undo an acknowledgement.
+    pub(crate) async fn await_scan(&self, key: Bytes) -> Result<(), FeedError> {
+        let env = &self.shared.env;
+        let deadline = env.now() + REPORT_LIFETIME;
+        let position = self.item(key)?.position.0;
+
+        while env.now() < deadline {
+            let listings = self.list(&Place::START, &[(position, position)], 1).await;
+            if listings.values().all(|listing| listing.is_ready)
+                || listings.values().any(|listing| !listing.marks.is_empty())
+            {
+                return Ok(());
+            }
+            env.sleep(SCAN_PAUSE).await;
+        }
+        Err(FeedError::Unavailable("the feed's scan of existing keys has not reached this key yet".into()))
     }
 
     /// Clears these versions on the live owners of their keys. Returns whether each key has reached one.

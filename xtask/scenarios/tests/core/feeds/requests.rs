@@ -207,3 +207,18 @@ fn a_node_that_is_behind_reports_no_healthy_feed_as_missing_or_expired() {
         assert!(matches!(stale.find("absent", None).await, Err(FeedError::NotFound(_))));
     });
 }
+
+#[test]
+fn the_scan_of_a_new_feed_does_not_undo_a_skip() {
+    run(3, Mutants::default(), async |rig| {
+        let node = rig.node(0).await;
+        let service = node.service::<Bits>();
+        node.feeds().create(FEED, &of_bits()).await.unwrap();
+
+        for key in (0..8).map(|key| key.to_string()) {
+            service.update(key.clone(), super::Add { bits: 1 }).await.unwrap();
+            assert_eq!(rig.feed(0).await.skip(key.as_bytes()).await, Ok(true));
+        }
+        assert!(rig.drain(0).await.is_empty());
+    });
+}
