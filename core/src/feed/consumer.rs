@@ -1,10 +1,12 @@
 //! Push delivery: every node polls its share of a feed, and passes the changes to a [`Consumer`].
 //!
-//! A node has at most one delivery of a key in flight. A key that fails or hangs delays no other.
+//! A node has at most one delivery of a key in flight. Slow calls give up their turn, and retries have turns of
+//! their own, so keys that fail or hang do not hold up the others.
 
-use super::{CHANGES_MAX, Feed, FeedError, Poll, RawChange};
+use super::{Feed, FeedError, Poll, RawChange};
 use crate::{
     dispatch::Shared,
+    env::Env,
     handler::{backoff, catch_failure},
     request::feed::{self, Selection, shard_range},
 };
@@ -21,8 +23,14 @@ use tokio::sync::Semaphore;
 
 /// The number of parts of the ring. The first live owner of a part's first position delivers its changes.
 const SHARDS: u32 = 16;
-/// The most concurrent calls of a consumer on one node.
-const CALLS_MAX: usize = 16;
+/// The most first attempts, and the most retries, that have a turn on one node.
+const TURNS: usize = 16;
+/// A call that takes longer continues without its turn.
+const TURN_MAX: Duration = Duration::from_secs(1);
+/// The most unfinished retries on one node.
+const RETRIES_MAX: usize = 48;
+/// A node stops polling while this many changes are in unfinished calls.
+const IN_FLIGHT_MAX: usize = 1_024;
 const CALL_TIMEOUT: Duration = Duration::from_mins(10);
 /// A node stops polling while its unfinished deliveries have this many bytes.
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
@@ -64,12 +72,14 @@ impl Feed {
     /// Every node **must** run it.
     #[boxed]
     pub async fn consume(&self, consumer: &dyn Consumer) -> FeedError {
-        let calls = Semaphore::new(CALLS_MAX);
+        let first_turns = Semaphore::new(TURNS);
+        let retry_turns = Semaphore::new(TURNS);
         let mut delivery = Delivery {
             feed: self,
             shared: self.cluster.shared(),
             consumer,
-            calls: &calls,
+            first_turns: &first_turns,
+            retry_turns: &retry_turns,
             poll: Poll { wait: POLL_WAIT, ..Poll::default() },
             running: FuturesUnordered::new(),
             finished: Vec::new(),
@@ -97,7 +107,8 @@ struct Delivery<'a> {
     feed: &'a Feed,
     shared: &'a Arc<Shared>,
     consumer: &'a dyn Consumer,
-    calls: &'a Semaphore,
+    first_turns: &'a Semaphore,
+    retry_turns: &'a Semaphore,
     poll: Poll,
     running: FuturesUnordered<Call<'a>>,
     finished: Vec<CallOutcome>,
@@ -112,9 +123,21 @@ struct Delivery<'a> {
 struct Backoff {
     failures: u32,
     until: Instant,
+    /// The number of failures at which the end of an outage last cut the pause short.
+    cut_short_at: Option<u32>,
 }
 
-impl Delivery<'_> {
+impl Backoff {
+    /// Ends the pause, unless the previous one was cut short too. Many bad keys among good ones resemble an outage.
+    fn cut_short(&mut self, now: Instant) {
+        if self.cut_short_at.is_none_or(|failures| self.failures - failures > 1) {
+            self.until = now;
+            self.cut_short_at = Some(self.failures);
+        }
+    }
+}
+
+impl<'a> Delivery<'a> {
     /// Acknowledges the finished calls, polls once, and starts the calls for that page.
     async fn step(&mut self) -> Result<(), FeedError> {
         self.acknowledge().await?;
@@ -124,7 +147,7 @@ impl Delivery<'_> {
             self.acknowledge().await?;
         }
 
-        if self.in_flight.len() >= CHANGES_MAX
+        if self.in_flight.len() >= IN_FLIGHT_MAX
             || self.in_flight.values().sum::<usize>() >= IN_FLIGHT_BYTES_MAX
         {
             self.await_calls(PAGE_WAIT).await;
@@ -132,9 +155,10 @@ impl Delivery<'_> {
         }
 
         let now = self.shared.env.now();
+        let may_retry = self.room_for_retries() > 0;
         let is_deferred = |key: &[u8]| {
             self.in_flight.contains_key(key)
-                || self.failed.get(key).is_some_and(|backoff| now < backoff.until)
+                || self.failed.get(key).is_some_and(|backoff| !may_retry || now < backoff.until)
         };
         let selection = Selection { ranges: self.own_ranges(), is_deferred: &is_deferred };
         let page = feed::read(self.shared, &self.feed.record, &self.poll, &selection);
@@ -161,26 +185,33 @@ impl Delivery<'_> {
         Ok(())
     }
 
+    fn room_for_retries(&self) -> usize {
+        let retries = self.in_flight.keys().filter(|key| self.failed.contains_key(*key));
+        RETRIES_MAX.saturating_sub(retries.count())
+    }
+
     fn start_calls(&mut self, changes: Vec<RawChange>) {
-        self.in_flight.extend(changes.iter().map(|change| (change.key.clone(), change.bytes())));
+        let (retries, fresh): (Vec<_>, Vec<_>) =
+            changes.into_iter().partition(|change| self.failed.contains_key(&change.key));
+        let batch_max =
+            if self.failed.len() < FAILED_KEYS_MAX { self.consumer.batch_max().max(1) } else { 1 };
 
-        let may_have_failed = |change: &RawChange| {
-            self.failed.len() >= FAILED_KEYS_MAX || self.failed.contains_key(&change.key)
-        };
-        let (retries, fresh): (Vec<_>, Vec<_>) = changes.into_iter().partition(may_have_failed);
-        let batches = fresh.chunks(self.consumer.batch_max().max(1)).chain(retries.chunks(1));
-
-        let Self { shared, consumer, calls, .. } = *self;
-        for batch in batches.map(<[_]>::to_vec) {
-            self.running.push(Box::pin(async move {
-                let _permit = calls.acquire().await;
-                let call = catch_failure(async { Ok(consumer.deliver(&batch).await?) });
-                let outcome = shared.env.timeout(CALL_TIMEOUT, call).await;
-                let outcome =
-                    outcome.unwrap_or_else(|_| Err(format!("a call took more than {CALL_TIMEOUT:?}")));
-                (batch, outcome)
-            }));
+        for batch in fresh.chunks(batch_max) {
+            self.start_call(batch.to_vec(), self.first_turns);
         }
+        for change in retries.into_iter().take(self.room_for_retries()) {
+            self.start_call(vec![change], self.retry_turns);
+        }
+    }
+
+    fn start_call(&mut self, batch: Vec<RawChange>, turns: &'a Semaphore) {
+        self.in_flight.extend(batch.iter().map(|change| (change.key.clone(), change.bytes())));
+
+        let Self { shared, consumer, .. } = *self;
+        self.running.push(Box::pin(async move {
+            let outcome = call_in_turn(&shared.env, consumer, &batch, turns).await;
+            (batch, outcome)
+        }));
     }
 
     async fn await_calls(&mut self, wait: Duration) {
@@ -210,6 +241,7 @@ impl Delivery<'_> {
     }
 
     fn back_off(&mut self, key: &[u8]) {
+        let cut_short_at = self.failed.get(key).and_then(|earlier| earlier.cut_short_at);
         let failures = match self.failed.get(key) {
             Some(earlier) => earlier.failures.saturating_add(1),
             None if self.failed.len() < FAILED_KEYS_MAX => 1,
@@ -217,7 +249,7 @@ impl Delivery<'_> {
         };
 
         let until = self.shared.env.now() + backoff(&self.shared.env, failures, BACKOFF_MAX);
-        self.failed.insert(Bytes::copy_from_slice(key), Backoff { failures, until });
+        self.failed.insert(Bytes::copy_from_slice(key), Backoff { failures, until, cut_short_at });
     }
 
     fn record(&mut self, outcome: Result<(), String>) {
@@ -225,7 +257,7 @@ impl Delivery<'_> {
             if std::mem::take(&mut self.failures_in_a_row) >= OUTAGE_FAILURES {
                 // The outage is over, and was probably not the fault of these keys.
                 let now = self.shared.env.now();
-                self.failed.values_mut().for_each(|backoff| backoff.until = now);
+                self.failed.values_mut().for_each(|backoff| backoff.cut_short(now));
             }
             return;
         };
@@ -263,6 +295,23 @@ impl Delivery<'_> {
         };
         (0..SHARDS).map(|index| shard_range(index, SHARDS)).filter(is_own).collect()
     }
+}
+
+async fn call_in_turn(
+    env: &Env,
+    consumer: &dyn Consumer,
+    batch: &[RawChange],
+    turns: &Semaphore,
+) -> Result<(), String> {
+    let turn = turns.acquire().await;
+    let mut call = pin!(catch_failure(async { Ok(consumer.deliver(batch).await?) }));
+    if let Ok(outcome) = env.timeout(TURN_MAX, &mut call).await {
+        return outcome;
+    }
+    drop(turn);
+
+    let outcome = env.timeout(CALL_TIMEOUT, call).await;
+    outcome.unwrap_or_else(|_| Err(format!("a call took more than {CALL_TIMEOUT:?}")))
 }
 
 /// Awaits `future` while the running calls make progress.

@@ -20,8 +20,8 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-/// The most connections of a node to one target, for all feeds together.
-const CONNECTIONS_MAX: usize = 32;
+/// The most connections of a node to one target, for all feeds together. It exceeds the retries of one feed.
+const CONNECTIONS_MAX: usize = 128;
 /// A firewall may have silently dropped a connection that has been idle for longer.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// The node closes a connection rather than discard a larger response body.

@@ -12,6 +12,7 @@ use rondel_core::{
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 /// The values that the handler was called with, by key.
@@ -20,7 +21,7 @@ type Calls = Arc<Mutex<BTreeMap<String, Vec<Option<u64>>>>>;
 async fn record(calls: Calls, change: Change<Versioned<Number>>) -> Result<(), BoxError> {
     let key = String::from_utf8(change.key.to_vec())?;
     calls.lock().unwrap().entry(key.clone()).or_default().push(change.value.map(|found| found.value.value));
-    match key.as_str() {
+    match key.trim_end_matches(char::is_numeric) {
         "fails" => Err("no".into()),
         "panics" => panic!("on purpose"),
         "hangs" => std::future::pending().await,
@@ -28,16 +29,45 @@ async fn record(calls: Calls, change: Change<Versioned<Number>>) -> Result<(), B
     }
 }
 
+fn recording_cluster(sim: &Sim, calls: Calls) -> TestCluster {
+    TestCluster::new(sim, Shape::of(3), move |node| {
+        let calls = calls.clone();
+        let handler = move |_: Cluster, change| record(calls.clone(), change);
+        node.register::<Number>().on_register_change::<Number>("record", handler)
+    })
+}
+
+#[test]
+fn many_bad_keys_back_off_and_hold_up_no_good_key() {
+    let sim = Sim::new(1);
+    let calls = Calls::default();
+    let cluster = recording_cluster(&sim, calls.clone());
+
+    sim.run_until(async {
+        cluster.form().await;
+        let numbers = cluster.node(0).await.registers::<Number>();
+        for key in (0..120).flat_map(|number| [format!("hangs{number}"), format!("fails{number}")]) {
+            numbers.set(key, &Number { value: 1 }).await.unwrap();
+        }
+        cluster.control().sleep(DETECTED).await;
+
+        for key in (0..60).map(|number| format!("good{number}")) {
+            numbers.set(key.clone(), &Number { value: 1 }).await.unwrap();
+            cluster.control().sleep(Duration::from_secs(3)).await;
+            assert!(calls.lock().unwrap().contains_key(&key), "{key}");
+        }
+
+        // The shortest pauses allow nine calls, and every other pause may be cut short.
+        let most = calls.lock().unwrap().values().map(Vec::len).max().unwrap();
+        assert!(most <= 12, "{most}");
+    });
+}
+
 #[test]
 fn a_handler_gets_each_change_once_beside_bad_keys_and_a_dead_node() {
     let sim = Sim::new(1);
     let calls = Calls::default();
-    let recorded = calls.clone();
-    let cluster = TestCluster::new(&sim, Shape::of(3), move |node| {
-        let calls = recorded.clone();
-        let handler = move |_: Cluster, change| record(calls.clone(), change);
-        node.register::<Number>().on_register_change::<Number>("record", handler)
-    });
+    let cluster = recording_cluster(&sim, calls.clone());
 
     sim.run_until(async {
         cluster.form().await;
