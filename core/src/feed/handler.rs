@@ -4,7 +4,8 @@ use super::{Change, Consumer, FeedDefinition, FeedError, RawChange, definition::
 use crate::{
     Cluster,
     env::BoxFuture,
-    node::Builder,
+    handler::catch_failure,
+    node::{Builder, Role},
     register::{Register, Versioned},
     table::Entry,
     vnode::BoxError,
@@ -39,7 +40,8 @@ impl Builder {
     /// existing entries.
     ///
     /// # Panics
-    /// If `name` is not a valid feed name.
+    /// If `name` is not a valid feed name. [`Builder::start`] panics if two handlers have one name, or the node has no
+    /// such durable service.
     #[must_use]
     pub fn on_change<E: Entry>(self, name: &'static str, handler: impl ChangeHandler<E>) -> Self {
         self.handle_changes(name, E::NAME, erased(RawChange::entry, handler))
@@ -48,7 +50,8 @@ impl Builder {
     /// As [`Builder::on_change`], for a register type. A value's token orders the calls for its key.
     ///
     /// # Panics
-    /// If `name` is not a valid feed name.
+    /// If `name` is not a valid feed name. [`Builder::start`] panics if two handlers have one name, or the node has no
+    /// such durable service.
     #[must_use]
     pub fn on_register_change<R: Register>(
         self,
@@ -62,7 +65,9 @@ impl Builder {
         if let Err(error) = check_name(name) {
             panic!("`{name}` can't name a change handler: {error}");
         }
-        self.background("on-change", move |node| Handler { node, name, service, call }.run())
+        self.background_as(Role::ChangeHandler { service }, name, move |node| {
+            Handler { node, name, service, call }.run()
+        })
     }
 }
 
@@ -88,7 +93,13 @@ impl Handler {
         loop {
             let mut feeds = self.node.feeds();
             let error = match feeds.get(self.name) {
-                Ok(feed) if feed.definition().service == self.service => feed.consume(&self).await,
+                Ok(feed) if feed.definition().service == self.service => {
+                    let error = feed.consume(&self).await;
+                    if feeds.get(self.name).is_ok_and(|current| current.id() != feed.id()) {
+                        continue;
+                    }
+                    error
+                }
                 _ => match feeds.create(self.name, &FeedDefinition::new(self.service)).await {
                     Ok(_) => continue,
                     Err(error) => error,
@@ -116,7 +127,7 @@ impl Consumer for Handler {
     ) -> futures_util::future::BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             for change in changes {
-                let call = (self.call)(self.node.clone(), change);
+                let call = catch_failure(async { (self.call)(self.node.clone(), change).await });
                 call.await.map_err(|error| format!("key `{}`: {error}", change.key.escape_ascii()))?;
             }
             Ok(())

@@ -3,7 +3,7 @@
 use crate::{
     Cluster,
     handler::{backoff, catch_failure},
-    node::Builder,
+    node::{Builder, Role},
     vnode::BoxError,
 };
 use std::time::Duration;
@@ -27,7 +27,7 @@ impl Builder {
     where
         Fut: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        self.leases().background(name, move |node| campaign(node, name, work))
+        self.leases().background_as(Role::Singleton, name, move |node| campaign(node, name, work))
     }
 }
 

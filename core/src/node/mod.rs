@@ -33,6 +33,7 @@ pub use consensus::{
     forks::{DroppedBranch, Fork, ForkResolution},
     recovering::Recovered,
 };
+pub(crate) use lifecycle::background::Role;
 pub use lifecycle::start::{Builder, StartError};
 pub use links::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
 pub use membership::{

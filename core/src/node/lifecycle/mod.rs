@@ -1,6 +1,6 @@
 //! Startup and shutdown of a node, and the checks of its data directory.
 
-mod background;
+pub(super) mod background;
 pub(super) mod life;
 pub(super) mod rollback;
 pub(super) mod schema_check;

@@ -250,7 +250,8 @@ impl Builder {
     /// [`StartError`], whose message tells the operator what to do.
     ///
     /// # Panics
-    /// If two services, or two messages of one service, have the same name or number. This is a bug in the application.
+    /// If two services, or two messages of one service, have the same name or number; if two singletons or change
+    /// handlers have the same name; or if a handler lacks its durable service. This is a bug in the application.
     #[boxed]
     pub async fn start(self) -> Result<Cluster, StartError> {
         let Self {
@@ -265,6 +266,7 @@ impl Builder {
             phase,
             background,
         } = self;
+        Background::validate(&background, &services);
         if services.is_empty() {
             tracing::warn!("this node has no service, so the other members consider it down");
         }

@@ -5,6 +5,7 @@ use crate::core::counter::Count;
 use rondel_core::{
     Cluster,
     feed::{Change, FeedError},
+    node::Builder,
     register::Versioned,
     testing::{Shape, Sim, TestCluster},
     vnode::{BoxError, Storage},
@@ -122,4 +123,36 @@ fn a_reader_resumes_with_the_unacknowledged_changes_and_notices_a_new_feed() {
         assert!(!open().await.next().await.unwrap().is_empty());
         assert!(matches!(earlier.next().await, Err(FeedError::Expired { .. })));
     });
+}
+
+fn start(build: fn(Builder) -> Builder) {
+    let sim = Sim::new(1);
+    let cluster = TestCluster::new(&sim, Shape::of(1), build);
+    sim.run_until(cluster.form());
+}
+
+async fn ignore<T>(_: Cluster, _: T) -> Result<(), BoxError> {
+    Ok(())
+}
+
+#[test]
+#[should_panic(expected = "two change handlers have the name `twice`")]
+fn handlers_cannot_share_a_name() {
+    start(|node| {
+        node.table::<Count>(Storage::Durable)
+            .on_change::<Count>("twice", ignore)
+            .on_change::<Count>("twice", ignore)
+    });
+}
+
+#[test]
+#[should_panic(expected = "two singletons have the name `twice`")]
+fn singletons_cannot_share_a_name() {
+    start(|node| node.singleton("twice", ignore).singleton("twice", ignore));
+}
+
+#[test]
+#[should_panic(expected = "as a durable table")]
+fn a_handler_needs_a_durable_table() {
+    start(|node| node.table::<Count>(Storage::Memory).on_change::<Count>("counts", ignore));
 }
