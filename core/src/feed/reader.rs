@@ -51,6 +51,8 @@ pub struct FeedReader<T> {
 struct RawReader {
     feed: Feed,
     poll: Poll,
+    /// The last poll has returned changes, which come again unless they are acknowledged.
+    has_page: bool,
 }
 
 impl Cluster {
@@ -104,7 +106,7 @@ impl<T> FeedBuilder<T> {
         let feeds = self.cluster.feeds();
         feeds.create(&self.name, &self.definition).await?;
 
-        let raw = RawReader { feed: feeds.get(&self.name)?, poll: self.poll };
+        let raw = RawReader { feed: feeds.get(&self.name)?, poll: self.poll, has_page: false };
         Ok(FeedReader { raw, decode: self.decode })
     }
 }
@@ -147,6 +149,10 @@ impl RawReader {
     #[boxed]
     async fn next(&mut self) -> Result<Vec<RawChange>, FeedError> {
         let shared = self.feed.cluster.shared().clone();
+        if std::mem::take(&mut self.has_page) && self.poll.receipts.is_empty() {
+            shared.env.sleep(RETRY_PAUSE).await;
+        }
+
         loop {
             let page = async {
                 self.flush(RECEIPTS_MAX).await?;
@@ -157,6 +163,7 @@ impl RawReader {
                     self.poll.receipts.clear();
                     self.poll.cursor = Some(page.cursor);
                     if !page.changes.is_empty() {
+                        self.has_page = true;
                         return Ok(page.changes);
                     }
                 }
