@@ -76,6 +76,12 @@ impl<T: FromStr<Err: Display> + Display + Clone> AnyFlag for Flag<T> {
     }
 
     fn set(&self, text: Option<&str>) -> Result<(), String> {
+        let text = text.map(|text| match text.to_ascii_lowercase().as_str() {
+            "1" | "true" | "yes" | "on" if self.is_switch => "true",
+            "0" | "false" | "no" | "off" if self.is_switch => "false",
+            _ => text,
+        });
+
         let value = text.map(T::from_str).transpose().map_err(|error| error.to_string())?;
         self.value.get_or_init(|| value.unwrap_or_else(|| self.default.clone()));
         Ok(())
