@@ -4,6 +4,7 @@
 //! requests: the claim decides who runs a task.
 
 use crate::{
+    Cluster,
     dispatch::Shared,
     maintenance::due::{self, TURN_MS},
     request::register,
@@ -41,7 +42,7 @@ impl DueTask {
 }
 
 pub(super) struct Queue {
-    shared: Arc<Shared>,
+    node: Cluster,
     service: usize,
     timers: Arc<Wake>,
     /// The part of the ring that was scanned last.
@@ -52,18 +53,19 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(shared: Arc<Shared>, service: usize) -> Self {
+    pub(super) fn new(node: Cluster, service: usize) -> Self {
+        let shared = node.shared();
         let timers = shared.master.services[service].wake.clone().expect("registers have timers");
         // Nodes start at different parts, so that they don't compete for the same tasks of a backlog.
         let part = shared.env.rng().index(PARTS);
-        Self { shared, service, timers, part, polled_ms: 0, batch: VecDeque::new(), in_progress: Vec::new() }
+        Self { node, service, timers, part, polled_ms: 0, batch: VecDeque::new(), in_progress: Vec::new() }
     }
 
     /// Waits for the next task.
     pub(super) async fn next(&mut self) -> Arc<DueTask> {
         loop {
             match self.batch.pop_front() {
-                Some(task) if task.is_outdated(&self.shared) => {}
+                Some(task) if task.is_outdated(self.node.shared()) => {}
                 Some(task) => {
                     let task = Arc::new(task);
                     self.in_progress.retain(|task| task.strong_count() > 0);
@@ -77,7 +79,7 @@ impl Queue {
 
     /// Fills the batch from the next part of the ring that has tasks for this node, or else pauses.
     async fn poll(&mut self) {
-        let now_ms = self.shared.env.unix_ms();
+        let now_ms = self.node.env().unix_ms();
         if now_ms < std::mem::replace(&mut self.polled_ms, now_ms) {
             // The clock has jumped back, so the planned scans are too late.
             (0..PARTS).for_each(|part| self.timers.look_at(part, 0));
@@ -95,12 +97,12 @@ impl Queue {
         }
 
         let pause_ms = self.timers.next_ms().saturating_sub(now_ms).clamp(POLL_MS_MIN, POLL_MS_MAX);
-        self.shared.env.sleep(Duration::from_millis(pause_ms)).await;
+        self.node.env().sleep(Duration::from_millis(pause_ms)).await;
     }
 
     /// Scans the current part, and returns when to scan it again.
     async fn scan(&mut self, now_ms: u64) -> Option<u64> {
-        let shared = self.shared.clone();
+        let shared = self.node.shared().clone();
         let topology = shared.topology_for_requests().ok()?;
 
         let scan = due::scan(&shared, self.service, self.part, now_ms, |entry, row| {
@@ -115,7 +117,7 @@ impl Queue {
     }
 
     fn has_turn(&self, topology: &Topology, row: &DueRow, now_ms: u64) -> bool {
-        let shared = &self.shared;
+        let shared = self.node.shared();
         let target = due::target(shared, self.service, row);
         let reach = shared.reach(shared.master.services[self.service].code);
 
@@ -123,6 +125,8 @@ impl Queue {
         let mut owners = register::coordinators(shared, topology, &target);
         if owners.iter().any(|node| !reach.reluctant(*node)) {
             owners.retain(|node| !reach.reluctant(*node));
+            // A node that has only restarted often goes last, since the others may have no workers.
+            owners.extend((!self.node.has_clock_skew()).then_some(shared.me));
         }
         due::has_turn(shared, topology, &target, &owners, now_ms.saturating_sub(row.after_ms))
     }

@@ -57,7 +57,7 @@ impl Worker {
         self.shared().until_registers_are_used().await;
 
         let _delay = self.node.delay_shutdown();
-        let queue = Queue::new(self.shared().clone(), self.records.service.index);
+        let queue = Queue::new(self.node.clone(), self.records.service.index);
         let tasks = stream::unfold(queue, |mut queue| async {
             let task = self.node.unless_stopping(queue.next()).await?;
             Some((task, queue))

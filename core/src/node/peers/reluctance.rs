@@ -4,7 +4,7 @@
 //! often waits until it has been up for a while. A node with clock skew would give its writes wrong timestamps. Neither
 //! condition refuses a write: the node coordinates if no other owner can.
 
-use crate::env::Env;
+use crate::{Cluster, env::Env};
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeMap,
@@ -81,6 +81,13 @@ impl Reluctance {
 
     fn clocks(&self) -> MutexGuard<'_, Clocks> {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Cluster {
+    /// Whether this node's clock differs from those of its peers.
+    pub(crate) fn has_clock_skew(&self) -> bool {
+        self.0.reluctance.clocks().off
     }
 }
 

@@ -288,3 +288,17 @@ fn tasks_run_after_a_join_a_split_and_a_kill() {
         assert!(attempts().iter().any(|it| it.node == 3), "the new owner indexes the tasks that it receives");
     });
 }
+
+#[test]
+fn a_node_that_has_restarted_often_runs_the_tasks_that_the_others_leave() {
+    run(None, async |cluster| {
+        for _ in 0..4 {
+            cluster.restart(2);
+            wait(cluster, 5).await;
+        }
+
+        schedule_many(cluster, 3 * WORKERS, Job::Sleep { seconds: 600 }, 0).await;
+        wait(cluster, 15).await;
+        assert_eq!(attempts().len(), 3 * WORKERS);
+    });
+}
