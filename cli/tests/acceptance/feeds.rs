@@ -77,7 +77,7 @@ fn the_command_acknowledges_only_what_it_has_printed(dev: &Dev) {
     });
 
     reader.ended_by(Signal::SIGINT).ok();
-    assert_eq!(run(dev, "feed read mail --idle 1s").ok(), "");
+    assert_eq!(run(dev, "feed read mail --idle 0").ok(), "");
 }
 
 fn run(dev: &Dev, line: &str) -> Ended {

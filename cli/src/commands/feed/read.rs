@@ -28,7 +28,7 @@ pub(crate) struct Options {
     #[command(flatten)]
     feed: FeedArgs,
     /// End once nothing is pending and no change has come for this long [default: read until Ctrl-C]
-    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    #[arg(long, value_name = "TIME", value_parser = idle_seconds)]
     idle: Option<u64>,
     /// Read only one of N parts of the feed, numbered from 0, so that N readers share the work
     #[arg(long, value_name = "I/N", default_value = "0/1", value_parser = shard)]
@@ -149,4 +149,8 @@ fn shard(text: &str) -> Result<(u32, u32), &'static str> {
     numbers
         .filter(|(index, count)| index < count)
         .ok_or("give a shard and the number of shards, such as 0/4 to 3/4")
+}
+
+fn idle_seconds(text: &str) -> Result<u64, String> {
+    if matches!(text, "0" | "0s") { Ok(0) } else { seconds(text) }
 }
