@@ -21,8 +21,8 @@ pub(super) struct TablePages {
 
 impl TablePages {
     pub(super) fn new(table: TableId, (first, last): (Position, Position)) -> Self {
-        let (rows_max, bytes_max) = (ROWS_AT_ONCE, BYTES_AT_ONCE);
-        let query = RangeQuery { table, first, last, after: None, rows_max, bytes_max };
+        let query =
+            RangeQuery { table, first, last, after: None, rows_max: ROWS_AT_ONCE, bytes_max: BYTES_AT_ONCE };
         Self { query: Some(query), given: None }
     }
 

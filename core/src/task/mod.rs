@@ -23,7 +23,7 @@
 //! }
 //! ```
 //!
-//! Add the type to every node with [`Builder::task`]. Each task is a [register](crate::register), and one of its owners
+//! Add the type to every node with [`Builder::task`]. Each task is a [register], and one of its owners
 //! runs it.
 
 mod handle;
