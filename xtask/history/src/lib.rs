@@ -5,12 +5,15 @@
 //! property, so it suffices to check each key's history by itself.
 //!
 //! A history starts with an empty register, and no two of its operations write the same value.
+//!
+//! [`transactions`] has the histories of requests that span several keys.
 
 mod operation;
 mod search;
 #[cfg(test)]
 mod tests;
 mod tokens;
+pub mod transactions;
 
 pub use operation::{Counts, Operation, Outcome, Request, Version};
 pub use search::check_linearizable;
@@ -33,6 +36,10 @@ pub enum Anomaly {
     /// No sequential order of the operations explains their outcomes.
     #[error("the history is not linearizable")]
     NotLinearizable,
+    /// No serial order of the transactions explains their outcomes. The longest order ends before this transaction, which
+    /// either finds an impossible state, or replaces a value that a later transaction still finds.
+    #[error("the history is not strictly serializable at {0}")]
+    NotSerializable(Box<transactions::Transaction>),
     /// The search was abandoned, so the history may be wrong.
     #[error("the search for a linearization did not finish within {0:?}")]
     TimedOut(Duration),

@@ -8,8 +8,8 @@ use porcupine_rs::{CheckResult, Model};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The time of [`Step::End`], and the time at which optional steps return.
-const END: i64 = i64::MAX - 1;
-const NEVER: i64 = i64::MAX;
+pub(crate) const END: i64 = i64::MAX - 1;
+pub(crate) const NEVER: i64 = i64::MAX;
 
 /// Searches for a sequential order of one key's operations that respects real time and explains all outcomes.
 ///
@@ -57,7 +57,7 @@ fn steps(history: &[Operation]) -> Vec<porcupine_rs::Operation<RegisterModel>> {
     steps
 }
 
-fn nanos(time: Duration) -> i64 {
+pub(crate) fn nanos(time: Duration) -> i64 {
     i64::try_from(time.as_nanos()).unwrap_or(END - 1)
 }
 
