@@ -10,6 +10,7 @@ use crate::riak::{
         RpbMapRedReq, RpbPutReq, RpbPutResp, RpbSetBucketReq,
     },
     pbc::{self, take_frame},
+    transaction::{self, RondelTransactionItem, RondelTransactionReq, RondelTransactionResp},
 };
 use bytes::{Bytes, BytesMut};
 
@@ -23,6 +24,9 @@ pub fn pbc(bytes: &[u8]) {
     for frame in frames_of(bytes, |buffer| take_frame(buffer, BYTES_MAX)) {
         if matches!(frame.code, batch::REQUEST_CODE | batch::RESPONSE_CODE) {
             batch_reads_back(&frame.payload);
+        }
+        if matches!(frame.code, transaction::REQUEST_CODE | transaction::RESPONSE_CODE) {
+            transaction_reads_back(&frame.payload);
         }
         DECODERS
             .iter()
@@ -66,6 +70,19 @@ fn batch_reads_back(payload: &Bytes) {
     }
 }
 
+/// Checks that a transaction message is either rejected or round-trips.
+fn transaction_reads_back(payload: &Bytes) {
+    let mut out = BytesMut::new();
+    if let Ok(request) = RondelTransactionReq::read(payload.clone()) {
+        request.put(&mut out);
+        assert_eq!(RondelTransactionReq::read(out.split().freeze().slice(5..)), Ok(request));
+    }
+    if let Ok(response) = RondelTransactionResp::read(payload.clone()) {
+        response.put(&mut out);
+        assert_eq!(RondelTransactionResp::read(out.freeze().slice(5..)), Ok(response));
+    }
+}
+
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let get = RpbGetReq { bucket: "bucket".into(), key: "key".into(), r: Some(2), ..RpbGetReq::default() };
     let list = RpbListKeysReq { bucket: "bucket".into(), ..RpbListKeysReq::default() };
@@ -79,9 +96,14 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     put.content.value = vec![7; 100].into();
     let mut batch = BytesMut::new();
     RondelBatchReq { gets: vec![framed(&get).freeze().slice(5..); 2], puts: Vec::new() }.put(&mut batch);
+
+    let item = RondelTransactionItem { content: Some(put.content.clone()), ..Default::default() };
+    let mut transaction = BytesMut::new();
+    RondelTransactionReq { items: vec![item; 2], ..Default::default() }.put(&mut transaction);
+
     let mut seeds = vec![Vec::new()];
     let mut all = BytesMut::from(&[3][..]);
-    for one in [framed(&get), framed(&list), framed(&fetch), framed(&put), batch] {
+    for one in [framed(&get), framed(&list), framed(&fetch), framed(&put), batch, transaction] {
         all.extend_from_slice(&one);
         seeds.push([&[9], &one[..]].concat());
     }

@@ -8,6 +8,7 @@
 //! * [`quorum`]: how many replicas a request asks for;
 //! * [`ring`]: Rondel's own messages for ring-aware clients;
 //! * [`batch`]: Rondel's own messages for batches of gets and puts;
+//! * [`transaction`]: Rondel's own messages for transactions;
 //! * [`feed`]: Rondel's own messages for change feeds;
 //! * [`error`]: the error messages that clients parse;
 //! * [`error_code`]: Rondel's stable codes for them;
@@ -25,6 +26,7 @@ pub mod messages;
 pub mod pbc;
 pub mod quorum;
 pub mod ring;
+pub mod transaction;
 pub mod vclock;
 
 pub use code::{Code, Coded};
