@@ -98,6 +98,7 @@ pub mod testing;
 mod thread_safe;
 #[doc(hidden)]
 pub mod topology;
+pub mod transaction;
 #[doc(hidden)]
 pub mod transport;
 pub mod vnode;

@@ -4,6 +4,7 @@
 //! own recorder: nothing here is global, so that many nodes can run in one process.
 
 mod feeds;
+mod transactions;
 mod value_log;
 
 use crate::store::StoreMeters;
@@ -13,6 +14,7 @@ use metrics::{
     gauge, histogram,
 };
 use std::{sync::Arc, time::Duration};
+use transactions::TransactionMetrics;
 use value_log::ValueLogMetrics;
 
 /// The recorder that receives a node's metrics.
@@ -82,6 +84,7 @@ pub(crate) struct Metrics {
     pub(crate) registers: RegisterMetrics,
     pub(crate) value_log: ValueLogMetrics,
     pub(crate) feeds: FeedMetrics,
+    pub(crate) transactions: TransactionMetrics,
     pub(crate) fast_reads: Counter,
     pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
@@ -168,6 +171,7 @@ impl Metrics {
                 registers: of_registers(),
                 value_log: ValueLogMetrics::register(),
                 feeds: FeedMetrics::register(),
+                transactions: TransactionMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),

@@ -3,6 +3,7 @@
 //! [`Sim`] runs the production code in virtual time, from one seed. A [`TestCluster`] runs nodes of your application, a
 //! [`nemesis::Schedule`] injects faults, and [`check_state_laws`] and [`check_entry_laws`] check your merge function.
 
+pub mod breakpoints;
 mod cluster;
 mod damage;
 mod data_dir;

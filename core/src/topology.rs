@@ -5,7 +5,7 @@
 mod holders;
 
 use crate::{
-    consensus::{DecidedState, FeedRecord, PropertySet, RegisterSettings},
+    consensus::{DecidedState, FeedRecord, PropertySet, RegisterSettings, TransactionSettings},
     ring::{
         Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
     },
@@ -80,6 +80,7 @@ pub struct Topology {
     gc_horizon_ms: Option<u64>,
     registers: Option<RegisterSettings>,
     register_services: Vec<u32>,
+    transactions: Option<TransactionSettings>,
     feeds: Vec<Arc<FeedRecord>>,
     /// The format of the cluster state.
     format: u32,
@@ -139,6 +140,7 @@ impl Topology {
             gc_horizon_ms: None,
             registers: None,
             register_services: Vec::new(),
+            transactions: None,
             feeds: Vec::new(),
             format: 0,
             bound: None,
@@ -168,6 +170,7 @@ impl Topology {
         let layouts = state.catalog.iter().filter_map(PropertySet::layouts);
         self.layouts = layouts.filter_map(|(of, shapes)| Some((of.to_owned(), *shapes.last()?))).collect();
         self.feeds = state.feeds().map(Arc::new).collect();
+        self.transactions = state.transactions();
         self.format = state.format;
         self.bound_as_in(state);
         self
@@ -186,6 +189,10 @@ impl Topology {
     /// Returns the settings of registers, if the cluster has enabled them.
     pub(crate) fn registers(&self) -> Option<RegisterSettings> {
         self.registers
+    }
+
+    pub(crate) fn transactions(&self) -> Option<TransactionSettings> {
+        self.transactions
     }
 
     /// Returns the codes of the register services that may have rows.

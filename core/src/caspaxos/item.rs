@@ -69,6 +69,10 @@ pub struct Item {
 }
 
 impl Item {
+    pub(crate) fn tombstone(token: u64) -> Self {
+        Self { token, due_ms: Some(TOMBSTONE_RETENTION_MS), ..Self::default() }
+    }
+
     pub(crate) fn ballot_of(item: &Msg<Self>) -> Ballot {
         Ballot::decode(&item.ballot)
     }
@@ -91,8 +95,12 @@ impl Item {
     /// does the millisecond that makes up for the clock's resolution.
     pub(crate) fn imported(mut self, held: Option<&Msg<Self>>, uptime_ms: u64) -> Self {
         let last_write = |held: &Msg<Self>| held.recent.last().map(Stamp::decode);
-        let same_write =
-            held.filter(|held| held.token == self.token && last_write(held) == self.recent.last().copied());
+        // Locks add stamps without changing the token. They prolong the life of a tombstone, but not that of a value.
+        let is_continued = |last: Option<Stamp>| {
+            last == self.recent.last().copied()
+                || self.payload.is_some() && last.is_some_and(|last| self.recent.contains(&last))
+        };
+        let same_write = held.filter(|held| held.token == self.token && is_continued(last_write(held)));
         let earlier = same_write.and_then(|held| held.due_ms.as_ref().map(|due_ms| due_ms.to_native()));
         self.due_ms = self.due_ms.map(|left_ms| {
             uptime_ms.saturating_add(left_ms).saturating_add(1).min(earlier.unwrap_or(u64::MAX))

@@ -1,6 +1,6 @@
 //! The messages of a register service: operations for a coordinator, and requests for the acceptors.
 
-use super::{Ballot, Item, Payload};
+use super::{Ballot, Envelope, Item, Payload, Prepare, Release, Vote};
 use rondel_proto::{Schema, schema::mix, wire};
 
 /// To a coordinator: a [`Swap`]. The reply is the new token, or `None` after a conflict.
@@ -14,9 +14,15 @@ pub(crate) const GET: u16 = 0xFF43;
 /// To a coordinator: deletes the value if the write with this id has stored it. Otherwise the coordinator proposes the
 /// current value again, which brings all replicas up to date. The body is an optional id.
 pub(crate) const EXPIRE: u16 = 0xFF44;
+/// To a coordinator: a [`Prepare`]. The reply is a [`Vote`].
+pub(crate) const PREPARE: u16 = 0xFF45;
+/// To a coordinator: a [`Release`]. The reply is empty.
+pub(crate) const RELEASE: u16 = 0xFF46;
+/// In a [`Prepare`]: an [`Expectation`]. The reply is the token, or `None` if the expectation does not hold.
+pub(crate) const CHECK: u16 = 0xFF47;
 
 /// Returns each message's id, name and schema hash.
-pub(crate) fn all() -> [(u16, &'static str, u64); 5] {
+pub(crate) fn all() -> [(u16, &'static str, u64); 7] {
     let of_acceptor = mix(Request::SHAPE, Answer::SHAPE);
     [
         (SWAP, "swap", mix(Swap::SHAPE, Option::<u64>::SHAPE)),
@@ -24,6 +30,8 @@ pub(crate) fn all() -> [(u16, &'static str, u64); 5] {
         (ACCEPT, "accept", of_acceptor),
         (GET, "get", Option::<Item>::SHAPE),
         (EXPIRE, "expire", Option::<u64>::SHAPE),
+        (PREPARE, "prepare", mix(mix(Prepare::SHAPE, Vote::SHAPE), Envelope::SHAPE)),
+        (RELEASE, "release", Release::SHAPE),
     ]
 }
 

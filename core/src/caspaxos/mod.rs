@@ -4,13 +4,20 @@
 //! value's row, and the owners of the key's slots are its acceptors.
 
 mod acceptor;
+mod envelope;
 mod item;
+mod locking;
 pub(crate) mod message;
 mod proposal;
 mod quorums;
 
 pub(crate) use acceptor::{Acceptor, Bounds};
+pub(crate) use envelope::{AttemptId, Envelope, Holder};
 pub(crate) use item::{Ballot, Item, Payload};
+pub use locking::READ_BYTES_MAX;
+pub(crate) use locking::{Prepare, Release, Vote};
 pub(crate) use message::{Action, Answer, Expectation, Report, Request, RowHeader, Swap};
-pub(crate) use proposal::{Alteration, Attempts, Effect, OperationFn, Proposal, Resolution, Snapshot};
+pub(crate) use proposal::{
+    Alteration, Attempts, Effect, OperationFn, Proposal, Resolution, Snapshot, decode,
+};
 pub(crate) use quorums::Quorums;

@@ -2,8 +2,9 @@
 
 use super::{
     Expectation, Item, Payload, Swap,
+    envelope::Attachments,
     item::Stamp,
-    message::{EXPIRE, GET, SWAP},
+    message::{CHECK, EXPIRE, GET, SWAP},
 };
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire};
@@ -29,6 +30,8 @@ pub(crate) enum Effect {
     Delete,
     /// The value stays, but is proposed again.
     Resend,
+    /// The value stays, and the operation's transaction is cancelled.
+    Cancel,
 }
 
 /// The result of an operation.
@@ -42,21 +45,21 @@ pub(crate) type OperationFn = fn(&Bytes, Snapshot<'_>) -> Result<Alteration, Str
 
 /// The item that a round will propose, while operations are applied to it.
 pub(crate) struct Proposal {
-    item: Item,
+    /// The item, without its envelope.
+    pub(super) item: Item,
+    pub(crate) attachments: Attachments,
     /// All new tokens are greater than this.
     token_floor: u64,
-    is_changed: bool,
+    pub(super) is_changed: bool,
     must_resend: bool,
 }
 
 impl Proposal {
     /// Starts from the newest accepted item. Without one, the proposal is a tombstone.
     pub(crate) fn new(newest: Option<Item>, token_floor: u64) -> Self {
-        let item = newest.unwrap_or_else(|| {
-            let tombstone = Item { token: token_floor, ..Item::default() };
-            Item { due_ms: tombstone.lifetime_ms(), ..tombstone }
-        });
-        Self { item, token_floor, is_changed: false, must_resend: false }
+        let mut item = newest.unwrap_or_else(|| Item::tombstone(token_floor));
+        let attachments = item.detach();
+        Self { item, attachments, token_floor, is_changed: false, must_resend: false }
     }
 
     pub(crate) fn is_changed(&self) -> bool {
@@ -78,24 +81,24 @@ impl Proposal {
         let (effect, reply) = match message {
             SWAP => {
                 let Swap { expected, payload } = decode(body)?;
-                let holds = match expected {
-                    Expectation::Any => true,
-                    Expectation::Absent => item.payload.is_none(),
-                    Expectation::Present => item.payload.is_some(),
-                    Expectation::Token(token) => item.payload.is_some() && item.token == token,
-                };
-                let effect = if holds { payload.map_or(Effect::Delete, Effect::Set) } else { Effect::None };
+                let holds = self.meets(expected);
+                let effect = if holds { payload.map_or(Effect::Delete, Effect::Set) } else { Effect::Cancel };
                 (effect, holds.then(|| self.next_token()).encode())
             }
+            CHECK => {
+                let holds = self.meets(decode(body)?);
+                (if holds { Effect::None } else { Effect::Cancel }, holds.then_some(item.token).encode())
+            }
             GET => {
-                let found = Item { token: item.token, payload: item.payload.clone(), ..Item::default() };
+                let mut found = Item { token: item.token, payload: item.payload.clone(), ..Item::default() };
+                found.attach(self.attachments.clone());
                 (Effect::None, Some(found).encode())
             }
             EXPIRE => {
                 // The token would not do: the sender's row may hold a value with this token that was never chosen.
-                let write = item.recent.last().filter(|_| !self.is_changed && item.payload.is_some());
+                let write = decode::<Option<u64>>(body)?.map(|id| Stamp { id, token: item.token });
                 let is_due =
-                    decode::<Option<u64>>(body)?.is_some_and(|id| write.is_some_and(|it| it.id == id));
+                    item.payload.is_some() && write.is_some_and(|write| item.recent.contains(&write));
                 (if is_due { Effect::Delete } else { Effect::Resend }, Bytes::new())
             }
             _ => return Err(format!("the register has no operation {message}: add it in `fn operations`")),
@@ -105,7 +108,7 @@ impl Proposal {
 
     pub(crate) fn apply(&mut self, effect: Effect) {
         self.item.payload = match effect {
-            Effect::None => return,
+            Effect::None | Effect::Cancel => return,
             Effect::Resend => return self.must_resend = true,
             Effect::Set(payload) => Some(payload),
             Effect::Delete => None,
@@ -121,16 +124,29 @@ impl Proposal {
             let recent = &mut self.item.recent;
             recent.push(Stamp { id, token: self.item.token });
             recent.drain(..recent.len().saturating_sub(RECENT_MAX));
+            if self.item.payload.is_none() {
+                self.item.due_ms = self.item.lifetime_ms();
+            }
         }
+        self.item.attach(self.attachments);
         Item { evidence: 0, ..self.item }
     }
 
-    fn next_token(&self) -> u64 {
+    fn meets(&self, expected: Expectation) -> bool {
+        match expected {
+            Expectation::Any => true,
+            Expectation::Absent => self.item.payload.is_none(),
+            Expectation::Present => self.item.payload.is_some(),
+            Expectation::Token(token) => self.item.payload.is_some() && self.item.token == token,
+        }
+    }
+
+    pub(super) fn next_token(&self) -> u64 {
         self.item.token.max(self.token_floor).saturating_add(1)
     }
 }
 
-fn decode<T: Wire>(body: &Bytes) -> Result<T, String> {
+pub(crate) fn decode<T: Wire>(body: &Bytes) -> Result<T, String> {
     Ok(Msg::<T>::from_bytes(body.clone()).map_err(|bad| bad.to_string())?.to_owned())
 }
 
@@ -168,7 +184,8 @@ impl<T> Attempts<T> {
         if let Some((_, replies)) = self.0.iter().find(|(stamp, _)| recent.contains(stamp)) {
             return Resolution::Applied(replies);
         }
-        let may_be_dropped = |(stamp, _): &(Stamp, T)| stamp.token < recent[0].token;
+        // Stamps can share a token, since a lock does not change it.
+        let may_be_dropped = |(stamp, _): &(Stamp, T)| stamp.token <= recent[0].token;
         match recent.len() >= RECENT_MAX && self.0.iter().any(may_be_dropped) {
             true => Resolution::Unknown,
             false => Resolution::NotApplied,
@@ -194,11 +211,26 @@ mod tests {
         assert_eq!(attempts.resolve(None), Resolution::NotApplied);
         for id in 100..100 + RECENT_MAX as u64 {
             assert_eq!(attempts.resolve(Some(&own)), Resolution::Applied(&"reply"));
-            assert_eq!(attempts.resolve(Some(&rival)), Resolution::NotApplied);
+            assert_eq!(
+                attempts.resolve(Some(&rival)) == Resolution::NotApplied,
+                rival.recent.len() < RECENT_MAX
+            );
             (own, rival) = (written(Some(own), id), written(Some(rival), id));
         }
         assert_eq!(attempts.resolve(Some(&own)), Resolution::Unknown);
         assert_eq!(attempts.resolve(Some(&rival)), Resolution::Unknown);
+    }
+
+    #[test]
+    fn an_attempt_is_unknown_after_stamps_with_its_token_have_displaced_it() {
+        let recent = (100..).take(RECENT_MAX).map(|id| Stamp { id, token: 7 }).collect();
+        let mut attempts = Attempts::default();
+        attempts.push(1, 7, "reply");
+
+        assert_eq!(
+            attempts.resolve(Some(&Item { token: 7, recent, ..Item::default() })),
+            Resolution::Unknown
+        );
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub const FORMAT_OF_REGISTERS: u32 = 6;
 pub const FORMAT_OF_SCALE: u32 = 7;
 /// The first format that allows change feeds.
 pub const FORMAT_OF_FEEDS: u32 = 8;
+/// The first format that allows transactions.
+pub const FORMAT_OF_TRANSACTIONS: u32 = 9;
 
 /// A membership change that an operator stages. It takes effect when a plan that includes it is committed.
 #[doc(alias = "staged change")]

@@ -30,6 +30,7 @@ mod replica;
 mod ring;
 mod state;
 mod steps;
+mod transactions;
 mod validation;
 mod voters;
 
@@ -42,7 +43,7 @@ pub use acceptor::{Accepted, Ballot, Record};
 pub(crate) use change::{Change, PlannedMove, Stage, Step, StepKind, TakePlace, UseLayout};
 pub use change::{
     FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS,
-    FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, Wish,
+    FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, FORMAT_OF_TRANSACTIONS, Wish,
 };
 pub(crate) use entry::AnyDelta;
 pub use entry::{Delta, DeltaRecord, Entry, Refusal, SetAddress, SetStore};
@@ -70,6 +71,7 @@ pub use state::{
     Ancestor, ChangeId, DecidedState, KeyRouting, MEMBERS_MAX, Member, MemberStatus, PropertySet,
     RECENT_CHANGES_MAX, Root, Staged, Topology, VOTERS_MAX,
 };
+pub(crate) use transactions::{TRANSACTIONS, TransactionSettings};
 pub(crate) use validation::Judged;
 pub(crate) use voters::Presence;
 

@@ -48,7 +48,7 @@ impl DetachedRegister {
     pub(crate) fn predates_loss(&self, shared: &Shared) -> bool {
         let written = Item::ballot_of(&self.item).ver;
         let current = shared.topology().map(|topology| topology.ver(topology.partition(self.at.position)));
-        self.item.payload.is_some()
+        Item::read_value(&self.item, |_, _| ()).is_some()
             && current.is_none_or(|ver| ver.0.saturating_sub(written) >= LOSS_VERSIONS_MIN)
     }
 

@@ -110,6 +110,9 @@ impl Fetch<'_> {
         let (shared, topology, partition) = (self.shared, self.topology, self.partition);
         let range = (partition.first(), partition.last());
         for service in shared.master.register_services() {
+            if shared.master.services[service].is_dormant(topology) {
+                continue;
+            }
             let (sources, lost) = match old_owner {
                 Some(owner) => (vec![owner], Vec::new()),
                 None => self.intact_owners(service).await,

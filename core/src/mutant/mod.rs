@@ -6,12 +6,14 @@
 mod deprecated;
 mod feeds;
 mod rules;
+mod transactions;
 
 pub use feeds::FeedMutant;
 pub use rules::{
     HealMutant, LoadMutant, LossMutant, MoveMutant, Mutant, PipeMutant, RecoveryMutant, RegisterMutant,
     RingMutant, SplitMutant, TaskMutant, TurnMutant, UpgradeMutant, WatchMutant,
 };
+pub use transactions::TransactionMutant;
 
 /// Whether this build has mutants. Other crates guard their own with it.
 pub const ENABLED: bool = cfg!(any(test, feature = "testing"));
@@ -84,5 +86,6 @@ families!(
     RingMutant,
     SplitMutant,
     LoadMutant,
-    LossMutant
+    LossMutant,
+    TransactionMutant
 );

@@ -118,6 +118,7 @@ pub struct Draft<'a, R: Register> {
     snapshot: Snapshot<'a>,
     value: Option<Msg<R>>,
     effect: Effect,
+    is_cancelled: bool,
 }
 
 impl<R: Register> Draft<'_, R> {
@@ -159,6 +160,12 @@ impl<R: Register> Draft<'_, R> {
     /// Deletes the value.
     pub fn delete(&mut self) {
         self.effect = if self.value.is_some() { Effect::Delete } else { Effect::None };
+    }
+
+    /// Discards the operation's changes, and cancels the [transaction](crate::transaction) that it is part of, if any.
+    /// Unlike after a [`Refusal`], the caller gets the operation's reply.
+    pub fn cancel(&mut self) {
+        self.is_cancelled = true;
     }
 }
 
@@ -204,9 +211,10 @@ fn run<R: Register, M: Alter<R>>(body: &Bytes, snapshot: Snapshot<'_>) -> Result
     let message = Msg::<M>::from_bytes(body.clone()).map_err(|bad| bad.to_string())?;
     let value = snapshot.payload.map(|payload| decode::<R>(payload.schema, &payload.bytes)).transpose();
     let value = value.map_err(|refusal| refusal.to_string())?;
-    let mut draft = Draft { snapshot, value, effect: Effect::None };
+    let mut draft = Draft { snapshot, value, effect: Effect::None, is_cancelled: false };
     let reply = M::alter(&message, &mut draft).map_err(|refusal| refusal.to_string())?;
-    Ok(Alteration { effect: draft.effect, reply: reply.encode() })
+    let effect = if draft.is_cancelled { Effect::Cancel } else { draft.effect };
+    Ok(Alteration { effect, reply: reply.encode() })
 }
 
 pub(super) fn payload<R: Register>(value: &R) -> Payload {

@@ -212,8 +212,7 @@ impl<R: Register> Registers<R> {
         key: impl AsRef<[u8]>,
         message: &M,
     ) -> Result<M::Reply, RegisterError> {
-        let operation = Operation { message: M::ID, body: message.encode(), frees_room: self.frees_room };
-        self.update(key.as_ref(), operation).await
+        self.update(key.as_ref(), self.operation(message)).await
     }
 
     /// Watches a register until the [`Watch`] is dropped. It yields the current value, and then the latest one after
@@ -284,9 +283,7 @@ impl<R: Register> Registers<R> {
     }
 
     async fn swap(&self, key: &[u8], expected: Expectation, value: Option<&R>) -> Result<u64, RegisterError> {
-        let swap = Swap { expected, payload: value.map(definition::payload) };
-        let operation =
-            Operation { message: message::SWAP, body: swap.encode(), frees_room: value.is_none() };
+        let operation = swap_operation(expected, value);
         self.update::<Option<u64>>(key, operation).await?.ok_or(RegisterError::Conflict)
     }
 
@@ -303,7 +300,11 @@ impl<R: Register> Registers<R> {
         Ok(Msg::<T>::from_bytes(reply).map_err(|_| RegisterError::Unknown)?.to_owned())
     }
 
-    fn target(&self, key: &[u8]) -> Result<Target, RequestError> {
+    pub(crate) fn operation<M: Alter<R>>(&self, message: &M) -> Operation {
+        Operation { message: M::ID, body: message.encode(), frees_room: self.frees_room }
+    }
+
+    pub(crate) fn target(&self, key: &[u8]) -> Result<Target, RequestError> {
         if key.len() > KEY_BYTES_MAX {
             return Err(RequestError::KeyTooLong { len: key.len(), max: KEY_BYTES_MAX });
         }
@@ -317,6 +318,12 @@ impl<R: Register> Registers<R> {
         let deadline = shared.env.now() + self.timeout.min(shared.requests.deadline_max);
         Ok(Target { service, at, n, deadline })
     }
+}
+
+/// Returns the compare-and-set that writes `value`, or deletes the key.
+pub(crate) fn swap_operation<R: Register>(expected: Expectation, value: Option<&R>) -> Operation {
+    let swap = Swap { expected, payload: value.map(definition::payload) };
+    Operation { message: message::SWAP, body: swap.encode(), frees_room: value.is_none() }
 }
 
 pub(crate) fn versioned<R: Register>(item: &Item) -> Result<Option<Versioned<R>>, RegisterError> {

@@ -62,7 +62,9 @@ pub(super) fn erased<'a, R: Register>(
     current: Option<Item>,
 ) -> BoxFuture<'a, Result<SalvageOutcome, RegisterError>> {
     Box::pin(async move {
-        let Ok(Some(lost)) = versioned::<R>(&row.item.to_owned()) else {
+        let mut item = row.item.to_owned();
+        item.detach();
+        let Ok(Some(lost)) = versioned::<R>(&item) else {
             return Ok(SalvageOutcome::Unreadable);
         };
         let current = current.unwrap_or_default();

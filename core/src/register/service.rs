@@ -2,8 +2,9 @@
 
 use super::{Operations, Register, definition, salvage};
 use crate::{
-    caspaxos::{Item, message},
+    caspaxos::{Envelope, Item, message},
     ring::Partition,
+    transaction,
     vnode::{
         BoxError, Digest, ErasedService, Index, Listed, Merged, Registry, Settled, State, Storage, Vnode,
         time::wake::Wake,
@@ -20,8 +21,15 @@ impl<R: Register> RegisterVnode<R> {
     /// have been chosen, so confirm it with [`Registers::get_row`](super::Registers::get_row).
     #[must_use]
     pub fn value(row: &Msg<Item>) -> Option<Msg<R>> {
-        let payload = row.payload.as_ref()?;
-        definition::decode::<R>(payload.schema.to_native(), &payload.bytes).ok()
+        Item::read_value(row, definition::decode::<R>)?.ok()
+    }
+
+    fn index(key: &[u8], schema: u64, bytes: &[u8], out: &mut Index) {
+        if R::INDEX_VERSION > 0
+            && let Ok(value) = definition::decode::<R>(schema, bytes)
+        {
+            R::index(key, &value, out);
+        }
     }
 }
 
@@ -56,10 +64,12 @@ impl<R: Register> State for RegisterVnode<R> {
         if let Some(due_ms) = due_ms {
             out.wakes_at(due_ms);
         }
-        if R::INDEX_VERSION > 0
-            && let Ok(value) = definition::decode::<R>(payload.schema.to_native(), &payload.bytes)
-        {
-            R::index(key, &value, out);
+
+        match Envelope::of_row(item) {
+            Some(envelope) => transaction::index::add_entries(&envelope, out, &|value, out| {
+                Self::index(key, value.schema, &value.bytes, out);
+            }),
+            None => Self::index(key, payload.schema.to_native(), &payload.bytes, out),
         }
     }
 

@@ -54,6 +54,16 @@ impl Index {
         self.made.extend(part.made.into_iter().map(|(at, ends)| (at, ends.min(until))));
     }
 
+    /// Adds the entries of `other`, with `prefix` before their fields.
+    pub(crate) fn take_prefixed(&mut self, prefix: &[u8], other: Self) {
+        for (at, until) in other.made {
+            let mut prefixed = Vec::with_capacity(prefix.len() + at.len());
+            put_escaped(&mut prefixed, prefix);
+            prefixed.extend(at);
+            self.made.push((prefixed, until));
+        }
+    }
+
     /// Makes the item eligible for garbage collection after `ms`, in Unix milliseconds, once all owners have held it
     /// unchanged for long enough. See [`State::settled`](super::State::settled).
     #[doc(alias = "tombstone garbage collection")]

@@ -129,9 +129,10 @@ impl VnodeMaster {
         self.by_wire.get(&head.service).copied()
     }
 
-    /// Returns each service in the schema version that `topology` uses.
+    /// Returns each service that may have rows, in the schema version that `topology` uses.
     pub(crate) fn in_use(&self, topology: &Topology) -> Vec<usize> {
         let known = self.services.iter().enumerate().filter(|(_, service)| !service.is_former());
+        let known = known.filter(|(_, service)| !service.is_dormant(topology));
         known.map(|(service, _)| former::in_use(&self.services, topology, service)).collect()
     }
 

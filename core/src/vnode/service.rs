@@ -249,6 +249,15 @@ impl ErasedService {
         Self { open: Box::new(open), ..self }
     }
 
+    pub(crate) fn holds_transaction_records(&self) -> bool {
+        self.name == crate::consensus::TRANSACTIONS
+    }
+
+    /// Whether the service can't have rows yet, so that other members need not have it.
+    pub(crate) fn is_dormant(&self, topology: &crate::topology::Topology) -> bool {
+        self.holds_transaction_records() && !topology.register_services().contains(&self.code)
+    }
+
     /// Returns the index version.
     pub(crate) fn entries_number(&self) -> u32 {
         self.entries.as_ref().map_or(0, |(_, number)| *number & !WITH_TIMERS)

@@ -19,7 +19,8 @@ pub(crate) fn add_vnodes(builder: Builder, status: StatusCache) -> Builder {
         .service::<KvVnode>(VnodeConfig::default())
         .service::<DtVnode>(())
         .service::<StatusVnode>(status)
-        .register::<ConsistentObject>();
+        .register::<ConsistentObject>()
+        .transactions();
     rondel_access::counting(rondel_s3::add_services(builder))
 }
 

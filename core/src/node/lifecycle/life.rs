@@ -321,6 +321,7 @@ impl Node {
             self.keep(env.spawn("register-rebuild", self.clone().run_register_rebuild()));
             self.keep(env.spawn("register-gc", gc::registers::run(shared.clone())));
             self.keep(env.spawn("leases", leases::run(shared.clone())));
+            self.keep(env.spawn("transaction-sweeper", crate::transaction::sweeper::run(shared.clone())));
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod loss;
 mod rebuild;
+mod transactions;
 
 pub(super) use loss::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing};
 
@@ -118,8 +119,11 @@ impl Node {
         })
     }
 
+    /// Returns the codes of this node's register types, except for the records, which the first transaction adds.
     fn register_codes(&self) -> impl Iterator<Item = u32> {
-        self.shared.master.register_services().map(|service| self.shared.master.services[service].code)
+        let services =
+            self.shared.master.register_services().map(|service| &self.shared.master.services[service]);
+        services.filter(|service| !service.holds_transaction_records()).map(|service| service.code)
     }
 
     /// Commits two entries. The first makes restarted voters confirm themselves, and the second permits writes. Every
@@ -137,10 +141,11 @@ impl Node {
         if state.registers().is_none_or(|settings| settings.n_vals == 0)
             && state.register_services().is_empty()
         {
-            self.all_have_persisted(state.epoch).await?;
+            let occasion = "when strong consistency is first enabled";
+            self.all_have_persisted(state.epoch, occasion).await?;
             self.raise_format(FORMAT_OF_REGISTERS).await?;
             self.commit_here(Change::UseRegisters(UseRegisters::default())).await?;
-            self.all_have_persisted(self.consensus.driver.state().await.epoch).await?;
+            self.all_have_persisted(self.consensus.driver.state().await.epoch, occasion).await?;
         }
         let since = self.consensus.driver.state().await.epoch;
         let settings = n.map(RegisterSettings::of_n).unwrap_or_default();
@@ -163,7 +168,7 @@ impl Node {
     }
 
     /// Brings every member up to `epoch`, and fails with the names of those that do not confirm it.
-    async fn all_have_persisted(self: &Arc<Self>, epoch: Epoch) -> Result<(), ChangeError> {
+    async fn all_have_persisted(self: &Arc<Self>, epoch: Epoch, occasion: &str) -> Result<(), ChangeError> {
         let state = self.consensus.driver.state().await;
         let others = state.topology.members.iter().filter(|member| member.node != self.shared.me);
         let checks = others.map(|member| async move {
@@ -174,7 +179,7 @@ impl Node {
             return Ok(());
         }
         Err(ChangeError::Refused(format!(
-            "all members must be up when strong consistency is first enabled; these did not respond: {}",
+            "all members must be up {occasion}; these did not respond: {}",
             missing.join(", ")
         )))
     }

@@ -4,15 +4,16 @@
 
 use super::{
     MAJORITY_WAIT, RETRY_PAUSE, RegisterError, Target,
+    evaluation::{Evaluator, Verdict, precedence},
     phase::{Encoded, Phase},
     quorum_read,
 };
 use crate::{
-    caspaxos::{Action, Attempts, Ballot, Effect, Item, Proposal, Resolution},
+    caspaxos::{Action, Attempts, Ballot, Item, Proposal, Resolution, message},
     dispatch::{Operation, QueuedOperation, Shared},
     mutant::RegisterMutant,
-    reply::{Failure, FailureCode, Outcome},
-    request::{ITEM_BYTES_MAX, RequestError},
+    reply::{FailureCode, Outcome},
+    request::RequestError,
     store::{
         Peek, RowKey,
         row::{Body, Row},
@@ -26,17 +27,15 @@ use rondel_proto::{
     frame::flags,
     id::{NodeId, Ver},
 };
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 /// The range of the random pause after a round was preempted. It doubles with each further loss.
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// How long a round waits for a newer cluster state that an acceptor has revealed.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// How long a blocked operation waits in its key's queue. Its sender must not take this node for silent meanwhile.
+const PARKED_MAX: Duration = Duration::from_millis(100);
 
 /// Queues an operation that another node has forwarded. Its body starts with the replication factor.
 pub(crate) fn serve(shared: &Arc<Shared>, topology: &Topology, service: usize, request: RowRequest) {
@@ -48,7 +47,7 @@ pub(crate) fn serve(shared: &Arc<Shared>, topology: &Topology, service: usize, r
     let operation =
         Operation { message: head.message, body, frees_room: head.flags & flags::FREES_ROOM != 0 };
     let at = shared.master.row(service, head.position, key);
-    submit(shared, service, at, QueuedOperation { operation, n, deadline, reply });
+    submit(shared, service, at, QueuedOperation { operation, n, deadline, parked_until: None, reply });
 }
 
 /// Queues an operation for a round on this node.
@@ -72,22 +71,56 @@ async fn run_rounds(shared: Arc<Shared>, service: usize, at: RowKey) {
         if queued.is_empty() {
             return;
         }
+        if queued.iter().any(|queued| queued.operation.message == message::RELEASE) {
+            let n = queued[0].n;
+            queued.splice(
+                ..0,
+                shared.registers.unpark(&at, |parked| parked.n == n).into_iter().map(|(parked, _)| parked),
+            );
+            queued.sort_by_cached_key(|queued| precedence(&queued.operation));
+        }
+
         let now = shared.env.now();
         for late in queued.extract_if(.., |queued| queued.deadline <= now) {
             late.reply.send(Err(RegisterError::Unavailable.into_failure()));
         }
         let Some(last) = queued.iter().max_by_key(|queued| queued.deadline) else { continue };
         let target = Target { service, at: at.clone(), n: last.n, deadline: last.deadline };
-        let (operations, replies): (Vec<_>, Vec<_>) =
-            queued.into_iter().map(|it| (it.operation, it.reply)).unzip();
-        let mut batch = Batch { shared: &shared, target: &target, operations, attempts: Attempts::default() };
+        let mut batch = Batch {
+            shared: &shared,
+            target: &target,
+            operations: queued.iter().map(|queued| queued.operation.clone()).collect(),
+            attempts: Attempts::default(),
+        };
         match batch.commit().await.map_err(RegisterError::into_failure) {
-            Ok(outcomes) => {
-                replies.into_iter().zip(outcomes).for_each(|(reply, outcome)| reply.send(outcome))
+            Ok(verdicts) => {
+                for (queued, verdict) in queued.into_iter().zip(verdicts) {
+                    match verdict {
+                        Verdict::Done(outcome) => queued.reply.send(outcome),
+                        Verdict::Blocked(outcome) => park(&shared, &at, queued, outcome),
+                    }
+                }
             }
-            Err(failure) => replies.into_iter().for_each(|reply| reply.send(Err(failure.clone()))),
+            Err(failure) => queued.into_iter().for_each(|queued| queued.reply.send(Err(failure.clone()))),
         }
     }
+}
+
+/// Keeps a blocked operation for the round that frees its key, and answers with `outcome` if none comes in time.
+fn park(shared: &Arc<Shared>, at: &RowKey, mut queued: QueuedOperation, outcome: Outcome) {
+    let now = shared.env.now();
+    let patience = PARKED_MAX.min(queued.deadline.saturating_duration_since(now) / 2);
+    let until = *queued.parked_until.get_or_insert(now + patience);
+    shared.registers.park(at, queued, outcome);
+
+    let owner = shared.clone();
+    let at = at.clone();
+    shared.env.spawn("register-parked", async move {
+        owner.env.sleep_until(until).await;
+        for (queued, outcome) in owner.registers.unpark(&at, |queued| queued.parked_until <= Some(until)) {
+            queued.reply.send(outcome);
+        }
+    });
 }
 
 /// Operations that take effect together, in order.
@@ -95,7 +128,7 @@ struct Batch<'a> {
     shared: &'a Arc<Shared>,
     target: &'a Target,
     operations: Vec<Operation>,
-    attempts: Attempts<Vec<Outcome>>,
+    attempts: Attempts<Vec<Verdict>>,
 }
 
 /// The result of phase 1: the value that a proposal must build on, and the ballot to propose it under.
@@ -122,7 +155,7 @@ enum Obstacle {
 
 impl Batch<'_> {
     /// Repeats rounds until one succeeds, and returns the outcome of each operation.
-    async fn commit(&mut self) -> Result<Vec<Outcome>, RegisterError> {
+    async fn commit(&mut self) -> Result<Vec<Verdict>, RegisterError> {
         let (shared, env) = (self.shared, &self.shared.env);
         let (mut backoff, mut failing_since) = (Duration::ZERO, None);
         let error = loop {
@@ -167,7 +200,7 @@ impl Batch<'_> {
         Err(if self.attempts.is_empty() { error } else { RegisterError::Unknown })
     }
 
-    async fn round(&mut self, topology: &Topology) -> Result<Vec<Outcome>, Obstacle> {
+    async fn round(&mut self, topology: &Topology) -> Result<Vec<Verdict>, Obstacle> {
         let (shared, at) = (self.shared, &self.target.at);
         let Basis { ballot, newest, token_floor, is_proven, is_cached } = match self.cached_basis(topology) {
             Some(basis) => basis,
@@ -185,6 +218,8 @@ impl Batch<'_> {
             applied.is_none() && !self.attempts.is_empty() && !self.breaks(RegisterMutant::BlindRefusal);
         let ver = topology.ver(topology.partition(at.position));
         let token_base = topology.registers().unwrap_or_default().token_base(ver);
+        let newest =
+            newest.or_else(|| topology.transactions().map(|_| Item::tombstone(Item::PLACEHOLDER_TOKEN)));
         let mut proposal = Proposal::new(newest, token_floor.max(token_base));
         let outcomes = applied.unwrap_or_else(|| self.evaluate(&mut proposal));
         let is_changed = proposal.is_changed();
@@ -232,6 +267,10 @@ impl Batch<'_> {
         };
         let Ok(Row { body: Body::Item(item), n_val, .. }) = row else { return None };
         let item = Msg::<Item>::from_bytes(item).ok().filter(|_| n_val == *n)?;
+        // Only phase 1 yields the floor for the first token after a placeholder.
+        if item.token == Item::PLACEHOLDER_TOKEN {
+            return None;
+        }
         let ballot = shared.registers.next_step(at, Item::ballot_of(&item))?;
         // A proposal that can't reach a majority would turn a certain failure into an unknown outcome.
         let reach = shared.reach(service.code);
@@ -262,29 +301,14 @@ impl Batch<'_> {
     }
 
     /// Applies the operations in order, each to the result of the one before.
-    fn evaluate(&self, proposal: &mut Proposal) -> Vec<Outcome> {
-        let functions = self.shared.master.services[self.target.service].registers.as_ref();
-        let (key, unix_ms) = (&self.target.at.key, self.shared.env.unix_ms());
-        let mut run = |Operation { message, body, .. }: &Operation| {
-            let altered = match functions.and_then(|functions| functions.get(message)) {
-                Some(function) => {
-                    catch_unwind(AssertUnwindSafe(|| function(body, proposal.snapshot(key, unix_ms))))
-                        .unwrap_or_else(|_| Err("the operation panicked; nothing was changed".into()))
-                }
-                None => proposal.built_in(*message, body),
-            }?;
-            if let Effect::Set(payload) = &altered.effect
-                && payload.bytes.len() > ITEM_BYTES_MAX
-            {
-                return Err(
-                    RequestError::TooLarge { len: payload.bytes.len(), max: ITEM_BYTES_MAX }.to_string()
-                );
-            }
-            proposal.apply(altered.effect);
-            Ok(altered.reply)
+    fn evaluate(&self, proposal: &mut Proposal) -> Vec<Verdict> {
+        let evaluator = Evaluator {
+            functions: self.shared.master.services[self.target.service].registers.as_ref(),
+            key: &self.target.at.key,
+            unix_ms: self.shared.env.unix_ms(),
+            mutants: self.shared.mutants,
         };
-        let refused = |why: String| Failure::because(FailureCode::Refused, why);
-        self.operations.iter().map(|operation| run(operation).map_err(refused)).collect()
+        self.operations.iter().map(|operation| evaluator.evaluate(operation, proposal)).collect()
     }
 
     fn obstacle(&self, topology: &Topology, phase: &Phase<'_>) -> Obstacle {

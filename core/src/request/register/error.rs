@@ -7,6 +7,9 @@ use crate::{
 };
 use bytes::Bytes;
 
+/// The detail of the refusal that stands for [`RegisterError::Locked`]. No reason equals it, since it is not UTF-8.
+const LOCKED: &[u8] = b"\xfflocked";
+
 /// Why a register request failed. Except after [`RegisterError::Unknown`], the request has had no effect and never
 /// will.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +44,9 @@ pub enum RegisterError {
     /// The write may have taken effect, or may still do so. Read the register to find out.
     #[error("the outcome of the write is unknown: read the key before trying again")]
     Unknown,
+    /// A [transaction](crate::transaction) has held the key for 10 s, or until the request's timeout.
+    #[error("a transaction has locked the key; nothing was changed")]
+    Locked,
 }
 
 impl RegisterError {
@@ -62,6 +68,7 @@ impl RegisterError {
                 partition,
                 failure: Failure::because(FailureCode::NotServing, self),
             },
+            Self::Locked => RequestError::NotServing(self.to_string()),
             Self::NotEnabled(why) => RequestError::NotServing(why),
             Self::Conflict | Self::Refused(_) => RequestError::Refused(self.to_string()),
         }
@@ -78,6 +85,7 @@ impl RegisterError {
             },
             Self::Request(error @ (RequestError::Overloaded | RequestError::NoRoom)) => error.into_failure(),
             Self::Request(RequestError::NotServing(why)) => Failure::because(FailureCode::NotServing, why),
+            Self::Locked => Failure { code: FailureCode::Refused, detail: Bytes::from_static(LOCKED) },
             refused => Failure::because(FailureCode::Refused, refused),
         }
     }
@@ -89,6 +97,7 @@ impl RegisterError {
             (FailureCode::Corrupt, &[low, high]) => {
                 Self::LostMajority { partition: u16::from_le_bytes([low, high]) }
             }
+            (FailureCode::Refused, LOCKED) => Self::Locked,
             (FailureCode::Refused, why) => Self::Refused(String::from_utf8_lossy(why).into_owned()),
             (FailureCode::Overloaded, _) => RequestError::Overloaded.into(),
             (FailureCode::NoRoom, _) => RequestError::NoRoom.into(),

@@ -4,6 +4,7 @@
 
 mod coordinator;
 mod error;
+mod evaluation;
 pub(crate) mod phase;
 mod quorum_read;
 
@@ -19,6 +20,7 @@ use crate::{
     reply::{Outcome, PendingReply, ReplyTo},
     store::RowKey,
     topology::Topology,
+    transaction::resolution,
     vnode::Digest,
 };
 use bytes::Bytes;
@@ -38,6 +40,8 @@ const MAJORITY_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// After this long without a reply, new operations avoid a coordinator. The failure detector takes longer.
 const SILENT_AFTER: Duration = Duration::from_millis(250);
+/// How long a request waits for the locks of transactions. Those of a dead coordinator end sooner.
+pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(10);
 
 /// The register that a request addresses.
 #[derive(Debug, Clone)]
@@ -49,6 +53,11 @@ pub(crate) struct Target {
 }
 
 impl Target {
+    /// Returns the same register with another deadline.
+    pub(crate) fn until(&self, deadline: Instant) -> Self {
+        Self { deadline, ..self.clone() }
+    }
+
     pub(crate) fn quorums<'a>(&self, topology: &'a Topology) -> Quorums<'a> {
         Quorums::new(topology.slots(topology.partition(self.at.position)), self.n)
     }
@@ -62,9 +71,21 @@ impl Target {
     }
 }
 
-/// Reads a register: in one round trip if a majority agrees, and otherwise in a round of its coordinator.
-#[boxed]
+/// Reads a register, including the write of a committed transaction. The item has no envelope.
 pub(crate) async fn read(shared: &Arc<Shared>, target: &Target) -> Result<Option<Item>, RegisterError> {
+    let Some(mut item) = read_stored(shared, target).await? else { return Ok(None) };
+    if let Some(holder) = item.detach().intent.map(|intent| intent.holder) {
+        item = resolution::read_past(shared, target, item, holder).await?;
+    }
+    Ok(Some(item).filter(|item| item.token != Item::PLACEHOLDER_TOKEN))
+}
+
+/// Reads a register's row: in one round trip if a majority agrees, and otherwise in a round of its coordinator.
+#[boxed]
+pub(crate) async fn read_stored(
+    shared: &Arc<Shared>,
+    target: &Target,
+) -> Result<Option<Item>, RegisterError> {
     let started = shared.env.now();
     target.count_arrival(shared);
     let found = async {
@@ -98,9 +119,33 @@ pub(crate) async fn update(
 ) -> Result<Bytes, RegisterError> {
     let started = shared.env.now();
     target.count_arrival(shared);
-    let reply = route(shared, target, &operation).await;
+    let mut reply = route(shared, target, &operation).await;
+    if reply == Err(RegisterError::Locked) {
+        reply = wait_for_lock(shared, target, &operation).await;
+    }
     shared.metrics.services[target.service].update.finished(reply.is_ok(), shared.env.now() - started);
     count(shared, reply)
+}
+
+/// Repeats an operation that has found its key locked. Each try waits in the key's queue for a while.
+#[boxed]
+async fn wait_for_lock(
+    shared: &Arc<Shared>,
+    target: &Target,
+    operation: &Operation,
+) -> Result<Bytes, RegisterError> {
+    let give_up_at = target.deadline.min(shared.env.now() + LOCK_WAIT);
+
+    // A try that began just before the deadline would have an unknown outcome.
+    while shared.env.now() + RETRY_PAUSE < give_up_at {
+        // The read resolves the intent if its transaction is decided.
+        read(shared, target).await?;
+        match route(shared, target, operation).await {
+            Err(RegisterError::Locked) => {}
+            outcome => return outcome,
+        }
+    }
+    Err(RegisterError::Locked)
 }
 
 /// Deletes the value if the write with this id has stored it. Otherwise brings all replicas up to date.
@@ -168,7 +213,13 @@ async fn ask(
 ) -> Result<Bytes, RegisterError> {
     let (Target { service, at, n, deadline }, (reply, answer)) = (target, ReplyTo::channel());
     if node == shared.me {
-        let queued = QueuedOperation { operation: operation.clone(), n: *n, deadline: *deadline, reply };
+        let queued = QueuedOperation {
+            operation: operation.clone(),
+            n: *n,
+            deadline: *deadline,
+            parked_until: None,
+            reply,
+        };
         coordinator::submit(shared, *service, at.clone(), queued);
         return answer.until(&shared.env, *deadline).await.map_err(RegisterError::of);
     }

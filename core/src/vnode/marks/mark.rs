@@ -115,10 +115,8 @@ pub(crate) fn register_version(item: &Bytes, mutants: Mutants) -> Option<u64> {
     let item = Msg::<Item>::from_bytes(item.clone()).ok()?;
     let token = if mutants.breaks(FeedMutant::VersionRecurs) { 0 } else { item.token.to_native() };
 
-    Some(match item.payload.as_ref() {
-        Some(payload) => xxhash3_64::Hasher::oneshot_with_seed(token, &payload.bytes),
-        None => !xxhash3_64::Hasher::oneshot_with_seed(token, &[]),
-    })
+    let of_value = Item::read_value(&item, |_, bytes| xxhash3_64::Hasher::oneshot_with_seed(token, bytes));
+    Some(of_value.unwrap_or_else(|| !xxhash3_64::Hasher::oneshot_with_seed(token, &[])))
 }
 
 #[cfg(test)]

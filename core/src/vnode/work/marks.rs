@@ -1,6 +1,7 @@
 //! A lane's work for change feeds: marking a row, and reporting it together with its mark.
 
 use crate::{
+    caspaxos::Item,
     mutant::FeedMutant,
     reply::{Failure, FailureCode},
     store::RowKey,
@@ -16,6 +17,7 @@ use crate::{
     },
 };
 use bytes::{Buf, Bytes};
+use rondel_proto::Msg;
 
 /// What one replica holds for a key of a feed. Everything that it reports is on disk.
 #[derive(Debug, Clone, Default)]
@@ -80,6 +82,7 @@ impl KeyMarks<'_> {
                 return;
             }
             After::Item(put) if self.breaks(FeedMutant::OnlyCoordinatorMarks) && put.mine.is_none() => return,
+            After::Item(put) if self.is_placeholder(&put.item) => None,
             After::Item(put) => {
                 let mark = self.mark_of(&put.item, put.n_val, put.digest);
                 let held = self.rows.held.item().zip(self.side.notes.digest);
@@ -119,9 +122,11 @@ impl KeyMarks<'_> {
         let feed = feed.ok_or_else(|| Failure::new(FailureCode::NotReady))?;
 
         let current = self.current_mark();
+        let is_absent = matches!(self.rows.held, Content::Absent)
+            || self.rows.held.item().is_some_and(|(item, _)| self.is_placeholder(item));
         let is_intact = !self.context.is_gap(service, item)
             && !self.rows.held.is_partial()
-            && (current.is_some() || matches!(self.rows.held, Content::Absent));
+            && (current.is_some() || is_absent);
         if !is_intact && !self.breaks(FeedMutant::LostRangeCounts) {
             return Err(Failure::new(FailureCode::Corrupt));
         }
@@ -144,8 +149,14 @@ impl KeyMarks<'_> {
     }
 
     fn current_mark(&self) -> Option<Mark> {
-        let (item, n) = self.rows.held.item()?;
+        let (item, n) = self.rows.held.item().filter(|(item, _)| !self.is_placeholder(item))?;
         Some(self.mark_of(item, n, self.rows.digest(self.target)?))
+    }
+
+    /// Whether the row is that of a register which was locked, but never written.
+    fn is_placeholder(&self, item: &Bytes) -> bool {
+        self.target.service.holds_registers()
+            && Msg::<Item>::from_bytes(item.clone()).is_ok_and(|item| item.token == Item::PLACEHOLDER_TOKEN)
     }
 
     fn mark_of(&self, item: &Bytes, n: u8, digest: Digest) -> Mark {

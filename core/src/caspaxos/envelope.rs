@@ -1,0 +1,150 @@
+//! The envelope: a payload that wraps a register's value together with a transaction's intent or a snapshot's
+//! before-image (docs/internals/transactions.md). A row without either has no envelope.
+
+use super::{Item, Payload};
+use bytes::{Buf, Bytes};
+use rondel_proto::{Msg, Wire, wire};
+
+/// The reserved schema hash of an envelope.
+const SCHEMA: u64 = u64::from_be_bytes(*b"envelope");
+
+/// One attempt at a transaction, or a snapshot.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(Copy, PartialEq, Eq)]
+pub(crate) struct AttemptId {
+    /// Random, and shared by the attempts of one call.
+    pub(crate) request: u128,
+    pub(crate) number: u32,
+}
+
+/// The attempt that holds a lock, and where its record is.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(Copy, PartialEq, Eq)]
+pub(crate) struct Holder {
+    pub(crate) attempt: AttemptId,
+    /// The key of the record.
+    pub(crate) record: u128,
+    /// The replication factor of the record.
+    pub(crate) n: u8,
+    /// The Unix time of the first attempt.
+    pub(crate) started_ms: u64,
+}
+
+/// A value or its absence, with its token.
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct Version {
+    pub(crate) token: u64,
+    pub(crate) payload: Option<Payload>,
+}
+
+/// A lock on a key, with the write that takes effect if the holder commits.
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct Intent {
+    pub(crate) holder: Holder,
+    pub(crate) write: Option<Version>,
+}
+
+/// What a key held before the first transaction that is later than a snapshot.
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct BeforeImage {
+    pub(crate) snapshot: AttemptId,
+    pub(crate) version: Version,
+}
+
+/// What an envelope holds beside the value.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(Default)]
+pub(crate) struct Attachments {
+    pub(crate) intent: Option<Intent>,
+    pub(crate) image: Option<BeforeImage>,
+}
+
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct Envelope {
+    pub(crate) value: Option<Payload>,
+    pub(crate) attachments: Attachments,
+}
+
+impl Envelope {
+    /// Returns the envelope of a row that has one.
+    pub(crate) fn of_row(row: &Msg<Item>) -> Option<Self> {
+        let payload = row.payload.as_ref()?;
+        Self::parse(payload.schema.to_native(), &payload.bytes)
+    }
+
+    fn parse(schema: u64, bytes: &[u8]) -> Option<Self> {
+        let bytes = (schema == SCHEMA).then(|| Bytes::copy_from_slice(bytes))?;
+        Some(Msg::<Self>::from_bytes(bytes).ok()?.to_owned())
+    }
+}
+
+impl Item {
+    /// The token of a row that only holds a lock, or held one. Its key counts as having no row.
+    pub(crate) const PLACEHOLDER_TOKEN: u64 = 0;
+
+    /// Calls `read` with the schema hash and the bytes of a row's value, if it has one.
+    pub(crate) fn read_value<T>(row: &Msg<Self>, read: impl FnOnce(u64, &[u8]) -> T) -> Option<T> {
+        match Envelope::of_row(row) {
+            Some(envelope) => envelope.value.map(|value| read(value.schema, &value.bytes)),
+            None => row.payload.as_ref().map(|value| read(value.schema.to_native(), &value.bytes)),
+        }
+    }
+
+    /// Replaces an envelope by its value, and returns the rest.
+    pub(crate) fn detach(&mut self) -> Attachments {
+        let envelope =
+            self.payload.as_ref().and_then(|payload| Envelope::parse(payload.schema, &payload.bytes));
+        let Some(envelope) = envelope else { return Attachments::default() };
+
+        self.payload = envelope.value;
+        envelope.attachments
+    }
+
+    /// Wraps the value in an envelope, unless there is nothing to attach. The value keeps its expiry time, and a
+    /// tombstone is not collected meanwhile.
+    pub(crate) fn attach(&mut self, attachments: Attachments) {
+        if attachments.intent.is_none() && attachments.image.is_none() {
+            return;
+        }
+
+        let value = self.payload.take();
+        let ttl_ms = value.as_ref().and_then(|value| value.ttl_ms);
+        let bytes = Envelope { value, attachments }.encode().into();
+        self.payload = Some(Payload { schema: SCHEMA, ttl_ms, bytes });
+        self.due_ms = ttl_ms.and(self.due_ms);
+    }
+}
+
+impl AttemptId {
+    /// Encodes the id as an index term.
+    pub(crate) fn to_term(self) -> Vec<u8> {
+        [&self.request.to_be_bytes()[..], &self.number.to_be_bytes()].concat()
+    }
+
+    /// Takes an id from the start of an index term.
+    pub(crate) fn from_term(term: &mut &[u8]) -> Option<Self> {
+        Some(Self { request: term.try_get_u128().ok()?, number: term.try_get_u32().ok()? })
+    }
+}
+
+impl Holder {
+    /// The order of wait-die: a transaction waits only for those with a greater rank.
+    pub(crate) fn rank(&self) -> (u64, u128) {
+        (self.started_ms, self.attempt.request)
+    }
+
+    /// Encodes the holder as an index term.
+    pub(crate) fn to_term(self) -> Vec<u8> {
+        [&self.attempt.to_term()[..], &self.record.to_be_bytes(), &[self.n], &self.started_ms.to_be_bytes()]
+            .concat()
+    }
+
+    pub(crate) fn from_term(mut term: &[u8]) -> Option<Self> {
+        Some(Self {
+            attempt: AttemptId::from_term(&mut term)?,
+            record: term.try_get_u128().ok()?,
+            n: term.try_get_u8().ok()?,
+            started_ms: term.try_get_u64().ok()?,
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! A register's part in two-phase commit: taking a lock, and applying or discarding its intent.
+
+use super::{
+    Alteration, Effect, Proposal,
+    envelope::{AttemptId, BeforeImage, Holder, Intent, Version},
+};
+use crate::mutant::{Mutants, TransactionMutant};
+use rondel_proto::wire;
+
+/// The largest value that a transaction can lock, and the most bytes of values that it can read together.
+// A before-image of this size still fits into a frame beside the largest value.
+pub const READ_BYTES_MAX: usize = 8 << 20;
+
+/// Runs an operation, and stores its effect as an intent.
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct Prepare {
+    pub(crate) holder: Holder,
+    pub(crate) message: u16,
+    pub(crate) body: Vec<u8>,
+}
+
+/// The reply to a [`Prepare`].
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) enum Vote {
+    /// The key is locked. This is the operation's reply.
+    Prepared(Vec<u8>),
+    /// The operation has cancelled the transaction, with this reply.
+    Cancelled(Vec<u8>),
+    /// Another attempt holds the lock, so the operation has not run.
+    Locked(Holder),
+}
+
+/// Removes an attachment of a key, if the key still has it. Repeating it is harmless.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(Copy)]
+pub(crate) enum Release {
+    /// Applies the intent of a committed attempt, which is later than `snapshot`.
+    Apply { attempt: AttemptId, snapshot: Option<AttemptId> },
+    /// Discards the intent of an aborted attempt.
+    Discard(AttemptId),
+    /// Drops the before-image for a snapshot that has ended.
+    DropImage(AttemptId),
+}
+
+impl Proposal {
+    /// Returns the holder of the key's lock.
+    pub(crate) fn holder(&self) -> Option<Holder> {
+        self.attachments.intent.as_ref().map(|intent| intent.holder)
+    }
+
+    /// Locks a key that has no holder. The token and the expiry time stay as they are.
+    pub(crate) fn lock(
+        &mut self,
+        holder: Holder,
+        altered: Alteration,
+        mutants: Mutants,
+    ) -> Result<Vote, String> {
+        let reply = altered.reply.into();
+        let token = self.next_token();
+        let write = match altered.effect {
+            Effect::Cancel => return Ok(Vote::Cancelled(reply)),
+            Effect::None if mutants.breaks(TransactionMutant::ConditionTakesNoLock) => {
+                return Ok(Vote::Prepared(reply));
+            }
+            Effect::None | Effect::Resend => None,
+            Effect::Set(payload) => Some(Version { token, payload: Some(payload) }),
+            Effect::Delete => Some(Version { token, payload: None }),
+        };
+
+        let values = self.item.payload.iter().chain(write.iter().flat_map(|write| &write.payload));
+        if let Some(bytes) = values.map(|value| value.bytes.len()).find(|bytes| *bytes > READ_BYTES_MAX) {
+            return Err(format!(
+                "the value has {bytes} bytes, and a transaction can lock at most {READ_BYTES_MAX}"
+            ));
+        }
+
+        self.attachments.intent = Some(Intent { holder, write });
+        self.is_changed = true;
+        Ok(Vote::Prepared(reply))
+    }
+
+    pub(crate) fn release(&mut self, release: Release, mutants: Mutants) {
+        let attachments = &mut self.attachments;
+        match release {
+            Release::Apply { attempt, snapshot } => {
+                let takes_any = mutants.breaks(TransactionMutant::ApplyAnyIntent);
+                let intent =
+                    attachments.intent.take_if(|intent| intent.holder.attempt == attempt || takes_any);
+                self.is_changed |= intent.is_some();
+                if let Some(write) = intent.and_then(|intent| intent.write) {
+                    self.apply_intent(write, snapshot, mutants);
+                }
+            }
+            Release::Discard(attempt) => {
+                self.is_changed |=
+                    attachments.intent.take_if(|intent| intent.holder.attempt == attempt).is_some();
+            }
+            Release::DropImage(snapshot) => {
+                self.is_changed |= attachments.image.take_if(|image| image.snapshot == snapshot).is_some();
+            }
+        }
+    }
+
+    fn apply_intent(&mut self, write: Version, snapshot: Option<AttemptId>, mutants: Mutants) {
+        let version = Version { token: self.item.token, payload: self.item.payload.take() };
+        let saved = self.attachments.image.take().filter(|image| {
+            Some(image.snapshot) == snapshot && !mutants.breaks(TransactionMutant::BeforeImageOverwritten)
+        });
+        if !mutants.breaks(TransactionMutant::NoBeforeImage) {
+            self.attachments.image = saved.or(snapshot.map(|snapshot| BeforeImage { snapshot, version }));
+        }
+
+        self.item.payload = write.payload;
+        self.item.token = write.token;
+        self.item.due_ms = self.item.lifetime_ms();
+    }
+}

@@ -1,0 +1,66 @@
+//! Metrics of transactions.
+
+use metrics::{
+    Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge,
+    histogram,
+};
+
+#[derive(Clone)]
+pub(crate) struct TransactionMetrics {
+    pub(crate) committed: Counter,
+    pub(crate) repeated: Counter,
+    pub(crate) cancelled: Counter,
+    pub(crate) conflict: Counter,
+    pub(crate) failed: Counter,
+    pub(crate) unknown: Counter,
+    pub(crate) retries: Counter,
+    pub(crate) duration_seconds: Histogram,
+    pub(crate) intents: Gauge,
+    pub(crate) oldest_intent_seconds: Gauge,
+}
+
+impl TransactionMetrics {
+    /// Registers the metrics with the thread's current recorder.
+    pub(super) fn register() -> Self {
+        describe_counter!(
+            "rondel_core_transactions_total",
+            Unit::Count,
+            "transactions that this node has coordinated, by outcome"
+        );
+        describe_counter!(
+            "rondel_core_transaction_retries_total",
+            Unit::Count,
+            "attempts at transactions that followed a conflict or a timeout"
+        );
+        describe_histogram!(
+            "rondel_core_transaction_duration_seconds",
+            Unit::Seconds,
+            "duration of transactions, including their retries"
+        );
+        describe_gauge!(
+            "rondel_core_transaction_intents",
+            Unit::Count,
+            "keys on this node that transactions have locked"
+        );
+        describe_gauge!(
+            "rondel_core_transaction_oldest_intent_seconds",
+            Unit::Seconds,
+            "how long this node has seen its oldest lock"
+        );
+
+        let outcome =
+            |outcome: &'static str| counter!("rondel_core_transactions_total", "outcome" => outcome);
+        Self {
+            committed: outcome("committed"),
+            repeated: outcome("repeated"),
+            cancelled: outcome("cancelled"),
+            conflict: outcome("conflict"),
+            failed: outcome("failed"),
+            unknown: outcome("unknown"),
+            retries: counter!("rondel_core_transaction_retries_total"),
+            duration_seconds: histogram!("rondel_core_transaction_duration_seconds"),
+            intents: gauge!("rondel_core_transaction_intents"),
+            oldest_intent_seconds: gauge!("rondel_core_transaction_oldest_intent_seconds"),
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Strictly serializable transactions over [registers](crate::register) (docs/internals/transactions.md).
+//!
+//! A transaction names all its keys at once, and each operation sees only its own key. To compute across keys,
+//! [read them together](Cluster::read_together), and make the transaction conditional on their tokens.
+//!
+//! ```
+//! use rondel_core::{prelude::*, register::*, transaction::TransactionError};
+//!
+//! #[wire]
+//! struct Owner {
+//!     user: u64,
+//! }
+//!
+//! impl Register for Owner {
+//!     const NAME: &'static str = "owners";
+//! }
+//!
+//! /// Claims both a name and an e-mail address, or neither.
+//! async fn sign_up(node: &Cluster, user: u64, name: &str, email: &str) -> Result<bool, TransactionError> {
+//!     let owners = node.registers::<Owner>();
+//!     let mut transaction = node.transaction();
+//!     transaction.create(&owners, format!("name/{name}"), &Owner { user });
+//!     transaction.create(&owners, format!("email/{email}"), &Owner { user });
+//!
+//!     match transaction.commit().await {
+//!         Ok(_) => Ok(true),
+//!         Err(TransactionError::Cancelled(_)) => Ok(false),
+//!         Err(error) => Err(error),
+//!     }
+//! }
+//! ```
+//!
+//! Every node needs [`Builder::transactions`].
+
+mod coordinator;
+pub(crate) mod index;
+mod joint_read;
+mod outcome;
+mod record;
+pub(crate) mod requests;
+pub(crate) mod resolution;
+mod snapshot;
+pub(crate) mod sweeper;
+
+pub use crate::caspaxos::READ_BYTES_MAX;
+pub use joint_read::{JointRead, ReadStep, Values};
+pub use outcome::{Cancellation, Committed, Step, TransactionError};
+pub use snapshot::{Snapshot, SnapshotError};
+pub use sweeper::TransactionStatus;
+
+use crate::{
+    Cluster,
+    caspaxos::{Expectation, message},
+    consensus::TRANSACTIONS,
+    node::Builder,
+    register::{Alter, Register, RegisterError, Registers, swap_operation},
+    request::{
+        DEADLINE_DEFAULT,
+        register::{Operation, Target},
+    },
+};
+use rondel_proto::Wire;
+use std::{
+    fmt,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+/// The most keys in a transaction or a joint read.
+pub const KEYS_MAX: usize = 100;
+/// The most bytes in a transaction's keys and encoded operations.
+pub const BYTES_MAX: usize = 4 << 20;
+
+pub(crate) const NOT_ADDED: &str =
+    "this node has no transactions: add `.transactions()` to the builder of every node";
+
+impl Builder {
+    /// Adds the records behind [`Cluster::transaction`]. Until the first transaction, the node works beside nodes that
+    /// lack them.
+    #[must_use]
+    pub fn transactions(self) -> Self {
+        if self.has_service(TRANSACTIONS) { self } else { self.register::<record::Record>() }
+    }
+}
+
+impl Cluster {
+    /// Starts to describe a [transaction](crate::transaction). The first commit in a cluster
+    /// [enables transactions](Self::enable_transactions).
+    pub fn transaction(&self) -> Transaction {
+        Transaction {
+            cluster: self.clone(),
+            participants: Vec::new(),
+            steps: 0,
+            bytes: 0,
+            invalid: None,
+            token: None,
+            timeout: DEADLINE_DEFAULT,
+        }
+    }
+}
+
+/// Operations on different registers that take effect together or not at all. Each key may appear once.
+///
+/// Except for [`alter`](Self::alter), a step's reply is the key's token after the transaction, or `None` if the step's
+/// condition has failed.
+#[must_use = "a transaction does nothing until it is committed"]
+pub struct Transaction {
+    cluster: Cluster,
+    participants: Vec<Participant>,
+    /// The number of steps, including those beyond the limits, which are not kept.
+    steps: usize,
+    bytes: usize,
+    /// The error of the first invalid step.
+    invalid: Option<TransactionError>,
+    token: Option<IdempotencyToken>,
+    timeout: Duration,
+}
+
+/// A key of a transaction, and its operation.
+struct Participant {
+    target: Target,
+    operation: Operation,
+}
+
+/// The hashes of a token and of its request.
+#[derive(Clone, Copy)]
+struct IdempotencyToken {
+    record: u128,
+    fingerprint: u128,
+}
+
+/// What the transactions of a node share.
+#[derive(Default)]
+pub(crate) struct TransactionState {
+    snapshot_reads: snapshot::SharedReads,
+    status: Mutex<TransactionStatus>,
+    #[cfg(feature = "testing")]
+    pub(crate) breakpoints: crate::testing::breakpoints::Breakpoints,
+}
+
+impl Transaction {
+    /// Makes the transaction safe to repeat: a token commits at most once in ten minutes. `fingerprint` identifies the
+    /// request, so that a token that is reused for another one fails with [`TransactionError::TokenMismatch`].
+    pub fn idempotency_token(self, token: impl AsRef<[u8]>, fingerprint: impl AsRef<[u8]>) -> Self {
+        let token =
+            IdempotencyToken { record: hash(token.as_ref()), fingerprint: hash(fingerprint.as_ref()) };
+        Self { token: Some(token), ..self }
+    }
+
+    /// Sets the timeout of the commit. Default and maximum: 60 s. The timeouts of the register handles do not apply.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Adds an operation. Its refusal cancels the transaction, as does [`Draft::cancel`](crate::register::Draft::cancel).
+    pub fn alter<R: Register, M: Alter<R>>(
+        &mut self,
+        registers: &Registers<R>,
+        key: impl AsRef<[u8]>,
+        message: &M,
+    ) -> Step<M::Reply> {
+        self.add(registers, key.as_ref(), registers.operation(message))
+    }
+
+    /// Requires that the key has the value with `token`, or with `None` that it has no value.
+    pub fn check<R: Register>(
+        &mut self,
+        registers: &Registers<R>,
+        key: impl AsRef<[u8]>,
+        token: Option<u64>,
+    ) -> Step<Option<u64>> {
+        let body = token.map_or(Expectation::Absent, Expectation::Token).encode();
+        self.add(registers, key.as_ref(), Operation { message: message::CHECK, body, frees_room: true })
+    }
+
+    /// Writes a key that must have no value.
+    pub fn create<R: Register>(
+        &mut self,
+        registers: &Registers<R>,
+        key: impl AsRef<[u8]>,
+        value: &R,
+    ) -> Step<Option<u64>> {
+        self.add(registers, key.as_ref(), swap_operation(Expectation::Absent, Some(value)))
+    }
+
+    /// Replaces a value that must have `token`.
+    pub fn replace<R: Register>(
+        &mut self,
+        registers: &Registers<R>,
+        key: impl AsRef<[u8]>,
+        token: u64,
+        value: &R,
+    ) -> Step<Option<u64>> {
+        self.add(registers, key.as_ref(), swap_operation(Expectation::Token(token), Some(value)))
+    }
+
+    /// Writes a key unconditionally.
+    pub fn set<R: Register>(
+        &mut self,
+        registers: &Registers<R>,
+        key: impl AsRef<[u8]>,
+        value: &R,
+    ) -> Step<Option<u64>> {
+        self.add(registers, key.as_ref(), swap_operation(Expectation::Any, Some(value)))
+    }
+
+    /// Deletes a value that must have `token`.
+    pub fn remove<R: Register>(
+        &mut self,
+        registers: &Registers<R>,
+        key: impl AsRef<[u8]>,
+        token: u64,
+    ) -> Step<Option<u64>> {
+        self.add(registers, key.as_ref(), swap_operation::<R>(Expectation::Token(token), None))
+    }
+
+    /// Runs the transaction, and retries it for up to 10 s while other transactions hold its keys. Dropping the future
+    /// does not stop it.
+    ///
+    /// # Errors
+    /// [`TransactionError`]. Except after `Unknown`, this call has written nothing.
+    pub async fn commit(self) -> Result<Committed, TransactionError> {
+        self.validate()?;
+        coordinator::run(self).await
+    }
+
+    fn add<R: Register, T>(&mut self, registers: &Registers<R>, key: &[u8], operation: Operation) -> Step<T> {
+        self.bytes += key.len() + operation.body.len();
+        Step::new(self.push(registers.target(key).map_err(RegisterError::from), operation))
+    }
+
+    fn push(&mut self, target: Result<Target, RegisterError>, operation: Operation) -> usize {
+        let index = self.steps;
+        self.steps += 1;
+
+        match target {
+            _ if self.validate().is_err() => {}
+            Err(error) => self.invalid = Some(error.into()),
+            Ok(target) if self.participants.iter().any(|other| other.target.at == target.at) => {
+                self.invalid = Some(TransactionError::RepeatedKey { index });
+            }
+            Ok(target) => self.participants.push(Participant { target, operation }),
+        }
+        index
+    }
+
+    fn validate(&self) -> Result<(), TransactionError> {
+        if self.steps > KEYS_MAX {
+            return Err(TransactionError::TooManyKeys { count: self.steps });
+        }
+        if self.bytes > BYTES_MAX {
+            return Err(TransactionError::TooLarge { bytes: self.bytes, max: BYTES_MAX });
+        }
+        if !self.cluster.has_service(TRANSACTIONS) {
+            return Err(RegisterError::NotEnabled(NOT_ADDED.into()).into());
+        }
+        self.invalid.clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns when a call that starts now times out.
+    fn deadline(&self) -> Instant {
+        let shared = self.cluster.shared();
+        shared.env.now() + self.timeout.min(shared.requests.deadline_max)
+    }
+}
+
+impl fmt::Debug for Transaction {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Transaction").field("steps", &self.steps).finish_non_exhaustive()
+    }
+}
+
+fn hash(bytes: &[u8]) -> u128 {
+    u128::from_le_bytes(*blake3::hash(bytes).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
+}

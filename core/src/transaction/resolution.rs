@@ -1,0 +1,117 @@
+//! Intent resolution: any node can carry out the decision in a transaction's record.
+
+use super::{
+    record::{Expected, Record, State, Transition},
+    requests::{self, Stage, without_effect},
+};
+use crate::{
+    caspaxos::{Holder, Item, Release, message},
+    dispatch::Shared,
+    mutant::TransactionMutant,
+    register::RegisterError,
+    request::register::{self, Operation, Target},
+};
+use futures_util::future::join_all;
+use rondel_proto::{Wire, boxed};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// How long a record remembers the token of a finished transaction.
+const TOKEN_RETENTION_MS: u64 = 600_000;
+/// How long a release is repeated while its key is unavailable.
+const RELEASE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Applies or discards a key's intent, and returns `false` if its transaction is still pending. The caller must have
+/// seen the intent before the call.
+#[boxed]
+pub(crate) async fn resolve(
+    shared: &Arc<Shared>,
+    key: &Target,
+    holder: Holder,
+) -> Result<bool, RegisterError> {
+    requests::before_read(shared, Stage::Resolve, &key.at.key).await;
+    let attempt = holder.attempt;
+
+    let decision = match record_of(shared, holder, key.deadline).await?.map(|record| record.state) {
+        Some(State::Pending) => return Ok(false),
+        Some(State::Committed { snapshot, .. }) => Release::Apply { attempt, snapshot },
+        // The key has the intent only if an accepted loss has dropped its apply.
+        Some(State::Done) => Release::Apply { attempt, snapshot: None },
+        None => Release::Discard(attempt),
+    };
+    release(shared, key, decision).await.map(|()| true)
+}
+
+/// Completes a read that has found `item` beside an intent.
+#[boxed]
+pub(crate) async fn read_past(
+    shared: &Arc<Shared>,
+    key: &Target,
+    item: Item,
+    holder: Holder,
+) -> Result<Item, RegisterError> {
+    if shared.mutants.breaks(TransactionMutant::ReadIgnoresIntent)
+        || !resolve(shared, key, holder).await?
+        || shared.mutants.breaks(TransactionMutant::NoRereadAfterMissingRecord)
+    {
+        return Ok(item);
+    }
+
+    // A further intent was placed during this read, and the value beside it was current at that moment.
+    let mut item = register::read_stored(shared, key).await?.unwrap_or_default();
+    item.detach();
+    Ok(item)
+}
+
+/// Reads the record of an attempt. `None` means that the attempt has aborted, or has finished.
+pub(super) async fn record_of(
+    shared: &Arc<Shared>,
+    holder: Holder,
+    deadline: Instant,
+) -> Result<Option<Record>, RegisterError> {
+    let target = Record::target(shared, holder.record, holder.n, deadline)?;
+    let takes_any = shared.mutants.breaks(TransactionMutant::RecordWithoutAttempt);
+    Ok(Record::read(shared, &target).await?.filter(|record| record.attempt == holder.attempt || takes_any))
+}
+
+/// Applies all intents of a record, if it is committed.
+#[boxed]
+pub(super) async fn apply_all(shared: &Arc<Shared>, record: &Record) -> Result<(), RegisterError> {
+    let State::Committed { keys, snapshot } = &record.state else { return Ok(()) };
+    let apply = Release::Apply { attempt: record.attempt, snapshot: *snapshot };
+    let deadline = shared.env.now() + RELEASE_WITHIN;
+
+    let applies = keys.iter().map(|key| async move {
+        let lacking =
+            || RegisterError::Refused("this node's program lacks a register type of the transaction".into());
+        release(shared, &key.target(shared, deadline).ok_or_else(lacking)?, apply).await
+    });
+    join_all(applies).await.into_iter().collect()
+}
+
+/// Ends a committed record whose intents are all applied. After a failure, the sweeper does so.
+pub(super) async fn finish(shared: &Arc<Shared>, target: &Target, record: Record) {
+    if !matches!(record.state, State::Committed { .. }) {
+        return;
+    }
+
+    let is_kept =
+        record.fingerprint.is_some() && !shared.mutants.breaks(TransactionMutant::DoneRecordNotKept);
+    let done = Record { state: State::Done, ttl_ms: Some(TOKEN_RETENTION_MS), ..record };
+    let transition = Transition { from: Expected::Committed(done.attempt), to: is_kept.then_some(done) };
+    _ = transition.send(shared, Stage::End, &target.until(shared.env.now() + RELEASE_WITHIN)).await;
+}
+
+pub(super) async fn release(
+    shared: &Arc<Shared>,
+    key: &Target,
+    release: Release,
+) -> Result<(), RegisterError> {
+    let key = key.until(key.deadline.min(shared.env.now() + RELEASE_WITHIN));
+    let operation = Operation { message: message::RELEASE, body: release.encode(), frees_room: true };
+
+    let answered = requests::send_until_answered(shared, Stage::Release, &key, operation).await;
+    answered.reply.map(drop).map_err(without_effect)
+}
