@@ -35,6 +35,8 @@ pub enum TransactionMutant {
     DoneRecordNotKept,
     /// A repeated request succeeds before all intents are applied.
     RepeatRepliesBeforeApply,
+    /// A request is cancelled although it has lost its token to a duplicate.
+    CancelWithoutRecord,
     /// A read returns the value beside an intent without reading the record.
     ReadIgnoresIntent,
     /// A read that has resolved an intent does not read the key again.

@@ -159,7 +159,7 @@ pub enum RequestError {
     #[error("{0}")]
     Refused(String),
     /// This node is not ready: it has not joined, or its store has failed.
-    #[error("this node does not serve requests: {0}")]
+    #[error("this node does not serve the request: {0}")]
     NotServing(String),
     /// A coverage query can't read one partition completely. A scan's other partitions are not affected.
     #[error("partition {partition} is unavailable: {failure}")]

@@ -12,6 +12,7 @@ use crate::{
     request::feed,
     table::{Entry, Keyed, lives},
     task::record::Record as TaskRecord,
+    transaction::record::Record as TransactionRecord,
     vnode::{ErasedService, Listed, Storage, Vnode, schema::layouts::LayoutBook},
 };
 use rondel_proto::Schema;
@@ -55,7 +56,7 @@ pub fn schemas_of_core() -> String {
     record("FeedRecord", [FeedRecord::SHAPE, FeedRecord::HASH]);
     record("LeaseHolder", [Holder::SHAPE, Holder::HASH]);
     record("TaskRecord", [TaskRecord::SHAPE, TaskRecord::HASH]);
-    out + &operations::<Holder>() + &operations::<TaskRecord>()
+    out + &operations::<Holder>() + &operations::<TaskRecord>() + &operations::<TransactionRecord>()
 }
 
 fn operations<R: Register>() -> String {

@@ -287,7 +287,7 @@ impl Coordinator {
     /// Reports a cancellation only if the attempt has held its token throughout. Otherwise another request with the token
     /// may have committed, and its writes may be what has failed the conditions.
     async fn confirm(&self, cancellation: Cancellation) -> TransactionError {
-        if self.fingerprint.is_none() {
+        if self.fingerprint.is_none() || self.breaks(TransactionMutant::CancelWithoutRecord) {
             return TransactionError::Cancelled(cancellation);
         }
         match resolution::record_of(&self.shared, self.holder, self.deadline).await {

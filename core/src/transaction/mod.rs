@@ -36,7 +36,7 @@ mod coordinator;
 pub(crate) mod index;
 mod joint_read;
 mod outcome;
-mod record;
+pub(crate) mod record;
 pub(crate) mod requests;
 pub(crate) mod resolution;
 mod snapshot;

@@ -26,7 +26,7 @@ use std::{
 };
 
 #[wire(crate = rondel_proto, released = none)]
-pub(super) struct Record {
+pub(crate) struct Record {
     pub(super) attempt: AttemptId,
     /// The hash of the request, if it has an idempotency token.
     pub(super) fingerprint: Option<u128>,

@@ -76,7 +76,7 @@ pub(super) async fn record_of(
     Ok(Record::read(shared, &target).await?.filter(|record| record.attempt == holder.attempt || takes_any))
 }
 
-/// Applies all intents of a record, if it is committed.
+/// Applies all intents of a record, if it is committed. It reports a lost majority only if no key has another error.
 #[boxed]
 pub(super) async fn apply_all(shared: &Arc<Shared>, record: &Record) -> Result<(), RegisterError> {
     let State::Committed { keys, snapshot } = &record.state else { return Ok(()) };
@@ -88,7 +88,8 @@ pub(super) async fn apply_all(shared: &Arc<Shared>, record: &Record) -> Result<(
             || RegisterError::Refused("this node's program lacks a register type of the transaction".into());
         release(shared, &key.target(shared, deadline).ok_or_else(lacking)?, apply).await
     });
-    join_all(applies).await.into_iter().collect()
+    let errors = join_all(applies).await.into_iter().filter_map(Result::err);
+    errors.min_by_key(|error| matches!(error, RegisterError::LostMajority { .. })).map_or(Ok(()), Err)
 }
 
 /// Ends a committed record whose intents are all applied. After a failure, the sweeper does so.

@@ -88,6 +88,9 @@ impl Cluster {
 
         let claim = Claim::acquire(self.shared(), settings.n).await?;
         let snapshot = Snapshot { cluster: self.clone(), claim: Some(claim) };
+
+        // An earlier transaction may have used settings that this node has not learnt yet.
+        _ = self.env().timeout_at(self.env().now() + REQUEST_TIMEOUT, self.catch_up()).await;
         if !self.shared().mutants.breaks(TransactionMutant::BackupSkipsIntents) {
             drain(self, settings.n).await?;
         }
@@ -217,6 +220,9 @@ async fn drain(cluster: &Cluster, record_n: u8) -> Result<(), RegisterError> {
 
     let mut holders = BTreeSet::new();
     for service in shared.master.register_services().filter(|service| *service != records) {
+        if !topology.register_services().contains(&shared.master.services[service].code) {
+            continue;
+        }
         for n in topology.register_n_vals() {
             holders
                 .extend(list(cluster, service, index::INTENTS, n).await?.into_iter().map(|entry| entry.term));
@@ -238,7 +244,11 @@ async fn drain(cluster: &Cluster, record_n: u8) -> Result<(), RegisterError> {
     for entry in list(cluster, records, index::COMMITTED, record_n).await? {
         let Some(key) = entry.key.first_chunk().copied().map(u128::from_be_bytes) else { continue };
         if let Some(record) = Record::read(shared, &Record::target(shared, key, record_n, deadline)?).await? {
-            resolution::apply_all(shared, &record).await?;
+            match resolution::apply_all(shared, &record).await {
+                // The snapshot's read of that key fails too.
+                Ok(()) | Err(RegisterError::LostMajority { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
     }
     Ok(())

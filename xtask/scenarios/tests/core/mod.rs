@@ -30,6 +30,7 @@ mod starting;
 mod tasks;
 mod three;
 mod timers;
+mod transactions;
 mod traps;
 mod upgrades;
 mod watching;
