@@ -172,6 +172,10 @@ mod tables {}
 mod background_work {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/transactions.md")]
+mod transactions {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/deploying.md")]
 mod deploying {}
 
