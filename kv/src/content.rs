@@ -79,7 +79,7 @@ impl Content {
     /// The first 16 bytes of a BLAKE3 hash over all fields, each prefixed with its length. It is independent of the
     /// encoding and must never change.
     pub(crate) fn hash(&self) -> [u8; 16] {
-        let mut hasher = Fields(blake3::Hasher::new());
+        let mut hasher = Fields::default();
         hasher.bytes(&self.value);
         for field in [&self.content_type, &self.charset, &self.content_encoding] {
             hasher.optional(field.as_deref());
@@ -100,7 +100,7 @@ impl Content {
         // No real expiry time is `u64::MAX`, so it stands for "never".
         hasher.number(self.expires_at_ms.unwrap_or(u64::MAX));
         hasher.number(u64::from(self.tombstone));
-        *hasher.0.finalize().as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
+        hasher.finish()
     }
 }
 
@@ -109,21 +109,26 @@ const PAIR_BYTES: usize = 20;
 const LINK_BYTES: usize = 36;
 
 /// Hashes a sequence of fields unambiguously.
-struct Fields(blake3::Hasher);
+#[derive(Default)]
+pub(crate) struct Fields(blake3::Hasher);
 
 impl Fields {
-    fn number(&mut self, number: u64) {
+    pub(crate) fn number(&mut self, number: u64) {
         self.0.update(&number.to_le_bytes());
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.0.update(bytes);
     }
 
-    fn optional(&mut self, bytes: Option<&[u8]>) {
+    pub(crate) fn optional(&mut self, bytes: Option<&[u8]>) {
         self.number(u64::from(bytes.is_some()));
         self.bytes(bytes.unwrap_or_default());
+    }
+
+    pub(crate) fn finish(&self) -> [u8; 16] {
+        *self.0.finalize().as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
     }
 }
 

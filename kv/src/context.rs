@@ -42,6 +42,11 @@ impl Context {
         self.consistent_dot().map(|dot| dot.counter)
     }
 
+    /// Returns the context of a value in a consistent bucket.
+    pub(crate) fn of_version(dot: Dot, written_at: Hlc) -> Self {
+        Self { vector: [(dot.actor, dot.counter)].into_iter().collect(), seen: written_at }
+    }
+
     /// Returns the write that the context names, if it comes from a consistent bucket.
     pub(crate) fn consistent_dot(&self) -> Option<Dot> {
         let (actor, counter) = (self.vector.count() == 1).then(|| self.vector.entry(0))?;

@@ -8,7 +8,7 @@ use crate::{client::Client, content::Content};
 use rondel_buckets::{Bucket, InvalidProp, Props, PropsChange};
 use rondel_core::{env::BoxFuture, proto::id::RequestId, request::RequestError};
 use std::{
-    collections::BTreeMap, fmt, panic::AssertUnwindSafe, panic::catch_unwind, sync::Arc, time::Instant,
+    collections::BTreeMap, fmt, panic::AssertUnwindSafe, panic::catch_unwind, slice, sync::Arc, time::Instant,
 };
 
 type Before = Arc<dyn Fn(&Bucket, &[u8], Content) -> Result<Content, String> + Send + Sync>;
@@ -45,24 +45,34 @@ pub trait ScriptHooks: Send + Sync + 'static {
 
 /// The post-commit calls that are due if a write succeeds.
 pub(crate) struct PendingPostCommit {
-    props: Arc<Props>,
-    pub(crate) write: HookedWrite,
+    pub(crate) call: PostCommitCall,
     reservation: Option<Box<dyn Send>>,
 }
 
 impl PendingPostCommit {
     /// Runs the hooks in the background, unless this node has run them for an earlier attempt of the request.
     pub(crate) fn spawn(self, request_id: Option<RequestId>) {
-        let Self { props, write, reservation } = self;
-        let ledger = &write.client.post_commit_ledger;
-        if request_id.is_some_and(|request_id| !ledger.record(&write.bucket, &write.key, request_id)) {
-            return;
+        if self.call.record(request_id) {
+            self.call.write.client.clone().spawn_post_commit(vec![self.call], self.reservation);
         }
+    }
+}
 
-        write.client.env.clone().spawn("post-commit", async move {
-            write.client.run_post_commit(&props, &write.bucket, &write.key, &write.content).await;
-            drop(reservation);
-        });
+/// A write, and the properties that name its post-commit hooks.
+pub(crate) struct PostCommitCall {
+    pub(crate) props: Arc<Props>,
+    pub(crate) write: HookedWrite,
+}
+
+impl PostCommitCall {
+    /// Records that this node runs the call for a request, and returns whether it does so for the first time.
+    pub(crate) fn record(&self, request_id: Option<RequestId>) -> bool {
+        let HookedWrite { client, bucket, key, .. } = &self.write;
+        request_id.is_none_or(|request_id| client.post_commit_ledger.record(bucket, key, request_id))
+    }
+
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.write.key.len() + self.write.content.bytes()
     }
 }
 
@@ -230,16 +240,34 @@ impl Client {
         content: &Content,
         deadline: Instant,
     ) -> Result<Box<PendingPostCommit>, RequestError> {
-        let scripts = props.postcommit.iter().find_map(|name| self.config.hooks.script(&name.to_string()));
-        let mut reservation = None;
-        if let Some(scripts) = scripts {
-            let reserved =
-                self.env.timeout_at(deadline, scripts.reserve_post_commit(bucket, content.bytes())).await;
-            reservation = Some(reserved.map_err(|_| RequestError::Overloaded)?);
-        }
+        let call = PostCommitCall { props: props.clone(), write: self.hooked(bucket, key, content.clone()) };
+        let reserved = self.env.timeout_at(deadline, self.reserve_post_commit(slice::from_ref(&call))).await;
+        let reservation = reserved.map_err(|_| RequestError::Overloaded)?;
+        Ok(Box::new(PendingPostCommit { call, reservation }))
+    }
 
-        let write = self.hooked(bucket, key, content.clone());
-        Ok(Box::new(PendingPostCommit { props: props.clone(), write, reservation }))
+    /// Waits for room for a request's calls in the backlog, if any of them is to a script.
+    ///
+    /// The calls run one at a time, and so take one place. Transactions that collected a place for each item could fill
+    /// the backlog between them, and deadlock.
+    pub(crate) async fn reserve_post_commit(&self, calls: &[PostCommitCall]) -> Option<Box<dyn Send>> {
+        let (scripts, bucket) = calls.iter().find_map(|PostCommitCall { props, write }| {
+            let scripts =
+                props.postcommit.iter().find_map(|name| self.config.hooks.script(&name.to_string()))?;
+            Some((scripts, &write.bucket))
+        })?;
+        let bytes = calls.iter().map(PostCommitCall::bytes).sum();
+        Some(scripts.reserve_post_commit(bucket, bytes).await)
+    }
+
+    /// Runs a request's calls in the background and in order, and then frees their room in the backlog.
+    pub(crate) fn spawn_post_commit(&self, calls: Vec<PostCommitCall>, reservation: Option<Box<dyn Send>>) {
+        self.env.spawn("post-commit", async move {
+            for PostCommitCall { props, write } in calls {
+                write.client.run_post_commit(&props, &write.bucket, &write.key, &write.content).await;
+            }
+            drop(reservation);
+        });
     }
 
     /// Runs the post-commit hooks.
@@ -257,7 +285,7 @@ impl Client {
         }
     }
 
-    fn hooked(&self, bucket: &Bucket, key: &[u8], content: Content) -> HookedWrite {
+    pub(crate) fn hooked(&self, bucket: &Bucket, key: &[u8], content: Content) -> HookedWrite {
         HookedWrite { client: self.clone(), bucket: bucket.clone(), key: key.to_vec(), content }
     }
 }

@@ -10,6 +10,7 @@
 //!
 //! In a [consistent](Props::is_consistent) bucket each key is linearizable instead, and has no siblings. A put without
 //! a context creates the key, and one with a context is a compare-and-set. See [`ConsistentObject`].
+//! [`Client::transact`] changes several such keys atomically.
 //!
 //! ```no_run
 //! # async fn run(env: rondel_core::env::Env) -> Result<(), Box<dyn std::error::Error>> {
@@ -54,7 +55,10 @@ mod vnode;
 pub use backup::{Whole, WholeObjects};
 pub use client::{Client, Config, Limits, OBJECT_BYTES_MAX};
 pub use command::{Condition, List, Put, PutRefusal, PutReply};
-pub use consistent::{ConsistentObject, Preconditions, VtagMatch};
+pub use consistent::{
+    ConditionFailure, ConsistentObject, KeyCondition, Preconditions, TransactError, Transacted,
+    TransactionItem, TransactionOptions, VtagMatch,
+};
 pub use content::{Content, Link};
 pub use context::{BadContext, Context};
 pub use copies::{CopyAt, HeldCopy, LookAt};

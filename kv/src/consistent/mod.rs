@@ -5,11 +5,14 @@
 
 mod backup;
 mod object;
+mod step;
+mod transaction;
 mod write;
 
 pub use object::ConsistentObject;
 pub(crate) use object::INCARNATION;
-pub use write::{Preconditions, VtagMatch};
+pub use transaction::{KeyCondition, TransactError, Transacted, TransactionItem, TransactionOptions};
+pub use write::{ConditionFailure, Preconditions, VtagMatch};
 
 use crate::{
     client::Client,

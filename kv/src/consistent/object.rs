@@ -2,6 +2,7 @@
 
 use super::{
     backup::ConsistentRestore,
+    step::ConsistentStep,
     write::{self, ConsistentWrite},
 };
 use crate::{content::Content, context::Context, get::Fetched, index, object::Sibling};
@@ -61,8 +62,7 @@ impl ConsistentObject {
         if head {
             sibling.content.value.clear();
         }
-        let Dot { actor, counter } = sibling.dot;
-        let context = Context { vector: [(actor, counter)].into_iter().collect(), seen: sibling.hlc };
+        let context = Context::of_version(sibling.dot, sibling.hlc);
         Fetched { siblings: vec![sibling], context }
     }
 }
@@ -78,7 +78,7 @@ impl Register for ConsistentObject {
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {
-        on.add::<ConsistentWrite>().add::<ConsistentRestore>();
+        on.add::<ConsistentWrite>().add::<ConsistentRestore>().add::<ConsistentStep>();
     }
 
     fn ttl(&self) -> Option<Duration> {

@@ -23,7 +23,7 @@ use rondel_core::{
     vnode::Refusal,
     wire,
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// The preconditions of a write in a consistent bucket, with the meaning of HTTP's headers (RFC 9110, 13.1).
 #[wire(released = none)]
@@ -47,6 +47,18 @@ pub enum VtagMatch {
     OneOf(Vec<String>),
 }
 
+/// Why a condition on a key of a consistent bucket does not hold.
+#[wire(released = none)]
+#[derive(Copy, PartialEq, Eq)]
+pub enum ConditionFailure {
+    /// The key has another version.
+    Modified,
+    /// The key has a value.
+    MatchFound,
+    /// The key has no value.
+    NotFound,
+}
+
 /// Writes a value, or deletes the key if the content is a tombstone.
 #[message(id = 1, reply = WriteReply, released = none)]
 pub(super) struct ConsistentWrite {
@@ -61,7 +73,7 @@ pub(super) struct ConsistentWrite {
 /// What the key must hold for a write to take place.
 #[wire(released = none)]
 #[derive(Copy, PartialEq, Eq)]
-enum Expected {
+pub(super) enum Expected {
     Anything,
     Absent,
     /// The value with this dot.
@@ -156,14 +168,7 @@ impl Client {
     ) -> Result<WriteReply, PutError> {
         let (row, props) = (self.buckets.row(bucket, key)?, self.consistent_props(bucket)?);
         let mut registers = self.registers_for(&props, options.timeout)?;
-        let mut content =
-            self.run_pre_commit(&props, bucket, key, content).await.map_err(RequestError::Refused)?;
-        index::check(&row, &content)?;
-        let (bytes, max) =
-            (content.bytes() as u64, self.config.limits.object_bytes_max.min(OBJECT_BYTES_MAX));
-        if bytes > max {
-            return Err(PutError::TooLarge { bytes, max });
-        }
+        let mut content = self.checked_content(&props, bucket, key, &row, content).await?;
 
         let mut post_commit = None;
         if !props.postcommit.is_empty() {
@@ -172,15 +177,10 @@ impl Client {
             registers = self.registers_for(&props, Some(self.left(deadline)))?;
         }
 
-        let mut ttl_ms = None;
         if content.tombstone {
             registers = registers.frees_room();
-        } else {
-            let now_ms = self.now_ms();
-            let requested_ms = options.ttl.or(props.ttl).map(|ttl| ttl.as_secs().saturating_mul(1_000));
-            ttl_ms = content.expires_at_ms.map(|at_ms| at_ms.saturating_sub(now_ms)).or(requested_ms);
-            content.expires_at_ms = ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
         }
+        let ttl_ms = self.start_ttl(&mut content, options.ttl.or(props.ttl));
         let request = options.request_id.unwrap_or_else(|| nameless(self.service.new_request_id()));
         let return_body = options.return_body;
         let write = ConsistentWrite { content, ttl_ms, request, expected, preconditions, return_body };
@@ -192,12 +192,46 @@ impl Client {
             done @ (WriteReply::Written(..) | WriteReply::Deleted) => {
                 if let Some(mut post_commit) = post_commit {
                     // The content has its expiry time by now.
-                    post_commit.write.content = write.content;
+                    post_commit.call.write.content = write.content;
                     post_commit.spawn(options.request_id);
                 }
                 Ok(done)
             }
         }
+    }
+
+    /// Runs the pre-commit hooks, and returns their result if it can be stored.
+    pub(super) async fn checked_content(
+        &self,
+        props: &Props,
+        bucket: &Bucket,
+        key: &[u8],
+        row: &[u8],
+        content: Content,
+    ) -> Result<Content, PutError> {
+        let content =
+            self.run_pre_commit(props, bucket, key, content).await.map_err(RequestError::Refused)?;
+        index::check(row, &content)?;
+
+        let bytes = content.bytes() as u64;
+        let max = self.config.limits.object_bytes_max.min(OBJECT_BYTES_MAX);
+        if bytes > max {
+            return Err(PutError::TooLarge { bytes, max });
+        }
+        Ok(content)
+    }
+
+    /// Sets the expiry time of a value that has none, and returns its time to live in milliseconds.
+    pub(super) fn start_ttl(&self, content: &mut Content, ttl: Option<Duration>) -> Option<u64> {
+        if content.tombstone {
+            return None;
+        }
+
+        let now_ms = self.now_ms();
+        let requested_ms = ttl.map(|ttl| ttl.as_secs().saturating_mul(1_000));
+        let ttl_ms = content.expires_at_ms.map(|at_ms| at_ms.saturating_sub(now_ms)).or(requested_ms);
+        content.expires_at_ms = ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
+        ttl_ms
     }
 
     fn consistent_props(&self, bucket: &Bucket) -> Result<Arc<Props>, PutError> {
@@ -254,7 +288,11 @@ impl Alter<ConsistentObject> for ConsistentWrite {
         if let Some(failure) =
             failure.or_else(|| Preconditions::decode(&write.preconditions).failure(current))
         {
-            return Ok(failure);
+            return Ok(match failure {
+                ConditionFailure::Modified => WriteReply::Modified,
+                ConditionFailure::MatchFound => WriteReply::MatchFound,
+                ConditionFailure::NotFound => WriteReply::NotFound,
+            });
         }
         if write.content.tombstone {
             draft.delete();
@@ -269,29 +307,29 @@ impl Alter<ConsistentObject> for ConsistentWrite {
 
 /// The parts of a stored value that conditions refer to.
 #[derive(Clone, Copy)]
-struct Version {
+pub(super) struct Version {
     dot: Dot,
     hlc: Hlc,
 }
 
 impl Version {
-    fn of(sibling: &ArchivedSibling) -> Self {
+    pub(super) fn of(sibling: &ArchivedSibling) -> Self {
         Self { dot: (&sibling.dot).into(), hlc: (&sibling.hlc).into() }
     }
 }
 
 impl Expected {
-    fn of(dot: Option<Dot>) -> Self {
+    pub(super) fn of(dot: Option<Dot>) -> Self {
         dot.map_or(Self::Foreign, Self::Version)
     }
 
-    fn failure(self, current: Option<Version>) -> Option<WriteReply> {
+    pub(super) fn failure(self, current: Option<Version>) -> Option<ConditionFailure> {
         match (self, current) {
             (Self::Anything, _) | (Self::Absent, None) => None,
-            (Self::Absent, Some(_)) => Some(WriteReply::MatchFound),
+            (Self::Absent, Some(_)) => Some(ConditionFailure::MatchFound),
             (Self::Version(dot), Some(current)) if dot == current.dot => None,
-            (Self::Version(_) | Self::Foreign, Some(_)) => Some(WriteReply::Modified),
-            (Self::Version(_) | Self::Foreign, None) => Some(WriteReply::NotFound),
+            (Self::Version(_) | Self::Foreign, Some(_)) => Some(ConditionFailure::Modified),
+            (Self::Version(_) | Self::Foreign, None) => Some(ConditionFailure::NotFound),
         }
     }
 }
@@ -301,8 +339,10 @@ impl Preconditions {
         *self == Self::default()
     }
 
-    fn failure(&self, current: Option<Version>) -> Option<WriteReply> {
-        let Some(current) = current else { return self.if_match.is_some().then_some(WriteReply::NotFound) };
+    fn failure(&self, current: Option<Version>) -> Option<ConditionFailure> {
+        let Some(current) = current else {
+            return self.if_match.is_some().then_some(ConditionFailure::NotFound);
+        };
         let is_modified = match (&self.if_match, self.if_unmodified_since_s) {
             (Some(versions), _) => !versions.contains(current.dot),
             (None, since_s) => {
@@ -310,10 +350,10 @@ impl Preconditions {
             }
         };
         if is_modified {
-            return Some(WriteReply::Modified);
+            return Some(ConditionFailure::Modified);
         }
         let is_excluded = self.if_none_match.as_ref().is_some_and(|versions| versions.contains(current.dot));
-        is_excluded.then_some(WriteReply::MatchFound)
+        is_excluded.then_some(ConditionFailure::MatchFound)
     }
 }
 

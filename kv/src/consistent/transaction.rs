@@ -1,0 +1,335 @@
+//! Transactions on consistent buckets, built on [core's](rondel_core::transaction).
+//!
+//! Pre-commit hooks run before any key is locked, and post-commit hooks only after a commit.
+
+use super::{
+    ConsistentObject,
+    step::{ConsistentStep, StepReply},
+    write::{ConditionFailure, Expected},
+};
+use crate::{
+    client::Client,
+    content::{Content, Fields},
+    context::Context,
+    error::PutError,
+    get::Fetched,
+    hooks::PostCommitCall,
+    object::nameless,
+};
+use bytes::Bytes;
+use rondel_buckets::{Bucket, Located, Props};
+use rondel_core::{
+    proto::id::RequestId,
+    register::{RegisterError, Registers},
+    request::RequestError,
+    transaction::{KEYS_MAX, Step, Transaction, TransactionError},
+};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::sync::oneshot;
+
+/// A put, delete or check in a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TransactionItem {
+    /// A bucket of a consistent type.
+    pub bucket: Bucket,
+    /// The key, which no other item of the transaction may name.
+    pub key: Bytes,
+    /// What the key must hold for the transaction to commit.
+    pub condition: KeyCondition,
+    /// The new content: a [tombstone](Content::tombstone) for a delete, and `None` for a check.
+    pub content: Option<Content>,
+    /// The time to live of a put, as in [`PutOptions::ttl`](crate::PutOptions::ttl).
+    pub ttl: Option<Duration>,
+}
+
+impl TransactionItem {
+    /// Returns an item that writes a value.
+    #[must_use]
+    pub fn put(bucket: &Bucket, key: impl Into<Bytes>, content: Content, condition: KeyCondition) -> Self {
+        Self { content: Some(content), ..Self::check(bucket, key, condition) }
+    }
+
+    /// Returns an item that deletes a key.
+    #[must_use]
+    pub fn delete(bucket: &Bucket, key: impl Into<Bytes>, condition: KeyCondition) -> Self {
+        Self::put(bucket, key, Content::tombstone(), condition)
+    }
+
+    /// Returns an item that only requires a condition.
+    #[must_use]
+    pub fn check(bucket: &Bucket, key: impl Into<Bytes>, condition: KeyCondition) -> Self {
+        Self { bucket: bucket.clone(), key: key.into(), condition, content: None, ttl: None }
+    }
+}
+
+/// The condition of a [`TransactionItem`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyCondition {
+    /// The key may hold anything.
+    Any,
+    /// The key has no value.
+    Absent,
+    /// The key has a value.
+    Present,
+    /// The key has exactly the version with this context.
+    Version(Context),
+}
+
+/// Options of a transaction.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TransactionOptions {
+    /// Transactions with the same token commit at most once in ten minutes. They must have the same items.
+    pub idempotency_token: Option<Vec<u8>>,
+    /// The request timeout. Default and maximum: 60 s.
+    pub timeout: Option<Duration>,
+}
+
+/// A committed transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Transacted {
+    /// Whether an earlier request with the same idempotency token has committed it.
+    pub is_repeated: bool,
+    /// For each item, the context of the value that it has written. Empty if the transaction is repeated.
+    pub contexts: Vec<Option<Context>>,
+}
+
+/// Why a transaction or a joint read failed. Nothing was written, unless [`Self::Transaction`] says otherwise.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactError {
+    /// The conditions of the items at these indexes do not hold. Those of other items may fail too.
+    #[error("the transaction was cancelled, because a condition does not hold")]
+    Cancelled(Vec<(usize, ConditionFailure)>),
+    /// An item names a bucket that is not consistent.
+    #[error("a transaction needs buckets of a consistent type (items[{index}])")]
+    NotConsistent {
+        /// The item's index.
+        index: usize,
+    },
+    /// An item is invalid, or a hook has refused it.
+    #[error("{source} (items[{index}])")]
+    Item {
+        /// The item's index.
+        index: usize,
+        /// The error that a single request would get.
+        source: PutError,
+    },
+    /// The transaction as a whole has failed.
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
+}
+
+impl Client {
+    /// Applies all items or none. All nodes must have been built with `transactions()`.
+    ///
+    /// # Errors
+    /// [`TransactError`]. A retry with the same idempotency token is safe.
+    pub async fn transact(
+        &self,
+        items: Vec<TransactionItem>,
+        options: TransactionOptions,
+    ) -> Result<Transacted, TransactError> {
+        let deadline = self.deadline(options.timeout);
+        let staged = self.env.timeout_at(deadline, self.stage(items, &options)).await;
+        let staged = staged.map_err(|_| TransactionError::Register(RequestError::Overloaded.into()))??;
+
+        // Core commits even if the caller drops this future, so the hooks must not depend on the caller either.
+        let (reply, outcome) = oneshot::channel();
+        let client = self.clone();
+        self.env
+            .spawn("transaction", async move { drop(reply.send(staged.commit(&client, deadline).await)) });
+        outcome.await.map_err(|_| TransactionError::Unknown)?
+    }
+
+    /// Reads keys of consistent buckets as they were at one moment, and returns their objects in order.
+    ///
+    /// # Errors
+    /// [`TransactError`].
+    pub async fn read_together(
+        &self,
+        keys: &[(Bucket, Bytes)],
+        timeout: Option<Duration>,
+    ) -> Result<Vec<Option<Fetched>>, TransactError> {
+        let targets = self.targets(keys.iter().map(|(bucket, key)| (bucket, key)))?;
+        let mut read = self.cluster.read_together().timeout(self.left(self.deadline(timeout)));
+        let steps: Vec<_> = targets.iter().map(|target| read.get(&target.registers, &target.row)).collect();
+        let values = read.run().await?;
+
+        let objects = steps.into_iter().enumerate().map(|(index, step)| {
+            let found = values.get(step).map_err(RegisterError::into_request_error).map_err(at(index))?;
+            Ok(found.map(|found| found.value.into()))
+        });
+        objects.collect()
+    }
+
+    /// Validates the keys of a request, and locates their registers.
+    fn targets<'a>(
+        &self,
+        keys: impl ExactSizeIterator<Item = (&'a Bucket, &'a Bytes)>,
+    ) -> Result<Vec<Target>, TransactError> {
+        if keys.len() > KEYS_MAX {
+            return Err(TransactionError::TooManyKeys { count: keys.len() }.into());
+        }
+
+        let targets = keys.enumerate().map(|(index, (bucket, key))| {
+            let Located { row, props, .. } = self.buckets.locate(bucket, key).map_err(at(index))?;
+            if !props.is_consistent() {
+                return Err(TransactError::NotConsistent { index });
+            }
+            let registers = self.registers_for(&props, None).map_err(at(index))?;
+            Ok(Target { row, props, registers })
+        });
+        targets.collect()
+    }
+
+    /// Runs the pre-commit hooks, and waits for room for the post-commit hooks. It has no effect on any key.
+    async fn stage(
+        &self,
+        items: Vec<TransactionItem>,
+        options: &TransactionOptions,
+    ) -> Result<Staged, TransactError> {
+        let targets = self.targets(items.iter().map(|item| (&item.bucket, &item.key)))?;
+        let mut transaction = self.cluster.transaction();
+        let mut retry_id = None;
+        if let Some(token) = &options.idempotency_token {
+            let fingerprint = fingerprint(token, &items);
+            transaction = transaction.idempotency_token(token, fingerprint);
+            retry_id = Some(RequestId(u128::from_le_bytes(fingerprint)));
+        }
+
+        let request = nameless(self.service.new_request_id());
+        let mut steps = Vec::new();
+        let mut calls = Vec::new();
+        let mut hooked_steps = Vec::new();
+        for (index, (item, target)) in items.into_iter().zip(targets).enumerate() {
+            let TransactionItem { bucket, key, condition, mut content, ttl } = item;
+            let Target { row, props, mut registers } = target;
+            if let Some(given) = content {
+                content =
+                    Some(self.checked_content(&props, &bucket, &key, &row, given).await.map_err(at(index))?);
+            }
+            if content.as_ref().is_none_or(|content| content.tombstone) {
+                registers = registers.frees_room();
+            }
+
+            let message = ConsistentStep {
+                expected: condition.expected(),
+                must_exist: condition == KeyCondition::Present,
+                ttl_ms: content.as_mut().and_then(|content| self.start_ttl(content, ttl.or(props.ttl))),
+                content,
+                request,
+            };
+            let step = transaction.alter(&registers, &row, &message);
+            steps.push(step);
+            if let Some(content) = message.content.filter(|_| !props.postcommit.is_empty()) {
+                calls.push(PostCommitCall { props, write: self.hooked(&bucket, &key, content) });
+                hooked_steps.push(step);
+            }
+        }
+
+        let reservation = self.reserve_post_commit(&calls).await;
+        Ok(Staged { transaction, steps, calls, hooked_steps, reservation, retry_id })
+    }
+}
+
+/// The register of an item.
+struct Target {
+    row: Bytes,
+    props: Arc<Props>,
+    registers: Registers<ConsistentObject>,
+}
+
+/// A transaction that is ready to commit.
+struct Staged {
+    transaction: Transaction,
+    steps: Vec<Step<StepReply>>,
+    /// The writes to buckets with post-commit hooks.
+    calls: Vec<PostCommitCall>,
+    /// The step of each entry of `calls`.
+    hooked_steps: Vec<Step<StepReply>>,
+    /// The room for `calls` in the backlog of scripts.
+    reservation: Option<Box<dyn Send>>,
+    /// Identifies a request with an idempotency token across its retries.
+    retry_id: Option<RequestId>,
+}
+
+impl Staged {
+    /// Commits the transaction, and starts its post-commit hooks.
+    async fn commit(self, client: &Client, deadline: Instant) -> Result<Transacted, TransactError> {
+        let Self { transaction, steps, calls, hooked_steps, reservation, retry_id } = self;
+        let outcome = transaction.timeout(client.left(deadline)).commit().await;
+        let committed = outcome.map_err(|error| commit_error(error, &steps))?;
+        let is_repeated = committed.is_repeated();
+
+        // The request that committed may have ended with an unknown outcome, and so without running its hooks.
+        if calls.first().is_some_and(|first| first.record(retry_id) || !is_repeated) {
+            let changed = calls.into_iter().zip(hooked_steps).filter_map(|(call, step)| {
+                (!matches!(committed.reply(step), Some(StepReply::Unchanged))).then_some(call)
+            });
+            client.spawn_post_commit(changed.collect(), reservation);
+        }
+
+        let contexts = steps.iter().filter_map(|step| committed.reply(*step)).map(|reply| match reply {
+            StepReply::Written(dot, hlc) => Some(Context::of_version(dot, hlc)),
+            _ => None,
+        });
+        Ok(Transacted { is_repeated, contexts: contexts.collect() })
+    }
+}
+
+impl KeyCondition {
+    fn expected(&self) -> Expected {
+        match self {
+            Self::Any | Self::Present => Expected::Anything,
+            Self::Absent => Expected::Absent,
+            Self::Version(context) => Expected::of(context.consistent_dot()),
+        }
+    }
+}
+
+/// Attributes a cancellation to the items that have caused it.
+fn commit_error(error: TransactionError, steps: &[Step<StepReply>]) -> TransactError {
+    let TransactionError::Cancelled(cancellation) = error else { return error.into() };
+
+    let mut failures = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        if let Some(why) = cancellation.refusal(index) {
+            return at(index)(RequestError::Refused(why.to_owned()));
+        }
+        if let Some(StepReply::Failed(failure)) = cancellation.reply(*step) {
+            failures.push((index, failure));
+        }
+    }
+    TransactError::Cancelled(failures)
+}
+
+fn at<E: Into<PutError>>(index: usize) -> impl Fn(E) -> TransactError {
+    move |error| TransactError::Item { index, source: error.into() }
+}
+
+/// Hashes a request as its client has sent it: hooks, expiry times and request ids differ between retries. Nodes of all
+/// releases must compute the same hash.
+fn fingerprint(token: &[u8], items: &[TransactionItem]) -> [u8; 16] {
+    let mut fields = Fields::default();
+    fields.bytes(token);
+    for TransactionItem { bucket, key, condition, content, ttl } in items {
+        fields.bytes(&bucket.prefix());
+        fields.bytes(key);
+        fields.optional(content.as_ref().map(Content::hash).as_ref().map(|hash| &hash[..]));
+        fields.number(ttl.map_or(u64::MAX, |ttl| ttl.as_secs()));
+        match condition {
+            KeyCondition::Any => fields.bytes(b"any"),
+            KeyCondition::Absent => fields.bytes(b"absent"),
+            KeyCondition::Present => fields.bytes(b"present"),
+            KeyCondition::Version(context) => fields.bytes(&context.to_bytes()),
+        }
+    }
+    fields.finish()
+}
