@@ -114,6 +114,8 @@ impl Fixture {
         for command in [
             r#"bucket-type create sets {"props":{"datatype":"set"}}"#,
             "bucket-type activate sets",
+            r#"bucket-type create bank {"props":{"consistent":true}}"#,
+            "bucket-type activate bank",
             "feed create f fed",
             "feed create g fed",
             "security add-user ann",

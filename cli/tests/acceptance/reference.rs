@@ -1,7 +1,7 @@
 //! The reference pages that are written by hand agree with the program.
 
 use crate::harness::{Http, Node};
-use rondel_proto::riak::{Code, RiakError, batch, feed, ring};
+use rondel_proto::riak::{Code, RiakError, batch, feed, ring, transaction};
 use std::{
     collections::BTreeSet,
     fs,
@@ -32,7 +32,7 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
     let served = (0..=u8::MAX).filter_map(Code::from_number).filter(is_served);
     let mut served: BTreeSet<String> =
         served.map(|code| format!("| {} | `{}`", code.number(), code.name())).collect();
-    // The ring, batch and feed requests are not among Riak's codes.
+    // Rondel's own requests are not among Riak's codes.
     assert_eq!(respond(ring::REQUEST_CODE)[0], ring::RESPONSE_CODE);
     served.insert(format!("| {} | `RondelRingReq`", ring::REQUEST_CODE));
     assert_eq!(respond(batch::REQUEST_CODE)[0], batch::RESPONSE_CODE);
@@ -41,6 +41,8 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
     served.insert(format!("| {} | `RondelFeedReq`", feed::REQUEST_CODE));
     assert!(String::from_utf8_lossy(&respond(feed::POLL_CODE)).contains("there is no feed"));
     served.insert(format!("| {} | `RondelPollReq`", feed::POLL_CODE));
+    assert!(String::from_utf8_lossy(&respond(transaction::REQUEST_CODE)).contains("1 to 100 items"));
+    served.insert(format!("| {} | `RondelTransactionReq`", transaction::REQUEST_CODE));
     let page = include_str!("../../../docs/using/protocol-buffers.md");
     let rows = page.lines().filter(|line| line.starts_with("| ") && line[2..].starts_with(char::is_numeric));
     let listed = rows.map(|row| row[..row.find("` |").unwrap() + 1].to_owned());

@@ -57,12 +57,14 @@ pub enum RequestKind {
     MapReduce,
     /// A ping, a login, or a request for settings or for a change feed.
     Other,
+    /// A transaction, whatever its items.
+    Transaction,
 }
 
 impl RequestKind {
     /// All kinds of this release, in the order of their declaration.
     pub const ALL: &[Self] =
-        &[Self::Read, Self::Write, Self::List, Self::Search, Self::MapReduce, Self::Other];
+        &[Self::Read, Self::Write, Self::List, Self::Search, Self::MapReduce, Self::Other, Self::Transaction];
 
     /// Returns the value of the label.
     #[must_use]
@@ -74,6 +76,7 @@ impl RequestKind {
             Self::Search => "search",
             Self::MapReduce => "mapreduce",
             Self::Other => "other",
+            Self::Transaction => "transaction",
         }
     }
 }

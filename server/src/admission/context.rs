@@ -63,6 +63,19 @@ impl RequestContext {
         Ok(self)
     }
 
+    /// Counts the items of a transaction as requests. Only the first must be within the rate limits, or a transaction with
+    /// more items than the burst could never run.
+    pub(crate) fn charge_together(items: &mut [Self]) -> Result<(), AdmissionError> {
+        let Some((first, others)) = items.split_first_mut() else { return Ok(()) };
+        first.bandwidth = first.charge()?;
+
+        for item in others {
+            item.bandwidth = first.bandwidth;
+            item.count_items(1);
+        }
+        Ok(())
+    }
+
     /// Returns the client.
     #[must_use]
     pub fn principal(&self) -> &Principal {

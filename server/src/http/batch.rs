@@ -39,7 +39,7 @@ pub(super) struct BatchResource {
 }
 
 /// The result of an item that has run.
-struct ItemResult {
+pub(super) struct ItemResult {
     status: StatusCode,
     /// The object that a get has found. With `head=true` it has no siblings.
     object: Option<Fetched>,
@@ -48,7 +48,7 @@ struct ItemResult {
 }
 
 impl ItemResult {
-    fn read(status: StatusCode, object: Option<Fetched>) -> Self {
+    pub(super) fn new(status: StatusCode, object: Option<Fetched>) -> Self {
         Self { status, token: object.as_ref().and_then(|object| object.context.token()), object }
     }
 }
@@ -74,15 +74,21 @@ pub(super) async fn serve(
     resource: BatchResource,
     body: &mut Upload,
 ) -> Result<Response, Refusal> {
-    check_method(asked, "POST")?;
-    if !asked.sends_json() {
-        let text = "a batch needs Content-Type: application/json\n";
-        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
-    }
+    require_json_post(asked, "a batch")?;
     match resource.is_put {
         true => put_all(asked, &resource.path, body).await,
         false => get_all(asked, &resource.path, body).await,
     }
+}
+
+/// Refuses all but a `POST` of JSON. `what` names the request in the error.
+pub(super) fn require_json_post(asked: &ParsedRequest<'_>, what: &str) -> Result<(), Refusal> {
+    check_method(asked, "POST")?;
+    if !asked.sends_json() {
+        let text = format!("{what} needs Content-Type: application/json\n");
+        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
+    }
+    Ok(())
 }
 
 async fn get_all(
@@ -106,7 +112,7 @@ async fn get(asked: &ParsedRequest<'_>, get: Get, budget: &ResponseBudget) -> It
     let is_head = get.head;
     let (found, meter) = asked.ask(get).await?;
     let mut object = match found {
-        None => return Ok(Some(ItemResult::read(StatusCode::NOT_FOUND, None))),
+        None => return Ok(Some(ItemResult::new(StatusCode::NOT_FOUND, None))),
         Some(FoundValue::Object(object)) => object,
         Some(FoundValue::DataType(_)) => {
             let refusal = Refusal::new(StatusCode::FORBIDDEN, "this bucket holds data types, not objects\n");
@@ -125,7 +131,7 @@ async fn get(asked: &ParsedRequest<'_>, get: Get, budget: &ResponseBudget) -> It
         meter.forget();
         return Ok(None);
     }
-    Ok(Some(ItemResult::read(status, Some(object.metered(meter)))))
+    Ok(Some(ItemResult::new(status, Some(object.metered(meter)))))
 }
 
 async fn put_all(
@@ -134,7 +140,7 @@ async fn put_all(
     body: &mut Upload,
 ) -> Result<Response, Refusal> {
     let began = asked.http.env.now();
-    refuse_unsupported(asked)?;
+    refuse_unsupported(asked, "a batch")?;
     let template = Put {
         bucket: bucket(path)?,
         key: None,
@@ -151,8 +157,8 @@ async fn put_all(
     Ok(respond(results(asked, Operation::Put, began, &keys, outcomes)))
 }
 
-/// Refuses options of a single put that a batch would ignore. An ignored condition could overwrite a value.
-fn refuse_unsupported(asked: &ParsedRequest<'_>) -> Result<(), Refusal> {
+/// Refuses options of a single put that `what` would ignore. An ignored condition could overwrite a value.
+pub(super) fn refuse_unsupported(asked: &ParsedRequest<'_>, what: &str) -> Result<(), Refusal> {
     let headers = [
         "if-match",
         "if-none-match",
@@ -165,7 +171,7 @@ fn refuse_unsupported(asked: &ParsedRequest<'_>) -> Result<(), Refusal> {
     match header
         .or_else(|| ["returnbody", "asis", "replace"].into_iter().find(|name| asked.query.is_true(name)))
     {
-        Some(name) => Err(Refusal::bad_request(format!("{name} is not supported in a batch\n"))
+        Some(name) => Err(Refusal::bad_request(format!("{name} is not supported in {what}\n"))
             .with_code(ErrorCode::Unsupported)),
         None => Ok(()),
     }
@@ -218,7 +224,8 @@ fn status(outcome: &ItemOutcome) -> Option<StatusCode> {
     }
 }
 
-fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
+/// Encodes the outcome of one item.
+pub(super) fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
     let mut fields = Map::new();
     let mut set = |name: &str, value: Value| fields.insert(name.to_owned(), value);
     set("key", json::text(key));

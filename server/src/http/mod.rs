@@ -38,6 +38,7 @@ mod spelling;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod walk;
 
 pub use body::park;

@@ -85,6 +85,7 @@ routes! {
     (Route::Search(SearchResource::Schema(_)), _) => "search",
     (Route::Batch(BatchResource { is_put: false, .. }), _) => "batch",
     (Route::Batch(BatchResource { is_put: true, .. }), _) => "batch",
+    (Route::Transaction, _) => "transaction",
     (Route::Feed(FeedResource::List), _) => "feeds",
     (Route::Feed(FeedResource::Feed(_)), _) => "feeds",
     (Route::Feed(FeedResource::Next(_)), _) => "feeds",

@@ -2,7 +2,7 @@
 //!
 //! Reference: `handle_common_error` in riak_kv_wm_object.erl. Where Riak prints an Erlang term, there is a sentence here.
 
-use super::{asked::no_context, content, error_code, feeds, map_reduce, props, search};
+use super::{asked::no_context, content, error_code, feeds, map_reduce, props, search, transaction};
 use crate::{
     admission::{Outcome, StreamOutcome},
     operations::{Error, Side},
@@ -151,6 +151,11 @@ impl From<Error> for Refusal {
             }
             Error::Riak(error) => Self::of_riak(error),
             Error::Feed(error) => feeds::refusal(&error),
+            Error::Transaction(error) => Self::new(transaction::status(&error, code), format!("{error}\n")),
+            Error::Item { index, source } => {
+                let refusal = Self::from(*source);
+                Self { text: format!("{} (items[{index}])\n", refusal.reason()).into(), ..refusal }
+            }
             Error::Job(error) => map_reduce::refusal(&error),
             Error::Search(error) => Self::new(search::status(&error), format!("{error}\n")),
             Error::Request(request, side) => Self::of_request(request, side, code),

@@ -17,7 +17,7 @@ use super::{
     refusal::Refusal,
     root,
     search::{self, SearchResource},
-    stats, walk,
+    stats, transaction, walk,
 };
 use crate::admission::{Outcome, RequestKind, StreamOutcome};
 use axum::{
@@ -96,6 +96,7 @@ pub(super) enum Route {
     Riak(Resource),
     Search(SearchResource),
     Batch(BatchResource),
+    Transaction,
     Feed(FeedResource),
     Discovery(DiscoveryResource),
 }
@@ -106,6 +107,7 @@ impl Route {
             .map(Self::Riak)
             .or_else(|| SearchResource::of(path).map(Self::Search))
             .or_else(|| BatchResource::of(path).map(Self::Batch))
+            .or_else(|| (path.trim_matches('/') == "transaction").then_some(Self::Transaction))
             .or_else(|| FeedResource::of(path).map(Self::Feed))
             .or_else(|| DiscoveryResource::of(path).map(Self::Discovery))
     }
@@ -117,6 +119,7 @@ impl Route {
             Self::Search(SearchResource::Query(_)) => RequestKind::Search,
             Self::Batch(batch) if batch.is_put => RequestKind::Write,
             Self::Batch(_) => RequestKind::Read,
+            Self::Transaction => RequestKind::Transaction,
             _ => operation.kind(),
         }
     }
@@ -155,6 +158,7 @@ impl Route {
             // Boxed, so that a search or a batch does not enlarge the future of every request.
             Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await,
             Self::Batch(resource) => Box::pin(batch::serve(asked, resource, upload)).await,
+            Self::Transaction => Box::pin(transaction::serve(asked, upload)).await,
             Self::Feed(resource) => Box::pin(resource.serve(asked, upload)).await,
             Self::Discovery(resource) => resource.serve(asked),
         };

@@ -5,7 +5,9 @@ use crate::{admission::AdmissionError, quotas::QuotaError};
 use rondel_access::Denied;
 use rondel_core::{feed::FeedError, request::RequestError};
 use rondel_dt::UpdateError;
-use rondel_kv::{BadContext, DeleteError, GetError, ListError, NameError, PropsError, PutError, QueryError};
+use rondel_kv::{
+    BadContext, DeleteError, GetError, ListError, NameError, PropsError, PutError, QueryError, TransactError,
+};
 use rondel_mapreduce::JobError;
 use rondel_proto::riak::RiakError;
 
@@ -50,6 +52,12 @@ pub(crate) enum Error {
     /// The condition of a write in a consistent bucket does not hold. The write will never take effect.
     #[error("failed")]
     ConditionFailed,
+    /// A transaction has failed.
+    #[error(transparent)]
+    Transaction(TransactError),
+    /// An item of a transaction was refused. The index comes last, because clients recognize errors by their start.
+    #[error("{source} (items[{index}])")]
+    Item { index: usize, source: Box<Error> },
     /// A query is invalid.
     #[error(transparent)]
     Query(QueryError),
@@ -72,6 +80,13 @@ pub(crate) enum Error {
     /// Clients can't change the default bucket type, as Riak's clients expect.
     #[error("the default bucket type is changed with `rondel bucket-type update default`, not by clients")]
     DefaultType,
+}
+
+impl Error {
+    /// Attributes the error to an item of a transaction.
+    pub(crate) fn at(self, index: usize) -> Self {
+        Self::Item { index, source: Box::new(self) }
+    }
 }
 
 /// Whether errors name a request's quorums as those of a read or of a write.

@@ -3,8 +3,10 @@
 use super::Error;
 use crate::quotas::QuotaError;
 use rondel_access::{Denied, LoginError};
-use rondel_core::{cause::Cause, feed::FeedError, node::ChangeError, request::RequestError};
-use rondel_kv::{NameError, PropsError, PutError};
+use rondel_core::{
+    cause::Cause, feed::FeedError, node::ChangeError, request::RequestError, transaction::TransactionError,
+};
+use rondel_kv::{NameError, PropsError, PutError, TransactError};
 use rondel_mapreduce::JobError;
 use rondel_proto::riak::ErrorCode;
 use rondel_search::Error as SearchError;
@@ -24,6 +26,10 @@ impl Error {
             Self::Name(error) => of_name(error),
             Self::Request(error, _) => of_request(error),
             Self::Write(error) => of_put(error),
+            Self::Transaction(TransactError::Transaction(error)) => of_transaction(error),
+            Self::Transaction(TransactError::NotConsistent { .. }) => ErrorCode::WrongDataType,
+            Self::Transaction(_) => ErrorCode::Internal,
+            Self::Item { source, .. } => source.code(),
             Self::Job(error) => of_job(error),
             Self::Feed(error) => of_feed(error),
             Self::TooManyFeeds => ErrorCode::QuotaExceeded,
@@ -72,6 +78,19 @@ pub(crate) fn of_request(error: &RequestError) -> ErrorCode {
         RequestError::Unknown | RequestError::Repeated | RequestError::BadAnswer(_) => {
             ErrorCode::OutcomeUnknown
         }
+    }
+}
+
+fn of_transaction(error: &TransactionError) -> ErrorCode {
+    match error {
+        TransactionError::TokenMismatch
+        | TransactionError::RepeatedKey { .. }
+        | TransactionError::TooManyKeys { .. } => ErrorCode::InvalidRequest,
+        TransactionError::TooLarge { .. } => ErrorCode::TooLarge,
+        // The earlier request with the same token may still commit.
+        TransactionError::InProgress => ErrorCode::OutcomeUnknown,
+        _ if error.nothing_was_done() => ErrorCode::Unavailable,
+        _ => ErrorCode::OutcomeUnknown,
     }
 }
 

@@ -21,6 +21,7 @@ mod queries;
 mod ring;
 pub(crate) mod search;
 mod services;
+mod transaction;
 
 pub(crate) use self::bytes::Weigh;
 pub(crate) use consistent::Conditional;
@@ -35,6 +36,7 @@ pub(crate) use props::{BucketProps, ResetBucketProps, SetBucketProps, SetTypePro
 pub(crate) use queries::{KeysFrom, Query, has_terms, is_bucket_index};
 pub(crate) use ring::{Ring, RingLineage};
 pub(crate) use services::Services;
+pub(crate) use transaction::{ItemOp, RawItem, Transact, TransactOutcome};
 
 pub(crate) use rondel_access::{On, Permission, Principal};
 
@@ -43,6 +45,7 @@ use crate::{
     audit::Event,
     guard::Guard,
     limits,
+    quotas::QuotaError,
     services::ServiceRegistry,
     usage::Usage,
 };
@@ -238,10 +241,15 @@ impl Server {
             // Boxed, so that this rare read does not enlarge the future of every write.
             && !Box::pin(asked.shrinks(&self.services)).await?
         {
-            self.guard.metrics().quota_exceeded.increment(1);
-            return Err(Error::Quota(full));
+            return Err(self.quota_exceeded(full));
         }
         Ok(())
+    }
+
+    /// Counts a refusal by a full quota, and returns its error.
+    fn quota_exceeded(&self, full: QuotaError) -> Error {
+        self.guard.metrics().quota_exceeded.increment(1);
+        Error::Quota(full)
     }
 
     /// Refuses an operation that would fail whatever its body. A full quota does not count: the body may shrink a value.

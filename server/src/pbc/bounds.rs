@@ -32,6 +32,11 @@ pub(super) fn check_batch(payload: &[u8]) -> Result<(), RiakError> {
     check_shape(Shape::Batch, payload)
 }
 
+/// As [`check`], for a transaction.
+pub(super) fn check_transaction(payload: &[u8]) -> Result<(), RiakError> {
+    check_shape(Shape::Transaction, payload)
+}
+
 fn check_shape(shape: Shape, payload: &[u8]) -> Result<(), RiakError> {
     match walk(shape, payload, DEPTH_MAX, &mut { ITEMS_MAX }) {
         Ok(()) | Err(Stop::Malformed) => Ok(()),
@@ -51,6 +56,10 @@ enum Shape {
     Flat,
     /// `RondelBatchReq`.
     Batch,
+    /// `RondelTransactionReq`.
+    Transaction,
+    /// `RondelTransactionItem`.
+    TransactionItem,
     /// `RpbPutReq`.
     Put,
     /// `RpbContent`.
@@ -68,7 +77,8 @@ impl Shape {
         match (self, number) {
             (Self::Batch, 1) => Some(Self::Flat),
             (Self::Batch, 2) => Some(Self::Put),
-            (Self::Put, 4) => Some(Self::Content),
+            (Self::Transaction, 1) => Some(Self::TransactionItem),
+            (Self::Put, 4) | (Self::TransactionItem, 5) => Some(Self::Content),
             (Self::Update, 5) => Some(Self::DtOp),
             (Self::DtOp, 3) | (Self::MapUpdate, 6) => Some(Self::MapOp),
             (Self::MapOp, 2) => Some(Self::MapUpdate),

@@ -7,7 +7,7 @@
 
 mod transfer;
 
-use super::{BATCH_CODE, PbService, Principal, Shared, metrics::request_kind, see_off};
+use super::{BATCH_CODE, PbService, Principal, Shared, TRANSACTION_CODE, metrics::request_kind, see_off};
 use crate::{
     admission::{Outcome, ReadSlot, RequestMemory},
     connection_limit::SEE_OFF_MAX,
@@ -24,6 +24,7 @@ use rondel_proto::riak::{
     messages::*,
     pbc::{self, DecodeError, Frame, FrameError},
     ring::{self, RondelRingReq},
+    transaction::{TransactionOp, TransactionOutcome},
 };
 use std::{io, pin::pin, time::Instant};
 use tokio::sync::watch;
@@ -177,13 +178,16 @@ impl<'a, S: PbService> Connection<'a, S> {
             self.active = self.shared.env.now();
             return Ok(Next::Tls);
         }
+        let mut outcome = Outcome::Ok;
         let served = match payload {
             Ok(payload) if code == feed::POLL_CODE => Box::pin(self.poll_feed(payload, stopping)).await,
+            Ok(payload) if code == TRANSACTION_CODE => {
+                Box::pin(self.transact(payload)).await.map(|ended| outcome = ended)
+            }
             Ok(payload) => self.answer(Frame { code, payload }).await,
             Err(refusal) => Err(refusal.into()),
         };
         let mut ok = served.is_ok();
-        let mut outcome = Outcome::Ok;
         match served {
             Ok(()) => {}
             Err(Refusal::Error(error)) => {
@@ -198,7 +202,8 @@ impl<'a, S: PbService> Connection<'a, S> {
             Err(Refusal::End(end)) => return Err(end),
             Err(Refusal::Error(error)) => {
                 ok = false;
-                let is_write = [Code::RpbPutReq as u8, Code::DtUpdateReq as u8, BATCH_CODE].contains(&code);
+                let is_write = [Code::RpbPutReq as u8, Code::DtUpdateReq as u8, BATCH_CODE, TRANSACTION_CODE]
+                    .contains(&code);
                 let error = if is_write {
                     RiakError::coded(ErrorCode::OutcomeUnknown, RESPONSE_DROPPED)
                 } else {
@@ -336,6 +341,21 @@ impl<'a, S: PbService> Connection<'a, S> {
             other => return Err(RiakError::not_served(other).into()),
         }
         Ok(())
+    }
+
+    /// Handles a transaction. A cancellation gets a regular response, but counts like any failed condition.
+    async fn transact(&mut self, payload: Bytes) -> Result<Outcome, Refusal> {
+        let request = super::transaction::decode(payload)?;
+        if request.items.iter().any(|item| item.op() == TransactionOp::Get) {
+            self.read_slot = Some(self.shared.reads.enter(&self.who, b"", b"").await);
+        }
+
+        let response = self.shared.service.transact(&self.who, request).await?;
+        response.put(&mut self.out);
+        match response.outcome() {
+            TransactionOutcome::Cancelled => Ok(Outcome::ClientError),
+            _ => Ok(Outcome::Ok),
+        }
     }
 
     /// Handles a long poll. At shutdown, a connection that waits for changes is closed like an idle one.

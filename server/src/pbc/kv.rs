@@ -32,6 +32,7 @@ use rondel_proto::riak::{
     feed::{RondelFeedReq, RondelFeedResp, RondelPollReq, RondelPollResp},
     messages::*,
     ring::{RondelRingReq, RondelRingResp},
+    transaction::{RondelTransactionReq, RondelTransactionResp},
 };
 use std::time::Duration;
 
@@ -212,6 +213,14 @@ impl PbService for KvService {
 
     async fn batch(&self, who: &Principal, request: RondelBatchReq) -> Result<RondelBatchResp, RiakError> {
         Ok(super::batch::run(self, who, request).await)
+    }
+
+    async fn transact(
+        &self,
+        who: &Principal,
+        request: RondelTransactionReq,
+    ) -> Result<RondelTransactionResp, RiakError> {
+        Ok(super::transaction::run(&self.server, who, request).await?)
     }
 
     async fn manage_feed(

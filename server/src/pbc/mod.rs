@@ -19,6 +19,7 @@ mod objects;
 mod props;
 mod search;
 mod server_info;
+mod transaction;
 pub(super) mod words;
 
 pub use kv::KvService;
@@ -43,6 +44,7 @@ use rondel_proto::riak::{
     messages::*,
     pbc,
     ring::{self, RondelRingReq, RondelRingResp},
+    transaction::{REQUEST_CODE as TRANSACTION_CODE, RondelTransactionReq, RondelTransactionResp},
 };
 use rondel_spool::Budget;
 use std::{
@@ -268,6 +270,16 @@ pub trait PbService: Send + Sync + 'static {
     ) -> impl Future<Output = Result<RondelBatchResp, RiakError>> + Send {
         let _ = (who, request);
         ready(Err(RiakError::UnknownCode(BATCH_CODE)))
+    }
+
+    /// Runs a transaction. The default refuses the request.
+    fn transact(
+        &self,
+        who: &Principal,
+        request: RondelTransactionReq,
+    ) -> impl Future<Output = Result<RondelTransactionResp, RiakError>> + Send {
+        let _ = (who, request);
+        ready(Err(RiakError::UnknownCode(TRANSACTION_CODE)))
     }
 
     /// Creates, describes or deletes change feeds, or skips a change. The default refuses the request.

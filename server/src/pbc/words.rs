@@ -31,6 +31,8 @@ impl From<Error> for RiakError {
             | Error::Context(_)
             | Error::Query(_)
             | Error::Job(_)
+            | Error::Transaction(_)
+            | Error::Item { .. }
             | Error::Feed(_)
             | Error::TooManyFeeds
             | Error::TooManyPolls

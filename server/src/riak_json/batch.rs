@@ -27,23 +27,30 @@ type Pair = (Vec<u8>, Option<Vec<u8>>);
 
 /// Parses `{"keys":[…]}`.
 pub(crate) fn keys(body: &[u8]) -> Result<Vec<Bytes>, BatchError> {
-    list(body, "keys", |key| bytes(key).map(Bytes::from))
+    list(body, "keys", ITEMS_MAX, |key| bytes(key).map(Bytes::from)).map_err(BatchError)
 }
 
 /// Parses `{"items":[…]}`.
 pub(crate) fn items(body: &[u8]) -> Result<Vec<PutItem>, BatchError> {
-    list(body, "items", item)
+    list(body, "items", ITEMS_MAX, item).map_err(BatchError)
 }
 
-fn list<T>(body: &[u8], name: &str, read: fn(Json) -> Result<T, String>) -> Result<Vec<T>, BatchError> {
-    let json = serde_json::from_slice(body).map_err(|error| BatchError(error.to_string()))?;
+/// Parses an object whose only field is a list of at most `max` items.
+pub(super) fn list<T>(
+    body: &[u8],
+    name: &str,
+    max: usize,
+    read: fn(Json) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
+    let json = serde_json::from_slice(body).map_err(|error| error.to_string())?;
     let Some(Json::List(items)) = only_field(json, name) else {
-        return Err(BatchError(format!("expected an object with only the list `{name}`")));
+        return Err(format!("expected an object with only the list `{name}`"));
     };
-    if items.len() > ITEMS_MAX {
-        return Err(BatchError(format!("{} {name}; at most {ITEMS_MAX} are allowed", items.len())));
+    if items.len() > max {
+        return Err(format!("{} {name}; at most {max} are allowed", items.len()));
     }
-    let read = |(index, item)| read(item).map_err(|why| BatchError(format!("{name}[{index}]: {why}")));
+
+    let read = |(index, item)| read(item).map_err(|why| format!("{name}[{index}]: {why}"));
     items.into_iter().enumerate().map(read).collect()
 }
 
@@ -54,21 +61,33 @@ fn only_field(json: Json, name: &str) -> Option<Json> {
 }
 
 fn item(json: Json) -> Result<PutItem, String> {
+    let mut item = PutItem::default();
+    read_fields(json, &["key", "value"], |name, value| set_field(&mut item, name, value))?;
+    Ok(item)
+}
+
+/// Passes each field of an object to `read`, and returns their names.
+pub(super) fn read_fields(
+    json: Json,
+    required: &[&str],
+    mut read: impl FnMut(&str, Json) -> Result<(), String>,
+) -> Result<BTreeSet<String>, String> {
     let Json::Pairs(fields) = json else { return Err("expected an object".to_owned()) };
-    let (mut item, mut names) = (PutItem::default(), BTreeSet::new());
+    let mut names = BTreeSet::new();
     for (name, value) in fields {
-        set_field(&mut item, &name, value).map_err(|why| format!("`{name:.40}`: {why}"))?;
+        read(&name, value).map_err(|why| format!("`{name:.40}`: {why}"))?;
         if let Some(name) = names.replace(name) {
             return Err(format!("`{name}` is given twice"));
         }
     }
-    match ["key", "value"].into_iter().find(|name| !names.contains(*name)) {
+
+    match required.iter().copied().find(|name| !names.contains(*name)) {
         Some(name) => Err(format!("`{name}` is missing")),
-        None => Ok(item),
+        None => Ok(names),
     }
 }
 
-fn set_field(item: &mut PutItem, name: &str, value: Json) -> Result<(), String> {
+pub(super) fn set_field(item: &mut PutItem, name: &str, value: Json) -> Result<(), String> {
     let content = &mut item.content;
     match name {
         "key" => item.key = bytes(value)?.into(),

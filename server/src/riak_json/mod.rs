@@ -7,6 +7,7 @@ pub(crate) mod batch;
 mod change;
 mod fields;
 mod pairs;
+pub(crate) mod transaction;
 
 pub(crate) use change::change;
 pub(crate) use fields::Fields;

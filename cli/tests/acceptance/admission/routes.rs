@@ -9,6 +9,7 @@ use rondel_proto::riak::{
     messages::*,
     pbc,
     ring::RondelRingReq,
+    transaction::{RondelTransactionItem, RondelTransactionReq},
 };
 use std::{fs, path::Path};
 
@@ -61,6 +62,8 @@ const HTTP: &[(&str, &str, &str)] = &[
     ("POST", "/buckets/b/counters/c", "1"),
     ("POST", "/buckets/b/batch/get", r#"{"keys":["k"]}"#),
     ("POST", "/buckets/b/batch/put", r#"{"items":[{"key":"k","value":"1"}]}"#),
+    ("POST", "/transaction", r#"{"items":[{"op":"get","type":"bank","bucket":"b","key":"k"}]}"#),
+    ("POST", "/transaction", r#"{"items":[{"op":"delete","type":"bank","bucket":"b","key":"k"}]}"#),
     ("GET", "/feeds", ""),
     ("GET", "/feeds/f", ""),
     ("POST", "/feeds/f/next", "{}"),
@@ -142,12 +145,22 @@ fn messages() -> Vec<Route> {
     request.name = "f".into();
     request.put(&mut poll);
 
+    let mut item = RondelTransactionItem::default();
+    item.r#type = "bank".into();
+    item.bucket = b();
+    item.key = k();
+    let mut request = RondelTransactionReq::default();
+    request.items.push(item);
+    let mut transaction = BytesMut::new();
+    request.put(&mut transaction);
+
     let frames = [
         get,
         batch.into(),
         ring.into(),
         feed.into(),
         poll.into(),
+        transaction.into(),
         frame(&RpbPutReq { bucket: b(), ..Default::default() }),
         frame(&RpbDelReq { bucket: b(), key: k(), ..Default::default() }),
         frame(&DtFetchReq { r#type: "sets".into(), bucket: b(), key: k(), ..Default::default() }),

@@ -1,0 +1,114 @@
+//! Transactions over HTTP: `POST /transaction`. Not in Riak.
+
+use super::{
+    asked::{ParsedRequest, json},
+    batch::{self, ItemResult},
+    body::{self, Upload},
+    refusal::Refusal,
+};
+use crate::{
+    operations::{ItemOp, Transact, TransactOutcome},
+    riak_json::{self, batch::text},
+};
+use axum::{http::StatusCode, response::Response};
+use bytes::Bytes;
+use hyper::body::Body as _;
+use rondel_core::transaction::TransactionError;
+use rondel_kv::{ConditionFailure, Fetched, TransactError};
+use rondel_proto::riak::{ErrorCode, batch::REQUEST_BYTES_MAX};
+use serde_json::{Value, json};
+
+/// The bucket type, bucket and key of an item.
+type ItemName = [Bytes; 3];
+
+/// Runs a transaction.
+pub(super) async fn serve(asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Response, Refusal> {
+    let transaction = receive(asked, upload).await?;
+    if !transaction.is_read() {
+        return run(asked, transaction).await;
+    }
+
+    // Only the body shows that this is a read, so the router has not entered the read window.
+    let slot = asked.http.reads.enter(&asked.who, b"", b"").await;
+    let response = run(asked, transaction).await?;
+    slot.observe(usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX));
+    Ok(body::park(&asked.memory, response).await?)
+}
+
+/// Returns the status of a transaction that has failed with this error and code.
+pub(super) fn status(error: &TransactError, code: ErrorCode) -> StatusCode {
+    match error {
+        TransactError::Transaction(TransactionError::TokenMismatch) => StatusCode::UNPROCESSABLE_ENTITY,
+        _ if code == ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        _ if code.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::BAD_REQUEST,
+    }
+}
+
+async fn receive(asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Transact, Refusal> {
+    batch::require_json_post(asked, "a transaction")?;
+    batch::refuse_unsupported(asked, "a transaction")?;
+    let timeout = asked.query.timeout()?;
+    let default_ttl = asked.query.ttl()?;
+    let idempotency_key =
+        asked.headers.get("idempotency-key").map(|key| Bytes::copy_from_slice(key.as_bytes()));
+
+    let body = upload.receive_up_to(asked, REQUEST_BYTES_MAX).await?;
+    let mut items = riak_json::transaction::items(&body)
+        .map_err(|why| Refusal::bad_request(format!("invalid transaction: {why}\n")))?;
+    for item in items.iter_mut().filter(|item| item.op == ItemOp::Put) {
+        item.ttl = item.ttl.or(default_ttl);
+    }
+    Ok(Transact { items, idempotency_key, timeout })
+}
+
+async fn run(asked: &ParsedRequest<'_>, transaction: Transact) -> Result<Response, Refusal> {
+    let names: Vec<ItemName> = transaction
+        .items
+        .iter()
+        .map(|item| [&item.kind, &item.bucket, &item.key].map(Bytes::clone))
+        .collect();
+    let outcome = asked.http.server.transact(&asked.who, transaction).await?;
+
+    let is_repeated = matches!(outcome, TransactOutcome::Repeated);
+    let results = match outcome {
+        TransactOutcome::Cancelled(failures) => return Err(cancellation(&names, &failures)),
+        TransactOutcome::Repeated => Vec::new(),
+        TransactOutcome::Read(objects) => objects.into_iter().map(read_result).collect(),
+        TransactOutcome::Committed(contexts) => contexts
+            .into_iter()
+            .map(|context| context.map(|context| Fetched { siblings: Vec::new(), context }))
+            .map(|head| ItemResult::new(StatusCode::NO_CONTENT, head))
+            .collect(),
+    };
+
+    let results = names.iter().zip(results).map(|([.., key], result)| batch::result(key, &Ok(Some(result))));
+    Ok(json(&Value::from_iter([("repeated", Value::from(is_repeated)), ("results", results.collect())])))
+}
+
+fn read_result(object: Option<Fetched>) -> ItemResult {
+    ItemResult::new(if object.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND }, object)
+}
+
+fn cancellation(names: &[ItemName], failures: &[(usize, ConditionFailure)]) -> Refusal {
+    let mut error = None;
+    let mut failed = Vec::new();
+    for &(index, failure) in failures {
+        let [kind, bucket, key] = names[index].each_ref().map(|name| text(name));
+        let (reason, state) = match failure {
+            ConditionFailure::Modified => ("modified", "has another version"),
+            ConditionFailure::MatchFound => ("match_found", "exists"),
+            ConditionFailure::NotFound => ("notfound", "does not exist"),
+        };
+
+        error.get_or_insert_with(|| {
+            format!(
+                "the transaction was cancelled: the key {key} in the bucket {bucket} {state} (items[{index}])"
+            )
+        });
+        failed.push(json!({ "index": index, "type": kind, "bucket": bucket, "key": key, "reason": reason }));
+    }
+
+    let body = json!({ "error": error, "failed": failed }).to_string();
+    Refusal::new(StatusCode::PRECONDITION_FAILED, body).in_json().with_code(ErrorCode::Conflict)
+}
