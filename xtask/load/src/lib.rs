@@ -10,6 +10,7 @@ mod etcd;
 pub mod owned_keys;
 mod redis;
 pub mod riak;
+pub mod transfers;
 mod zipf;
 
 use anyhow::ensure;

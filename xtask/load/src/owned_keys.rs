@@ -160,7 +160,7 @@ impl<'a> Driver<'a> {
 }
 
 /// Writes one key until a write succeeds after `end`, and returns the longest gap between successes.
-async fn probe(target: Target, host: &str, key: String, end: Instant) -> anyhow::Result<Duration> {
+pub(crate) async fn probe(target: Target, host: &str, key: String, end: Instant) -> anyhow::Result<Duration> {
     let (mut succeeded, mut longest) = (Instant::now(), Duration::ZERO);
     let mut idle = None;
     while succeeded < end {
@@ -191,13 +191,13 @@ async fn probe(target: Target, host: &str, key: String, end: Instant) -> anyhow:
 }
 
 /// A connection to either store. etcd has no contexts.
-enum Link {
+pub(crate) enum Link {
     Rondel(riak::Connection),
     Etcd(Box<etcd::Link>),
 }
 
 impl Link {
-    async fn connect(target: Target, host: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn connect(target: Target, host: &str) -> anyhow::Result<Self> {
         Ok(match target {
             Target::BucketType(name) => Self::Rondel(riak::Connection::open(host, name).await?),
             Target::Etcd => Self::Etcd(Box::new(etcd::Link::connect(host).await?)),

@@ -2,9 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 use rondel_proto::riak::{
-    Code, Coded,
+    Code, Coded, ErrorCode,
     messages::{RpbContent, RpbDelReq, RpbErrorResp, RpbGetReq, RpbGetResp, RpbPutReq, RpbPutResp},
     pbc,
+    transaction::{
+        self, RondelTransactionItem, RondelTransactionReq, RondelTransactionResp, TransactionCondition,
+        TransactionOp,
+    },
 };
 use std::{
     io,
@@ -32,15 +36,27 @@ pub enum Error {
     /// A consistent key did not hold the expected version. The write has had no effect and never will.
     #[error("failed")]
     ConditionFailed,
-    /// The node returned another error message.
+    /// The node returned another error message, and perhaps its code.
     #[error("{0}")]
-    Server(String),
+    Server(String, Option<ErrorCode>),
     /// The key has this many concurrent values.
     #[error("the key has {0} siblings")]
     Siblings(usize),
     /// The connection failed, or the response is malformed.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl Error {
+    /// Whether the node has promised that the request has had no effect and never will.
+    #[must_use]
+    pub fn had_no_effect(&self) -> bool {
+        match self {
+            Self::ConditionFailed => true,
+            Self::Server(_, Some(code)) => !code.is_outcome_unknown(),
+            _ => false,
+        }
+    }
 }
 
 /// A key's value.
@@ -140,6 +156,40 @@ impl Connection {
         self.exchange(&request, Code::RpbDelResp).await.map(drop)
     }
 
+    /// Reads several keys at one instant.
+    ///
+    /// # Errors
+    /// See [`enum@Error`].
+    pub async fn get_together(&mut self, keys: &[String]) -> Result<Vec<Option<Object>>, Error> {
+        let items = keys.iter().map(|key| item(TransactionOp::Get, key)).collect();
+        let results = self.transact(items, None).await?.results.into_iter();
+        Ok(results
+            .map(|result| Some(Object { value: result.content?.value, context: result.vclock? }))
+            .collect())
+    }
+
+    /// Sends a transaction on keys of this connection's bucket type. A cancellation is a regular response.
+    ///
+    /// # Errors
+    /// See [`enum@Error`].
+    pub async fn transact(
+        &mut self,
+        items: Vec<RondelTransactionItem>,
+        idempotency_key: Option<u128>,
+    ) -> Result<RondelTransactionResp, Error> {
+        let mut request = RondelTransactionReq::default();
+        request.idempotency_key = idempotency_key.map(|key| format!("{key:032x}").into());
+        request.items = items;
+        for item in &mut request.items {
+            item.r#type = self.bucket_type.clone().unwrap_or_default();
+        }
+
+        self.sending.clear();
+        request.put(&mut self.sending);
+        let payload = self.round_trip(transaction::RESPONSE_CODE).await?;
+        Ok(RondelTransactionResp::read(payload).map_err(io::Error::other)?)
+    }
+
     async fn fetch(&mut self, key: &str) -> Result<RpbGetResp, Error> {
         let (key, r#type) = (bytes_of(key), self.bucket_type.clone());
         self.call(&RpbGetReq { bucket: BUCKET, key, r#type, ..RpbGetReq::default() }).await
@@ -159,6 +209,11 @@ impl Connection {
     async fn exchange(&mut self, request: &impl Coded, expected: Code) -> Result<Bytes, Error> {
         self.sending.clear();
         pbc::put(&mut self.sending, request).map_err(io::Error::other)?;
+        self.round_trip(expected.number()).await
+    }
+
+    /// Sends the frame in `self.sending`, and returns the response's payload.
+    async fn round_trip(&mut self, expected_code: u8) -> Result<Bytes, Error> {
         self.stream.write_all(&self.sending).await?;
         let frame = loop {
             if let Some(frame) =
@@ -171,15 +226,40 @@ impl Connection {
                 return Err(Error::Io(io::ErrorKind::UnexpectedEof.into()));
             }
         };
-        if frame.code == expected.number() {
+        if frame.code == expected_code {
             return Ok(frame.payload);
         }
+
+        let code = pbc::error_code(&frame.payload);
         let response: RpbErrorResp = pbc::decode(frame.payload).map_err(io::Error::other)?;
         Err(match response.errmsg.as_ref() {
             b"failed" => Error::ConditionFailed,
-            message => Error::Server(String::from_utf8_lossy(message).into_owned()),
+            message => Error::Server(String::from_utf8_lossy(message).into_owned(), code),
         })
     }
+}
+
+/// Returns a transaction's item that requires the version that `context` identifies, or else an absent key.
+#[must_use]
+pub fn conditional_item(
+    op: TransactionOp,
+    key: &str,
+    value: Option<Bytes>,
+    context: Option<Bytes>,
+) -> RondelTransactionItem {
+    let mut item = item(op, key);
+    item.content = value.map(|value| RpbContent { value, ..RpbContent::default() });
+    item.condition = context.is_none().then_some(TransactionCondition::Absent.into());
+    item.vclock = context;
+    item
+}
+
+fn item(op: TransactionOp, key: &str) -> RondelTransactionItem {
+    let mut item = RondelTransactionItem::default();
+    item.set_op(op);
+    item.bucket = BUCKET;
+    item.key = bytes_of(key);
+    item
 }
 
 fn bytes_of(text: &str) -> Bytes {

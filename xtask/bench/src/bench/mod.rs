@@ -26,6 +26,7 @@ pub(crate) mod spread;
 mod store;
 pub(crate) mod table;
 mod testbed;
+mod transactions;
 mod types;
 
 use crate::elastic::figures;
@@ -102,6 +103,8 @@ enum Part {
     Peers(peers::Options),
     /// A consistent bucket type, compared with an ordinary one and with etcd; prints its tables only
     Consistent(consistent::Options),
+    /// Transactions on two keys, compared with a consistent overwrite and with etcd; prints its tables only
+    Transactions(consistent::Options),
     /// Pages of indexes, listings and exports of a large bucket
     Lists(lists::Options),
     /// Tombstone garbage collection of many objects that were deleted while a node was down
@@ -124,6 +127,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Some(Part::Interfaces(options)) => return interfaces::run(options),
         Some(Part::Peers(options)) => return peers::run(options),
         Some(Part::Consistent(options)) => return consistent::run(options),
+        Some(Part::Transactions(options)) => return transactions::run(options),
         Some(Part::Lists(options)) => return lists::run(options),
         Some(Part::Deletes(options)) => return deletes::run(options),
         Some(Part::Repairs(options)) => return repairs::run(options),

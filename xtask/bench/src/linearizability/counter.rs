@@ -45,14 +45,14 @@ async fn increment(host: &str, end: Instant) -> anyhow::Result<Counts> {
     while clock::now() < end {
         clock::sleep(Duration::from_millis(fastrand::u64(..=PAUSE_MS_MAX))).await;
         let object = match connection.get(KEY).await {
-            Err(Error::Server(_)) => continue,
+            Err(Error::Server(..)) => continue,
             read => read?.context("the counter has disappeared")?,
         };
         let next = parse(&object.value)? + 1;
         match connection.put(KEY, next.to_string().into(), Some(object.context)).await {
             Ok(_) => counts.acknowledged += 1,
             Err(Error::ConditionFailed) => counts.refused += 1,
-            Err(Error::Server(_)) => counts.unknown += 1,
+            Err(Error::Server(..)) => counts.unknown += 1,
             Err(error) => return Err(error).with_context(|| format!("cannot write through {host}")),
         }
     }

@@ -36,10 +36,10 @@ use xtask_load::{
 };
 
 /// The names of the bucket types.
-const CONSISTENT_TYPE: &str = "consistent";
+pub(super) const CONSISTENT_TYPE: &str = "consistent";
 const ORDINARY_TYPE: &str = "ordinary";
 /// How long a load runs before it is measured.
-const WARMUP: Duration = Duration::from_secs(1);
+pub(super) const WARMUP: Duration = Duration::from_secs(1);
 /// How many keys of each target are probed while a node is killed.
 const PROBED_KEYS: usize = 32;
 /// How long the probes run before the kill, and in total.
@@ -50,15 +50,25 @@ const PROBE_FOR: Duration = Duration::from_secs(6);
 #[derive(Args, Debug, Clone)]
 #[group(id = "consistent")]
 pub(crate) struct Options {
-    /// Seconds of each of the 18 loads
+    /// Seconds of each load
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=3600))]
-    seconds: u32,
+    pub(super) seconds: u32,
     /// Measure this binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// The first of the ports that Rondel's nodes take
     #[arg(long, default_value_t = 18_900)]
     base_port: u16,
+}
+
+impl Options {
+    /// Builds the binary unless one is given, and returns how to start its cluster.
+    pub(super) fn plan(&self) -> anyhow::Result<Plan> {
+        let program = self.program.as_deref().map_or_else(build, found)?;
+        let parent = root()?.join("target/bench");
+        fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
+        Ok(Plan { program, parent, nodes: NODES, base_port: self.base_port, settings: Vec::new() })
+    }
 }
 
 /// A load of one kind of request.
@@ -82,12 +92,9 @@ const ROWS: [Row; 6] = [
 /// Measures, and prints the tables.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let peer = Peer::find(Protocol::Etcd)?;
-    let program = options.program.as_deref().map_or_else(build, found)?;
-    let parent = root()?.join("target/bench");
-    fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
-    let machine = machine::describe(&parent)?;
-    let Options { seconds, base_port, .. } = *options;
-    let plan = Plan { program, parent, nodes: NODES, base_port, settings: Vec::new() };
+    let plan = options.plan()?;
+    let machine = machine::describe(&plan.parent)?;
+    let seconds = options.seconds;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let table = runtime.block_on(async {
         let mut ends = Ends::listen()?;
@@ -142,7 +149,7 @@ async fn measure_etcd(Servers { pids, hosts }: &Servers, seconds: u32) -> anyhow
 }
 
 /// Returns the index of the leader, the only node whose loss interrupts etcd.
-fn etcd_leader(hosts: &[String]) -> anyhow::Result<usize> {
+pub(super) fn etcd_leader(hosts: &[String]) -> anyhow::Result<usize> {
     for (index, host) in hosts.iter().enumerate() {
         if metric::of_node(host, "etcd_server_is_leader")? > 0.0 {
             return Ok(index);
