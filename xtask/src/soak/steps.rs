@@ -55,11 +55,14 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
     }
     let mut upgrade = bench_command("upgrade")?;
     upgrade.args(["--from", PREVIOUS_RELEASE]);
+    let mut transactions = bench_command("linearizability")?;
+    transactions.arg("--transactions");
     steps.extend([
         Step::new("outside", own_command("outside")?),
         Step::new("elastic", bench_command("elastic")?),
         Step::new("upgrade", upgrade),
         Step::new("linearizability", bench_command("linearizability")?),
+        Step::new("transactions", transactions),
         Step::new("links", bench_command("links")?),
     ]);
     Ok(steps)

@@ -13,7 +13,7 @@ const PAUSE_MS: Range<u64> = 1_000..4_000;
 
 /// A fault, with the number of nodes that it affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
+pub(super) enum Fault {
     /// Kills nodes, and restarts them.
     Kill(usize),
     /// Stops nodes with SIGSTOP, and resumes them.
@@ -22,10 +22,14 @@ enum Fault {
     Partition(usize),
     /// Drops the datagrams that nodes send to the others, but not those that they receive.
     OneWayPartition(usize),
-    /// Separates two pairs of nodes, both of which still reach the fifth.
+    /// Separates two nodes from the others, except for one that reaches both sides.
     Bridge,
     /// Kills a node, deletes its data, and lets it rejoin.
     Wipe,
+    /// Adds a node. Its handoff may overlap the next faults.
+    Join,
+    /// Doubles the number of partitions.
+    Split,
 }
 
 /// The faults that repeat, in order. A short run has each of the main kinds.
@@ -41,34 +45,47 @@ const CYCLE: [Fault; 9] = [
     Fault::Kill(NODES),
 ];
 
-/// Injects faults for at least `duration`, and returns their number. All nodes are up and connected afterwards.
+/// Injects faults for at least `duration` and until `may_end`, and returns their number. All nodes are up and connected
+/// afterwards.
 ///
-/// One node is wiped, halfway through. A second wipe could destroy a majority of a key's replicas.
-pub(super) async fn inject(cluster: &mut Cluster, duration: Duration, seed: u64) -> anyhow::Result<usize> {
-    let (began, mut random) = (clock::now(), fastrand::Rng::with_seed(seed));
-    let (mut cycled, mut has_wiped) = (0, false);
-    while began.elapsed() < duration || !has_wiped {
+/// The faults in `once` interrupt the cycle at equal distances.
+pub(super) async fn inject(
+    cluster: &mut Cluster,
+    duration: Duration,
+    seed: u64,
+    once: &[Fault],
+    may_end: impl Fn() -> bool,
+) -> anyhow::Result<usize> {
+    let began = clock::now();
+    let distance = duration / u32::try_from(once.len() + 1)?;
+    let mut scheduled = (1..).zip(once).peekable();
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut cycled = 0;
+
+    while began.elapsed() < duration || scheduled.peek().is_some() || !may_end() {
         clock::sleep(Duration::from_millis(random.u64(PAUSE_MS))).await;
         cluster.check_running()?;
-        let fault = if !has_wiped && began.elapsed() >= duration / 2 {
-            has_wiped = true;
-            Fault::Wipe
-        } else {
-            cycled += 1;
-            CYCLE[(cycled - 1) % CYCLE.len()]
+        let fault = match scheduled.next_if(|(number, _)| began.elapsed() >= distance * *number) {
+            Some((_, fault)) => *fault,
+            None => {
+                cycled += 1;
+                CYCLE[(cycled - 1) % CYCLE.len()]
+            }
         };
-        let mut nodes = Vec::from_iter(0..NODES);
+
+        let mut nodes = Vec::from_iter(0..cluster.members);
         random.shuffle(&mut nodes);
-        let (affected, others) = nodes.split_at(fault.nodes());
+        let (affected, others) = nodes.split_at(fault.nodes().min(nodes.len()));
         let lasts = Duration::from_millis(random.u64(FAULT_MS));
         let names = affected.iter().map(|node| name(*node)).collect::<Vec<_>>().join(", ");
-        println!("{:>6.1} s  {fault:?} of {names} for {lasts:.1?}", began.elapsed().as_secs_f64());
-        fault
-            .apply(cluster, affected, others, lasts)
-            .await
-            .with_context(|| format!("{fault:?} of {names}"))?;
+        let label = match affected {
+            [] => format!("{fault:?}"),
+            _ => format!("{fault:?} of {names} for {lasts:.1?}"),
+        };
+        println!("{:>6.1} s  {label}", began.elapsed().as_secs_f64());
+        fault.apply(cluster, affected, others, lasts).await.context(label)?;
     }
-    Ok(cycled + 1)
+    Ok(cycled + once.len())
 }
 
 impl Fault {
@@ -80,6 +97,7 @@ impl Fault {
             | Self::OneWayPartition(nodes) => nodes,
             Self::Bridge => 2,
             Self::Wipe => 1,
+            Self::Join | Self::Split => 0,
         }
     }
 
@@ -100,6 +118,8 @@ impl Fault {
                 }
                 cluster.start(affected).await
             }
+            Self::Join => cluster.join().await,
+            Self::Split => cluster.split().await,
             Self::Pause(_) => {
                 cluster.signal(affected, Signal::SIGSTOP)?;
                 clock::sleep(lasts).await;

@@ -2,10 +2,11 @@
 //! and wiped.
 //!
 //! Clients record every request on a few shared keys, and each key's history must be linearizable. Afterwards many
-//! clients increment one key by compare-and-set.
+//! clients increment one key by compare-and-set. With `--transactions`, the clients run a [`bank`] instead.
 
 #![expect(clippy::disallowed_methods, reason = "real processes take real time")]
 
+mod bank;
 mod client;
 mod cluster;
 mod counter;
@@ -20,7 +21,8 @@ use crate::{
 use anyhow::Context;
 use clap::Args;
 use client::Workload;
-use cluster::Cluster;
+use cluster::{Cluster, NODES};
+use faults::Fault;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -41,6 +43,9 @@ const INCREMENT_FOR: Duration = Duration::from_secs(15);
 #[derive(Args, Debug, Clone)]
 #[group(id = "linearizability")]
 pub(crate) struct Options {
+    /// Check a bank of multi-key transactions and its backups, also during a join and a ring split
+    #[arg(long)]
+    transactions: bool,
     /// Seconds of faults
     #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
@@ -80,11 +85,16 @@ async fn soak(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<(
     let (duration, seed) =
         (Duration::from_secs(options.seconds), options.seed.unwrap_or_else(|| fastrand::u64(..)));
     println!("seed {seed}");
-    let mut cluster = Cluster::form(program, dir, options.base_port).await?;
+    let founders = if options.transactions { NODES - 1 } else { NODES };
+    let mut cluster = Cluster::form(program, dir, options.base_port, founders).await?;
     let hosts = cluster.hosts();
     create_bucket_type(program, &cluster.admin(0), BUCKET_TYPE, &[CONSISTENT]).await?;
-    for host in &hosts {
+    for host in &hosts[..founders] {
         Connection::when_ready(host, BUCKET_TYPE).await.with_context(|| format!("{host} does not serve"))?;
+    }
+
+    if options.transactions {
+        return bank::check(cluster, duration, seed).await;
     }
 
     let workload = Arc::new(Workload::new(hosts.clone()));
@@ -93,7 +103,8 @@ async fn soak(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<(
         let workload = workload.clone();
         clients.spawn(async move { workload.run_client(number).await });
     }
-    let injected = faults::inject(&mut cluster, duration, seed).await;
+    // A second wipe could destroy a majority of a key's replicas.
+    let injected = faults::inject(&mut cluster, duration, seed, &[Fault::Wipe], || true).await;
     workload.stop();
     let finished = clients.join_all().await.into_iter().collect::<anyhow::Result<()>>();
     let completed = async {
