@@ -36,6 +36,7 @@ mod health;
 mod hostile;
 mod hot_keys;
 mod http;
+mod http_transactions;
 mod links;
 mod locality;
 mod logins;

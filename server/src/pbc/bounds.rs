@@ -143,7 +143,12 @@ mod tests {
     use super::*;
     use bytes::{Bytes, BytesMut};
     use proptest::prelude::*;
-    use rondel_proto::riak::{Coded, messages::*, pbc};
+    use rondel_proto::riak::{
+        Coded,
+        messages::*,
+        pbc,
+        transaction::{RondelTransactionItem, RondelTransactionReq},
+    };
 
     fn checked<M: Coded>(message: &M) -> Result<(), String> {
         let mut out = BytesMut::new();
@@ -188,6 +193,21 @@ mod tests {
         }
         let looks_like_fields = [8, 0].repeat(ITEMS_MAX).into();
         assert_eq!(put(RpbContent { value: looks_like_fields, ..RpbContent::default() }), Ok(()));
+    }
+
+    #[test]
+    fn the_items_of_a_transaction_share_one_limit() {
+        let mut item = RondelTransactionItem::default();
+        item.content =
+            Some(RpbContent { links: vec![RpbLink::default(); ITEMS_MAX / 2], ..RpbContent::default() });
+
+        let mut request = RondelTransactionReq::default();
+        for is_within_limit in [true, false] {
+            request.items.push(item.clone());
+            let mut frame = BytesMut::new();
+            request.put(&mut frame);
+            assert_eq!(check_transaction(&frame[5..]).is_ok(), is_within_limit);
+        }
     }
 
     #[test]
