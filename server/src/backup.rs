@@ -14,6 +14,7 @@ mod origin;
 mod rows;
 pub mod s3;
 mod skipped;
+mod snapshot;
 
 pub use consistent::TOKEN_MARGIN;
 #[doc(hidden)]
@@ -324,7 +325,7 @@ impl Backups {
 
     /// Returns the rows of a backup: first those written since `since_ms` (milliseconds since 1970) in services with
     /// incremental backups, such as objects; then all rows of the other services, such as CRDTs. Deleted keys are
-    /// included.
+    /// included. The rows have each transaction wholly or not at all.
     #[must_use]
     pub fn rows(&self, since_ms: u64) -> Rows {
         Rows::new(&self.registry, since_ms)

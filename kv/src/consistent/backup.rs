@@ -13,8 +13,10 @@ use rondel_core::{
     proto::{Msg, Wire, id::RequestId},
     register::{Alter, Draft, RegisterError, Registers},
     request::{IndexQuery, RequestError},
+    transaction::Snapshot,
     vnode::Refusal,
 };
+use std::sync::Arc;
 
 /// The number of keys in a page of the key index.
 const PAGE_KEYS: usize = 1_000;
@@ -60,14 +62,38 @@ impl ConsistentObject {
 
 impl Client {
     /// Streams the row keys and items of all consistent bucket types whose `n_val` is `n`, in batches. The stream has every
-    /// write that was acknowledged before the call, but is not a snapshot across keys. After an error it is incomplete.
+    /// write that was acknowledged before the call, but may have part of a transaction. After an error it is incomplete.
     /// It continues after an error that names a [corrupt key](RequestError::corrupt_key).
     pub fn back_up_consistent(
         &self,
         n: u8,
     ) -> impl Stream<Item = Result<Vec<(Bytes, Bytes)>, RequestError>> + Send + use<> {
-        let is_meant = |kind: &BucketType| kind.active && kind.props.is_consistent() && kind.props.n_val == n;
-        let scan = |kind: BucketType| Ok(scan_type(self.registers_for(&kind.props, None)?, &kind.name));
+        self.scan_types(Some(n), None)
+    }
+
+    /// As [`Client::back_up_consistent`], for all consistent bucket types. If [`Snapshot::finish`] succeeds afterwards, the
+    /// stream had each transaction wholly or not at all.
+    pub fn back_up_snapshot(
+        &self,
+        snapshot: &Arc<Snapshot>,
+    ) -> impl Stream<Item = Result<Vec<(Bytes, Bytes)>, RequestError>> + Send + use<> {
+        self.scan_types(None, Some(snapshot))
+    }
+
+    /// Scans the active consistent types, or only those whose `n_val` is `n`.
+    fn scan_types(
+        &self,
+        n: Option<u8>,
+        snapshot: Option<&Arc<Snapshot>>,
+    ) -> impl Stream<Item = Result<Vec<(Bytes, Bytes)>, RequestError>> + Send + use<> {
+        let is_meant = |kind: &BucketType| {
+            kind.active && kind.props.is_consistent() && n.is_none_or(|n| kind.props.n_val == n)
+        };
+        let scan = |kind: BucketType| {
+            let source =
+                Source { registers: self.registers_for(&kind.props, None)?, snapshot: snapshot.cloned() };
+            Ok(scan_type(source, &kind.name))
+        };
         let scans: Vec<Result<_, RequestError>> =
             self.buckets.types().into_iter().filter(is_meant).map(scan).collect();
         stream::iter(scans).try_flatten()
@@ -119,32 +145,48 @@ impl Client {
     }
 }
 
+/// The registers of a bucket type, and the snapshot through which a scan reads them, if any.
+#[derive(Clone)]
+struct Source {
+    registers: Registers<ConsistentObject>,
+    snapshot: Option<Arc<Snapshot>>,
+}
+
 /// Pages through the key index of a bucket type, and reads each key.
 fn scan_type(
-    registers: Registers<ConsistentObject>,
+    source: Source,
     kind: &[u8],
 ) -> impl Stream<Item = Result<Vec<(Bytes, Bytes)>, RequestError>> + Send + use<> {
     let first = IndexQuery { field: keys_field(kind).into(), limit: PAGE_KEYS, ..IndexQuery::default() };
-    let pages = stream::try_unfold(Some((registers.clone(), first)), |next| async move {
-        let Some((registers, query)) = next else { return Ok::<_, RequestError>(None) };
-        let page = registers.query(&query).await?;
+    let pages = stream::try_unfold(Some((source.clone(), first)), |next| async move {
+        let Some((source, query)) = next else { return Ok::<_, RequestError>(None) };
+        let page = match &source.snapshot {
+            Some(snapshot) => snapshot.query(&source.registers, &query).await?,
+            None => source.registers.query(&query).await?,
+        };
+
         let after = page.entries.last().filter(|_| page.more).cloned();
-        let next = after.map(|after| (registers, IndexQuery { after: Some(after), ..query }));
+        let next = after.map(|after| (source, IndexQuery { after: Some(after), ..query }));
         let rows: Vec<Result<Bytes, RequestError>> =
             page.entries.into_iter().map(|entry| Ok(entry.key)).collect();
         Ok(Some((stream::iter(rows), next)))
     });
-    let reads = pages.try_flatten().map(move |row| read_item(registers.clone(), row));
+    let reads = pages.try_flatten().map(move |row| read_item(source.clone(), row));
     reads.buffered(READS_AT_ONCE)
 }
 
 /// Returns a row with its item, or nothing if the key was deleted after it was listed.
 async fn read_item(
-    registers: Registers<ConsistentObject>,
+    source: Source,
     row: Result<Bytes, RequestError>,
 ) -> Result<Vec<(Bytes, Bytes)>, RequestError> {
     let row = row?;
-    let found = registers.get(&row).await.map_err(|error| match error {
+    let found = match &source.snapshot {
+        Some(snapshot) => snapshot.get(&source.registers, &row).await,
+        None => source.registers.get(&row).await,
+    };
+
+    let found = found.map_err(|error| match error {
         RegisterError::LostMajority { partition } => RequestError::corrupt_row(partition, &row),
         error => error.into_request_error(),
     })?;

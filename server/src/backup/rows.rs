@@ -1,9 +1,10 @@
 //! The backup scan: reads the rows of all services.
 //!
 //! A scan is complete only for rows that are replicated to as many slots as it asks. So there is one scan for each `n_val`
-//! in use, and each keeps only the rows of the buckets with that `n_val`.
+//! in use, and each keeps only the rows of the buckets with that `n_val`. Consistent objects have a single scan,
+//! because a transaction may span bucket types.
 
-use super::{Holds, Row, Skipped};
+use super::{Holds, Row, Skipped, snapshot};
 use crate::services::{BucketService, RowStream, ServiceRegistry};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -26,8 +27,8 @@ pub struct Rows {
     registry: ServiceRegistry,
     since_ms: u64,
     slots: SlotCounts,
-    /// The scans that have not begun, the next one last: a service and a number of slots.
-    left: Vec<(Arc<dyn BucketService>, u8)>,
+    /// The scans that have not begun, the next one last: a service and its [`Scan::n`].
+    left: Vec<(Arc<dyn BucketService>, Option<u8>)>,
     current: Option<Scan>,
     /// The members that were down when the backup began, if buckets with a single replica may have gaps.
     tolerated: Vec<String>,
@@ -39,10 +40,11 @@ pub struct Rows {
     skipped: Option<Vec<Skipped>>,
 }
 
-/// A running scan of one service, for the buckets whose rows have at least `n` slots.
+/// A running scan of one service.
 struct Scan {
     service: Arc<dyn BucketService>,
-    n: u8,
+    /// The fewest slots of the rows that the scan covers. `None` for the scan of all consistent objects.
+    n: Option<u8>,
     /// Never locked: the mutex only makes [`Rows`] `Sync`.
     pages: Mutex<RowStream>,
 }
@@ -73,8 +75,10 @@ impl Rows {
         let counts: BTreeSet<u8> = slots.scopes().map(|(_, n)| n).collect();
         let mut services: Vec<_> = registry.all().collect();
         services.sort_by_key(|service| Holds::of_service(service.as_ref()));
-        let scans =
-            services.into_iter().rev().flat_map(|service| counts.iter().map(|n| (service.clone(), *n)));
+        let scans = services.into_iter().rev().flat_map(|service| match service.name() {
+            ConsistentObject::NAME => vec![(service.clone(), None)],
+            _ => counts.iter().map(|n| (service.clone(), Some(*n))).collect(),
+        });
         Self {
             registry: registry.clone(),
             since_ms,
@@ -114,24 +118,27 @@ impl Rows {
     /// incomplete.
     ///
     /// # Errors
-    /// [`RequestError`]: too few replicas of a partition are available, or an `n_val` was lowered during the backup.
+    /// [`RequestError`]: too few replicas of a partition are available, an `n_val` was lowered during the backup, or
+    /// the snapshot of the consistent objects has expired or stays in use by another backup.
     #[boxed]
     pub async fn next(&mut self) -> Option<Result<Vec<Row>, RequestError>> {
         loop {
             let Some(Scan { service, n, pages }) = &mut self.current else {
                 let (service, n) = self.left.pop()?;
                 // All rows, not only the changed ones, show whether a bucket with a gap is empty.
-                let since_ms = if n == 1 && !self.tolerated.is_empty() { 0 } else { self.since_ms };
-                match service.back_up(n, since_ms) {
+                let since_ms = if n == Some(1) && !self.tolerated.is_empty() { 0 } else { self.since_ms };
+                let pages = match n {
+                    Some(n) => service.back_up(n, since_ms),
+                    None => Ok(snapshot::scan(self.registry.clone())),
+                };
+                match pages {
                     Ok(pages) => self.current = Some(Scan { service, n, pages: Mutex::new(pages) }),
                     Err(error) => return Some(Err(error)),
                 }
                 continue;
             };
-            // A scan of consistent objects ends at the first partition that is down, so it would lack more than the gap.
-            let may_have_gap =
-                *n == 1 && !self.tolerated.is_empty() && service.name() != ConsistentObject::NAME;
-            let is_meant = |row: &Row| self.slots.of_row(row).is_some_and(|(.., slots)| slots == *n);
+            let may_have_gap = *n == Some(1) && !self.tolerated.is_empty();
+            let is_meant = |row: &Row| n.is_none() || self.slots.of_row(row).map(|(.., slots)| slots) == *n;
             match pages.get_mut().unwrap_or_else(PoisonError::into_inner).next().await {
                 Some(Ok(page)) => {
                     let rows =
@@ -184,7 +191,11 @@ impl Rows {
     #[must_use]
     pub fn explain(&self, error: &RequestError) -> String {
         let mut text = match &self.current {
-            Some(Scan { n, .. }) => {
+            Some(Scan { n: None, .. }) => match error {
+                RequestError::NotServing(reason) => format!("the consistent keys cannot be read: {reason}"),
+                error => format!("the consistent keys cannot be read: {error}"),
+            },
+            Some(Scan { n: Some(n), .. }) => {
                 let scopes = self.slots.scopes().filter(|(_, slots)| slots == n);
                 let name = |((kind, bucket), _): (Scope, u8)| {
                     describe(&escaped(&kind), bucket.as_deref().map(escaped).as_deref())

@@ -184,7 +184,8 @@ mod tests {
         for holds in [Holds::Object, Holds::Value] {
             writer.put(Row { holds, row: Bytes::new(), item: Bytes::from_static(b"5") }).unwrap();
         }
-        let (files, settings) = (writer.finish().unwrap(), directory.put_settings(&settings(1)).unwrap());
+        let (files, settings) =
+            (writer.finish().unwrap(), directory.put_settings(&settings(1).into()).unwrap());
         directory.commit("1", &Manifest { files, settings: settings.clone(), ..copy(1) }).unwrap();
         directory.commit("2", &Manifest { after: Some("1".into()), settings, ..copy(2) }).unwrap();
         assert_eq!(load(&directory, "1").unwrap().1.len(), 1);

@@ -11,7 +11,8 @@ use crate::{
     Cluster, ClusterError, Summary,
     cluster::{BACKUPS_PATH, ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
     directory::{
-        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest, name_at,
+        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest,
+        SettingsFile, name_at,
     },
     runtime,
 };
@@ -110,6 +111,7 @@ pub async fn create(
     let token_bound = token_bound(cluster, &settings).await?;
     let Downloaded { files, gaps, highest_token, mut skipped } =
         download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
+    let settings_file = settings_file(cluster, settings.clone(), highest_token.is_some()).await?;
     let no_base = s3::S3Base::default();
     let s3_base = base.as_ref().map_or(&no_base, |base| &base.s3);
     let s3 = s3::buckets(directory, cluster, s3_base, &mut skipped, &mut on_event).await?;
@@ -139,7 +141,7 @@ pub async fn create(
         members,
         away,
         // Written after the rows, because each download attempt collects the files that no manifest names.
-        settings: directory.put_settings(&settings)?,
+        settings: directory.put_settings(&settings_file)?,
         files,
         gaps,
         highest_token,
@@ -191,6 +193,27 @@ async fn token_bound(cluster: &Cluster<'_>, settings: &Settings) -> Result<Optio
         return Ok(None);
     }
     Ok(Some(cluster.get::<Tokens>(TOKENS_PATH).await?.highest_token))
+}
+
+/// Completes the settings after the download. A transaction among the rows may have written to a consistent bucket type
+/// that was activated after `settings` were read, and a restore needs that type.
+async fn settings_file(
+    cluster: &Cluster<'_>,
+    mut settings: Settings,
+    has_consistent_keys: bool,
+) -> Result<SettingsFile, ClusterError> {
+    if !has_consistent_keys || !cluster.get::<Tokens>(TOKENS_PATH).await?.uses_transactions {
+        return Ok(settings.into());
+    }
+
+    let later: Settings = cluster.get(SETTINGS_PATH).await?;
+    for kind in later.sets.into_iter().filter(Setting::is_consistent_type) {
+        match settings.sets.iter_mut().find(|set| set.service == kind.service && set.name == kind.name) {
+            Some(set) => *set = kind,
+            None => settings.sets.push(kind),
+        }
+    }
+    Ok(SettingsFile { settings, uses_transactions: true })
 }
 
 /// Sets [`Gap::has_rows`] where the newest backup without gaps has rows, which the unreachable nodes may hold alone.

@@ -11,7 +11,7 @@
 //! Format 5 adds `skipped`, and only backups that have skipped a damaged key have it.
 
 use super::{DirectoryError, Pack, S3Files};
-use rondel_server::backup::{Gap, Skipped};
+use rondel_server::backup::{Gap, Settings, Skipped};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path};
 
@@ -66,6 +66,21 @@ pub(crate) struct Manifest {
     /// The damaged keys that the backup could not read.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) skipped: BTreeSet<Skipped>,
+}
+
+/// The content of a backup's settings file. Unlike a manifest, it can gain fields without a new format.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SettingsFile {
+    #[serde(flatten)]
+    pub(crate) settings: Settings,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) uses_transactions: bool,
+}
+
+impl From<Settings> for SettingsFile {
+    fn from(settings: Settings) -> Self {
+        Self { settings, uses_transactions: false }
+    }
 }
 
 /// A manifest's entry for one file of rows.

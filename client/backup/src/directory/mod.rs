@@ -26,7 +26,9 @@ mod writer;
 
 pub use error::DirectoryError;
 pub use manifest::FORMAT_MAX;
-pub(crate) use manifest::{DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest};
+pub(crate) use manifest::{
+    DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest, SettingsFile,
+};
 pub(crate) use s3::{Entry, Extent, Pack, Packs, S3Files, S3Writer};
 pub(crate) use writer::RowWriter;
 

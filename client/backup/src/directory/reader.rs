@@ -1,6 +1,6 @@
 //! Reads the data files and settings of a backup. A file's hash is checked before any of its content is returned.
 
-use super::{DataFile, Directory, DirectoryError, Manifest, storage::FileReader};
+use super::{DataFile, Directory, DirectoryError, Manifest, SettingsFile, storage::FileReader};
 use bytes::BytesMut;
 use rondel_server::backup::{Frame, Row, Settings};
 use std::{
@@ -18,6 +18,10 @@ type Decompressor = Decoder<'static, BufReader<FileReader<'static>>>;
 
 impl Directory {
     pub(crate) fn settings(&self, manifest: &Manifest) -> Result<Settings, DirectoryError> {
+        Ok(self.settings_file(manifest)?.settings)
+    }
+
+    pub(crate) fn settings_file(&self, manifest: &Manifest) -> Result<SettingsFile, DirectoryError> {
         Ok(serde_json::from_reader(self.open_checked(&manifest.settings)?)?)
     }
 

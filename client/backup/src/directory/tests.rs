@@ -31,7 +31,7 @@ pub(crate) fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, row
         after: after.map(|at| at.to_string()),
         members: BTreeSet::new(),
         away: None,
-        settings: directory.put_settings(&settings).unwrap(),
+        settings: directory.put_settings(&settings.into()).unwrap(),
         files: writer.finish().unwrap(),
         gaps: Vec::new(),
     };

@@ -2,9 +2,9 @@
 //!
 //! A file is named by its hash once it is complete. It is garbage until a manifest names it.
 
-use super::{DataFile, Directory, DirectoryError, storage::NewFile};
+use super::{DataFile, Directory, DirectoryError, SettingsFile, storage::NewFile};
 use bytes::BytesMut;
-use rondel_server::backup::{Frame, Holds, Row, Settings};
+use rondel_server::backup::{Frame, Holds, Row};
 use std::{
     io::{self, Write},
     mem,
@@ -16,7 +16,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 impl Directory {
     /// Writes the settings, and returns the name of their file.
-    pub(crate) fn put_settings(&self, settings: &Settings) -> Result<String, DirectoryError> {
+    pub(crate) fn put_settings(&self, settings: &SettingsFile) -> Result<String, DirectoryError> {
         let mut draft = Draft::new(self)?;
         serde_json::to_writer(&mut draft.encoder, settings)?;
         Ok(draft.finish(self)?.0)

@@ -45,6 +45,33 @@ impl Restore<'_> {
         Ok(())
     }
 
+    /// Adds a warning for each reason why the restored keys may reflect only part of a transaction.
+    pub(super) fn warn_of_partial_transactions(
+        &self,
+        report: &mut RestoreReport,
+    ) -> Result<(), RestoreError> {
+        let selected = consistent_types(self.options, self.sets, &self.current.sets)?;
+        if selected.is_empty() {
+            return Ok(());
+        }
+
+        let is_selected = |set: &Setting| selected.iter().any(|kind| kind.bucket_type() == set.bucket_type());
+        let omits_type = self.sets.iter().any(|set| set.is_consistent_type() && !is_selected(set));
+        let omits_keys = omits_type || self.options.bucket.is_some() || self.options.key.is_some();
+        let has_type = self.current.sets.iter().any(is_selected);
+        let reasons = [
+            (omits_keys, "consistent keys outside the selection are not restored"),
+            (has_type && self.options.replace, "consistent keys that the backup lacks are not removed"),
+            (has_type && !self.options.replace, "any consistent keys that the cluster has keep their values"),
+            (report.refused > 0 || !report.skipped.is_empty(), "some keys are damaged or were refused"),
+        ];
+
+        for (_, reason) in reasons.iter().filter(|(applies, _)| *applies) {
+            report.warnings.push(format!("this can leave half a transaction: {reason}"));
+        }
+        Ok(())
+    }
+
     /// Returns a bound on the tokens that the directory knows of, also from backups after the restored one. `None` if no
     /// backup has a consistent type.
     fn highest_token(&self) -> Result<Option<u64>, DirectoryError> {

@@ -15,7 +15,7 @@ mod upload;
 use crate::{
     Cluster, ClusterError,
     cluster::SETTINGS_PATH,
-    directory::{Directory, DirectoryError, Manifest},
+    directory::{Directory, DirectoryError, Manifest, SettingsFile},
 };
 use bytes::Bytes;
 use rondel_admin::api::backup::{Members, Tally};
@@ -153,7 +153,8 @@ pub async fn restore(
 ) -> Result<RestoreReport, RestoreError> {
     let name = select::backup(directory, options.at.as_deref())?;
     let chain = directory.chain(&name)?;
-    let sets = directory.settings(&chain[0])?.sets;
+    let SettingsFile { settings: Settings { sets, .. }, uses_transactions } =
+        directory.settings_file(&chain[0])?;
     // A corrupt file must not leave the cluster half restored.
     let has_s3 = s3::check(directory, options, &chain)?;
     let is_s3_only = has_s3 && options.selected_type().is_some();
@@ -188,6 +189,9 @@ pub async fn restore(
         let added = restore.restore_settings(&mut report).await?;
         on_event(RestoreEvent::UploadStarted);
         restore.restore_rows(&added, &mut report, &mut on_event).await?;
+        if uses_transactions {
+            restore.warn_of_partial_transactions(&mut report)?;
+        }
     }
     if has_s3 {
         s3::enable(cluster, options.dry_run).await?;

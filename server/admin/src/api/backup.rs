@@ -178,6 +178,9 @@ pub struct Tokens {
     /// Whether the backup was made of the cluster that it is restored into.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_place: bool,
+    /// From `GET`: whether the cluster uses transactions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_transactions: bool,
     /// Whether to only validate the request.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,

@@ -93,14 +93,19 @@ async fn origin(
 }
 
 async fn tokens(State(node): State<Arc<NodeAdmin>>) -> Answer<Tokens> {
-    Ok(Json(Tokens { highest_token: running(&node)?.register_token_bound(), ..Tokens::default() }))
+    let cluster = running(&node)?;
+    Ok(Json(Tokens {
+        highest_token: cluster.register_token_bound(),
+        uses_transactions: cluster.uses_transactions(),
+        ..Tokens::default()
+    }))
 }
 
 async fn raise_tokens(
     State(node): State<Arc<NodeAdmin>>,
     tokens: Result<Json<Tokens>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
-    let (backups, Json(Tokens { highest_token, types, in_place, dry_run })) = (backups(&node)?, tokens?);
+    let (backups, Json(Tokens { highest_token, types, in_place, dry_run, .. })) = (backups(&node)?, tokens?);
     match in_place {
         true => backups.raise_tokens_in_place(&types, highest_token, dry_run).await?,
         false => backups.raise_tokens(&types, highest_token, dry_run).await?,
