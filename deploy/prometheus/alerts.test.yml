@@ -620,3 +620,40 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 35m
         exp_samples: []
+
+  - name: an intent outlasts the lost majority that has caused it
+    interval: 1m
+    input_series:
+      - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x40 }
+      - { series: 'rondel_core_transaction_oldest_intent_seconds{job="rondel", instance="a"}', values: 5x9 60+60x19 0x10 }
+      - { series: 'rondel_core_register_unavailable_partitions{job="rondel", instance="a"}', values: 0x9 4x9 0x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="RondelRegistersUnavailable"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 28m
+        exp_samples:
+          - { labels: '{alertname="RondelIntentsOld"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples: []
+
+  - name: transactions are cancelled by their conditions, and later also conflict
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="committed"}', values: 0+100x40 }
+      - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="cancelled"}', values: 0+100x40 }
+      - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="conflict"}', values: 0x19 10+10x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 38m
+        exp_samples:
+          - { labels: '{alertname="RondelTransactionsConflict"}', value: 1 }

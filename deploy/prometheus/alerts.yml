@@ -377,6 +377,31 @@ groups:
           description: "The spool of {{ $labels.instance }} is full or failing."
           runbook: docs/using/limits.md#slow-clients
 
+  - name: rondel-transactions
+    rules:
+      - alert: RondelIntentsOld
+        expr: |
+          max by (job) (rondel_core_transaction_oldest_intent_seconds and on (job, instance) rondel_serving == 1) > 30
+            unless on (job) ALERTS{alertname=~"RondelRegistersUnavailable|RondelStateForked", alertstate="firing"}
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Backups, and requests for a key that a transaction has locked, fail.
+          description: "A key in {{ $labels.job }} has been locked for {{ $value | humanizeDuration }}."
+          runbook: docs/operating/operations.md#a-key-stays-locked
+
+      - alert: RondelTransactionsConflict
+        expr: |
+          sum by (job) (rate(rondel_core_transactions_total{outcome="conflict"}[5m]))
+            / sum by (job) (rate(rondel_core_transactions_total[5m])) > 0.01
+            unless on (job) ALERTS{alertname=~"RondelRegistersUnavailable|RondelIntentsOld", alertstate="firing"}
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Transactions fail because too many of them need the same keys.
+          description: "{{ $value | humanizePercentage }} of the transactions in {{ $labels.job }} give up after conflicts."
+          runbook: docs/operating/monitoring.md#transactions-conflict
+
   - name: rondel-feeds
     rules:
       - alert: RondelFeedLags

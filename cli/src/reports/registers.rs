@@ -58,7 +58,14 @@ fn write_loss(loss: &RegisterLoss, out: &mut dyn Write) -> io::Result<()> {
         "`rondel s3 check` lists the S3 objects that are damaged afterwards. The sweep and the lifecycle rules pause: see \
          `rondel doctor`.".to_owned()
     });
-    lines.iter().chain(&s3_advice).try_for_each(|line| writeln!(out, "{}", wrapped(line, "  ")))
+    let transactions = loss
+        .uses_transactions
+        .then(|| "This can leave half a transaction, also among the keys of other partitions.".to_owned());
+    lines
+        .iter()
+        .chain(&transactions)
+        .chain(&s3_advice)
+        .try_for_each(|line| writeln!(out, "{}", wrapped(line, "  ")))
 }
 
 #[cfg(test)]
@@ -91,6 +98,15 @@ mod tests {
         ] {
             assert!(shown.contains(part), "no `{part}` in:\n{shown}");
         }
+    }
+
+    #[test]
+    fn a_loss_mentions_transactions_only_where_they_are_used() {
+        let mut report = json!({ "dry_run": true, "loss": loss() });
+        assert!(!text::<LossAcceptance>(report.clone()).contains("transaction"));
+
+        report["loss"]["uses_transactions"] = true.into();
+        assert!(text::<LossAcceptance>(report).contains("half a transaction"));
     }
 
     #[test]

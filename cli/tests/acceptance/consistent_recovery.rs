@@ -1,6 +1,6 @@
 //! Operator commands for a cluster with consistent keys: confirming a restarted voter, and accepting a lost majority.
 
-use crate::harness::{Dev, Ended, eventually, finds, json, rondel};
+use crate::harness::{Dev, Ended, Http, eventually, finds, json, rondel};
 use std::fs;
 
 /// Runs a command with the admin listener of node1, which never fails in these tests.
@@ -65,13 +65,21 @@ fn keys_that_lose_two_of_three_disks_are_unavailable_until_the_loss_is_accepted(
     let nothing = json(&admin(&dev, &["cluster", "accept-loss", "--format", "json"]).ok());
     assert!(nothing["loss"].is_null(), "{nothing}");
 
+    let transaction =
+        br#"{"items":[{"op":"put","type":"names","bucket":"users","key":"bob","value":"taken"}]}"#;
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    assert_eq!(
+        http.ask("POST", "/transaction", &["Content-Type: application/json"], transaction).status,
+        200
+    );
+
     // The nodes rejoin with empty disks.
     lose_two_disks(&dev);
     dev.steer("start", "node2").ok();
     dev.steer("start", "node3").ok();
     doctor_finds(&dev, "registers-lost", &["16 partitions", "`rondel cluster accept-loss`"]);
     let preview = admin(&dev, &["cluster", "accept-loss", "--dry-run"]).ok();
-    for part in ["partitions: 0-15", "100.0 %", "types: names", "nothing was changed"] {
+    for part in ["partitions: 0-15", "100.0 %", "types: names", "half a transaction", "nothing was changed"] {
         assert!(preview.contains(part), "no `{part}` in:\n{preview}");
     }
     eventually("a read that names the lost majority", || {

@@ -182,6 +182,10 @@ fn use_every_service(dev: &Dev) {
     assert_eq!(http(dev, "GET", "/search/query/library?q=*:*", "").status, 200);
     assert_eq!(job(dev, "() => []").status, 200);
     assert_eq!(s3(dev).put("/files/k", b"data").status, 200);
+
+    let transaction =
+        json!({ "items": [{ "op": "delete", "type": "locks", "bucket": "b", "key": "absent" }] });
+    assert_eq!(http(dev, "POST", "/transaction", &transaction.to_string()).status, 200);
 }
 
 fn fail_a_hook_and_a_job(dev: &Dev) {

@@ -69,9 +69,15 @@ impl Report for LossReport {
             )?;
         }
         match damaged_rows {
-            0 => Ok(()),
-            1 => writeln!(out, "accepted: 1 corrupt row now counts as never written"),
-            more => writeln!(out, "accepted: {} corrupt rows now count as never written", HumanCount(more)),
+            0 => {}
+            1 => writeln!(out, "accepted: 1 corrupt row now counts as never written")?,
+            more => writeln!(out, "accepted: {} corrupt rows now count as never written", HumanCount(more))?,
         }
+
+        // The store alone does not show whether the cluster uses transactions.
+        if lacking_ppm > 0 || damaged_rows > 0 {
+            writeln!(out, "in a cluster that uses transactions, this can leave half a transaction")?;
+        }
+        Ok(())
     }
 }

@@ -46,12 +46,16 @@ pub(super) fn unconfirmed_voters(cluster: &Cluster, program: &Program) -> Option
 /// Describes the loss of the registers in `partitions`. `verb` is "have" or "will have".
 pub(super) fn loss(cluster: &Cluster, partitions: &[u16], verb: &str) -> String {
     let (lost, all) = (partitions.len(), cluster.status().partitions.max(1));
+    let transactions = match cluster.uses_transactions() {
+        true => "  This can leave half a transaction, also among the keys of other partitions.\n",
+        false => "",
+    };
     format!(
         "the registers of {lost} of {all} partitions {verb} lost most of their replicas\n  \
          partitions: {}\n  \
          share of the keys of each register type: about {:.1} %\n  \
          Each key continues with the newest value that a remaining replica has.\n  \
-         Recent writes may be missing, and deleted values may return.\n",
+         Recent writes may be missing, and deleted values may return.\n{transactions}",
         ranges(partitions),
         100.0 * lost as f64 / all as f64
     )

@@ -16,6 +16,24 @@ pub struct RegisterStatus {
     pub rebuilding: Vec<u16>,
     /// The partitions that the node can't rebuild, because half or more of their replicas are permanently lost.
     pub lost: Vec<u16>,
+    /// The state of transactions. Absent until the cluster's first one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transactions: Option<TransactionStatus>,
+}
+
+/// The unfinished work of transactions that a node has found in its last sweep.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TransactionStatus {
+    /// The keys that transactions have locked.
+    pub intents: u64,
+    /// The age of the oldest intent; 0 if there is none.
+    pub oldest_intent_ms: u64,
+    /// The earlier values that are kept for a backup.
+    pub before_images: u64,
+    /// The committed transactions that may have intents left to apply.
+    pub committed_records: u64,
 }
 
 /// The consistent keys that have permanently lost half or more of their replicas, or would under a plan.
@@ -28,6 +46,9 @@ pub struct RegisterLoss {
     pub ring_partitions: u64,
     /// The names of the consistent bucket types. Each spreads its keys over all partitions.
     pub bucket_types: Vec<String>,
+    /// Whether the cluster uses transactions, of which the loss can leave a part.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_transactions: bool,
 }
 
 /// The response of `/v1/cluster/accept-loss` and `/v1/cluster/commit-accepting-loss`.

@@ -11,6 +11,9 @@ use crate::api::{
 };
 use std::collections::BTreeSet;
 
+/// A transaction holds its intents for seconds, and the owners resolve those of a dead coordinator within two sweeps.
+const INTENT_AGE_MS_MAX: u64 = 30_000;
+
 pub(super) fn findings(status: &Status) -> Vec<Finding> {
     let reports = || status.reports().filter_map(|node| Some((&node.name, node.registers.as_ref()?)));
     let lost: BTreeSet<u16> = reports().flat_map(|(_, registers)| registers.lost.iter().copied()).collect();
@@ -62,8 +65,26 @@ pub(super) fn findings(status: &Status) -> Vec<Finding> {
             found.push(finding.about(name));
         }
     }
+    found.extend(old_intents(status));
     found.extend(consensus_blocked(status));
     found
+}
+
+/// Detects intents that stay unresolved. Several replicas have each intent, so only the oldest is reported.
+fn old_intents(status: &Status) -> Option<Finding> {
+    let ages = status.reports().filter_map(|node| {
+        Some((node.registers.as_ref()?.transactions.as_ref()?.oldest_intent_ms, &node.name))
+    });
+    let (age_ms, name) = ages.max().filter(|(age_ms, _)| *age_ms > INTENT_AGE_MS_MAX)?;
+
+    let finding = Finding::new(
+        (Critical, "intents-old"),
+        format!("a transaction has locked a key on {name} for {} s", age_ms / 1000),
+        "Requests for that key and backups fail until the lock is resolved, which needs a majority of the replicas of \
+         both the key and the transaction's record.",
+        "start members that are down, and follow the other findings about consistent keys; the nodes then resolve the lock",
+    );
+    Some(finding.about(name))
 }
 
 /// Detects restarted voters that can't confirm themselves, and whose votes would make a majority.
@@ -101,7 +122,10 @@ fn partitions(count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{registers::RegisterStatus, status::tests::sample};
+    use crate::api::{
+        registers::{RegisterStatus, TransactionStatus},
+        status::tests::sample,
+    };
 
     /// A healthy cluster with consistent keys in which every member votes and has reported.
     fn cluster_of(voters: usize) -> Status {
@@ -147,6 +171,23 @@ mod tests {
 
         status.node.registers.as_mut().unwrap().missing.clear();
         assert!(findings(&status)[0].remedy.starts_with("wait until"));
+    }
+
+    #[test]
+    fn only_the_oldest_intent_is_reported_once_it_is_old() {
+        let with_intent = |oldest_intent_ms| {
+            let transactions =
+                Some(TransactionStatus { intents: 1, oldest_intent_ms, ..TransactionStatus::default() });
+            Some(RegisterStatus { transactions, ..RegisterStatus::default() })
+        };
+        let mut status = cluster_of(3);
+        status.node.registers = with_intent(30_000);
+        assert_eq!(findings(&status), []);
+
+        status.others[0].registers = with_intent(45_000);
+        status.others[1].registers = with_intent(40_000);
+        assert_eq!(rules(&status), ["intents-old"]);
+        assert_eq!(findings(&status)[0].what, "a transaction has locked a key on node2 for 45 s");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::api::{
     cluster::Commit,
-    registers::{LossAcceptance, RegisterLoss, RegisterStatus, VoterConfirmation},
+    registers::{LossAcceptance, RegisterLoss, RegisterStatus, TransactionStatus, VoterConfirmation},
 };
 use axum::{
     Json,
@@ -39,6 +39,19 @@ pub(super) fn status(cluster: &Cluster, names: &Names) -> Option<RegisterStatus>
         missing,
         rebuilding: status.rebuilding,
         lost: status.lost,
+        transactions: transaction_status(cluster),
+    })
+}
+
+fn transaction_status(cluster: &Cluster) -> Option<TransactionStatus> {
+    let status = cluster.transaction_status();
+    status.is_enabled.then(|| TransactionStatus {
+        intents: status.intents,
+        oldest_intent_ms: status
+            .oldest_intent
+            .map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        before_images: status.before_images,
+        committed_records: status.committed_records,
     })
 }
 
@@ -56,6 +69,7 @@ pub(super) fn loss(node: &NodeAdmin, cluster: &Cluster, mut partitions: Vec<u16>
         ring_partitions: cluster.status().partitions as u64,
         // S3 keeps its buckets and the metadata of its objects in registers too.
         bucket_types: names.chain(node.s3().map(|_| "s3".to_owned())).collect(),
+        uses_transactions: cluster.uses_transactions(),
     })
 }
 
