@@ -1,6 +1,6 @@
 //! Backup and restore: a backup is taken during writes and a node failure, and restored into an empty cluster.
 
-use crate::harness::{Dev, Ended, RONDEL, Running, eventually, json, rondel};
+use crate::harness::{Dev, Ended, Http, RONDEL, Running, eventually, json, rondel};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -222,4 +222,34 @@ fn successive_restores_revive_no_credential_and_lower_no_token() {
         }
         last_token = next_token();
     }
+}
+
+#[test]
+fn a_restore_warns_where_it_can_leave_half_a_transaction() {
+    let dev = Dev::with(1, &["cluster.replicas=1"]);
+    let folder = dev.scratch("copies");
+    let copies = folder.to_str().unwrap();
+    run_in(&dev, &["bucket-type", "create", "bank", "consistent=true", "--activate"]).ok();
+    dev.kv(&["put", "--type", "bank", "accounts", "ada", "100"]).ok();
+    dev.kv(&["put", "carts", "ada", "eggs"]).ok();
+    backup(&dev, &["create", copies]);
+    assert!(!backup(&dev, &["restore", copies]).contains("transaction"));
+
+    let transfer = br#"{"items":[{"op":"delete","type":"bank","bucket":"accounts","key":"ada"},
+        {"op":"put","type":"bank","bucket":"accounts","key":"bob","value":"100"}]}"#;
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    assert_eq!(http.ask("POST", "/transaction", &["Content-Type: application/json"], transfer).status, 200);
+    backup(&dev, &["create", copies]);
+
+    let new = Dev::with(1, &["cluster.replicas=1"]);
+    let restore = |flags: &[&str]| backup(&new, &[&["restore", copies], flags].concat());
+    assert!(
+        restore(&["--dry-run", "--type", "bank", "--bucket", "accounts"]).contains("outside the selection")
+    );
+    assert!(!restore(&[]).contains("transaction"));
+    assert_eq!(new.kv(&["list", "--type", "bank", "accounts"]).ok().trim(), "bob");
+
+    assert!(restore(&[]).contains("half a transaction: any consistent keys that the cluster has"));
+    assert!(restore(&["--replace"]).contains("half a transaction: consistent keys that the backup lacks"));
+    assert!(!restore(&["--bucket", "carts"]).contains("transaction"));
 }

@@ -201,7 +201,7 @@ fn a_link_carries_neither_consistent_types_nor_rows_for_them() {
 }
 
 /// What the backup client stores.
-struct Backup {
+pub(super) struct Backup {
     sets: Vec<Setting>,
     rows: Vec<Row>,
     highest_token: u64,
@@ -209,13 +209,17 @@ struct Backup {
 
 impl Backup {
     async fn of(node: &Node) -> Self {
-        let (sets, bound) = (node.backups.settings().sets, node.cluster.register_token_bound());
-        let rows = all(&mut node.backups.rows(0)).await;
+        Self::with_rows(node, all(&mut node.backups.rows(0)).await)
+    }
+
+    pub(super) fn with_rows(node: &Node, rows: Vec<Row>) -> Self {
+        let sets = node.backups.settings().sets;
+        let bound = node.cluster.register_token_bound();
         Self { sets, highest_token: rows.iter().filter_map(Row::token).fold(bound, u64::max), rows }
     }
 
     /// Takes the steps of the backup client, in its order.
-    async fn restore(&self, node: &Node, options: RestoreOptions) -> Vec<Restored> {
+    pub(super) async fn restore(&self, node: &Node, options: RestoreOptions) -> Vec<Restored> {
         node.backups.raise_tokens(&self.sets, self.highest_token, options.dry_run).await.unwrap();
         if !options.dry_run {
             node.backups.adopt(&self.sets).await.unwrap();
@@ -225,7 +229,7 @@ impl Backup {
 }
 
 impl Node {
-    async fn create_type(&self, kind: &str, props: Value) {
+    pub(super) async fn create_type(&self, kind: &str, props: Value) {
         let props = PropsChange::from_json(&props).unwrap();
         self.kv.create_type(kind.as_bytes(), &props).await.unwrap();
         self.kv.activate_type(kind.as_bytes()).await.unwrap();

@@ -8,10 +8,15 @@ use serde_json::json;
 
 #[test]
 fn a_backup_skips_and_names_only_the_rows_that_are_corrupt_on_all_replicas() {
-    (1..=3).for_each(check_skipped_rows);
+    (1..=3).for_each(|nodes| check_skipped_rows(nodes, false));
 }
 
-fn check_skipped_rows(nodes: u32) {
+#[test]
+fn a_backup_skips_corrupt_rows_under_a_snapshot_too() {
+    check_skipped_rows(3, true);
+}
+
+fn check_skipped_rows(nodes: u32, uses_transactions: bool) {
     with_clusters_of(
         nodes,
         72,
@@ -21,6 +26,9 @@ fn check_skipped_rows(nodes: u32) {
             let consistent = PropsChange::from_json(&json!({ "consistent": true })).unwrap();
             node.kv.create_type(b"locks", &consistent).await.unwrap();
             node.kv.activate_type(b"locks").await.unwrap();
+            if uses_transactions {
+                node.cluster.enable_transactions().await.unwrap();
+            }
             for number in 0..20 {
                 let key = number.to_string();
                 for bucket in [bucket("b"), Bucket::typed("locks", "b").unwrap()] {

@@ -7,6 +7,7 @@ mod links;
 mod locality;
 mod repeated;
 mod search;
+mod transactions;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -337,6 +338,7 @@ fn with_clusters_of<const N: usize>(
             .service::<KvVnode>(VnodeConfig::default())
             .service::<DtVnode>(())
             .register::<ConsistentObject>()
+            .transactions()
     };
     let mut first_numbers = (0..).step_by(100);
     let clusters = [(); N].map(|()| {

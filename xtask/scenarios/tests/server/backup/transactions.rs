@@ -1,0 +1,193 @@
+//! Backups of a bank whose transactions span two consistent types with different `n_val`.
+
+use super::{Node, SETTLE, all, consistent::Backup, with_clusters, with_configured_clusters};
+use futures_util::future::join;
+use rondel_core::{
+    mutant::{Mutants, TransactionMutant},
+    node::NodeConfig,
+    testing::TestCluster,
+};
+use rondel_kv::{Bucket, Content, GetOptions, KeyCondition, TransactionItem, TransactionOptions};
+use rondel_server::{backup::Rows, services::RestoreOptions};
+use serde_json::json;
+use std::{cell::Cell, time::Duration};
+
+/// More keys than a scan reads ahead, so that it stays in `checking` while its client does not read.
+const CHECKING: usize = 40;
+const ACCOUNTS: usize = CHECKING + 4;
+const BALANCE: u64 = 100;
+const TOTAL: u64 = BALANCE * ACCOUNTS as u64;
+
+#[test]
+fn a_backup_has_no_part_of_a_later_transfer_insert_or_delete() {
+    assert_eq!(restored_after_later_transactions(|_| ()), [BALANCE, BALANCE, BALANCE, 0]);
+}
+
+#[test]
+fn without_before_images_a_backup_has_half_of_each_transaction() {
+    let restored = restored_after_later_transactions(|config| {
+        config.mutants = Mutants::of(TransactionMutant::NoBeforeImage)
+    });
+    assert_eq!(restored, [BALANCE, BALANCE + 10, 0, 30]);
+}
+
+/// Changes three savings accounts after a backup has read their counterpart, and returns the restored balances of all four.
+fn restored_after_later_transactions(configure: fn(&mut NodeConfig)) -> Vec<u64> {
+    let mut balances = Vec::new();
+    with_configured_clusters(80, configure, async |[old, new]| {
+        let bank = open_bank(old).await;
+        let mut scan = bank.backups.rows(0);
+        let mut rows = Vec::new();
+        while rows.is_empty() {
+            rows = scan.next().await.unwrap().unwrap();
+        }
+
+        bank.transfer(0, CHECKING, 10).await;
+        bank.transfer(CHECKING + 1, 0, BALANCE).await;
+        bank.transfer(0, ACCOUNTS, 30).await;
+        rows.extend(all(&mut scan).await);
+
+        let target = Node::of(new, 0).await;
+        Backup::with_rows(&bank, rows).restore(&target, RestoreOptions::default()).await;
+        for account in [0, CHECKING, CHECKING + 1, ACCOUNTS] {
+            balances.push(target.balance(account).await);
+        }
+    });
+    balances
+}
+
+#[test]
+fn concurrent_full_and_incremental_backups_during_transfers_restore_to_the_total() {
+    with_clusters(81, async |[old, first, second]| {
+        let bank = open_bank(old).await;
+        let other = Node::of(old, 1).await;
+        let is_done = Cell::new(false);
+        let backups = async {
+            let since_ms = other.cluster.env().unix_ms();
+            let rows = join(all(&mut bank.backups.rows(0)), all(&mut other.backups.rows(since_ms))).await;
+            is_done.set(true);
+            rows
+        };
+        let transfers = async {
+            // Each transfer deletes one account, and creates the other if it is absent.
+            for (from, to) in
+                [(0, ACCOUNTS), (ACCOUNTS, 0)].into_iter().cycle().take_while(|_| !is_done.get())
+            {
+                bank.transfer(from, to, BALANCE).await;
+            }
+        };
+        let ((full, incremental), ()) = join(backups, transfers).await;
+
+        for (rows, cluster) in [(full, first), (incremental, second)] {
+            let target = Node::of(cluster, 0).await;
+            Backup::with_rows(&bank, rows).restore(&target, RestoreOptions::default()).await;
+            let mut total = 0;
+            for account in 0..=ACCOUNTS {
+                total += target.balance(account).await;
+            }
+            assert_eq!(total, TOTAL);
+        }
+    });
+}
+
+#[test]
+fn a_backup_includes_a_type_that_was_created_before_its_snapshot() {
+    with_clusters(82, async |[cluster]| {
+        let mut scan = Node::of(cluster, 0).await.backups.rows(0);
+        open_bank(cluster).await;
+        assert_eq!(all(&mut scan).await.len(), ACCOUNTS);
+    });
+}
+
+#[test]
+fn a_backup_whose_client_stalls_or_leaves_releases_the_snapshot() {
+    with_clusters(83, async |[cluster]| {
+        let bank = open_bank(cluster).await;
+        let stalled = bank.begin_scan().await;
+        let abandoned = bank.begin_scan().await;
+        assert_fails(stalled, "the client has read nothing").await;
+
+        drop(abandoned);
+        cluster.control().sleep(Duration::from_secs(1)).await;
+        bank.cluster.snapshot().await.unwrap();
+    });
+}
+
+#[test]
+fn a_backup_gives_up_on_a_snapshot_that_stays_in_use() {
+    with_clusters(84, async |[cluster]| {
+        let bank = open_bank(cluster).await;
+        let _snapshot = bank.cluster.snapshot().await.unwrap();
+        assert_fails(bank.backups.rows(0), "another backup has held").await;
+    });
+}
+
+#[test]
+fn a_backup_whose_snapshot_expires_fails() {
+    with_clusters(85, async |[cluster]| {
+        let bank = open_bank(cluster).await;
+        let scan = bank.begin_scan().await;
+        cluster.control().sleep(Duration::from_secs(1)).await;
+        cluster.isolate(0);
+        cluster.control().sleep(Duration::from_secs(30)).await;
+        cluster.heal();
+        cluster.control().sleep(SETTLE).await;
+
+        assert_fails(scan, "the snapshot has expired").await;
+        assert_eq!(all(&mut bank.backups.rows(0)).await.len(), ACCOUNTS);
+    });
+}
+
+async fn assert_fails(mut scan: Rows, cause: &str) {
+    let reason = loop {
+        if let Err(error) = scan.next().await.expect("the backup must not be complete") {
+            break scan.explain(&error);
+        }
+    };
+    assert!(reason.contains(cause), "{reason}");
+}
+
+async fn open_bank(cluster: &TestCluster) -> Node {
+    let node = Node::of(cluster, 0).await;
+    node.create_type("checking", json!({ "consistent": true })).await;
+    node.create_type("savings", json!({ "consistent": true, "n_val": 1 })).await;
+
+    let items = (0..ACCOUNTS).map(|account| set_balance(account, BALANCE)).collect();
+    node.kv.transact(items, TransactionOptions::default()).await.unwrap();
+    node
+}
+
+impl Node {
+    /// Returns a scan that holds the snapshot.
+    async fn begin_scan(&self) -> Rows {
+        let mut scan = self.backups.rows(0);
+        while scan.next().await.unwrap().unwrap().is_empty() {}
+        scan
+    }
+
+    async fn transfer(&self, from: usize, to: usize, amount: u64) {
+        let debit = set_balance(from, self.balance(from).await - amount);
+        let credit = set_balance(to, self.balance(to).await + amount);
+        self.kv.transact(vec![debit, credit], TransactionOptions::default()).await.unwrap();
+    }
+
+    async fn balance(&self, account: usize) -> u64 {
+        let (bucket, key) = locate(account);
+        let found = self.kv.get(&bucket, key.as_bytes(), GetOptions::default()).await.unwrap();
+        found.map_or(0, |found| serde_json::from_slice(&found.siblings[0].content.value).unwrap())
+    }
+}
+
+/// An account without money is deleted.
+fn set_balance(account: usize, balance: u64) -> TransactionItem {
+    let (bucket, key) = locate(account);
+    match balance {
+        0 => TransactionItem::delete(&bucket, key, KeyCondition::Any),
+        _ => TransactionItem::put(&bucket, key, Content::text(balance.to_string()), KeyCondition::Any),
+    }
+}
+
+fn locate(account: usize) -> (Bucket, String) {
+    let kind = if account < CHECKING { "checking" } else { "savings" };
+    (Bucket::typed(kind, "accounts").unwrap(), format!("{account:02}"))
+}
