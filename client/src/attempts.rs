@@ -90,6 +90,11 @@ impl Attempts {
         Self { owners: owners.into(), router: Some(router.clone()), ..self }
     }
 
+    /// Retries every transient error from now on. The caller must bound the time.
+    pub(crate) fn lift_limit(&mut self) {
+        self.persistence = RetryPolicy { attempts: u32::MAX, despite_refusals: true };
+    }
+
     /// Returns the seed that is next in turn.
     pub(crate) fn host(&self) -> &Host {
         &self.servers.hosts()[self.current]

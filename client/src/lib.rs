@@ -33,7 +33,7 @@
 //! ```
 //!
 //! In buckets whose type is `consistent`, every write is a compare-and-set: see [`Bucket::put`], [`Bucket::fetch_update`]
-//! and [`Context::token`].
+//! and [`Context::token`]. [`Client::transact`] reads and writes several of their keys atomically.
 //!
 //! [`Bucket::get_many`] and [`Bucket::put_many`] send many keys in one message.
 //!
@@ -68,6 +68,7 @@ mod socket;
 mod test_server;
 #[doc(hidden)]
 pub mod tls;
+mod transaction;
 
 pub use attempts::RetryPolicy;
 pub use bucket::{Bucket, Match, Matches, Quorums, Terms};
@@ -78,12 +79,15 @@ pub use error::{ConnectionError, Error};
 pub use feed::{Change, Crdt, Feed, FeedOptions, FeedStatus};
 pub use object::{Context, Object, Value};
 pub use rate_limit::RateLimitWaiter;
-pub use rondel_proto::riak::{ErrorCode, QuorumArg, messages};
+pub use rondel_proto::riak::{ErrorCode, QuorumArg, messages, transaction::TransactionFailureReason};
 pub use routing::{Routing, RoutingStatus};
 pub use runtime::Elapsed;
 pub use search::{Document, IndexDefinition, SearchIndex, SearchQuery, SearchResults};
 pub use socket::Login;
 pub use tls::BadCertificate;
+pub use transaction::{
+    Committed, Condition, FailedCondition, Transaction, TransactionError, TransactionItem,
+};
 
 /// The earlier name of [`RetryPolicy`].
 #[deprecated = "renamed to `RetryPolicy`"]
@@ -92,4 +96,5 @@ pub type Persistence = RetryPolicy;
 /// Compiles the examples of the manual.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/using/rust.md")]
+#[doc = include_str!("../../docs/using/transactions.md")]
 struct Manual;

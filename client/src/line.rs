@@ -9,7 +9,7 @@ use crate::{
     socket::{ReadHalf, Socket, WriteHalf},
 };
 use bytes::{Bytes, BytesMut};
-use rondel_proto::riak::{Code, batch, pbc::Frame};
+use rondel_proto::riak::{Code, batch, pbc::Frame, transaction};
 use std::{
     sync::{
         Arc,
@@ -35,6 +35,7 @@ type Answer = Result<Bytes, ConnectionError>;
 pub(crate) enum Expected {
     Riak(Code),
     Batch,
+    Transaction,
 }
 
 impl From<Code> for Expected {
@@ -48,9 +49,14 @@ impl Expected {
     fn payload_of(self, frame: Frame) -> Answer {
         match (self, frame.code) {
             (Self::Riak(want), _) => understand(frame, want),
-            (Self::Batch, batch::RESPONSE_CODE) => Ok(frame.payload),
-            (Self::Batch, code) if code == Code::RpbErrorResp.number() => Err(server_error(frame.payload)?),
+            (Self::Batch, batch::RESPONSE_CODE) | (Self::Transaction, transaction::RESPONSE_CODE) => {
+                Ok(frame.payload)
+            }
+            (_, code) if code == Code::RpbErrorResp.number() => Err(server_error(frame.payload)?),
             (Self::Batch, code) => Err(invalid(format!("received message {code}, expected a batch"))),
+            (Self::Transaction, code) => {
+                Err(invalid(format!("received message {code}, expected a transaction")))
+            }
         }
     }
 }

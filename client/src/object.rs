@@ -59,7 +59,7 @@ impl Value {
         }
     }
 
-    fn of(content: RpbContent) -> Self {
+    pub(crate) fn of(content: RpbContent) -> Self {
         let written = content.last_mod.map(|s| {
             Duration::new(s.into(), content.last_mod_usecs.unwrap_or(0).min(999_999).saturating_mul(1_000))
         });

@@ -1,4 +1,4 @@
-"""The examples of docs/using/python.md and of both READMEs print what they say."""
+"""The examples of the manual and of both READMEs print what they say."""
 
 import re
 import subprocess
@@ -18,7 +18,7 @@ def run_examples(page: str, cluster: DevCluster) -> tuple[list[str], list[str]]:
     return done.stdout.splitlines(), re.findall(r"print\(.*\) +# (.*)", program)
 
 
-@pytest.mark.parametrize("page", ["docs/using/python.md", "README.md"])
+@pytest.mark.parametrize("page", ["docs/using/python.md", "docs/using/transactions.md", "README.md"])
 def test_the_manual_is_true(cluster: DevCluster, page: str) -> None:
     printed, promised = run_examples((REPOSITORY / page).read_text(), cluster)
     assert promised

@@ -49,6 +49,7 @@ class MockNode(ThreadingHTTPServer):
         self.script: list[Any] = []
         self.bodies: list[bytes] = []
         self.contexts: list[str | None] = []
+        self.idempotency_keys: list[str | None] = []
 
 
 class MockHandler(BaseHTTPRequestHandler):
@@ -58,13 +59,16 @@ class MockHandler(BaseHTTPRequestHandler):
         node = self.server
         node.bodies.append(self.rfile.read(int(self.headers.get("Content-Length", 0))))
         node.contexts.append(self.headers.get("X-Riak-Vclock"))
+        node.idempotency_keys.append(self.headers.get("Idempotency-Key"))
         response = node.script[min(len(node.bodies), len(node.script)) - 1]
         if response == FREEZE:
             self.rfile.read()
         if response in (HANG_UP, FREEZE):
             return
 
-        status, headers = response if isinstance(response, tuple) else (200, {})
+        status, headers = (
+            response if isinstance(response, tuple) else (412 if "failed" in response else 200, {})
+        )
         body = b"" if isinstance(response, tuple) else json.dumps(response).encode()
         self.send_response_only(status)
         for name, value in {**headers, "Content-Length": len(body) + (response == TRUNCATE)}.items():
@@ -253,3 +257,57 @@ def test_a_slow_loop_acknowledges_within_a_page(
         (["a"], 0),
         (["b"], 100),
     ]
+
+
+READ = {"repeated": False, **FOUND}
+ABSENT = {"repeated": False, "results": [{"status": 404}]}
+COMMITTED = {"repeated": False, **WRITTEN}
+REPEATED = {"repeated": True, "results": []}
+CANCELLED = {
+    "error": "items[0] failed",
+    "failed": [{"index": 0, "type": "default", "bucket": "b", "key": "k", "reason": "modified"}],
+}
+DENIED = (403, {"X-Rondel-Error": "permission_denied", "X-Rondel-Outcome-Unknown": "false"})
+
+
+def read_and_put(client: Any) -> Any:
+    bucket = client.bucket("b")
+
+    def function(transaction: rondel.Transaction) -> None:
+        transaction.put(bucket, "k", transaction.get(bucket, "k") is None)
+
+    async def coroutine(transaction: rondel.AsyncTransaction) -> None:
+        transaction.put(bucket, "k", await transaction.get(bucket, "k") is None)
+
+    return client.transact(function if isinstance(client, rondel.Client) else coroutine)
+
+
+@pytest.mark.parametrize("later", [[REPEATED], [COMMITTED], [HANG_UP, REPEATED]])
+def test_a_lost_commit_is_resent_unchanged(node: MockNode, run: Run, later: list[Any]) -> None:
+    node.script = [READ, HANG_UP, *later]
+    run([node.url], read_and_put)
+
+    assert node.idempotency_keys[1]
+    assert node.idempotency_keys[2:] == [node.idempotency_keys[1]] * len(later)
+    assert node.bodies[2:] == [node.bodies[1]] * len(later)
+
+
+def test_a_function_runs_again_once_its_lost_commit_cannot_succeed(node: MockNode, run: Run) -> None:
+    node.script = [READ, HANG_UP, CANCELLED, READ, COMMITTED]
+    run([node.url], read_and_put)
+    assert node.idempotency_keys[4] not in node.idempotency_keys[:4]
+
+
+@pytest.mark.parametrize("script", [[ABSENT, HANG_UP, CANCELLED], [READ, HANG_UP, DENIED]])
+def test_a_lost_commit_that_may_still_succeed_is_unknown(node: MockNode, run: Run, script: list[Any]) -> None:
+    node.script = script
+    with pytest.raises(rondel.OutcomeUnknownError) as raised:
+        run([node.url], read_and_put)
+    assert node.idempotency_keys[1:] == [raised.value.idempotency_key] * 2
+
+
+def test_a_node_without_transactions_is_named_as_the_cause(node: MockNode, run: Run) -> None:
+    node.script = [(404, {})]
+    for call in (read_and_put, lambda client: client.commit([rondel.Delete(client.bucket("b"), "k")])):
+        with pytest.raises(rondel.RondelError, match="no transactions: upgrade"):
+            run([node.url], call)

@@ -281,6 +281,11 @@ export class Bucket<T = unknown> {
     await this.#transport.request("idempotent", request, this.#transport.deadline(options));
   }
 
+  /** @internal */
+  decode(key: ByteString, object: WireObject): Entry<T> | null {
+    return this.#resolve(key, object).entry;
+  }
+
   async #properties(deadline: Deadline): Promise<Record<string, unknown>> {
     const { json } = await this.#transport.request("read", { method: "GET", path: `${this.#path}/props` }, deadline);
     return (json as { props: Record<string, unknown> }).props;
@@ -382,11 +387,11 @@ export function resolveObject<T>(key: ByteString, object: WireObject, options: B
   return { entry: { ...decode(stored), ...version, value }, stored };
 }
 
-function ttlOf({ ttlSeconds }: ContentOptions): number | undefined {
+export function ttlOf({ ttlSeconds }: ContentOptions): number | undefined {
   return ttlSeconds === undefined || ttlSeconds === null ? undefined : positiveInteger("ttlSeconds", ttlSeconds);
 }
 
-function tokenOf({ token }: WireObject): bigint | undefined {
+export function tokenOf({ token }: WireObject): bigint | undefined {
   return token === undefined ? undefined : BigInt(token);
 }
 

@@ -17,8 +17,10 @@ import type { HttpRequest } from "./endpoint.js";
 import { Feed, listFeeds, type FeedStatus } from "./feed.js";
 import { stringifyJson } from "./json.js";
 import { Lease, type Lock, type LockOptions } from "./lock.js";
-import { checkOptions } from "./options.js";
+import { Run, transact, type BucketKeys, type Entries, type Transaction, type TransactOptions } from "./optimistic.js";
+import { CALL_OPTIONS, checkOptions } from "./options.js";
 import { SearchIndex } from "./search.js";
+import { commitItems, encodeItem, type CommitOptions, type Committed, type TransactionItem } from "./transaction.js";
 import { Transport } from "./transport.js";
 
 /** A MapReduce job in Riak's JSON format. */
@@ -108,6 +110,27 @@ export class Client {
   /** Returns the change feeds that the user may see. */
   feeds(options: CallOptions = {}): Promise<FeedStatus[]> {
     return listFeeds(this.#transport, options);
+  }
+
+  /**
+   * Runs `work` as a serializable transaction, and returns its result. An exception aborts it. After a conflict `work`
+   * runs again, so it must have no side effects.
+   *
+   * @throws ConflictError for a conflict after `retryForMs`.
+   */
+  transact<R>(work: (transaction: Transaction) => R | Promise<R>, options: TransactOptions = {}): Promise<R> {
+    return transact(this.#transport, work, options);
+  }
+
+  /** Applies all items atomically, or throws a `TransactionCancelledError` if a condition is false. */
+  async commit(items: readonly TransactionItem[], options: CommitOptions = {}): Promise<Committed> {
+    checkOptions(options, ["idempotencyKey", ...CALL_OPTIONS]);
+    return commitItems(this.#transport, items.map(encodeItem), options);
+  }
+
+  /** Returns the entry or null of each `[bucket, key]`, as they all were at one instant. */
+  readTogether<const K extends BucketKeys>(keys: K, options: CallOptions = {}): Promise<Entries<K>> {
+    return new Run(this.#transport, options).getMany(keys);
   }
 
   /** Waits for a lock, and returns it. After `waitMs` it throws, with the code `lock_held` if another client has it. */

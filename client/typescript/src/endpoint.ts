@@ -1,8 +1,9 @@
 /** One node's HTTP listener. It sends a request once, and reports any failure with what is known about its effect. */
 
+import { fromWire, type WireBytes } from "./bytes.js";
 import type { Config } from "./config.js";
 import type { Deadline } from "./deadline.js";
-import { RondelError, serverError } from "./errors.js";
+import { RondelError, serverError, TransactionCancelledError, type FailedCondition } from "./errors.js";
 import { parseJson } from "./json.js";
 import type { FetchInit, FetchResponse } from "./tls-fetch.js";
 
@@ -17,6 +18,8 @@ export interface HttpRequest {
   body?: FetchInit["body"];
   /** Whether a live node may take the whole deadline, rather than leave half of it for another node. */
   isLongRunning?: boolean;
+  /** What a node lacks if it does not know the path. */
+  feature?: string;
 }
 
 export interface HttpResponse {
@@ -70,7 +73,7 @@ export class Endpoint {
       stopWatching();
     }
 
-    if (response.status >= 300) throw responseError(this.url, response, text);
+    if (response.status >= 300) throw responseError(this.url, request, response, text);
     this.avoidUntilMs = 0;
     try {
       return { headers: response.headers, json: text === "" ? undefined : parseJson(text) };
@@ -161,8 +164,17 @@ function queryString({ path, query = {} }: HttpRequest): string {
   return parameters.size === 0 ? "" : `?${parameters.toString()}`;
 }
 
-function responseError(url: string, { status, headers }: FetchResponse, text: string): RondelError {
+function responseError(
+  url: string,
+  { feature }: HttpRequest,
+  { status, headers }: FetchResponse,
+  text: string,
+): RondelError {
   const code = headers.get("x-rondel-error");
+  if (feature && status === 404 && (code === null || code === "not_found")) {
+    const remedy = "upgrade all nodes, and check that the URL names an HTTP listener";
+    return new RondelError("unsupported", `${url} has no ${feature}: ${remedy}`);
+  }
   if (code === null && status === 404) {
     const remedy = "use a node's `http` listener, by default on port 8098, not its admin listener or console";
     return new RondelError("http_error", `${url} is not the address of the HTTP API (status 404): ${remedy}`);
@@ -173,10 +185,30 @@ function responseError(url: string, { status, headers }: FetchResponse, text: st
     return new RondelError("http_error", `HTTP status ${status} ${text.slice(0, 200)}`.trim(), details);
   }
 
+  const cancelled = status === 412 && cancellation(text);
+  if (cancelled) return cancelled;
+
   return serverError(code, errorMessage(text) || code, {
     retryable: headers.get("x-rondel-retryable") === "true",
     outcomeUnknown: headers.get("x-rondel-outcome-unknown") !== "false",
   });
+}
+
+/** Returns the error for a body that lists a transaction's failed conditions, and undefined for any other. */
+function cancellation(text: string): TransactionCancelledError | undefined {
+  type WireFailure = Pick<FailedCondition, "index" | "reason"> & Record<"type" | "bucket" | "key", WireBytes>;
+  try {
+    const body = JSON.parse(text) as { error: string; failed: WireFailure[] };
+    const failed = body.failed.map((item) => ({
+      ...item,
+      type: fromWire(item.type),
+      bucket: fromWire(item.bucket),
+      key: fromWire(item.key),
+    }));
+    return new TransactionCancelledError(body.error, failed);
+  } catch {
+    return undefined;
+  }
 }
 
 /** Returns the message of an expired feed or of Solr's error format, or else the whole body. */

@@ -1,5 +1,7 @@
 /** The errors of requests. An invalid argument raises a `TypeError` or `RangeError` instead, and writes nothing. */
 
+import type { ByteString } from "./bytes.js";
+
 /** What is known about a failure besides its code. */
 export interface ErrorDetails {
   retryable?: boolean;
@@ -28,10 +30,13 @@ export class RondelError extends Error {
 /** A write may have taken effect, or may still do so. Calling again could apply a change twice. */
 export class OutcomeUnknownError extends RondelError {
   override name = "OutcomeUnknownError";
+  /** The key with which a transaction's items can be committed again, to take effect at most once. */
+  readonly idempotencyKey: string | undefined;
 
-  constructor(cause: RondelError) {
+  constructor(cause: RondelError, idempotencyKey?: string) {
     const message = `the write may or may not have taken effect: ${cause.message}`;
     super("outcome_unknown", message, { outcomeUnknown: true, cause });
+    this.idempotencyKey = idempotencyKey;
   }
 }
 
@@ -41,6 +46,28 @@ export class ConflictError extends RondelError {
 
   constructor(message: string) {
     super("conflict", message);
+  }
+}
+
+/** An item of a transaction whose condition was false. */
+export interface FailedCondition {
+  index: number;
+  type: ByteString;
+  bucket: ByteString;
+  key: ByteString;
+  /** The key has another version, has a value, or has none. */
+  reason: "modified" | "match_found" | "notfound";
+}
+
+/** A condition of a transaction was false, and nothing has changed. */
+export class TransactionCancelledError extends ConflictError {
+  override name = "TransactionCancelledError";
+  /** At least one of the items whose conditions were false. */
+  readonly failed: FailedCondition[];
+
+  constructor(message: string, failed: FailedCondition[]) {
+    super(message);
+    this.failed = failed;
   }
 }
 

@@ -30,12 +30,20 @@ export type {
   Snapshot,
 } from "./data-types.js";
 export type { CallOptions } from "./deadline.js";
-export { ConflictError, FeedExpiredError, OutcomeUnknownError, RondelError } from "./errors.js";
+export {
+  ConflictError,
+  FeedExpiredError,
+  OutcomeUnknownError,
+  RondelError,
+  TransactionCancelledError,
+  type FailedCondition,
+} from "./errors.js";
 export type { FeedReadOptions, Page } from "./feed-reader.js";
 export type { Feed, FeedDefinition, FeedStatus } from "./feed.js";
 export { parseJson, stringifyJson } from "./json.js";
 export type { IndexMatch, KeysOptions, PageOptions, QueryOptions, TermRange } from "./listing.js";
 export type { Lock, LockOptions } from "./lock.js";
+export type { BucketKeys, Entries, Transaction, TransactOptions } from "./optimistic.js";
 export {
   quote,
   type FacetCount,
@@ -48,3 +56,4 @@ export {
 } from "./search.js";
 export { DELETED, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
 export type { Fetch, FetchInit, FetchResponse } from "./tls-fetch.js";
+export type { AnyBucket, CommitOptions, Committed, Condition, TransactionItem } from "./transaction.js";

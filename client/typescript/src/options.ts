@@ -2,7 +2,8 @@
 
 export const CALL_OPTIONS = ["timeoutMs", "signal"];
 export const CONTEXT_OPTIONS = ["context", ...CALL_OPTIONS];
-export const WRITE_OPTIONS = ["contentType", "metadata", "indexes", "ttlSeconds", ...CALL_OPTIONS];
+export const CONTENT_OPTIONS = ["contentType", "metadata", "indexes", "ttlSeconds"];
+export const WRITE_OPTIONS = [...CONTENT_OPTIONS, ...CALL_OPTIONS];
 export const QUORUMS = ["r", "pr", "w", "dw", "pw"];
 
 /** Throws a `TypeError` that names the first option that is not `known`. */

@@ -46,6 +46,10 @@ export class Transport {
     return [...this.#config.urls];
   }
 
+  get attemptsMax(): number {
+    return this.#config.attempts;
+  }
+
   /** Returns a call's deadline, extended by the `waitMs` for which a long poll asks the node to wait. */
   deadline(options: CallOptions, waitMs = 0): Deadline {
     return new Deadline((options.timeoutMs ?? this.#config.timeoutMs) + waitMs, options.signal);
@@ -56,6 +60,20 @@ export class Transport {
       await endpoint.send(request, deadline),
     ];
     return onlyResult(await this.batch(effect, [request], deadline, attempt));
+  }
+
+  /** Sends a request to the next node, and throws the error of this attempt alone. */
+  async sendOnce(request: HttpRequest, deadline: Deadline): Promise<HttpResponse> {
+    const expiry = deadline.expiry();
+    if (expiry) throw expiry;
+
+    const endpoint = this.#nextEndpoint();
+    try {
+      return await endpoint.send(request, deadline);
+    } catch (error) {
+      if (error instanceof RondelError && NODE_FAULTS.has(error.code)) endpoint.avoid();
+      throw error;
+    }
   }
 
   /** Runs `attempt` on the unfinished items until each has a final result. */

@@ -10,7 +10,7 @@ type Reply = (response: ServerResponse) => void;
 
 interface MockNode {
   url: string;
-  requests: { url: string; body: string; context: unknown }[];
+  requests: { url: string; body: string; context: unknown; idempotencyKey: unknown }[];
 }
 
 const results =
@@ -44,7 +44,8 @@ async function mock(test: TestContext, ...replies: Reply[]): Promise<MockNode> {
   const requests: MockNode["requests"] = [];
   const server = createServer((request, response) => {
     void text(request).then((body) => {
-      requests.push({ url: request.url ?? "", body, context: request.headers["x-riak-vclock"] });
+      const { "x-riak-vclock": context, "idempotency-key": idempotencyKey } = request.headers;
+      requests.push({ url: request.url ?? "", body, context, idempotencyKey });
       (replies[requests.length - 1] ?? replies.at(-1))?.(response);
     });
   });
@@ -188,5 +189,50 @@ describe("retries", () => {
 
     await connect(node.url, { fetch: ownFetch }).bucket("b").get("k");
     assert.equal(ownFetch.mock.callCount(), 1);
+  });
+});
+
+describe("retries of transactions", () => {
+  const failed = [{ index: 0, type: "default", bucket: "b", key: "k", reason: "modified" }];
+  const cancelled: Reply = (response) =>
+    response.writeHead(412, { "x-rondel-error": "conflict" }).end(JSON.stringify({ error: "items[0] failed", failed }));
+  const repeated: Reply = (response) => response.end(JSON.stringify({ repeated: true, results: [] }));
+
+  /** Runs a function that reads and writes a key, and returns how often it has run. */
+  function readAndPut({ url }: MockNode): Promise<number> {
+    const client = connect(url, { attempts: 1 });
+    let runs = 0;
+    return client.transact(async (transaction) => {
+      await transaction.get(client.bucket("b"), "k");
+      transaction.put(client.bucket("b"), "k", 1);
+      return ++runs;
+    });
+  }
+
+  it("resends a lost commit unchanged", async (test) => {
+    const node = await mock(test, found, hangUp, hangUp, repeated);
+    assert.equal(await readAndPut(node), 1);
+
+    const [, first, ...later] = node.requests.map(({ body, idempotencyKey }) => ({ body, idempotencyKey }));
+    assert.ok(first?.idempotencyKey);
+    assert.deepEqual(later, [first, first]);
+  });
+
+  it("runs the function again once its lost commit cannot succeed", async (test) => {
+    assert.equal(await readAndPut(await mock(test, found, hangUp, cancelled, found, written)), 2);
+  });
+
+  it("reports a lost commit that may still succeed as unknown", async (test) => {
+    for (const later of [cancelled, refusal("permission_denied", false, false)]) {
+      const node = await mock(test, results({ status: 404 }), hangUp, later);
+      const error = await readAndPut(node).catch((thrown: unknown) => thrown);
+      assert.ok(error instanceof OutcomeUnknownError);
+      assert.equal(error.idempotencyKey, node.requests[1]?.idempotencyKey);
+    }
+  });
+
+  it("names a node without transactions as the cause", async (test) => {
+    const node = await mock(test, (response) => response.writeHead(404).end());
+    await assert.rejects(readAndPut(node), { code: "unsupported", message: /no transactions: upgrade/ });
   });
 });

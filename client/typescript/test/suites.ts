@@ -7,6 +7,7 @@ import "./objects.js";
 import "./data-types.js";
 import "./feeds.js";
 import "./locks.js";
+import "./transactions.js";
 import "./search.js";
 import "./manual.js";
 import "./failures.js";

@@ -15,6 +15,7 @@ from ._async import (
     AsyncMap,
     AsyncSearchIndex,
     AsyncSet,
+    AsyncTransaction,
     connect_async,
 )
 from ._crdts import Snapshot
@@ -23,6 +24,7 @@ from ._errors import (
     ConfigurationError,
     ConflictError,
     DecodeError,
+    FailedCondition,
     FeedExpiredError,
     LockHeldError,
     LockLostError,
@@ -30,6 +32,7 @@ from ._errors import (
     OutcomeUnknownError,
     RondelError,
     SiblingsError,
+    TransactionCancelledError,
     UnavailableError,
 )
 from ._feeds import Change, FeedStatus, Page
@@ -47,8 +50,10 @@ from ._sync import (
     Map,
     SearchIndex,
     Set,
+    Transaction,
     connect,
 )
+from ._transactions import Check, Committed, Condition, Delete, Put
 from ._values import Context, Entry
 from ._wire import Key
 
@@ -64,16 +69,22 @@ __all__ = [
     "AsyncMap",
     "AsyncSearchIndex",
     "AsyncSet",
+    "AsyncTransaction",
     "BatchError",
     "Bucket",
     "Change",
+    "Check",
     "Client",
+    "Committed",
+    "Condition",
     "ConfigurationError",
     "ConflictError",
     "Context",
     "Counter",
     "DecodeError",
+    "Delete",
     "Entry",
+    "FailedCondition",
     "Feed",
     "FeedExpiredError",
     "FeedReader",
@@ -89,6 +100,7 @@ __all__ = [
     "NotConsistentError",
     "OutcomeUnknownError",
     "Page",
+    "Put",
     "Quorums",
     "Resolver",
     "RondelError",
@@ -97,6 +109,8 @@ __all__ = [
     "Set",
     "SiblingsError",
     "Snapshot",
+    "Transaction",
+    "TransactionCancelledError",
     "UnavailableError",
     "connect",
     "connect_async",

@@ -1,8 +1,8 @@
 """The asyncio client. Its methods are the operations of the other modules, run by an `AsyncDriver`."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from typing import Self, Unpack
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from typing import Self, TypeVar, Unpack
 
 from ._client import ClientOperations
 from ._cluster import Cluster
@@ -17,9 +17,12 @@ from ._drivers import AsyncDriver, AsyncHandle, async_iterating, awaitable
 from ._feeds import Change, FeedOperations, Page, ReaderOperations, ReadOptions
 from ._lease import Lease, LockOptions, LockState
 from ._objects import BucketOperations, Quorums, Resolver
+from ._optimistic import RETRY_FOR_S, BufferedWrites, Runs, TransactionOperations
 from ._search import SearchOperations
 from ._settings import ConnectOptions, resolve
 from ._wire import Key
+
+T = TypeVar("T")
 
 
 def connect_async(
@@ -37,6 +40,27 @@ class AsyncClient(AsyncHandle[ClientOperations]):
     buckets = awaitable(ClientOperations.buckets)
     feeds = awaitable(ClientOperations.feeds)
     map_reduce = awaitable(ClientOperations.map_reduce)
+    commit = awaitable(ClientOperations.commit)
+    read_together = awaitable(ClientOperations.read_together)
+
+    async def transact(
+        self, function: Callable[["AsyncTransaction"], Awaitable[T]], *, retry_for: float = RETRY_FOR_S
+    ) -> T:
+        """Runs `function` as a serializable transaction, and returns its result. An exception aborts it.
+
+        After a conflict the function runs again, so it must have no side effects. A conflict after
+        `retry_for` seconds raises `ConflictError`.
+        """
+        runs = Runs(self._operations.cluster, retry_for)
+        while True:
+            try:
+                result = await function(AsyncTransaction(self._driver, runs.current))
+            except Exception:
+                if await self._driver.run(runs.finish(has_raised=True)):
+                    raise
+            else:
+                if await self._driver.run(runs.finish(has_raised=False)):
+                    return result
 
     def bucket(
         self,
@@ -114,6 +138,13 @@ class AsyncBucket(AsyncHandle[BucketOperations]):
     query_terms = async_iterating(BucketOperations.query_terms)
     properties = awaitable(BucketOperations.properties)
     set_properties = awaitable(BucketOperations.set_properties)
+
+
+class AsyncTransaction(AsyncHandle[TransactionOperations], BufferedWrites):
+    """The argument of a function that `transact` runs. Each key that it reads becomes a condition."""
+
+    get = awaitable(TransactionOperations.get)
+    get_many = awaitable(TransactionOperations.get_many)
 
 
 class AsyncCounter(AsyncHandle[CounterOperations]):

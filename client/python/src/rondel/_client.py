@@ -1,11 +1,14 @@
 """The operations that concern no single bucket."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ._cluster import Cluster, Deadline, Effect, Request
 from ._feeds import FeedStatus, decode_status
+from ._optimistic import TransactionOperations
 from ._steps import Steps
+from ._transactions import AnyBucket, Check, Committed, Delete, Put, commit_items
+from ._values import Entry
 from ._wire import Key, dump_json, segment, unpack
 
 #: How much longer than a job's timeout the client waits for the node's report of it.
@@ -34,6 +37,19 @@ class ClientOperations:
         """Returns the change feeds that the user may see."""
         body = yield from self.cluster.call_json(Request("GET", "/feeds", Effect.READ))
         return [decode_status(feed) for feed in body["feeds"]]
+
+    def commit(
+        self, items: Iterable[Put | Delete | Check], *, idempotency_key: str | None = None
+    ) -> Steps[Committed]:
+        """Applies all items atomically, or raises `TransactionCancelledError` if a condition is false.
+
+        Calls with the same items and `idempotency_key` take effect at most once in ten minutes.
+        """
+        return (yield from commit_items(self.cluster, [item._fields for item in items], idempotency_key))
+
+    def read_together(self, keys: Iterable[tuple[AnyBucket, Key]]) -> Steps[list[Entry | None]]:
+        """Returns the entry or `None` of each `(bucket, key)`, as they all were at one instant."""
+        return (yield from TransactionOperations(self.cluster, {}).get_many(keys))
 
     def map_reduce(
         self, inputs: Any, phases: Sequence[Mapping[str, Any]], *, timeout: float = 60

@@ -17,9 +17,17 @@ from typing import Any
 
 import httpx
 
-from ._errors import RondelError, explain, final_error, request_error
+from ._errors import (
+    FailedCondition,
+    RondelError,
+    TransactionCancelledError,
+    explain,
+    final_error,
+    request_error,
+)
 from ._settings import Settings
 from ._steps import Reply, Send, Sleep, Steps
+from ._wire import unpack
 
 JSON_HEADERS = {"Content-Type": "application/json"}
 
@@ -144,12 +152,12 @@ class Attempts:
         yield from self._send_to(self._node, Request("GET", "/ping", Effect.READ), ping_s)
         return (yield from self._send_to(self._node, request, self._deadline.remaining_s()))
 
-    def back_off(self) -> Steps[bool]:
+    def back_off(self, *, until_deadline: bool = False) -> Steps[bool]:
         """Waits before the next attempt. Returns false if attempts or time have run out."""
         self._failures += 1
         pauses = self._failures - len(self._cluster.nodes)
         pause_s = backoff_s(pauses) if pauses >= 0 else 0
-        if pauses >= EXTRA_ATTEMPTS or not self._deadline.allows_attempt(pause_s):
+        if (pauses >= EXTRA_ATTEMPTS and not until_deadline) or not self._deadline.allows_attempt(pause_s):
             return False
 
         yield Sleep(pause_s)
@@ -220,9 +228,22 @@ def _transport_error(node: str, cause: httpx.RequestError) -> RondelError:
     return request_error(message, code, retryable=True, outcome_unknown=may_have_arrived)
 
 
+def _cancellation(body: dict[str, Any]) -> TransactionCancelledError:
+    error = TransactionCancelledError(body["error"])
+    error.failed = [
+        FailedCondition(
+            item["index"], unpack(item["type"]), unpack(item["bucket"]), unpack(item["key"]), item["reason"]
+        )
+        for item in body["failed"]
+    ]
+    return error
+
+
 def _response_error(node: str, reply: Reply) -> RondelError:
     try:
         body = json.loads(reply.body)
+        if reply.status == 412 and "failed" in body:
+            return _cancellation(body)
         text = body["message"] if "message" in body else body["error"]["msg"]
     except (ValueError, KeyError, TypeError):
         text = reply.body[:2000].decode(errors="replace").strip()

@@ -1,7 +1,10 @@
 """The client's exceptions. Codes and flags are those of docs/using/errors.md."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
+
+from ._wire import Key
 
 if TYPE_CHECKING:
     from ._values import Context, Entry
@@ -15,6 +18,8 @@ class RondelError(Exception):
     retryable: bool = False
     #: Whether a write may have taken effect, or may still do so. If false, the call has changed nothing.
     outcome_unknown: bool = False
+    #: The key with which a failed transaction's items can be committed again, to take effect at most once.
+    idempotency_key: str | None = None
 
 
 class ConfigurationError(RondelError):
@@ -41,6 +46,25 @@ class ConflictError(RondelError):
     """A write to a consistent key found another version than it expected. Nothing has changed."""
 
     code = "conflict"
+
+
+@dataclass(frozen=True, slots=True)
+class FailedCondition:
+    """An item of a transaction whose condition was false."""
+
+    index: int
+    type: Key
+    bucket: Key
+    key: Key
+    #: `modified` if the key has another version, `match_found` if it has a value, `notfound` if it has none.
+    reason: str
+
+
+class TransactionCancelledError(ConflictError):
+    """A condition of a transaction was false. Nothing has changed."""
+
+    #: At least one of the items whose conditions were false.
+    failed: Sequence[FailedCondition]
 
 
 class NotConsistentError(RondelError):

@@ -61,7 +61,8 @@ class BucketOperations:
             raise TypeError(f"unexpected keyword argument {unknown!r}")
 
         self._cluster = cluster
-        self._type = to_bytes(bucket_type)
+        self.type = to_bytes(bucket_type)
+        self.name = to_bytes(name)
         self._path = bucket_path(bucket_type, name)
         self._resolver = resolver
         self._batches = BatchApi(cluster, self._path, quorums)
@@ -294,16 +295,16 @@ class BucketOperations:
 
     def _require_consistent(self, key: Key, deadline: Deadline) -> Steps[None]:
         known = self._cluster.consistent_types
-        if self._type not in known and self._type != b"default":
+        if self.type not in known and self.type != b"default":
             # A token proves it without the permission to read properties. An absent key has none.
             if "token" in (yield from self.read(key, deadline, head=True)):
-                known.add(self._type)
+                known.add(self.type)
             else:
                 request = Request("GET", f"{self._path}/props", Effect.READ)
                 if (yield from self._cluster.call_json(request, deadline))["props"].get("consistent"):
-                    known.add(self._type)
+                    known.add(self.type)
 
-        if self._type not in known:
+        if self.type not in known:
             raise NotConsistentError(
                 "compare-and-set is atomic only in a consistent bucket type; create one with"
                 " `rondel bucket-type create NAME consistent=true --activate`"

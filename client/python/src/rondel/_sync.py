@@ -1,9 +1,10 @@
 """The blocking client. Its methods are the operations of the other modules, run by a `Driver`."""
 
 import contextlib
+import inspect
 import threading
-from collections.abc import Iterator, Sequence
-from typing import Self, Unpack
+from collections.abc import Callable, Iterator, Sequence
+from typing import Self, TypeVar, Unpack
 
 from ._client import ClientOperations
 from ._cluster import Cluster
@@ -18,9 +19,12 @@ from ._drivers import Driver, Handle, StoppedError, blocking, iterating
 from ._feeds import Change, FeedOperations, Page, ReaderOperations, ReadOptions
 from ._lease import Lease, LockOptions, LockState
 from ._objects import BucketOperations, Quorums, Resolver
+from ._optimistic import RETRY_FOR_S, BufferedWrites, Runs, TransactionOperations
 from ._search import SearchOperations
 from ._settings import ConnectOptions, resolve
 from ._wire import Key
+
+T = TypeVar("T")
 
 
 def connect(urls: str | Sequence[str] | None = None, **options: Unpack[ConnectOptions]) -> "Client":
@@ -41,6 +45,27 @@ class Client(Handle[ClientOperations]):
     buckets = blocking(ClientOperations.buckets)
     feeds = blocking(ClientOperations.feeds)
     map_reduce = blocking(ClientOperations.map_reduce)
+    commit = blocking(ClientOperations.commit)
+    read_together = blocking(ClientOperations.read_together)
+
+    def transact(self, function: Callable[["Transaction"], T], *, retry_for: float = RETRY_FOR_S) -> T:
+        """Runs `function` as a serializable transaction, and returns its result. An exception aborts it.
+
+        After a conflict the function runs again, so it must have no side effects. A conflict after
+        `retry_for` seconds raises `ConflictError`.
+        """
+        runs = Runs(self._operations.cluster, retry_for)
+        while True:
+            try:
+                result = function(Transaction(self._driver, runs.current))
+                if inspect.isawaitable(result):
+                    raise TypeError("an async function needs the client of connect_async")
+            except Exception:
+                if self._driver.run(runs.finish(has_raised=True)):
+                    raise
+            else:
+                if self._driver.run(runs.finish(has_raised=False)):
+                    return result
 
     def bucket(
         self,
@@ -112,6 +137,13 @@ class Bucket(Handle[BucketOperations]):
     query_terms = iterating(BucketOperations.query_terms)
     properties = blocking(BucketOperations.properties)
     set_properties = blocking(BucketOperations.set_properties)
+
+
+class Transaction(Handle[TransactionOperations], BufferedWrites):
+    """The argument of a function that `transact` runs. Each key that it reads becomes a condition."""
+
+    get = blocking(TransactionOperations.get)
+    get_many = blocking(TransactionOperations.get_many)
 
 
 class Counter(Handle[CounterOperations]):

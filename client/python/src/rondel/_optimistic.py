@@ -1,0 +1,158 @@
+"""Optimistic concurrency control for a function that reads and writes several keys.
+
+Writes are buffered, and each read becomes a condition of the commit. A function's result or exception
+reaches the caller only if all that it has read was true at one instant.
+"""
+
+import random
+import time
+from collections.abc import Iterable
+from typing import Any, Unpack
+
+from ._batches import Fields
+from ._cluster import Cluster, Deadline
+from ._errors import ConflictError
+from ._objects import resolve_entry
+from ._steps import Sleep, Steps
+from ._transactions import (
+    AnyBucket,
+    Condition,
+    Location,
+    commit_items,
+    item,
+    locate,
+    put_fields,
+    read_snapshot,
+)
+from ._values import Attributes, Context, Entry
+from ._wire import Key
+
+RETRY_FOR_S = 30.0
+#: The first backoff lasts up to this many failed commits, so that it adapts to the cluster's latency.
+BACKOFF_COMMITS = 16
+BACKOFF_MAX_S = 2.0
+#: The backoff is divided by the number of conflicts, up to this. A growing one would starve the losers.
+AGING_MAX = 8
+
+
+class TransactionOperations:
+    """The reads and writes of one run of a function: the logic of `Transaction` and `AsyncTransaction`."""
+
+    def __init__(self, cluster: Cluster, prefetched: dict[Location, Fields]) -> None:
+        self._cluster = cluster
+        self._cache = prefetched
+        #: How many requests have filled the cache. The results of a single one are consistent.
+        self.requests = 1 if prefetched else 0
+        self.reads: dict[Location, Condition] = {}
+        #: The fields of each put, or `None` for a delete.
+        self.writes: dict[Location, Fields | None] = {}
+        self.has_ended = False
+
+    def get(self, bucket: AnyBucket, key: Key) -> Steps[Entry | None]:
+        """Returns the key's entry or `None`, with this transaction's own writes applied."""
+        [entry] = yield from self.get_many([(bucket, key)])
+        return entry
+
+    def get_many(self, keys: Iterable[tuple[AnyBucket, Key]]) -> Steps[list[Entry | None]]:
+        """As `get` for each `(bucket, key)`, in one request."""
+        self._require_running()
+        named = [(key, locate(bucket, key)) for bucket, key in keys]
+
+        missing = [at for _, at in named if at not in self._cache and at not in self.writes]
+        if missing:
+            snapshot = yield from read_snapshot(self._cluster, missing)
+            # If another task has read a key meanwhile, its version stays.
+            for location, result in snapshot.items():
+                self._cache.setdefault(location, result)
+            self.requests += 1
+
+        return [self._entry(key, location) for key, location in named]
+
+    def write(self, bucket: AnyBucket, key: Key, fields: Fields | None) -> None:
+        self._require_running()
+        self.writes[locate(bucket, key)] = fields
+
+    def items(self) -> list[Fields]:
+        items = [item("check", at, seen) for at, seen in self.reads.items() if at not in self.writes]
+        for location, fields in self.writes.items():
+            seen = self.reads.get(location, "any")
+            items.append(item("put", location, seen) | fields if fields else item("delete", location, seen))
+        return items
+
+    def _entry(self, key: Key, location: Location) -> Entry | None:
+        if location in self.writes:
+            fields = self.writes[location]
+            return Entry(key, fields, Context("")) if fields else None
+
+        self.reads[location] = _version(self._cache[location])
+        return resolve_entry(key, self._cache[location], None)
+
+    def _require_running(self) -> None:
+        if self.has_ended:
+            raise RuntimeError("the transaction has ended: use it only until its function returns")
+
+
+class BufferedWrites:
+    """The methods of a transaction that send nothing, and so are the same with asyncio."""
+
+    _operations: TransactionOperations
+
+    def put(self, bucket: AnyBucket, key: Key, value: Any, **attributes: Unpack[Attributes]) -> None:
+        """Replaces the key's value and all its attributes when the transaction commits."""
+        self._operations.write(bucket, key, put_fields(value, attributes))
+
+    def delete(self, bucket: AnyBucket, key: Key) -> None:
+        """Deletes the key's value, if any, when the transaction commits."""
+        self._operations.write(bucket, key, None)
+
+
+class Runs:
+    """The runs of one function, until one of them has had no conflict."""
+
+    def __init__(self, cluster: Cluster, retry_for: float) -> None:
+        if not retry_for >= 0:
+            raise ValueError("retry_for must be a number of seconds, at least 0")
+
+        self._cluster = cluster
+        self._deadline = Deadline(retry_for)
+        self._conflicts = 0
+        self.current = TransactionOperations(cluster, {})
+
+    def finish(self, *, has_raised: bool) -> Steps[bool]:
+        """Commits or validates the current run. Returns false if the function must run again."""
+        self.current.has_ended = True
+        if has_raised or not self.current.writes:
+            return (yield from self._validate())
+
+        sent_at = time.monotonic()
+        try:
+            yield from commit_items(self._cluster, self.current.items())
+            return True
+        except ConflictError:
+            self._conflicts += 1
+            backoff_s = min(BACKOFF_COMMITS * (time.monotonic() - sent_at), BACKOFF_MAX_S)
+            pause_s = random.uniform(0, backoff_s / min(self._conflicts, AGING_MAX))
+            if pause_s >= self._deadline.remaining_s():
+                raise
+
+        yield Sleep(pause_s)
+        self.current = TransactionOperations(self._cluster, {})
+        return False
+
+    def _validate(self) -> Steps[bool]:
+        if self.current.requests <= 1:
+            return True
+
+        snapshot = yield from read_snapshot(self._cluster, list(self.current.reads))
+        if all(self.current.reads[location] == _version(result) for location, result in snapshot.items()):
+            return True
+        if self._deadline.remaining_s() <= 0:
+            raise ConflictError("keys kept changing while the transaction read them; nothing was written")
+
+        # The next run reads from this snapshot, so that writers can't starve a reader.
+        self.current = TransactionOperations(self._cluster, snapshot)
+        return False
+
+
+def _version(result: Fields) -> Condition:
+    return "absent" if result["status"] == 404 else Context(result["vclock"])

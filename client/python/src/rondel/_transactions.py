@@ -1,0 +1,165 @@
+"""One-shot transactions and consistent reads of several keys, through `POST /transaction`.
+
+All attempts of a commit have the same body and idempotency key. Once an attempt's outcome is unknown, so is
+that of the commit, unless a later attempt succeeds or proves that none ever can.
+"""
+
+import re
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Literal, NamedTuple, TypeAlias, Unpack
+
+from ._batches import Fields
+from ._cluster import Attempts, Cluster, Deadline, Effect, Request, invalid_response, parse_json
+from ._drivers import AsyncHandle, Handle
+from ._errors import RondelError, TransactionCancelledError, final_error, request_error
+from ._objects import BucketOperations, context_of
+from ._steps import Reply, Steps
+from ._values import Attributes, Context, encode, ttl_seconds
+from ._wire import Key, dump_json, pack, to_bytes
+
+AnyBucket: TypeAlias = Handle[BucketOperations] | AsyncHandle[BucketOperations]
+#: What an item expects of its key. A `Context` stands for exactly that version.
+Condition: TypeAlias = Context | Literal["absent", "present", "any"]
+
+#: The longest time for which a commit is resent. The cluster remembers its idempotency key for ten minutes.
+RESEND_MAX_S = 120.0
+
+
+class Location(NamedTuple):
+    """The full name of a key."""
+
+    type: bytes
+    bucket: bytes
+    key: bytes
+
+    def fields(self) -> Fields:
+        return {"type": pack(self.type), "bucket": pack(self.bucket), "key": pack(self.key)}
+
+
+class Put:
+    """An item that stores a value. By default the key must have none."""
+
+    def __init__(
+        self,
+        bucket: AnyBucket,
+        key: Key,
+        value: Any,
+        *,
+        expect: Condition = "absent",
+        **attributes: Unpack[Attributes],
+    ) -> None:
+        self._fields = item("put", locate(bucket, key), expect) | put_fields(value, attributes)
+
+
+class Delete:
+    """An item that deletes a key's value, if it has one."""
+
+    def __init__(self, bucket: AnyBucket, key: Key, *, expect: Condition = "any") -> None:
+        self._fields = item("delete", locate(bucket, key), expect)
+
+
+class Check:
+    """An item that has a condition, and changes nothing."""
+
+    def __init__(self, bucket: AnyBucket, key: Key, *, expect: Condition) -> None:
+        self._fields = item("check", locate(bucket, key), expect)
+
+
+@dataclass(frozen=True, slots=True)
+class Committed:
+    """A transaction that has taken effect."""
+
+    #: Whether an earlier request with the same idempotency key had committed it.
+    repeated: bool
+    #: For each item in order, a put's new context or `None`. All are `None` if `repeated`.
+    contexts: Sequence[Context | None]
+
+
+def locate(bucket: AnyBucket, key: Key) -> Location:
+    operations = getattr(bucket, "_operations", None)
+    if not isinstance(operations, BucketOperations):
+        raise TypeError(f"expected the result of client.bucket(), not {type(bucket).__name__}")
+    return Location(operations.type, operations.name, to_bytes(key))
+
+
+def item(operation: str, location: Location, expect: Condition) -> Fields:
+    fields = {"op": operation} | location.fields()
+    if isinstance(expect, Context):
+        return fields | {"vclock": expect.vclock}
+    if expect in ("absent", "present", "any"):
+        return fields | {"if": expect}
+    raise TypeError(f"expect must be an entry's context, 'absent', 'present' or 'any', not {expect!r}")
+
+
+def put_fields(value: Any, attributes: Attributes) -> Fields:
+    ttl_s = ttl_seconds(attributes.get("ttl"))
+    return encode(value, attributes) | ({"ttl": ttl_s} if ttl_s else {})
+
+
+def read_snapshot(cluster: Cluster, locations: Sequence[Location]) -> Steps[dict[Location, Fields]]:
+    """Reads the keys at one instant. A key may be named several times."""
+    distinct = list(dict.fromkeys(locations))
+    if not distinct:
+        return {}
+
+    body = dump_json({"items": [{"op": "get"} | location.fields() for location in distinct]})
+    try:
+        reply = yield from cluster.call(Request("POST", "/transaction", Effect.READ, body=body))
+    except RondelError as error:
+        raise _explain_missing_route(error) from error.__cause__
+    return dict(zip(distinct, _parse(reply, Effect.READ, len(distinct))["results"], strict=True))
+
+
+def commit_items(
+    cluster: Cluster, items: Sequence[Fields], idempotency_key: str | None = None
+) -> Steps[Committed]:
+    """Sends a transaction until its outcome is known, or until attempts or time run out."""
+    if idempotency_key is None:
+        idempotency_key = uuid.uuid4().hex
+    elif not re.fullmatch(r"[!-~]{1,255}", idempotency_key):
+        raise ValueError("idempotency_key must have 1 to 255 visible ASCII characters, without spaces")
+
+    request = Request("POST", "/transaction", Effect.IDEMPOTENT_WRITE, body=dump_json({"items": items}))
+    request.headers["Idempotency-Key"] = idempotency_key
+    attempts = Attempts(cluster, Deadline(min(cluster.timeout_s, RESEND_MAX_S)))
+
+    may_have_committed = False
+    while True:
+        try:
+            body = _parse((yield from attempts.send(request)), request.effect, len(items))
+            contexts = [context_of(result) for result in body["results"]]
+            return Committed(body["repeated"], contexts or [None] * len(items))
+        except TransactionCancelledError as error:
+            # No earlier attempt has committed. After a stale version none can, since versions never recur.
+            if not may_have_committed or any("vclock" in items[failed.index] for failed in error.failed):
+                raise
+            failure: RondelError = error
+        except RondelError as error:
+            may_have_committed |= error.outcome_unknown
+            failure = _explain_missing_route(error)
+
+        if not failure.retryable or not (yield from attempts.back_off(until_deadline=may_have_committed)):
+            break
+
+    final = final_error(failure, may_have_written=may_have_committed)
+    final.idempotency_key = idempotency_key
+    final.add_note(f"idempotency key: {idempotency_key}")
+    raise final from failure.__cause__
+
+
+def _parse(reply: Reply, effect: Effect, count: int) -> Fields:
+    body = parse_json(reply, effect)
+    match body:
+        case {"repeated": bool(repeated), "results": list(results)} if repeated or len(results) == count:
+            return dict(body)
+    raise invalid_response(effect)
+
+
+def _explain_missing_route(error: RondelError) -> RondelError:
+    if error.code not in ("not_found", "http_404"):
+        return error
+
+    message = "the node has no transactions: upgrade all nodes, and check that the URL names an HTTP listener"
+    return request_error(message, "unsupported", retryable=False, outcome_unknown=False)
