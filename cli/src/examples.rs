@@ -56,6 +56,8 @@ rondel kv set greetings hello 'Hello, ring'
 rondel kv set cities ghent '{"country":"BE"}' --content-type application/json
 rondel kv put greetings hello 'Hello, ring'
 rondel kv delete greetings hello
+rondel kv transact transfer.json
+rondel kv transact transfer.json --idempotency-key payment-17
 rondel kv erase users --prefix b --dry-run
 rondel kv ttl greetings hello
 rondel kv ttl greetings hello 12h

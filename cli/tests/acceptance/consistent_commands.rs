@@ -1,6 +1,9 @@
 //! Consistent buckets through `rondel kv`, `rondel lock` and the Rust client, on one cluster.
 
-use crate::harness::{Dev, Ended, RONDEL, Running, eventually, json, records, rondel};
+use crate::{
+    harness::{Dev, Ended, RONDEL, Running, eventually, json, records, rondel},
+    transaction_clients,
+};
 use futures_util::future::join_all;
 use nix::sys::signal::Signal;
 use rondel_client::{Bucket, Client, Object, Value};
@@ -22,6 +25,8 @@ fn consistent_buckets_serve_commands_clients_and_locks() {
     writes_are_conditional(&dev);
     an_import_creates_and_never_replaces(&dev);
     fifty_clients_lose_no_increment(&dev);
+    transaction_clients::the_command_commits_once_and_names_a_false_condition(&dev);
+    transaction_clients::functions_are_serializable(&NODES.map(|node| dev.address(node, "pb")));
     a_benchmark_overwrites_keys(&dev);
     a_lock_needs_a_consistent_type(&dev);
     locks_exclude_each_other_with_growing_tokens(&dev);

@@ -68,4 +68,5 @@ mod staleness;
 mod steering;
 mod store_files;
 mod strangers;
+mod transaction_clients;
 mod whole_buckets;

@@ -10,32 +10,29 @@ pub(super) fn contents(fetched: Fetched) -> Vec<RpbContent> {
 }
 
 fn content(sibling: Sibling) -> RpbContent {
-    let (modified_us, vtag, deleted) = (sibling.last_modified_us(), sibling.vtag(), sibling.is_deleted());
-    let Content {
-        value,
-        content_type,
-        charset,
-        content_encoding,
-        user_metadata,
-        indexes,
-        links,
-        expires_at_ms,
-        ..
-    } = sibling.content;
+    let modified_us = sibling.last_modified_us();
     let second = 1_000_000;
     RpbContent {
-        value: value.into(),
-        content_type: content_type.map(Bytes::from),
-        charset: charset.map(Bytes::from),
-        content_encoding: content_encoding.map(Bytes::from),
-        vtag: Some(vtag.into()),
-        links: links.into_iter().map(link).collect(),
+        vtag: Some(sibling.vtag().into()),
         last_mod: u32::try_from(modified_us / second).ok(),
         last_mod_usecs: u32::try_from(modified_us % second).ok(),
-        usermeta: user_metadata.into_iter().map(pair).collect(),
-        indexes: indexes.into_iter().map(pair).collect(),
-        deleted: deleted.then_some(true),
-        expires_at_ms,
+        deleted: sibling.is_deleted().then_some(true),
+        ..message_of(sibling.content)
+    }
+}
+
+/// Converts a value and the metadata that its client has given it.
+pub(crate) fn message_of(content: Content) -> RpbContent {
+    RpbContent {
+        value: content.value.into(),
+        content_type: content.content_type.map(Bytes::from),
+        charset: content.charset.map(Bytes::from),
+        content_encoding: content.content_encoding.map(Bytes::from),
+        links: content.links.into_iter().map(link).collect(),
+        usermeta: content.user_metadata.into_iter().map(pair).collect(),
+        indexes: content.indexes.into_iter().map(pair).collect(),
+        expires_at_ms: content.expires_at_ms,
+        ..RpbContent::default()
     }
 }
 
@@ -48,7 +45,7 @@ fn pair((key, value): (Vec<u8>, Option<Vec<u8>>)) -> RpbPair {
 }
 
 /// Converts the content of a client's write.
-pub(super) fn content_of(content: RpbContent) -> Content {
+pub(crate) fn content_of(content: RpbContent) -> Content {
     let bytes = |field: Option<Bytes>| field.map(|bytes| bytes.to_vec());
     let pairs = |pairs: Vec<RpbPair>| -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         pairs.into_iter().map(|pair| (pair.key.to_vec(), bytes(pair.value))).collect()

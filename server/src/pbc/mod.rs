@@ -9,7 +9,7 @@
 mod batch;
 mod bounds;
 mod connection;
-mod contents;
+pub(crate) mod contents;
 mod feeds;
 mod index;
 mod kv;

@@ -8,6 +8,7 @@ mod change;
 mod fields;
 mod pairs;
 pub(crate) mod transaction;
+pub mod transaction_messages;
 
 pub(crate) use change::change;
 pub(crate) use fields::Fields;

@@ -17,6 +17,7 @@ mod replace;
 mod stall;
 #[cfg(test)]
 mod test_server;
+mod transact;
 mod ttl;
 mod walk;
 mod watch;
@@ -53,6 +54,8 @@ pub(crate) enum Command {
     /// Delete an object
     #[command(visible_alias = "del")]
     Delete(delete::Options),
+    /// Change or read up to 100 keys of consistent buckets atomically; if a condition is false the exit code is 6
+    Transact(transact::Options),
     /// Delete objects in bulk: by bucket, key prefix or age
     Erase(erase::Options),
     /// Show or change an object's time to live
@@ -79,6 +82,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Set(write) => put::set(&write, output).await,
             Command::Put(options) => put::run(&options, output).await,
             Command::Delete(options) => delete::run(&options, output).await,
+            Command::Transact(options) => transact::run(&options, output).await,
             Command::Erase(options) => Box::pin(erase::run(&options, output)).await,
             Command::Ttl(options) => ttl::run(&options, output).await,
             Command::Watch(options) => Box::pin(watch::run(&options, output)).await,
