@@ -1,6 +1,8 @@
 //! Backups of a bank whose transactions span two consistent types with different `n_val`.
 
-use super::{Node, SETTLE, all, consistent::Backup, with_clusters, with_configured_clusters};
+use super::{
+    Node, SETTLE, all, consistent::Backup, with_clusters, with_clusters_of, with_configured_clusters,
+};
 use futures_util::future::join;
 use rondel_core::{
     mutant::{Mutants, TransactionMutant},
@@ -92,34 +94,49 @@ fn concurrent_full_and_incremental_backups_during_transfers_restore_to_the_total
 
 #[test]
 fn a_backup_includes_a_type_that_was_created_before_its_snapshot() {
-    with_clusters(82, async |[cluster]| {
-        let mut scan = Node::of(cluster, 0).await.backups.rows(0);
-        open_bank(cluster).await;
-        assert_eq!(all(&mut scan).await.len(), ACCOUNTS);
-    });
+    with_clusters_of(
+        1,
+        82,
+        |_| (),
+        async |[cluster]| {
+            let mut scan = Node::of(cluster, 0).await.backups.rows(0);
+            open_bank(cluster).await;
+            assert_eq!(all(&mut scan).await.len(), ACCOUNTS);
+        },
+    );
 }
 
 #[test]
 fn a_backup_whose_client_stalls_or_leaves_releases_the_snapshot() {
-    with_clusters(83, async |[cluster]| {
-        let bank = open_bank(cluster).await;
-        let stalled = bank.begin_scan().await;
-        let abandoned = bank.begin_scan().await;
-        assert_fails(stalled, "the client has read nothing").await;
+    with_clusters_of(
+        1,
+        83,
+        |_| (),
+        async |[cluster]| {
+            let bank = open_bank(cluster).await;
+            let stalled = bank.begin_scan().await;
+            let abandoned = bank.begin_scan().await;
+            assert_fails(stalled, "the client has read nothing").await;
 
-        drop(abandoned);
-        cluster.control().sleep(Duration::from_secs(1)).await;
-        bank.cluster.snapshot().await.unwrap();
-    });
+            drop(abandoned);
+            cluster.control().sleep(Duration::from_secs(1)).await;
+            bank.cluster.snapshot().await.unwrap();
+        },
+    );
 }
 
 #[test]
 fn a_backup_gives_up_on_a_snapshot_that_stays_in_use() {
-    with_clusters(84, async |[cluster]| {
-        let bank = open_bank(cluster).await;
-        let _snapshot = bank.cluster.snapshot().await.unwrap();
-        assert_fails(bank.backups.rows(0), "another backup has held").await;
-    });
+    with_clusters_of(
+        1,
+        84,
+        |_| (),
+        async |[cluster]| {
+            let bank = open_bank(cluster).await;
+            let _snapshot = bank.cluster.snapshot().await.unwrap();
+            assert_fails(bank.backups.rows(0), "another backup has held").await;
+        },
+    );
 }
 
 #[test]
