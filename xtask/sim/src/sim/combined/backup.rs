@@ -48,6 +48,19 @@ struct BucketBackup {
 }
 
 impl Backup {
+    /// As [`Backup::create`], while the bank makes transfers. The outer error is a violation.
+    pub(super) async fn create_during_transfers(
+        site: &Site,
+        node: &Node,
+        allows_gaps: bool,
+    ) -> CheckResult<CheckResult<Self>> {
+        let backup = Box::pin(Self::create(site, node, allows_gaps));
+        match site.bank() {
+            Some(bank) => Box::pin(bank.transfer_during(backup)).await,
+            None => Ok(backup.await),
+        }
+    }
+
     /// Reads a backup through `node`. An error is a failed backup, which is no violation by itself.
     pub(super) async fn create(site: &Site, node: &Node, allows_gaps: bool) -> CheckResult<Self> {
         let began = site.run.control.elapsed();
@@ -105,6 +118,9 @@ impl Backup {
                 .map_err(context)?;
             self.contents.insert((profile.name, key), versions);
         }
+        if let Some(bank) = site.bank() {
+            bank.check_backup(&self, self.began)?;
+        }
         Ok(self)
     }
 
@@ -126,7 +142,11 @@ impl Backup {
     /// that have no value, and with `replace` overwrites the others.
     pub(super) async fn restore(&self, site: &Site, node: &Node, replace: bool) -> CheckResult {
         eventually(&site.run.control, async || self.restore_settings(site, node).await).await?;
-        self.restore_rows(site, node, replace).await?;
+        let rows = self.restore_rows(site, node, replace);
+        match site.bank() {
+            Some(bank) => Box::pin(bank.check_restore(self, replace, rows)).await?,
+            None => rows.await?,
+        }
         for bucket in &self.s3_buckets {
             eventually(&site.run.control, async || bucket.restore(&s3_backups(node), replace).await).await?;
         }

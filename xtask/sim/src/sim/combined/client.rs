@@ -160,16 +160,10 @@ impl Client<'_> {
         }
     }
 
-    /// Repeats a request until it succeeds. A wrong response is not retried.
     pub(super) async fn retry<T>(&self, request: impl AsyncFn() -> Checked<T>) -> CheckResult<T> {
-        eventually(&self.site.run.control, async || match request().await {
-            Ok(Ok(response)) => Ok(Ok(response)),
-            Ok(Err(failure)) => {
-                Err(self.describe("a request", &format!("it keeps failing with {failure:?}")))
-            }
-            Err(violation) => Ok(Err(violation)),
-        })
-        .await?
+        let what =
+            format!("a request in `{}` through node {}", self.workload.profile().name, self.node.number);
+        retry(self.site, &what, request).await
     }
 
     /// Checks all keys and a listing of a settled cluster, and sets each key's checkpoint. No other client may run.
@@ -241,7 +235,7 @@ impl Client<'_> {
     }
 
     /// Runs a request as a task of the node, so that it dies with the node.
-    async fn send<T, F>(
+    pub(super) async fn send<T, F>(
         &self,
         what: &str,
         request: impl FnOnce(Arc<dyn Workload>, Arc<Node>) -> F,
@@ -293,6 +287,23 @@ impl Client<'_> {
     fn now(&self) -> Duration {
         self.site.run.control.elapsed()
     }
+}
+
+/// Repeats a request until it succeeds. A wrong response is not retried.
+pub(super) async fn retry<T>(
+    site: &Site,
+    what: &str,
+    request: impl AsyncFn() -> Checked<T>,
+) -> CheckResult<T> {
+    let control = &site.run.control;
+    eventually(control, async || match request().await {
+        Ok(Ok(response)) => Ok(Ok(response)),
+        Ok(Err(failure)) => {
+            Err(format!("at {:.3?}, {what} keeps failing with {failure:?}", control.elapsed()))
+        }
+        Err(violation) => Ok(Err(violation)),
+    })
+    .await?
 }
 
 fn register_value(versions: &Versions) -> Option<xtask_history::Version> {

@@ -3,6 +3,7 @@
 use super::{
     Episode, Scenario,
     backup::Backup,
+    bank::Bank,
     client::{Client, Contract},
     feeds::Mirror,
     ledger::Semantics,
@@ -14,7 +15,7 @@ use super::{
 use crate::sim::{check::Violation, pairs::Course, plan::small};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
-    future::{try_join, try_join_all},
+    future::{try_join, try_join_all, try_join3},
     stream::FuturesUnordered,
 };
 use rondel_core::{
@@ -118,6 +119,7 @@ impl Driver {
         for workload in &self.run.workloads {
             workload.create(&node).await?;
         }
+        self.site.with_bank(Bank::reset).await?;
         self.use_healthy_cluster().await?;
         self.back_up().await
     }
@@ -128,6 +130,7 @@ impl Driver {
         for number in self.site.cluster.nodes() {
             check(&self.site, &self.site.node(number).await?).await?;
         }
+        self.site.with_bank(Bank::audit).await?;
         for workload in &self.run.workloads {
             workload.audit(&self.site).await?;
         }
@@ -171,7 +174,8 @@ impl Driver {
             is_over.set(true);
             outcome
         };
-        try_join(procedure, try_join_all(clients)).await.map(drop)
+        let bank = site.with_bank(async |bank| bank.keep_busy(&is_over).await);
+        try_join3(procedure, try_join_all(clients), bank).await.map(drop)
     }
 
     /// Writes and deletes keys with at least `n_val_min` replicas through `nodes`. If these are all nodes, every request
@@ -191,7 +195,12 @@ impl Driver {
             CheckResult::Ok(())
         };
         let workloads = site.run.workloads.iter().filter(|workload| workload.profile().n_val >= n_val_min);
-        try_join_all(workloads.map(|workload| burst(workload, self.rng.fork()))).await.map(drop)
+        let bursts = try_join_all(workloads.map(|workload| burst(workload, self.rng.fork())));
+        let bank = site.with_bank(async |bank| {
+            bank.through(nodes).race().await?;
+            if nodes == site.cluster.nodes() { bank.expect_progress().await } else { Ok(()) }
+        });
+        try_join(bursts, bank).await.map(drop)
     }
 
     /// Checks that all keys with three replicas can be read, written and listed through one of `nodes`, without a retry.
@@ -210,7 +219,8 @@ impl Driver {
             }
             CheckResult::Ok(())
         });
-        try_join_all(probes).await.map(drop)
+        let bank = self.site.with_bank(async |bank| bank.through(nodes).expect_progress().await);
+        try_join(try_join_all(probes), bank).await.map(drop)
     }
 
     /// Reads and lists all keys at once through one of `nodes`. The requests may fail.
@@ -221,7 +231,8 @@ impl Driver {
             let listings = try_join_all(client.groups().iter().map(|group| client.list(*group)));
             try_join(reads, listings).await
         });
-        try_join_all(requests).await.map(drop)
+        let bank = self.site.with_bank(async |bank| bank.through(nodes).read_all().await.map(drop));
+        try_join(try_join_all(requests), bank).await.map(drop)
     }
 
     /// Sets or resets the TTL of the plain bucket.
@@ -282,6 +293,7 @@ impl Driver {
 /// Compares a settled cluster with its ledger, and sets a checkpoint.
 pub(super) async fn check(site: &Site, node: &Arc<Node>) -> CheckResult {
     try_join_all(site.clients(node, Contract::DEFAULT).map(async |client| client.checkpoint().await)).await?;
+    site.with_bank(Bank::checkpoint).await?;
     match (ttl_at(node)?, site.ledger().ttl) {
         (found, expected) if found == expected => Ok(()),
         (found, expected) => Err(format!("the plain bucket has the TTL {found:?}, not {expected:?}")),

@@ -9,7 +9,7 @@ use super::{
     ledger::{Key, Versions},
     node::Node,
     site::{CheckResult, LIVENESS_MAX, Site, eventually, failed},
-    workloads::{Failure, KEYS, Workload, parse_key},
+    workloads::{BANK, Failure, KEYS, Workload, parse_key},
 };
 use crate::sim::strong::within;
 use rondel_core::{
@@ -65,6 +65,9 @@ impl Mirror {
         let mut mirrors = Vec::new();
         for workload in &sources[..sources.len().div_ceil(2)] {
             mirrors.push(Self::create(site, Arc::clone(workload), rng.fork()).await?);
+        }
+        if let Some(bank) = site.bank().filter(|_| rng.chance(0.5)) {
+            mirrors.push(Self::create(site, bank.workload(), rng.fork()).await?);
         }
         Ok(mirrors)
     }
@@ -175,6 +178,9 @@ impl Mirror {
             let key = parse_key(&change.key[self.source().definition().prefix.len()..]).map_err(wrong)?;
             let versions = self.source().versions_in(&change).map_err(wrong)?;
             site.run.control.note(&self.describe(&format!("key {key} is {versions:?}")));
+            if self.workload.profile().name == BANK {
+                site.ledger().bank.observe(key, &versions, site.run.control.elapsed());
+            }
 
             // A key whose tombstone was collected begins a new history.
             let is_forgotten =

@@ -3,15 +3,15 @@
 //! Each put writes a unique *version*, so the state of any key is a set of versions. A key's record begins at a
 //! *checkpoint*, at which its state was certain.
 
-use super::site::CheckResult;
+use super::{bank::Books, site::CheckResult};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 use xtask_history::Operation;
 
-/// The real time that the search for one key's linearization may take. It normally takes milliseconds.
-const SEARCH_MAX: Duration = Duration::from_secs(60);
+/// The real time that the search for a linearization may take. It normally takes milliseconds.
+pub(super) const SEARCH_MAX: Duration = Duration::from_secs(60);
 
 /// The number of a key within its workload.
 pub(super) type Key = u32;
@@ -72,6 +72,7 @@ pub(super) struct Ledger {
     pub(super) keys: BTreeMap<(&'static str, Key), KeyRecord>,
     /// The TTL of the plain bucket.
     pub(super) ttl: Option<Duration>,
+    pub(super) bank: Books,
 }
 
 /// What has happened to one key since its checkpoint.

@@ -2,9 +2,10 @@
 //!
 //! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
 //! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
-//! every key. The first violation ends the run.
+//! every key. A [`bank`] does the same for transactions. The first violation ends the run.
 
 mod backup;
+mod bank;
 mod client;
 mod driver;
 mod episodes;

@@ -1,6 +1,6 @@
 //! The mutants that combined runs must detect.
 
-use rondel_core::mutant::{FeedMutant, LossMutant, Mutants, RecoveryMutant, TaskMutant};
+use rondel_core::mutant::{FeedMutant, LossMutant, Mutants, RecoveryMutant, TaskMutant, TransactionMutant};
 use rondel_s3::mutant::Mutant as S3Mutant;
 use rondel_server::backup::RestoreMutant;
 
@@ -23,6 +23,7 @@ impl ServiceMutant {
 pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<ServiceMutant>)> {
     let recovery = |name, mutant| (name, Mutants::of(mutant), None);
     let loss = |name, mutant| (name, Mutants::of(mutant), None);
+    let transaction = |name, mutant| (name, Mutants::of(mutant), None);
     let s3 = |name, mutant| (name, Mutants::default(), Some(ServiceMutant::S3(mutant)));
     let restore = |name, mutant| (name, Mutants::default(), Some(ServiceMutant::Restore(mutant)));
     vec![
@@ -33,6 +34,12 @@ pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<Servic
         ("task-id-per-attempt", Mutants::of(TaskMutant::IdPerAttempt), None),
         ("feed-clears-any-version", Mutants::of(FeedMutant::ClearAnyVersion), None),
         ("feed-without-scan", Mutants::of(FeedMutant::NoScan), None),
+        transaction("condition-takes-no-lock", TransactionMutant::ConditionTakesNoLock),
+        transaction("write-ignores-intent", TransactionMutant::WriteIgnoresIntent),
+        transaction("read-once", TransactionMutant::ReadOnce),
+        transaction("done-record-not-kept", TransactionMutant::DoneRecordNotKept),
+        transaction("no-before-image", TransactionMutant::NoBeforeImage),
+        transaction("backup-skips-deleted-keys", TransactionMutant::BackupSkipsDeletedKeys),
         s3("sweep-after-loss", S3Mutant::SweepAfterLoss),
         s3("restore-trusts-head", S3Mutant::RestoreTrustsHead),
         restore("restore-merges-over-removals", RestoreMutant::MergeOverRemovals),

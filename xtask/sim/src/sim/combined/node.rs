@@ -24,7 +24,7 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn add_vnodes(builder: Builder, mutants: Mutants) -> Builder {
         let builder = builder.service::<KvVnode>(VnodeConfig { mutants }).service::<DtVnode>(());
-        rondel_s3::add_services(builder.register::<ConsistentObject>()).task::<Probe>()
+        rondel_s3::add_services(builder.register::<ConsistentObject>()).task::<Probe>().transactions()
     }
 
     /// Starts the services' background work. Call it once per process.

@@ -2,12 +2,13 @@
 
 use super::{
     Scenario,
-    ledger::{Key, KeyRecord, Ledger, Version},
+    ledger::{Key, KeyRecord, Ledger, Semantics, Version},
     node::Node,
-    workloads::{self, Workload},
+    workloads::{self, BANK, Objects, Workload},
 };
 use crate::sim::{pairs::Answers, run::REAP_AFTER};
 use rondel_core::{
+    env::Rng,
     mutant::Mutants,
     testing::{Control, Shape, TestCluster, ip},
 };
@@ -39,6 +40,9 @@ pub(super) struct Run {
     pub(super) control: Control,
     pub(super) scenario: Scenario,
     pub(super) workloads: Vec<Arc<dyn Workload>>,
+    /// The bucket of the bank, in runs with registers.
+    pub(super) accounts: Option<Arc<Objects>>,
+    pub(super) bank_rng: Mutex<Rng>,
     pub(super) answers: Mutex<Answers>,
     /// The changes to each node's configuration, which apply at its next start.
     pub(super) overrides: Mutex<BTreeMap<u32, Overrides>>,
@@ -66,9 +70,13 @@ pub(super) struct Site {
 impl Run {
     pub(super) fn new(control: Control, scenario: &Scenario, mutants: Mutants) -> Self {
         Self {
+            bank_rng: Mutex::new(control.rng("bank")),
             control,
             scenario: scenario.clone(),
             workloads: workloads::all(scenario.has_registers),
+            accounts: scenario
+                .has_registers
+                .then(|| Arc::new(Objects::new(BANK, Semantics::Linearizable, 3))),
             answers: Mutex::default(),
             overrides: Mutex::default(),
             mutants,

@@ -22,15 +22,18 @@ impl Driver {
     /// Makes a complete backup of a cluster whose nodes are all up.
     pub(in crate::sim::combined) async fn back_up(&mut self) -> CheckResult {
         let node = self.any_node().await?;
-        let backup =
-            eventually(&self.control, async || Backup::create(&self.site, &node, false).await).await?;
+        let attempt = async || match Backup::create_during_transfers(&self.site, &node, false).await {
+            Ok(created) => created.map(Ok),
+            Err(violation) => Ok(Err(violation)),
+        };
+        let backup = eventually(&self.control, attempt).await??;
         self.keep_backup(backup)
     }
 
     pub(super) async fn back_up_during_outage(&mut self) -> CheckResult {
         let down = [self.pick(&self.site.cluster.nodes())];
         let up = self.site.all_but(&down);
-        self.site.kill(&down);
+        self.site.kill_during_transfer(&down).await?;
         self.control.sleep(DETECTION).await;
         self.write(&up, 2).await?;
         self.expect_availability(&up).await?;
@@ -43,7 +46,7 @@ impl Driver {
         } else {
             self.node_among(&up).await?
         };
-        let attempt = Backup::create(&self.site, &node, self.rng.chance(0.7)).await;
+        let attempt = Backup::create_during_transfers(&self.site, &node, self.rng.chance(0.7)).await?;
         if !has_returned {
             self.site.start(&down);
         }

@@ -72,6 +72,7 @@ impl Driver {
         })
         .await?;
 
+        self.site.ledger().bank.has_accepted_loss = true;
         self.accept_lost_ranges().await?;
         self.accept_lost_registers().await?;
         self.site.settle().await?;

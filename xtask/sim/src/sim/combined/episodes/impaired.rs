@@ -53,7 +53,7 @@ impl Driver {
         self.limit_transfers(SLOW_BYTES_PER_S);
         self.commit().await?;
 
-        self.site.kill(&down);
+        self.site.kill_during_transfer(&down).await?;
         self.control.sleep(DETECTION).await;
         self.expect_availability(&self.site.all_but(&down)).await?;
 
@@ -97,7 +97,7 @@ impl Driver {
     pub(super) async fn change_addresses(&mut self) -> CheckResult {
         let mut moved = self.shuffled_nodes();
         moved.truncate(1 + self.rng.index(moved.len() - 1));
-        self.site.kill(&moved);
+        self.site.kill_during_transfer(&moved).await?;
         self.pause(DETECTION).await;
         for number in &moved {
             lock(&self.run.overrides).entry(*number).or_default().port_offset += 2;

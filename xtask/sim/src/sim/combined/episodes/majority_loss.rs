@@ -32,7 +32,7 @@ impl Driver {
         let lost_ids =
             [self.site.node(lost[0]).await?.cluster.node(), self.site.node(lost[1]).await?.cluster.node()];
 
-        self.site.kill(&[stale]);
+        self.site.kill_during_transfer(&[stale]).await?;
         self.control.sleep(DETECTION).await;
         self.expect_availability(&lost).await?;
         let collected = self.node_among(&lost).await?.s3.collect_garbage(true).await;
@@ -42,6 +42,7 @@ impl Driver {
         self.site.start(&[stale]);
         self.control.sleep(DETECTION).await;
         let operator = self.site.node(stale).await?;
+        self.site.ledger().bank.has_accepted_loss = true;
         self.remove_by_force(&operator, lost_ids).await?;
         self.read_everything(&[stale], AFTER_LOSS).await?;
         eventually(&self.control, async || operator.s3.sweep(false).await.map_err(failed("a sweep"))).await?;

@@ -19,7 +19,7 @@ impl Driver {
         let parity = self.pick(&[0, 1]);
         let (first, second): (Vec<u32>, Vec<u32>) =
             self.site.cluster.nodes().into_iter().partition(|node| node % 2 == parity);
-        self.site.kill(&first);
+        self.site.kill_during_transfer(&first).await?;
         self.control.sleep(DETECTION).await;
         self.write(&second, 2).await?;
         self.control.sleep(GOSSIP).await;

@@ -8,6 +8,8 @@ mod objects;
 pub(super) mod s3;
 mod search;
 
+pub(super) use objects::{Objects, VERSION_INDEX};
+
 use super::{
     backup::Backup,
     feeds::FeedSource,
@@ -18,7 +20,6 @@ use super::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use objects::Objects;
 use rondel_core::request::{Need, RequestError};
 use std::sync::Arc;
 
@@ -26,6 +27,8 @@ use std::sync::Arc;
 pub(super) const KEYS: u32 = 6;
 /// The bucket of ordinary objects, which has no properties of its own at first.
 pub(super) const PLAIN: &str = "plain";
+/// The bucket of the bank's accounts.
+pub(super) const BANK: &str = "bank";
 
 /// One service's part in a run. Requests run as tasks of `node`, and die with it.
 #[async_trait]
@@ -165,11 +168,11 @@ impl Quorum {
 }
 
 impl Failure {
-    fn refused(error: impl ToString) -> Self {
+    pub(super) fn refused(error: impl ToString) -> Self {
         Self::Refused(error.to_string())
     }
 
-    fn wrong(error: impl ToString) -> Self {
+    pub(super) fn wrong(error: impl ToString) -> Self {
         Self::Wrong(error.to_string())
     }
 }

@@ -1,6 +1,6 @@
 //! The workload of key-value objects with a secondary index: with siblings, last-write-wins or consistent.
 
-use super::{Failure, Profile, Quorum, Reading, Update, Workload, group_of, parse_key};
+use super::{BANK, Failure, Profile, Quorum, Reading, Update, Workload, group_of, parse_key};
 use crate::sim::combined::{
     backup::Backup,
     feeds::{FeedSource, contains},
@@ -24,19 +24,21 @@ use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Mutex};
 
 const INDEX: &[u8] = b"group_int";
+/// The index of the bank's accounts by their versions.
+pub(in crate::sim::combined) const VERSION_INDEX: &[u8] = b"version_int";
 const CONSISTENT_TYPE: &str = "strong";
 /// How far an expiry time may be from the put's start plus the TTL: the clock skew of two nodes, and a timeout.
 const EXPIRY_TOLERANCE_MS: u64 = 22 * 60_000;
 
-pub(super) struct Objects {
+pub(in crate::sim::combined) struct Objects {
     profile: Profile,
-    pub(super) bucket: Bucket,
+    pub(in crate::sim::combined) bucket: Bucket,
     /// The expiry time of each version that was written under a TTL.
     expiries_ms: Mutex<BTreeMap<Version, u64>>,
 }
 
 impl Objects {
-    pub(super) fn new(name: &'static str, semantics: Semantics, n_val: u8) -> Self {
+    pub(in crate::sim::combined) fn new(name: &'static str, semantics: Semantics, n_val: u8) -> Self {
         let is_consistent = semantics == Semantics::Linearizable;
         let bucket = if is_consistent { Bucket::typed(CONSISTENT_TYPE, name) } else { Bucket::new(name) };
         Self {
@@ -51,6 +53,21 @@ impl Objects {
         changed.map_err(failed("a change of properties"))
     }
 
+    pub(in crate::sim::combined) fn content(&self, version: Version) -> Content {
+        let group = group_of(version);
+        let mut indexes = vec![(INDEX.to_vec(), Some(group.to_string().into_bytes()))];
+        if self.profile.name == BANK {
+            indexes.push((VERSION_INDEX.to_vec(), Some(version.to_string().into_bytes())));
+        }
+
+        let json = json!({ "version_i": version, "group_i": group, "body_t": format!("all v{version}") });
+        Content {
+            content_type: Some(b"application/json".to_vec()),
+            indexes,
+            ..Content::text(json.to_string())
+        }
+    }
+
     fn stored_versions(&self, object: &Msg<Object>) -> Result<Versions, Failure> {
         let mut siblings = view(object, 0);
         if self.profile.semantics == Semantics::LastWriteWins {
@@ -59,14 +76,14 @@ impl Objects {
         self.versions(&siblings)
     }
 
-    fn versions(&self, siblings: &[Sibling]) -> Result<Versions, Failure> {
+    pub(in crate::sim::combined) fn versions(&self, siblings: &[Sibling]) -> Result<Versions, Failure> {
         siblings.iter().filter(|sibling| !sibling.is_deleted()).map(|it| self.version(&it.content)).collect()
     }
 
-    fn version(&self, found: &Content) -> Result<Version, Failure> {
+    pub(in crate::sim::combined) fn version(&self, found: &Content) -> Result<Version, Failure> {
         let json: Value = serde_json::from_slice(&found.value).map_err(Failure::wrong)?;
         let version = serde_json::from_value(json["version_i"].clone()).map_err(Failure::wrong)?;
-        if *found != (Content { expires_at_ms: found.expires_at_ms, ..content(version) }) {
+        if *found != (Content { expires_at_ms: found.expires_at_ms, ..self.content(version) }) {
             return Err(Failure::Wrong(format!("version {version} has the content {found:?}")));
         }
         match (found.expires_at_ms, lock(&self.expiries_ms).get(&version)) {
@@ -147,7 +164,7 @@ impl Workload for Objects {
             return_body: self.profile.semantics == Semantics::Linearizable,
             ..PutOptions::default()
         };
-        let stored = node.kv.put(&self.bucket, Some(&key), content(version), options).await?;
+        let stored = node.kv.put(&self.bucket, Some(&key), self.content(version), options).await?;
         Ok(stored.object.and_then(|object| object.context.token()))
     }
 
@@ -212,16 +229,6 @@ impl From<PutError> for Failure {
             PutError::Request(error) => error.into(),
             other => Self::wrong(other),
         }
-    }
-}
-
-fn content(version: Version) -> Content {
-    let group = group_of(version);
-    let json = json!({ "version_i": version, "group_i": group, "body_t": format!("all v{version}") });
-    Content {
-        content_type: Some(b"application/json".to_vec()),
-        indexes: vec![(INDEX.to_vec(), Some(group.to_string().into_bytes()))],
-        ..Content::text(json.to_string())
     }
 }
 
