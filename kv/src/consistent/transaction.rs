@@ -12,11 +12,12 @@ use crate::{
     content::{Content, Fields},
     context::Context,
     error::PutError,
-    get::Fetched,
+    get::{Fetched, GetOptions},
     hooks::PostCommitCall,
     object::nameless,
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rondel_buckets::{Bucket, Located, Props};
 use rondel_core::{
     proto::id::RequestId,
@@ -273,7 +274,15 @@ impl Staged {
             let changed = calls.into_iter().zip(hooked_steps).filter_map(|(call, step)| {
                 (!matches!(committed.reply(step), Some(StepReply::Unchanged))).then_some(call)
             });
-            client.spawn_post_commit(changed.collect(), reservation);
+            let mut calls: Vec<_> = changed.collect();
+            if is_repeated {
+                calls = join_all(calls.into_iter().map(with_committed_content))
+                    .await
+                    .into_iter()
+                    .flatten()
+                    .collect();
+            }
+            client.spawn_post_commit(calls, reservation);
         }
 
         let contexts = steps.iter().filter_map(|step| committed.reply(*step)).map(|reply| match reply {
@@ -292,6 +301,18 @@ impl KeyCondition {
             Self::Version(context) => Expected::of(context.consistent_dot()),
         }
     }
+}
+
+/// Makes the call of a repeated transaction safe. Its pre-commit hooks may have returned another value than the committed
+/// one, so the call gets the key's current value. Returns `None` if the key can't be read.
+async fn with_committed_content(mut call: PostCommitCall) -> Option<PostCommitCall> {
+    if !call.props.precommit.is_empty() {
+        let write = &mut call.write;
+        let found = write.client.get(&write.bucket, &write.key, GetOptions::default()).await.ok()?;
+        let sibling = found.and_then(|mut found| found.siblings.pop());
+        write.content = sibling.map_or_else(Content::tombstone, |sibling| sibling.content);
+    }
+    Some(call)
 }
 
 /// Attributes a cancellation to the items that have caused it.

@@ -72,8 +72,9 @@ fn post_commit_hooks_run_although_the_client_has_gone() {
 }
 
 #[test]
-fn repeats_after_an_unknown_outcome_run_the_post_commit_hooks_once() {
+fn repeats_after_an_unknown_outcome_run_the_post_commit_hooks_once_with_the_committed_value() {
     run_with_script(async |node, script| {
+        node.set_props(json!({ "precommit": [{ "name": "number" }] })).await;
         let send = async || node.send_as(&root(), Some("t"), &[put("a", "1")]).await;
         let breakpoint = node.cluster.breakpoint(Stage::Release, "", Interruption::Pause);
         assert_refused(send().await, ErrorCode::OutcomeUnknown, "same idempotency token");
@@ -88,7 +89,11 @@ fn repeats_after_an_unknown_outcome_run_the_post_commit_hooks_once() {
 
 fn run_with_script(test: impl AsyncFnOnce(&Node, &RecordingScript)) {
     let script = RecordingScript { calls: Arc::default(), backlog: Arc::new(Semaphore::new(1)) };
-    run(1, Hooks::default().scripts(script.clone()), async |_, node| {
+    let calls = AtomicU32::new(1);
+    let number = Hooks::default()
+        .pre_commit("number", move |_, _, _| Ok(Content::text(calls.fetch_add(1, Relaxed).to_string())));
+
+    run(1, number.scripts(script.clone()), async |_, node| {
         node.set_props(json!({ "postcommit": [{ "name": "script:record" }] })).await;
         test(&node, &script).await;
     });
