@@ -145,6 +145,11 @@ impl Coordinator {
                 Err(error) => error,
             };
 
+            // Large values may need more time than a step had. Only the deadline limits such retries.
+            if error == TransactionError::Register(RegisterError::Unknown) {
+                self.give_up_at = self.deadline.min(env.now() + self.step_timeout + LOCK_WAIT);
+            }
+
             let is_last = !may_retry(&error) || env.now() + backoff >= self.give_up_at;
             self.abort(is_last).await;
             if is_last {
@@ -235,6 +240,9 @@ impl Coordinator {
                 Ok(Vote::Prepared(reply)) => replies.push(reply.into()),
                 Ok(Vote::Cancelled(reply)) => _ = causes.insert(index, Ok(reply.into())),
                 Err(RegisterError::Refused(why)) => _ = causes.insert(index, Err(why)),
+                Ok(Vote::Locked(holder)) if holder.attempt.request == self.holder.attempt.request => {
+                    errors.push(RegisterError::Unavailable.into());
+                }
                 Ok(Vote::Locked(_)) => errors.push(TransactionError::Conflict),
                 Err(error) => errors.push(error.into()),
             }

@@ -98,10 +98,10 @@ pub enum TransactionError {
     #[error("other transactions hold the same keys; nothing was changed")]
     Conflict,
     /// Another request with the same token has not been decided yet. Repeat the request.
-    #[error("a transaction with the same idempotency token is in progress")]
+    #[error("a transaction with the same idempotency key is in progress")]
     InProgress,
     /// The token belongs to a request with another fingerprint.
-    #[error("the idempotency token was used for a different transaction")]
+    #[error("the idempotency key was used for a different transaction")]
     TokenMismatch,
     /// Two steps have the same key.
     #[error("step {index} repeats a key, and a transaction may name each key once")]
@@ -129,7 +129,7 @@ pub enum TransactionError {
     Register(#[from] RegisterError),
     /// The transaction may have taken effect, or may still do so, but only as a whole.
     #[error(
-        "the outcome of the transaction is unknown: repeat it with the same idempotency token, or read its keys"
+        "the outcome of the transaction is unknown: repeat it with the same idempotency key, or read what it writes"
     )]
     Unknown,
 }

@@ -181,3 +181,14 @@ fn sixteen_clients_on_four_keys_all_commit() {
         assert_eq!(bank.read_together(&keys).await, [100; 4]);
     });
 }
+
+#[test]
+fn a_slow_attempt_is_retried_until_the_timeout() {
+    run(async |bank| {
+        let slow = bank.node.breakpoint(Stage::Prepare, "b", Interruption::LoseReply);
+        let transfer = bank.stop_at(slow, bank.transfer("a", "b", 1)).await;
+
+        transfer.resume_after(bank, SECOND * 11).await.unwrap();
+        assert_eq!(bank.balances().await, [9, 11]);
+    });
+}

@@ -77,7 +77,7 @@ fn repeats_after_an_unknown_outcome_run_the_post_commit_hooks_once_with_the_comm
         node.set_props(json!({ "precommit": [{ "name": "number" }] })).await;
         let send = async || node.send_as(&root(), Some("t"), &[put("a", "1")]).await;
         let breakpoint = node.cluster.breakpoint(Stage::Release, "", Interruption::Pause);
-        assert_refused(send().await, ErrorCode::OutcomeUnknown, "same idempotency token");
+        assert_refused(send().await, ErrorCode::OutcomeUnknown, "same idempotency key");
         drop(breakpoint);
 
         for _ in 0..2 {
