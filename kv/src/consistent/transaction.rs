@@ -343,7 +343,7 @@ fn fingerprint(token: &[u8], items: &[TransactionItem]) -> [u8; 16] {
     for TransactionItem { bucket, key, condition, content, ttl } in items {
         fields.bytes(&bucket.prefix());
         fields.bytes(key);
-        fields.optional(content.as_ref().map(Content::hash).as_ref().map(|hash| &hash[..]));
+        fields.optional(content.as_ref().map(unordered_hash).as_ref().map(|hash| &hash[..]));
         fields.number(ttl.map_or(u64::MAX, |ttl| ttl.as_secs()));
         match condition {
             KeyCondition::Any => fields.bytes(b"any"),
@@ -353,4 +353,30 @@ fn fingerprint(token: &[u8], items: &[TransactionItem]) -> [u8; 16] {
         }
     }
     fields.finish()
+}
+
+/// Hashes content regardless of the order of its metadata and index terms, which clients may take from hash maps.
+fn unordered_hash(content: &Content) -> [u8; 16] {
+    let mut sorted = content.clone();
+    sorted.user_metadata.sort();
+    sorted.indexes.sort();
+    sorted.hash()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fingerprint_ignores_only_the_order_of_metadata_and_index_terms() {
+        let of = |names: [&str; 2]| {
+            let pairs = names.map(|name| (name.into(), None)).to_vec();
+            let content = Content { user_metadata: pairs.clone(), indexes: pairs, ..Content::text("value") };
+            let bucket = Bucket::typed(Bytes::from("type"), Bytes::from("bucket")).unwrap();
+            fingerprint(b"token", &[TransactionItem::put(&bucket, "key", content, KeyCondition::Any)])
+        };
+
+        assert_eq!(of(["a", "b"]), of(["b", "a"]));
+        assert_ne!(of(["a", "b"]), of(["a", "c"]));
+    }
 }

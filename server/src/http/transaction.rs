@@ -48,6 +48,12 @@ pub(super) fn status(error: &TransactError, code: ErrorCode) -> StatusCode {
 async fn receive(asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Transact, Refusal> {
     batch::require_json_post(asked, "a transaction")?;
     batch::refuse_unsupported(asked, "a transaction")?;
+    if let Some((name, _)) = asked.query.pairs().find(|(name, _)| !["timeout", "ttl"].contains(name)) {
+        return Err(Refusal::bad_request(format!(
+            "a transaction takes the parameters timeout and ttl, not {name:?}\n"
+        )));
+    }
+
     let timeout = asked.query.timeout()?;
     let default_ttl = asked.query.ttl()?;
     let idempotency_key =
