@@ -82,6 +82,9 @@ export async function transact<R>(
     const outcome = Promise.resolve(run).then(work);
     const [{ status }] = await Promise.allSettled([outcome]);
     const items = run.end();
+    if (status === "fulfilled" && run.pendingReads > 0) {
+      throw new TypeError("the function has returned before its reads: await them all; nothing was written");
+    }
 
     if (status === "rejected" || items.every(({ op }) => op === "check")) {
       const next = await run.validate();
@@ -114,6 +117,8 @@ export class Run implements Transaction {
   /** How many requests have fetched keys. The results of a single one are consistent. */
   #requests = 0;
   #hasEnded = false;
+  /** The reads that have not returned. Writes may still follow them. */
+  pendingReads = 0;
 
   constructor(transport: Transport, options: CallOptions) {
     this.#transport = transport;
@@ -127,7 +132,12 @@ export class Run implements Transaction {
 
   async getMany<const K extends BucketKeys>(keys: K): Promise<Entries<K>> {
     const named = keys.map(([bucket, key]) => ({ bucket: bucket as Bucket, key, state: this.#state(bucket, key) }));
-    await this.#fetch(named.map(({ state }) => state));
+    this.pendingReads += 1;
+    try {
+      await this.#fetch(named.map(({ state }) => state));
+    } finally {
+      this.pendingReads -= 1;
+    }
 
     return named.map(({ bucket, key, state }) => {
       if (state.written !== undefined) return state.written && bucket.decode(key, { values: [state.written] });

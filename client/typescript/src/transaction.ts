@@ -68,8 +68,8 @@ export function locate(bucket: AnyBucket, key: ByteString): WireLocation {
 }
 
 export function encodeItem(item: TransactionItem): WireItem {
-  checkOptions(item, ["op", "bucket", "key", "expect", ...(item.op === "put" ? ["value", ...CONTENT_OPTIONS] : [])]);
   if (!["put", "delete", "check"].includes(item.op)) throw new TypeError("an item's op must be put, delete or check");
+  checkOptions(item, ["op", "bucket", "key", "expect", ...(item.op === "put" ? ["value", ...CONTENT_OPTIONS] : [])]);
 
   return {
     op: item.op,

@@ -59,6 +59,17 @@ describe("transactions", () => {
     await assert.rejects(ended.get(bucket, "a"), /has ended/);
   });
 
+  it("writes nothing if the function has not awaited a read", async () => {
+    const bucket = await bank();
+    const work = (transaction: Transaction): void => {
+      transaction.put(bucket, "debit", 1);
+      void transaction.get(bucket, "a");
+    };
+
+    await assert.rejects(client.transact(work), /await them all/);
+    assert.equal(await bucket.get("debit"), null);
+  });
+
   it("makes a condition of a key that was only read", async () => {
     const bucket = await bank();
     for (const key of ["b", "absent"]) {
