@@ -657,3 +657,14 @@ tests:
         eval_time: 38m
         exp_samples:
           - { labels: '{alertname="RondelTransactionsConflict"}', value: 1 }
+
+  - name: most transactions are cancelled
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="committed"}', values: 0+100x20 }
+      - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="cancelled"}', values: 0+900x20 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="RondelTransactionsConflict"}', value: 1 }

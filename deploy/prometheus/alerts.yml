@@ -392,14 +392,16 @@ groups:
 
       - alert: RondelTransactionsConflict
         expr: |
-          sum by (job) (rate(rondel_core_transactions_total{outcome="conflict"}[5m]))
+          (sum by (job) (rate(rondel_core_transactions_total{outcome="conflict"}[5m]))
             / sum by (job) (rate(rondel_core_transactions_total[5m])) > 0.01
+          or sum by (job) (rate(rondel_core_transactions_total{outcome="cancelled"}[5m]))
+            / (sum by (job) (rate(rondel_core_transactions_total[5m])) > 1) > 0.75)
             unless on (job) ALERTS{alertname=~"RondelRegistersUnavailable|RondelIntentsOld", alertstate="firing"}
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: Transactions fail because too many of them need the same keys.
-          description: "{{ $value | humanizePercentage }} of the transactions in {{ $labels.job }} give up after conflicts."
+          description: "{{ $value | humanizePercentage }} of the transactions in {{ $labels.job }} fail on locked or changed keys."
           runbook: docs/operating/monitoring.md#transactions-conflict
 
   - name: rondel-feeds
