@@ -48,13 +48,13 @@ const CYCLE: [Fault; 9] = [
 /// Injects faults for at least `duration` and until `may_end`, and returns their number. All nodes are up and connected
 /// afterwards.
 ///
-/// The faults in `once` interrupt the cycle at equal distances.
+/// The faults in `once` interrupt the cycle at equal distances. `may_end` is awaited before each fault, and can delay it.
 pub(super) async fn inject(
     cluster: &mut Cluster,
     duration: Duration,
     seed: u64,
     once: &[Fault],
-    may_end: impl Fn() -> bool,
+    may_end: impl AsyncFn() -> bool,
 ) -> anyhow::Result<usize> {
     let began = clock::now();
     let distance = duration / u32::try_from(once.len() + 1)?;
@@ -62,7 +62,7 @@ pub(super) async fn inject(
     let mut random = fastrand::Rng::with_seed(seed);
     let mut cycled = 0;
 
-    while began.elapsed() < duration || scheduled.peek().is_some() || !may_end() {
+    while !may_end().await || began.elapsed() < duration || scheduled.peek().is_some() {
         clock::sleep(Duration::from_millis(random.u64(PAUSE_MS))).await;
         cluster.check_running()?;
         let fault = match scheduled.next_if(|(number, _)| began.elapsed() >= distance * *number) {

@@ -104,7 +104,7 @@ async fn soak(options: &Options, program: &Path, dir: &Path) -> anyhow::Result<(
         clients.spawn(async move { workload.run_client(number).await });
     }
     // A second wipe could destroy a majority of a key's replicas.
-    let injected = faults::inject(&mut cluster, duration, seed, &[Fault::Wipe], || true).await;
+    let injected = faults::inject(&mut cluster, duration, seed, &[Fault::Wipe], async || true).await;
     workload.stop();
     let finished = clients.join_all().await.into_iter().collect::<anyhow::Result<()>>();
     let completed = async {

@@ -17,7 +17,10 @@ use crate::{
 };
 use anyhow::{Context, ensure};
 use serde::Deserialize;
-use std::{cell::RefCell, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    time::{Duration, Instant},
+};
 use xtask::ends::Ends;
 use xtask_history::transactions::{Item, Outcome, Transaction};
 use xtask_load::riak::Connection;
@@ -27,7 +30,11 @@ const INTERVAL: Duration = Duration::from_secs(30);
 /// One backup in this many is requested as a full one.
 const FULL_EVERY: usize = 4;
 /// The number of idle keys after each account. They stretch a backup's scan, so that transfers commit during it.
-const PADDING_KEYS: usize = 64;
+const PADDING_KEYS: usize = 24;
+/// How long faults may follow each other during one backup. A scan starts over when a partition loses its majority, so
+/// on a slow machine it would never finish between two faults.
+const DISTURB_FOR: Duration = Duration::from_secs(5);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
 pub(super) struct Backups {
     /// The cluster into which a backup is restored. It takes the ports of the bank's cluster.
@@ -36,6 +43,7 @@ pub(super) struct Backups {
     dir: String,
     /// The number of backups during the faults.
     count: usize,
+    running_since: Cell<Option<Instant>>,
     taken: RefCell<Vec<Backup>>,
 }
 
@@ -80,6 +88,7 @@ impl Backups {
                 .context("the directory's name is not UTF-8")?
                 .to_owned(),
             count: usize::try_from(duration.as_secs() / INTERVAL.as_secs())?.max(1),
+            running_since: Cell::default(),
             taken: RefCell::default(),
         })
     }
@@ -96,13 +105,19 @@ impl Backups {
         let mut ticks = tokio::time::interval_at((clock::now() + INTERVAL / 2).into(), INTERVAL);
         for number in 1..=self.count {
             ticks.tick().await;
+            self.running_since.set(Some(clock::now()));
             let backup = retry(async || self.take(number % FULL_EVERY == 0, ledger).await).await?;
+            self.running_since.set(None);
             self.taken.borrow_mut().push(backup);
         }
         Ok(())
     }
 
-    pub(super) fn are_taken(&self) -> bool {
+    /// Waits for a backup that has used up [`DISTURB_FOR`], and returns whether all backups are taken.
+    pub(super) async fn catch_up(&self) -> bool {
+        while self.running_since.get().is_some_and(|since| since.elapsed() > DISTURB_FOR) {
+            clock::sleep(POLL_EVERY).await;
+        }
         self.taken.borrow().len() > self.count
     }
 

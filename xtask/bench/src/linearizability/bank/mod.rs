@@ -50,8 +50,9 @@ async fn run(
     let clients = Vec::from_iter(clients.map(|client| tokio::spawn(client.run())));
     backups.take_base(ledger).await?;
 
-    let faults =
-        faults::inject(&mut cluster, duration, seed, &[Fault::Join, Fault::Split], || backups.are_taken());
+    let faults = faults::inject(&mut cluster, duration, seed, &[Fault::Join, Fault::Split], async || {
+        backups.catch_up().await
+    });
     let injected = tokio::try_join!(faults, backups.take_all(ledger));
     ledger.close();
     try_join_all(clients).await?.into_iter().collect::<anyhow::Result<()>>()?;
