@@ -350,7 +350,11 @@ impl Replica {
             Voting::Never => false,
         };
         let reply = match request {
-            Request::Prepare(_) if !votes => Reply::Prepare(PrepareReply::Refused(Refused::NotVoter)),
+            Request::Prepare(prepare) if !votes => {
+                // Other voters promise this round, so the ballot that confirms this node must exceed it.
+                self.round = self.round.max(prepare.ballot.round);
+                Reply::Prepare(PrepareReply::Refused(Refused::NotVoter))
+            }
             Request::Accept(_) if !votes => Reply::Accept(AcceptReply::Refused(Refused::NotVoter)),
             Request::Prepare(prepare) => Reply::Prepare(self.acceptor.prepare(&prepare)),
             Request::Accept(accept) => Reply::Accept(self.acceptor.accept(accept)),
@@ -546,5 +550,30 @@ impl Replica {
     #[must_use]
     pub fn working_at(&self) -> Option<ChangeId> {
         self.goals.front().map(Goal::id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::{message::Prepare, state::tests::genesis};
+
+    #[test]
+    fn an_abstaining_voter_outbids_the_ballots_that_it_has_refused() {
+        let state = genesis(1);
+        let mut replica = Replica::new(Record::new(state.voters[0], state.clone()), 1);
+        replica.set_voting(Voting::IfUnanimous);
+
+        let ballot = Ballot { round: 40, node: NodeId(9), nonce: 1 };
+        let prepare = Prepare {
+            lineage: state.lineage,
+            epoch: Epoch(state.epoch.0 + 1),
+            ballot,
+            parent: replica.root(),
+        };
+        replica.on_request(Request::Prepare(prepare));
+        replica.propose(Proposal { change: ChangeId(77), deltas: Vec::new() }).unwrap();
+
+        assert!(replica.attempt.unwrap().prepare().ballot > ballot);
     }
 }

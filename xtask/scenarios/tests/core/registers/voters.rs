@@ -68,3 +68,24 @@ fn registers_are_enabled_only_while_all_members_are_up() {
         set(cluster, 0, 1).await;
     });
 }
+
+#[test]
+fn restarted_voters_are_confirmed_while_another_keeps_proposing() {
+    run(3, None, async |cluster| {
+        set(cluster, 0, 1).await;
+        cluster.kill(1);
+        cluster.kill(2);
+
+        // Each proposal fails for lack of confirmed voters, and raises the round that node 0 has promised.
+        let proposers = ["a", "b", "c", "d", "e", "f", "g", "h"]
+            .map(async |name| while change(cluster, 0, name).await.is_err() {});
+        let restart = async {
+            wait(cluster, DETECTED).await;
+            cluster.start(1);
+            cluster.start(2);
+            wait(cluster, DETECTED).await;
+            assert!(!cluster.node(1).await.is_unconfirmed() && !cluster.node(2).await.is_unconfirmed());
+        };
+        futures_util::future::join(futures_util::future::join_all(proposers), restart).await;
+    });
+}
