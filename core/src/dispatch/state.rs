@@ -38,6 +38,9 @@ impl NodeState {
             Self::Forming { present, needed } => {
                 Some(format!("the cluster is bootstrapping: {present} of {needed} members have joined"))
             }
+            Self::Meeting { present, needed } if present >= needed => {
+                Some("it is asking the other members for the writes that it has missed".into())
+            }
             Self::Meeting { present, needed } => {
                 Some(format!("it has reached {present} of the {needed} members that it needs"))
             }
