@@ -204,9 +204,9 @@ fn needs(mutant: TransactionMutant, is_correct: impl AsyncFn(&Bank) -> bool) {
         bank.node.enable_transactions().await.unwrap();
         is_correct(bank).await
     };
-    assert!(run_with(Mutants::default(), &scenario), "the schedule fails although no rule is broken");
+    assert!(run_with(Mutants::default(), scenario), "the schedule fails although no rule is broken");
     assert!(
-        !run_with(Mutants::of(mutant), &scenario),
+        !run_with(Mutants::of(mutant), scenario),
         "the schedule does not need the rule that {mutant:?} breaks"
     );
 }
