@@ -48,7 +48,9 @@ pub(super) fn status(error: &TransactError, code: ErrorCode) -> StatusCode {
 async fn receive(asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Transact, Refusal> {
     batch::require_json_post(asked, "a transaction")?;
     batch::refuse_unsupported(asked, "a transaction")?;
-    if let Some((name, _)) = asked.query.pairs().find(|(name, _)| !["timeout", "ttl"].contains(name)) {
+    // `dots` applies to the path of any request.
+    if let Some((name, _)) = asked.query.pairs().find(|(name, _)| !["timeout", "ttl", "dots"].contains(name))
+    {
         return Err(Refusal::bad_request(format!(
             "a transaction takes the parameters timeout and ttl, not {name:?}\n"
         )));
