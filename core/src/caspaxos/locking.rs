@@ -7,7 +7,7 @@ use super::{
 use crate::mutant::{Mutants, TransactionMutant};
 use rondel_proto::wire;
 
-/// The largest value that a transaction can lock, and the most bytes of values that it can read together.
+/// The most bytes of stored values that a transaction can count on locking or reading together.
 // A before-image of this size still fits into a frame beside the largest value.
 pub const READ_BYTES_MAX: usize = 8 << 20;
 
@@ -15,6 +15,8 @@ pub const READ_BYTES_MAX: usize = 8 << 20;
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct Prepare {
     pub(crate) holder: Holder,
+    /// The largest value, stored or new, that may be locked.
+    pub(crate) bytes_max: u64,
     pub(crate) message: u16,
     pub(crate) body: Vec<u8>,
 }
@@ -28,6 +30,8 @@ pub(crate) enum Vote {
     Cancelled(Vec<u8>),
     /// Another attempt holds the lock, so the operation has not run.
     Locked(Holder),
+    /// The key is not locked, because its value has this many bytes.
+    Exceeds(u64),
 }
 
 /// Removes an attachment of a key, if the key still has it. Repeating it is harmless.
@@ -52,15 +56,16 @@ impl Proposal {
     pub(crate) fn lock(
         &mut self,
         holder: Holder,
+        bytes_max: u64,
         altered: Alteration,
         mutants: Mutants,
-    ) -> Result<Vote, String> {
+    ) -> Vote {
         let reply = altered.reply.into();
         let token = self.next_token();
         let write = match altered.effect {
-            Effect::Cancel => return Ok(Vote::Cancelled(reply)),
+            Effect::Cancel => return Vote::Cancelled(reply),
             Effect::None if mutants.breaks(TransactionMutant::ConditionTakesNoLock) => {
-                return Ok(Vote::Prepared(reply));
+                return Vote::Prepared(reply);
             }
             Effect::None | Effect::Resend => None,
             Effect::Set(payload) => Some(Version { token, payload: Some(payload) }),
@@ -68,15 +73,14 @@ impl Proposal {
         };
 
         let values = self.item.payload.iter().chain(write.iter().flat_map(|write| &write.payload));
-        if let Some(bytes) = values.map(|value| value.bytes.len()).find(|bytes| *bytes > READ_BYTES_MAX) {
-            return Err(format!(
-                "the value has {bytes} bytes, and a transaction can lock at most {READ_BYTES_MAX}"
-            ));
+        let bytes = values.map(|value| value.bytes.len() as u64).max().unwrap_or(0);
+        if bytes > bytes_max {
+            return Vote::Exceeds(bytes);
         }
 
         self.attachments.intent = Some(Intent { holder, write });
         self.is_changed = true;
-        Ok(Vote::Prepared(reply))
+        Vote::Prepared(reply)
     }
 
     pub(crate) fn release(&mut self, release: Release, mutants: Mutants) {

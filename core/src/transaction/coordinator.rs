@@ -2,6 +2,8 @@
 //!
 //! It keeps no state that others need. If it dies, its record decides what becomes of its intents.
 
+mod prepare;
+
 use super::{
     Cancellation, Committed, Participant, Transaction, TransactionError,
     record::{Expected, LockedKey, Record, State, Transition, Transitioned},
@@ -9,23 +11,19 @@ use super::{
     resolution, snapshot,
 };
 use crate::{
-    caspaxos::{AttemptId, Holder, Prepare, Release, Vote, decode, message},
+    caspaxos::{AttemptId, Holder, Release},
     dispatch::Shared,
     env::BoxFuture,
     mutant::TransactionMutant,
     node::ChangeError,
     register::RegisterError,
-    request::register::{LOCK_WAIT, Operation, Target},
+    request::register::{LOCK_WAIT, Target},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use rondel_proto::{Wire, boxed};
+use rondel_proto::boxed;
 use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::oneshot;
@@ -216,79 +214,6 @@ impl Coordinator {
                 Err(TransactionError::InProgress)
             }
             Transitioned::Found(decided) => Ok(decided),
-        }
-    }
-
-    /// Locks all keys in parallel, and returns the operations' replies.
-    async fn prepare_all(&mut self) -> Result<Vec<Bytes>, TransactionError> {
-        let has_failed = AtomicBool::new(false);
-        let votes = join_all(self.participants.iter().map(|participant| async {
-            let vote = self.prepare(participant, &has_failed).await;
-            has_failed.fetch_or(!matches!(vote, Ok(Vote::Prepared(_))), Relaxed);
-            vote
-        }))
-        .await;
-
-        let mut replies = Vec::new();
-        let mut causes = BTreeMap::new();
-        let mut errors: Vec<TransactionError> = Vec::new();
-        for (index, vote) in votes.into_iter().enumerate() {
-            if matches!(vote, Ok(Vote::Prepared(_)) | Err(RegisterError::Unknown)) {
-                self.locked.push(self.participants[index].target.clone());
-            }
-            match vote {
-                Ok(Vote::Prepared(reply)) => replies.push(reply.into()),
-                Ok(Vote::Cancelled(reply)) => _ = causes.insert(index, Ok(reply.into())),
-                Err(RegisterError::Refused(why)) => _ = causes.insert(index, Err(why)),
-                Ok(Vote::Locked(holder)) if holder.attempt.request == self.holder.attempt.request => {
-                    errors.push(RegisterError::Unavailable.into());
-                }
-                Ok(Vote::Locked(_)) => errors.push(TransactionError::Conflict),
-                Err(error) => errors.push(error.into()),
-            }
-        }
-
-        if !causes.is_empty() {
-            return Err(self.confirm(Cancellation { causes }).await);
-        }
-        errors.into_iter().min_by_key(may_retry).map_or(Ok(replies), Err)
-    }
-
-    /// Locks one key. It waits for a younger holder, until the attempt `has_failed` on another key.
-    #[boxed]
-    async fn prepare(
-        &self,
-        participant: &Participant,
-        has_failed: &AtomicBool,
-    ) -> Result<Vote, RegisterError> {
-        let Participant { target, operation } = participant;
-        let prepare =
-            Prepare { holder: self.holder, message: operation.message, body: operation.body.to_vec() };
-        let prepare = Operation { message: message::PREPARE, body: prepare.encode(), ..*operation };
-        let must_stop = || has_failed.load(Relaxed) || self.shared.env.now() >= self.give_up_at;
-        let mut blocker = None;
-
-        loop {
-            let reply =
-                match requests::send(&self.shared, Stage::Prepare, &self.for_step(target), prepare.clone())
-                    .await
-                {
-                    Err(RegisterError::Unknown) if self.breaks(TransactionMutant::ResendPrepare) => continue,
-                    Err(RegisterError::Unavailable) if must_stop() => {
-                        return blocker.map(Vote::Locked).ok_or(RegisterError::Unavailable);
-                    }
-                    reply => reply?,
-                };
-            let holder = match decode(&reply).map_err(|_| RegisterError::Unknown)? {
-                Vote::Locked(holder) if !must_stop() => *blocker.insert(holder),
-                vote => return Ok(vote),
-            };
-
-            let waits = self.holder.rank() < holder.rank() || self.breaks(TransactionMutant::YoungerWaits);
-            let is_resolved = resolution::resolve(&self.shared, &self.for_step(target), holder).await;
-            if must_stop() || !is_resolved? && !waits {
-                return Ok(Vote::Locked(holder));
-            }
         }
     }
 

@@ -115,9 +115,9 @@ pub enum TransactionError {
         /// The number of steps.
         count: usize,
     },
-    /// The operations exceed [`BYTES_MAX`](super::BYTES_MAX), or the values read
+    /// The operations exceed [`BYTES_MAX`](super::BYTES_MAX), or the stored values of their keys
     /// [`READ_BYTES_MAX`](super::READ_BYTES_MAX).
-    #[error("the transaction has at least {bytes} bytes, and at most {max} are allowed")]
+    #[error("the transaction reads, locks or writes at least {bytes} bytes, and at most {max} are allowed")]
     TooLarge {
         /// The size so far.
         bytes: usize,

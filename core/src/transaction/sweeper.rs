@@ -26,8 +26,8 @@ use std::{
 
 /// The pause between passes. An intent or a record is old once two passes have seen it.
 const SWEEP_EVERY: Duration = Duration::from_secs(5);
-/// The timeout for one row.
-const ROW_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for one row. It must suffice to rewrite a large value on a busy node.
+const ROW_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most rows of one kind that a pass takes from a shard of a service's index.
 const ROWS_PER_SHARD: usize = 256;
 const ROWS_AT_ONCE: usize = 32;

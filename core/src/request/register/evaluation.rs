@@ -76,7 +76,7 @@ impl Evaluator<'_> {
         }
 
         let altered = self.alter(prepare.message, &prepare.body.into(), proposal)?;
-        let vote = proposal.lock(prepare.holder, altered, self.mutants)?;
+        let vote = proposal.lock(prepare.holder, prepare.bytes_max, altered, self.mutants);
         Ok(Verdict::Done(Ok(vote.encode())))
     }
 

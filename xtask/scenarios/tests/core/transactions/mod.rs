@@ -74,6 +74,15 @@ impl Alter<Account> for Add {
     }
 }
 
+#[wire]
+struct Document {
+    text: String,
+}
+
+impl Register for Document {
+    const NAME: &'static str = "documents";
+}
+
 fn account(balance: i64) -> Account {
     Account { balance, ttl_ms: None }
 }
@@ -179,7 +188,7 @@ fn run_with<T>(mutants: Mutants, scenario: impl AsyncFnOnce(&Bank) -> T) -> T {
     let cluster = TestCluster::with_config(
         &sim,
         Shape::of(3),
-        |node| node.register::<Account>().transactions(),
+        |node| node.register::<Account>().register::<Document>().transactions(),
         move |_, config| config.mutants = mutants,
     );
 

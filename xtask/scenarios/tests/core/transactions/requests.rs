@@ -1,7 +1,7 @@
 //! Transactions as a builder uses them: replies, limits, contention and dead coordinators.
 
 use super::*;
-use rondel_core::transaction::KEYS_MAX;
+use rondel_core::transaction::{KEYS_MAX, READ_BYTES_MAX};
 
 #[test]
 fn a_commit_returns_the_reply_of_each_step() {
@@ -190,5 +190,23 @@ fn a_slow_attempt_is_retried_until_the_timeout() {
 
         transfer.resume_after(bank, SECOND * 11).await.unwrap();
         assert_eq!(bank.balances().await, [9, 11]);
+    });
+}
+
+#[test]
+fn large_stored_values_are_locked_only_up_to_the_limit() {
+    run(async |bank| {
+        let documents = bank.node.registers::<Document>();
+        let document = Document { text: "x".repeat(READ_BYTES_MAX / 2) };
+        let mut both = bank.node.transaction();
+        for key in ["a", "b"] {
+            both.check(&documents, key, Some(documents.set(key, &document).await.unwrap()));
+        }
+        assert!(matches!(both.commit().await, Err(TransactionError::TooLarge { max: READ_BYTES_MAX, .. })));
+
+        let mut one = bank.transfer("a", "b", 1);
+        one.set(&documents, "a", &Document { text: "short".into() });
+        one.commit().await.unwrap();
+        assert_eq!(documents.get("a").await.unwrap().unwrap().value.text, "short");
     });
 }
