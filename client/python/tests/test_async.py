@@ -38,7 +38,8 @@ def test_a_client_serves_one_event_loop_after_another(cluster: DevCluster, name:
 
     async def increment() -> int:
         await asyncio.gather(*(client.ping() for _ in range(calls)))
-        return await counter.increment()
+        await counter.increment()
+        return await counter.get()
 
     assert [asyncio.run(increment()) for _ in range(3)] == [1, 2, 3]
 

@@ -9,7 +9,8 @@ def test_a_counter_has_64_bits(client: rondel.Client, name: str) -> None:
     counter = client.counter(name, "..")
     assert counter.get() == 0
     assert counter.increment(2**63 - 1) == 2**63 - 1
-    assert counter.increment(-1) == counter.get() == 2**63 - 2
+    counter.increment(-1)
+    assert counter.get() == 2**63 - 2
 
     counter.delete()
     assert counter.get() == 0

@@ -78,7 +78,7 @@ class CounterOperations(CrdtOperations):
         return int((yield from self._read()).get("value", 0))
 
     def increment(self, amount: int = 1) -> Steps[int]:
-        """Adds an amount, which may be negative. Returns the count that the serving replicas have."""
+        """Adds an amount, which may be negative. Returns the coordinator's count, which may be stale."""
         body = dump_json(_amount(amount))
         request = Request("POST", self._path, Effect.WRITE, {"returnbody": "true"}, body)
         reply = yield from self._cluster.call(request)
