@@ -1,4 +1,7 @@
 //! The row cache: bounded and scan-resistant. It also caches the absence of a row.
+//!
+//! One large row displaces thousands of small ones, and most are chunks that are written once and read once. A
+//! doorkeeper therefore admits a large row only on its second recent write, or its second recent read.
 
 use bytes::Bytes;
 use quick_cache::{
@@ -7,8 +10,9 @@ use quick_cache::{
 };
 use rustc_hash::FxBuildHasher;
 use std::{
+    collections::VecDeque,
     hash::BuildHasher,
-    sync::{PoisonError, RwLock, RwLockWriteGuard},
+    sync::{Mutex, PoisonError, RwLock, RwLockWriteGuard},
 };
 
 /// Memory per entry beyond its key and value: the cache's slots and two reference counts.
@@ -19,6 +23,16 @@ const SHARDS: usize = 8;
 const TYPICAL_ROW_BYTES: u64 = 1024;
 /// Slot memory that a shard may keep, however few rows it holds.
 const SLOT_BYTES_MIN: u64 = 64 << 10;
+/// Rows above this size must pass the doorkeeper.
+const SMALL_ROW_BYTES_MAX: usize = 64 << 10;
+/// Refused accesses that the doorkeeper remembers.
+const REFUSED_MAX: usize = 256;
+
+#[derive(Clone, Copy, Hash)]
+enum Access {
+    Read,
+    Write,
+}
 
 #[derive(Clone)]
 struct Weight;
@@ -37,6 +51,8 @@ pub(super) struct RowCache {
     /// The options of each shard.
     options: Options,
     bytes_max: u64,
+    /// The doorkeeper: hashes of the latest accesses to large rows that were not admitted, oldest first.
+    refused: Mutex<VecDeque<u64>>,
 }
 
 impl RowCache {
@@ -48,22 +64,27 @@ impl RowCache {
             .estimated_items_capacity(items)
             .build()
             .expect("every required option is set");
-        Self { shards: std::array::from_fn(|_| RwLock::new(shard(&options))), options, bytes_max }
+        Self {
+            shards: std::array::from_fn(|_| RwLock::new(shard(&options))),
+            options,
+            bytes_max,
+            refused: Mutex::default(),
+        }
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.shard_of(key).read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
     }
 
-    /// Caches the result of a read. A row too large to cache still evicts its previous version.
+    /// Caches the result of a read.
     pub(super) fn put(&self, key: Bytes, value: Option<Bytes>) {
-        locked(self.shard_of(&key)).insert(key, value);
+        self.offer(key, value, Access::Read);
     }
 
     /// Caches a written row. A removal only evicts the entry: removals often come in bulk, and may never be read again.
     pub(super) fn replace(&self, key: &Bytes, value: Option<&Bytes>) {
         match value {
-            Some(value) => self.put(key.clone(), Some(value.clone())),
+            Some(value) => self.offer(key.clone(), Some(value.clone()), Access::Write),
             None => drop(locked(self.shard_of(key)).remove(key)),
         }
     }
@@ -100,6 +121,32 @@ impl RowCache {
     /// Returns whether the cache is at least three quarters full, which suggests that the store's rows do not fit.
     pub(super) fn is_nearly_full(&self) -> bool {
         self.bytes() >= self.bytes_max / 4 * 3
+    }
+
+    /// Caches a row if it is admitted. Its previous version is evicted either way.
+    fn offer(&self, key: Bytes, value: Option<Bytes>, access: Access) {
+        let mut shard = locked(self.shard_of(&key));
+        let is_small = value.as_ref().is_none_or(|value| value.len() <= SMALL_ROW_BYTES_MAX);
+        if is_small || shard.peek(&key).is_some_and(Option::is_some) || self.admit_large(&key, access) {
+            shard.insert(key, value);
+        } else {
+            shard.remove(&key);
+        }
+    }
+
+    /// Returns whether the same access was refused recently, and otherwise remembers it.
+    fn admit_large(&self, key: &[u8], access: Access) -> bool {
+        let hash = FxBuildHasher.hash_one((key, access));
+        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        if refused.contains(&hash) {
+            return true;
+        }
+
+        if refused.len() == REFUSED_MAX {
+            refused.pop_front();
+        }
+        refused.push_back(hash);
+        false
     }
 
     fn shard_of(&self, key: &[u8]) -> &RwLock<Shard> {
@@ -142,6 +189,30 @@ mod tests {
         cache.put(key(1), Some(Bytes::from_static(b"old")));
         cache.put(key(1), Some(Bytes::from(vec![0; 1 << 20])));
         assert_eq!(cache.get(&key(1)), None);
+    }
+
+    #[test]
+    fn chunks_that_are_written_and_read_once_evict_neither_small_nor_hot_large_rows() {
+        let cache = RowCache::new(64 << 20);
+        let chunk = Bytes::from(vec![0; 1 << 20]);
+        for n in 0..2000 {
+            cache.replace(&key(n), Some(&chunk.slice(..100)));
+        }
+        for _ in 0..2 {
+            cache.replace(&key(2000), Some(&chunk));
+            cache.put(key(2001), Some(chunk.clone()));
+        }
+
+        for n in 3000..4000 {
+            cache.put(key(n), None);
+            cache.replace(&key(n), Some(&chunk));
+            cache.put(key(n), Some(chunk.clone()));
+            assert!(cache.get(&key(n)).is_none());
+        }
+        cache.replace(&key(2000), Some(&chunk.slice(..600_000)));
+
+        assert!((0..=2001).all(|n| cache.get(&key(n)).is_some()));
+        assert_eq!(cache.get(&key(2000)).flatten().unwrap().len(), 600_000);
     }
 
     #[test]
