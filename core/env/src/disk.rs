@@ -108,6 +108,14 @@ pub trait File: Send + Sync + Debug + 'static {
     /// Any I/O error. The write may then have happened wholly, partly or not at all.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
+    /// Writes the concatenation of `parts` at `offset`, without copying them if the operating system can gather them.
+    ///
+    /// # Errors
+    /// As [`File::write_at`].
+    fn write_vectored_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        self.write_at(offset, &parts.concat())
+    }
+
     /// Truncates the file, or extends it with zeroes.
     ///
     /// # Errors

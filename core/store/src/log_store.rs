@@ -361,10 +361,10 @@ impl Log {
                 segments.wants_spare().then(|| segments.reserve())
             };
             if let Some(new) = new {
+                let filled_bytes = new.bytes;
                 match self.serving.block(move || new.make().map_err(io_error)).await {
                     Ok(file) => {
-                        let filled = &self.serving.counts.written_bytes;
-                        filled.fetch_add(self.serving.config.log.segment_bytes, Relaxed);
+                        self.serving.counts.written_bytes.fetch_add(filled_bytes, Relaxed);
                         self.segments().give_back(vec![file]);
                     }
                     // The log creates a file on demand, and any disk fault surfaces there.

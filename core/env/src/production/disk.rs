@@ -14,9 +14,9 @@ use tokio::{
 };
 #[cfg(target_os = "linux")]
 use {
-    rustix::io::{Errno, ReadWriteFlags, preadv2},
+    rustix::io::{Errno, ReadWriteFlags, preadv2, pwritev, retry_on_intr},
     std::{
-        io::IoSliceMut,
+        io::{IoSlice, IoSliceMut},
         sync::atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -161,6 +161,22 @@ impl File for OpenFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, offset)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_vectored_at(&self, mut offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        let mut slices: Vec<_> =
+            parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
+        let mut unwritten = slices.as_mut_slice();
+        while !unwritten.is_empty() {
+            let written = retry_on_intr(|| pwritev(&self.file, unwritten, offset))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            IoSlice::advance_slices(&mut unwritten, written);
+            offset += written as u64;
+        }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

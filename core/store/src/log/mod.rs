@@ -8,6 +8,7 @@
 
 mod dictionary;
 mod encoder;
+mod group;
 mod inspect;
 pub(super) mod locations;
 pub(super) mod mutant;

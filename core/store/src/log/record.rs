@@ -87,6 +87,20 @@ pub(super) fn write_change(out: &mut Vec<u8>, seed: Seed, number: u64, (key, val
     });
 }
 
+/// Appends the uncompressed record of a put, except for its value, which must follow it in the file.
+pub(super) fn write_put_prefix(out: &mut Vec<u8>, seed: Seed, number: u64, key: &[u8], value: &[u8]) {
+    let start = out.len();
+    let key_len = u32::try_from(key.len()).expect("a key is far below 4 GiB");
+    write(out, seed, number, PUT, 4 + key.len() + value.len(), |out| {
+        out.extend_from_slice(&key_len.to_le_bytes());
+        out.extend_from_slice(key);
+    });
+
+    // The CRC of a prefix is the initial value for the CRC of the rest.
+    let checksum = out[start..].first_chunk_mut().expect("a record starts with its checksum");
+    *checksum = Seed(u32::from_le_bytes(*checksum)).checksum(value).to_le_bytes();
+}
+
 /// Appends the compressed record of a change, whose key and value are `joined`. Returns `false`, and appends nothing,
 /// if there is no dictionary or the data does not shrink.
 pub(super) fn write_compressed(

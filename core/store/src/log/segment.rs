@@ -6,6 +6,10 @@
 //!
 //! A segment that recovery no longer needs is retained while it holds live values. Its file then joins a free list,
 //! because overwriting a file avoids a size change at every fsync. Surplus free files are deleted.
+//!
+//! A new file is zero-filled for the same reason, unless groups are large: the fill then doubles the bytes written to
+//! speed up only a few fsyncs, so the file grows instead. `fallocate` would not help, since the first write to an
+//! allocated extent also waits for the file system's journal.
 
 use super::{dictionary::Dictionary, needed::Needed, record::Seed, recovery::Tail};
 use crate::reading::{is_of_place, reading};
@@ -27,6 +31,10 @@ const HEADER_BYTES: usize = 44;
 const PREFIX: &str = "log-";
 /// Bytes zeroed per write during preallocation. Larger writes delay the log's fsyncs; smaller ones are less efficient.
 const ZEROES_BYTES: usize = 128 << 10;
+/// The mean group size above which a zero fill takes more disk writes than it saves.
+const LARGE_GROUP_BYTES: u64 = ZEROES_BYTES as u64;
+/// Bounds the influence of past large groups: 256 small ones in a row bring the zero fill back.
+const EXCESS_BYTES_MAX: u64 = 256 * LARGE_GROUP_BYTES;
 /// Bytes read before yielding the CPU.
 const READ_BYTES: usize = 256 << 10;
 /// Maximum length of the free list. A log of the default size never has more segments than this in use.
@@ -231,6 +239,8 @@ pub(crate) struct Segments {
     begun: Option<SegmentFile>,
     /// The checkpoint recorded in the data files.
     needed: Needed,
+    /// A leaky bucket: each group adds its size, and drains [`LARGE_GROUP_BYTES`].
+    excess_bytes: u64,
 }
 
 impl Segments {
@@ -276,6 +286,7 @@ impl Segments {
             free,
             begun: None,
             needed,
+            excess_bytes: 0,
         })
     }
 
@@ -419,6 +430,13 @@ impl Segments {
             newest.bytes += bytes;
             newest.is_durable = true;
         }
+        self.excess_bytes =
+            (self.excess_bytes + bytes).saturating_sub(LARGE_GROUP_BYTES).min(EXCESS_BYTES_MAX);
+    }
+
+    /// Returns whether recent groups were so large on average that new files should not be zero-filled.
+    pub(super) fn has_large_groups(&self) -> bool {
+        self.excess_bytes > 0
     }
 
     /// Returns the oldest segment needed once all batches up to `applied` are flushed. It never returns a segment with
@@ -487,9 +505,9 @@ impl Segments {
         self.live.len() + self.kept.len() > 1
     }
 
-    /// Returns whether a file should be preallocated.
+    /// Returns whether a file should be prepared for the next segment.
     pub(crate) fn wants_spare(&self) -> bool {
-        !self.free.iter().any(|file| self.has_its_length(file))
+        !self.free.iter().any(|file| self.has_large_groups() || self.has_its_length(file))
     }
 
     /// Returns whether the file has its full size. Growing it would make each fsync wait for the file system's journal.
@@ -508,7 +526,8 @@ impl Segments {
                 self.directory.join(format!("{PREFIX}{:06}", self.next_file - 1))
             }
         };
-        NewFile { disk: Arc::clone(&self.disk), path, bytes: self.segment_bytes }
+        let bytes = if self.has_large_groups() { 0 } else { self.segment_bytes };
+        NewFile { disk: Arc::clone(&self.disk), path, bytes }
     }
 
     fn make(&mut self) -> io::Result<SegmentFile> {
@@ -531,12 +550,12 @@ pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 pub(crate) struct NewFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    bytes: u64,
+    /// The length to fill with zeroes.
+    pub(crate) bytes: u64,
 }
 
 impl NewFile {
-    /// Preallocates the file at full size, so that no fsync has to change its length. On failure the partial file is
-    /// deleted, since it may be what filled the disk.
+    /// Creates and fills the file. On failure the partial file is deleted, since it may be what filled the disk.
     pub(crate) fn make(self) -> io::Result<SegmentFile> {
         let file = SegmentFile { bytes: self.disk.open(&self.path, true)?, path: self.path };
         let made = file.fill(self.bytes);

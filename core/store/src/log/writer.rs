@@ -3,9 +3,10 @@
 use super::{
     LogConfig, Mutant,
     encoder::Encoder,
+    group::{BORROWED_BYTES_MIN, EncodedGroup},
     record,
     recovery::{Tail, seed},
-    segment::{PAGE_BYTES, RECORDS_AT, Segments},
+    segment::{RECORDS_AT, Segments},
 };
 use crate::memtable::Change;
 use rondel_env::Env;
@@ -21,7 +22,8 @@ pub(crate) struct Batch {
     pub(crate) changes: Vec<Change>,
 }
 
-/// The writer leaves a growing file for a preallocated one after writing `1 / GROWING_SHARE` of a segment.
+/// While groups are small, the writer leaves a growing file for a preallocated one after writing `1 / GROWING_SHARE` of
+/// a segment.
 const GROWING_SHARE: u64 = 32;
 
 /// Appends groups. One per log.
@@ -30,7 +32,7 @@ pub(crate) struct Writer {
     segments: Arc<Mutex<Segments>>,
     config: LogConfig,
     tail: Tail,
-    /// Whether the tail's file was created on demand, and so grows with each write.
+    /// Whether the tail's file was not preallocated, and so grows with each write.
     growing: bool,
     /// The last batch that is durable.
     durable: u64,
@@ -54,7 +56,7 @@ pub(crate) struct Written {
     pub(crate) sync: Duration,
     /// Whether the group started a new segment.
     pub(crate) rolled: bool,
-    /// Whether the next segment should now be preallocated.
+    /// Whether the next segment's file should now be prepared.
     pub(crate) next_wanted: bool,
 }
 
@@ -100,52 +102,58 @@ impl Writer {
             self.growing = is_growing(&self.segments, &self.tail);
             self.torn = false;
         }
+
         let seed = seed(&self.tail.header, &self.config);
-        self.buffer.clear();
+        let mut encoded = EncodedGroup::new(&mut self.buffer);
         let mut lengths = Vec::with_capacity(group.iter().map(|batch| batch.changes.len()).sum());
         for batch in group {
             for change in &batch.changes {
-                let before = self.buffer.len();
-                self.encoder.write(&mut self.buffer, (seed, &self.tail.dictionary), batch.number, change);
-                lengths.push((self.buffer.len() - before) as u64);
+                let before = encoded.bytes();
+                match change {
+                    (key, Some(value)) if value.len() >= BORROWED_BYTES_MIN => {
+                        record::write_put_prefix(encoded.buffer, seed, batch.number, key, value);
+                        encoded.push_borrowed(value);
+                    }
+                    _ => self.encoder.write(
+                        encoded.buffer,
+                        (seed, &self.tail.dictionary),
+                        batch.number,
+                        change,
+                    ),
+                }
+                lengths.push(encoded.bytes() - before);
             }
         }
-        record::write_seal(&mut self.buffer, seed, last.number, self.durable);
-        let bytes = self.buffer.len() as u64;
-        self.fill_last_page();
-        self.tail.file.bytes.write_at(self.tail.at, &self.buffer).inspect_err(|_| self.torn = true)?;
+        record::write_seal(encoded.buffer, seed, last.number, self.durable);
+
+        let bytes = encoded.bytes();
+        let padded_bytes =
+            encoded.write(&*self.tail.file.bytes, self.tail.at).inspect_err(|_| self.torn = true)?;
         let began = self.env.now();
         if !self.config.breaks(Mutant::SkippedSync) {
             // A failed fsync is never retried, whatever its cause: the data may already be lost.
             self.tail.file.bytes.sync().map_err(io::Error::other)?;
         }
         let sync = self.env.now() - began;
-        let want_at = self.next_wanted_at();
-        let next_wanted = self.tail.at < want_at && self.tail.at + bytes >= want_at;
+
         let start = (self.tail.header.number, self.tail.at);
-        self.tail.at += bytes;
+        let next_wanted = self.advance(bytes);
         self.durable = last.number;
-        self.lock().note_written(bytes);
         let saved_bytes = bytes_max.saturating_sub(bytes);
-        Ok(Written {
-            bytes: self.buffer.len() as u64,
-            saved_bytes,
-            start,
-            lengths,
-            sync,
-            rolled,
-            next_wanted,
-        })
+        Ok(Written { bytes: padded_bytes, saved_bytes, start, lengths, sync, rolled, next_wanted })
     }
 
-    /// Pads the group to the end of a page that it is the first to write. A partial write to an uncached page would
-    /// make the page cache read the rest.
-    fn fill_last_page(&mut self) {
-        let begun = usize::try_from(self.tail.at % PAGE_BYTES as u64).unwrap_or(0);
-        let end = begun + self.buffer.len();
-        if end > begun.next_multiple_of(PAGE_BYTES) {
-            self.buffer.resize(end.next_multiple_of(PAGE_BYTES) - begun, 0);
-        }
+    /// Moves the tail past a durable group, and returns whether the next segment's file should now be prepared.
+    fn advance(&mut self, bytes: u64) -> bool {
+        let was_due = self.tail.at >= self.next_wanted_at();
+        self.tail.at += bytes;
+        let is_due = self.tail.at >= self.next_wanted_at();
+
+        let mut segments = self.lock();
+        let had_large_groups = segments.has_large_groups();
+        segments.note_written(bytes);
+        // A file that was prepared for large groups is empty, and small groups need it filled.
+        is_due && (!was_due || (had_large_groups && !segments.has_large_groups()))
     }
 
     /// Returns the offset at which the next segment should be preallocated.
@@ -155,7 +163,11 @@ impl Writer {
     }
 
     fn can_leave_growing(&self) -> bool {
-        self.growing && self.tail.at >= self.next_wanted_at() && !self.lock().wants_spare()
+        if !self.growing || self.tail.at < self.next_wanted_at() {
+            return false;
+        }
+        let segments = self.lock();
+        !segments.has_large_groups() && !segments.wants_spare()
     }
 
     /// Returns the offset of the next group, unless it starts a new segment.

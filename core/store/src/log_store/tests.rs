@@ -420,6 +420,7 @@ fn not_denied(store: &LogStore, numbers: Range<u64>) -> usize {
 mod compression;
 mod filters;
 mod large_disk;
+mod large_values;
 mod lost_files;
 mod room;
 mod salvage;

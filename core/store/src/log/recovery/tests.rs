@@ -713,3 +713,71 @@ fn acknowledged_records_without_their_dictionary_are_a_loss() {
         assert_eq!((life.rows().len(), life.loss().is_some()), expected);
     }
 }
+
+/// The length of a row whose group is too large for a zero fill.
+const LARGE_ROW: usize = 140_000;
+
+/// Returns a machine whose segments hold two large rows each.
+fn with_large_segments() -> Machine {
+    let mut machine = Machine::new(None);
+    machine.config.segment_bytes = 300_000;
+    machine.config.store_files = 1;
+    machine
+}
+
+impl Life {
+    /// Appends a large row, and prepares the next file as the store does.
+    fn append_large(&mut self, name: u8) -> io::Result<()> {
+        let written = self.writer.append(&[batch(self.next, name, LARGE_ROW)])?;
+        self.next += 1;
+
+        let mut segments = self.segments.lock().unwrap();
+        if written.next_wanted && segments.wants_spare() {
+            let spare = segments.reserve();
+            assert_eq!(spare.bytes, 0);
+            segments.give_back(spare.make().into_iter().collect());
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn acknowledged_large_groups_survive_a_power_cut_at_every_operation() {
+    for mode in CrashMode::ALL {
+        for operations in 0..20 {
+            let mut machine = with_large_segments();
+            let mut life = machine.open();
+            machine.sim.cut_power_after(0, operations, mode);
+            let acknowledged = (b'a'..=b'z').take_while(|name| life.append_large(*name).is_ok()).count();
+            drop(life);
+            machine.restart(|machine| machine.sim.crash(0, mode));
+
+            let life = machine.open();
+            let first = |count| ('a'..).take(count).map(|name| (name, LARGE_ROW)).collect::<Vec<_>>();
+            assert_eq!(life.loss(), None, "{mode:?} after {operations}");
+            assert!(
+                [first(acknowledged), first(acknowledged + 1)].contains(&life.rows()),
+                "{mode:?} after {operations}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_large_group_that_finds_the_disk_full_is_written_once_there_is_room() {
+    let mut machine = with_large_segments();
+    let mut life = machine.open();
+    life.append_large(b'a').unwrap();
+
+    machine.sim.disk(0).set_capacity(0);
+    for _ in 0..3 {
+        assert!(rondel_env::is_shortage(&life.append_large(b'b').unwrap_err()));
+    }
+    machine.sim.disk(0).set_capacity(u64::MAX);
+    life.append_large(b'b').unwrap();
+    drop(life);
+    machine.restart(|machine| machine.sim.crash(0, CrashMode::LoseAll));
+
+    let life = machine.open();
+    assert_eq!((life.rows(), life.loss()), (vec![('a', LARGE_ROW), ('b', LARGE_ROW)], None));
+}
