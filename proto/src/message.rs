@@ -10,7 +10,7 @@ use rkyv::{
     api::high::{HighDeserializer, HighSerializer, HighValidator, to_bytes_in},
     bytecheck::CheckBytes,
     rancor::Error as RkyvError,
-    ser::allocator::ArenaHandle,
+    ser::{Positional, Writer, allocator::ArenaHandle},
 };
 use std::{fmt, marker::PhantomData, ops::Deref};
 
@@ -61,10 +61,34 @@ pub trait Wire: Schema + Sized + Send + Sync + 'static {
 /// The initial buffer size, which holds most messages without reallocation.
 const ARCHIVE_BYTES: usize = 128;
 
+/// The output of [`Wire::encode`]. It grows by a sixteenth more than a write needs, because an archive's root follows its
+/// data: a plain vector would copy a large value again to append the root.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ArchiveBuffer(Vec<u8>);
+
+impl Positional for ArchiveBuffer {
+    #[inline]
+    fn pos(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl<E> Writer<E> for ArchiveBuffer {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), E> {
+        if bytes.len() > self.0.capacity() - self.0.len() {
+            self.0.reserve(bytes.len() + bytes.len() / 16);
+        }
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
 impl<T> Wire for T
 where
     T: Schema + Archive + Send + Sync + 'static,
-    T: for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, RkyvError>>,
+    T: for<'a> Serialize<HighSerializer<ArchiveBuffer, ArenaHandle<'a>, RkyvError>>,
     T::Archived: fmt::Debug + Send + Sync + 'static,
     T::Archived:
         for<'a> CheckBytes<HighValidator<'a, RkyvError>> + Deserialize<T, HighDeserializer<RkyvError>>,
@@ -72,8 +96,8 @@ where
     type View = Archived<T>;
 
     fn encode(&self) -> Bytes {
-        let archive = Vec::with_capacity(ARCHIVE_BYTES);
-        to_bytes_in::<_, RkyvError>(self, archive).expect("archiving into memory does not fail").into()
+        let archive = ArchiveBuffer(Vec::with_capacity(ARCHIVE_BYTES));
+        to_bytes_in::<_, RkyvError>(self, archive).expect("archiving into memory does not fail").0.into()
     }
 
     fn check(bytes: &[u8]) -> Result<(), BadArchive> {
@@ -206,6 +230,12 @@ mod tests {
         assert_eq!((Ask::ID, Ask::NAME, Ask::WRITE), (7, "Ask", true));
         assert_ne!(Ask::HASH, Pair::HASH);
         assert_eq!(Msg::new(&Ask { depth: 3 }).depth, 3);
+    }
+
+    #[test]
+    fn the_root_does_not_double_the_buffer_of_a_large_value() {
+        let archive = Vec::from(vec![7_u8; 1 << 20].encode());
+        assert!(archive.capacity() < archive.len() * 9 / 8, "{}", archive.capacity());
     }
 
     #[test]
