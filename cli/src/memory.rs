@@ -28,6 +28,18 @@ pub(crate) fn in_small_pages() {
     }
 }
 
+/// Lets the allocator keep free pages for ten seconds instead of one. Each purge makes the buffers of large values fault
+/// their pages in again, which costs ten times as much as filling them. `MIMALLOC_PURGE_DELAY` overrides this.
+#[expect(unsafe_code, reason = "no library has a safe function for it")]
+pub(crate) fn delay_purges() {
+    /// `mi_option_purge_delay` of `mimalloc.h`, which the bindings omit.
+    const OPTION: libmimalloc_sys::mi_option_t = 15;
+    const DELAY_MS: std::ffi::c_long = 10_000;
+
+    // SAFETY: the call stores one integer, before the node starts its threads.
+    unsafe { libmimalloc_sys::mi_option_set_default(OPTION, DELAY_MS) }
+}
+
 /// The park hook of a node's threads. Memory freed by other threads returns to the allocating thread's heap, and only
 /// that thread can release it to the system. An idle thread does so here.
 pub(crate) fn on_thread_park() {

@@ -108,14 +108,18 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     }
 
     memory::in_small_pages();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    memory::delay_purges();
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
         .worker_threads(config.workers)
         .on_thread_park(memory::on_thread_park)
         .thread_keep_alive(BLOCKING_THREAD_IDLE_MAX)
-        .enable_all()
-        .build();
-    let runtime = runtime.context("cannot start the runtime")?;
-    let reason = runtime.block_on(serve(&config, options.until_stdin_closes))?;
+        .enable_all();
+    let runtime = builder.build().context("cannot start the runtime")?;
+    let bulk = builder.thread_name("rondel-bulk").build().context("cannot start the bulk runtime")?;
+
+    let reason = runtime.block_on(serve(&config, bulk.handle().clone(), options.until_stdin_closes))?;
+    drop(bulk);
     drop(runtime);
     match reason {
         StopReason::Restart => Err(restart()).context("cannot restart the node"),
@@ -123,9 +127,13 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     }
 }
 
-async fn serve(config: &Config, until_stdin_closes: bool) -> anyhow::Result<StopReason> {
+async fn serve(
+    config: &Config,
+    bulk: tokio::runtime::Handle,
+    until_stdin_closes: bool,
+) -> anyhow::Result<StopReason> {
     let mut ended = pin!(end(until_stdin_closes)?);
-    let env = Env::production_with(memory::on_thread_park);
+    let env = Env::production_with_bulk(memory::on_thread_park, bulk);
     let starting = StartingNode::new(&env, config.clone(), rondel_import::read_text).map_err(explain)?;
     let starting =
         starting.with_launcher(crate::script_worker::Processes).with_commit(super::version::COMMIT);

@@ -62,6 +62,11 @@ pub trait Backend: Send + Sync + 'static {
         self.block(work)
     }
 
+    /// Returns a backend whose tasks and UDP sockets use separate threads for bulk transfers, if there are any.
+    fn bulk(&self) -> Option<Arc<dyn Backend>> {
+        None
+    }
+
     /// Lowers the CPU priority of the calling task, which must be one of [`Backend::spawn_thread`].
     fn lower_thread_priority(&self) {}
 
@@ -125,6 +130,25 @@ impl Env {
     #[must_use]
     pub fn production_with(on_thread_park: impl Fn() + Send + Sync + 'static) -> Self {
         Self(Arc::new(production::Production::new(Some(Arc::new(on_thread_park)))))
+    }
+
+    /// Like [`Env::production_with`], with a second runtime for [`Env::bulk`]. Shut that runtime down first, because its
+    /// tasks use the timers of the current one.
+    #[must_use]
+    pub fn production_with_bulk(
+        on_thread_park: impl Fn() + Send + Sync + 'static,
+        bulk: tokio::runtime::Handle,
+    ) -> Self {
+        Self(Arc::new(production::Production::new(Some(Arc::new(on_thread_park))).with_bulk(bulk)))
+    }
+
+    /// Returns the environment for tasks and UDP sockets that move large values. They hash, copy and encrypt for
+    /// milliseconds at a time, so on shared threads a small request would queue behind them at each of its steps.
+    ///
+    /// Only [`Env::production_with_bulk`] has separate threads. Any other environment returns itself.
+    #[must_use]
+    pub fn bulk(&self) -> Self {
+        self.0.bulk().map_or_else(|| self.clone(), Self)
     }
 
     /// Reads the monotonic clock.

@@ -1,7 +1,8 @@
 //! The production backend of [`Env`](super::Env): tokio, and the operating system's sockets and files.
 //!
 //! Timers and sockets belong to the tokio runtime that was current when the environment was created, whichever thread
-//! creates them. A task with a dedicated thread is polled by that thread, and uses the same timers and sockets.
+//! creates them. A task with a dedicated thread is polled by that thread, and uses the same timers and sockets. Only the
+//! backend for bulk transfers has its tasks and UDP sockets on a second runtime.
 
 #![expect(
     clippy::disallowed_methods,
@@ -30,9 +31,13 @@ use tokio::runtime::Handle;
 /// datagram as congestion.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// The production backend, bound to one tokio runtime.
+/// The production backend.
+#[derive(Clone)]
 pub(super) struct Production {
     runtime: Handle,
+    /// Runs tasks and UDP sockets. It differs from `runtime` only in the backend for bulk transfers.
+    workers: Workers,
+    bulk: Option<Arc<dyn Backend>>,
     disk: Arc<dyn Disk>,
     on_thread_park: Option<ParkHook>,
 }
@@ -45,7 +50,14 @@ impl Production {
     /// # Panics
     /// Outside of a tokio runtime.
     pub(super) fn new(on_thread_park: Option<ParkHook>) -> Self {
-        Self { runtime: Handle::current(), disk: Arc::new(disk::FileSystem), on_thread_park }
+        let runtime = Handle::current();
+        let workers = Workers(runtime.clone());
+        Self { runtime, workers, bulk: None, disk: Arc::new(disk::FileSystem), on_thread_park }
+    }
+
+    pub(super) fn with_bulk(self, runtime: Handle) -> Self {
+        let bulk = Self { workers: Workers(runtime), ..self.clone() };
+        Self { bulk: Some(Arc::new(bulk)), ..self }
     }
 }
 
@@ -70,7 +82,7 @@ impl Backend for Production {
     }
 
     fn spawn(&self, _name: &'static str, task: BoxFuture) -> TaskHandle {
-        let task = self.runtime.spawn(task).abort_handle();
+        let task = self.workers.0.spawn(task).abort_handle();
         TaskHandle::new(move || task.abort())
     }
 
@@ -108,6 +120,10 @@ impl Backend for Production {
         Box::pin(ready(()))
     }
 
+    fn bulk(&self) -> Option<Arc<dyn Backend>> {
+        self.bulk.clone()
+    }
+
     #[cfg(target_os = "linux")]
     fn lower_thread_priority(&self) {
         // At this niceness the thread gets a tenth of a contended CPU. At the maximum it would starve while it holds a
@@ -116,7 +132,7 @@ impl Backend for Production {
     }
 
     fn quic_runtime(&self) -> Arc<dyn quinn::Runtime> {
-        Arc::new(quinn::TokioRuntime)
+        Arc::new(self.workers.clone())
     }
 
     fn quic_endpoint_config(&self) -> quinn::EndpointConfig {
@@ -144,8 +160,7 @@ impl Backend for Production {
         }
         socket.set_nonblocking(true)?;
         socket.bind(&addr.into())?;
-        let _context = self.runtime.enter();
-        quinn::TokioRuntime.wrap_udp_socket(socket.into())
+        self.workers.wrap_udp_socket(socket.into())
     }
 
     fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
@@ -155,6 +170,30 @@ impl Backend for Production {
 
     fn disk(&self) -> Arc<dyn Disk> {
         self.disk.clone()
+    }
+}
+
+/// Keeps quinn's drivers on one tokio runtime, whichever thread opens a connection.
+#[derive(Debug, Clone)]
+struct Workers(Handle);
+
+impl quinn::Runtime for Workers {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn quinn::AsyncTimer>> {
+        let _context = self.0.enter();
+        quinn::TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, driver: BoxFuture) {
+        self.0.spawn(driver);
+    }
+
+    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let _context = self.0.enter();
+        quinn::TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        quinn::TokioRuntime.now()
     }
 }
 
