@@ -14,6 +14,7 @@ mod hint_holders;
 mod inbox;
 mod indexed;
 mod job_threads;
+mod large;
 mod late;
 mod live;
 mod migrated;
@@ -43,6 +44,7 @@ pub(crate) use migrated::Migrated;
 pub(crate) use peers::{PeerStatus, Presence, Reach};
 pub(crate) use reached::Reached;
 pub(crate) use registers::{Operation, QueuedOperation, RegisterState};
+pub(crate) use score::SizeClass;
 pub(crate) use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Stages};
 pub use state::NodeState;
 pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
@@ -102,7 +104,7 @@ pub(crate) struct Shared {
     pub(crate) memory: Arc<dyn Store>,
     /// Connections for client requests and control messages.
     pub(crate) transport: Transport,
-    /// Separate connections for bulk transfers.
+    /// Separate connections for bulk transfers and large requests.
     pub(crate) bulk: Transport,
     pub(crate) metrics: Metrics,
     pub(crate) mutants: Mutants,
@@ -337,8 +339,13 @@ impl Shared {
         self.request_ids.next()
     }
 
+    /// Returns a peer's response times for small requests.
     pub(crate) fn score(&self, node: NodeId) -> Score {
-        self.peers.scores.get(&node).map(|score| *score).unwrap_or_default()
+        self.score_of(node, SizeClass::Small)
+    }
+
+    pub(crate) fn score_of(&self, node: NodeId, class: SizeClass) -> Score {
+        self.peers.scores.get(&(node, class)).map(|score| *score).unwrap_or_default()
     }
 
     /// Sends a row request to a node, which may be this one. `reply` receives exactly one outcome.
@@ -350,7 +357,7 @@ impl Shared {
             return reply.fail(FailureCode::NotServing);
         }
         let once_more = core_message::ALL.iter().any(|(harmless, _)| *harmless == message.head.message);
-        self.send_to_peer(to, message, once_more, reply);
+        self.send_to_peer(to, service, message, once_more, reply);
     }
 
     /// Sends a request with [`Shared::send`] and waits for the answer until the request's deadline.
@@ -380,19 +387,27 @@ impl Shared {
     /// Sends a request to a peer. With `once_more`, for core's idempotent messages, it is resent once if the connection
     /// is lost, since the peer may have restarted. A request that never left fails at once, so that the caller can try
     /// another node.
-    fn send_to_peer(self: &Arc<Self>, to: NodeId, message: Outgoing, once_more: bool, mut reply: ReplyTo) {
+    fn send_to_peer(
+        self: &Arc<Self>,
+        to: NodeId,
+        service: usize,
+        message: Outgoing,
+        once_more: bool,
+        mut reply: ReplyTo,
+    ) {
+        let (class, transport) = self.route(to, service, &message);
         let accepted = reply.take_accepted();
         let sent = self.env.now();
         let head = Head { deadline_us: micros_until(message.deadline, sent), ..message.head };
         let (key, body) = (message.key.clone(), message.body.clone());
-        self.peers.scores.entry(to).or_default().sent(sent);
+        self.peers.scores.entry((to, class)).or_default().sent(sent);
         let (shared, is_write) = (self.clone(), message.head.message == core_message::ABSORB);
         let reply = ReplyTo::new(move |outcome: Outcome| {
             // A lazy write waits for other writes to be flushed, so its latency says nothing about the peer.
             let timed = outcome.is_ok() && message.head.flags & flags::LAZY == 0;
             let after = timed.then(|| shared.env.now().saturating_duration_since(sent));
             {
-                let mut score = shared.peers.scores.entry(to).or_default();
+                let mut score = shared.peers.scores.entry((to, class)).or_default();
                 score.answered(after);
                 after.filter(|_| is_write).into_iter().for_each(|after| score.wrote(after));
             }
@@ -401,13 +416,13 @@ impl Shared {
                 let env = shared.env.clone();
                 env.clone().spawn("send-again", async move {
                     env.sleep(RECONNECT_PAUSE).await;
-                    shared.send_to_peer(to, message, false, reply);
+                    shared.send_to_peer(to, service, message, false, reply);
                 });
             } else {
                 reply.send(outcome);
             }
         });
-        self.transport.request(to, head, &key, body, reply.or_accepted(accepted));
+        transport.request(to, head, &key, body, reply.or_accepted(accepted));
     }
 
     /// As [`Shared::send`], on the connections for bulk transfers.

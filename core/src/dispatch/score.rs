@@ -1,7 +1,8 @@
 //! Peer latency estimation: a smoothed mean and deviation of response times, as TCP estimates its round-trip time ([RFC
 //! 6298]). Reads prefer fast peers. A write that a peer has not acknowledged within its hedge delay is also sent to a
-//! fallback.
+//! fallback. Small and large requests have separate estimates.
 
+use rondel_proto::frame::FRAME_INLINE_BYTES_MAX;
 use std::{
     sync::atomic::{AtomicI64, Ordering},
     time::{Duration, Instant},
@@ -18,7 +19,26 @@ const BURST_WITHIN: Duration = Duration::from_micros(500);
 /// The most requests in a burst. It bounds the reads that a peer receives before its silence counts against it.
 const BURST_MAX: u32 = 32;
 
-/// One peer's response time statistics.
+/// Minimum hedge delay of a large write, per started MiB. Such writes queue behind each other, so their latency jumps when
+/// an upload begins, and a hedge adds to the load that has caused it.
+const LARGE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(500);
+/// Maximum hedge delay of a large write. It is shorter than the time for which a write continues in the background.
+const LARGE_HEDGE_DELAY_MAX: Duration = Duration::from_secs(4);
+
+/// Whether round trips or bytes determine a request's latency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum SizeClass {
+    Small,
+    Large,
+}
+
+impl SizeClass {
+    pub(crate) fn of(body: &[u8]) -> Self {
+        if body.len() > FRAME_INLINE_BYTES_MAX { Self::Large } else { Self::Small }
+    }
+}
+
+/// One peer's response time statistics for one size class.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub(crate) struct Score {
     mean_us: f32,
@@ -88,6 +108,17 @@ impl Score {
         }
         let delay = Duration::from_secs_f32((self.mean_us + 4.0 * self.deviation_us) / 1e6);
         delay.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)
+    }
+
+    /// Returns the hedge delay of a large write: about twice the peer's p99 latency, with a minimum that grows with `bytes`.
+    pub(crate) fn large_hedge_delay(&self, bytes: usize) -> Duration {
+        let measured = Duration::from_secs_f32(2.0 * (self.mean_us + 4.0 * self.deviation_us) / 1e6);
+        let mib = u32::try_from(bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX);
+        measured.max(LARGE_HEDGE_DELAY_MIN * mib).min(LARGE_HEDGE_DELAY_MAX)
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight == 0
     }
 }
 

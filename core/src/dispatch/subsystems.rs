@@ -66,7 +66,7 @@ pub(crate) struct PeerState {
     /// An index of `statuses`.
     pub(super) hint_holders: RwLock<Arc<super::hint_holders::HintHolders>>,
     /// Each peer's response times, for replica selection and hedging.
-    pub(super) scores: DashMap<NodeId, Score, FxBuildHasher>,
+    pub(super) scores: DashMap<(NodeId, super::SizeClass), Score, FxBuildHasher>,
 }
 
 impl Default for PeerState {

@@ -519,7 +519,12 @@ impl Node {
         for task in self.tasks.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
             task.abort();
         }
-        self.shared.transport.close(Duration::from_secs(2)).await;
+        let drain = Duration::from_secs(2);
+        futures_util::future::join(
+            self.shared.transport.close(drain),
+            self.shared.drain_large_requests(drain),
+        )
+        .await;
         self.shared.bulk.close(Duration::from_millis(100)).await;
         lifecycle::uptime::keep(&self.shared);
         if let Err(error) = self.shared.durable.close().await {

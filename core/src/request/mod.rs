@@ -136,6 +136,9 @@ pub struct OfQuorum<M>(M);
 /// See [`Service::update`].
 #[derive(Debug)]
 pub struct Update<M>(M);
+/// See [`Service::update_archived`].
+#[derive(Debug)]
+pub struct UpdateArchived<M: Wire>(Msg<M>);
 /// See [`Service::read`].
 #[derive(Debug)]
 pub struct ReadItem;
@@ -198,6 +201,18 @@ impl<V: Vnode> Service<V> {
         V: Handle<M>,
     {
         self.request(key, Update(message))
+    }
+
+    /// As [`Service::update`], for a message that is already encoded. Retries can share one archive of a large message.
+    pub fn update_archived<M: Message>(
+        &self,
+        key: impl AsRef<[u8]>,
+        message: Msg<M>,
+    ) -> Request<V, UpdateArchived<M>>
+    where
+        V: Handle<M>,
+    {
+        self.request(key, UpdateArchived(message))
     }
 
     /// Performs a quorum read. It fetches the item from the best replica, and digests from enough others to reach R.
@@ -491,6 +506,18 @@ impl<V: Handle<M>, M: Message> IntoFuture for Request<V, Update<M>> {
         Box::pin(async move {
             self.check_is_registered::<M>()?;
             self.updated(M::ID, self.kind.0.encode()).await
+        })
+    }
+}
+
+impl<V: Handle<M>, M: Message> IntoFuture for Request<V, UpdateArchived<M>> {
+    type Output = Result<M::Reply, RequestError>;
+    type IntoFuture = BoxFuture<Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            self.check_is_registered::<M>()?;
+            self.updated(M::ID, self.kind.0.bytes().clone()).await
         })
     }
 }

@@ -61,8 +61,8 @@ impl ReadSpec {
 /// Whether a node is catching up, whether it is slow, and its cost. Reads prefer lower ranks.
 type OwnerRank = (bool, bool, u64);
 
-fn rank_of(shared: &Shared, reach: &Reach, node: NodeId, now: Instant) -> OwnerRank {
-    let cost = if node == shared.me { 0 } else { shared.score(node).cost(now) + 1 };
+fn rank_of(shared: &Shared, reach: &Reach, service: usize, node: NodeId, now: Instant) -> OwnerRank {
+    let cost = if node == shared.me { 0 } else { shared.read_score(node, service).cost(now) + 1 };
     (reach.behind(node) || reach.lacking(node), reach.demoted(node), cost)
 }
 
@@ -416,15 +416,19 @@ impl Reading {
     /// Asks the fewest replicas that can meet the quorum. Prefers owners, then nodes that are not catching up, then by
     /// score.
     fn ask_enough(&mut self) {
-        let rank = Self::rank(&self.shared, &self.reach);
+        let rank = Self::rank(&self.shared, &self.reach, self.spec.service);
         let chosen = self.tally.choose(rank);
         for ask in chosen {
             self.ask(ask);
         }
     }
 
-    fn rank<'a>(shared: &'a Shared, reach: &'a Reach) -> impl Fn(&Ask) -> (bool, OwnerRank) + 'a {
-        move |ask| (ask.owned == 0, rank_of(shared, reach, ask.node, shared.env.now()))
+    fn rank<'a>(
+        shared: &'a Shared,
+        reach: &'a Reach,
+        service: usize,
+    ) -> impl Fn(&Ask) -> (bool, OwnerRank) + 'a {
+        move |ask| (ask.owned == 0, rank_of(shared, reach, service, ask.node, shared.env.now()))
     }
 
     fn ask(&mut self, ask: AskId) {
@@ -616,7 +620,7 @@ impl Reading {
 
     fn next_hedge(&self) -> Option<Instant> {
         let slow = self.asked.iter().filter(|asked| asked.is_awaited() && !asked.hedged);
-        slow.map(|asked| asked.at + self.shared.score(asked.node).hedge_delay()).min()
+        slow.map(|asked| asked.at + self.shared.read_score(asked.node, self.spec.service).hedge_delay()).min()
     }
 
     /// Sends a hedged request for each replica that has exceeded its hedge delay.
@@ -624,12 +628,12 @@ impl Reading {
         let now = self.shared.env.now();
         for index in 0..self.asked.len() {
             let asked = &self.asked[index];
-            let late = asked.at + self.shared.score(asked.node).hedge_delay() <= now;
+            let late = asked.at + self.shared.read_score(asked.node, self.spec.service).hedge_delay() <= now;
             if !asked.is_awaited() || asked.hedged || !late {
                 continue;
             }
             self.asked[index].hedged = true;
-            let rank = Self::rank(&self.shared, &self.reach);
+            let rank = Self::rank(&self.shared, &self.reach, self.spec.service);
             if let Some(ask) = self.tally.choose_one(rank) {
                 self.ask(ask);
             }

@@ -13,7 +13,7 @@ use super::{
     options::RequestError,
 };
 use crate::{
-    dispatch::{Admitted, Inbox, Outgoing, Reach, Shared, Without, WriteTrace},
+    dispatch::{Admitted, Inbox, Outgoing, Reach, Shared, SizeClass, Without, WriteTrace},
     mutant::Mutant,
     quorum::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict},
     reply::{Accepted, Failure, Outcome, ReplyTo},
@@ -442,16 +442,21 @@ impl Replication {
     }
 
     /// Returns the hedge delay of a request: the peer's measured delay while the client is waiting and the hedge budget
-    /// lasts, and `PATIENCE` otherwise.
+    /// lasts, and at least `PATIENCE` otherwise.
     fn patience(&self, ask: AskId, needed: bool) -> Duration {
         let Ask { node, state, .. } = *self.tally.ask(ask);
         // No hedge is needed if the in-memory acknowledgement is all that the client waits for.
         let counts = || matches!(self.tally.shortfall(), Some(Unmet::Slots { .. }));
         let needed = needed && !(state == AskState::Accepted && counts());
-        if needed && node != self.shared.me && self.shared.requests.hedge_budget.left() {
-            self.shared.score(node).hedge_delay()
-        } else {
-            PATIENCE
+        let is_urgent = needed && node != self.shared.me && self.shared.requests.hedge_budget.left();
+
+        match SizeClass::of(&self.body) {
+            SizeClass::Small if is_urgent => self.shared.score(node).hedge_delay(),
+            SizeClass::Small => PATIENCE,
+            SizeClass::Large => {
+                let delay = self.shared.score_of(node, SizeClass::Large).large_hedge_delay(self.body.len());
+                if is_urgent { delay } else { delay.max(PATIENCE) }
+            }
         }
     }
 
@@ -479,10 +484,20 @@ impl Replication {
             let excluding: Vec<NodeId> = asks.map(|(_, ask)| ask.node).collect();
             let preferences = self.topology.preference_list(self.list.partition());
             let next = preferences.next_fallback(&self.list, slot, &excluding, |node| self.reach.up(node));
+            let next = next.map(|next| self.hint_holder(next, &excluding));
             let Some(ask) = next.and_then(|next| self.tally.hedge(slot, next)) else { continue };
             self.shared.metrics.hedged_writes.increment(1);
             self.send(ask);
         }
+    }
+
+    /// Returns the node that stores a hint. A `fallback` that is a replica already adds no copy, so the coordinator keeps
+    /// the hint for a large item itself, and does not send the item again.
+    fn hint_holder(&self, fallback: NodeId, excluding: &[NodeId]) -> NodeId {
+        let me = self.shared.me;
+        let is_replica = |node| self.list.entry(node).is_some();
+        let is_redundant = SizeClass::of(&self.body) == SizeClass::Large && is_replica(fallback);
+        if is_redundant && is_replica(me) && !excluding.contains(&me) { me } else { fallback }
     }
 }
 

@@ -271,6 +271,14 @@ impl Transport {
         }
     }
 
+    /// Starts to connect to a peer, unless a connection exists or has just failed.
+    pub(crate) fn connect(&self, peer: NodeId) {
+        let shared = &self.0.shared;
+        if let Some(remote) = shared.peers.get(peer).filter(|_| !shared.closing()) {
+            drop(remote.link(shared));
+        }
+    }
+
     /// Pings a peer on all its connections. Those to a process that has ended close, as they would at their next use.
     pub(crate) fn verify(&self, peer: NodeId) {
         if let Some(remote) = self.0.shared.peers.get(peer) {

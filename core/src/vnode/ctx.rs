@@ -223,8 +223,20 @@ impl<I: Wire> Ctx<'_, I> {
     /// # Panics
     /// If the message is not declared `write`.
     pub fn put(&mut self, item: &I) {
+        self.put_bytes(item.encode());
+    }
+
+    /// Replaces the key's item with one that is already encoded, without copying it.
+    ///
+    /// # Panics
+    /// If the message is not declared `write`.
+    pub fn put_archived(&mut self, item: &Msg<I>) {
+        self.put_bytes(item.bytes().clone());
+    }
+
+    fn put_bytes(&mut self, item: Bytes) {
         assert!(self.call.write, "only a message declared `write` may put");
-        self.cell.put = Some(item.encode());
+        self.cell.put = Some(item);
     }
 
     /// Returns this replica's actor in the key's version vectors. Only messages sent with `update` have one.

@@ -36,6 +36,10 @@ pub trait Vnode: State + Sized {
     /// Core then runs the vnodes on the threads that serve requests, which saves context switches. A slow handler would
     /// delay all requests of its thread there, and the failure detector too.
     const SHORT_HANDLERS: bool = false;
+    /// Whether most items exceed 64 KiB. Core replicates any large item on the connections for bulk transfers, and then also
+    /// uses those for this service's reads and large messages. A node that stops does not wait for requests that it has
+    /// received there, so updates should be idempotent.
+    const LARGE_ITEMS: bool = false;
     /// Whether items are deleted because no register refers to them any more. Members then ignore the tombstones of a node that
     /// was removed by force, since the registers may have gone back to earlier values without it.
     const REFERENCED_BY_REGISTERS: bool = false;

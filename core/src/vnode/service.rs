@@ -119,6 +119,8 @@ pub(crate) struct ErasedService {
     pub(crate) storage: Storage,
     /// See [`Vnode::SHORT_HANDLERS`].
     pub(super) has_short_handlers: bool,
+    /// See [`Vnode::LARGE_ITEMS`].
+    pub(crate) has_large_items: bool,
     /// Whether the first owner that is up coordinates updates by default.
     pub(crate) by_first_owner: bool,
     /// The operations of a service of registers, by message id. Its rows change only through Paxos, and are never merged.
@@ -185,6 +187,7 @@ impl ErasedService {
             written: None,
             storage,
             has_short_handlers: V::SHORT_HANDLERS,
+            has_large_items: V::LARGE_ITEMS,
             by_first_owner: false,
             registers: None,
             salvage: None,

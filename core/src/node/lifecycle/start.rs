@@ -295,7 +295,7 @@ impl Builder {
         let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open())));
         let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services));
         let transport = listen(&env, &config, &data, &hello, &door, false)?;
-        let bulk = listen(&env, &config, &data, &hello, &door, true)?;
+        let bulk = listen(&env.bulk(), &config, &data, &hello, &door, true)?;
         let me = Occupant { node: data.node(), store: data.store() };
         let safeguards = SafeguardsFile::open(&env, &data).await?;
         let (replica, file) =

@@ -45,7 +45,7 @@ impl FastRead {
             if !entry.is_stable() || !reach.up(node) || ranked.iter().any(|(_, _, other)| *other == node) {
                 return None;
             }
-            ranked.push((rank_of(shared, reach, node, sent_at), 1_u16 << slot, node));
+            ranked.push((rank_of(shared, reach, spec.service, node, sent_at), 1_u16 << slot, node));
         }
         ranked.sort_unstable();
         let owners = ranked.into_iter().take(need.into()).map(|(_, slots, node)| (node, slots)).collect();
@@ -63,7 +63,8 @@ impl FastRead {
 
     /// Returns the item if the owners agree on it before any of them is due for a hedge.
     pub(super) async fn agreement(&self, shared: &Shared, spec: &ReadSpec) -> Option<RawFound> {
-        let delay = self.owners.iter().map(|(node, _)| shared.score(*node).hedge_delay()).min()?;
+        let delay =
+            self.owners.iter().map(|(node, _)| shared.read_score(*node, spec.service).hedge_delay()).min()?;
         let responses = self.answers.until(|answers| inspect(answers, self.owners.len()));
         let responses = shared.env.timeout_at(spec.deadline.min(self.sent_at + delay), responses).await;
         let Ok(Responses::Regular { item, of_others }) = responses else { return None };

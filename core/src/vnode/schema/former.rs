@@ -49,6 +49,7 @@ impl ErasedService {
             written: None,
             storage: today.storage,
             has_short_handlers: today.has_short_handlers,
+            has_large_items: today.has_large_items,
             by_first_owner: today.by_first_owner,
             registers: None,
             salvage: None,

@@ -80,8 +80,8 @@ pub const KEYS: &[Key] = &[
         name: "node.workers",
         kind: Kind::Count { min: 1, max: 256 },
         default: "",
-        about: "Number of network threads, for connections of clients and other nodes. Defaults to one per CPU \
-            core, at most 8.",
+        about: "Number of network threads, for connections of clients and other nodes. As many again serve bulk \
+            transfers. Defaults to one per CPU core, at most 8.",
     },
     Key {
         name: "listen.pb",
@@ -119,7 +119,7 @@ pub const KEYS: &[Key] = &[
         name: "listen.bulk",
         kind: Kind::Address,
         default: "127.0.0.1:8100",
-        about: "Listen address for internode handoff and repair (QUIC over UDP).",
+        about: "Listen address for internode handoff, repair and large values (QUIC over UDP).",
     },
     Key {
         name: "advertise.host",
