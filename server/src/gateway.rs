@@ -17,7 +17,7 @@ use crate::{
 };
 use bytes::Bytes;
 use hyper::{
-    Request, Response,
+    HeaderMap, Request, Response,
     body::{Body, Incoming},
     http::uri::Scheme,
 };
@@ -48,13 +48,21 @@ pub struct ListenerConfig {
     pub connections: Gauge,
     /// Connections that were refused at the limit.
     pub refused: Counter,
+    /// Whether a request moves much data although its bodies are small. It then runs on the threads for bulk transfers.
+    pub is_bulk: fn(&HeaderMap) -> bool,
 }
 
 impl ListenerConfig {
     /// Returns a configuration without metrics.
     #[must_use]
     pub fn new(name: &'static str, overload_response: Bytes) -> Self {
-        Self { name, overload_response, connections: Gauge::noop(), refused: Counter::noop() }
+        Self {
+            name,
+            overload_response,
+            connections: Gauge::noop(),
+            refused: Counter::noop(),
+            is_bulk: |_| false,
+        }
     }
 }
 
@@ -99,6 +107,7 @@ impl Gateway {
             guard: guard.clone(),
             limits: HttpLimits { header_bytes_max: 64 << 10, header_lines_max: 256, ..HttpLimits::default() },
             has_title_case: false,
+            is_bulk: config.is_bulk,
             broken: Counter::noop(),
         });
         let limit = ConnectionLimit {

@@ -149,6 +149,7 @@ impl Service {
         let mut config = ListenerConfig::new("S3 connection", Bytes::from_static(OVERLOAD_RESPONSE));
         (config.connections, config.refused) =
             (self.metrics.connections.clone(), self.metrics.refused.clone());
+        config.is_bulk = |headers| headers.contains_key(s3s::header::X_AMZ_COPY_SOURCE);
         let (gateway, service) = (self.gateway.clone(), Arc::new(self));
         let respond = move |guest, request| Arc::clone(&service).respond(guest, request);
         gateway.serve(listener, stop, config, respond).await;

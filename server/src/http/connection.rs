@@ -4,6 +4,7 @@ use super::{
     HttpLimits,
     disconnect::{Cancellation, DisconnectStream},
     login::ConnectionIdentity,
+    offload::{Offload, SMALL_BODY_BYTES_MAX},
 };
 use crate::{
     connection_limit::{SEE_OFF_MAX, see_off},
@@ -13,7 +14,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use hyper::{
-    Request, Response,
+    HeaderMap, Request, Response,
     body::{Body, Incoming},
     rt::{Sleep, Timer},
     server::conn::http1,
@@ -42,14 +43,33 @@ pub(crate) struct Connections {
     pub(crate) limits: HttpLimits,
     /// Whether header names are sent in title case, as Riak sends them, or in lower case.
     pub(crate) has_title_case: bool,
+    /// Whether a request moves much data although its bodies are small.
+    pub(crate) is_bulk: fn(&HeaderMap) -> bool,
     /// Connections that ended because the client broke the protocol or timed out.
     pub(crate) broken: Counter,
 }
 
 impl Connections {
     /// Serves a client until either side closes. When `stop` turns true, the current request is the last.
-    pub(crate) async fn converse<R, F, B>(
+    pub(crate) async fn converse<R, F, B, E>(
         self: Arc<Self>,
+        stream: Stream,
+        stop: watch::Receiver<bool>,
+        respond: R,
+    ) where
+        R: Fn(ConnectionIdentity, Request<Incoming>) -> F + Send + 'static,
+        F: Future<Output = Response<B>> + Send + 'static,
+        B: Body<Data = Bytes, Error = E> + Send + 'static,
+        E: Error + Send + Sync + 'static,
+    {
+        let offload = Arc::new(Offload::default());
+        let connection = Box::pin(Arc::clone(&self).serve(Arc::clone(&offload), stream, stop, respond));
+        offload.run(&self.env, connection).await;
+    }
+
+    async fn serve<R, F, B>(
+        self: Arc<Self>,
+        offload: Arc<Offload>,
         stream: Stream,
         mut stop: watch::Receiver<bool>,
         respond: R,
@@ -75,9 +95,23 @@ impl Connections {
         };
         let mut stream = TimeoutStream::new(line, &self.env, limits.transfer);
         let watched = DisconnectStream::new(&mut stream, &self.env, met.cancellation.clone());
-        let service = service_fn(move |request| {
+        let offload = &*offload;
+        let is_bulk = self.is_bulk;
+        let service = service_fn(move |request: Request<Incoming>| {
             met.cancellation.allow(false);
-            respond(met.clone(), request).never_error()
+            let is_bulk = is_bulk(request.headers());
+            let is_upload = request.body().size_hint().upper().is_none_or(|len| len > SMALL_BODY_BYTES_MAX);
+            // Boxed, because the block below would hold this large future twice.
+            let response = Box::pin(respond(met.clone(), request));
+
+            async move {
+                offload.switch(is_bulk || is_upload).await;
+                let response = response.await;
+                let is_download = response.body().size_hint().lower() > SMALL_BODY_BYTES_MAX;
+                offload.switch(is_bulk || is_download).await;
+                response
+            }
+            .never_error()
         });
         let connection = http1::Builder::new()
             .timer(Clock(self.env.clone()))

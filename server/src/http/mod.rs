@@ -23,6 +23,7 @@ mod login;
 mod map_reduce;
 mod metrics;
 mod object;
+mod offload;
 #[cfg(test)]
 mod openapi_tests;
 mod preflist;
@@ -166,6 +167,7 @@ impl Http {
             guard: self.guard.clone(),
             limits: self.limits,
             has_title_case: true,
+            is_bulk: |_| false,
             broken: self.metrics.connections_broken.clone(),
         });
         let http = Arc::new(Self { stop: stop.clone(), ..self });
