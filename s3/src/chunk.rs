@@ -1,5 +1,9 @@
 //! Chunks: immutable rows of object data, which core replicates and repairs like any others.
 
+mod buffer;
+
+pub(crate) use buffer::ChunkBuffer;
+
 use crate::{Error, Part, Store, UploadId, head::HeadKey, listing::successor, store::REQUEST_TIMEOUT};
 use bytes::Bytes;
 use rondel_core::{
@@ -84,7 +88,13 @@ pub(crate) struct Chunk {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Writes a chunk or its tombstone. It is idempotent.
+impl Chunk {
+    pub(crate) fn tombstone() -> Msg<Self> {
+        Msg::new(&Self::default())
+    }
+}
+
+/// Writes a chunk or its tombstone. It is idempotent. The message has the same archive as its only field.
 #[message(id = 1, reply = (), write, released = none)]
 struct WriteChunk {
     chunk: Chunk,
@@ -128,6 +138,7 @@ impl State for ChunkVnode {
 
 impl Vnode for ChunkVnode {
     const NAME: &'static str = "s3-chunks";
+    const LARGE_ITEMS: bool = true;
     const REFERENCED_BY_REGISTERS: bool = true;
 
     type Config = ();
@@ -144,19 +155,26 @@ impl Vnode for ChunkVnode {
 impl Handle<WriteChunk> for ChunkVnode {
     fn handle(&mut self, write: &Msg<WriteChunk>, ctx: &mut Ctx<'_, Chunk>) -> Result<(), Refusal> {
         let is_deleted = matches!(ctx.held(), StoredItem::Item(held) if held.key.is_empty());
-        ctx.put(&if is_deleted { Chunk::default() } else { write.to_owned().chunk });
+        if is_deleted {
+            ctx.put(&Chunk::default());
+        } else {
+            let chunk = Msg::from_bytes(write.bytes().clone());
+            ctx.put_archived(&chunk.map_err(|error| Refusal::Because(error.to_string()))?);
+        }
         Ok(())
     }
 }
 
 impl Store {
     /// Writes a chunk durably to a quorum, and retries while replicas are overloaded or unreachable.
-    pub(crate) async fn write_chunk(&self, at: ChunkKey, chunk: Chunk) -> Result<(), Error> {
+    pub(crate) async fn write_chunk(&self, at: ChunkKey, chunk: Msg<Chunk>) -> Result<(), Error> {
+        let message =
+            Msg::<WriteChunk>::from_bytes(chunk.bytes().clone()).expect("both have the same archive");
         let (env, frees_room) = (self.env(), chunk.key.is_empty());
         let mut options = Options { frees_room, ..self.chunk_options()? };
         let (until, mut pause) = (env.now() + WRITE_TIMEOUT, RETRY_PAUSE_MIN);
         loop {
-            let write = self.0.chunks.update(at.encode(), WriteChunk { chunk: chunk.clone() });
+            let write = self.0.chunks.update_archived(at.encode(), message.clone());
             match write.options(options.clone()).await {
                 Ok(()) | Err(RequestError::Repeated) => return Ok(()),
                 Err(error) if is_disk_full(&error) => return Err(Error::DiskFull),
@@ -235,7 +253,8 @@ impl Store {
         part: &Part,
     ) -> Result<(), Error> {
         let at = ChunkKey { bucket: head.bucket(), upload, piece: part.piece.id, index: PART_INDEX };
-        self.write_chunk(at, Chunk { key: head.key().to_owned(), bytes: part.encode().into() }).await
+        self.write_chunk(at, Msg::new(&Chunk { key: head.key().to_owned(), bytes: part.encode().into() }))
+            .await
     }
 
     async fn chunk_page(

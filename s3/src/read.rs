@@ -201,7 +201,7 @@ impl<I: Iterator<Item = Extent>> Reader<I> {
         let store = self.store.clone();
         let head = self.head.clone();
         let (done, read) = oneshot::channel();
-        self.store.env().spawn("s3-read", async move {
+        self.store.env().bulk().spawn("s3-read", async move {
             let _ = done.send(store.read_into(&head, extent, buffer).await);
         });
         self.reads.push_back(read);

@@ -2,7 +2,7 @@
 
 use crate::{
     Attributes, Conditions, Error, ObjectPart, Store, UploadId,
-    chunk::{Chunk, ChunkKey},
+    chunk::{Chunk, ChunkBuffer, ChunkKey},
     head::{Change, HeadKey},
     memory::{BUFFER_FACTOR, WRITE_FACTOR, share_of},
     object::{Content, Piece},
@@ -10,7 +10,10 @@ use crate::{
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use md5::{Digest as _, Md5};
-use rondel_core::{proto::Wire as _, vnode::BoxError};
+use rondel_core::{
+    proto::{Msg, Wire as _},
+    vnode::BoxError,
+};
 use rondel_spool::{Buffer, Reservation, SpoolFile};
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
@@ -45,9 +48,15 @@ impl<'a> BodyReader<'a> {
         Ok(buffer)
     }
 
-    async fn read_chunk(&mut self, len: usize, buffer: Buffer) -> Result<ReceivedChunk, Error> {
+    async fn read_chunk(&mut self, key: &str, len: usize, buffer: Buffer) -> Result<ReceivedChunk, Error> {
         match buffer {
-            Buffer::Memory(memory) => Ok(ReceivedChunk::Memory(self.read(len).await?, memory)),
+            Buffer::Memory(memory) => {
+                let mut chunk = ChunkBuffer::new(key, len);
+                while chunk.size() < len {
+                    chunk.append(&self.read_up_to(len - chunk.size()).await?);
+                }
+                Ok(ReceivedChunk::Memory(chunk.finish(), memory))
+            }
             Buffer::File(mut file) => {
                 while file.size() < len {
                     file.append(self.read_up_to(len - file.size()).await?).await?;
@@ -84,16 +93,16 @@ impl<'a> BodyReader<'a> {
 
 /// The data of a chunk that waits to be written.
 enum ReceivedChunk {
-    Memory(Vec<u8>, Reservation),
+    Memory(Msg<Chunk>, Reservation),
     File(SpoolFile),
 }
 
 impl ReceivedChunk {
     /// Frees the chunk's buffer. The caller must have working memory for the data.
-    async fn into_vec(self) -> Result<Vec<u8>, Error> {
+    async fn into_archive(self, key: String) -> Result<Msg<Chunk>, Error> {
         match self {
-            Self::Memory(bytes, _memory) => Ok(bytes),
-            Self::File(file) => Ok(file.into_vec().await?),
+            Self::Memory(chunk, _memory) => Ok(chunk),
+            Self::File(file) => Ok(Msg::new(&Chunk { key, bytes: file.into_vec().await? })),
         }
     }
 }
@@ -177,7 +186,7 @@ impl Store {
                 }
                 let len = piece.chunk_len(index);
                 let buffer = self.next_buffer(head, len, &mut writes).await?;
-                let received = body.read_chunk(len, buffer).await?;
+                let received = body.read_chunk(head.key(), len, buffer).await?;
 
                 let at = ChunkKey { bucket: head.bucket(), upload, piece: piece.id, index };
                 let key = head.key().to_owned();
@@ -185,11 +194,9 @@ impl Store {
                 let store = self.clone();
                 let (done, write) = oneshot::channel();
                 // A task of its own frees the memory even while this request waits for its client.
-                self.env().spawn("s3-chunk", async move {
+                self.env().bulk().spawn("s3-chunk", async move {
                     let _memory = store.0.memory.working_memory(&share, len * WRITE_FACTOR).await;
-                    let write = async {
-                        store.write_chunk(at, Chunk { key, bytes: received.into_vec().await? }).await
-                    };
+                    let write = async { store.write_chunk(at, received.into_archive(key).await?).await };
                     let _ = done.send(write.await);
                 });
                 writes.push_back(write);

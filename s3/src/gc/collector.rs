@@ -157,7 +157,7 @@ impl Store {
                 }
             }
             deleted += unneeded.len() as u64;
-            let deletes = stream::iter(unneeded).map(|chunk| self.write_chunk(chunk, Chunk::default()));
+            let deletes = stream::iter(unneeded).map(|chunk| self.write_chunk(chunk, Chunk::tombstone()));
             deletes.buffer_unordered(DELETES_AT_ONCE).boxed().try_collect::<()>().await?;
             after = page.entries.pop();
             if !page.more {

@@ -4,6 +4,7 @@
 
 mod buckets;
 mod gc;
+mod large;
 mod listings;
 mod losses;
 mod objects;
