@@ -3,12 +3,13 @@
 //! `rondel dev` stops its nodes on a signal, and a node exits when `rondel dev` is gone. So no process is left behind,
 //! however this one exits.
 
-use anyhow::{Context, bail, ensure};
+use super::process::output;
+use anyhow::{Context, bail};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
@@ -70,6 +71,22 @@ pub(crate) struct Cluster {
     pub(crate) admin: String,
 }
 
+impl Cluster {
+    /// The current value at a JSON pointer in the cluster's `cluster.json`.
+    pub(crate) fn field<T: DeserializeOwned>(&self, pointer: &str) -> anyhow::Result<T> {
+        let file: serde_json::Value = serde_json::from_slice(&std::fs::read(self.dir.join("cluster.json"))?)?;
+        Ok(T::deserialize(file.pointer(pointer).with_context(|| format!("cluster.json has no {pointer}"))?)?)
+    }
+
+    /// Runs a command of `program` against this cluster, and returns its output. `line` is split at spaces, and paths in
+    /// it are relative to the cluster's directory.
+    pub(crate) async fn run(&self, program: &Path, line: &str) -> anyhow::Result<String> {
+        // The user's environment may name another cluster.
+        output(Command::new(program).args(line.split(' ')).arg("--dir=.").current_dir(&self.dir).env_clear())
+            .await
+    }
+}
+
 /// Starts a cluster, runs `work` against it, and stops it.
 ///
 /// # Errors
@@ -79,9 +96,19 @@ pub(crate) async fn with_cluster<T>(
     ends: &mut Ends,
     work: impl AsyncFnOnce(Cluster) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
+    with_dev_flags(plan, &[], ends, work).await
+}
+
+/// As [`with_cluster`], with further flags for `rondel dev`.
+pub(crate) async fn with_dev_flags<T>(
+    plan: &Plan,
+    flags: &[&str],
+    ends: &mut Ends,
+    work: impl AsyncFnOnce(Cluster) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let folder = tempfile::Builder::new().prefix("cluster-").tempdir_in(&plan.parent);
     let folder = folder.with_context(|| format!("cannot make a folder in {}", plan.parent.display()))?;
-    let (mut dev, reports) = spawn(plan, folder.path())?;
+    let (mut dev, reports) = spawn(plan, flags, folder.path())?;
     let run = async { work(ready(reports).await?).await };
     let done = tokio::select! {
         biased;
@@ -115,21 +142,17 @@ pub(crate) async fn create_bucket_type(
 /// # Errors
 /// The command fails. The error includes its output.
 pub(crate) async fn administer(program: &Path, admin: &str, words: &[&str]) -> anyhow::Result<String> {
-    let mut command = Command::new(program);
-    command.args(["--format", "json"]).args(words).args(["--admin", admin]).kill_on_drop(true);
-    let output = command.output().await.with_context(|| format!("cannot run {}", program.display()))?;
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    ensure!(output.status.success(), "`rondel {}` failed: {stdout}{stderr}", words.join(" "));
-    Ok(stdout.into_owned())
+    output(Command::new(program).args(["--format", "json"]).args(words).args(["--admin", admin])).await
 }
 
-fn spawn(plan: &Plan, folder: &Path) -> anyhow::Result<(Child, ChildStdout)> {
+fn spawn(plan: &Plan, flags: &[&str], folder: &Path) -> anyhow::Result<(Child, ChildStdout)> {
     let mut command = Command::new(&plan.program);
     command
         .args(["--format", "json", "dev", "--dir"])
         .arg(folder.join("dev"))
         .arg(format!("--nodes={}", plan.nodes))
-        .arg(format!("--base-port={}", plan.base_port));
+        .arg(format!("--base-port={}", plan.base_port))
+        .args(flags);
     for setting in &plan.settings {
         command.args(["--set", setting]);
     }

@@ -136,12 +136,17 @@ mod tests {
         };
         let sample = |at, cpu_ms, client_ms, machine_ms| Sample {
             at: Duration::from_secs(at),
-            nodes: Usage { cpu: Duration::from_millis(cpu_ms), written_bytes: cpu_ms, resident_bytes: 0 },
+            nodes: Usage { cpu: Duration::from_millis(cpu_ms), written_bytes: cpu_ms, ..Usage::default() },
             client: Duration::from_millis(client_ms),
             machine: Duration::from_millis(machine_ms),
         };
         let window = [sample(10, 100, 50, 1000), sample(12, 300, 100, 2250)];
-        let at_rest = Usage { cpu: Duration::from_millis(400), written_bytes: 5100, resident_bytes: 600 };
+        let at_rest = Usage {
+            cpu: Duration::from_millis(400),
+            written_bytes: 5100,
+            resident_bytes: 600,
+            ..Usage::default()
+        };
         let figures = figures(&report, window, at_rest, 3, 2);
         assert_eq!((figures.nodes_cpu_us, figures.client_cpu_us), (300.0, 50.0));
         assert_eq!((figures.written_bytes, figures.resident_bytes), (5.0, 200.0));

@@ -5,6 +5,7 @@
 //! speed widens the spread of every row instead of biasing one. A full run rewrites the tables in `docs/operating/benchmarks.md`.
 
 mod backup;
+mod bulk;
 pub(crate) mod client;
 pub(crate) mod clock;
 pub(crate) mod cluster;
@@ -105,6 +106,8 @@ enum Part {
     Consistent(consistent::Options),
     /// Transactions on two keys, compared with a consistent overwrite and with etcd; prints its tables only
     Transactions(consistent::Options),
+    /// Large S3 objects beside Garage, joins, imports, large sets, and small gets beside uploads
+    Bulk(bulk::Options),
     /// Pages of indexes, listings and exports of a large bucket
     Lists(lists::Options),
     /// Tombstone garbage collection of many objects that were deleted while a node was down
@@ -128,6 +131,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Some(Part::Peers(options)) => return peers::run(options),
         Some(Part::Consistent(options)) => return consistent::run(options),
         Some(Part::Transactions(options)) => return transactions::run(options),
+        Some(Part::Bulk(options)) => return bulk::run(options),
         Some(Part::Lists(options)) => return lists::run(options),
         Some(Part::Deletes(options)) => return deletes::run(options),
         Some(Part::Repairs(options)) => return repairs::run(options),
@@ -341,6 +345,7 @@ mod tests {
             (types::SECTION, "figures of data types"),
             (interfaces::SECTION, "figures of interfaces"),
             (peers::SECTION, "figures of peers"),
+            (bulk::SECTION, "figures of bulk paths"),
             (lists::SECTION, "figures of lists"),
             (deletes::SECTION, "figures of deletes"),
             (repairs::SECTION, "figures of repairs"),

@@ -1,11 +1,13 @@
-//! Resource usage of processes, from `/proc`.
+//! The output of processes, and their resource usage from `/proc`.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use std::{fs, time::Duration};
+use tokio::process::Command;
 
 /// The kernel's clock ticks in `/proc`: fixed at 100 a second on every architecture that Rondel is built for.
 const TICK: Duration = Duration::from_millis(10);
 /// The fields of `/proc/PID/stat` after the name in parentheses, counted from 0.
+const MINFLT: usize = 7;
 const UTIME: usize = 11;
 const STIME: usize = 12;
 
@@ -17,6 +19,10 @@ pub(crate) struct Usage {
     /// Bytes passed to write calls. (The kernel's count of bytes sent to disk includes whole folios of the page
     /// cache, hundreds of KiB for a small append.)
     pub(crate) written_bytes: u64,
+    /// Bytes returned by read calls, whether from the disk or from the page cache.
+    pub(crate) read_bytes: u64,
+    /// Page faults that needed no disk.
+    pub(crate) page_faults: u64,
     /// Current resident memory.
     pub(crate) resident_bytes: u64,
 }
@@ -31,10 +37,15 @@ impl Usage {
             let path = format!("/proc/{pid}/{file}");
             fs::read_to_string(&path).with_context(|| format!("cannot read {path}: does the process run?"))
         };
-        let cpu = cpu_in_stat(&read("stat")?).context("/proc/PID/stat is not as expected")?;
-        let written_bytes = labelled(&read("io")?, "wchar:").context("no wchar in /proc/PID/io")?;
+        let stat = read("stat")?;
+        let io = read("io")?;
+
+        let cpu = cpu_in_stat(&stat).context("/proc/PID/stat is not as expected")?;
+        let page_faults = stat_field(&stat, MINFLT).context("/proc/PID/stat is not as expected")?.parse()?;
+        let read_bytes = labelled(&io, "rchar:").context("no rchar in /proc/PID/io")?;
+        let written_bytes = labelled(&io, "wchar:").context("no wchar in /proc/PID/io")?;
         let resident_kib = labelled(&read("status")?, "VmRSS:").context("no VmRSS in /proc/PID/status")?;
-        Ok(Self { cpu, written_bytes, resident_bytes: resident_kib << 10 })
+        Ok(Self { cpu, written_bytes, read_bytes, page_faults, resident_bytes: resident_kib << 10 })
     }
 
     /// Sums the usage of several processes.
@@ -43,14 +54,29 @@ impl Usage {
     /// [`Usage::of`] fails for any of the processes.
     pub(crate) fn of_all(pids: &[u32]) -> anyhow::Result<Self> {
         pids.iter().try_fold(Self::default(), |sum, pid| {
-            let Self { cpu, written_bytes, resident_bytes } = Self::of(*pid)?;
+            let Self { cpu, written_bytes, read_bytes, page_faults, resident_bytes } = Self::of(*pid)?;
             Ok(Self {
                 cpu: sum.cpu + cpu,
                 written_bytes: sum.written_bytes + written_bytes,
+                read_bytes: sum.read_bytes + read_bytes,
+                page_faults: sum.page_faults + page_faults,
                 resident_bytes: sum.resident_bytes + resident_bytes,
             })
         })
     }
+}
+
+/// Runs a command, and returns its standard output.
+///
+/// # Errors
+/// The command fails. The error includes its output.
+pub(crate) async fn output(command: &mut Command) -> anyhow::Result<String> {
+    let shown = xtask::cargo::show(command.as_std());
+    let output =
+        command.kill_on_drop(true).output().await.with_context(|| format!("cannot run `{shown}`"))?;
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    ensure!(output.status.success(), "`{shown}` failed: {stdout}{stderr}");
+    Ok(stdout.into_owned())
 }
 
 /// The total non-idle time of all CPUs since boot.
@@ -63,12 +89,13 @@ pub(crate) fn machine_busy() -> anyhow::Result<Duration> {
 }
 
 fn cpu_in_stat(stat: &str) -> Option<Duration> {
+    Some(ticks(stat_field(stat, UTIME)?)? + ticks(stat_field(stat, STIME)?)?)
+}
+
+fn stat_field(stat: &str, number: usize) -> Option<&str> {
     // The name may hold spaces and parentheses itself.
     let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace();
-    let user = ticks(fields.nth(UTIME)?)?;
-    let system = ticks(fields.nth(STIME - UTIME - 1)?)?;
-    Some(user + system)
+    fields.split_ascii_whitespace().nth(number)
 }
 
 fn busy_in_stat(stat: &str) -> Option<Duration> {
@@ -98,6 +125,7 @@ mod tests {
     fn processor_time_is_found_behind_any_name() {
         let stat = "42 (a) b (c) R 1 42 42 0 -1 4194304 900 0 0 0 150 75 9 9 20 0 4 0 100 1000 200 184467 1";
         assert_eq!(cpu_in_stat(stat), Some(Duration::from_millis(2250)));
+        assert_eq!(stat_field(stat, MINFLT), Some("900"));
         for broken in ["", "42 (a) R 1 2", "42 (a) R 1 2 3 4 5 6 7 8 9 10 x y"] {
             assert_eq!(cpu_in_stat(broken), None, "{broken}");
         }

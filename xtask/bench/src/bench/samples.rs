@@ -74,7 +74,7 @@ mod tests {
 
     fn sample(at: u64, cpu: u64) -> Sample {
         let second = Duration::from_secs;
-        let nodes = Usage { cpu: second(cpu), written_bytes: cpu, resident_bytes: cpu };
+        let nodes = Usage { cpu: second(cpu), written_bytes: cpu, resident_bytes: cpu, ..Usage::default() };
         Sample { at: second(at), nodes, client: second(2 * cpu), machine: second(4 * cpu) }
     }
 

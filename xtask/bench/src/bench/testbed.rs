@@ -49,22 +49,41 @@ impl Testbed {
         settings: &[&str],
         measure: impl AsyncFnOnce(&Path, Cluster) -> anyhow::Result<F>,
     ) -> anyhow::Result<()> {
+        let plan = self.plan(settings.iter().map(ToString::to_string).collect())?;
+        let machine = machine::describe(&plan.parent)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let figures = runtime.block_on(async {
+            let mut ends = Ends::listen()?;
+            with_cluster(&plan, &mut ends, async |cluster| measure(&plan.program, cluster).await).await
+        })?;
+        self.publish(Some(section), command, &machine, &figures)
+    }
+
+    /// Builds the binary if none was given, and prepares the directory and the page cache.
+    pub(crate) fn plan(&self, settings: Vec<String>) -> anyhow::Result<Plan> {
         let program = self.program.as_deref().map_or_else(build, found)?;
         let parent = self.dir.clone().map_or_else(|| Ok(root()?.join("target/bench")), anyhow::Ok)?;
         fs::create_dir_all(&parent).with_context(|| format!("cannot make {}", parent.display()))?;
         machine::PageCache::new(&parent)?.fill()?;
-        let machine = machine::describe(&parent)?;
-        let (base_port, settings) = (self.base_port, settings.iter().map(ToString::to_string).collect());
-        let plan = Plan { program: program.clone(), parent, nodes: NODES, base_port, settings };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let figures = runtime.block_on(async {
-            let mut ends = Ends::listen()?;
-            with_cluster(&plan, &mut ends, async |cluster| measure(&program, cluster).await).await
-        })?;
-        let (date, commit) = (machine::today(), machine::commit()?);
-        let text = format!("`{command}` on {date}, commit {commit}.\n{machine}.\n{figures}");
+        Ok(Plan { program, parent, nodes: NODES, base_port: self.base_port, settings })
+    }
+
+    /// Prints the figures. Those of a binary that was built here also replace `section` of the document.
+    pub(crate) fn publish(
+        &self,
+        section: Option<&str>,
+        command: &str,
+        machine: &str,
+        figures: &impl fmt::Display,
+    ) -> anyhow::Result<()> {
+        let date = machine::today();
+        // The commit of a given binary is unknown.
+        let commit =
+            if self.program.is_none() { format!(", commit {}", machine::commit()?) } else { String::new() };
+        let text = format!("`{command}` on {date}{commit}.\n{machine}.\n{figures}");
         println!("\n{text}");
-        if self.program.is_none() {
+
+        if let Some(section) = section.filter(|_| self.program.is_none()) {
             replace_section(&root()?.join(DOCUMENT), section, &text)?;
             println!("written to {DOCUMENT}");
         }

@@ -1,4 +1,4 @@
-//! Three nodes of Redis or etcd on free loopback ports, in a temporary directory. They are always stopped afterwards.
+//! Three nodes of another store on free loopback ports, in a temporary directory. They are always stopped afterwards.
 
 use crate::bench::{clock, process::Usage, testbed::NODES};
 use anyhow::{Context, bail, ensure};
@@ -7,7 +7,7 @@ use std::{
     fs::{self, File},
     io,
     net::{Ipv4Addr, SocketAddr, TcpListener},
-    path::Path,
+    path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
 };
@@ -35,13 +35,7 @@ impl Peer {
     /// The store is not installed. The error names the package.
     pub(crate) fn find(protocol: Protocol) -> anyhow::Result<Self> {
         let (program, package) = program(protocol);
-        let output = match std::process::Command::new(program).arg("--version").output() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                bail!("there is no `{program}`: install Debian's package {package}")
-            }
-            output => output.with_context(|| format!("cannot start `{program}`"))?,
-        };
-        let version = version(&String::from_utf8_lossy(&output.stdout));
+        let version = version(&version_text(program, &format!("Debian's package {package}"))?);
         Ok(Self { protocol, version: version.with_context(|| format!("`{program}` says no version"))? })
     }
 }
@@ -62,6 +56,17 @@ fn program(protocol: Protocol) -> (&'static str, &'static str) {
         Protocol::Redis => ("redis-server", "redis-server"),
         Protocol::Etcd => ("etcd", "etcd-server"),
     }
+}
+
+/// What a program on the `PATH` prints for `--version`. If it is missing, the error says to install `package`.
+pub(crate) fn version_text(program: &str, package: &str) -> anyhow::Result<String> {
+    let output = match std::process::Command::new(program).arg("--version").output() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            bail!("there is no `{program}`: install {package}")
+        }
+        output => output.with_context(|| format!("cannot start `{program}`"))?,
+    };
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Extracts the first dotted version number, ignoring any prefix.
@@ -88,19 +93,51 @@ pub(crate) async fn with_servers<T>(
     ends: &mut Ends,
     work: impl AsyncFnOnce(Servers) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
+    let command = |node, addresses: &[[SocketAddr; 2]], _: &Path| {
+        let mut command = Command::new(program(protocol).0);
+        command.args(match protocol {
+            Protocol::Redis => of_redis(node, addresses),
+            Protocol::Etcd => of_etcd(node, addresses),
+        });
+        Ok(command)
+    };
+    let prepare = async |servers: &mut Servers, _: &[PathBuf]| {
+        // Redis replicas return stale reads and refuse writes.
+        if protocol == Protocol::Redis {
+            servers.hosts.truncate(1);
+        }
+        for host in &servers.hosts {
+            until_ready(&servers.pids, async || try_node(protocol, host).await).await?;
+        }
+        Ok(())
+    };
+    with_nodes(parent, ends, command, prepare, work).await
+}
+
+/// As [`with_servers`], for any program. `command` gets a node's number, the client and peer addresses of all nodes, and
+/// the node's directory. `prepare` gets all directories, and returns once the nodes serve.
+pub(crate) async fn with_nodes<T>(
+    parent: &Path,
+    ends: &mut Ends,
+    command: impl Fn(usize, &[[SocketAddr; 2]], &Path) -> anyhow::Result<Command>,
+    prepare: impl AsyncFnOnce(&mut Servers, &[PathBuf]) -> anyhow::Result<()>,
+    work: impl AsyncFnOnce(Servers) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let folder = tempfile::Builder::new().prefix("peers-").tempdir_in(parent);
     let folder = folder.with_context(|| format!("cannot make a folder in {}", parent.display()))?;
     let addresses = free_addresses()?;
-    let nodes = 0..usize::from(NODES);
-    let mut children =
-        nodes.map(|node| spawn(protocol, node, &addresses, folder.path())).collect::<Result<Vec<_>, _>>()?;
+    let dirs: Vec<_> = (0..NODES).map(|node| folder.path().join(format!("node{node}"))).collect();
+    let mut children = Vec::new();
+    for (node, dir) in dirs.iter().enumerate() {
+        fs::create_dir(dir)?;
+        children.push(spawn(command(node, &addresses, dir)?, dir)?);
+    }
+
     let pids = children.iter().filter_map(Child::id).collect();
-    // Redis replicas return stale reads and refuse writes.
-    let asked = if protocol == Protocol::Redis { 1 } else { addresses.len() };
-    let hosts = addresses[..asked].iter().map(|[client, _]| client.to_string()).collect();
-    let servers = Servers { pids, hosts };
+    let hosts = addresses.iter().map(|[client, _]| client.to_string()).collect();
+    let mut servers = Servers { pids, hosts };
     let run = async {
-        wait_until_ready(protocol, &servers).await.with_context(|| last_words(folder.path()))?;
+        prepare(&mut servers, &dirs).await.with_context(|| last_words(folder.path()))?;
         work(servers).await
     };
     let done = tokio::select! {
@@ -122,22 +159,9 @@ fn free_addresses() -> anyhow::Result<Vec<[SocketAddr; 2]>> {
     held.iter().map(|[client, peer]| Ok([client.local_addr()?, peer.local_addr()?])).collect()
 }
 
-fn spawn(
-    protocol: Protocol,
-    node: usize,
-    addresses: &[[SocketAddr; 2]],
-    folder: &Path,
-) -> anyhow::Result<Child> {
-    let folder = folder.join(format!("node{node}"));
-    fs::create_dir(&folder)?;
+fn spawn(mut command: Command, folder: &Path) -> anyhow::Result<Child> {
     let log = File::create(folder.join(LOG))?;
-    let (program, _) = program(protocol);
-    let arguments = match protocol {
-        Protocol::Redis => of_redis(node, addresses),
-        Protocol::Etcd => of_etcd(node, addresses),
-    };
-    Command::new(program)
-        .args(arguments)
+    command
         .current_dir(folder)
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
@@ -146,7 +170,7 @@ fn spawn(
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
-        .with_context(|| format!("cannot start `{program}`"))
+        .with_context(|| format!("cannot start `{}`", command.as_std().get_program().display()))
 }
 
 /// One primary, which refuses writes without its two replicas. Snapshots and log rewriting are off, since they run in
@@ -186,20 +210,20 @@ fn of_etcd(node: usize, addresses: &[[SocketAddr; 2]]) -> Vec<String> {
     ]
 }
 
-/// Waits until every node that clients use has accepted a write.
-async fn wait_until_ready(protocol: Protocol, servers: &Servers) -> anyhow::Result<()> {
+/// Repeats a request to starting nodes until it succeeds.
+pub(crate) async fn until_ready<T>(
+    pids: &[u32],
+    request: impl AsyncFn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let give_up = clock::now() + READY_WITHIN;
-    for host in &servers.hosts {
-        loop {
-            clock::sleep(READY_EVERY).await;
-            Usage::of_all(&servers.pids).context("a node has ended")?;
-            match try_node(protocol, host).await {
-                Ok(()) => break,
-                Err(error) => ensure!(clock::now() < give_up, "the nodes do not serve: {error:#}"),
-            }
+    loop {
+        clock::sleep(READY_EVERY).await;
+        Usage::of_all(pids).context("a node has ended")?;
+        match request().await {
+            Ok(response) => return Ok(response),
+            Err(error) => ensure!(clock::now() < give_up, "the nodes do not serve: {error:#}"),
         }
     }
-    Ok(())
 }
 
 /// The end of each node's log.
