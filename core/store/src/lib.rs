@@ -33,6 +33,7 @@ mod redb_file;
 mod redb_store;
 pub mod row;
 mod row_reader;
+mod scan;
 mod scrub;
 mod serving;
 mod space;
@@ -52,6 +53,7 @@ pub use meters::{StoreMeters, ValueLogStats};
 pub use options::{Compression, StoreOptions};
 pub use redb_store::RedbStore;
 pub use row_reader::RowReader;
+pub use scan::{ScanSlice, ScannedRow, ValueFilter};
 pub use tables::FORMAT_MAX;
 pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, weigh};
 
@@ -568,6 +570,14 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns one slice of a range scan, as of some instant during the call.
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>>;
+
+    /// Like [`Store::range`], but may skip the values that `needs_value` rejects. Skipped values still count towards
+    /// `bytes_max`, so a caller can read those of one slice in bounded memory.
+    fn scan(&self, query: RangeQuery, needs_value: ValueFilter) -> BoxFuture<Result<ScanSlice, StoreError>> {
+        drop(needs_value);
+        let slice = self.range(query);
+        Box::pin(async move { slice.await.map(ScanSlice::from) })
+    }
 
     /// Returns whether the store admits new client writes.
     fn admission(&self) -> Admission;

@@ -12,8 +12,8 @@
 //! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
-    Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreConfig,
-    StoreError, StoreOptions, StoreStats, TableId, ValueLogStats, Write,
+    Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, ScanSlice, Slice, Store,
+    StoreConfig, StoreError, StoreOptions, StoreStats, TableId, ValueFilter, ValueLogStats, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     hash_tree::{CellSums, SumChange},
@@ -485,6 +485,12 @@ impl Store for LogStore {
 
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
         self.log.read_past_corruption(query.table.holds_rows(), move |log| log.serving.range(query.clone()))
+    }
+
+    fn scan(&self, query: RangeQuery, needs_value: ValueFilter) -> BoxFuture<Result<ScanSlice, StoreError>> {
+        self.log.read_past_corruption(query.table.holds_rows(), move |log| {
+            log.serving.scan(query.clone(), Arc::clone(&needs_value))
+        })
     }
 
     fn admission(&self) -> Admission {

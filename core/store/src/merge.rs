@@ -1,10 +1,11 @@
 //! Range scans: a merging iterator over memtables and data files that yields the newest version of each row.
 
 use super::{
-    RangeQuery, Slice, StoreError,
+    RangeQuery, ScanSlice, ScannedRow, StoreError,
     files::{FileRows, Snapshots},
     key,
     memtable::{Entry, Folded, Fresh},
+    row::Share,
     stored::{InFile, Place, Stored},
     tables::Value,
 };
@@ -30,14 +31,15 @@ pub(super) struct Captured {
 pub(super) type Resolve<'a> = &'a dyn Fn(&[(Bytes, Place)]) -> Result<Option<Vec<Bytes>>, StoreError>;
 
 /// Merges rows up to the query's limits. If `captured.stop` is set, the slice ends there at the latest and is not
-/// final. Returns `None` if the snapshot is stale because a value's segment was reused.
+/// final. Returns the slice and its size, or `None` if the snapshot is stale because a value's segment was reused.
 pub(super) fn slice(
     captured: Captured,
     lower: Bound<&[u8]>,
     upper: Bound<&[u8]>,
     query: &RangeQuery,
+    needs_value: &dyn Fn(u8, u64) -> bool,
     resolve: Resolve<'_>,
-) -> Result<Option<Slice>, StoreError> {
+) -> Result<Option<(ScanSlice, u64)>, StoreError> {
     // Newest first: at equal keys the first source wins.
     let mut sources = vec![Source::captured(&captured.active)?];
     for frozen in captured.frozen.iter().rev() {
@@ -48,7 +50,7 @@ pub(super) fn slice(
         sources.push(Source::memtable(moving.range(lower, upper))?);
     }
     sources.push(Source::new(Rest::Tables(Box::new(captured.tables.rows(lower, upper))))?);
-    let mut slice = Slice::default();
+    let mut slice = ScanSlice::default();
     let mut bytes = 0;
     // The slice's value pointers, and the indexes of their rows.
     let (mut pointers, mut indexes) = (Vec::new(), Vec::new());
@@ -70,21 +72,25 @@ pub(super) fn slice(
         match stored {
             Stored::Here(value) => {
                 bytes += value.len() as u64;
-                slice.rows.push((at, value));
+                slice.rows.push((at, ScannedRow::Value(value)));
+            }
+            Stored::There(place, Share::Digest { n, digest }) if !needs_value(n, digest) => {
+                bytes += place.value_bytes(&key);
+                slice.rows.push((at, ScannedRow::Skipped { n_val: n, digest }));
             }
             Stored::There(place, _) => {
                 bytes += place.value_bytes(&key);
                 pointers.push((key, place));
                 indexes.push(slice.rows.len());
-                slice.rows.push((at, Bytes::new()));
+                slice.rows.push((at, ScannedRow::Value(Bytes::new())));
             }
         }
     }
     let Some(values) = resolve(&pointers)? else { return Ok(None) };
     for (index, value) in indexes.into_iter().zip(values) {
-        slice.rows[index].1 = value;
+        slice.rows[index].1 = ScannedRow::Value(value);
     }
-    Ok(Some(slice))
+    Ok(Some((slice, bytes)))
 }
 
 /// The next row in order, in its newest version.

@@ -1,7 +1,8 @@
 //! The read path and lifecycle shared by both on-disk backends: view, reader pool, progress and fail-stop.
 
 use super::{
-    OpenError, Progress, RangeQuery, RowKey, Slice, StoreConfig, StoreError, StoreStats, TableId,
+    OpenError, Progress, RangeQuery, RowKey, ScanSlice, Slice, StoreConfig, StoreError, StoreStats, TableId,
+    ValueFilter,
     files::Snapshots,
     log::values::Values,
     pointer_cache::PointerCache,
@@ -185,6 +186,16 @@ impl Serving {
         Box::pin(
             async move { this.judge(Arc::clone(&this.readers).run(move |view| view.range(&query)).await) },
         )
+    }
+
+    pub(super) fn scan(
+        self: &Arc<Self>,
+        query: RangeQuery,
+        needs_value: ValueFilter,
+    ) -> BoxFuture<Result<ScanSlice, StoreError>> {
+        let this = Arc::clone(self);
+        let scan = move |view: &View| view.scan(&query, &*needs_value);
+        Box::pin(async move { this.judge(Arc::clone(&this.readers).run(scan).await) })
     }
 
     /// Verifies one slice of rows. Corruption does not stop the store: the scrubber reports it, and the file is

@@ -15,7 +15,7 @@ mod aggregates;
 mod look_up;
 
 use super::{
-    Lsn, Peek, RangeQuery, RowKey, Slice, StoreError, Write,
+    Lsn, Peek, RangeQuery, RowKey, ScanSlice, Slice, StoreError, Write,
     cache::RowCache,
     files::Snapshots,
     key,
@@ -483,8 +483,17 @@ impl View {
 
     /// A slice of rows, as of some moment of the call. Blocks.
     pub(super) fn range(&self, query: &RangeQuery) -> Result<Slice, StoreError> {
+        self.scan(query, &|_, _| true).map(ScanSlice::into_values)
+    }
+
+    /// Like [`View::range`], but resolves only the value pointers that `needs_value` accepts. Blocks.
+    pub(super) fn scan(
+        &self,
+        query: &RangeQuery,
+        needs_value: &dyn Fn(u8, u64) -> bool,
+    ) -> Result<ScanSlice, StoreError> {
         let Some((mut lower, upper)) = key::bounds(query) else {
-            return Ok(Slice { rows: Vec::new(), end: true });
+            return Ok(ScanSlice { rows: Vec::new(), end: true });
         };
         let upper = upper.as_ref().map_or(Bound::Unbounded, |upper| Bound::Excluded(upper.as_ref()));
         // One row beyond the slice shows whether the range ends. More are needed only if rows were removed.
@@ -493,14 +502,18 @@ impl View {
             let captured = self.capture(lower.as_ref().map(Bytes::as_ref), upper, rows_max)?;
             let stop = captured.stop.clone();
             let resolve = |pointers: &[(Bytes, Place)]| self.values_of_captured(pointers);
-            let slice = merge::slice(captured, lower.as_ref().map(Bytes::as_ref), upper, query, &resolve)?;
-            let Some(slice) = slice else { continue };
-            let is_short = || {
-                let bytes = slice.rows.iter().map(|(at, value)| at.key.len() + value.len()).sum::<usize>();
-                slice.rows.len() < query.rows_max && bytes < query.bytes_max / 2
-            };
+            let slice = merge::slice(
+                captured,
+                lower.as_ref().map(Bytes::as_ref),
+                upper,
+                query,
+                needs_value,
+                &resolve,
+            )?;
+            let Some((slice, bytes)) = slice else { continue };
+            let is_short = slice.rows.len() < query.rows_max && bytes < query.bytes_max as u64 / 2;
             match stop {
-                Some(_) if rows_max < CAPTURED_ROWS_MAX && is_short() => rows_max = CAPTURED_ROWS_MAX,
+                Some(_) if rows_max < CAPTURED_ROWS_MAX && is_short => rows_max = CAPTURED_ROWS_MAX,
                 // The slice covered only removed rows. Continue, because an empty slice gives the caller no key to
                 // resume from.
                 Some(stop) if slice.rows.is_empty() && !slice.end => lower = Bound::Excluded(stop),
