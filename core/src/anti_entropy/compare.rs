@@ -3,6 +3,9 @@
 //! The requester sends the digests of its own rows. The responder returns the rows that are not among them
 //! ([`missing_here`]), or reports which of them it lacks itself ([`missing_there`]). An empty store thus receives
 //! everything and a stale one only the difference, and neither side has to persist its progress.
+//!
+//! [`missing_here`] takes the digests from value pointers, so both sides read only the rows that differ. The responder
+//! to [`missing_there`] verifies every value, because the requester may delete its own replica on that answer.
 
 use crate::{
     caspaxos::Item,
@@ -15,7 +18,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
     ring::{Occupant, Partition, REPLICAS_MAX},
     store::{
-        Gap, RangeQuery, RowKey,
+        Gap, RangeQuery, RowKey, ScanSlice, ScannedRow, StoreError, ValueFilter,
         row::{Body, Row},
     },
     topology::Topology,
@@ -100,7 +103,9 @@ pub(crate) async fn missing_here(
     (after, last): (Option<&RowPlace>, Position),
 ) -> Result<Difference, Failure> {
     let size = slice_size(shared, part.is_moving(topology));
-    let (digests, upto) = own_rows(shared, part, after, last, size).await?;
+    let (own, upto) = own_rows(shared, part, after, last, size).await?;
+    let digests = digests_of(shared, part, &own).await;
+
     let body = ask(
         shared,
         topology,
@@ -108,7 +113,35 @@ pub(crate) async fn missing_here(
         part,
         Question { kind: ROWS, after, upto: upto.as_ref(), digests: &digests },
     );
-    parse_difference(body.await?)
+    let mut difference = parse_difference(body.await?)?;
+    difference.copies = without_held(shared, part, &own, difference.copies).await?;
+    Ok(difference)
+}
+
+/// Drops the copies that were sent only because a local pointer has a wrong digest. Anti-entropy recomputes digests
+/// once hashes differ although no row is missing.
+async fn without_held(
+    shared: &Shared,
+    part: Part,
+    own: &[(RowKey, ScannedRow)],
+    mut copies: Vec<Copy>,
+) -> Result<Vec<Copy>, Failure> {
+    let service = &shared.master.services[part.service];
+    let skipped = |copy: &Copy| {
+        let index = own.binary_search_by_key(&(copy.position, &copy.key), |(at, _)| (at.position, &at.key));
+        let (at, row) = &own[index.ok()?];
+        matches!(row, ScannedRow::Skipped { .. }).then(|| at.clone())
+    };
+    let keys: Vec<RowKey> = copies.iter().filter_map(skipped).collect();
+    if keys.is_empty() {
+        return Ok(copies);
+    }
+
+    let rows = shared.store(service.storage).read(keys.clone()).await.map_err(store_failed)?;
+    let held: FxHashSet<Digest> =
+        keys.iter().zip(rows).filter_map(|(at, row)| digest_of(service, at, &row?)).collect();
+    copies.retain(|copy| !(service.digest)(&copy.key, &copy.item).is_ok_and(|digest| held.contains(&digest)));
+    Ok(copies)
 }
 
 /// Returns the indexes of the `digests` that the source does not hold durably. The digests are those of this node's
@@ -168,31 +201,33 @@ fn slice_size(shared: &Shared, is_moving: bool) -> SliceSize {
     if is_moving { SliceSize::for_load(shared) } else { SliceSize::LARGE }
 }
 
-/// Returns the digests of this node's next rows, and the cursor at which they end if more follow.
+/// Returns this node's next rows, and the cursor at which they end if more follow.
 async fn own_rows(
     shared: &Shared,
     part: Part,
     after: Option<&RowPlace>,
     last: Position,
     size: SliceSize,
-) -> Result<(Vec<Digest>, Option<RowPlace>), Failure> {
-    let (rows, end) = rows(shared, part, after.cloned(), last, size).await?;
-    let digests = digests_of(shared, part, &rows).await;
+) -> Result<(Vec<(RowKey, ScannedRow)>, Option<RowPlace>), Failure> {
+    let ScanSlice { rows, end } =
+        rows(shared, part, after.cloned(), last, size, Arc::new(|_, _| false)).await.map_err(store_failed)?;
     let behind = || last.0.checked_add(1).map(|next| (Position(next), Bytes::new()));
     let upto = match end {
         true => behind().filter(|_| last != part.partition.last()),
         false => rows.last().map(|(at, _)| (at.position, at.key.clone())),
     };
-    Ok((digests, upto))
+    Ok((rows, upto))
 }
 
-async fn rows(
+/// Returns the next slice of a partition's rows, with at least the values that `needs_value` accepts.
+pub(crate) async fn rows(
     shared: &Shared,
     part: Part,
     after: Option<RowPlace>,
     last: Position,
     SliceSize { rows_max, bytes_max }: SliceSize,
-) -> Result<(Vec<(RowKey, Bytes)>, bool), Failure> {
+    needs_value: ValueFilter,
+) -> Result<ScanSlice, StoreError> {
     let service = &shared.master.services[part.service];
     let query = RangeQuery {
         table: items_table(service.code),
@@ -202,16 +237,40 @@ async fn rows(
         rows_max,
         bytes_max,
     };
-    let slice = shared.store(service.storage).range(query).await;
-    let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
-    Ok((slice.rows, slice.end))
+
+    // A corrupt register must not vote, and a row's digest changes when it is converted from an earlier schema version.
+    let trusts_pointers = !service.holds_registers()
+        && shared.maintenance.migrated.is_whole(&shared.master.services, part.service);
+    let needs_value: ValueFilter = if trusts_pointers { needs_value } else { Arc::new(|_, _| true) };
+    shared.store(service.storage).scan(query, needs_value).await
 }
 
-async fn digests_of(shared: &Shared, part: Part, rows: &[(RowKey, Bytes)]) -> Vec<Digest> {
+/// Returns the position of a service's first row from `first` through `last`, without reading its value.
+pub(crate) async fn first_position(
+    shared: &Shared,
+    service: usize,
+    first: Position,
+    last: Position,
+) -> Result<Option<Position>, StoreError> {
+    let service = &shared.master.services[service];
+    let table = items_table(service.code);
+    let query = RangeQuery { table, first, last, after: None, rows_max: 1, bytes_max: BYTES_MAX };
+    let slice = shared.store(service.storage).scan(query, Arc::new(|_, _| false)).await?;
+    Ok(slice.rows.first().map(|(at, _)| at.position))
+}
+
+fn store_failed(error: StoreError) -> Failure {
+    Failure::because(FailureCode::StoreFailed, error)
+}
+
+async fn digests_of(shared: &Shared, part: Part, rows: &[(RowKey, ScannedRow)]) -> Vec<Digest> {
     let service = &shared.master.services[part.service];
     let mut digests = Vec::with_capacity(rows.len());
     for some in rows.chunks(ROWS_PER_TURN) {
-        digests.extend(some.iter().filter_map(|(at, bytes)| digest_of(service, at, bytes)));
+        digests.extend(some.iter().filter_map(|(at, row)| match row {
+            ScannedRow::Value(bytes) => digest_of(service, at, bytes),
+            ScannedRow::Skipped { digest, .. } => Some(Digest(*digest)),
+        }));
         tokio::task::yield_now().await;
     }
     digests
@@ -310,18 +369,24 @@ async fn rows_beyond(
     let overlaps = |gap: &Gap| gap.first <= part.partition.last() && part.partition.first() <= gap.last;
     let lacks = || as_owner && shared.store(service.storage).gaps().iter().any(overlaps);
     let last = upto.as_ref().map_or(part.partition.last(), |(position, _)| *position);
-    let (rows, mut end) = rows(shared, part, after, last, size).await?;
+    let known: Arc<FxHashSet<u64>> = Arc::new(digests.into_iter().map(|digest| digest.0).collect());
+    let is_wanted = Arc::new({
+        let known = Arc::clone(&known);
+        move |n_val, digest| n_val > part.slot && !known.contains(&digest)
+    });
+    let ScanSlice { rows, mut end } =
+        rows(shared, part, after, last, size, is_wanted).await.map_err(store_failed)?;
     if lacks() {
         return Err(Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows"));
     }
-    let known: FxHashSet<u64> = digests.into_iter().map(|digest| digest.0).collect();
+
     let mut reached = rows.last().map(|(at, _)| (at.position, at.key.clone()));
     if end && let Some(upto) = &upto {
         // Rows after `upto` were not read.
         (reached, end) = (Some(upto.clone()), false);
     }
     let (mut copies, mut damaged) = (Vec::new(), Vec::new());
-    for (number, (at, bytes)) in rows.into_iter().enumerate() {
+    for (number, (at, row)) in rows.into_iter().enumerate() {
         if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
             tokio::task::yield_now().await;
         }
@@ -330,6 +395,7 @@ async fn rows_beyond(
             (reached, end) = (upto, false);
             break;
         }
+        let ScannedRow::Value(bytes) = row else { continue };
         match service.row(&at, &bytes, false) {
             Ok(Row { n_val, body: Body::Item(item), .. }) if n_val > part.slot => {
                 let is_known = !known.is_empty()
@@ -374,7 +440,9 @@ async fn missing(
     loop {
         let begun = shared.env.now();
         let last = upto.as_ref().map_or(part.partition.last(), |(position, _)| *position);
-        let (rows, end) = rows(shared, part, after.take(), last, SliceSize::for_load(shared)).await?;
+        let slice =
+            rows(shared, part, after.take(), last, SliceSize::for_load(shared), Arc::new(|_, _| true));
+        let ScanSlice { rows, end } = slice.await.map_err(store_failed)?;
         let reaches_upto = |at: &RowKey| {
             upto.as_ref().is_some_and(|(position, key)| (at.position, &at.key) >= (*position, key))
         };

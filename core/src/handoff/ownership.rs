@@ -54,6 +54,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         fetching: FuturesUnordered::new(),
         under_way: BTreeMap::new(),
         whole: BTreeMap::new(),
+        began_empty: BTreeSet::new(),
         rest_until: BTreeMap::new(),
         proposed: BTreeMap::new(),
         away_since: BTreeMap::new(),
@@ -77,6 +78,8 @@ struct Moving {
     under_way: BTreeMap<At, Ver>,
     /// Slots that are completely fetched, each as of a `ver`.
     whole: BTreeMap<At, Ver>,
+    /// Moving partitions that had no rows here before their first fetch. Their index entries need no verification.
+    began_empty: BTreeSet<Partition>,
     /// When a failed fetch may be retried.
     rest_until: BTreeMap<At, Instant>,
     proposed: BTreeMap<(At, Ver, StepKind), Instant>,
@@ -86,19 +89,24 @@ struct Moving {
 struct Fetched {
     at: At,
     ver: Ver,
+    partition: Partition,
+    began_empty: bool,
     outcome: Result<(), Failure>,
 }
 
 impl Moving {
-    fn take(&mut self, Fetched { at, ver, outcome }: Fetched) {
+    fn take(&mut self, Fetched { at, ver, partition, began_empty, outcome }: Fetched) {
         self.under_way.remove(&at);
         self.shared.handoff.incoming_slots.end(at);
+        if began_empty {
+            self.began_empty.insert(partition);
+        }
+
         match outcome {
             Ok(()) => {
                 self.whole.insert(at, ver);
-                if let Some(topology) = self.shared.topology() {
-                    let arrived = topology.placement().bits.partitions().nth(usize::from(at.0));
-                    arrived.iter().for_each(|of| reindex::doubt(&self.shared, of.first(), of.last()));
+                if !began_empty {
+                    reindex::doubt(&self.shared, partition.first(), partition.last());
                 }
             }
             Err(failure) => {
@@ -117,6 +125,9 @@ impl Moving {
             self.whole.retain(|at, ver| is_now(at, ver));
         }
         self.proposed.retain(|(at, ver, _), _| is_now(at, ver));
+        self.began_empty.retain(|partition| {
+            topology.placement().slots(*partition).is_some_and(|slots| !slots.is_stable())
+        });
         let me = topology.me();
         let arriving = |entry: &SlotEntry| entry.next == Some(me) && entry.phase != Phase::Switch;
         let slots = topology.placement().partitions.iter().flat_map(|partition| &partition.slots);
@@ -238,12 +249,17 @@ impl Moving {
         if self.under_way.len() >= FETCHED_AT_ONCE || self.under_way.contains_key(&at) || rests {
             return;
         }
+        let Some(partition) = Partition::at(at.0, topology.placement().bits) else { return };
+
+        let began_empty = self.began_empty.contains(&partition);
         self.rest_until.remove(&at);
         self.under_way.insert(at, ver);
         let (shared, topology) = (self.shared.clone(), topology.clone());
         self.fetching.push(Box::pin(async move {
+            let began_empty =
+                began_empty || reindex::is_empty(&shared, partition.first(), partition.last()).await;
             let outcome = fetch_slot(&shared, &topology, at).await;
-            Fetched { at, ver, outcome }
+            Fetched { at, ver, partition, began_empty, outcome }
         }));
     }
 }

@@ -1,7 +1,7 @@
 //! Priorities during ownership handoff: client requests first, then the transfer of slots, then stray replica cleanup.
 //!
 //! While clients are active, rows move in small slices and one slice at a time, so that a request waits for little.
-//! Cleanup reads every moved row several times and only frees space, so it waits while a node streams slots out.
+//! Cleanup reads every moved row on all its owners and only frees space, so it waits while a node streams slots out.
 //! Nothing here affects which rows are transferred or deleted.
 
 use crate::{dispatch::Shared, store::Admission};

@@ -5,11 +5,12 @@
 //!
 //! The lane removes a row's old entries when it replaces the row. If the old row is unreadable, or an earlier release
 //! skipped that step, orphaned entries remain and would match queries forever. A shard's entries are therefore verified
-//! against their items when this release first opens it, after a rebuild, an ownership handoff or the repair of a
-//! corrupt row, and routinely. Until then, queries check the items themselves.
+//! against their items when this release first opens it, after a rebuild, the repair of a corrupt row or an ownership
+//! handoff onto existing rows, and routinely. Until then, queries check the items themselves.
 
 use super::pages::TablePages;
 use crate::{
+    anti_entropy::compare::first_position,
     dispatch::Shared,
     reply::ReplyTo,
     store::{RowKey, Store, StoreError, Write},
@@ -88,6 +89,17 @@ pub(crate) fn doubt(shared: &Shared, first: Position, last: Position) {
             shared.maintenance.indexed.doubt(service, shard);
         }
     }
+}
+
+/// Returns whether the store certainly has no indexed item between two positions, so that rows which arrive there
+/// orphan no entries.
+pub(crate) async fn is_empty(shared: &Shared, first: Position, last: Position) -> bool {
+    for service in indexed(shared) {
+        if !matches!(first_position(shared, service, first, last).await, Ok(None)) {
+            return false;
+        }
+    }
+    !shared.durable.has_gaps()
 }
 
 /// Rewrites the index entries of the items between two positions, which the store may have lost.

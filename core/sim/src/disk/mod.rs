@@ -206,6 +206,12 @@ impl SimDisk {
         lock(&self.0.state).operations
     }
 
+    /// Returns the bytes that processes have read from files so far.
+    #[must_use]
+    pub fn read_bytes(&self) -> u64 {
+        lock(&self.0.state).read_bytes
+    }
+
     /// Syncs so far, of files and of directories.
     #[must_use]
     pub fn syncs(&self) -> u64 {

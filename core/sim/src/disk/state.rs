@@ -120,6 +120,7 @@ pub(super) struct DiskState {
     pub(super) off: Option<CrashMode>,
     pub(super) operations: u64,
     pub(super) syncs: u64,
+    pub(super) read_bytes: u64,
 }
 
 impl DiskState {
@@ -138,6 +139,7 @@ impl DiskState {
             off: None,
             operations: 0,
             syncs: 0,
+            read_bytes: 0,
         }
     }
 
@@ -239,7 +241,8 @@ impl DiskState {
         Ok(self.opened(file)?.seen.len() as u64)
     }
 
-    pub(super) fn read(&self, file: u64, offset: usize, out: &mut [u8]) -> io::Result<()> {
+    pub(super) fn read(&mut self, file: u64, offset: usize, out: &mut [u8]) -> io::Result<()> {
+        self.read_bytes += out.len() as u64;
         let content = self.opened(file)?;
         if self.worn.contains(&file) { Err(Refusal::Broken.into()) } else { content.seen.read(offset, out) }
     }

@@ -14,6 +14,8 @@
 //! A register can't be sent to its owners. It is deleted once they all hold it, or a majority has answered for it. If an
 //! accepted loss has dropped its write, it is quarantined. A node that was removed by force keeps all its registers.
 //!
+//! A scan takes each row's n_val and digest from its value pointer. The lane verifies both when it removes the row.
+//!
 //! Scans are postponed while this node streams slots out: see [`pacing`].
 
 use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk};
@@ -27,7 +29,7 @@ use crate::{
     mutant::{LossMutant, Mutant},
     reply::ReplyTo,
     ring::{Occupant, Partition, SlotEntry},
-    store::{RowKey, RowReader, StoreError, Write, row::Row},
+    store::{RowKey, RowReader, ScannedRow, StoreError, Write, row::Row},
     vnode::{
         Digest,
         master::StrayRemoval,
@@ -38,7 +40,14 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::join_all, stream};
 use rondel_proto::id::{Position, Ver};
 use rustc_hash::FxHashSet;
-use std::{collections::BTreeMap, future::ready};
+use std::{collections::BTreeMap, future::ready, sync::Arc};
+
+/// A replica for which this node owns no slot.
+struct Stray {
+    at: RowKey,
+    n: u8,
+    digest: Digest,
+}
 
 impl HintWalk {
     /// Finds stray replicas, and deletes those that all their owners hold. Returns `false` if scans were postponed.
@@ -92,67 +101,126 @@ impl HintWalk {
             if pacing::cleanup_waits(&self.shared) {
                 return Ok(false);
             }
-            let mut rows = self.rows_of(items_table(self.code()), first, last);
-            rows.by(1, compare::BYTES_MAX);
-            let found = loop {
-                let Some(slice) = rows.next().await? else { return Ok(true) };
-                if let Some((at, _)) = slice.first() {
-                    break self.topology.partition(at.position);
-                }
+            let Some(position) = compare::first_position(&self.shared, self.service, first, last).await?
+            else {
+                break;
             };
-            self.strays_alone(found).await?;
+            let found = self.topology.partition(position);
+            self.scan_partition(found).await?;
             next = found.end();
         }
         Ok(true)
     }
 
-    /// Scans a partition in which this node owns no slot. After ownership handoff there are many rows and the owners
-    /// have most of them, so they are compared in batches.
-    async fn strays_alone(&self, partition: Partition) -> Result<(), StoreError> {
-        let mut rows = self.rows_of(items_table(self.code()), partition.first(), partition.last());
-        let (mut after, mut begun) = (None, self.shared.env.now());
+    /// Deletes the strays of a partition, and returns whether none remains.
+    async fn scan_partition(&self, partition: Partition) -> Result<bool, StoreError> {
+        let part = Part { service: self.service, partition, slot: 0 };
+        let has_own_rows = self.topology.my_slots(partition) != 0;
+        let mut after = None;
+        let mut all_gone = true;
         loop {
-            let SliceSize { rows_max, bytes_max } = SliceSize::for_load(&self.shared);
-            rows.by(rows_max, bytes_max);
-            let Some(slice) = rows.next().await? else { return Ok(()) };
-            let upto = slice.last().map(|(at, _)| (at.position, at.key.clone()));
-            let (mut copies, mut unreadable) = (Vec::with_capacity(slice.len()), Vec::new());
-            for (number, (at, bytes)) in slice.into_iter().enumerate() {
-                if number % compare::ROWS_PER_TURN == 0 {
-                    tokio::task::yield_now().await;
-                }
-                match self.decode(&at, &bytes) {
-                    Some(copy) => copies.push((at, copy)),
-                    None => unreadable.push((at, bytes)),
-                }
-            }
-            let reach = self.reach();
-            copies.retain(|(_, copy)| self.may_go(&reach, partition, copy));
-            let held = &self.held_by_owners(partition, (after.as_ref(), upto.as_ref()), &copies).await;
-            if self.holds_registers() {
-                // An owner that has not answered may be rebuilding, and a read of each register would stall the walk.
-                copies.retain(|(_, copy)| {
-                    self.owners_of(partition, copy).iter().all(|owner| held.contains_key(owner))
-                });
-            }
-            let is_held = |(_, copy): &(RowKey, Copy)| {
-                self.owners_of(partition, copy).iter().all(|owner| holds(held, owner, copy))
-            };
-            let (there, lacking): (Vec<_>, Vec<_>) = copies.into_iter().partition(is_held);
-            for (copies, at_once) in [(there, REMOVED_AT_ONCE), (lacking, DELIVERIES_MAX)] {
-                let retired =
-                    stream::iter(copies).map(|(at, copy)| self.retire_copy(partition, at, copy, held));
-                retired.buffer_unordered(at_once).for_each(|_| ready(())).await;
-            }
-            stream::iter(unreadable)
-                .for_each_concurrent(DELIVERIES_MAX, async |(at, bytes)| {
-                    self.fill(partition, &at, &bytes).await
-                })
-                .await;
-            after = upto;
+            let begun = self.shared.env.now();
+            let size = SliceSize::for_load(&self.shared);
+            let slice = compare::rows(
+                &self.shared,
+                part,
+                after.clone(),
+                partition.last(),
+                size,
+                Arc::new(|_, _| false),
+            )
+            .await?;
+            let upto = slice.rows.last().map(|(at, _)| (at.position, at.key.clone()));
+
+            all_gone &= self.retire_slice(partition, after, slice.rows).await;
             self.shared.leave_room(begun).await;
-            begun = self.shared.env.now();
+            // Every walk repeats a failed scan, and should not pass over all of this node's own rows.
+            if slice.end || (has_own_rows && !all_gone) {
+                return Ok(all_gone);
+            }
+            after = upto;
         }
+    }
+
+    /// Deletes the strays among the rows that follow the cursor `after`, and returns whether none remains.
+    async fn retire_slice(
+        &self,
+        partition: Partition,
+        mut after: Option<RowPlace>,
+        rows: Vec<(RowKey, ScannedRow)>,
+    ) -> bool {
+        let is_mine = |n| self.topology.is_mine(partition, n);
+        let mut strays = Vec::new();
+        let mut unreadable = Vec::new();
+        for (number, (at, row)) in rows.into_iter().enumerate() {
+            if number % compare::ROWS_PER_TURN == 0 {
+                tokio::task::yield_now().await;
+            }
+            match row {
+                ScannedRow::Skipped { n_val, digest } if !is_mine(n_val) => {
+                    strays.push(Stray { at, n: n_val, digest: Digest(digest) })
+                }
+                ScannedRow::Value(bytes) if !Row::decode(&at, &bytes).is_ok_and(|row| is_mine(row.n_val)) => {
+                    match self.decode(&at, &bytes) {
+                        Some(Copy { n, digest, .. }) => strays.push(Stray { at, n, digest }),
+                        None => unreadable.push((at, bytes)),
+                    }
+                }
+                // The owners need not read the rows before the first stray.
+                _ if strays.is_empty() => after = Some((at.position, at.key)),
+                _ => {}
+            }
+        }
+
+        let all_gone = self.retire_batch(partition, after.as_ref(), strays).await && unreadable.is_empty();
+        stream::iter(unreadable)
+            .for_each_concurrent(DELIVERIES_MAX, async |(at, bytes)| self.fill(partition, &at, &bytes).await)
+            .await;
+        all_gone
+    }
+
+    /// Deletes strays that follow the cursor `after`, and returns whether none remains. After ownership handoff the
+    /// owners have most of them, so they are compared first.
+    async fn retire_batch(
+        &self,
+        partition: Partition,
+        after: Option<&RowPlace>,
+        mut strays: Vec<Stray>,
+    ) -> bool {
+        let found = strays.len();
+        let reach = self.reach();
+        strays.retain(|stray| self.may_go(&reach, partition, stray.n));
+        let held = &self.held_by_owners(partition, after, &strays).await;
+        if self.holds_registers() {
+            // An owner that has not answered may be rebuilding, and a read of each register would stall the walk.
+            strays.retain(|stray| {
+                self.owners_of(partition, stray.n).iter().all(|owner| held.contains_key(owner))
+            });
+        }
+        let none_waits = strays.len() == found;
+
+        let remove_if_held = |stray: Stray| async move {
+            let is_held =
+                self.owners_of(partition, stray.n).iter().all(|owner| holds(held, owner, stray.digest));
+            let is_removed = is_held && self.remove(partition, &stray).await;
+            (!is_removed).then_some(stray.at)
+        };
+        let left: Vec<RowKey> = stream::iter(strays)
+            .map(remove_if_held)
+            .buffer_unordered(REMOVED_AT_ONCE)
+            .filter_map(ready)
+            .collect()
+            .await;
+
+        // An owner lacks each remaining row, or the row has changed or is corrupt.
+        let retired = stream::iter(left).map(|at| async move {
+            match self.row(&at).await {
+                Ok(Some(bytes)) => self.retire(partition, at, bytes, held).await,
+                Ok(None) => true,
+                Err(_) => false,
+            }
+        });
+        retired.buffer_unordered(DELIVERIES_MAX).fold(none_waits, |all, gone| ready(all && gone)).await
     }
 
     /// Scans a partition for strays if its slots have changed since it was last `seen`, and none of them is moving.
@@ -165,46 +233,31 @@ impl HintWalk {
         }
         let now = Bytes::from([&[SEEN][..], &ver.0.to_le_bytes()].concat());
         let is_at_rest = self.topology.slots(partition).slots.iter().all(SlotEntry::is_stable);
-        if seen == Some(&now) || !is_at_rest {
+        if seen == Some(&now) || !is_at_rest || !self.scan_partition(partition).await? {
             return Ok(());
         }
-        let mut rows = self.rows_of(items_table(self.code()), partition.first(), partition.last());
-        let mut begun = self.shared.env.now();
-        while let Some(slice) = rows.next().await? {
-            let of_others = slice.into_iter().filter(|(at, bytes)| {
-                !Row::decode(at, bytes).is_ok_and(|row| self.topology.is_mine(partition, row.n_val))
-            });
-            let gone = stream::iter(of_others)
-                .map(|(at, bytes)| self.retire(partition, at, bytes))
-                .buffer_unordered(DELIVERIES_MAX)
-                .all(ready);
-            if !gone.await {
-                return Ok(());
-            }
-            self.shared.leave_room(begun).await;
-            begun = self.shared.env.now();
-        }
+
         let at = RowKey { table: strays_table(self.code()), position: partition.first(), key: Bytes::new() };
         self.store().apply(vec![Write { at, value: Some(now) }])?;
         Ok(())
     }
 
-    /// Returns, for each owner, which of these replicas it holds durably and identically. They lie between the cursors
-    /// `places`.
+    /// Returns, for each owner, which of these replicas it holds durably and identically. They follow the cursor
+    /// `after`, in order.
     async fn held_by_owners(
         &self,
         partition: Partition,
-        places: (Option<&RowPlace>, Option<&RowPlace>),
-        copies: &[(RowKey, Copy)],
+        after: Option<&RowPlace>,
+        strays: &[Stray],
     ) -> OwnerDigests {
-        if copies.is_empty() {
-            return OwnerDigests::new();
-        }
-        let digests: &Vec<Digest> = &copies.iter().map(|(_, copy)| copy.digest).collect();
-        let (reach, slots) = (self.reach(), self.topology.slots(partition));
-        let mut owners: Vec<Occupant> = slots.slots.iter().flat_map(|entry| entry.write_set()).collect();
-        owners.sort_unstable();
-        owners.dedup();
+        let Some(n_max) = strays.iter().map(|stray| stray.n).max() else { return OwnerDigests::new() };
+        let upto = strays.last().map(|stray| (stray.at.position, stray.at.key.clone()));
+        let places = (after, upto.as_ref());
+        let digests: &Vec<Digest> = &strays.iter().map(|stray| stray.digest).collect();
+
+        let reach = self.reach();
+        let slots = self.topology.slots(partition);
+        let owners = self.owners_of(partition, n_max);
         let asked = owners.into_iter().filter(|owner| reach.up(owner.node)).map(async |owner| {
             let source = Source { node: owner.node, slots: slots.written_slots(owner, slots.slots.len()) };
             let part = Part { service: self.service, partition, slot: 0 };
@@ -237,7 +290,9 @@ impl HintWalk {
     async fn retire_marked(&self, at: RowKey, row: Option<Bytes>) -> Result<(), StoreError> {
         let mark = RowKey { table: strays_table(self.code()), ..at.clone() };
         let gone = match row {
-            Some(bytes) => self.retire(self.topology.partition(at.position), at, bytes).await,
+            Some(bytes) => {
+                self.retire(self.topology.partition(at.position), at, bytes, &OwnerDigests::new()).await
+            }
             None => true,
         };
         if gone {
@@ -247,12 +302,12 @@ impl HintWalk {
     }
 
     /// Deletes a replica if it is a stray and its owners hold it. Returns whether no stray remains.
-    async fn retire(&self, partition: Partition, at: RowKey, bytes: Bytes) -> bool {
+    async fn retire(&self, partition: Partition, at: RowKey, bytes: Bytes, held: &OwnerDigests) -> bool {
         match self.decode(&at, &bytes) {
             Some(copy) if self.topology.is_mine(partition, copy.n) => true,
             Some(copy) => {
-                self.may_go(&self.reach(), partition, &copy)
-                    && self.retire_copy(partition, at, copy, &OwnerDigests::new()).await
+                self.may_go(&self.reach(), partition, copy.n)
+                    && self.retire_copy(partition, at, copy, held).await
             }
             None => {
                 self.fill(partition, &at, &bytes).await;
@@ -271,8 +326,8 @@ impl HintWalk {
     }
 
     /// Whether all owners of a replica are up and can confirm that they hold it.
-    fn may_go(&self, reach: &Reach, partition: Partition, copy: &Copy) -> bool {
-        !self.is_licensed() || self.owners_of(partition, copy).iter().all(|owner| reach.up(owner.node))
+    fn may_go(&self, reach: &Reach, partition: Partition, n: u8) -> bool {
+        !self.is_licensed() || self.owners_of(partition, n).iter().all(|owner| reach.up(owner.node))
     }
 
     fn holds_registers(&self) -> bool {
@@ -294,11 +349,11 @@ impl HintWalk {
     }
 
     /// Returns the nodes that must hold a replica before it is deleted here.
-    fn owners_of(&self, partition: Partition, copy: &Copy) -> Vec<Occupant> {
+    fn owners_of(&self, partition: Partition, n: u8) -> Vec<Occupant> {
         if self.drops_registers() {
             return Vec::new();
         }
-        let slots = self.topology.slots(partition).slots.iter().take(usize::from(copy.n));
+        let slots = self.topology.slots(partition).slots.iter().take(usize::from(n));
         let mut owners: Vec<Occupant> = slots.flat_map(|entry| entry.write_set()).collect();
         owners.sort_unstable();
         owners.dedup();
@@ -311,9 +366,8 @@ impl HintWalk {
 
     /// Sends a replica to the owners that lack it, and deletes it locally.
     async fn retire_copy(&self, partition: Partition, at: RowKey, copy: Copy, held: &OwnerDigests) -> bool {
-        let licensed = self.is_licensed();
-        let mut lacking = if licensed { self.owners_of(partition, &copy) } else { Vec::new() };
-        lacking.retain(|owner| !holds(held, owner, &copy));
+        let mut lacking = if self.is_licensed() { self.owners_of(partition, copy.n) } else { Vec::new() };
+        lacking.retain(|owner| !holds(held, owner, copy.digest));
         if !self.holds_registers() {
             for owner in lacking {
                 if self.push(partition, owner, &at, &copy).await.is_none() {
@@ -324,16 +378,21 @@ impl HintWalk {
             return false;
         }
 
+        self.remove(partition, &Stray { at, n: copy.n, digest: copy.digest }).await
+    }
+
+    /// Deletes a stray that all its owners hold, unless it has changed or has a hint. Returns whether it did.
+    async fn remove(&self, partition: Partition, stray: &Stray) -> bool {
         let (reply, answer) = ReplyTo::channel();
         self.shared.master.remove_stray(StrayRemoval {
             service: self.service,
             partition,
-            at,
-            digest: copy.digest,
-            n: copy.n,
+            at: stray.at.clone(),
+            digest: stray.digest,
+            n: stray.n,
             ver: self.topology.ver(partition),
             // With 0 replicas, the removal checks no slot for hints.
-            replicas: if licensed { self.topology.replicas() } else { 0 },
+            replicas: if self.is_licensed() { self.topology.replicas() } else { 0 },
             deadline: self.shared.env.now() + DELIVERY_DEADLINE,
             reply,
         });
@@ -354,8 +413,8 @@ pub(in crate::handoff) fn look_again(service: u32, partition: Partition) -> Writ
 /// For each owner, the digests of the local rows that it holds too.
 type OwnerDigests = BTreeMap<Occupant, FxHashSet<Digest>>;
 
-fn holds(held: &OwnerDigests, owner: &Occupant, copy: &Copy) -> bool {
-    held.get(owner).is_some_and(|held| held.contains(&copy.digest))
+fn holds(held: &OwnerDigests, owner: &Occupant, digest: Digest) -> bool {
+    held.get(owner).is_some_and(|held| held.contains(&digest))
 }
 
 /// Concurrent removals of strays that all owners already hold.

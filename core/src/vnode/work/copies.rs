@@ -17,9 +17,11 @@ use crate::{
 };
 use bytes::Bytes;
 
-/// Removes a stray replica if it still has `digest` and the key has no hint. Replies whether it did.
+/// Removes a stray replica if it still has `digest` and its N, and the key has no hint. Replies whether it did.
 pub(in crate::vnode) fn remove_stray(family: &mut KeyRows, target: &Target<'_>, digest: Digest) -> Reply {
-    let goes = family.digest(target) == Some(digest) && !family.is_retained;
+    // The walk chose the owners to ask by the N in the row's value pointer, which the row's checksum does not cover.
+    let has_same_n = family.held.item().is_some_and(|(_, n)| n == target.n);
+    let goes = has_same_n && family.digest(target) == Some(digest) && !family.is_retained;
     if goes {
         family.after = After::Gone;
     }

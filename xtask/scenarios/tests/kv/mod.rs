@@ -26,3 +26,4 @@ mod splits;
 mod three;
 mod totals;
 mod upgrade;
+mod value_reads;
