@@ -89,6 +89,9 @@ pub(crate) struct Metrics {
     pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
     pub(crate) hedged_writes: Counter,
+    pub(crate) batched_bulk_writes: Counter,
+    pub(crate) unbatched_bulk_writes: Counter,
+    pub(crate) write_batches: Counter,
     pub(crate) hints_delivered: Counter,
     pub(crate) strays_removed: Counter,
     pub(crate) refilled_rows: Counter,
@@ -176,6 +179,9 @@ impl Metrics {
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),
                 hedged_writes: counter!("rondel_core_hedged_writes_total"),
+                batched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "batched"),
+                unbatched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "ordinary"),
+                write_batches: counter!("rondel_core_write_batches_total"),
                 hints_delivered: counter!("rondel_core_hints_delivered_total"),
                 strays_removed: counter!("rondel_core_strays_removed_total"),
                 refilled_rows: counter!("rondel_core_refilled_rows_total"),
@@ -334,6 +340,16 @@ fn describe() {
         "rondel_core_hedged_writes_total",
         count,
         "writes sent to a fallback because an owner was slow or failed"
+    );
+    describe_counter!(
+        "rondel_core_bulk_writes_total",
+        count,
+        "writes of bulk loads, by how they were replicated"
+    );
+    describe_counter!(
+        "rondel_core_write_batches_total",
+        count,
+        "messages that replicate a batch of bulk writes"
     );
     describe_counter!("rondel_core_hints_written_total", count, "hints stored for other nodes");
     describe_counter!("rondel_core_hints_delivered_total", count, "hints delivered and removed");

@@ -65,6 +65,7 @@ pub struct Client {
     pub(crate) patterns: PatternPool,
     pub(crate) post_commit_ledger: Arc<PostCommitLedger>,
     pub(crate) prefetch: Arc<StageHandle<KvVnode, Prefetch>>,
+    pub(crate) has_bulk_puts: bool,
 }
 
 impl Client {
@@ -104,7 +105,14 @@ impl Client {
             post_commit_ledger: Arc::default(),
             prefetch: Arc::new(cluster.service::<KvVnode>().stage()),
             config,
+            has_bulk_puts: false,
         }
+    }
+
+    /// Returns a client whose puts are [bulk writes](rondel_core::request::Request::bulk), except in consistent buckets.
+    #[must_use]
+    pub fn with_bulk_puts(self) -> Self {
+        Self { has_bulk_puts: true, ..self }
     }
 
     /// Returns the active preference list of a key: one node per slot, owners before fallbacks. Consistent buckets have

@@ -151,7 +151,7 @@ impl Client {
             siblings_max: self.config.limits.siblings_max,
             object_bytes_max,
         };
-        let reply = self.service.update(row, put).options(options).await;
+        let reply = self.service.update(row, put).options(options).bulk(self.has_bulk_puts).await;
         let is_stored =
             matches!(reply, Ok(PutReply::Done | PutReply::Object(_)) | Err(RequestError::Repeated));
         if let Some(post_commit) = post_commit.filter(|_| is_stored) {

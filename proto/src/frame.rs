@@ -59,6 +59,8 @@ pub mod flags {
     /// On a replicated item: the receiver appends to its reply when the item became readable. Shares its bit with
     /// [`HEEDFUL`], which applies to reads.
     pub const TIMED: u8 = 128;
+    /// On a write to coordinate: the receiver may replicate it in a batch. Shares its bit with [`HEEDFUL`].
+    pub const BULK: u8 = 128;
 }
 
 /// A request header. Core routes by it without decoding the body.

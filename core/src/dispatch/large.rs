@@ -32,11 +32,14 @@ impl Shared {
         let message = request.head.message;
         let class = match message {
             core_message::FETCH => self.read_class(service),
+            core_message::ABSORB_BATCH => SizeClass::Large,
             _ => SizeClass::of(&request.body),
         };
         // A stopping peer drops its bulk requests, which would leave the outcome of a forwarded update unknown.
-        let is_idempotent =
-            || message == core_message::ABSORB || self.master.services[service].has_large_items;
+        let is_idempotent = || {
+            matches!(message, core_message::ABSORB | core_message::ABSORB_BATCH)
+                || self.master.services[service].has_large_items
+        };
         if class == SizeClass::Small || !is_idempotent() {
             return (class, &self.transport);
         }

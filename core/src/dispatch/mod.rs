@@ -27,6 +27,7 @@ mod stages;
 mod state;
 mod subsystems;
 mod watches;
+pub(crate) mod write_batches;
 mod write_samples;
 
 pub(crate) use arrivals::Arrivals;

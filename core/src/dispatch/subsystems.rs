@@ -7,6 +7,7 @@ use super::{
     MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples,
     pacing::Pacing,
     score::{HedgeBudget, Score},
+    write_batches::WriteBatch,
 };
 use crate::{
     consensus::Step,
@@ -22,7 +23,7 @@ use std::{
     collections::BTreeMap,
     ops::RangeInclusive,
     sync::{
-        Arc, RwLock,
+        Arc, Mutex, RwLock,
         atomic::{AtomicBool, AtomicU64},
     },
     time::Duration,
@@ -119,6 +120,8 @@ pub(crate) struct RequestState {
     pub(crate) watches: Watches,
     /// Sampled writes, for staleness prediction.
     pub(crate) write_samples: WriteSamples,
+    /// The bulk writes that wait to be replicated.
+    pub(super) write_batch: Mutex<WriteBatch>,
 }
 
 impl RequestState {
@@ -131,6 +134,7 @@ impl RequestState {
             fresh_keys: Current::default(),
             watches: Watches::default(),
             write_samples: WriteSamples::default(),
+            write_batch: Mutex::default(),
         }
     }
 }

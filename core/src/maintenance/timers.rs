@@ -209,6 +209,7 @@ impl Waking {
             retry: false,
             frees_room: false,
             by_first_owner: true,
+            bulk: false,
         };
         // A node with clock skew would fire too early or too late. It avoids coordination, so it comes last.
         let reach = shared.reach(shared.master.services[spec.service].code);

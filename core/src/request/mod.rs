@@ -121,6 +121,7 @@ pub struct Request<V: Vnode, K> {
     key: Bytes,
     options: Options,
     by_first_owner: bool,
+    bulk: bool,
     kind: K,
 }
 
@@ -287,7 +288,7 @@ impl<V: Vnode> Service<V> {
     fn request<K>(&self, key: impl AsRef<[u8]>, kind: K) -> Request<V, K> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let by_first_owner = self.shared.master.services[self.index].by_first_owner;
-        Request { service: self.clone(), key, options: Options::default(), by_first_owner, kind }
+        Request { service: self.clone(), key, options: Options::default(), by_first_owner, bulk: false, kind }
     }
 
     fn topology(&self) -> Result<Arc<Topology>, RequestError> {
@@ -382,6 +383,14 @@ impl<V: Vnode, K> Request<V, K> {
     /// last update.
     pub fn by_first_owner(mut self) -> Self {
         self.by_first_owner = true;
+        self
+    }
+
+    /// Sets whether this update is part of a bulk load. Its coordinator then replicates it in one message with other such
+    /// updates, which saves CPU time if many run at once. The result and the quorum are the same, but the update waits a
+    /// few milliseconds for others, and up to half a second for the slowest owner.
+    pub fn bulk(mut self, bulk: bool) -> Self {
+        self.bulk = bulk;
         self
     }
 
@@ -563,6 +572,7 @@ impl<V: Vnode, K> Request<V, K> {
             retry: false,
             frees_room: self.options.frees_room,
             by_first_owner: self.by_first_owner,
+            bulk: self.bulk,
         };
         let retry = self.options.retry_elsewhere;
         let written = routing::update(shared, &plan.topology, spec, message, body, retry).await;

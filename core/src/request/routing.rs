@@ -170,6 +170,7 @@ async fn ask(
     let head = Head {
         flags: flags::COORDINATE
             | flag(spec.by_first_owner, flags::FIRST)
+            | flag(spec.bulk, flags::BULK)
             | flag(spec.frees_room, flags::FREES_ROOM)
             | flag(spec.retry, flags::RETRY),
         ver: topology.ver(topology.partition(spec.at.position)),
@@ -244,6 +245,7 @@ pub(crate) async fn serve(
         retry: head.flags & flags::RETRY != 0,
         frees_room: head.flags & flags::FREES_ROOM != 0,
         by_first_owner: is_by_first_owner(&head),
+        bulk: head.flags & flags::BULK != 0,
     };
     let mut nodes = coordinators(&shared, &topology, &spec);
     let outcome = match spec.by_first_owner && nodes.first() != Some(&shared.me) {

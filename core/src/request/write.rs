@@ -7,6 +7,7 @@
 //! disk, whatever durability the client asked for.
 
 mod background;
+mod bulk;
 
 use super::{
     loss::{LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
@@ -22,7 +23,7 @@ use crate::{
     topology::Topology,
     vnode::{
         fence::{Fence, newer_ver},
-        lane::job::{Executed, Job, Op},
+        lane::job::{Early, Executed, Job, Op},
         load::hot_keys::Access,
         master::{absorb_body, core_message},
         schema::former,
@@ -60,6 +61,8 @@ pub(crate) struct WriteSpec {
     pub(crate) frees_room: bool,
     /// The first owner that is up coordinates. See [`Request::by_first_owner`](super::Request::by_first_owner).
     pub(crate) by_first_owner: bool,
+    /// The item may be replicated in a batch. See [`Request::bulk`](super::Request::bulk).
+    pub(crate) bulk: bool,
 }
 
 /// The result of a coordinated write.
@@ -96,7 +99,11 @@ pub(crate) async fn coordinate(
     shared.requests.hedge_budget.earn();
     let mut topology = topology.clone();
     loop {
-        match run(shared, &topology, spec.clone(), message, body.clone()).await? {
+        let ran = match spec.bulk {
+            true => bulk::run(shared, &topology, &spec, message, body.clone()).await?,
+            false => run(shared, &topology, spec.clone(), message, body.clone()).await?,
+        };
+        match ran {
             Ran::Written(_) if shared.has_withdrawn() => return Err(RequestError::Unknown),
             Ran::Written(written) => return Ok(written),
             Ran::Overtaken(ver) => {
@@ -120,29 +127,10 @@ async fn run(
     // Boxed, like the rare steps of a write, because every future that holds it is copied several times.
     let mut replication = Box::new(Replication::new(shared, topology, spec)?);
     let (early, executed) = oneshot::channel();
-    let OwnPart { owned, stand_in, reply } = replication.take_own_part();
-    let spec = &replication.spec;
-    let (service, RowKey { position, key, .. }) = (shared.master.services[spec.service].name, &spec.at);
-    let access = Access { service, position: *position, key, is_write: true, bytes: body.len() };
-    let reply = shared.master.traffic.count(&shared.env, &access, reply);
-    shared.master.submit(Job {
-        service: spec.service,
-        partition: replication.list.partition(),
-        at: spec.at.clone(),
-        op: Op::Coordinate {
-            message,
-            body,
-            stand_in,
-            retry: spec.retry,
-            early: Box::new(move |executed| drop(early.send(executed))),
-            lazy: !spec.quorum.waits_for_a_disk(),
-        },
-        fence: Fence { ver: replication.list.ver(), slots: owned },
-        request_id: spec.request_id,
-        n: spec.quorum.n,
-        deadline: spec.deadline,
-        reply,
-    });
+    let early = Box::new(move |executed| drop(early.send(executed)));
+    let own_part = replication.take_own_part();
+    submit(shared, topology, &replication.spec, (message, body), own_part, early);
+
     // A lane that drops a job has stopped, and may have run it before.
     let executed = executed.await.map_err(|_| RequestError::Unknown)?;
     if let Some(ver) = executed.as_ref().err().and_then(newer_ver) {
@@ -156,10 +144,48 @@ async fn run(
         return Ok(Ran::Written(Written { reply, achieved: Achieved::default(), durable: 0 }));
     }
     replication.send_to_others(&item, mine);
-    let met = replication.until_met().await;
-    let met = met.map(|achieved| (achieved, replication.durable_copies(achieved)));
-    replication.finish_in_background();
-    met.map(|(achieved, durable)| Ran::Written(Written { reply, achieved, durable }))
+    replication.complete(reply).await
+}
+
+/// Queues a message on this node's vnode, which passes the result to `early` before it is durable.
+fn submit(
+    shared: &Shared,
+    topology: &Topology,
+    spec: &WriteSpec,
+    (message, body): (u16, Bytes),
+    OwnPart { owned, stand_in, reply }: OwnPart,
+    early: Early,
+) {
+    let access = Access {
+        service: shared.master.services[spec.service].name,
+        position: spec.at.position,
+        key: &spec.at.key,
+        is_write: true,
+        bytes: body.len(),
+    };
+    let reply = shared.master.traffic.count(&shared.env, &access, reply);
+
+    let partition = topology.partition(spec.at.position);
+    let lazy = !spec.quorum.waits_for_a_disk();
+    shared.master.submit(Job {
+        service: spec.service,
+        partition,
+        at: spec.at.clone(),
+        op: Op::Coordinate { message, body, stand_in, retry: spec.retry, early, lazy },
+        fence: Fence { ver: topology.ver(partition), slots: owned },
+        request_id: spec.request_id,
+        n: spec.quorum.n,
+        deadline: spec.deadline,
+        reply,
+    });
+}
+
+/// Queues a written item for real-time replication to other clusters, if any is linked.
+fn offer_to_links(shared: &Shared, spec: &WriteSpec, item: &Bytes) {
+    if shared.replication.recent_writes.is_wanted() && shared.master.services[spec.service].is_durable() {
+        let row = (spec.service, spec.at.key.clone(), item.clone());
+        shared.replication.recent_writes.push(shared.env.now(), &row);
+    }
 }
 
 /// The coordinator's own part of a write: the slots it owns, those it is a fallback for, and its responder.
@@ -268,12 +294,7 @@ impl Replication {
         }
         let mine = mine.filter(|_| self.shared.mutants.breaks(Mutant::AbsorbMine));
         (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item, mine));
-        if self.shared.replication.recent_writes.is_wanted()
-            && self.shared.master.services[self.spec.service].is_durable()
-        {
-            let row = (self.spec.service, self.spec.at.key.clone(), item.clone());
-            self.shared.replication.recent_writes.push(self.shared.env.now(), &row);
-        }
+        offer_to_links(&self.shared, &self.spec, item);
         let unsent: Vec<AskId> = self.tally.unsent().map(|(id, _)| id).collect();
         for ask in unsent {
             self.send(ask);
@@ -295,6 +316,14 @@ impl Replication {
         let message = Outgoing { head, key, body, deadline: self.spec.deadline };
         let reply = self.reply_to(id);
         self.shared.send(node, self.spec.service, message, reply);
+    }
+
+    /// Waits for the quorum, and leaves the remaining replicas to the background.
+    async fn complete(mut self: Box<Self>, reply: Bytes) -> Result<Ran, RequestError> {
+        let met = self.until_met().await;
+        let met = met.map(|achieved| Written { reply, achieved, durable: self.durable_copies(achieved) });
+        self.finish_in_background();
+        met.map(Ran::Written)
     }
 
     /// Collects responses until the quorum is met or can no longer be met. A node that is out of service reports an

@@ -11,7 +11,7 @@ use super::control::owned;
 use crate::{
     anti_entropy::{compare, exchange, roots::CompareRoots},
     consensus::{Accept, Decided, Prepare, StatePull},
-    dispatch::AskClock,
+    dispatch::{AskClock, write_batches},
     gc::tombstones,
     handoff::{hinted::batch, load, refill::slice},
     liveness::{self, Ack, AckFor, Ping, PingFor},
@@ -196,6 +196,10 @@ fn registers(table: &mut ControlTable) {
 }
 
 fn client_requests(table: &mut ServiceTable) {
+    table.spawned(core_message::ABSORB_BATCH, "write-batch-serve", |request| async move {
+        let ServiceRequest { shared, topology, service, body, deadline, .. } = request;
+        write_batches::serve(&shared, &topology, service, body, deadline).await
+    });
     table.spawned(core_message::SCAN, "scan-serve", |request| async move {
         let ServiceRequest { shared, topology, service, head, key, body, .. } = request;
         scan::serve(&shared, &topology, service, &head, key, body).await

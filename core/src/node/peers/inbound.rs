@@ -210,7 +210,11 @@ impl Node {
             request.reply.send(Err(Failure::because(FailureCode::NotServing, why)));
             return;
         }
-        let write = coordinate || matches!(head.message, core_message::ABSORB | caspaxos::message::ACCEPT);
+        let write = coordinate
+            || matches!(
+                head.message,
+                core_message::ABSORB | core_message::ABSORB_BATCH | caspaxos::message::ACCEPT
+            );
         if write && let Err(code) = self.shared.admits_writes(service, head.flags & flags::FREES_ROOM != 0) {
             request.reply.send(Err(Failure::new(code)));
             return;

@@ -31,6 +31,9 @@ pub(crate) const LOWER: u16 = 0xFF0B;
 /// Which of the given keys an owner has no row for. See `handoff::load`.
 pub(crate) const ABSENT: u16 = 0xFF0C;
 
+/// The replica writes of many keys, of any partitions. See `dispatch::write_batches`.
+pub(crate) const ABSORB_BATCH: u16 = 0xFF10;
+
 /// Item counts by key prefix. See `request::totals`.
 pub(crate) const TOTALS: u16 = 0xFF20;
 /// As `QUERY`, with a minimum index version.
@@ -51,7 +54,7 @@ pub(crate) const COVER: u16 = 0xFF61;
 /// A request about the marks of a change feed. See `request::feed`.
 pub(crate) const FEED: u16 = 0xFF70;
 
-pub(crate) const ALL: [(u16, &str); 21] = [
+pub(crate) const ALL: [(u16, &str); 22] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -65,6 +68,7 @@ pub(crate) const ALL: [(u16, &str); 21] = [
     (HAND_OVER, "hand-over"),
     (LOWER, "lower"),
     (ABSENT, "absent"),
+    (ABSORB_BATCH, "absorb-batch"),
     (TOTALS, "totals"),
     (QUERY_SINCE, "query-since"),
     (QUERY_IF_CURRENT, "query-if-current"),
@@ -77,5 +81,8 @@ pub(crate) const ALL: [(u16, &str); 21] = [
 
 /// Returns whether a message carries or requests items or digests, and so depends on the schema version.
 pub(crate) fn concerns_items(message: u16) -> bool {
-    matches!(message, ABSORB | FETCH | RANGE | COMPARE | EXCHANGE | SETTLE | HAND_OVER | LOWER | FEED)
+    matches!(
+        message,
+        ABSORB | ABSORB_BATCH | FETCH | RANGE | COMPARE | EXCHANGE | SETTLE | HAND_OVER | LOWER | FEED
+    )
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 
 mod backup;
+mod bulk;
 mod causality;
 mod consistent;
 mod fallbacks;

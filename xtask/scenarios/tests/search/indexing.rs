@@ -12,6 +12,18 @@ pub(super) async fn store(node: &Node, name: &'static str, keys: std::ops::Range
 }
 
 #[test]
+fn every_owner_indexes_bulk_puts() {
+    simulate(0, 3, async |cluster, nodes| {
+        let loader = Node { client: nodes[0].client.clone().with_bulk_puts(), ..nodes[0].clone() };
+        store(&loader, BOOKS, 0..10).await;
+        assert_eq!(nodes[1].find("tag_s:books").await.len(), 10);
+
+        cluster.control().sleep(QUIET).await;
+        assert!(nodes.iter().all(|node| node.status().documents == 10));
+    });
+}
+
+#[test]
 fn a_restart_keeps_the_saved_segments_and_catches_up() {
     simulate(0, 1, async |cluster, nodes| {
         store(&nodes[0], BOOKS, 0..30).await;

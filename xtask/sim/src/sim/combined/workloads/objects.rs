@@ -164,7 +164,9 @@ impl Workload for Objects {
             return_body: self.profile.semantics == Semantics::Linearizable,
             ..PutOptions::default()
         };
-        let stored = node.kv.put(&self.bucket, Some(&key), self.content(version), options).await?;
+        // A third of the puts are bulk writes, in both groups.
+        let kv = if version.is_multiple_of(3) { &node.kv.clone().with_bulk_puts() } else { &node.kv };
+        let stored = kv.put(&self.bucket, Some(&key), self.content(version), options).await?;
         Ok(stored.object.and_then(|object| object.context.token()))
     }
 
