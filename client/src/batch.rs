@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
 use rondel_proto::riak::{
     Code, Coded,
-    batch::{ITEMS_MAX, RondelBatchReq, RondelBatchResp, RondelBatchResult},
+    batch::{BULK_ITEMS_MAX, ITEMS_MAX, RondelBatchReq, RondelBatchResp, RondelBatchResult},
     messages::{RpbGetReq, RpbGetResp, RpbPutReq, RpbPutResp},
     pbc::{self, FrameError},
 };
@@ -26,8 +26,8 @@ use std::{
     io,
 };
 
-/// The most items of one call that are in flight at once.
-const IN_FLIGHT_MAX: usize = 2 * ITEMS_MAX;
+/// One call has at most the items of this many full batches in flight.
+const BATCHES_IN_FLIGHT_MAX: usize = 2;
 /// A batch is closed at this size, far below a server's limit: larger messages save nothing.
 const BATCH_BYTES: usize = 1 << 20;
 /// The length and the code that precede a frame's payload.
@@ -60,6 +60,14 @@ impl Bucket {
 }
 
 impl Client {
+    /// Returns a client whose batch puts are a bulk load: servers replicate them together, which saves CPU time and adds
+    /// latency. The results are the same.
+    #[must_use]
+    pub fn with_bulk_puts(mut self) -> Self {
+        self.has_bulk_puts = true;
+        self
+    }
+
     /// Sends any number of gets in batches, and returns what [`Client::call`] would for each, in order.
     pub async fn get_batch(&self, requests: &[RpbGetReq]) -> Vec<Result<RpbGetResp, Error>> {
         self.call_all(requests).await
@@ -75,12 +83,16 @@ impl Client {
     }
 
     async fn call_all<Q: Coded, A: Coded>(&self, mut requests: &[Q]) -> Vec<Result<A, Error>> {
+        let bulk = self.has_bulk_puts && Q::CODE == Code::RpbPutReq;
+        let items_max = if bulk { BULK_ITEMS_MAX } else { ITEMS_MAX };
+
         let mut results = Vec::with_capacity(requests.len());
         while !requests.is_empty() {
-            let (now, later) = requests.split_at(independent_prefix(requests));
+            let (now, later) =
+                requests.split_at(independent_prefix(requests, BATCHES_IN_FLIGHT_MAX * items_max));
             let mut batches = Vec::new();
-            for batch in self.batches(now, results.len()) {
-                batches.push(run(batch, Q::CODE));
+            for batch in self.batches(now, results.len(), items_max) {
+                batches.push(run(batch, Q::CODE, bulk));
             }
             results.extend(join_all(batches).await.into_iter().flatten());
             requests = later;
@@ -90,7 +102,7 @@ impl Client {
     }
 
     /// Groups requests by the server of their first attempt, and numbers them from `first_index`.
-    fn batches<Q: Coded>(&self, requests: &[Q], first_index: usize) -> Vec<Vec<Item>> {
+    fn batches<Q: Coded>(&self, requests: &[Q], first_index: usize, items_max: usize) -> Vec<Vec<Item>> {
         let seed = self.servers.choose();
         let (mut open, mut closed) = (BTreeMap::<String, (Vec<Item>, usize)>::new(), Vec::new());
         for (index, request) in (first_index..).zip(requests) {
@@ -100,7 +112,7 @@ impl Client {
             let frame = pbc::put(&mut frame, request).map(|()| frame.freeze());
             let length = frame.as_ref().map_or(BATCH_BYTES, Bytes::len);
             let (batch, bytes) = open.entry(attempts.address().to_owned()).or_default();
-            if batch.len() == ITEMS_MAX || *bytes + length > BATCH_BYTES {
+            if batch.len() == items_max || *bytes + length > BATCH_BYTES {
                 closed.push(std::mem::take(batch));
                 *bytes = 0;
             }
@@ -113,9 +125,9 @@ impl Client {
 }
 
 /// Returns how many of the first requests may run at once: none of them writes the key of another.
-fn independent_prefix(requests: &[impl Coded]) -> usize {
+fn independent_prefix(requests: &[impl Coded], max: usize) -> usize {
     let mut written = BTreeSet::new();
-    let keys = requests.iter().take(IN_FLIGHT_MAX).map(Coded::routing_key);
+    let keys = requests.iter().take(max).map(Coded::routing_key);
     keys.take_while(|key| {
         key.is_none_or(|key| !key.is_write || written.insert((key.kind, key.bucket, key.key)))
     })
@@ -155,8 +167,8 @@ impl Item {
 }
 
 /// Sends a batch of requests with the message code `code`, and finishes each of them.
-async fn run<A: Coded>(batch: Vec<Item>, code: Code) -> Vec<(usize, Result<A, Error>)> {
-    let attempted: Vec<Attempted> = match send(&batch, code).await {
+async fn run<A: Coded>(batch: Vec<Item>, code: Code, bulk: bool) -> Vec<(usize, Result<A, Error>)> {
+    let attempted: Vec<Attempted> = match send(&batch, code, bulk).await {
         Ok(results) => results.into_iter().map(attempted).collect(),
         // The server knows no batches, or refuses this one as a whole. It has run no item.
         Err(cause) if cause.is_final() && !cause.may_be_done() => Vec::new(),
@@ -170,9 +182,10 @@ async fn run<A: Coded>(batch: Vec<Item>, code: Code) -> Vec<(usize, Result<A, Er
 }
 
 /// Returns a result for each item, or none if there is only one, which is better sent as a single request.
-async fn send(batch: &[Item], code: Code) -> Result<Vec<RondelBatchResult>, ConnectionError> {
+async fn send(batch: &[Item], code: Code, bulk: bool) -> Result<Vec<RondelBatchResult>, ConnectionError> {
     let [first, _, ..] = batch else { return Ok(Vec::new()) };
     let mut request = RondelBatchReq::default();
+    request.bulk = bulk;
     let payloads = if code == Code::RpbPutReq { &mut request.puts } else { &mut request.gets };
     for item in batch {
         payloads.push(item.frame.clone().map_err(ConnectionError::TooLong)?.slice(HEADER_BYTES..));

@@ -48,6 +48,7 @@ pub struct Client {
     router: Option<Arc<Router>>,
     pub(crate) options: Options,
     pub(crate) waiter: Option<RateLimitWaiter>,
+    pub(crate) has_bulk_puts: bool,
 }
 
 impl Client {
@@ -85,6 +86,7 @@ impl Client {
             router: None,
             options,
             waiter: None,
+            has_bulk_puts: false,
         }
     }
 

@@ -19,8 +19,18 @@ fn batches_work_through_every_interface() {
     let dev = Dev::start(3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(the_client_has_a_result_for_each_key(&dev));
+    assert_eq!(bulk_writes(&dev, "node1"), 0);
     http_has_a_result_for_each_key(&dev);
+    assert_eq!(bulk_writes(&dev, "node2"), 3);
     an_import_keeps_the_order_of_duplicate_keys(&dev);
+    assert!(bulk_writes(&dev, "node1") > 500);
+}
+
+/// Returns how many bulk writes a node has coordinated.
+fn bulk_writes(dev: &Dev, node: &str) -> u64 {
+    let metrics = Http::connect(&dev.address(node, "admin")).ask("GET", "/metrics", &[], b"").text();
+    let series = metrics.lines().filter(|line| line.starts_with("rondel_core_bulk_writes_total"));
+    series.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap()).sum()
 }
 
 /// What a proxy does with a batch.
@@ -136,7 +146,7 @@ fn http_has_a_result_for_each_key(dev: &Dev) {
         { "key": "a/b", "value": "one" },
         { "key": "a/b", "value": "two" },
     ] });
-    assert_eq!(statuses(&post("put?w=all", &items).1), [204, 400, 204, 204]);
+    assert_eq!(statuses(&post("put?w=all&bulk=true", &items).1), [204, 400, 204, 204]);
     assert_eq!(statuses(&post("put", &json!({ "items": [items["items"][0]] })).1), [204]);
     let (_, found) = post("get", &json!({ "keys": [binary, "absent", "a/b"] }));
     assert_eq!(statuses(&found), [200, 404, 300]);
@@ -156,6 +166,7 @@ fn http_has_a_result_for_each_key(dev: &Dev) {
         ("put", json!({ "items": [valid, { "key": "k" }] }), "items[1]: `value` is missing"),
         ("put", json!({ "items": [valid, { "key": "k", "valu": "v" }] }), "`valu`: unknown field"),
         ("put", json!({ "items": [valid, { "key": { "base64": "%" } }] }), "not Base64"),
+        ("put?bulk=yes", json!({ "items": [valid] }), "bulk query parameter must be true or false"),
         ("put?returnbody=true", json!({ "items": [valid] }), "returnbody is not supported"),
     ] {
         let (status, text) = post(path, &body);

@@ -242,7 +242,7 @@ def test_concurrent_consistent_updates_all_count(client: rondel.Client, name: st
 
 def test_long_lists_are_split_and_paged(bucket: rondel.Bucket) -> None:
     values = {f"k{number:03}": number for number in range(300)}
-    bucket.set_many(values, indexes={"n_int": 2**70})
+    bucket.set_many(values, bulk=True, indexes={"n_int": 2**70})
 
     assert [entry and entry.value for entry in bucket.get_many([*values, "absent"])] == [*range(300), None]
     assert list(bucket.keys(page_size=128)) == list(bucket.query("n_int", 0, 2**71)) == list(values)

@@ -237,12 +237,15 @@ export class Bucket<T = unknown> {
     return results;
   }
 
-  /** Like `set` for any number of different keys. It is not atomic, and returns a result for each key, in order. */
+  /**
+   * Like `set` for any number of different keys. It is not atomic, and returns a result for each key, in order.
+   * With `bulk`, the nodes replicate the values together, which saves CPU time and adds latency.
+   */
   async setMany(
     entries: Iterable<readonly [ByteString, T]>,
-    options: WriteOptions = {},
+    options: WriteOptions & { bulk?: boolean } = {},
   ): Promise<KeyResult<WriteResult>[]> {
-    checkOptions(options, WRITE_OPTIONS);
+    checkOptions(options, [...WRITE_OPTIONS, "bulk"]);
 
     const writes = Array.from(entries, ([key, value]) => ({ key, content: encodeContent(value, options) }));
     const distinctKeys = new Set(writes.map(({ key }) => toBuffer(key).toString("latin1")));
@@ -250,7 +253,7 @@ export class Bucket<T = unknown> {
 
     const results: KeyResult<WriteResult>[] = [];
     for (const batch of batches(writes)) {
-      const outcomes = await this.#setBatch(batch, ttlOf(options), this.#transport.deadline(options));
+      const outcomes = await this.#setBatch(batch, ttlOf(options), this.#transport.deadline(options), options.bulk);
       for (const [{ key }, outcome] of zip(batch, outcomes)) {
         results.push(
           outcome instanceof RondelError ? { ok: false, key, error: outcome } : { ok: true, key, ...outcome },
@@ -319,6 +322,7 @@ export class Bucket<T = unknown> {
     writes: { key: ByteString; content: WireContent }[],
     ttl: number | undefined,
     deadline: Deadline,
+    bulk?: boolean,
   ): Promise<(WriteResult | RondelError)[]> {
     const results = new Array<WriteResult | RondelError>(writes.length);
 
@@ -331,7 +335,7 @@ export class Bucket<T = unknown> {
         else ready.push({ ...write, context: head.vclock });
       }
 
-      for (const [{ index }, written] of zip(ready, await this.#objects.write(ready, ttl, deadline))) {
+      for (const [{ index }, written] of zip(ready, await this.#objects.write(ready, ttl, deadline, bulk))) {
         results[index] = written instanceof RondelError ? written : { token: tokenOf(written) };
       }
 

@@ -75,12 +75,13 @@ export class ObjectStore {
     writes: readonly ObjectWrite[],
     ttl: number | undefined,
     deadline: Deadline,
+    bulk?: boolean,
   ): Promise<(WireObject | RondelError)[]> {
     const results = [];
     for (const batch of splitBatches(writes.map(putItem))) {
       const [first] = batch;
       if (first && !fitsBatch(first)) results.push(await this.#putLarge(first.write, ttl, deadline));
-      else results.push(...(await this.#send("put", batch, { ttl }, deadline)));
+      else results.push(...(await this.#send("put", batch, { ttl, bulk }, deadline)));
     }
     return results;
   }

@@ -218,7 +218,7 @@ describe("objects", () => {
     const bucket = client.bucket<number>("many");
     const entries = Array.from({ length: 300 }, (_, index) => [String(1000 + index), index] as const);
     const keys = entries.map(([key]) => key);
-    assert.ok((await bucket.setMany(entries, { indexes: { all_bin: "yes" } })).every(({ ok }) => ok));
+    assert.ok((await bucket.setMany(entries, { bulk: true, indexes: { all_bin: "yes" } })).every(({ ok }) => ok));
 
     const read = await bucket.getMany(keys);
     assert.deepEqual(

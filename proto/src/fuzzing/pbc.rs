@@ -95,7 +95,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut put = RpbPutReq { bucket: "bucket".into(), key: Some("key".into()), ..RpbPutReq::default() };
     put.content.value = vec![7; 100].into();
     let mut batch = BytesMut::new();
-    RondelBatchReq { gets: vec![framed(&get).freeze().slice(5..); 2], puts: Vec::new() }.put(&mut batch);
+    RondelBatchReq { gets: vec![framed(&get).freeze().slice(5..); 2], ..Default::default() }.put(&mut batch);
 
     let item = RondelTransactionItem { content: Some(put.content.clone()), ..Default::default() };
     let mut transaction = BytesMut::new();

@@ -14,6 +14,8 @@ pub const REQUEST_CODE: u8 = 242;
 pub const RESPONSE_CODE: u8 = 243;
 /// The most items of a batch.
 pub const ITEMS_MAX: usize = 256;
+/// The most puts of a batch with [`RondelBatchReq::bulk`]. Every release counts the flag as an item.
+pub const BULK_ITEMS_MAX: usize = ITEMS_MAX - 1;
 /// The longest request.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 
@@ -27,6 +29,9 @@ pub struct RondelBatchReq {
     /// Each is an encoded [`RpbPutReq`](super::messages::RpbPutReq).
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub puts: Vec<Bytes>,
+    /// Replicate the puts together, which saves CPU time and adds latency. Earlier releases ignore it.
+    #[prost(bool, tag = "3")]
+    pub bulk: bool,
 }
 
 /// The response to a batch.

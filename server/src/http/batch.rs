@@ -147,6 +147,7 @@ async fn put_all(
         content: Content::default(),
         writes: asked.query.writes()?,
         options: PutOptions { ttl: asked.query.ttl()?, ..PutOptions::default() },
+        bulk: asked.query.truth("bulk")? == Some(true),
     };
     asked.check(&template)?;
     let received = body.receive_up_to(asked, REQUEST_BYTES_MAX).await?;
@@ -185,6 +186,7 @@ async fn put(asked: &ParsedRequest<'_>, template: &Put, item: PutItem) -> Result
         content: item.content,
         writes: template.writes,
         options: PutOptions { context, request_id: item.request_id, ..template.options.clone() },
+        bulk: template.bulk,
     };
 
     let token = if asked.http.server.is_consistent(&put.bucket) {

@@ -144,6 +144,7 @@ pub(super) async fn put(
             request_id: request_id(asked)?,
             ..PutOptions::default()
         },
+        bulk: false,
     };
     let replaces = query.truth("replace")? == Some(true) && has_key;
     if replaces && asked.headers.contains_key(VCLOCK) {

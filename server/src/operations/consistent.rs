@@ -37,7 +37,7 @@ impl Operation for Conditional<Put> {
     }
 
     async fn run(self, on: &Services) -> Result<Self::Answer, Error> {
-        let Put { bucket, key, content, writes, options } = self.write;
+        let Put { bucket, key, content, writes, options, .. } = self.write;
         let options = options.with_quorums(writes.in_bucket(&*on.props(&bucket)?)?);
         on.kv.put_if(&bucket, key.as_deref(), content, options, self.preconditions).await.map_err(write_error)
     }

@@ -77,6 +77,8 @@ pub(crate) struct Put {
     pub(crate) writes: RawWriteQuorums,
     /// The options, except for the quorums, which come from `writes`.
     pub(crate) options: PutOptions,
+    /// Whether the put is part of a bulk load.
+    pub(crate) bulk: bool,
 }
 
 impl Operation for Put {
@@ -111,7 +113,8 @@ impl Operation for Put {
         }
         let writes = self.writes.in_bucket(&props)?;
         let options = self.options.with_quorums(writes);
-        match on.kv.put(&self.bucket, self.key.as_deref(), self.content, options).await {
+        let kv = if self.bulk { &on.bulk_kv } else { &on.kv };
+        match kv.put(&self.bucket, self.key.as_deref(), self.content, options).await {
             Err(PutError::Request(refused @ RequestError::Refused(_))) if props.datatype.is_some() => {
                 Err(Error::HoldsDataType(refused.into()))
             }

@@ -23,6 +23,8 @@ use std::sync::Arc;
 pub(crate) struct Services {
     /// Also provides the bucket properties.
     pub(super) kv: Client,
+    /// The client for the puts of a bulk load.
+    pub(super) bulk_kv: Client,
     pub(super) dt: DataTypes,
     pub(super) registry: ServiceRegistry,
     pub(super) ring: RingCache,
@@ -31,7 +33,7 @@ pub(crate) struct Services {
 impl Services {
     pub(super) fn new(kv: Client, registry: ServiceRegistry) -> Self {
         let dt = DataTypes::new(registry.cluster(), kv.buckets().clone());
-        Self { dt, kv, registry, ring: RingCache::default() }
+        Self { dt, bulk_kv: kv.clone().with_bulk_puts(), kv, registry, ring: RingCache::default() }
     }
 
     /// The properties of a bucket.

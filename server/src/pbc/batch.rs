@@ -50,7 +50,7 @@ pub(super) async fn run(service: &KvService, who: &Principal, request: RondelBat
     let get = |item: Bytes| async move { service.get_within(who, decode(item)?, Some(budget)).await };
     let gets = read_all(request.gets, budget, get).await;
     let puts = request.puts.into_iter().map(keyed).collect();
-    let puts = write_all(puts, |item| put(service, who, item, budget)).await;
+    let puts = write_all(puts, |item| put(service, who, item, budget, request.bulk)).await;
     let mut response = RondelBatchResp::default();
     response.results.extend(gets.into_iter().map(RondelBatchResult::coded));
     response.results.extend(puts.into_iter().map(RondelBatchResult::coded));
@@ -71,6 +71,7 @@ async fn put(
     who: &Principal,
     request: Result<RpbPutReq, RiakError>,
     budget: &ResponseBudget,
+    bulk: bool,
 ) -> Result<RpbPutResp, RiakError> {
     let request = request?;
     if request.return_body == Some(true) {
@@ -80,7 +81,7 @@ async fn put(
             "return_body in a batch is not supported by this server",
         ));
     }
-    service.put_within(who, request, Some(budget)).await
+    service.put_within(who, request, Some(budget), bulk).await
 }
 
 fn decode<M: Coded>(item: Bytes) -> Result<M, RiakError> {

@@ -105,6 +105,7 @@ impl KvService {
         who: &Principal,
         request: RpbPutReq,
         budget: Option<&ResponseBudget>,
+        bulk: bool,
     ) -> Result<RpbPutResp, RiakError> {
         if request.asis == Some(true) {
             // It would let a client write a causal history that the store has not issued.
@@ -132,6 +133,7 @@ impl KvService {
                 ..PutOptions::default()
             },
             content: content_of(request.content),
+            bulk,
         };
         let (stored, meter) = self.server.ask(who, asked).await?;
         let mut response = RpbPutResp { key: generated.then_some(stored.key), ..RpbPutResp::default() };
@@ -208,7 +210,7 @@ impl PbService for KvService {
         who: &Principal,
         request: RpbPutReq,
     ) -> impl Future<Output = Result<RpbPutResp, RiakError>> + Send {
-        self.put_within(who, request, None)
+        self.put_within(who, request, None, false)
     }
 
     async fn batch(&self, who: &Principal, request: RondelBatchReq) -> Result<RondelBatchResp, RiakError> {

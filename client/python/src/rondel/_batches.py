@@ -42,10 +42,13 @@ class BatchApi:
         template = Request("POST", f"{self._path}/batch/get", Effect.READ, params)
         return (yield from self._run(template, b"keys", [dump_json(pack(key)) for key in keys], deadline))
 
-    def write(self, items: Sequence[Fields], ttl_s: int | None, deadline: Deadline) -> Steps[list[Outcome]]:
+    def write(
+        self, items: Sequence[Fields], ttl_s: int | None, deadline: Deadline, *, bulk: bool = False
+    ) -> Steps[list[Outcome]]:
         """Writes the items, each with a new request id."""
         params = self.write_params | ({"ttl": ttl_s} if ttl_s else {})
-        template = Request("POST", f"{self._path}/batch/put", Effect.IDEMPOTENT_WRITE, params)
+        batch_params = params | ({"bulk": "true"} if bulk else {})
+        template = Request("POST", f"{self._path}/batch/put", Effect.IDEMPOTENT_WRITE, batch_params)
         encoded = [dump_json(item | {"request_id": uuid.uuid4().hex}) for item in items]
 
         outcomes: list[Outcome] = []

@@ -169,14 +169,19 @@ class BucketOperations:
         _raise_if_any_failed(keys, results)
         return results
 
-    def set_many(self, values: Mapping[Any, Any], **attributes: Unpack[Attributes]) -> Steps[None]:
-        """Calls `set` for each key, in batches. It is not atomic: if any fails, `BatchError` tells which."""
+    def set_many(
+        self, values: Mapping[Any, Any], *, bulk: bool = False, **attributes: Unpack[Attributes]
+    ) -> Steps[None]:
+        """Calls `set` for each key, in batches. It is not atomic: if any fails, `BatchError` tells which.
+
+        With `bulk`, the nodes replicate the values together, which saves CPU time and adds latency.
+        """
         ttl_s = ttl_seconds(attributes.get("ttl"))
         # An invalid key or value must be refused before the first batch is written.
         items = [(to_bytes(key), encode(value, attributes)) for key, value in values.items()]
 
         outcomes = yield from self._in_batches(
-            items, lambda part, deadline: self._replace(part, ttl_s, deadline)
+            items, lambda part, deadline: self._replace(part, ttl_s, deadline, bulk=bulk)
         )
         results = [outcome if isinstance(outcome, RondelError) else None for outcome in outcomes]
         _raise_if_any_failed(list(values), results)
@@ -253,7 +258,12 @@ class BucketOperations:
                 raise
 
     def _replace(
-        self, items: Sequence[tuple[Key, Fields]], ttl_s: int | None, deadline: Deadline
+        self,
+        items: Sequence[tuple[Key, Fields]],
+        ttl_s: int | None,
+        deadline: Deadline,
+        *,
+        bulk: bool = False,
     ) -> Steps[list[Outcome]]:
         """Reads each key's context and writes with it. Starts again for keys that had a conflict."""
         outcomes: dict[int, Outcome] = {}
@@ -268,7 +278,7 @@ class BucketOperations:
                 for index, head in zip(pending, heads, strict=True)
                 if not isinstance(head, RondelError)
             }
-            written = yield from self._batches.write(list(writes.values()), ttl_s, deadline)
+            written = yield from self._batches.write(list(writes.values()), ttl_s, deadline, bulk=bulk)
             outcomes.update(zip(writes, written, strict=True))
 
             pending = [index for index in writes if isinstance(outcomes[index], ConflictError)]

@@ -28,6 +28,8 @@ struct Session {
     access: Access,
     kv: Client,
     cluster: TestCluster,
+    /// Whether batches ask for a bulk load.
+    bulk: bool,
 }
 
 fn run(nodes: u32, test: impl AsyncFnOnce(&mut Session)) {
@@ -44,7 +46,7 @@ fn run(nodes: u32, test: impl AsyncFnOnce(&mut Session)) {
         let guard = Guard::new(env, access.clone(), tls, Audit::new(env, None, &NoopRecorder).unwrap(), &[]);
         listen(&node, guard, PbLimits::default());
         let (stream, kv) = (connect(cluster.control(), 0).unwrap(), Client::new(&node, Config::default()));
-        test(&mut Session { stream, access, kv, cluster }).await;
+        test(&mut Session { stream, access, kv, cluster, bulk: false }).await;
     });
 }
 
@@ -53,6 +55,7 @@ impl Session {
     async fn batch(&mut self, gets: Vec<Bytes>, puts: Vec<Bytes>) -> Result<Vec<RondelBatchResult>, String> {
         let (mut request, mut bytes) = (RondelBatchReq::default(), BytesMut::new());
         (request.gets, request.puts) = (gets, puts);
+        request.bulk = self.bulk;
         request.put(&mut bytes);
         self.stream.write_all(&bytes.split()).await.unwrap();
         loop {
@@ -182,6 +185,25 @@ fn permissions_and_rate_limits_apply_to_each_key() {
         let count = |text| results.iter().filter(|result| outcome(result).starts_with(text)).count();
         assert!((1..=30).contains(&count("ok")), "{}", count("ok"));
         assert_eq!(count("ok") + count("overload: guest may send 10"), 100);
+    });
+}
+
+#[test]
+fn permissions_and_rate_limits_apply_to_each_key_of_a_bulk_load() {
+    run(1, async |session| {
+        let bucket = Target::Bucket(Bucket::new("b").unwrap());
+        let quota = Quota { requests: Some(10), ..Quota::default() };
+        session.access.grant(&[Permission::Put], &bucket, &["guest".to_owned()]).await.unwrap();
+        session.access.set_quota(&Limited::User("guest".into()), quota).await.unwrap();
+        session.access.enable(true).await.unwrap();
+        session.cluster.control().sleep(Duration::from_secs(5)).await;
+
+        let mut puts: Vec<_> = (0..batch::BULK_ITEMS_MAX).map(|key| put(&key.to_string(), "v")).collect();
+        puts[0].bucket = "secret".into();
+        session.bulk = true;
+        let results = session.puts(&puts).await;
+        assert_outcomes(&results[..2], &["Security is enabled", "ok"]);
+        assert_outcomes(&results[100..101], &["overload: guest may send 10"]);
     });
 }
 

@@ -5,7 +5,7 @@
 
 use futures_util::future::join_all;
 use rondel_client::Error;
-use rondel_proto::riak::batch::ITEMS_MAX;
+use rondel_proto::riak::batch::BULK_ITEMS_MAX;
 use std::{convert::Infallible, future::pending};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
@@ -38,7 +38,7 @@ impl<Q, A> Batches<Q, A> {
     pub(super) async fn send_with(&self, send: impl AsyncFn(&[Q]) -> Vec<Result<A, Error>>) -> Infallible {
         let sender = async || {
             let mut batch = Vec::new();
-            while self.queued.lock().await.recv_many(&mut batch, ITEMS_MAX).await > 0 {
+            while self.queued.lock().await.recv_many(&mut batch, BULK_ITEMS_MAX).await > 0 {
                 let (requests, workers): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
                 for (worker, result) in workers.into_iter().zip(send(&requests).await) {
                     // An interrupted import may have dropped the worker.

@@ -40,7 +40,7 @@ impl Writer {
     pub(super) fn new(client: &Client, attempts: u32) -> Self {
         let with = |attempts| client.clone().persisting(RetryPolicy { attempts, despite_refusals: true });
         Self {
-            first: with(1),
+            first: with(1).with_bulk_puts(),
             later: with(attempts.saturating_sub(1).max(1)),
             attempts,
             gets: Batches::new(),
