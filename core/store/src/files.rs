@@ -56,7 +56,7 @@ impl StoreFiles {
         let part_rows = (page_cache_bytes / 4 / PAGE_BYTES).max(PART_ROWS_MIN);
         let directory = directory.to_owned();
         let (families, writing) = (config.families.clone(), Writing::default());
-        let setup = FileSetup { page_cache_bytes, filter_bytes, families, writing, layout: Layout::Plain };
+        let setup = FileSetup { page_cache_bytes, filter_bytes, families, writing, ..FileSetup::default() };
         Self {
             files: Vec::new(),
             directory,
@@ -65,6 +65,11 @@ impl StoreFiles {
             set_aside: Vec::new(),
             discards_corrupt_files: false,
         }
+    }
+
+    /// Returns whether the store's format allows patches.
+    pub(super) fn allows_patches(&self) -> bool {
+        self.setup.allows_patches
     }
 
     fn path(&self, number: usize) -> PathBuf {

@@ -12,7 +12,7 @@ pub(super) use log::place;
 pub use log::{LogRecord, LogSummary, Recorded};
 
 use super::{
-    Backend, Compression, LogStore, OpenError, Store as _, StoreConfig, StoreError,
+    Backend, LogStore, OpenError, Store as _, StoreConfig, StoreError, StoreOptions,
     files::{StoreFiles, number_of},
     gaps::FileLoss,
 };
@@ -208,7 +208,7 @@ impl Inspection {
         let recorded = record_loss(&store, lacking > 0);
         store.close().await.and(recorded).map_err(|error| self.failed(&at, error))?;
 
-        let files = StoreFiles::open(&*self.disk, &at, &StoreConfig::default(), Compression::Auto)?;
+        let files = StoreFiles::open(&*self.disk, &at, &StoreConfig::default(), StoreOptions::default())?;
         let accepted = files.all().iter().try_for_each(|file| {
             let FileLoss { parts: 1.., salvaged, .. } = file.loss()? else { return Ok(()) };
             let transaction = file.begin()?;

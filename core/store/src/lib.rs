@@ -26,6 +26,7 @@ mod memtable;
 mod merge;
 mod meters;
 mod options;
+mod patch;
 mod pointer_cache;
 mod readers;
 mod reading;
@@ -581,6 +582,11 @@ pub trait Store: Send + Sync + 'static {
 
     /// Returns whether the store admits new client writes.
     fn admission(&self) -> Admission;
+
+    /// Returns whether the store accepts rows with tails, and writes only the tail while a row's base is unchanged.
+    fn writes_patches(&self) -> bool {
+        false
+    }
 
     /// Returns whether a full disk still has enough reserve for writes that free space.
     fn has_last_room(&self) -> bool {

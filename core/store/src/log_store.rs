@@ -19,6 +19,7 @@ use super::{
     hash_tree::{CellSums, SumChange},
     log::{
         Recovery,
+        bases::Bases,
         locations::Locations,
         mutant::Mutant,
         recovery::{Recovered, io_error, recover},
@@ -70,6 +71,8 @@ struct Log {
     queue: Mutex<Queue>,
     /// The log locations of rows that are not yet folded.
     locations: Arc<Mutex<Locations>>,
+    /// The bases of patches, or `None` if the store writes none.
+    bases: Option<Bases>,
     /// Size of the last group commit, in bytes.
     group_bytes: AtomicU64,
     /// Accumulated pacing delays that were each too short to sleep.
@@ -151,7 +154,7 @@ impl LogStore {
         let began = env.now();
         let (disk, at, with, new_log) = (env.disk(), directory.to_owned(), config.clone(), env.random_u128());
         let opened = env.block(move || {
-            let mut files = StoreFiles::open(&*disk, &at, &with, options.compression)?;
+            let mut files = StoreFiles::open(&*disk, &at, &with, options)?;
             files.discards_corrupt_files = options.discards_corrupt_files;
             loop {
                 let opened = recover(Arc::clone(&disk), &at.join("log"), &files, &with, new_log)
@@ -183,12 +186,15 @@ impl LogStore {
         serving.counts.filter_bytes.store(files.filter_bytes(), Relaxed);
         let left = (!rows.is_empty()).then(|| serving.view.take_back(rows));
         let compresses = files.layout() == Layout::Blocks && options.compression != Compression::Off;
-        let writer = Writer::new(env.clone(), Arc::clone(&segments), config.log, tail, last, compresses);
+        let bases = (files.allows_patches() && options.patches != Some(false)).then(Bases::default);
+        let writer = Writer::new(env.clone(), Arc::clone(&segments), config.log, tail, last, compresses)
+            .with_bases(bases.clone());
         let log = Arc::new(Log {
             serving,
             segments,
             queue: Mutex::default(),
             locations: Arc::default(),
+            bases,
             group_bytes: AtomicU64::new(0),
             pause_owed_us: AtomicU64::new(0),
             waits: AtomicBool::new(false),
@@ -312,7 +318,12 @@ impl Log {
     fn note_written(&self, batches: u64, written: &Written) {
         let counts = &self.serving.counts;
         let (segment, at) = written.start;
-        self.locations.lock().unwrap_or_else(PoisonError::into_inner).push(segment, at, &written.lengths);
+        self.locations.lock().unwrap_or_else(PoisonError::into_inner).push(
+            segment,
+            at,
+            &written.lengths,
+            &written.patches,
+        );
         counts.commits.fetch_add(1, Relaxed);
         counts.batches.fetch_add(batches, Relaxed);
         counts.written_bytes.fetch_add(written.bytes, Relaxed);
@@ -502,6 +513,10 @@ impl Store for LogStore {
             false => serving.space.admission(self.log.log_bytes(), self.log.log_bytes_max()),
         };
         memory.max(log)
+    }
+
+    fn writes_patches(&self) -> bool {
+        self.log.bases.is_some()
     }
 
     fn has_last_room(&self) -> bool {

@@ -5,6 +5,7 @@ use super::{
     files::{FileRows, Snapshots},
     key,
     memtable::{Entry, Folded, Fresh},
+    patch::{Patch, patched},
     row::Share,
     stored::{InFile, Place, Stored},
     tables::Value,
@@ -52,7 +53,7 @@ pub(super) fn slice(
     sources.push(Source::new(Rest::Tables(Box::new(captured.tables.rows(lower, upper))))?);
     let mut slice = ScanSlice::default();
     let mut bytes = 0;
-    // The slice's value pointers, and the indexes of their rows.
+    // The slice's value pointers, and the indexes and patches of their rows.
     let (mut pointers, mut indexes) = (Vec::new(), Vec::new());
     while slice.rows.len() < query.rows_max.max(1) && bytes < query.bytes_max.max(1) as u64 {
         let Some((key, found)) = next(&mut sources)? else {
@@ -69,26 +70,32 @@ pub(super) fn slice(
         };
         let at = key::decode(&key).ok_or_else(|| captured.tables.blame(&key, "a key is too short"))?;
         bytes += key.len() as u64;
-        match stored {
+
+        let (place, share, value_bytes) = match stored {
             Stored::Here(value) => {
                 bytes += value.len() as u64;
                 slice.rows.push((at, ScannedRow::Value(value)));
+                continue;
             }
-            Stored::There(place, Share::Digest { n, digest }) if !needs_value(n, digest) => {
-                bytes += place.value_bytes(&key);
+            Stored::There(place, share) => (place, share, place.value_bytes(&key)),
+            Stored::Patched(place, ref patch) => (place, Patch(patch).share(), Patch(patch).row_bytes()),
+        };
+        bytes += value_bytes;
+
+        match share {
+            Share::Digest { n, digest } if !needs_value(n, digest) => {
                 slice.rows.push((at, ScannedRow::Skipped { n_val: n, digest }));
             }
-            Stored::There(place, _) => {
-                bytes += place.value_bytes(&key);
+            _ => {
                 pointers.push((key, place));
-                indexes.push(slice.rows.len());
+                indexes.push((slice.rows.len(), stored.patch().cloned()));
                 slice.rows.push((at, ScannedRow::Value(Bytes::new())));
             }
         }
     }
     let Some(values) = resolve(&pointers)? else { return Ok(None) };
-    for (index, value) in indexes.into_iter().zip(values) {
-        slice.rows[index].1 = ScannedRow::Value(value);
+    for ((index, patch), value) in indexes.into_iter().zip(values) {
+        slice.rows[index].1 = ScannedRow::Value(patched(value, patch.as_ref()));
     }
     Ok(Some((slice, bytes)))
 }

@@ -9,6 +9,9 @@ pub struct StoreOptions {
     /// Size of the value pointer cache in bytes; 0 disables it. By default it has the size of the row cache, up to
     /// 64 MiB.
     pub pointer_cache_bytes: Option<u64>,
+    /// Whether small changes of large rows are written as patches. By default a new compressed store writes them, and an
+    /// existing one keeps its format. That format includes compression, and release `1249768` can't open it.
+    pub patches: Option<bool>,
     /// Replaces a corrupt data file by an empty one instead of salvaging it. For mutation tests.
     #[doc(hidden)]
     pub discards_corrupt_files: bool,

@@ -51,6 +51,7 @@ impl RedbStore {
             families: config.families.clone(),
             writing: writing.clone(),
             layout: Layout::Plain,
+            allows_patches: false,
         };
         let opened = env.block(move || {
             // A killed process may have renamed the file without syncing the directory.

@@ -39,9 +39,11 @@ impl RowTag {
     pub const ITEM: Self = Self(2);
     /// An archived service item with a BLAKE3 checksum, as written by the first builds.
     pub const ITEM_OF_FIRST_BUILDS: Self = Self(1);
+    /// An archived service item, and the service's later changes to it. See [`Row::encode_with_tail`].
+    pub const ITEM_WITH_TAIL: Self = Self(3);
 
     /// The tags that this release reads, apart from those of later schema versions. See [`RowTag::of_layout`].
-    pub const KNOWN: &'static [Self] = &[Self::ITEM, Self::ITEM_OF_FIRST_BUILDS];
+    pub const KNOWN: &'static [Self] = &[Self::ITEM, Self::ITEM_OF_FIRST_BUILDS, Self::ITEM_WITH_TAIL];
 
     const PARTIAL: u8 = 0x80;
 
@@ -133,7 +135,29 @@ impl Row {
 
     /// Like `encode`, but includes the item's digest and timestamp.
     #[must_use]
-    pub fn encode_with(&self, at: &RowKey, Notes { digest, since_ms }: Notes) -> Bytes {
+    pub fn encode_with(&self, at: &RowKey, notes: Notes) -> Bytes {
+        self.encode_as(self.tag, at, notes, &[])
+    }
+
+    /// Encodes a row with the tag [`RowTag::ITEM_WITH_TAIL`], whose base is this row's item. Only a store that
+    /// [writes patches](super::Store::writes_patches) may be given such a row.
+    ///
+    /// # Panics
+    /// If the tail has 4 GiB or more.
+    #[must_use]
+    pub fn encode_with_tail(&self, at: &RowKey, notes: Notes, tail: &[u8]) -> Bytes {
+        let tail_bytes = u32::try_from(tail.len()).expect("a tail is far below 4 GiB");
+        self.encode_as(RowTag::ITEM_WITH_TAIL, at, notes, &[tail, &tail_bytes.to_le_bytes()].concat())
+    }
+
+    /// Returns the base and the tail of a decoded row, if it has them.
+    #[must_use]
+    pub fn split_tail(&self) -> Option<(Bytes, Bytes)> {
+        let (RowTag::ITEM_WITH_TAIL, Body::Item(body)) = (self.tag, &self.body) else { return None };
+        crate::patch::split_body(body).map(|(base, tail)| (body.slice_ref(base), body.slice_ref(tail)))
+    }
+
+    fn encode_as(&self, tag: RowTag, at: &RowKey, Notes { digest, since_ms }: Notes, suffix: &[u8]) -> Bytes {
         let (flag, body) = match &self.body {
             Body::Item(item) => (0, item.as_ref()),
             Body::Hole => (FLAG_HOLE, [].as_slice()),
@@ -143,8 +167,8 @@ impl Row {
             | if_any(digest.is_some(), FLAG_DIGEST)
             | if_any(since_ms.is_some(), FLAG_SINCE);
         let notes = ACTOR_BYTES + DIGEST_BYTES + SINCE_BYTES;
-        let mut out = BytesMut::with_capacity(HEADER_BYTES + notes + body.len());
-        out.put_u8(self.tag.0);
+        let mut out = BytesMut::with_capacity(HEADER_BYTES + notes + body.len() + suffix.len());
+        out.put_u8(tag.0);
         out.put_bytes(0, CHECKSUM_BYTES);
         out.put_u8(flag | noted);
         out.put_u8(self.n_val);
@@ -154,7 +178,8 @@ impl Row {
         }
         digest.into_iter().chain(since_ms).for_each(|note| out.put_u64_le(note));
         out.put_slice(body);
-        let sum = checksum(at, self.tag.0, &out[1 + CHECKSUM_BYTES..]);
+        out.put_slice(suffix);
+        let sum = checksum(at, tag.0, &out[1 + CHECKSUM_BYTES..]);
         out[1..=CHECKSUM_BYTES].copy_from_slice(&sum);
         out.freeze()
     }
@@ -216,6 +241,14 @@ pub const GONE: u64 = 1 << 63;
 pub(super) fn class_of_found(row: &[u8]) -> Option<u8> {
     let &[flags, n_val, ..] = row.get(1 + CHECKSUM_BYTES..)? else { return None };
     (flags & FLAG_HOLE == 0 && !is_gone(row)).then_some(n_val)
+}
+
+/// Returns where the body of an encoded row starts, according to its flags.
+pub(super) fn body_offset(row: &[u8]) -> Option<usize> {
+    let flags = row.get(1 + CHECKSUM_BYTES)?;
+    let fields = [(FLAG_MINE, ACTOR_BYTES), (FLAG_DIGEST, DIGEST_BYTES), (FLAG_SINCE, SINCE_BYTES)];
+    let present = fields.into_iter().filter(|(flag, _)| flags & flag != 0);
+    Some(HEADER_BYTES + present.map(|(_, bytes)| bytes).sum::<usize>())
 }
 
 /// Returns whether a row's header marks its item as not found.

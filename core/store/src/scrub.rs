@@ -13,6 +13,7 @@ use super::{
     RowKey, StoreError,
     files::Snapshots,
     key,
+    patch::patched,
     row::Row,
     scaled_rate,
     serving::Serving,
@@ -166,12 +167,14 @@ pub(super) fn scrub(
         tables.check_order(place.file, after.as_deref(), &bytes)?;
         let found = value.with(|stored| match InFile::decode(&bytes, stored) {
             InFile::Here(row) => Ok((is_sound(&bytes, row), row.len())),
-            InFile::There(place, _) => Err(place),
+            InFile::There(place, _) => Err((place, None)),
+            InFile::Patched(place, patch) => Err((place, Some(Bytes::copy_from_slice(patch)))),
         });
         let (sound, row_bytes) = match found {
             Ok(found) => found,
-            Err(place) => {
-                value_at(&bytes, place)?.map_or((false, 0), |row| (is_sound(&bytes, &row), row.len()))
+            Err((place, patch)) => {
+                let row = value_at(&bytes, place)?.map(|value| patched(value, patch.as_ref()));
+                row.map_or((false, 0), |row| (is_sound(&bytes, &row), row.len()))
             }
         };
         scrubbed.rows += 1;

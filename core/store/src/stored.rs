@@ -7,7 +7,7 @@
 //! In a data file, the values of a row table are stored verbatim unless they start with [`ESCAPE`], which is never a
 //! row tag. The next byte then says what follows. Values of other tables are always verbatim.
 
-use super::{TableId, log::record_bytes, row::Share};
+use super::{TableId, log::record_bytes, patch::Patch, row::Share};
 use bytes::Bytes;
 
 /// Introduces an escaped value or a value pointer. Never the number of a [`RowTag`](super::row::RowTag).
@@ -21,6 +21,8 @@ const PLACE_BYTES: usize = 18;
 /// item.
 const PLACE_AND_DIGEST: u8 = 2;
 const PLACE_AND_DIGEST_BYTES: usize = PLACE_BYTES + 9;
+/// Followed by a value pointer and a [`Patch`].
+const PLACE_AND_PATCH: u8 = 3;
 /// Marks the length field of a compressed record: its lower half is the length, and its upper half the bytes saved.
 const COMPRESSED: u32 = 1 << 31;
 
@@ -73,6 +75,8 @@ pub(super) enum Stored {
     Here(Bytes),
     /// A value pointer, and the row's contribution to its hash tree leaf.
     There(Place, Share),
+    /// A value pointer to an earlier version of the row, and the [`Patch`] that gives the current one.
+    Patched(Place, Bytes),
 }
 
 /// An inline value or value pointer, borrowed from a data file.
@@ -80,6 +84,7 @@ pub(super) enum Stored {
 pub(super) enum InFile<'a> {
     Here(&'a [u8]),
     There(Place, Share),
+    Patched(Place, &'a [u8]),
 }
 
 /// An entry encoded for a data file.
@@ -106,6 +111,11 @@ impl Stored {
     pub(super) fn encode(&self, key: &[u8]) -> Encoded<'_> {
         match self {
             Self::Here(value) => encode_value(key, value),
+            Self::Patched(place, patch) => {
+                let mut out = [Self::There(*place, Share::Undigested).encode(key).as_ref(), patch].concat();
+                out[1] = PLACE_AND_PATCH;
+                Encoded::Escaped(out)
+            }
             Self::There(place, share) => {
                 let mut out = [0; PLACE_AND_DIGEST_BYTES];
                 (out[0], out[1]) = (ESCAPE, PLACE_AND_DIGEST);
@@ -132,14 +142,21 @@ impl Stored {
     pub(super) fn place(&self) -> Option<Place> {
         match self {
             Self::Here(_) => None,
-            Self::There(place, _) => Some(*place),
+            Self::There(place, _) | Self::Patched(place, _) => Some(*place),
         }
     }
 
-    /// Returns the size of the inline value, or 0 for a value pointer.
+    pub(super) fn patch(&self) -> Option<&Bytes> {
+        match self {
+            Self::Patched(_, patch) => Some(patch),
+            Self::Here(_) | Self::There(..) => None,
+        }
+    }
+
+    /// Returns the size of the inline value or patch, or 0 for a value pointer.
     pub(super) fn bytes(&self) -> u64 {
         match self {
-            Self::Here(value) => value.len() as u64,
+            Self::Here(value) | Self::Patched(_, value) => value.len() as u64,
             Self::There(..) => 0,
         }
     }
@@ -161,6 +178,10 @@ impl<'a> InFile<'a> {
             [ESCAPE, PLACE | PLACE_AND_DIGEST, ref place @ ..] if is_of_rows(key) => {
                 decode_place(place).map_or(Self::Here(bytes), |(place, share)| Self::There(place, share))
             }
+            [ESCAPE, PLACE_AND_PATCH, ..] if is_of_rows(key) => {
+                let place = bytes.get(2..PLACE_BYTES).and_then(decode_place);
+                place.map_or(Self::Here(bytes), |(place, _)| Self::Patched(place, &bytes[PLACE_BYTES..]))
+            }
             _ => Self::Here(bytes),
         }
     }
@@ -169,6 +190,7 @@ impl<'a> InFile<'a> {
         match self {
             Self::Here(value) => Stored::Here(Bytes::copy_from_slice(value)),
             Self::There(place, share) => Stored::There(place, share),
+            Self::Patched(place, patch) => Stored::Patched(place, Bytes::copy_from_slice(patch)),
         }
     }
 
@@ -177,13 +199,19 @@ impl<'a> InFile<'a> {
         match self {
             Self::Here(row) => Share::of(row),
             Self::There(_, share) => share,
+            Self::Patched(_, patch) => Patch(patch).share(),
         }
+    }
+
+    /// Returns the value pointer, and a copy of the patch that applies to its value.
+    pub(super) fn pointer(self) -> Option<(Place, Option<Bytes>)> {
+        Some((self.place()?, self.copy().patch().cloned()))
     }
 
     pub(super) fn place(self) -> Option<Place> {
         match self {
             Self::Here(_) => None,
-            Self::There(place, _) => Some(place),
+            Self::There(place, _) | Self::Patched(place, _) => Some(place),
         }
     }
 }

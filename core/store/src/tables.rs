@@ -66,8 +66,10 @@ const FORMAT_KEY: &str = "format";
 const FORMAT: u128 = 4;
 /// The format of a store whose data files may have blocks, and whose log may have compressed records.
 const COMPRESSED_FORMAT: u128 = 5;
+/// The format of a compressed store whose log and data files may have patches.
+const PATCHED_FORMAT: u128 = 6;
 /// The newest format of data files that this release reads.
-pub const FORMAT_MAX: u128 = COMPRESSED_FORMAT;
+pub const FORMAT_MAX: u128 = PATCHED_FORMAT;
 /// Earlier formats: 1 has all values inline, 2 has BLAKE3 row checksums, and 3 lacks digests and leaf hashes. This
 /// release reads them unchanged, and computes the leaf hashes.
 const EARLIER_FORMATS: [u128; 3] = [1, 2, 3];
@@ -87,6 +89,19 @@ pub(super) struct FileSetup {
     pub(super) writing: Writing,
     /// The layout of new files.
     pub(super) layout: Layout,
+    /// Whether the store's format allows patches.
+    pub(super) allows_patches: bool,
+}
+
+impl FileSetup {
+    /// Returns the format version of new files.
+    pub(super) fn format(&self) -> u128 {
+        match self.layout {
+            _ if self.allows_patches => PATCHED_FORMAT,
+            Layout::Blocks => COMPRESSED_FORMAT,
+            Layout::Plain => FORMAT,
+        }
+    }
 }
 
 /// An open data file.
@@ -180,8 +195,7 @@ impl Tables {
         let tables = Self::with_cache(Arc::clone(file), 0, &setup.writing)?;
         let transaction = tables.transaction()?;
         transaction.open_table(setup.layout.table())?;
-        let format = if setup.layout == Layout::Blocks { COMPRESSED_FORMAT } else { FORMAT };
-        for (name, mark) in marks.iter().chain(&[(FORMAT_KEY, format)]) {
+        for (name, mark) in marks.iter().chain(&[(FORMAT_KEY, setup.format())]) {
             transaction.open_table(META)?.insert(name, mark)?;
         }
         transaction.commit()?;
@@ -205,7 +219,7 @@ impl Tables {
     /// be replaced.
     fn check_format(&self) -> Result<(), StoreError> {
         match self.mark(FORMAT_KEY)? {
-            Some(FORMAT | COMPRESSED_FORMAT) => Ok(()),
+            Some(FORMAT..=FORMAT_MAX) => Ok(()),
             Some(known) if EARLIER_FORMATS.contains(&known) => {
                 // Upgrade the version before writing anything that earlier builds can't read.
                 let transaction = self.begin()?;
@@ -214,7 +228,7 @@ impl Tables {
                 transaction.commit()
             }
             Some(other) => Err(unreadable(format!(
-                "its layout is {other}, and this release knows up to {COMPRESSED_FORMAT}: run the release that wrote it"
+                "its layout is {other}, and this release knows up to {FORMAT_MAX}: run the release that wrote it"
             ))),
             None => Err(StoreError::Damaged("it is not a Rondel store".to_owned())),
         }
@@ -222,16 +236,21 @@ impl Tables {
 
     /// Returns whether the file's format version allows compression.
     pub(super) fn allows_compression(&self) -> Result<bool, StoreError> {
-        Ok(self.mark(FORMAT_KEY)? == Some(COMPRESSED_FORMAT))
+        Ok(self.mark(FORMAT_KEY)? >= Some(COMPRESSED_FORMAT))
     }
 
-    /// Raises the format version, so that releases without compression refuse the file. Blocks.
-    pub(super) fn allow_compression(&self) -> Result<(), StoreError> {
-        if self.allows_compression()? {
+    /// Returns whether the file's format version allows patches.
+    pub(super) fn allows_patches(&self) -> Result<bool, StoreError> {
+        Ok(self.mark(FORMAT_KEY)? >= Some(PATCHED_FORMAT))
+    }
+
+    /// Raises the format version, so that earlier releases refuse the file. Blocks.
+    pub(super) fn raise_format(&self, format: u128) -> Result<(), StoreError> {
+        if self.mark(FORMAT_KEY)? >= Some(format) {
             return Ok(());
         }
         let transaction = self.begin()?;
-        transaction.mark(FORMAT_KEY, COMPRESSED_FORMAT)?;
+        transaction.mark(FORMAT_KEY, format)?;
         transaction.commit()
     }
 

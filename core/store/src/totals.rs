@@ -8,6 +8,7 @@ use super::{
     TableId,
     hash_tree::SumChange,
     key::{PREFIX_BYTES, table_and_position},
+    patch::Patch,
     row::{Share, class_of_found},
     stored::InFile,
 };
@@ -147,17 +148,19 @@ impl Totals {
 /// Returns the class and contribution of a row as encoded in a data file.
 pub(super) fn weigh_stored(key: &[u8], stored: &[u8]) -> Option<(u8, Total)> {
     let key_bytes = key.len().checked_sub(PREFIX_BYTES)?;
-    match InFile::decode(key, stored) {
-        InFile::Here(row) => weigh(key_bytes, row),
-        InFile::There(place, share) => {
-            let n = match share {
-                Share::Nothing => return None,
-                Share::Undigested => 0,
-                Share::Digest { n, .. } => n,
-            };
-            Some((n, Total { items: 1, bytes: key_bytes as u64 + place.value_bytes(key) }))
-        }
-    }
+    let stored = InFile::decode(key, stored);
+    let row_bytes = match stored {
+        InFile::Here(row) => return weigh(key_bytes, row),
+        InFile::There(place, _) => place.value_bytes(key),
+        InFile::Patched(_, patch) => Patch(patch).row_bytes(),
+    };
+
+    let n = match stored.share() {
+        Share::Nothing => return None,
+        Share::Undigested => 0,
+        Share::Digest { n, .. } => n,
+    };
+    Some((n, Total { items: 1, bytes: key_bytes as u64 + row_bytes }))
 }
 
 /// Writes the key of a row's total to `out`: `table (4) | key prefix | class (1)`. Returns `false` if the row has

@@ -31,6 +31,7 @@ use bytes::Bytes;
 use rondel_env::give_way;
 use rustc_hash::FxHasher;
 use std::{
+    collections::BTreeMap,
     hash::Hasher as _,
     ops::Bound,
     sync::{
@@ -88,6 +89,16 @@ pub(super) struct Figures {
     pub(super) misses: u64,
     /// Reads of the disk that found no row.
     pub(super) vain_reads: u64,
+}
+
+/// The result of checking which value pointers are current.
+pub(super) struct LiveRows {
+    /// The indexes of the current pointers.
+    pub(super) rows: Vec<usize>,
+    /// The patches that apply to their values, by key.
+    pub(super) patches: BTreeMap<Bytes, Bytes>,
+    /// The LSN at which they were checked.
+    pub(super) since: Lsn,
 }
 
 struct ViewState {
@@ -328,7 +339,8 @@ impl View {
             if number % POINTERS_PER_TURN == POINTERS_PER_TURN - 1 {
                 give_way();
             }
-            self.pointers.replace(key, stored.as_ref().and_then(Stored::place), || is_needed);
+            let unpatched = stored.as_ref().filter(|stored| stored.patch().is_none());
+            self.pointers.replace(key, unpatched.and_then(Stored::place), || is_needed);
         }
         self.replace_tables(tables, |state| {
             state.moving.retain(|other| !Arc::ptr_eq(other, moved));
@@ -408,29 +420,30 @@ impl View {
         Ok(scrubbed)
     }
 
-    /// Returns the indexes of the rows whose value pointers are still current, and the LSN at which that held. Blocks.
-    pub(super) fn still_there(&self, rows: &[(Bytes, Place)]) -> Result<(Vec<usize>, Lsn), StoreError> {
+    /// Returns the rows whose value pointers are still current. Blocks.
+    pub(super) fn still_there(&self, rows: &[(Bytes, Place)]) -> Result<LiveRows, StoreError> {
         // Capture everything under one lock: rows that leave the memtables later are not in this snapshot.
         let (in_memtables, tables, since) = {
             let state = self.read_state();
             let in_memtables: Vec<_> = rows.iter().map(|(key, _)| state.memtables(key)).collect();
             (in_memtables, state.tables.clone().ok_or(StoreError::Closed)?, state.last)
         };
-        let mut there = Vec::new();
+        let mut live = LiveRows { rows: Vec::new(), patches: BTreeMap::new(), since };
         for (index, ((key, place), in_memtables)) in rows.iter().zip(in_memtables).enumerate() {
             if index % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 give_way();
             }
             let own = match in_memtables {
-                Some(InMemory::Elsewhere(place)) => Some(place),
+                Some(InMemory::Elsewhere(place, patch)) => Some((place, patch)),
                 Some(InMemory::Row(_)) => None,
-                None => tables.get(key)?.and_then(|stored| InFile::decode(key, &stored).place()),
+                None => tables.get(key)?.and_then(|stored| InFile::decode(key, &stored).pointer()),
             };
-            if own == Some(*place) {
-                there.push(index);
+            if let Some((_, patch)) = own.filter(|(own, _)| own == place) {
+                live.rows.push(index);
+                live.patches.extend(patch.map(|patch| (key.clone(), patch)));
             }
         }
-        Ok((there, since))
+        Ok(live)
     }
 
     pub(super) fn peek(&self, at: &RowKey) -> Peek {
@@ -442,7 +455,7 @@ impl View {
                 let in_memtables = self.read_state().memtables(key);
                 match in_memtables {
                     Some(InMemory::Row(row)) => Some(row),
-                    Some(InMemory::Elsewhere(_)) => None,
+                    Some(InMemory::Elsewhere(..)) => None,
                     None => self.denies(key).then_some(None),
                 }
             })
@@ -607,8 +620,8 @@ const UNREADABLE: Bytes = Bytes::from_static(b"");
 enum InMemory {
     /// The value, or `None` if the row was removed.
     Row(Option<Bytes>),
-    /// A value pointer.
-    Elsewhere(Place),
+    /// A value pointer, and the patch that applies to its value.
+    Elsewhere(Place, Option<Bytes>),
 }
 
 impl ViewState {
@@ -636,7 +649,8 @@ impl ViewState {
         Some(match stored {
             None => InMemory::Row(None),
             Some(Stored::Here(value)) => InMemory::Row(Some(value.clone())),
-            Some(Stored::There(place, _)) => InMemory::Elsewhere(*place),
+            Some(Stored::There(place, _)) => InMemory::Elsewhere(*place, None),
+            Some(Stored::Patched(place, patch)) => InMemory::Elsewhere(*place, Some(patch.clone())),
         })
     }
 }

@@ -78,7 +78,7 @@ pub async fn dump(store: &dyn Store) -> Model {
     collect(store).await.unwrap()
 }
 
-async fn collect(store: &dyn Store) -> Result<Model, StoreError> {
+pub(crate) async fn collect(store: &dyn Store) -> Result<Model, StoreError> {
     let mut rows = Model::new();
     for table in 0..TABLES {
         let mut query = whole(TableId(table));

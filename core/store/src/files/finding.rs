@@ -2,7 +2,7 @@
 
 use super::{ASIDE, COUNT_MARK, FILES_MAX, NUMBER_MARK, StoreFiles, salvaging};
 use crate::{
-    Compression, OpenError, StoreConfig, StoreError,
+    Compression, OpenError, StoreConfig, StoreError, StoreOptions,
     gaps::{ALL_GAPS, GAPS_MARK},
     log::recovery::{LOG_MARK, marks_of},
     tables::{APPLIED_MARK, Layout, Tables},
@@ -28,7 +28,7 @@ impl StoreFiles {
         disk: &dyn Disk,
         directory: &Path,
         config: &StoreConfig,
-        compression: Compression,
+        options: StoreOptions,
     ) -> Result<Self, OpenError> {
         salvaging::resume(disk, directory)?;
         let names = Names::in_directory(disk, directory)?;
@@ -41,8 +41,7 @@ impl StoreFiles {
             drop(found);
             found = FoundFiles::open(disk, Self::unopened(directory, count, config), &names)?;
         }
-        found.files.setup.layout =
-            found.layout(compression).map_err(|error| OpenError::from_store(directory, error))?;
+        found.choose_format(options).map_err(|error| OpenError::from_store(directory, error))?;
         found.complete(disk, count as usize, Names::in_directory(disk, directory)?.aside)
     }
 
@@ -99,9 +98,7 @@ impl StoreFiles {
     /// Adds to every file the metadata that an older release kept only in the first, and the store's format. Blocks.
     fn introduce(&self) -> Result<(), StoreError> {
         for (number, file) in self.files.iter().enumerate() {
-            if self.layout() == Layout::Blocks {
-                file.allow_compression()?;
-            }
+            file.raise_format(self.setup.format())?;
             if file.mark(NUMBER_MARK)?.is_none() {
                 let transaction = file.begin()?;
                 for (name, mark) in identity(number, self.files.len()) {
@@ -195,17 +192,22 @@ impl FoundFiles {
         Ok(Self { files, sound, damaged })
     }
 
-    /// Chooses the layout of new files. One file of the compressed format decides for the whole store.
-    fn layout(&self, compression: Compression) -> Result<Layout, StoreError> {
-        let mut compresses = match compression {
+    /// Chooses the format of new files. The file with the newest format decides for the whole store.
+    fn choose_format(&mut self, options: StoreOptions) -> Result<(), StoreError> {
+        let mut compresses = match options.compression {
             Compression::Auto => self.sound.is_empty(),
             Compression::On => true,
             Compression::Off => false,
         };
+        let mut patches = options.patches.unwrap_or(compresses && self.sound.is_empty());
         for file in self.sound.values() {
             compresses |= file.allows_compression()?;
+            patches |= file.allows_patches()?;
         }
-        Ok(if compresses { Layout::Blocks } else { Layout::Plain })
+
+        self.files.setup.layout = if compresses || patches { Layout::Blocks } else { Layout::Plain };
+        self.files.setup.allows_patches = patches;
+        Ok(())
     }
 
     /// Returns the file count recorded in the files, if any records it.

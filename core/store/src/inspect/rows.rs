@@ -6,6 +6,7 @@ use crate::{
     files::file_of,
     key,
     log::{io_error, values::Values},
+    patch::Patch,
     redb_file::Untouched,
     row::Row,
     stored::{InFile, Stored},
@@ -79,7 +80,10 @@ fn check_rows(
         let row = match (stored, values) {
             (Stored::Here(row), _) => Some(row),
             (Stored::There(place, _), Some(values)) => values.read(&bytes, place)?,
-            (Stored::There(..), None) => None,
+            (Stored::Patched(place, patch), Some(values)) => {
+                values.read(&bytes, place)?.map(|base| Patch(&patch).apply(&base))
+            }
+            (_, None) => None,
         };
         match row {
             None => report.find(format!("the value of row {at:?} can't be read in the log")),

@@ -76,7 +76,7 @@ impl InspectedSegment {
         let mut records = SegmentRecords::new(&bytes, (seed, &dictionary), header.first);
         while let Some((at, found)) = records.next() {
             let recorded = match found.body {
-                Body::Change { key, value: Some(value) } => {
+                Body::Change { key, value: Some(value) } | Body::Patch { key, stored: value } => {
                     Recorded::Put { at: place(key), value_bytes: value.len() }
                 }
                 Body::Change { key, value: None } => Recorded::Removed { at: place(key) },

@@ -1,7 +1,8 @@
 //! The log locations of records that are written but not yet folded.
 
-use crate::stored::Place;
-use std::collections::VecDeque;
+use super::bases::Patches;
+use crate::stored::{Place, Stored};
+use std::collections::{BTreeMap, VecDeque};
 
 /// The locations of consecutive records. Records are numbered in queue order, from 0 each time the store is opened.
 #[derive(Debug, Default)]
@@ -12,6 +13,8 @@ pub(crate) struct Locations {
     extents: VecDeque<Extent>,
     /// The number of each segment's first record, and the segment's own number.
     segments: Vec<(u64, u64)>,
+    /// The records that are patches, by number.
+    patches: BTreeMap<u64, Stored>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -22,9 +25,12 @@ struct Extent {
 
 impl Locations {
     /// Adds the next records, which start at offset `at` of `segment` and have these `lengths`.
-    pub(crate) fn push(&mut self, segment: u64, mut at: u64, lengths: &[u64]) {
+    pub(crate) fn push(&mut self, segment: u64, mut at: u64, lengths: &[u64], patches: &Patches) {
+        let next = self.first + self.extents.len() as u64;
+        self.patches.extend(patches.iter().map(|(index, patch)| (next + *index as u64, patch.clone())));
+
         if self.segments.last().is_none_or(|(_, last)| *last != segment) {
-            self.segments.push((self.first + self.extents.len() as u64, segment));
+            self.segments.push((next, segment));
         }
         for bytes in lengths {
             let fitting = u32::try_from(at).ok().zip(u32::try_from(*bytes).ok());
@@ -38,7 +44,8 @@ impl Locations {
     pub(crate) fn take_upto(&mut self, last: u64) -> Self {
         let count = usize::try_from(last + 1 - self.first).expect("the records are in memory");
         let segments = self.segments[self.segment_index(last).unwrap_or(0)..].to_vec();
-        let later = Self { first: last + 1, extents: self.extents.split_off(count), segments };
+        let patches = self.patches.split_off(&(last + 1));
+        let later = Self { first: last + 1, extents: self.extents.split_off(count), segments, patches };
         std::mem::replace(self, later)
     }
 
@@ -47,6 +54,11 @@ impl Locations {
         let extent = self.extents.get(usize::try_from(record.checked_sub(self.first)?).ok()?)?;
         let (_, segment) = self.segments[self.segment_index(record)?];
         Place::new(segment, extent.offset.into(), extent.bytes.into(), plain_bytes)
+    }
+
+    /// Returns the stored form of a record that is a patch.
+    pub(crate) fn patch(&self, record: u64) -> Option<&Stored> {
+        self.patches.get(&record)
     }
 
     fn segment_index(&self, record: u64) -> Option<usize> {

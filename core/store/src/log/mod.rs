@@ -6,6 +6,7 @@
 //! a memtable or the data files and starts a new segment. The log never appends to a segment of an earlier incarnation
 //! (docs/internals/protocols.md §8).
 
+pub(super) mod bases;
 mod dictionary;
 mod encoder;
 mod group;

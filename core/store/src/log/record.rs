@@ -8,7 +8,7 @@
 //! lowest bit, the fields are the lengths of the data and of the key and the low bits of the batch number (10 bits each),
 //! whether there is a value, and a set bit that no plain record's length has.
 
-use super::dictionary::Dictionary;
+use super::{bases::Patches, dictionary::Dictionary};
 use crate::memtable::Change;
 use bytes::Bytes;
 use lz4_flex::block::{compress_into_with_dict, decompress_into_with_dict, get_maximum_output_size};
@@ -20,6 +20,7 @@ const SEAL_BYTES: usize = HEADER_BYTES + 8;
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
 const SEAL: u8 = 3;
+const PATCH: u8 = 4;
 
 /// The most bytes of key and value in a compressed record.
 pub(super) const COMPRESSIBLE_BYTES_MAX: usize = 1023;
@@ -58,6 +59,8 @@ impl Seed {
 pub(super) enum Body<'a> {
     /// The row's new value, or `None` for a removal.
     Change { key: &'a [u8], value: Option<&'a [u8]> },
+    /// The row's new value as a value pointer and a patch, encoded as in a data file.
+    Patch { key: &'a [u8], stored: &'a [u8] },
     /// The end of a group. All batches up to `durable` were durable when it was written.
     Seal { durable: u64 },
 }
@@ -125,6 +128,13 @@ pub(super) fn write_compressed(
     true
 }
 
+/// Appends the record of a patch.
+pub(super) fn write_patch(out: &mut Vec<u8>, seed: Seed, number: u64, key: &[u8], stored: &[u8]) {
+    let key_len = u32::try_from(key.len()).expect("a key is far below 4 GiB");
+    let body = [&key_len.to_le_bytes(), key, stored].concat();
+    write(out, seed, number, PATCH, body.len(), |out| out.extend_from_slice(&body));
+}
+
 /// Appends the seal of a group.
 pub(super) fn write_seal(out: &mut Vec<u8>, seed: Seed, last: u64, durable: u64) {
     write(out, seed, last, SEAL, 8, |out| out.extend_from_slice(&durable.to_le_bytes()));
@@ -141,8 +151,11 @@ pub(crate) fn record_bytes(key_bytes: usize, value_bytes: usize) -> u64 {
 }
 
 /// Returns the uncompressed size of a group, including its seal.
-pub(super) fn group_bytes<'a>(batches: impl IntoIterator<Item = &'a [Change]>) -> u64 {
-    let records = batches.into_iter().flat_map(|changes| changes.iter().map(change_bytes));
+pub(super) fn group_bytes<'a>(changes: impl Iterator<Item = &'a Change>, patches: &Patches) -> u64 {
+    let records = changes.enumerate().map(|(index, change @ (key, _))| match patches.get(&index) {
+        Some(patch) => record_bytes(key.len(), patch.encode(key).as_ref().len()),
+        None => change_bytes(change),
+    });
     records.sum::<u64>() + SEAL_BYTES as u64
 }
 
@@ -182,10 +195,13 @@ fn read_plain(bytes: &[u8], seed: Seed) -> Option<Record<'_>> {
         return None;
     }
     let body = match kind {
-        PUT | REMOVE => {
+        PUT | REMOVE | PATCH => {
             let (key_len, rest) = split_u32(body)?;
             let (key, value) = rest.split_at_checked(usize::try_from(key_len).ok()?)?;
-            Body::Change { key, value: (kind == PUT).then_some(value) }
+            match kind {
+                PATCH => Body::Patch { key, stored: value },
+                _ => Body::Change { key, value: (kind == PUT).then_some(value) },
+            }
         }
         SEAL => Body::Seal { durable: split_u64(body)?.0 },
         _ => return None,
@@ -204,7 +220,7 @@ pub(super) fn greatest_claim(bytes: &[u8], seed: Seed) -> Option<u64> {
         }
         match read_plain(window, seed)?.body {
             Body::Seal { durable } => Some(durable),
-            Body::Change { .. } => None,
+            Body::Change { .. } | Body::Patch { .. } => None,
         }
     };
     bytes.windows(SEAL_BYTES).filter_map(claim).max()

@@ -30,7 +30,7 @@ use crate::{
     gaps::{FileLoss, GAPS_MARK},
     memtable::Folded,
     row::Share,
-    stored::Stored,
+    stored::{InFile, Stored},
     tables::{APPLIED_MARK, Tables, make_directory},
 };
 use bytes::Bytes;
@@ -371,6 +371,13 @@ impl<'a> LogReplay<'a> {
                         }
                     });
                     group.push((record.number, Bytes::copy_from_slice(key), stored));
+                }
+                Body::Patch { key, stored } => {
+                    group.push((
+                        record.number,
+                        Bytes::copy_from_slice(key),
+                        Some(InFile::decode(key, stored).copy()),
+                    ));
                 }
                 Body::Seal { .. } => {
                     groups = Groups { newest: groups.end, end: at + record.bytes, next: record.number + 1 };

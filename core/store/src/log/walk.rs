@@ -29,7 +29,7 @@ impl<'a> SegmentRecords<'a> {
         let record = record::read(self.bytes.get(self.at..)?, self.codec, self.number, &mut self.scratch)?;
         let goes_on = self.open && record.number == self.number;
         let follows = match record.body {
-            Body::Change { .. } => goes_on || record.number == self.number + 1,
+            Body::Change { .. } | Body::Patch { .. } => goes_on || record.number == self.number + 1,
             Body::Seal { .. } => goes_on,
         };
         if !follows {
@@ -38,7 +38,7 @@ impl<'a> SegmentRecords<'a> {
         let at = self.at;
         self.at += record.bytes;
         self.number = record.number;
-        self.open = matches!(record.body, Body::Change { .. });
+        self.open = !matches!(record.body, Body::Seal { .. });
         Some((at, record))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{
     LogConfig, Mutant,
+    bases::{Bases, Patches},
     encoder::Encoder,
     group::{BORROWED_BYTES_MIN, EncodedGroup},
     record,
@@ -39,6 +40,8 @@ pub(crate) struct Writer {
     /// Whether the tail may end in a torn write. If so, nothing more is appended to this segment.
     torn: bool,
     encoder: Encoder,
+    /// `None` if the log writes no patches.
+    bases: Option<Bases>,
     buffer: Vec<u8>,
 }
 
@@ -52,6 +55,8 @@ pub(crate) struct Written {
     pub(crate) start: (u64, u64),
     /// The length of each change's record.
     pub(crate) lengths: Vec<u64>,
+    /// The changes that were written as patches.
+    pub(crate) patches: Patches,
     /// The duration of the fsync.
     pub(crate) sync: Duration,
     /// Whether the group started a new segment.
@@ -79,8 +84,14 @@ impl Writer {
             durable,
             torn: false,
             encoder: Encoder::new(compresses),
+            bases: None,
             buffer: Vec::new(),
         }
+    }
+
+    /// Makes the writer use patches.
+    pub(crate) fn with_bases(self, bases: Option<Bases>) -> Self {
+        Self { bases, ..self }
     }
 
     /// Appends a group of batches atomically and syncs it. Blocks.
@@ -91,7 +102,9 @@ impl Writer {
         let (Some(first), Some(last)) = (group.first(), group.last()) else {
             return Err(io::Error::other("an empty group has no place in the log"));
         };
-        let bytes_max = record::group_bytes(group.iter().map(|batch| batch.changes.as_slice()));
+        let changes = || group.iter().flat_map(|batch| &batch.changes);
+        let patches = self.bases.as_ref().map(|bases| bases.patches(changes())).unwrap_or_default();
+        let bytes_max = record::group_bytes(changes(), &patches);
         // A group larger than a segment gets one to itself, whose file grows.
         let is_full = self.tail.at > RECORDS_AT && self.tail.at + bytes_max > self.config.segment_bytes;
         let rolled = is_full || self.torn || self.can_leave_growing();
@@ -110,6 +123,10 @@ impl Writer {
             for change in &batch.changes {
                 let before = encoded.bytes();
                 match change {
+                    (key, _) if patches.contains_key(&lengths.len()) => {
+                        let stored = patches[&lengths.len()].encode(key);
+                        record::write_patch(encoded.buffer, seed, batch.number, key, stored.as_ref());
+                    }
                     (key, Some(value)) if value.len() >= BORROWED_BYTES_MIN => {
                         record::write_put_prefix(encoded.buffer, seed, batch.number, key, value);
                         encoded.push_borrowed(value);
@@ -137,10 +154,19 @@ impl Writer {
         let sync = self.env.now() - began;
 
         let start = (self.tail.header.number, self.tail.at);
+        if let Some(bases) = &self.bases {
+            let mut end = self.tail.at;
+            let whole = changes().zip(&lengths).enumerate().filter_map(|(index, (change, bytes))| {
+                end += bytes;
+                (!patches.contains_key(&index)).then_some((change, end - bytes, *bytes))
+            });
+            bases.note_written(&self.config, self.tail.header.number, whole);
+        }
+
         let next_wanted = self.advance(bytes);
         self.durable = last.number;
         let saved_bytes = bytes_max.saturating_sub(bytes);
-        Ok(Written { bytes: padded_bytes, saved_bytes, start, lengths, sync, rolled, next_wanted })
+        Ok(Written { bytes: padded_bytes, saved_bytes, start, lengths, patches, sync, rolled, next_wanted })
     }
 
     /// Moves the tail past a durable group, and returns whether the next segment's file should now be prepared.

@@ -13,7 +13,9 @@ use super::{Log, Taking, flush::FREE_MAX_WHEN_FULL, idle::QuietPeriod};
 use crate::{
     Lsn, StoreError,
     log::{mutant::Mutant, segment::LiveValues, values::Content},
+    patch::patched,
     space::bytes_of_rows,
+    view::LiveRows,
 };
 use std::{
     collections::BTreeMap,
@@ -240,6 +242,9 @@ impl Log {
         let Some(path) = self.segments().kept().get(&number).map(|kept| kept.path.clone()) else {
             return Ok(0);
         };
+        if let Some(bases) = &self.bases {
+            bases.forget_segment(number);
+        }
 
         let disk = self.serving.env.disk();
         let config = self.serving.config.log.clone();
@@ -259,11 +264,11 @@ impl Log {
                 let began = self.serving.env.now();
                 let (log, of, some) = (Arc::clone(self), Arc::clone(&content), some.to_vec());
                 let look = move || log.still_there(&of, &some);
-                for (there, since) in self.serving.block(look).await? {
-                    let mut there = &there[..];
+                for live in self.serving.block(look).await? {
+                    let mut there = &live.rows[..];
                     while !there.is_empty() {
                         let (some, rest) = content.split_at_bytes(there, room);
-                        let (skipped, bytes) = self.rewrite(&content, some, since)?;
+                        let (skipped, bytes) = self.rewrite(&content, some, &live)?;
                         changing.extend(skipped);
                         rewritten_bytes += bytes;
                         (there, room) = (rest, room.saturating_sub(content.bytes_of(some)));
@@ -290,25 +295,30 @@ impl Log {
 
     /// Returns those of the rows `some` that are still live, in chunks, each with the LSN at which it was checked.
     /// Blocks.
-    fn still_there(&self, content: &Content, some: &[usize]) -> Result<Vec<(Vec<usize>, Lsn)>, StoreError> {
+    fn still_there(&self, content: &Content, some: &[usize]) -> Result<Vec<LiveRows>, StoreError> {
         let look = |some: &[usize]| {
             let rows: Vec<_> = some.iter().map(|index| content.place(*index)).collect();
-            let (there, since) = self.serving.view.still_there(&rows)?;
-            Ok((there.into_iter().map(|index| some[index]).collect(), since))
+            let live = self.serving.view.still_there(&rows)?;
+            Ok(LiveRows { rows: live.rows.iter().map(|index| some[*index]).collect(), ..live })
         };
         some.chunks(ROWS_AT_ONCE).map(look).collect()
     }
 
-    /// Rewrites live rows. Returns those skipped because they may have changed after `since`, and the size of all.
+    /// Rewrites live rows. Returns those skipped because they may have changed after their check, and the size of all.
     fn rewrite(
         &self,
         content: &Content,
         there: &[usize],
-        since: Lsn,
+        live: &LiveRows,
     ) -> Result<(Vec<usize>, u64), StoreError> {
-        let rows: Vec<_> = there.iter().map(|index| content.copy(*index)).collect();
+        let current = |index: &usize| {
+            let (key, value) = content.copy(*index);
+            let value = value.map(|value| patched(value, live.patches.get(&key)));
+            (key, value)
+        };
+        let rows: Vec<_> = there.iter().map(current).collect();
         let blind = self.serving.config.log.breaks(Mutant::BlindCollector);
-        let since = if blind { Lsn(u64::MAX) } else { since };
+        let since = if blind { Lsn(u64::MAX) } else { live.since };
         let bytes = bytes_of_rows(&rows);
         self.serving.space.took(bytes);
         let (now, mut look) = (self.serving.env.now(), false);

@@ -61,6 +61,10 @@ impl Log {
                 frozen.iter().map(|(_, whole)| whole.queued).max().expect("a frozen memtable has rows");
             let locations = locations.lock().unwrap_or_else(PoisonError::into_inner).take_upto(last);
             view.fold(&frozen, |key, whole| {
+                if let Some(patch) = locations.patch(whole.queued) {
+                    return Some(patch.clone());
+                }
+
                 let value = whole.value.as_ref()?;
                 let place = || locations.place(whole.queued, record_bytes(key.len(), value.len()));
                 Some(match config.keeps_in_log(key, value).then(place).flatten() {

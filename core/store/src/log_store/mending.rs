@@ -117,6 +117,9 @@ impl Log {
 
         while let Some(number) = files.first_corrupt() {
             let replaced = self.replace_file(files, upkeep, number, error.clone()).await;
+            if let Some(bases) = &self.bases {
+                bases.forget_all();
+            }
             // The open file may have been renamed, so that a restart would not find what is written to it.
             if !replaced.inspect_err(|failure| self.serving.fail(failure.clone()))? {
                 return Err(error);

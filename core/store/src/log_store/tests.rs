@@ -422,6 +422,7 @@ mod filters;
 mod large_disk;
 mod large_values;
 mod lost_files;
+mod patches;
 mod room;
 mod salvage;
 mod scrubber;

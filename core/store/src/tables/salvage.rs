@@ -4,7 +4,7 @@
 //! copied, or lies in a lost key range that the new file records in the same commit.
 
 use super::{
-    COMPRESSED_FORMAT, FORMAT_KEY, Layout, META, Tables, block,
+    FORMAT_KEY, FORMAT_MAX, Layout, META, Tables, block,
     loss::{self, LOST_KEYS},
     pages::{Leaf, LeafEntry, Pages, correct_bit},
 };
@@ -51,7 +51,7 @@ impl<'a> CorruptFile<'a> {
             Some((str::from_utf8(name).ok()?.to_owned(), u128::from_le_bytes(*mark.first_chunk()?)))
         };
         let marks: BTreeMap<String, u128> = stored.iter().filter_map(decode).collect();
-        if marks.get(FORMAT_KEY).is_none_or(|format| *format > COMPRESSED_FORMAT) {
+        if marks.get(FORMAT_KEY).is_none_or(|format| *format > FORMAT_MAX) {
             return Ok(None);
         }
 
@@ -87,8 +87,8 @@ impl<'a> CorruptFile<'a> {
         for keys in copier.lost {
             self.loss.add(keys, number, files);
         }
-        if self.marks.get(FORMAT_KEY) == Some(&COMPRESSED_FORMAT) {
-            new.allow_compression()?;
+        if let Some(format) = self.marks.get(FORMAT_KEY) {
+            new.raise_format(*format)?;
         }
         new.adopt_marks(self.marks, &self.loss)
     }

@@ -157,7 +157,7 @@ fn a_file_of_a_layout_before_is_read_as_it_is_and_never_again_by_the_release_tha
     }
     let file = open();
     let transaction = file.begin().unwrap();
-    transaction.mark(FORMAT_KEY, COMPRESSED_FORMAT + 1).unwrap();
+    transaction.mark(FORMAT_KEY, FORMAT_MAX + 1).unwrap();
     transaction.commit().unwrap();
     drop(file);
     let newer = Tables::open(&*env.disk(), Path::new("/data/rows"), &setup(1 << 20));

@@ -6,6 +6,7 @@ use crate::{
     files::Snapshots,
     key,
     log::values::NotNow,
+    patch::patched,
     row::Row,
     row_reader::take_within,
     stored::{InFile, Place},
@@ -73,8 +74,8 @@ impl View {
                 let in_memtables = state.memtables(key);
                 let is_cached = in_memtables.is_none();
                 let place = match in_memtables {
-                    Some(InMemory::Row(_)) => None,
-                    Some(InMemory::Elsewhere(place)) => Some(place),
+                    Some(InMemory::Row(_) | InMemory::Elsewhere(_, Some(_))) => None,
+                    Some(InMemory::Elsewhere(place, None)) => Some(place),
                     None => self.pointers.get(key),
                 };
                 let is_open = state.tables.is_some();
@@ -136,9 +137,9 @@ impl View {
                 let state = self.read_state();
                 (state.memtables(key), state.tables.clone().ok_or(StoreError::Closed)?, state.last)
             };
-            let place = match found {
+            let (place, patch) = match found {
                 Some(InMemory::Row(row)) => return Ok(row.map(|row| (since, row))),
-                Some(InMemory::Elsewhere(place)) => place,
+                Some(InMemory::Elsewhere(place, patch)) => (place, patch),
                 None => {
                     if tables.deny(key) {
                         return Ok(None);
@@ -152,13 +153,14 @@ impl View {
                         InFile::There(place, _) => {
                             self.pointer_misses.fetch_add(1, Relaxed);
                             self.cache_pointer(key, place, &tables);
-                            place
+                            (place, None)
                         }
+                        InFile::Patched(place, patch) => (place, Some(stored.slice_ref(patch))),
                     }
                 }
             };
             if let Some(value) = value_at(place)? {
-                return Ok(Some((since, value)));
+                return Ok(Some((since, patched(value, patch.as_ref()))));
             }
             if before == Some(place) {
                 return Ok(Some((since, UNREADABLE)));
@@ -190,8 +192,8 @@ impl View {
             if value.is_some() {
                 return Ok(value);
             }
-            let (there, _) = self.still_there(std::slice::from_ref(pointer))?;
-            Ok((!there.is_empty()).then_some(UNREADABLE))
+            let live = self.still_there(std::slice::from_ref(pointer))?;
+            Ok((!live.rows.is_empty()).then_some(UNREADABLE))
         });
         checked.collect()
     }

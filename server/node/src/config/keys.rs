@@ -210,6 +210,15 @@ pub const KEYS: &[Key] = &[
             engine ignores it.",
     },
     Key {
+        name: "store.patches",
+        kind: Kind::Choice(&["auto", "on", "off"]),
+        default: "auto",
+        about: "Whether a small change of a large set or map writes only the change to disk. `auto` does so in a new, \
+            compressed data directory, and leaves the format of an existing one alone. `on` converts an existing one, \
+            also to compressed data files, and release 1249768 then can't open it. `off` writes whole values. The \
+            `redb` engine ignores it.",
+    },
+    Key {
         name: "store.files",
         kind: Kind::Count { min: 1, max: 256 },
         default: "16",

@@ -498,6 +498,8 @@ pub fn cores() -> usize {
 
 fn store_options(layers: &Layers) -> StoreOptions {
     let mut options = StoreOptions::default();
+    options.patches =
+        text(layers, "store.patches").filter(|choice| choice != "auto").map(|choice| choice == "on");
     options.compression = match text(layers, "store.compression").as_deref() {
         Some("on") => Compression::On,
         Some("off") => Compression::Off,

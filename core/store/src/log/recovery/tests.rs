@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    Compression, RowKey, StoreConfig, TableId, key,
+    RowKey, StoreConfig, StoreOptions, TableId, key,
     log::{
         record_bytes,
         segment::PAGE_BYTES,
@@ -59,7 +59,7 @@ impl Machine {
             backlog_bytes_max: self.backlog_bytes_max,
             ..StoreConfig::default()
         };
-        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, Compression::Auto)
+        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, StoreOptions::default())
             .map_err(|error| StoreError::Damaged(error.to_string()))?;
         let recovered = recover(disk, Path::new("/data/log"), &files, &config, 77)?;
         let Recovered { recovery, last, rows: left, segments, tail, .. } = recovered;
@@ -583,7 +583,7 @@ impl Machine {
     fn named(&self) -> Vec<u64> {
         let disk = self.env.disk();
         let config = StoreConfig { log: self.config.clone(), ..StoreConfig::default() };
-        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, Compression::Auto).unwrap();
+        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, StoreOptions::default()).unwrap();
         let named = Needed::of_marks(files.marks(FIRST_MARK).unwrap()).unwrap();
         named.into_iter().map(Needed::first).collect()
     }
