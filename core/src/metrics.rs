@@ -92,6 +92,8 @@ pub(crate) struct Metrics {
     pub(crate) batched_bulk_writes: Counter,
     pub(crate) unbatched_bulk_writes: Counter,
     pub(crate) write_batches: Counter,
+    pub(crate) deltas_applied: Counter,
+    pub(crate) deltas_missed: Counter,
     pub(crate) hints_delivered: Counter,
     pub(crate) strays_removed: Counter,
     pub(crate) refilled_rows: Counter,
@@ -182,6 +184,8 @@ impl Metrics {
                 batched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "batched"),
                 unbatched_bulk_writes: counter!("rondel_core_bulk_writes_total", "path" => "ordinary"),
                 write_batches: counter!("rondel_core_write_batches_total"),
+                deltas_applied: counter!("rondel_core_delta_writes_total", "outcome" => "applied"),
+                deltas_missed: counter!("rondel_core_delta_writes_total", "outcome" => "missed"),
                 hints_delivered: counter!("rondel_core_hints_delivered_total"),
                 strays_removed: counter!("rondel_core_strays_removed_total"),
                 refilled_rows: counter!("rondel_core_refilled_rows_total"),
@@ -336,6 +340,11 @@ fn describe() {
     );
     describe_counter!("rondel_core_quorum_reads_total", count, "quorum reads coordinated, by path");
     describe_counter!("rondel_core_read_repairs_total", count, "items sent to stale owners by read repair");
+    describe_counter!(
+        "rondel_core_delta_writes_total",
+        count,
+        "replica writes sent as deltas, by whether the replica applied them or needed the whole item"
+    );
     describe_counter!(
         "rondel_core_hedged_writes_total",
         count,

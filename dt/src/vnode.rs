@@ -6,7 +6,7 @@
 
 use crate::{
     command::{List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole},
-    facts::{self, Draft, Facts},
+    facts::{self, Delta, Draft, Facts, Splice},
     kinds::{assign, count, observe},
     limits,
 };
@@ -19,8 +19,8 @@ use rondel_core::{
     },
     ring::Partition,
     vnode::{
-        BoxError, Ctx, Digest, Handle, Index, Merged, Refusal, Registry, Scan, Settled, State, StoredItem,
-        Vnode,
+        BoxError, Ctx, DeltaState, Digest, Handle, Index, Merged, Refusal, Registry, Scan, Settled, State,
+        StoredItem, Vnode,
     },
 };
 use std::collections::BTreeSet;
@@ -82,6 +82,22 @@ impl State for DtVnode {
     }
 }
 
+impl DeltaState for DtVnode {
+    type Delta = Delta;
+
+    fn diff(old: &Msg<Facts>, new: &Msg<Facts>, bytes_max: usize) -> Option<Delta> {
+        facts::diff(old, new, bytes_max)
+    }
+
+    fn join(held: &Msg<Facts>, deltas: &[Msg<Delta>]) -> Msg<Facts> {
+        facts::join(held, deltas)
+    }
+
+    fn issued_in(delta: &Msg<Delta>, actor: Actor) -> u64 {
+        delta.issued(actor)
+    }
+}
+
 /// Whether only the version vector remains, so that the row is a tombstone.
 fn says_nothing(item: &Msg<Facts>) -> bool {
     item.facts.is_empty() && item.removed.is_empty()
@@ -97,7 +113,7 @@ impl Vnode for DtVnode {
     }
 
     fn messages(on: &mut Registry<Self>) {
-        on.on::<Update>().scan::<List>().scan::<Whole>().on::<Restore>().on::<MergeBackup>();
+        on.on::<Update>().scan::<List>().scan::<Whole>().on::<Restore>().on::<MergeBackup>().deltas();
     }
 
     fn position(key: &[u8]) -> Position {
@@ -108,19 +124,20 @@ impl Vnode for DtVnode {
 impl Handle<Update> for DtVnode {
     fn handle(&mut self, update: &Msg<Update>, ctx: &mut Ctx<'_, Facts>) -> Result<Updated, Refusal> {
         let held = match ctx.held() {
-            StoredItem::Absent => Facts::default(),
-            StoredItem::Item(item) => item.to_owned(),
+            StoredItem::Absent => Msg::new(&Facts::default()),
+            StoredItem::Item(item) => item,
             StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
         let update = update.to_owned();
         if let Some(seen) = &update.seen {
-            limits::check_actors(&held, seen).map_err(Refusal::Because)?;
+            limits::check_actors(&Splice::new(&held, Vec::new()).selection(), seen)
+                .map_err(Refusal::Because)?;
         }
         let dot = ctx.dot()?;
-        match changed(held, update, dot, |seen| ctx.hlc(seen)) {
+        match changed_in_place(&held, update, dot, |seen| ctx.hlc(seen)) {
             Ok((facts, return_value)) => {
-                ctx.put(&facts);
-                Ok(if return_value { Updated::Facts(facts) } else { Updated::Done })
+                ctx.put_archived(&facts);
+                Ok(if return_value { Updated::Facts(facts.to_owned()) } else { Updated::Done })
             }
             Err(refusal) => Ok(Updated::Refused(refusal)),
         }
@@ -132,10 +149,39 @@ pub(crate) fn changed(
     held: Facts,
     update: Update,
     dot: Dot,
+    later_than: impl FnMut(Hlc) -> Hlc,
+) -> Result<(Facts, bool), UpdateRefusal> {
+    changed_part(held, 0, update, dot, later_than)
+}
+
+/// As [`changed`], for an encoded value. It decodes only the facts at the paths that the update names.
+pub(crate) fn changed_in_place(
+    held: &Msg<Facts>,
+    update: Update,
+    dot: Dot,
+    later_than: impl FnMut(Hlc) -> Hlc,
+) -> Result<(Msg<Facts>, bool), UpdateRefusal> {
+    let removed = update.removals.iter().map(|removal| held.indexes_of(&removal.place, true));
+    let stated =
+        update.steps.iter().map(|step| held.indexes_of(&step.place, matches!(step.what, What::Assign(_))));
+    let splice = Splice::new(held, removed.chain(stated).collect());
+
+    let (part, return_value) =
+        changed_part(splice.selection(), splice.other_bytes(), update, dot, later_than)?;
+    Ok((splice.replace(part), return_value))
+}
+
+/// Applies an update to the part of a value that it concerns. The value's other facts take `other_bytes`.
+fn changed_part(
+    held: Facts,
+    other_bytes: usize,
+    update: Update,
+    dot: Dot,
     mut later_than: impl FnMut(Hlc) -> Hlc,
 ) -> Result<(Facts, bool), UpdateRefusal> {
     let Update { seen, removals, steps, precision, return_value, bytes_max } = update;
-    let (is_blind, bytes_before) = (seen.is_none(), held.bytes());
+    let is_blind = seen.is_none();
+    let bytes_before = held.bytes() + other_bytes;
     let known = seen.as_ref().map_or(0, |seen| seen.get(dot.actor));
     if known.max(held.issued(dot.actor)) >= dot.counter {
         return Err(UpdateRefusal::ContextAhead);
@@ -165,7 +211,7 @@ pub(crate) fn changed(
         }
     }
     let facts = draft.finish();
-    let bytes = facts.bytes();
+    let bytes = facts.bytes() + other_bytes;
     // A value that is too large already may become smaller.
     if bytes as u64 > bytes_max && bytes > bytes_before {
         return Err(UpdateRefusal::TooLarge(bytes as u64));

@@ -130,6 +130,18 @@ impl<T: Wire> Msg<T> {
         Self { bytes: value.encode(), of: PhantomData }
     }
 
+    /// Archives a borrowing twin of `T`, declared with `#[rkyv(as = ..)]`, into a buffer of `capacity` bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_borrowed<B>(value: &B, capacity: usize) -> Self
+    where
+        B: Archive<Archived = T::View>
+            + for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, RkyvError>>,
+    {
+        let archive = to_bytes_in::<_, RkyvError>(value, Vec::with_capacity(capacity));
+        Self { bytes: archive.expect("archiving into memory does not fail").into(), of: PhantomData }
+    }
+
     /// Validates untrusted bytes and wraps them.
     ///
     /// # Errors
@@ -162,7 +174,7 @@ impl<T: Wire> Deref for Msg<T> {
     type Target = T::View;
 
     fn deref(&self) -> &T::View {
-        // SAFETY: both constructors make sure that the bytes are a valid archive of `T`; `Bytes` are immutable.
+        // SAFETY: all constructors make sure that the bytes are a valid archive of `T`; `Bytes` are immutable.
         unsafe { T::view(&self.bytes) }
     }
 }

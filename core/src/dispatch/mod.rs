@@ -357,7 +357,8 @@ impl Shared {
         if self.gc.progress.is_in_doubt() {
             return reply.fail(FailureCode::NotServing);
         }
-        let once_more = core_message::ALL.iter().any(|(harmless, _)| *harmless == message.head.message);
+        let once_more = core_message::is_replica_write(message.head.message)
+            || core_message::ALL.iter().any(|(harmless, _)| *harmless == message.head.message);
         self.send_to_peer(to, service, message, once_more, reply);
     }
 
@@ -402,7 +403,8 @@ impl Shared {
         let head = Head { deadline_us: micros_until(message.deadline, sent), ..message.head };
         let (key, body) = (message.key.clone(), message.body.clone());
         self.peers.scores.entry((to, class)).or_default().sent(sent);
-        let (shared, is_write) = (self.clone(), message.head.message == core_message::ABSORB);
+        let shared = self.clone();
+        let is_write = core_message::is_replica_write(message.head.message);
         let reply = ReplyTo::new(move |outcome: Outcome| {
             // A lazy write waits for other writes to be flushed, so its latency says nothing about the peer.
             let timed = outcome.is_ok() && message.head.flags & flags::LAZY == 0;

@@ -3,11 +3,13 @@
 //! Without the feature `testing`, [`Mutants`] has no bytes and [`Mutants::breaks`] is constantly false, so the compiler removes
 //! the faulty branches.
 
+mod deltas;
 mod deprecated;
 mod feeds;
 mod rules;
 mod transactions;
 
+pub use deltas::{DeltaAudit, DeltaMutant};
 pub use feeds::FeedMutant;
 pub use rules::{
     HealMutant, LoadMutant, LossMutant, MoveMutant, Mutant, PipeMutant, RecoveryMutant, RegisterMutant,
@@ -87,5 +89,6 @@ families!(
     SplitMutant,
     LoadMutant,
     LossMutant,
+    DeltaMutant,
     TransactionMutant
 );

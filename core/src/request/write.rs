@@ -8,6 +8,7 @@
 
 mod background;
 mod bulk;
+mod deltas;
 
 use super::{
     loss::{LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
@@ -136,13 +137,14 @@ async fn run(
     if let Some(ver) = executed.as_ref().err().and_then(newer_ver) {
         return Ok(Ran::Overtaken(ver));
     }
-    let Executed { reply, item, again, mine } = executed.map_err(RequestError::of_update)?;
+    let Executed { reply, item, deltas, again, mine } = executed.map_err(RequestError::of_update)?;
     let Some(item) = item else {
         return Ok(Ran::Written(Written { reply, achieved: Achieved::default(), durable: 0 }));
     };
     if again && shared.mutants.breaks(Mutant::AnswerRetryAtOnce) {
         return Ok(Ran::Written(Written { reply, achieved: Achieved::default(), durable: 0 }));
     }
+    replication.deltas = deltas;
     replication.send_to_others(&item, mine);
     replication.complete(reply).await
 }
@@ -206,6 +208,8 @@ struct Replication {
     sent: Vec<Sent>,
     item: Bytes,
     body: Bytes,
+    /// The deltas that are offered to each replica before `body`.
+    deltas: Option<Bytes>,
     failures: Vec<(NodeId, Failure)>,
     /// A newer partition version than that of `list`, and the node that reported it.
     overtaken: Option<(Ver, NodeId)>,
@@ -254,6 +258,7 @@ impl Replication {
             sent: Vec::new(),
             item: Bytes::new(),
             body: Bytes::new(),
+            deltas: None,
             failures: Vec::new(),
             overtaken: None,
             refused: Vec::new(),
@@ -315,7 +320,10 @@ impl Replication {
         let (key, body) = (self.spec.at.key.clone(), self.body.clone());
         let message = Outgoing { head, key, body, deadline: self.spec.deadline };
         let reply = self.reply_to(id);
-        self.shared.send(node, self.spec.service, message, reply);
+        match self.deltas.clone() {
+            Some(interval) => deltas::send(&self.shared, node, self.spec.service, interval, message, reply),
+            None => self.shared.send(node, self.spec.service, message, reply),
+        }
     }
 
     /// Waits for the quorum, and leaves the remaining replicas to the background.

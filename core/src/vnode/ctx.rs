@@ -84,8 +84,11 @@ pub(crate) enum Content {
 impl Content {
     /// Decodes a row. See [`ErasedService::row`].
     pub(crate) fn of(service: &ErasedService, at: &RowKey, bytes: Option<&Bytes>, trusted: bool) -> Self {
-        let Some(bytes) = bytes else { return Self::Absent };
-        match service.row(at, bytes, trusted) {
+        bytes.map_or(Self::Absent, |bytes| Self::decoded(service.row(at, bytes, trusted)))
+    }
+
+    pub(crate) fn decoded(row: Result<Row, RowError>) -> Self {
+        match row {
             Ok(row) => Self::Row(row),
             Err(RowError::Corrupt) => Self::Unreadable,
             Err(RowError::UnknownTag(_)) => Self::Newer,

@@ -4,7 +4,11 @@
 //! handler's write joins the lane's batch, and its reply is sent once the batch is durable. Group commit therefore
 //! spans all vnodes of a node without any application code.
 
-use super::{ctx::Ctx, state::State};
+use super::{
+    ctx::Ctx,
+    delta::{DeltaState, DeltasOf, ErasedDeltas},
+    state::State,
+};
 use crate::{reply::Failure, reply::FailureCode, ring::Partition, store::RowKey};
 use bytes::Bytes;
 use rondel_proto::{Message, Msg, Schema, Wire, hello::Known, id::Position, schema};
@@ -124,6 +128,7 @@ pub struct Registry<V: State> {
     pub(crate) table: Vec<Listed>,
     /// The message that a key's timer sends. See [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
     pub(crate) wake: Option<(u16, Bytes)>,
+    pub(crate) deltas: Option<&'static dyn ErasedDeltas>,
 }
 
 /// A message of a service, as advertised to other nodes.
@@ -167,7 +172,7 @@ impl<V: State> fmt::Debug for Registry<V> {
 impl<V: Vnode> Registry<V> {
     pub(crate) fn of_service() -> Self {
         let (handlers, scans) = (FxHashMap::default(), FxHashMap::default());
-        let mut registry = Self { handlers, scans, table: Vec::new(), wake: None };
+        let mut registry = Self { handlers, scans, table: Vec::new(), wake: None, deltas: None };
         V::messages(&mut registry);
         registry.table.sort_unstable();
         registry
@@ -194,6 +199,16 @@ impl<V: Vnode> Registry<V> {
     pub fn scan<Q: Scan<V>>(&mut self) -> &mut Self {
         self.enter::<Q>();
         self.scans.insert(Q::ID, run_scan::<V, Q>);
+        self
+    }
+
+    /// Sends and stores small changes of large items as deltas.
+    #[doc(hidden)]
+    pub fn deltas(&mut self) -> &mut Self
+    where
+        V: DeltaState,
+    {
+        self.deltas = Some(&DeltasOf::<V>(std::marker::PhantomData));
         self
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod core_message;
 use super::{
     acceptors::Acceptors,
     ctx::Content,
+    delta::interval::Interval,
     fence::Fence,
     fetch::{self, FetchOptions},
     garbage::histories::Histories,
@@ -218,7 +219,8 @@ impl VnodeMaster {
         }
         let reply = match head.flags & flags::REPAIR {
             0 => {
-                let is_write = matches!(head.message, core_message::ABSORB | caspaxos::message::ACCEPT);
+                let is_write =
+                    core_message::is_replica_write(head.message) || head.message == caspaxos::message::ACCEPT;
                 let (service, position) = (self.services[service].name, head.position);
                 let access = Access { service, position, key: &key, is_write, bytes: body.len() };
                 self.traffic.count(&self.context.env, &access, reply)
@@ -228,7 +230,7 @@ impl VnodeMaster {
         if self.services[service].holds_registers() {
             return self.register_request(topology, service, RowRequest { head, key, body, deadline, reply });
         }
-        let is_timed = head.message == core_message::ABSORB && head.flags & flags::TIMED != 0;
+        let is_timed = core_message::is_replica_write(head.message) && head.flags & flags::TIMED != 0;
         let reply = if is_timed { self.clock.stamp(reply) } else { reply };
         let (op, n) = match head.message {
             core_message::ABSORB => {
@@ -241,6 +243,13 @@ impl VnodeMaster {
                 let from = head.flags & (flags::REPAIR | flags::LAZY | flags::KNOWN);
                 let may_be_belated = from == flags::REPAIR;
                 (Op::Absorb { item: body, stand_in, mine, lazy, may_be_belated }, n)
+            }
+            core_message::DELTAS => {
+                let Ok(interval) = Msg::<Interval>::from_bytes(body) else {
+                    return reply.fail(FailureCode::BadRequest);
+                };
+                let n = interval.n;
+                (Op::Deltas { interval, stand_in: head.stand_in, lazy: head.flags & flags::LAZY != 0 }, n)
             }
             core_message::FETCH => (Op::Fetch(FetchOptions::of(&head)), 0),
             core_message::LOWER => match (body.try_get_u8(), body.try_get_u64_le()) {

@@ -8,6 +8,7 @@
 
 pub(crate) mod acceptors;
 pub(crate) mod ctx;
+pub(crate) mod delta;
 pub(crate) mod entries;
 pub(crate) mod fence;
 pub(crate) mod fetch;
@@ -30,6 +31,7 @@ mod work;
 
 pub use ctx::Ctx;
 pub(crate) use ctx::{Absorbed, DotSource};
+pub use delta::DeltaState;
 pub use entries::Index;
 pub use handle::{BoxError, Handle, Refusal, Registry, Scan, Storage, Vnode};
 pub(crate) use handle::{CONTROL, Listed, run_handler, service_code};

@@ -2,6 +2,7 @@
 
 use super::{
     ctx::{Absorbed, Call, Ctx, DotSource, RowCell, merge},
+    delta::{ErasedDeltas, interval::Interval, tail::fold_row},
     entries::Index,
     handle::{BoxError, Handler, Listed, Registry, ScanFn, Storage, Vnode, service_code},
     master::core_message,
@@ -21,9 +22,10 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::{
-    Msg, Wire,
+    Msg, Schema, Wire,
     id::{Actor, Dot, Position, RequestId},
     message::BadArchive,
+    schema,
 };
 use rustc_hash::FxHashMap;
 use std::{marker::PhantomData, sync::Arc};
@@ -138,6 +140,8 @@ pub(crate) struct ErasedService {
     pub(crate) scans: FxHashMap<u16, ScanFn>,
     /// Merges an incoming item (second) into the local one (first).
     pub(crate) merge: Arc<MergeFn>,
+    /// The functions of a service that replicates deltas.
+    pub(crate) deltas: Option<&'static dyn ErasedDeltas>,
     /// Whether bytes are an item of the service.
     pub(crate) check: Arc<CheckFn>,
     pub(crate) digest: Arc<DigestFn>,
@@ -172,9 +176,14 @@ impl ErasedService {
     pub(crate) fn new<V: Vnode>(config: V::Config, storage: Storage) -> Self {
         let registry = Registry::<V>::of_service();
         let messages = registry.table;
+        let deltas = registry.deltas;
         let list = move |ItemSchema { shape, released }| {
             let of_core = core_message::ALL.map(|(id, name)| Listed { id, name, shape, released });
-            messages.iter().copied().chain(of_core).collect::<Vec<_>>()
+            let of_deltas = deltas.map(|deltas| {
+                let shape = schema::mix(shape, schema::mix(Interval::SHAPE, deltas.shape()));
+                Listed { id: core_message::DELTAS, name: "deltas", shape, released: shape }
+            });
+            messages.iter().copied().chain(of_core).chain(of_deltas).collect::<Vec<_>>()
         };
         let handlers = Arc::new(registry.handlers);
         let code = service_code(V::NAME);
@@ -198,6 +207,7 @@ impl ErasedService {
             list: Box::new(list),
             scans: registry.scans,
             merge: Arc::new(merge::<V>),
+            deltas,
             check: Arc::new(|item| V::Item::check(item)),
             digest: Arc::new(|key, item| Ok(V::digest(key, &Msg::from_bytes(item.clone())?))),
             has_request: Arc::new(|item, id| {
@@ -288,9 +298,14 @@ impl ErasedService {
         }
     }
 
-    /// Decodes a row and converts it to this instance's schema version. All row reads pass through here. A `trusted`
-    /// row came from memory, so its checksum is not verified again.
+    /// Decodes a row, folds its tail in, and converts it to this instance's schema version. All row reads pass through
+    /// here. A `trusted` row came from memory, so its checksum is not verified again.
     pub(crate) fn row(&self, at: &RowKey, bytes: &Bytes, trusted: bool) -> Result<Row, RowError> {
+        fold_row(self.unfolded_row(at, bytes, trusted)?, self.deltas)
+    }
+
+    /// As [`ErasedService::row`], but a row with a tail keeps it.
+    pub(crate) fn unfolded_row(&self, at: &RowKey, bytes: &Bytes, trusted: bool) -> Result<Row, RowError> {
         let row = if trusted { Row::decode_sound(bytes) } else { Row::decode(at, bytes) };
         self.layouts.convert(row?)
     }

@@ -14,15 +14,19 @@
 //!
 //! Sources: the set without tombstones \[ORSWOT\]; the causal context that all parts of a value share \[Delta\].
 
+mod delta;
 mod draft;
 mod history;
 mod place;
 mod reading;
+mod splice;
 
+pub(crate) use delta::{Delta, diff, join};
 pub(crate) use draft::Draft;
 pub(crate) use history::{forget, history, is_long, seen_by};
 pub(crate) use place::{FactPlace, Step};
 pub(crate) use reading::At;
+pub(crate) use splice::Splice;
 
 use crate::kinds::Registers;
 use rondel_core::{
@@ -157,6 +161,22 @@ impl ArchivedFact {
 
     pub(crate) fn holds(&self) -> Option<&ArchivedHolds> {
         self.holds.as_ref().map(|holds| &**holds)
+    }
+
+    /// What identifies the fact, in sort order.
+    fn id(&self) -> (&[u8], Dot) {
+        (&self.place, self.dot())
+    }
+
+    /// As [`Fact::bytes`].
+    fn bytes(&self) -> usize {
+        let held = match self.holds() {
+            None => 0,
+            Some(ArchivedHolds::Counted { .. }) => HOLDS_BYTES,
+            Some(ArchivedHolds::Assigned { value, .. }) => HOLDS_BYTES + value.len(),
+            Some(ArchivedHolds::Observed(registers)) => HOLDS_BYTES + Registers::decode(registers).bytes(),
+        };
+        FACT_BYTES + self.place.len() + held
     }
 
     fn order(&self, other: &Self) -> Ordering {
@@ -322,7 +342,7 @@ fn beyond(vector: &VersionVector, mut removed: Vec<Removed>) -> Vec<Removed> {
 
 /// Hashes the facts independently of their encoding. Path and dot determine a payload, so payloads are omitted.
 pub(crate) fn digest(key: &[u8], facts: &Msg<Facts>) -> Digest {
-    let mut hashed = Vec::with_capacity(64 + facts.facts.len() * 40);
+    let mut hashed = Vec::with_capacity(facts.bytes().len());
     put_vector(&mut hashed, &facts.vector);
     for removed in facts.removed.iter() {
         put_place(&mut hashed, &removed.place);

@@ -5,7 +5,7 @@ use crate::{
     command::{Update, UpdateRefusal},
     context::Context,
     kinds::{Change, Field, Kind, MapChange, Value},
-    vnode::{DtVnode, changed},
+    vnode::{DtVnode, changed, changed_in_place},
 };
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::Index};
@@ -24,7 +24,11 @@ fn dot(who: u64, counter: u64) -> Dot {
 
 /// Applies an update to a replica. Timestamps follow the latest one seen, as with a lagging clock.
 fn update(held: &Facts, update: Update, dot: Dot) -> Result<Facts, UpdateRefusal> {
-    changed(held.clone(), update, dot, |seen| Hlc(seen.0 + 1)).map(|(facts, _)| facts)
+    let in_place = changed_in_place(&Msg::new(held), update.clone(), dot, |seen| Hlc(seen.0 + 1));
+    let decoded = changed(held.clone(), update, dot, |seen| Hlc(seen.0 + 1)).map(|(facts, _)| facts);
+
+    assert_eq!(in_place.ok().map(|(facts, _)| facts), decoded.as_ref().ok().map(Msg::new));
+    decoded
 }
 
 fn change(held: &Facts, change: &Change, seen: Option<&VersionVector>, dot: Dot) -> Facts {
@@ -225,6 +229,30 @@ proptest! {
     }
 
     #[test]
+    fn deltas_give_the_merge_of_their_later_versions(events in events(), which in vec(any::<[Index; 2]>(), 1..5), start: Index) {
+        let copies = run(&events);
+        let earlier = which.iter().map(|[old, _]| &old.get(&copies).facts);
+        let held = earlier.fold(start.get(&copies).facts.clone(), |held, old| merged(&held, old));
+
+        let mut expected = held.clone();
+        let mut deltas = Vec::new();
+        for [old, other] in &which {
+            let old = &old.get(&copies).facts;
+            let other = &other.get(&copies).facts;
+            let new = merged(old, other);
+            prop_assert!(new == *other || diff(&Msg::new(old), &Msg::new(other), usize::MAX).is_none());
+
+            let delta = diff(&Msg::new(old), &Msg::new(&new), usize::MAX);
+            prop_assert!(delta.is_some() || !new.removed.is_empty());
+            if let Some(delta) = delta {
+                deltas.push(Msg::new(&delta));
+                expected = merged(&expected, &new);
+            }
+        }
+        prop_assert_eq!(join(&Msg::new(&held), &deltas), Msg::new(&expected));
+    }
+
+    #[test]
     fn copies_that_know_the_same_are_the_same(events in events()) {
         let copies = run(&events);
         let all = |copies: &mut dyn Iterator<Item = &ModelReplica>| {
@@ -381,7 +409,7 @@ fn a_value_that_is_too_large_may_only_shrink() {
     let facts = change(&Facts::default(), &add(&["x", "y"]), None, dot(1, 1));
     let within = |bytes_max, change| {
         let update = Update { bytes_max, ..Update::of(&change, None) };
-        changed(facts.clone(), update, dot(1, 2), |seen| seen).map(|(facts, _)| facts)
+        self::update(&facts, update, dot(1, 2))
     };
     assert!(matches!(within(100, add(&["z"])), Err(UpdateRefusal::TooLarge(bytes)) if bytes > 100));
     assert!(within(1 << 10, add(&["z"])).is_ok());

@@ -211,10 +211,8 @@ impl Node {
             return;
         }
         let write = coordinate
-            || matches!(
-                head.message,
-                core_message::ABSORB | core_message::ABSORB_BATCH | caspaxos::message::ACCEPT
-            );
+            || core_message::is_replica_write(head.message)
+            || matches!(head.message, core_message::ABSORB_BATCH | caspaxos::message::ACCEPT);
         if write && let Err(code) = self.shared.admits_writes(service, head.flags & flags::FREES_ROOM != 0) {
             request.reply.send(Err(Failure::new(code)));
             return;

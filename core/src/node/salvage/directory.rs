@@ -15,6 +15,7 @@ use crate::{
     },
     vnode::{
         BoxError, ErasedService,
+        delta::tail::fold_row,
         schema::layouts::{ItemLayouts, LayoutBook},
         service::{aside_table, families},
     },
@@ -83,7 +84,7 @@ impl RemovedDirectory {
         let (n, item) = if at.table == aside_table(service.code) {
             layouts.taken_from_aside(bytes)?
         } else {
-            let row = layouts.convert(Row::decode(at, bytes).ok()?).ok()?;
+            let row = layouts.convert(fold_row(Row::decode(at, bytes).ok()?, service.deltas).ok()?).ok()?;
             let Body::Item(item) = row.body else { return None };
             (row.n_val, item)
         };

@@ -55,6 +55,12 @@ impl Histories {
         self.is_any_forgotten.store(true, Relaxed);
     }
 
+    /// Returns whether dots may have to be removed from this row's incoming replicas.
+    pub(crate) fn is_pruning(&self, at: &RowKey) -> bool {
+        self.is_any_forgotten.load(Relaxed)
+            && self.forgotten.lock().unwrap_or_else(PoisonError::into_inner).contains_key(at)
+    }
+
     /// Removes the dots that were recently pruned from this row from `item`.
     pub(crate) fn without_forgotten(
         &self,

@@ -16,6 +16,7 @@ use crate::{
         weigh,
     },
     vnode::{
+        delta::tail::TailedItem,
         entries::{Shards, is_due_entry, item_of, row_key, wakes_ms},
         garbage::histories::Histories,
         marks::{Mark, Marks},
@@ -142,6 +143,15 @@ pub(crate) struct Put {
     pub(crate) digest: Digest,
 }
 
+/// What a change by deltas adds to a [`Put`].
+#[derive(Default)]
+pub(crate) struct RowForm {
+    /// The body to store in place of the item.
+    pub(crate) tailed: Option<TailedItem>,
+    /// The item is known to have the index entries of the previous one.
+    pub(crate) keeps_entries: bool,
+}
+
 impl Side {
     pub(crate) fn new(store: &Arc<dyn Store>, context: &LaneContext) -> Self {
         Self {
@@ -235,9 +245,11 @@ impl Side {
         at: RowKey,
         before: Option<(&Bytes, u8)>,
         Put { item, n_val, mine, digest }: Put,
+        form: RowForm,
         entries_may_be_lost: bool,
     ) {
-        let settles = self.write_entries(service, &at, before, Some((&item, n_val)), entries_may_be_lost);
+        let settles = !form.keeps_entries
+            && self.write_entries(service, &at, before, Some((&item, n_val)), entries_may_be_lost);
         if settles {
             self.histories.note(service, &at, &item);
         }
@@ -249,7 +261,13 @@ impl Side {
             since.unwrap_or_else(|| self.uptime.now_ms()) | if is_gone { GONE } else { 0 }
         });
         let row = Row { tag: service.layouts.tag(), n_val, mine, body: Body::Item(item) };
-        let value = row.encode_with(&at, Notes { digest, since_ms });
+        let notes = Notes { digest, since_ms };
+        let value = match form.tailed {
+            Some(TailedItem { base, tail }) => {
+                Row { body: Body::Item(base), ..row }.encode_with_tail(&at, notes, &tail)
+            }
+            None => row.encode_with(&at, notes),
+        };
         self.stage(at, Some(value));
     }
 

@@ -4,10 +4,16 @@ use crate::{
     reply::{Failure, ReplyTo},
     ring::Partition,
     store::RowKey,
-    vnode::{RegisterOp, fence::Fence, fetch::FetchOptions, service::ErasedService, state::Digest},
+    vnode::{
+        RegisterOp, delta::interval::Interval, fence::Fence, fetch::FetchOptions, service::ErasedService,
+        state::Digest,
+    },
 };
 use bytes::Bytes;
-use rondel_proto::id::{Actor, Dot, Position, RequestId};
+use rondel_proto::{
+    Msg,
+    id::{Actor, Dot, Position, RequestId},
+};
 use std::time::{Duration, Instant};
 
 /// One operation on one row.
@@ -35,6 +41,8 @@ pub(crate) struct Executed {
     pub(crate) reply: Bytes,
     /// The item that the other replicas must get; `None` if nothing was put.
     pub(crate) item: Option<Bytes>,
+    /// The encoded [`Interval`] that a replica may take instead of the item.
+    pub(crate) deltas: Option<Bytes>,
     /// This replica's actor for the row. Only a mutant sends it.
     pub(crate) mine: Option<Actor>,
     /// The request had run before: `reply` is empty unless this coordinator remembers it.
@@ -53,6 +61,8 @@ pub(crate) enum Op {
     /// Merge an item, write hints for the `stand_in` slots, and reply with the row's digest. `lazy` requests no
     /// immediate sync. With `may_be_belated`, an old item gets a late write marker.
     Absorb { item: Bytes, stand_in: u16, mine: Option<Actor>, lazy: bool, may_be_belated: bool },
+    /// As `Absorb`, given the deltas that lead to the item. Refuse if the row lacks their starting point.
+    Deltas { interval: Msg<Interval>, stand_in: u16, lazy: bool },
     /// Act on a register as its acceptor. A collection lists the feed `marks` that would prevent it.
     Register { op: Box<RegisterOp>, marks: Vec<RowKey> },
     /// Return the item or its digest.
@@ -93,7 +103,7 @@ impl Op {
         match self {
             Self::Coordinate { .. } | Self::Message { .. } => true,
             // A node repairs a corrupt stray replica before it hands it off.
-            Self::Absorb { stand_in, .. } => *stand_in != 0 || !has_row,
+            Self::Absorb { stand_in, .. } | Self::Deltas { stand_in, .. } => *stand_in != 0 || !has_row,
             _ => false,
         }
     }
@@ -112,6 +122,7 @@ impl Op {
         match self {
             Self::Message { body, .. } | Self::Coordinate { body, .. } => body.len(),
             Self::Absorb { item, .. } => item.len(),
+            Self::Deltas { interval, .. } => interval.bytes().len(),
             _ => 0,
         }
     }

@@ -4,7 +4,7 @@
 //! index entries, hash tree sums, hints, feed marks and the partial flag.
 
 use super::{
-    batch::{Put, Side, hint_key},
+    batch::{Put, RowForm, Side, hint_key},
     context::LaneContext,
 };
 use crate::{
@@ -55,6 +55,8 @@ impl Target<'_> {
 pub(crate) struct KeyRows {
     /// The item's row. In a lost range an absent row is a lost row, unless the response reports the lost range.
     pub(crate) held: Content,
+    /// The item's row as the store has it.
+    pub(crate) stored: Option<Bytes>,
     /// This replica's actor for the item. It is never sent.
     pub(crate) mine: Option<Actor>,
     /// A hint or a feed still needs the row. Set only for jobs that may remove it.
@@ -63,6 +65,8 @@ pub(crate) struct KeyRows {
     pub(crate) in_gap: bool,
     /// The change to the item.
     pub(crate) after: After,
+    /// How to store a replaced item.
+    pub(crate) form: RowForm,
     /// The hints to write: a bit mask of slots, and the item's digest.
     pub(crate) hints: Option<(u16, Digest)>,
     /// Other rows to write in the same batch.
@@ -85,7 +89,17 @@ pub(crate) enum After {
 
 impl KeyRows {
     pub(crate) fn found(held: Content, mine: Option<Actor>, in_gap: bool) -> Self {
-        Self { held, mine, in_gap, is_retained: false, after: After::Same, hints: None, beside: Vec::new() }
+        Self {
+            held,
+            stored: None,
+            mine,
+            in_gap,
+            is_retained: false,
+            after: After::Same,
+            form: RowForm::default(),
+            hints: None,
+            beside: Vec::new(),
+        }
     }
 
     /// Returns the item's digest, if there is a readable item.
@@ -107,7 +121,7 @@ impl KeyRows {
                 side.stage(at.clone(), None);
             }
             After::Item(put) => {
-                side.write(service, at.clone(), before, put, self.in_gap);
+                side.write(service, at.clone(), before, put, self.form, self.in_gap);
                 let is_partial = self.held.is_partial();
                 if is_partial || matches!(self.held, Content::Unreadable) {
                     side.keep_partial(at.clone(), is_partial);

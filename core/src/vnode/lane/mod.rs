@@ -20,6 +20,7 @@ pub(super) mod parked;
 
 use super::{
     ctx::{Call, Content},
+    delta::journal::Journals,
     fetch::{self, FetchOptions},
     garbage::settled::LatelySettled,
     handle::Storage,
@@ -62,6 +63,7 @@ pub(crate) struct Lane {
     memory: Side,
     pub(super) window: DedupCache,
     pub(super) settled: LatelySettled,
+    pub(super) journals: Journals,
     tidy: BoxFuture,
     host: LaneHost,
     courtesy: Courtesy,
@@ -91,6 +93,7 @@ impl Lane {
             memory,
             window: DedupCache::default(),
             settled: LatelySettled::default(),
+            journals: Journals::default(),
             tidy,
             host,
             courtesy: Courtesy::default(),
@@ -169,6 +172,7 @@ impl Lane {
         let now = self.context.env.now();
         self.window.tidy_up(now);
         self.settled.tidy_up(now);
+        self.journals.tidy_up(now);
         self.tidy = self.context.env.sleep(TIDY_EVERY);
     }
 
@@ -292,6 +296,9 @@ impl Lane {
                 let incoming = Incoming { item, stand_in, mine, lazy, may_be_belated };
                 self.absorb(&mut family, &target, incoming)
             }
+            Op::Deltas { interval, stand_in, lazy } => {
+                self.absorb_deltas(&mut family, &target, &interval, stand_in, lazy)
+            }
             Op::Settle { digest, age, .. } => self.settle(&mut family, &target, digest, age),
             Op::Forget { history } => self.forget(&mut family, &target, history),
             Op::RemoveStray { digest, .. } => Ok(copies::remove_stray(&mut family, &target, digest)),
@@ -326,7 +333,10 @@ impl Lane {
         let context = self.context.clone();
         let service = &context.services[job.service];
         self.side(service.storage).begin(&job.at, row.as_ref());
-        let mut held = Content::of(service, &job.at, row.as_ref(), trusted);
+        let mut held = match (&job.op, &row) {
+            (Op::Deltas { .. }, Some(row)) => Content::decoded(service.unfolded_row(&job.at, row, trusted)),
+            _ => Content::of(service, &job.at, row.as_ref(), trusted),
+        };
         if matches!(held, Content::Newer) {
             return None;
         }
@@ -351,7 +361,7 @@ impl Lane {
             // `None`, except with a mutant.
             _ => self.ghosts.get(&job.at).copied(),
         };
-        Some(KeyRows::found(held, mine, in_gap))
+        Some(KeyRows { stored: row, ..KeyRows::found(held, mine, in_gap) })
     }
 
     fn marks<'a>(&'a mut self, rows: &'a KeyRows, target: &'a Target<'a>) -> KeyMarks<'a> {

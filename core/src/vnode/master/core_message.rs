@@ -54,6 +54,9 @@ pub(crate) const COVER: u16 = 0xFF61;
 /// A request about the marks of a change feed. See `request::feed`.
 pub(crate) const FEED: u16 = 0xFF70;
 
+/// A replica write as deltas, with the reply of `ABSORB`. Only services with deltas have it. See `vnode::delta`.
+pub(crate) const DELTAS: u16 = 0xFF80;
+
 pub(crate) const ALL: [(u16, &str); 22] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
@@ -78,6 +81,11 @@ pub(crate) const ALL: [(u16, &str); 22] = [
     (COVER, "cover"),
     (FEED, "feed"),
 ];
+
+/// Returns whether a message writes one key's item to a replica.
+pub(crate) fn is_replica_write(message: u16) -> bool {
+    matches!(message, ABSORB | DELTAS)
+}
 
 /// Returns whether a message carries or requests items or digests, and so depends on the schema version.
 pub(crate) fn concerns_items(message: u16) -> bool {

@@ -51,6 +51,7 @@ impl ErasedService {
             has_short_handlers: today.has_short_handlers,
             has_large_items: today.has_large_items,
             by_first_owner: today.by_first_owner,
+            deltas: None,
             registers: None,
             salvage: None,
             is_referenced_by_registers: today.is_referenced_by_registers,

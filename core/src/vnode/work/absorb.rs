@@ -51,7 +51,14 @@ impl Lane {
                 (item.clone(), true, target.n)
             }
         };
-        let digest = target.digest(&merged)?;
+
+        let change = changes.then(|| self.change_to(family, target, &merged)).flatten();
+        let digest = change
+            .map_or_else(|| target.digest(&merged), |change| Ok(self.record(family, target, change)))?;
+        if service.deltas.is_some() && merged != item {
+            self.note_absorbed(family, target, &item, digest);
+        }
+
         let reply = Reply::written(Bytes::copy_from_slice(&digest.0.to_le_bytes()), lazy);
         if changes && stand_in == 0 && !self.settled.is_empty() && self.settled.has(at, target.digest(&item)?)
         {
@@ -73,7 +80,13 @@ impl Lane {
     }
 
     /// Returns whether an incoming item has dots of this replica's own actor that the local row lacks.
-    fn knows_more(&self, target: &Target<'_>, incoming: &Bytes, family: &KeyRows, own: Actor) -> bool {
+    pub(super) fn knows_more(
+        &self,
+        target: &Target<'_>,
+        incoming: &Bytes,
+        family: &KeyRows,
+        own: Actor,
+    ) -> bool {
         let (service, Some((held, _))) = (target.service, family.held.item()) else { return false };
         if !self.context.dots.bore(own) {
             return false;

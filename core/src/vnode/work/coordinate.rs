@@ -62,7 +62,7 @@ impl Lane {
                     family.after = After::Item(Put { item: item.clone(), n_val, mine, digest });
                 }
                 let reply = remembered.unwrap_or_default();
-                return Ok(Executed { reply, item: Some(item), again: true, mine });
+                return Ok(Executed { reply, item: Some(item), deltas: None, again: true, mine });
             }
         }
         if retry && !self.context.mutants.breaks(Mutant::RunForgottenRetry) {
@@ -70,7 +70,7 @@ impl Lane {
         }
         let Ran { reply, put, actor } = self.call(family, target, call, (message, body), true)?;
         let Some(item) = put else {
-            return Ok(Executed { reply, item: None, again: false, mine: None });
+            return Ok(Executed { reply, item: None, deltas: None, again: false, mine: None });
         };
         let now = self.context.env.now();
         let item = self.context.histories.without_forgotten(service, at, item, now);
@@ -79,10 +79,15 @@ impl Lane {
         if let Some(actor) = actor {
             self.window.remember(request_id, actor, reply.clone(), now);
         }
-        let digest = target.digest(&item)?;
+
+        let change = self.change_to(family, target, &item);
+        let deltas = change.as_ref().map(|change| self.interval(target, change));
+        let digest =
+            change.map_or_else(|| target.digest(&item), |change| Ok(self.record(family, target, change)))?;
+
         family.after = After::Item(Put { item: item.clone(), n_val: target.n, mine, digest });
         family.hints = Some((stand_in, digest));
-        Ok(Executed { reply, item: Some(item), again: false, mine })
+        Ok(Executed { reply, item: Some(item), deltas, again: false, mine })
     }
     /// Calls a handler. A panic discards the vnode and the call's changes, but the lane survives.
     fn call(

@@ -4,6 +4,7 @@
 mod absorb;
 mod coordinate;
 pub(super) mod copies;
+mod deltas;
 mod less;
 pub(super) mod marks;
 pub(super) mod register;

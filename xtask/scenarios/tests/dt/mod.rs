@@ -3,5 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 mod counter;
+mod deltas;
 mod faults;
 mod schedules;

@@ -153,7 +153,7 @@ impl Run {
                 if data_types { builder.service::<DtVnode>(()) } else { builder }
             },
             move |_, config| {
-                config.mutants = mutants;
+                config.mutants = mutants.and(Mutants::of(rondel_core::mutant::DeltaAudit));
                 if exchanges {
                     config.exchange_every = Duration::from_secs(10);
                 }

@@ -104,7 +104,7 @@ impl Site {
             shape,
             move |builder| Node::add_vnodes(builder, mutants),
             move |node, config| {
-                config.mutants = mutants;
+                config.mutants = mutants.and(Mutants::of(rondel_core::mutant::DeltaAudit));
                 config.exchange_every = Duration::from_secs(10);
                 // The scrubber must find unread corruption within the run.
                 config.store.scrub_pause = Duration::from_secs(30);
