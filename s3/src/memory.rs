@@ -4,8 +4,8 @@ use crate::head::HeadKey;
 
 /// A buffer counts twice, for the connection's own buffers.
 pub(crate) const BUFFER_FACTOR: usize = 2;
-/// The working memory of a chunk write: the message, the item, the replicas' message, the row and the log's record. Some
-/// have twice the capacity that they need.
+/// The working memory of a chunk write: the item, the replicas' message and the row, which can outlive the quorum. The
+/// margin also limits the chunks in flight, behind which small writes wait for the log.
 pub(crate) const WRITE_FACTOR: usize = 10;
 /// The working memory of a chunk read: the row and its reply.
 pub(crate) const READ_FACTOR: usize = 2;
