@@ -5,7 +5,9 @@
 
 mod check;
 mod files;
+mod pgo;
 mod program;
+mod training;
 
 use anyhow::{Context, bail};
 use clap::Args;
@@ -34,6 +36,12 @@ pub(crate) struct Options {
     /// Build a static program for this target, as in `x86_64-unknown-linux-musl`, and make an archive for any Linux
     #[arg(long, value_name = "TRIPLE", conflicts_with_all = ["program", "check"])]
     target: Option<String>,
+    /// Use profile-guided optimisation: build twice, and train on a local cluster in between; needs `llvm-profdata`
+    #[arg(long, conflicts_with_all = ["program", "target"])]
+    pgo: bool,
+    /// The first port of the training cluster
+    #[arg(long, default_value_t = 18_900, requires = "pgo")]
+    base_port: u16,
     /// Which package of the same version this is
     #[arg(long, default_value_t = 1)]
     revision: u32,
@@ -58,6 +66,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let program = match (&options.target, &options.program) {
         (Some(target), _) => Program::for_target(target)?,
         (None, Some(program)) => Program::at(program)?,
+        (None, None) if options.pgo => pgo::build(options.base_port)?,
         (None, None) => Program::build()?,
     };
     let dist: PathBuf = root()?.join(DIST);

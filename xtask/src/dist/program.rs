@@ -86,6 +86,6 @@ impl Program {
     }
 }
 
-fn dist_build() -> anyhow::Result<Command> {
+pub(super) fn dist_build() -> anyhow::Result<Command> {
     cargo(["build", "--profile", "dist", "--locked", "--package", "rondel", "--bin", "rondel"])
 }
