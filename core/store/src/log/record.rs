@@ -315,7 +315,7 @@ mod tests {
             hex(&out),
             "851bbabc0b000000050000000000000001020000006b3176616c75651361225706000000050000000000000002020000006b32090590d3080000000500000000000000030400000000000000"
         );
-        assert_eq!(out.len() as u64, group_bytes([changes().as_slice()]));
+        assert_eq!(out.len() as u64, group_bytes(changes().iter(), &Patches::new()));
     }
 
     #[test]

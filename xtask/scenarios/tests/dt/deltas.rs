@@ -42,7 +42,7 @@ async fn set_on(cluster: &TestCluster, node: u32) -> SetKey {
 async fn add_concurrently(cluster: &TestCluster) -> u64 {
     let sent = || (0..3).map(|node| cluster.control().net().sent(node).bytes).sum::<u64>();
     let before = sent();
-    let client = async |client| {
+    let client = async |client: u32| {
         for step in 0..10 {
             set_on(cluster, client % 3).await.add([format!("{client}-{step}")]).await.unwrap();
         }

@@ -116,7 +116,9 @@ impl Life {
         let row = |name: u8| match self.left.get(&key(name)) {
             Some(None) => None,
             Some(Some(Stored::Here(row))) => Some(row.clone()),
-            Some(Some(Stored::There(place, _))) => panic!("a value of a table without rows is at {place:?}"),
+            Some(Some(Stored::There(place, _) | Stored::Patched(place, _))) => {
+                panic!("a value of a table without rows is at {place:?}")
+            }
             None => tables.get(&key(name)).unwrap(),
         };
         (b'a'..=b'z').filter_map(|name| Some((char::from(name), row(name)?.len()))).collect()
