@@ -126,6 +126,11 @@ impl TestServer {
         self.lock().objects.values().map(|(_, siblings)| siblings.len()).max().unwrap_or(0)
     }
 
+    /// Returns the number of distinct request ids of the stored puts.
+    pub(super) fn request_ids(&self) -> usize {
+        self.lock().done.len()
+    }
+
     fn lock(&self) -> MutexGuard<'_, Contents> {
         self.contents.lock().unwrap()
     }

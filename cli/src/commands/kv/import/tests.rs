@@ -92,6 +92,14 @@ fn a_write_whose_answer_was_lost_leaves_no_second_sibling() {
 }
 
 #[test]
+fn a_retry_after_a_timeout_carries_the_request_id_of_its_record() {
+    let server = TestServer::start_in_background();
+    server.on_put(|puts| if puts <= 5 { ControlFlow::Break("timeout") } else { ControlFlow::Continue(()) });
+    import(&server, lines(50), &["--bucket", "b"]).unwrap();
+    assert_eq!((server.count(), server.request_ids()), (50, 50));
+}
+
+#[test]
 fn a_write_of_which_nobody_can_say_whether_it_was_done_is_done() {
     let server = TestServer::start_in_background();
     server.lose_answers_of_puts(5);

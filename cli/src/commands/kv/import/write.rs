@@ -54,8 +54,10 @@ async fn add(connection: &mut Connection, put: &RpbPutReq, attempt: u32) -> Resu
         return Ok(if is_same { Outcome::Stored(1) } else { Outcome::KeyExists });
     }
     if is_same {
-        // This is a new write, which the server would skip as a duplicate if it had the first one's request id.
-        let merged = RpbPutReq { vclock: found.vclock, request_id: None, ..put.clone() };
+        // A retry keeps its request id, so that readers see it and a delayed first attempt as one value. A write that
+        // collapses siblings needs a new id, or the server would skip it as a duplicate.
+        let request_id = put.request_id.clone().filter(|_| found.content.len() <= 1);
+        let merged = RpbPutReq { vclock: found.vclock, request_id, ..put.clone() };
         return connection.put(&merged).await.map(|_| Outcome::Stored(1));
     }
     // Do not replace another client's value. Write only if no earlier attempt has added the record as a sibling.
