@@ -33,6 +33,7 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
         }
         NodeError::Start { ref source, .. } => match **source {
             StartError::Transport(_) => "stop what uses that address, or choose another for listen.cluster or listen.bulk".into(),
+            StartError::Store(OpenError::Io { ref source, .. }) if source.kind() == std::io::ErrorKind::Unsupported => return error.into(),
             StartError::StoreFailed(_) | StartError::Store(OpenError::Io { .. }) => "free disk space or fix the \
                 disk, and restart the node".into(),
             // The other messages include their own advice.
