@@ -49,8 +49,7 @@ fn every_acknowledged_record_is_in_the_logs_of_two_nodes_that_were_killed() {
 #[test]
 fn a_bit_that_turned_in_the_log_is_found_and_told() {
     let dev = Dev::start(1);
-    dev.load("b", RECORDS);
-    dev.steer("kill", "node1").ok();
+    load_and_kill(&dev);
     let data = dev.data("node1");
     flip_first_record(&data);
     let verified = store("verify", &data, &["--format", "json"]);
@@ -82,8 +81,7 @@ fn what_no_other_member_has_can_be_given_up() {
     };
     // So that its log has nothing but the records.
     restart();
-    dev.load("b", RECORDS);
-    dev.steer("kill", "node1").ok();
+    load_and_kill(&dev);
     let data = dev.data("node1");
     flip_first_record(&data);
     dev.steer("start", "node1").ok();
@@ -118,6 +116,14 @@ fn what_no_other_member_has_can_be_given_up() {
     dev.kv(&["get", "rot", "key 1"]).fails(4, &["not found"]);
     dev.kv(&["put", "rot", "key 1", "new"]).ok();
     assert_eq!(dev.kv(&["get", "rot", "key 0"]).ok(), "value 0 of rot");
+}
+
+/// Imports records and kills the node. The import may fit into one group commit, whose corruption looks like a torn
+/// write unless a later group follows it.
+fn load_and_kill(dev: &Dev) {
+    dev.load("b", RECORDS);
+    dev.kv(&["put", "b", "later", "value"]).ok();
+    dev.steer("kill", "node1").ok();
 }
 
 /// Flips a bit of the first record that a start would read.
