@@ -31,6 +31,9 @@ pub const FORMAT_OF_SCALE: u32 = 7;
 pub const FORMAT_OF_FEEDS: u32 = 8;
 /// The first format that allows transactions.
 pub const FORMAT_OF_TRANSACTIONS: u32 = 9;
+/// The first format that allows register values without a [downgrade](crate::register::Register::downgrade), such as the
+/// heads of encrypted or locked S3 objects.
+pub const FORMAT_OF_REGISTER_SCHEMAS: u32 = 10;
 
 /// A membership change that an operator stages. It takes effect when a plan that includes it is committed.
 #[doc(alias = "staged change")]

@@ -51,6 +51,16 @@ pub trait Consumer: Send + Sync {
         1
     }
 
+    /// Returns how long a call may take. Default: ten minutes.
+    fn call_timeout(&self) -> Duration {
+        CALL_TIMEOUT
+    }
+
+    /// Returns the longest pause before a key whose delivery has failed is tried again. Default: ten minutes.
+    fn backoff_max(&self) -> Duration {
+        BACKOFF_MAX
+    }
+
     /// Adjusts the limits and replication factors of the next poll.
     ///
     /// # Errors
@@ -60,8 +70,8 @@ pub trait Consumer: Send + Sync {
         Ok(())
     }
 
-    /// Handles changes. `Ok` acknowledges them. After an error, a panic or ten minutes, their keys back off from a
-    /// second to ten minutes.
+    /// Handles changes. `Ok` acknowledges them. After an error, a panic or a timeout, their keys back off from a
+    /// second to [`Consumer::backoff_max`].
     ///
     /// **Must** be idempotent. Around a failover, two nodes may deliver the same key in any order.
     fn deliver<'a>(&'a self, changes: &'a [RawChange]) -> BoxFuture<'a, Result<(), String>>;
@@ -248,7 +258,7 @@ impl<'a> Delivery<'a> {
             None => return,
         };
 
-        let until = self.shared.env.now() + backoff(&self.shared.env, failures, BACKOFF_MAX);
+        let until = self.shared.env.now() + backoff(&self.shared.env, failures, self.consumer.backoff_max());
         self.failed.insert(Bytes::copy_from_slice(key), Backoff { failures, until, cut_short_at });
     }
 
@@ -310,8 +320,9 @@ async fn call_in_turn(
     }
     drop(turn);
 
-    let outcome = env.timeout(CALL_TIMEOUT, call).await;
-    outcome.unwrap_or_else(|_| Err(format!("a call took more than {CALL_TIMEOUT:?}")))
+    let timeout = consumer.call_timeout();
+    let outcome = env.timeout(timeout, call).await;
+    outcome.unwrap_or_else(|_| Err(format!("a call took more than {timeout:?}")))
 }
 
 /// Awaits `future` while the running calls make progress.

@@ -42,6 +42,7 @@ pub use membership::{
     members::{Members, PlanView, PlannedMember, Transfer, Transfers},
     ring_changes::FallbackBound,
 };
+pub use peers::time::ClusterTime;
 pub use properties::{Properties, PropertySets};
 pub use registers::RegisterStatus;
 pub use reports::{
@@ -76,7 +77,7 @@ use crate::{
 use consensus::Consensus;
 use lifecycle::life::Life;
 use links::Links;
-use peers::{health::Health, reluctance::Reluctance};
+use peers::{health::Health, reluctance::Reluctance, time::PeerTimes};
 use rondel_proto::{hello::Hello, id::NodeId};
 use std::{
     collections::BTreeMap,
@@ -115,6 +116,7 @@ pub(crate) struct Node {
     life: Life,
     health: Health,
     reluctance: Reluctance,
+    peer_times: PeerTimes,
     consensus: Consensus,
     data: Arc<DataDir>,
     clock: Arc<NodeClock>,
@@ -140,6 +142,7 @@ thread_safe!(Node {
     life,
     health,
     reluctance,
+    peer_times,
     consensus,
     data,
     clock,

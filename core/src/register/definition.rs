@@ -61,6 +61,15 @@ pub trait Register: Wire {
         None
     }
 
+    /// Converts a value to an earlier schema for storage, so that nodes of the previous release can read it during a
+    /// rolling upgrade. `None`, the default, stores the value in the type's own schema.
+    ///
+    /// [`Register::migrate`] **must** convert the result back to an equal value.
+    #[must_use]
+    fn downgrade(&self) -> Option<DowngradedValue> {
+        None
+    }
+
     /// Writes back a value that an accepted loss has dropped: see [`Cluster::salvage`]. The default restores a value that has
     /// no time to live and was not overwritten. Override it if values contain their token, or refer to other rows.
     ///
@@ -95,6 +104,21 @@ impl EarlierValue<'_> {
     pub fn decode<T: Wire>(&self) -> Option<T> {
         let bytes = (self.schema == T::SHAPE).then(|| Bytes::copy_from_slice(self.bytes))?;
         Some(Msg::<T>::from_bytes(bytes).ok()?.to_owned())
+    }
+}
+
+/// A value that is encoded in an earlier schema. See [`Register::downgrade`].
+#[derive(Debug)]
+pub struct DowngradedValue {
+    schema: u64,
+    bytes: Bytes,
+}
+
+impl DowngradedValue {
+    /// Encodes a value of the earlier type.
+    #[must_use]
+    pub fn new<T: Wire>(value: &T) -> Self {
+        Self { schema: T::SHAPE, bytes: value.encode() }
     }
 }
 
@@ -219,7 +243,8 @@ fn run<R: Register, M: Alter<R>>(body: &Bytes, snapshot: Snapshot<'_>) -> Result
 
 pub(super) fn payload<R: Register>(value: &R) -> Payload {
     let ttl_ms = value.ttl().map(|ttl| u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
-    Payload { schema: R::SHAPE, ttl_ms, bytes: value.encode().into() }
+    let DowngradedValue { schema, bytes } = value.downgrade().unwrap_or_else(|| DowngradedValue::new(value));
+    Payload { schema, ttl_ms, bytes: bytes.into() }
 }
 
 /// Validates a stored value, and migrates it if it has another schema.

@@ -40,7 +40,7 @@ mod salvage;
 mod service;
 
 pub use crate::request::register::RegisterError;
-pub use definition::{Alter, Draft, EarlierValue, Operations, Register};
+pub use definition::{Alter, DowngradedValue, Draft, EarlierValue, Operations, Register};
 pub(crate) use salvage::SalvageFn;
 pub use salvage::{LostWrite, SalvageOutcome};
 #[doc(hidden)]

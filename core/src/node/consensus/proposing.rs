@@ -81,6 +81,21 @@ impl Cluster {
     pub async fn exclude_releases_without_scale(&self) -> Result<(), ChangeError> {
         self.0.raise_format(FORMAT_OF_SCALE).await
     }
+
+    /// Permanently excludes members whose release can't read this format of the cluster state.
+    ///
+    /// # Errors
+    /// As [`Cluster::exclude_earlier_releases`].
+    #[rondel_proto::boxed]
+    pub async fn require_format(&self, format: u32) -> Result<(), ChangeError> {
+        self.0.raise_format(format).await
+    }
+
+    /// Whether this node knows that the cluster state has this format or a later one.
+    #[must_use]
+    pub fn has_format(&self, format: u32) -> bool {
+        self.shared().topology().is_some_and(|topology| topology.format() >= format)
+    }
 }
 
 /// Whether a proposal only forgets the removed node `former`.

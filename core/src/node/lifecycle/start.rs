@@ -34,6 +34,7 @@ use crate::{
             health::Health,
             inbound::Door,
             reluctance::Reluctance,
+            time::PeerTimes,
         },
         upgrades::UPGRADE_AFTER,
     },
@@ -368,6 +369,7 @@ impl Builder {
             shared: Arc::new(Shared::new(parts)),
             life: Life::default(),
             reluctance: Reluctance::new(&env, data.started_often()),
+            peer_times: PeerTimes::default(),
             health: Health::new(liveness, gossip, env.rng()),
             consensus: Consensus {
                 driver: ConsensusDriver::new(replica, file, env.rng()),

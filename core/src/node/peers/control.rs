@@ -216,6 +216,7 @@ impl Node {
 
     /// Records that a partner is alive, and how far its clock is ahead.
     fn note_gossip_reply(self: &Arc<Self>, partner: NodeId, (sent, sent_ms): (Instant, u64), clock_ms: u64) {
+        self.peer_times.record(partner, clock_ms, self.shared.env.now());
         if self.shared.env.now() - sent < CLOCK_READ_MAX {
             let then_ms = u64::midpoint(sent_ms, self.shared.env.unix_ms());
             let ahead_ms = clock_ms.wrapping_sub(then_ms).cast_signed();

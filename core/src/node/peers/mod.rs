@@ -5,3 +5,4 @@ pub(super) mod handlers;
 pub(super) mod health;
 pub(super) mod inbound;
 pub(super) mod reluctance;
+pub(super) mod time;
