@@ -1,6 +1,6 @@
 //! The stored form of a bucket.
 
-use crate::LifecycleRule;
+use crate::{LifecycleRule, Settings};
 use rondel_core::{
     message,
     proto::{Msg, Wire as _},
@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 const FIELD: u8 = b'b';
 /// The index field whose terms are the ids of all buckets. Unlike a summary, an id never changes.
 pub(crate) const IDS: &[u8] = b"i";
+/// The index field of the buckets that have notifications or replication.
+pub(crate) const WITH_DESTINATIONS: &[u8] = b"d";
 
 /// The user who owns a bucket.
 #[wire(released = none)]
@@ -53,7 +55,7 @@ pub struct Bucket {
     pub versioning: Versioning,
     /// The lifecycle rules that are in force.
     pub lifecycle: Vec<LifecycleRule>,
-    /// Settings that this crate stores but does not interpret, such as the policy, by name.
+    /// Further settings by name, such as the policy. This crate interprets only [`Settings::DOCUMENT`].
     pub documents: BTreeMap<String, String>,
     /// Whether a deletion is checking that the bucket is empty. A write that sees this cancels the deletion.
     pub(crate) is_closing: bool,
@@ -82,7 +84,12 @@ impl Register for Bucket {
     }
 
     fn index(_: &[u8], bucket: &Msg<Self>, out: &mut Index) {
-        let Self { name, id, owner, created_ms, .. } = bucket.to_owned();
+        let Self { name, id, owner, created_ms, documents, .. } = bucket.to_owned();
+        let settings = Settings::of(&documents);
+        if settings.replication.is_some() || !settings.notifications.is_empty() {
+            out.add(WITH_DESTINATIONS, &id.to_be_bytes());
+        }
+
         let owner_id = owner.id;
         let term = BucketSummary { name, id, owner, created_ms }.encode();
         out.add(IDS, &id.to_be_bytes());

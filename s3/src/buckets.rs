@@ -1,7 +1,7 @@
 //! Operations on buckets, and each node's cache of them.
 
 use crate::{
-    Bucket, BucketSummary, Error, ListRequest, Owner, Store, Versioning,
+    Bucket, BucketSummary, Error, ListRequest, Owner, Settings, Store, Versioning,
     bucket::{IDS, Replace, index_field},
     chunk::malformed_entry,
     mutant::Mutant,
@@ -106,7 +106,7 @@ impl Store {
         read.unwrap_or_else(|_| Err(RegisterError::Unavailable.into()))
     }
 
-    /// Creates a bucket. The caller validates the name.
+    /// Creates a bucket. The caller validates the name. Versioning is enabled if the [`Settings`] in `documents` need it.
     ///
     /// # Errors
     /// [`Error::BucketExists`].
@@ -121,13 +121,19 @@ impl Store {
             id: self.env().random_u64(),
             owner,
             created_ms: self.env().unix_ms(),
-            versioning: Versioning::Off,
+            versioning: if Settings::of(&documents).needs_versioning() {
+                Versioning::Enabled
+            } else {
+                Versioning::Off
+            },
             lifecycle: Vec::new(),
             documents,
             is_closing: false,
         };
         check_size(&bucket)?;
         let registers = self.bucket_registers()?;
+        self.admit_settings(&Settings::default(), &bucket).await?;
+
         for _ in 0..ATTEMPTS_MAX {
             match registers.create(name, &bucket).await {
                 Ok(_) => return Ok(Arc::new(bucket)),
@@ -144,7 +150,8 @@ impl Store {
     /// Changes a bucket's settings atomically. `change` may be called several times, and can't change the name or id.
     ///
     /// # Errors
-    /// [`Error::NoSuchBucket`], also if another bucket has the name now.
+    /// [`Error::NoSuchBucket`], also if another bucket has the name now. [`Error::Invalid`] if the [`Settings`] are
+    /// inconsistent, or turn object lock off.
     pub async fn update_bucket(&self, bucket: &Bucket, change: impl Fn(&mut Bucket)) -> Result<(), Error> {
         self.replace_bucket(bucket, false, |held| {
             change(held);
@@ -220,7 +227,7 @@ impl Store {
         self.bucket_entries(IDS.to_vec()).await?.into_iter().map(id).collect()
     }
 
-    async fn bucket_entries(&self, field: Vec<u8>) -> Result<Vec<IndexEntry>, Error> {
+    pub(crate) async fn bucket_entries(&self, field: Vec<u8>) -> Result<Vec<IndexEntry>, Error> {
         let (mut query, mut entries) =
             (IndexQuery { field: field.into(), ..IndexQuery::default() }, Vec::new());
         loop {
@@ -270,6 +277,7 @@ impl Store {
                 return Ok(token);
             }
             check_size(&changed)?;
+            self.admit_settings(&held.settings(), &changed).await?;
             if let Some(token) = registers.alter(&bucket.name, &Replace { token, bucket: changed }).await? {
                 return Ok(token);
             }

@@ -1,6 +1,8 @@
 //! Verifies that the data of stored objects can be read, and matches their ETags.
 
-use crate::{Bucket, Error, ListRequest, Store, Version, VersionId, multipart::multipart_etag};
+use crate::{
+    Bucket, Error, ListRequest, Store, Version, VersionId, head::HeadKey, multipart::multipart_etag,
+};
 use futures_util::TryStreamExt as _;
 use md5::{Digest as _, Md5};
 
@@ -41,9 +43,31 @@ impl Store {
         let keys = self.list_keys(bucket, &request).await?;
         let mut page = CheckPage { next: keys.next, ..CheckPage::default() };
         for key in keys.items {
-            for version in self.versions(bucket, &key).await? {
+            self.check_key(bucket, &key, &mut page).await?;
+            if page.bytes >= PAGE_BYTES {
+                page.next = Some(key);
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    #[rondel_core::proto::boxed]
+    async fn check_key(&self, bucket: &Bucket, key: &str, page: &mut CheckPage) -> Result<(), Error> {
+        let head_key = HeadKey::new(bucket.id, key)?;
+        let head = self.read_head(&head_key).await?;
+        let defect = |version, problem| Defect { key: key.to_owned(), version, problem };
+
+        let mut below = None;
+        loop {
+            let found = self.versions_below(&head_key, &head, below).await?;
+            // The oldest version of a lost page stands for all of them.
+            let lost = found.next.zip(found.problem(key));
+            page.defects.extend(lost.map(|(serial, problem)| defect(VersionId::Unique(serial), problem)));
+
+            for version in &found.versions {
                 let Some(object) = &version.object else { continue };
-                let problem = match self.compute_etag(bucket, &key, &version, object.size).await {
+                let problem = match self.compute_etag(bucket, key, version, object.size).await {
                     Ok(etag) => (etag != object.etag)
                         .then(|| format!("its data has the ETag {etag}, not {}", object.etag)),
                     Err(Error::MissingData(problem)) => Some(problem),
@@ -52,18 +76,14 @@ impl Store {
                 };
                 page.versions += 1;
                 page.bytes += object.size;
-                page.defects.extend(problem.map(|problem| Defect {
-                    key: key.clone(),
-                    version: version.id(),
-                    problem,
-                }));
+                page.defects.extend(problem.map(|problem| defect(version.id(), problem)));
             }
-            if page.bytes >= PAGE_BYTES {
-                page.next = Some(key);
-                break;
+
+            below = found.next;
+            if below.is_none() {
+                return Ok(());
             }
         }
-        Ok(page)
     }
 
     pub(crate) async fn compute_etag(

@@ -42,7 +42,7 @@ pub(crate) struct ChunkKey {
 }
 
 impl ChunkKey {
-    fn encode(self) -> Vec<u8> {
+    pub(crate) fn encode(self) -> Vec<u8> {
         let prefix = upload_prefix(self.bucket, self.upload);
         [&prefix[..], &self.piece.to_be_bytes(), &self.index.to_be_bytes()].concat()
     }

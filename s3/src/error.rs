@@ -1,7 +1,11 @@
 //! The errors of storage operations.
 
 use crate::Owner;
-use rondel_core::{register::RegisterError, request::RequestError, vnode::BoxError};
+use rondel_core::{node::ChangeError, register::RegisterError, request::RequestError, vnode::BoxError};
+
+// `Error` is exhaustive and released, so these causes are the beginnings of messages rather than variants.
+pub(crate) const LOCKED: &str = "object lock protects the version";
+pub(crate) const MISSING_KEY: &str = "a master key is missing";
 
 /// Why an operation failed. Except after [`Error::Unknown`], a failed write has changed no object.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +83,28 @@ pub enum Error {
     /// The write may have taken effect, or may still do so.
     #[error("the outcome of the write is unknown: try again")]
     Unknown,
+}
+
+impl Error {
+    /// Whether this is an [`Error::Invalid`] because object lock forbids the request.
+    #[must_use]
+    pub fn is_locked(&self) -> bool {
+        matches!(self, Self::Invalid(why) if why.starts_with(LOCKED))
+    }
+
+    /// Whether the node lacks a master key. That is [`Error::Invalid`] if the cluster has never had one, and otherwise
+    /// [`Error::Unavailable`].
+    #[must_use]
+    pub fn is_missing_key(&self) -> bool {
+        matches!(self, Self::Invalid(why) | Self::Unavailable(why) if why.starts_with(MISSING_KEY))
+    }
+
+    pub(crate) fn of_change(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Refused(why) => Self::Invalid(why),
+            other => Self::Unavailable(other.to_string()),
+        }
+    }
 }
 
 impl From<rondel_spool::SpoolError> for Error {

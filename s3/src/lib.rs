@@ -1,4 +1,5 @@
-//! Object storage with S3's semantics: buckets, versioned objects, multipart uploads and listings.
+//! Object storage with S3's semantics: buckets, versioned objects, multipart uploads, listings, encryption, object lock,
+//! events and replication.
 //!
 //! This crate stores data and knows neither HTTP nor permissions. Add its services to a node with [`add_services`], and
 //! use them through a [`Store`].
@@ -6,8 +7,8 @@
 //! | service | key | value | replication |
 //! |---|---|---|---|
 //! | `s3-buckets` | name | a [`Bucket`] | register |
-//! | `s3-heads` | bucket id, object key | the key's *head*: its versions, open uploads and garbage | register |
-//! | `s3-chunks` | bucket id, upload, piece, index | up to 1 MiB of data, a part's description, or a tombstone | the tombstone wins |
+//! | `s3-heads` | bucket id, object key | the key's *head*: its versions, open uploads, outbox and garbage | register |
+//! | `s3-chunks` | bucket id, upload, piece, index | up to 1 MiB of data or of a page of old versions, a part's description, or a tombstone | the tombstone wins |
 //!
 //! A *piece* is the data of one request. An upload has one piece, or one per part. Only the head decides whether a piece
 //! is needed, and a piece that is not needed is never needed again (docs/internals/s3-internals.md).
@@ -16,11 +17,13 @@ mod bucket;
 mod buckets;
 mod check;
 mod chunk;
+mod encryption;
 mod error;
 mod gc;
 mod head;
 mod lifecycle;
 mod listing;
+mod lock;
 mod memory;
 mod metrics;
 mod multipart;
@@ -28,23 +31,38 @@ mod multipart;
 pub mod mutant;
 mod object;
 mod objects;
+mod outbox;
+mod pages;
+mod pass;
 mod read;
+mod replica;
+mod request;
 mod restore;
+mod settings;
 mod store;
 mod write;
 
 pub use bucket::{Bucket, BucketSummary, Owner, Versioning};
 pub use check::{CheckPage, Defect};
+pub use encryption::{Fingerprint, KeyStatus, Keyring, KeyringError};
 pub use error::Error;
 pub use gc::{Collected, LostFound, Status, SweepReport};
 pub use head::{Conditions, VERSIONS_MAX};
 pub use lifecycle::{Expiry, LifecycleRule};
 pub use listing::{ListRequest, Listing, ObjectSummary, VersionSummary};
+pub use lock::{DefaultRetention, Lock, Period, Retention, RetentionMode};
 pub use multipart::{Completion, PARTS_MAX, PendingCompletion, StagedPart};
-pub use object::{Attributes, Checksum, Object, ObjectPart, Part, Upload, UploadId, Version, VersionId};
+pub use object::{
+    Attributes, Checksum, Object, ObjectPart, Part, Upload, UploadId, Version, VersionId, VersionState,
+};
 pub use objects::{Deleted, StagedObject, WriteOptions};
+pub use outbox::{Backlog, Event, EventBatch, EventKind, ReplicationStatus, Transport};
+pub use pages::VersionPage;
+pub use pass::PassPage;
 pub use read::Download;
+pub use request::RequestOptions;
 pub use restore::VersionRecord;
+pub use settings::{NotificationRule, Replication, ReplicationRule, Settings};
 pub use store::{Config, KEY_BYTES_MAX, OBJECT_BYTES_MAX, PUT_BYTES_MAX, Store, add_services};
 pub use write::Body;
 
@@ -73,7 +91,8 @@ mod tests {
         let stored = [
             ("Bucket", Bucket::SHAPE),
             ("BucketSummary", BucketSummary::SHAPE),
-            ("Head", head::Head::SHAPE),
+            ("Head", head::v1::Head::SHAPE),
+            ("Head2", head::Head::SHAPE),
             ("Chunk", chunk::Chunk::SHAPE),
             ("Part", Part::SHAPE),
         ];

@@ -1,15 +1,12 @@
 //! Lifecycle rules: the expiry of objects, noncurrent versions, delete markers and uploads.
 
 use crate::{
-    Bucket, Error, ListRequest, Object, Store, Versioning,
-    head::{Change, Field, Head, HeadKey},
+    Object, Version, Versioning,
+    head::{Head, Page, Scope},
 };
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rondel_core::wire;
 
-const DAY_MS: u64 = 86_400_000;
-/// The number of keys that a pass works on at once.
-const KEYS_AT_ONCE: usize = 8;
+pub(crate) const DAY_MS: u64 = 86_400_000;
 
 /// When the latest version of a key expires.
 #[wire(released = none)]
@@ -77,23 +74,12 @@ fn days_after(ms: u64, days: u32) -> u64 {
 }
 
 /// Applies all rules that are due to a head.
-pub(crate) fn apply(
-    head: &mut Head,
-    key: &str,
-    rules: &[LifecycleRule],
-    versioning: Versioning,
-    now_ms: u64,
-    nonce: u64,
-) {
+pub(crate) fn apply(head: &mut Head, rules: &[LifecycleRule], versioning: Versioning, scope: &Scope<'_>) {
+    let Scope { key, now_ms, nonce, .. } = *scope;
     let is_due = |at: Option<u64>| at.is_some_and(|at| at <= now_ms);
     for rule in rules {
         head.abort_uploads(|upload| upload.is_multipart && is_due(rule.aborts_ms(key, upload.started_ms)));
-        let noncurrent = head.versions.windows(2).skip(rule.noncurrent_kept as usize).filter(|pair| {
-            rule.selects(key, pair[1].object.as_ref())
-                && is_due(rule.noncurrent_days.map(|days| days_after(pair[0].modified_ms, days)))
-        });
-        let expired: Vec<u128> = noncurrent.map(|pair| pair[1].serial).collect();
-        head.remove_versions(now_ms, |version| expired.contains(&version.serial));
+        remove_noncurrent(head, std::slice::from_ref(rule), u128::MAX, scope);
 
         let Some(latest) = head.version(None) else { continue };
         let has_expired = is_due(rule.expires_ms(key, latest.object.as_ref(), latest.modified_ms));
@@ -102,6 +88,8 @@ pub(crate) fn apply(
                 head.delete(None, versioning, now_ms, nonce);
             }
         } else if head.versions.len() == 1
+            && head.pages.is_empty()
+            && !is_exempt(head, latest, scope)
             && (has_expired || rule.removes_expired_markers && rule.selects(key, None))
         {
             head.remove_versions(now_ms, |_| true);
@@ -109,65 +97,32 @@ pub(crate) fn apply(
     }
 }
 
-impl Store {
-    /// Applies the lifecycle rules of all buckets now, and returns the number of keys that they have changed. The cluster
-    /// also does this twice a day. No rule applies while garbage collection is [paused](Store::is_gc_paused).
-    ///
-    /// # Errors
-    /// The first error. Other buckets are processed regardless.
-    pub async fn apply_lifecycle(&self) -> Result<u64, Error> {
-        let (mut changed, mut failure) = (0, None);
-        for summary in self.list_buckets(None).await? {
-            match async { self.expire_bucket(&*self.bucket(&summary.name).await?).await }.await {
-                Ok(keys) => changed += keys,
-                Err(Error::NoSuchBucket) => {}
-                Err(error) => failure = failure.or(Some(error)),
-            }
+/// Removes the expired noncurrent versions in a head that have at most the serial `through`.
+///
+/// Versions in pages can make one in the head older than it seems here, but never younger.
+pub(crate) fn remove_noncurrent(head: &mut Head, rules: &[LifecycleRule], through: u128, scope: &Scope<'_>) {
+    let mut expired = Vec::new();
+    for (newer_noncurrent, (successor, version)) in
+        head.versions.iter().zip(head.versions.iter().skip(1)).enumerate()
+    {
+        let newer_pages = head.pages.iter().take_while(|page| page.oldest > version.serial);
+        let rank = newer_noncurrent + newer_pages.map(Page::live_count).sum::<usize>();
+        let expires = |rule: &LifecycleRule| {
+            rank >= rule.noncurrent_kept as usize
+                && rule.selects(scope.key, version.object.as_ref())
+                && rule
+                    .noncurrent_days
+                    .is_some_and(|days| days_after(successor.modified_ms, days) <= scope.now_ms)
+        };
+        if version.serial <= through && rules.iter().any(expires) && !is_exempt(head, version, scope) {
+            expired.push(version.serial);
         }
-        failure.map_or(Ok(changed), Err)
     }
+    head.remove_versions(scope.now_ms, |version| expired.contains(&version.serial));
+}
 
-    async fn expire_bucket(&self, bucket: &Bucket) -> Result<u64, Error> {
-        let mut prefixes: Vec<&str> = bucket.lifecycle.iter().map(|rule| rule.prefix.as_str()).collect();
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|longer, shorter| longer.starts_with(*shorter));
-        let mut changed = 0;
-        for prefix in prefixes {
-            for field in [Field::Uploads, Field::Objects] {
-                let mut request =
-                    ListRequest { prefix: prefix.to_owned(), limit: usize::MAX, ..ListRequest::default() };
-                loop {
-                    let page = self.list_heads(bucket.id, field, &request).await?;
-                    let expiries = stream::iter(page.items).map(|key| self.expire_key(bucket, key));
-                    let mut expiries = expiries.buffer_unordered(KEYS_AT_ONCE).boxed();
-                    while let Some(is_changed) = expiries.try_next().await? {
-                        changed += u64::from(is_changed);
-                    }
-                    let Some(next) = page.next else { break };
-                    request.after = next;
-                }
-            }
-        }
-        Ok(changed)
-    }
-
-    async fn expire_key(&self, bucket: &Bucket, key: String) -> Result<bool, Error> {
-        let head_key = HeadKey::new(bucket.id, &key)?;
-        let head = self.read_head(&head_key).await?;
-        // A pass can take hours, and must not apply rules that have been removed meanwhile.
-        let current = self.bucket(&bucket.name).await?;
-        if current.id != bucket.id {
-            return Err(Error::NoSuchBucket);
-        }
-        let rules: Vec<_> =
-            current.lifecycle.iter().filter(|rule| key.starts_with(&rule.prefix)).cloned().collect();
-        let mut expired = head.clone();
-        apply(&mut expired, &key, &rules, current.versioning, self.env().unix_ms(), 0);
-        if expired == head || self.is_gc_paused() {
-            return Ok(false);
-        }
-        self.edit_head(&head_key, Change::Expire { rules, versioning: current.versioning }).await?;
-        self.0.metrics.expired_keys.increment(1);
-        Ok(true)
-    }
+/// Whether a version is locked, or waits for replication.
+fn is_exempt(head: &Head, version: &Version, scope: &Scope<'_>) -> bool {
+    scope.context.protects(version)
+        || !scope.context.replication.is_empty() && head.outbox.awaits_replication(version.serial)
 }

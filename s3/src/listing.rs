@@ -3,7 +3,7 @@
 //! A listing has every key whose write was acknowledged before it began, and none whose delete was. It is not a snapshot.
 
 use crate::{
-    Bucket, Error, Store, Upload, UploadId, VersionId,
+    Bucket, Error, Store, Upload, UploadId, Version, VersionId,
     chunk::malformed_entry,
     head::{Field, Head, HeadKey, decode_summary, key_of_term, listing_prefix},
     mutant::Mutant,
@@ -86,6 +86,8 @@ struct Kind<T> {
     /// Gets a key's item from the rest of its term. Without it, the listing reads every head.
     of_term: Option<TermDecoder<T>>,
     of_head: fn(&str, &Head) -> Vec<T>,
+    /// Whether `of_head` also needs the versions in pages.
+    reads_pages: bool,
 }
 
 /// What a listing does with one key of the index.
@@ -117,7 +119,7 @@ impl Store {
             });
             Vec::from_iter(summary)
         };
-        let kind = Kind { field: Field::Objects, of_term: Some(decode_summary), of_head };
+        let kind = Kind { field: Field::Objects, of_term: Some(decode_summary), of_head, reads_pages: false };
         self.list(bucket.id, request, &kind, Vec::new()).await
     }
 
@@ -141,12 +143,12 @@ impl Store {
                 VersionId::Unique(serial) => Some(serial),
                 VersionId::Null => head.version(Some(id)).map(|version| version.serial),
             };
-            let listed = head
-                .versions
-                .partition_point(|version| serial.is_some_and(|serial| version.serial >= serial));
-            first = version_summaries(&request.after, &head).split_off(listed);
+            let key = HeadKey::new(bucket.id, &request.after)?;
+            let versions = self.collect_versions(&key, &head, serial, request.items_needed()).await?;
+            first = version_summaries(&request.after, &head, &versions);
         }
-        let kind = Kind { field: Field::Objects, of_term: None, of_head: version_summaries };
+        let of_head = |key: &str, head: &Head| version_summaries(key, head, &head.versions);
+        let kind = Kind { field: Field::Objects, of_term: None, of_head, reads_pages: true };
         self.list(bucket.id, request, &kind, first).await
     }
 
@@ -171,7 +173,7 @@ impl Store {
         self.list(
             bucket.id,
             request,
-            &Kind { field: Field::Uploads, of_term: None, of_head: multipart_uploads },
+            &Kind { field: Field::Uploads, of_term: None, of_head: multipart_uploads, reads_pages: false },
             first,
         )
         .await
@@ -202,7 +204,7 @@ impl Store {
         self.list(
             bucket,
             request,
-            &Kind { field, of_term: Some(|key, _| Some(key.to_owned())), of_head },
+            &Kind { field, of_term: Some(|key, _| Some(key.to_owned())), of_head, reads_pages: false },
             Vec::new(),
         )
         .await
@@ -314,7 +316,12 @@ impl Store {
         step: Step<T>,
     ) -> Result<Step<T>, Error> {
         let Step::Read(key) = step else { return Ok(step) };
-        let items = (kind.of_head)(key.key(), &self.read_head(&key).await?);
+        let mut head = self.read_head(&key).await?;
+        if kind.reads_pages && !head.pages.is_empty() && request.common_prefix(key.key()).is_none() {
+            head.versions = self.collect_versions(&key, &head, None, request.items_needed()).await?;
+        }
+
+        let items = (kind.of_head)(key.key(), &head);
         Ok(match request.common_prefix(key.key()) {
             Some(prefix) if !items.is_empty() => Step::Prefix(prefix.to_owned()),
             _ => Step::Items(key.key().to_owned(), items),
@@ -348,6 +355,11 @@ fn plan<T>(request: &ListRequest, kind: &Kind<T>, keys: Vec<(HeadKey, Option<Byt
 }
 
 impl ListRequest {
+    /// Returns the number of items that fill a page and show that it is truncated.
+    fn items_needed(&self) -> usize {
+        self.limit.min(LIMIT_MAX) + 1
+    }
+
     /// Returns the common prefix under which a key is listed, if any.
     fn common_prefix<'a>(&self, key: &'a str) -> Option<&'a str> {
         let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
@@ -421,11 +433,11 @@ pub(crate) fn successor(prefix: &[u8]) -> Option<Bytes> {
     Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
 }
 
-fn version_summaries(key: &str, head: &Head) -> Vec<VersionSummary> {
-    let summaries = head.versions.iter().enumerate().map(|(at, version)| VersionSummary {
+fn version_summaries(key: &str, head: &Head, versions: &[Version]) -> Vec<VersionSummary> {
+    let summaries = versions.iter().map(|version| VersionSummary {
         key: key.to_owned(),
         id: version.id(),
-        is_latest: at == 0,
+        is_latest: head.version(None).is_some_and(|latest| latest.serial == version.serial),
         modified_ms: version.modified_ms,
         object: version.object.as_ref().map(|object| (object.size, object.etag.clone())),
     });

@@ -1,4 +1,4 @@
-//! The metrics of chunks and garbage collection.
+//! The metrics of object storage.
 
 use metrics::{
     Counter, Gauge, Recorder, counter, describe_counter, describe_gauge, gauge, with_local_recorder,
@@ -9,6 +9,14 @@ const CHUNKS_MISSING: &str = "rondel_s3_chunks_missing_total";
 const EXPIRED: &str = "rondel_s3_expired_keys_total";
 const GC_LAG_SECONDS: &str = "rondel_s3_gc_lag_seconds";
 const SWEEP_STOPPED: &str = "rondel_s3_sweep_stopped";
+const EVENTS_DELIVERED: &str = "rondel_s3_events_delivered_total";
+const EVENTS_DROPPED: &str = "rondel_s3_events_dropped_total";
+const VERSIONS_REPLICATED: &str = "rondel_s3_replicated_versions_total";
+const LOCK_REFUSALS: &str = "rondel_s3_lock_refusals_total";
+const PAGES_WRITTEN: &str = "rondel_s3_version_pages_written_total";
+const EVENT_LAG_SECONDS: &str = "rondel_s3_event_lag_seconds";
+const REPLICATION_LAG_SECONDS: &str = "rondel_s3_replication_lag_seconds";
+const MASTER_KEYS_MISSING: &str = "rondel_s3_master_keys_missing";
 
 pub(crate) struct Metrics {
     pub(crate) chunks_collected: Counter,
@@ -17,6 +25,14 @@ pub(crate) struct Metrics {
     pub(crate) expired_keys: Counter,
     pub(crate) gc_lag_seconds: Gauge,
     pub(crate) sweep_stopped: Gauge,
+    pub(crate) events_delivered: Counter,
+    pub(crate) events_dropped: Counter,
+    pub(crate) versions_replicated: Counter,
+    pub(crate) lock_refusals: Counter,
+    pub(crate) pages_written: Counter,
+    pub(crate) event_lag_seconds: Gauge,
+    pub(crate) replication_lag_seconds: Gauge,
+    pub(crate) master_keys_missing: Gauge,
 }
 
 impl Metrics {
@@ -36,6 +52,24 @@ impl Metrics {
                 SWEEP_STOPPED,
                 "1 if the sweep deletes nothing, because metadata may have been lost"
             );
+            describe_counter!(EVENTS_DELIVERED, "S3 events that webhooks have acknowledged to this node");
+            describe_counter!(EVENTS_DROPPED, "S3 events that were given up without a delivery");
+            describe_counter!(
+                VERSIONS_REPLICATED,
+                "S3 versions that remote clusters have acknowledged to this node"
+            );
+            describe_counter!(
+                LOCK_REFUSALS,
+                "Deletes and changes of a retention that object lock has refused"
+            );
+            describe_counter!(PAGES_WRITTEN, "Pages of old S3 versions that this node has written");
+            describe_gauge!(EVENT_LAG_SECONDS, "The age of the oldest undelivered S3 event");
+            describe_gauge!(
+                REPLICATION_LAG_SECONDS,
+                "The age of the oldest S3 change that waits for replication"
+            );
+            describe_gauge!(MASTER_KEYS_MISSING, "Master keys that the cluster uses and this node lacks");
+
             Self {
                 chunks_collected: counter!(CHUNKS_DELETED, "by" => "collector"),
                 chunks_swept: counter!(CHUNKS_DELETED, "by" => "sweep"),
@@ -43,6 +77,14 @@ impl Metrics {
                 expired_keys: counter!(EXPIRED),
                 gc_lag_seconds: gauge!(GC_LAG_SECONDS),
                 sweep_stopped: gauge!(SWEEP_STOPPED),
+                events_delivered: counter!(EVENTS_DELIVERED),
+                events_dropped: counter!(EVENTS_DROPPED),
+                versions_replicated: counter!(VERSIONS_REPLICATED),
+                lock_refusals: counter!(LOCK_REFUSALS),
+                pages_written: counter!(PAGES_WRITTEN),
+                event_lag_seconds: gauge!(EVENT_LAG_SECONDS),
+                replication_lag_seconds: gauge!(REPLICATION_LAG_SECONDS),
+                master_keys_missing: gauge!(MASTER_KEYS_MISSING),
             }
         })
     }

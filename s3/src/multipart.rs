@@ -3,8 +3,9 @@
 use crate::{
     Attributes, Body, Bucket, Checksum, Error, OBJECT_BYTES_MAX, Object, ObjectPart, PUT_BYTES_MAX, Part,
     Store, Upload, UploadId, Version, WriteOptions,
-    head::{Change, HeadKey, Outcome, Source},
-    object::Piece,
+    encryption::WrappedKey,
+    head::{Change, Command, Context, HeadKey, Outcome, Source},
+    object::{Extension, Piece},
     write::BodyReader,
 };
 use md5::{Digest as _, Md5};
@@ -21,6 +22,7 @@ pub struct StagedPart {
     piece: Piece,
     sequence: u64,
     md5: [u8; 16],
+    is_encrypted: bool,
 }
 
 impl StagedPart {
@@ -28,6 +30,12 @@ impl StagedPart {
     #[must_use]
     pub fn md5(&self) -> [u8; 16] {
         self.md5
+    }
+
+    /// Whether the data is stored encrypted.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.is_encrypted
     }
 }
 
@@ -74,8 +82,17 @@ impl Store {
         attributes: Attributes,
     ) -> Result<UploadId, Error> {
         let (head, id) = (HeadKey::new(bucket.id, key)?, self.new_upload_id());
-        self.edit_head(&head, Change::Open { id, attributes, conditions: None, request: None }).await?;
+        let settings = bucket.settings();
+        let lock = self.options().lock.admitted(&settings)?;
+        let data_key = self.wrap_key(self.new_data_key(settings.encrypts).await?)?;
+        let master_key = data_key.as_ref().map(WrappedKey::master);
+
+        let open = Change::Open { id, attributes, conditions: None, request: None };
+        let extension = Extension { lock, data_key, ..Extension::default() };
+        self.execute(&head, Command::Change(open, extension), Context::default()).await?;
+
         self.confirm_write(bucket, &head).await?;
+        self.confirm_master_key(&head, master_key).await?;
         Ok(id)
     }
 
@@ -111,13 +128,23 @@ impl Store {
         if size > PUT_BYTES_MAX {
             return Err(Error::TooLarge(PUT_BYTES_MAX));
         }
-        let Outcome::Sequence(sequence) = self.edit_head(&head, Change::BeginPart(upload)).await? else {
+        let Outcome::Part { sequence, data_key } = self.edit_head(&head, Change::BeginPart(upload)).await?
+        else {
             return Err(Error::Unknown);
         };
-        let piece =
-            self.write_piece(&head, upload, ObjectPart { number, size, checksum: None }, &mut body).await?;
+        let data_key = self.unwrap_key(data_key.as_ref())?;
+
+        let part = ObjectPart { number, size, checksum: None };
+        let piece = self.write_piece(&head, upload, part, &mut body, data_key).await?;
         body.finish().await?;
-        Ok(StagedPart { head, upload, piece, sequence, md5: body.take_md5() })
+        Ok(StagedPart {
+            head,
+            upload,
+            piece,
+            sequence,
+            md5: body.take_md5(),
+            is_encrypted: data_key.is_some(),
+        })
     }
 
     /// Adds a staged part to its upload. It supersedes the parts of the same number that began before it, whose data is
@@ -126,7 +153,7 @@ impl Store {
     /// # Errors
     /// [`Error::NoSuchUpload`] if the upload has been closed meanwhile.
     pub async fn commit_part(&self, staged: StagedPart, checksum: Option<String>) -> Result<Part, Error> {
-        let StagedPart { head, upload, mut piece, sequence, md5 } = staged;
+        let StagedPart { head, upload, mut piece, sequence, md5, .. } = staged;
         piece.part.checksum = checksum;
         let part = Part { piece, sequence, md5, modified_ms: self.env().unix_ms() };
         self.write_part(&head, upload, &part).await?;
@@ -186,10 +213,14 @@ impl Store {
                 listed.iter().map(|(_, etag)| hex::FromHex::from_hex(etag).ok()).collect();
             let etag = md5s.map(|md5s| multipart_etag(&md5s));
             let is_same =
-                |version: &&Version| version.object.as_ref().map(|object| &object.etag) == etag.as_ref();
-            let done = head.version_of_upload(id).filter(is_same).ok_or(Error::NoSuchUpload)?;
+                |version: &Version| version.object.as_ref().map(|object| &object.etag) == etag.as_ref();
+            let done = self
+                .find_by_upload(&head_key, &head, id)
+                .await?
+                .filter(is_same)
+                .ok_or(Error::NoSuchUpload)?;
             self.confirm_write(bucket, &head_key).await?;
-            return Ok(Completion::Done(done.clone()));
+            return Ok(Completion::Done(done));
         };
         if !listed.is_sorted_by(|(earlier, _), (later, _)| earlier < later) {
             return Err(Error::InvalidPartOrder);
@@ -230,7 +261,9 @@ impl Store {
                 .content_of(&head, upload.id, parts.into_iter().map(|part| part.piece).collect())
                 .await?,
         };
-        let version = self.add_version(bucket, &head, Source::Object(object), options).await?;
+        let version = self
+            .add_version(bucket, &head, Source::Object(object), options, upload.extension.lock, None)
+            .await?;
         // A concurrent request may have completed the upload with other parts.
         if version.object.as_ref().is_some_and(|object| object.etag == etag) {
             Ok(version)

@@ -18,4 +18,12 @@ pub enum Mutant {
     SweepAfterLoss,
     /// A listing leaves out the index entries on which the replicas disagree.
     DropDisputedEntries,
+    /// The collector and the sweep ignore the versions in pages.
+    IgnorePages,
+    /// The collector and the sweep take a lost page for an empty one.
+    LostPageNeedsNothing,
+    /// A node ends retentions by its own clock.
+    TrustOwnClock,
+    /// Events and versions leave the outbox although their delivery has failed.
+    AcknowledgeFailedDelivery,
 }

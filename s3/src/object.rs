@@ -1,6 +1,8 @@
 //! The stored forms of versions, objects and uploads.
 
+use crate::{Lock, encryption::WrappedKey};
 use rondel_core::wire;
+use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
 /// The id of a version, as clients see it: `null`, or 32 hexadecimal digits.
@@ -17,6 +19,12 @@ pub enum VersionId {
 #[wire(released = none)]
 #[derive(Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UploadId(pub(crate) u128);
+
+impl VersionId {
+    pub(crate) fn serial(self) -> Option<u128> {
+        if let Self::Unique(serial) = self { Some(serial) } else { None }
+    }
+}
 
 impl fmt::Display for VersionId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -66,6 +74,47 @@ pub struct Version {
     pub modified_ms: u64,
     /// The object, or `None` for a delete marker.
     pub object: Option<Object>,
+    pub(crate) extension: Extension,
+}
+
+/// The fields of a version or upload that the first schema of heads lacks.
+#[wire(released = none)]
+#[derive(PartialEq, Eq, Default)]
+pub(crate) struct Extension {
+    pub(crate) lock: Lock,
+    /// The key of the data, if that is encrypted.
+    pub(crate) data_key: Option<WrappedKey>,
+    pub(crate) is_replica: bool,
+    /// Whether a write has queued the version for replication.
+    pub(crate) is_replicated: bool,
+    /// See [`VersionState::revision`].
+    pub(crate) revision: u64,
+}
+
+impl Extension {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn revise(&mut self, now_ms: u64) {
+        self.revision = self.revision.saturating_add(1).max(now_ms);
+    }
+}
+
+/// A version's protection and origin. With a [`VersionRecord`](crate::VersionRecord) it describes the version fully.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct VersionState {
+    /// The retention and legal hold.
+    pub lock: Lock,
+    /// Whether the data is stored encrypted.
+    pub is_encrypted: bool,
+    /// Whether the version came from another bucket by replication.
+    pub is_replica: bool,
+    /// A hybrid logical clock that orders the changes of tags and lock. It stays 0 for a version that is not locked,
+    /// encrypted or replicated.
+    pub revision: u64,
 }
 
 impl Version {
@@ -76,10 +125,17 @@ impl Version {
     }
 
     /// Returns a number that identifies this write among all writes of its key. Unlike the id, it also tells null
-    /// versions apart. Data never changes under one serial; tags and the public flag may.
+    /// versions apart. Data never changes under one serial; tags, lock and the public flag may.
     #[must_use]
     pub fn serial(&self) -> u128 {
         self.serial
+    }
+
+    /// Returns the version's protection and origin.
+    #[must_use]
+    pub fn state(&self) -> VersionState {
+        let Extension { lock, is_replica, revision, .. } = self.extension;
+        VersionState { lock, is_encrypted: self.extension.data_key.is_some(), is_replica, revision }
     }
 
     /// Returns the upload whose chunks hold the version's data.
@@ -186,6 +242,16 @@ pub struct Upload {
     pub(crate) is_multipart: bool,
     /// The number of part uploads that have begun.
     pub(crate) parts_begun: u64,
+    /// The lock and the data key of a multipart upload's future version.
+    pub(crate) extension: Extension,
+}
+
+impl Upload {
+    /// Whether the upload's parts are encrypted.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.extension.data_key.is_some()
+    }
 }
 
 /// A completely written part of an open upload.

@@ -1,12 +1,14 @@
 //! Puts, lookups and deletes of objects.
 
 use crate::{
-    Attributes, Body, Bucket, Conditions, Error, Object, ObjectPart, PUT_BYTES_MAX, Store, Version,
+    Attributes, Body, Bucket, Conditions, Error, Lock, Object, ObjectPart, PUT_BYTES_MAX, Store, Version,
     VersionId, Versioning,
-    head::{Change, HeadKey, NewVersion, Source},
-    object::Content,
+    encryption::{DataKey, WrappedKey},
+    head::{Authority, Change, Command, Context, HeadKey, NewVersion, Source},
+    object::{Content, Extension},
     write::{BodyReader, PutGuard},
 };
+use rondel_core::proto::boxed;
 use std::sync::Arc;
 
 /// A versioned bucket inlines objects up to this fraction of the usual size, because a head holds many versions.
@@ -31,6 +33,7 @@ pub struct StagedObject {
     size: u64,
     md5: [u8; 16],
     content: Content,
+    data_key: Option<DataKey>,
     guard: Option<PutGuard>,
 }
 
@@ -68,16 +71,30 @@ impl Store {
         if size > PUT_BYTES_MAX {
             return Err(Error::TooLarge(PUT_BYTES_MAX));
         }
+
+        let settings = bucket.settings();
+        self.options().lock.admitted(&settings)?;
+        let data_key = self.new_data_key(settings.encrypts).await?;
+
         let (content, guard) = if let Some(len) = self.inline_len(bucket, size) {
-            (Content::Inline(body.read(len).await?), None)
+            (body.read_inline(len, data_key).await?, None)
         } else {
             let guard = self.open_put(&head, options.conditions.clone(), options.request).await?;
             let part = ObjectPart { number: 0, size, checksum: None };
-            let piece = self.write_piece(&head, guard.upload, part, &mut body).await?;
+            let piece = self.write_piece(&head, guard.upload, part, &mut body, data_key).await?;
             (Content::Pieces(guard.upload, vec![piece]), Some(guard))
         };
         body.finish().await?;
-        Ok(StagedObject { bucket: bucket.clone(), head, options, size, md5: body.take_md5(), content, guard })
+        Ok(StagedObject {
+            bucket: bucket.clone(),
+            head,
+            options,
+            size,
+            md5: body.take_md5(),
+            content,
+            data_key,
+            guard,
+        })
     }
 
     /// Returns the size of an object if it is small enough to be stored in its head.
@@ -90,11 +107,14 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::PreconditionFailed`]; [`Error::NoSuchKey`] for `If-Match` without an object; [`Error::NoSuchBucket`];
-    /// [`Error::Invalid`] if the key has too many versions.
+    /// [`Error::Invalid`] for a lock in a bucket without object lock; [`Error::is_missing_key`].
     pub async fn commit(&self, staged: StagedObject, attributes: Attributes) -> Result<Version, Error> {
-        let StagedObject { bucket, head, options, size, md5, content, mut guard } = staged;
+        let StagedObject { bucket, head, options, size, md5, content, data_key, mut guard } = staged;
         let object = Object { size, etag: hex::encode(md5), parts: 0, attributes, content };
-        let version = match self.add_version(&bucket, &head, Source::Object(object), options).await {
+        let version = match self
+            .add_version(&bucket, &head, Source::Object(object), options, self.options().lock, data_key)
+            .await
+        {
             Err(Error::NoSuchUpload) => {
                 Err(Error::Unavailable("the put took too long, and was aborted".into()))
             }
@@ -104,10 +124,12 @@ impl Store {
         Ok(version)
     }
 
-    /// Copies a version of a key onto the same key with other attributes, without copying its data.
+    /// Copies a version of a key onto the same key with other attributes, without copying its data. The copy is
+    /// encrypted if its source is.
     ///
     /// # Errors
-    /// [`Error::NoSuchVersion`] if the source has been replaced since it was read, or those of [`Store::commit`].
+    /// [`Error::NoSuchVersion`] if the source has been replaced since it was read. [`Error::Invalid`] if the copy must be
+    /// encrypted, and the source is not. Those of [`Store::commit`].
     pub async fn copy_in_place(
         &self,
         bucket: &Bucket,
@@ -117,34 +139,85 @@ impl Store {
         options: WriteOptions,
     ) -> Result<Version, Error> {
         let head = HeadKey::new(bucket.id, key)?;
-        self.add_version(bucket, &head, Source::Version(source.serial, attributes), options).await
+        if (self.options().encrypts || bucket.settings().encrypts) && !source.state().is_encrypted {
+            return Err(Error::Invalid("an object can't be encrypted without copying its data".into()));
+        }
+
+        let source = Source::Version(source.serial, attributes);
+        self.add_version(bucket, &head, source, options, self.options().lock, None).await
     }
 
+    /// Commits a version. `data_key` is that of a plain put; the head has those of other sources.
+    #[boxed]
     pub(crate) async fn add_version(
         &self,
         bucket: &Bucket,
         head: &HeadKey,
         source: Source,
-        WriteOptions { conditions, request }: WriteOptions,
+        options: WriteOptions,
+        lock: Lock,
+        data_key: Option<DataKey>,
     ) -> Result<Version, Error> {
+        let WriteOptions { conditions, request } = options;
         let has_upload = matches!(&source, Source::Object(object) if object.content.upload().is_some());
         // Versioning may have been enabled while the body arrived.
         let current = self.bucket(&bucket.name).await?;
         if current.id != bucket.id {
             return Err(Error::NoSuchBucket);
         }
-        let commit =
-            Change::Commit(NewVersion { source, versioning: current.versioning, conditions, request });
+
+        let settings = current.settings();
+        let context = self.context(&settings, head.key()).await?;
+        let lock = self.initial_lock(&settings, lock).await?;
+        let extension = Extension { lock, data_key: self.wrap_key(data_key)?, ..Extension::default() };
+        let master_key = extension.data_key.as_ref().map(WrappedKey::master);
+        let new = NewVersion { source, versioning: current.versioning, conditions, request };
+        let commit = Command::Change(Change::Commit(new), extension);
+
         // An upload is committed at most once, so a second attempt is safe, and saves the client from sending it again.
         let retry = has_upload.then(|| commit.clone());
-        let outcome = match (self.edit_head(head, commit).await, retry) {
+        let outcome = match (self.execute(head, commit, context.clone()).await, retry) {
             (Err(Error::Unknown), Some(retry)) => {
-                self.edit_head(head, retry).await.map_err(|_| Error::Unknown)
+                self.execute(head, retry, context).await.map_err(|_| Error::Unknown)
             }
             (outcome, _) => outcome,
         }?;
-        self.confirm_write(bucket, head).await?;
-        outcome.version().ok_or(Error::Unknown)
+
+        let version = outcome.version().ok_or(Error::Unknown)?;
+        self.confirm_version(bucket, head, &version).await?;
+        self.confirm_master_key(head, master_key).await?;
+        Ok(version)
+    }
+
+    /// As [`Store::confirm_write`], and removes the write's own version even if that is locked.
+    pub(crate) async fn confirm_version(
+        &self,
+        bucket: &Bucket,
+        head: &HeadKey,
+        version: &Version,
+    ) -> Result<(), Error> {
+        let confirmed = self.confirm_write(bucket, head).await;
+        if matches!(confirmed, Err(Error::NoSuchBucket)) && version.extension.lock != Lock::default() {
+            let context = Context { authority: Authority::BypassAll, ..Context::default() };
+            if let Err(error) = self.remove_version(head, version.id(), context).await {
+                tracing::debug!(%error, "a locked version in a deleted bucket is left to the sweep");
+            }
+        }
+        confirmed
+    }
+
+    pub(crate) async fn remove_version(
+        &self,
+        head: &HeadKey,
+        id: VersionId,
+        context: Context,
+    ) -> Result<(), Error> {
+        let delete = Change::Delete {
+            id: Some(id),
+            versioning: Versioning::Enabled,
+            conditions: Conditions::default(),
+        };
+        self.execute(head, delete.into(), context).await.map(drop)
     }
 
     /// Checks after a write that its bucket still exists, and otherwise removes what was written.
@@ -166,24 +239,40 @@ impl Store {
     /// # Errors
     /// [`Error::NoSuchVersion`] with an id, and [`Error::NoSuchKey`] without.
     pub async fn version(&self, bucket: &Bucket, key: &str, id: Option<VersionId>) -> Result<Version, Error> {
-        let versions = self.versions(bucket, key).await?;
-        let found = versions.into_iter().find(|version| id.is_none_or(|id| version.id() == id));
+        let key = HeadKey::new(bucket.id, key)?;
+        let head = self.read_head(&key).await?;
+        let found = match id {
+            Some(VersionId::Unique(serial)) => {
+                self.find_by_serial(&key, &head, serial).await?.filter(|version| !version.is_null)
+            }
+            _ => head.versions.into_iter().find(|version| id.is_none() || version.is_null),
+        };
         found.ok_or(if id.is_some() { Error::NoSuchVersion } else { Error::NoSuchKey })
     }
 
-    /// Returns all versions of a key, newest first.
+    /// Returns all versions of a key, newest first. [`Store::version_page`] does so in bounded memory.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
     pub async fn versions(&self, bucket: &Bucket, key: &str) -> Result<Vec<Version>, Error> {
-        Ok(self.read_head(&HeadKey::new(bucket.id, key)?).await?.versions)
+        let key = HeadKey::new(bucket.id, key)?;
+        self.collect_versions(&key, &self.read_head(&key).await?, None, usize::MAX).await
+    }
+
+    /// As [`Store::versions`], but tells a lost head from one that is only unavailable.
+    ///
+    /// # Errors
+    /// [`Error::MissingData`] if too few replicas of the head are intact, or [`Error::Unavailable`].
+    pub async fn versions_for_backup(&self, bucket: &Bucket, key: &str) -> Result<Vec<Version>, Error> {
+        let key = HeadKey::new(bucket.id, key)?;
+        self.collect_versions(&key, &self.read_head_unless_lost(&key).await?, None, usize::MAX).await
     }
 
     /// Removes the version with this id. Without an id, it removes the object or adds a delete marker, as the bucket's
     /// versioning requires. It works on a full disk.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`].
+    /// [`Error::PreconditionFailed`], [`Error::is_locked`].
     pub async fn delete(
         &self,
         bucket: &Bucket,
@@ -192,7 +281,11 @@ impl Store {
         conditions: Conditions,
     ) -> Result<Deleted, Error> {
         let (head, versioning) = (HeadKey::new(bucket.id, key)?, bucket.versioning);
-        let version = self.edit_head(&head, Change::Delete { id, versioning, conditions }).await?.version();
+        let context = self.context(&bucket.settings(), key).await?;
+        let version = self
+            .execute(&head, Change::Delete { id, versioning, conditions }.into(), context)
+            .await?
+            .version();
         if id.is_none() && versioning != Versioning::Off {
             self.confirm_write(bucket, &head).await?;
         }
@@ -213,7 +306,8 @@ impl Store {
         is_public: Option<bool>,
     ) -> Result<VersionId, Error> {
         let head = HeadKey::new(bucket.id, key)?;
-        let outcome = self.edit_head(&head, Change::Annotate { id, tags, is_public }).await?;
+        let context = self.context(&bucket.settings(), key).await?;
+        let outcome = self.execute(&head, Change::Annotate { id, tags, is_public }.into(), context).await?;
         outcome.version().map(|version| version.id()).ok_or(Error::Unknown)
     }
 }

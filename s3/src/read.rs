@@ -3,7 +3,8 @@
 use crate::{
     Bucket, Error, ObjectPart, Store, UploadId, Version,
     chunk::ChunkKey,
-    head::HeadKey,
+    encryption::{DataKey, SEAL_BYTES},
+    head::{Blob, HeadKey},
     memory::{BUFFER_FACTOR, READ_FACTOR, share_of},
     object::{Content, Piece},
 };
@@ -12,7 +13,7 @@ use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},
 };
-use rondel_core::proto::{Msg, boxed};
+use rondel_core::proto::{Msg, Wire, boxed};
 use rondel_spool::Buffer;
 use std::{collections::VecDeque, iter::Peekable, ops::Range};
 use tokio::sync::oneshot;
@@ -28,6 +29,15 @@ struct Extent {
     at: ChunkKey,
     len: usize,
     wanted: Range<usize>,
+    holder: Holder,
+}
+
+/// What refers to a chunk.
+#[derive(Clone, Copy)]
+enum Holder {
+    /// A version, with the key of the chunk if that is encrypted.
+    Version(Option<DataKey>),
+    Page,
 }
 
 impl Store {
@@ -37,7 +47,7 @@ impl Store {
     /// caller must not collect them, or pass them to a write. [`Store::read_unmetered`] is for that.
     ///
     /// # Errors
-    /// [`Error::NoSuchKey`] for a delete marker, [`Error::Replaced`], [`Error::MissingData`].
+    /// [`Error::NoSuchKey`] for a delete marker, [`Error::Replaced`], [`Error::MissingData`], [`Error::is_missing_key`].
     pub async fn read(
         &self,
         bucket: &Bucket,
@@ -88,17 +98,33 @@ impl Store {
     /// Returns the pieces that hold an object's data.
     #[boxed]
     pub(crate) async fn pieces(&self, head: &HeadKey, content: &Content) -> Result<Vec<Piece>, Error> {
-        let (upload, manifest) = match content {
-            Content::Inline(_) => return Ok(Vec::new()),
-            Content::Pieces(_, pieces) => return Ok(pieces.clone()),
-            Content::Manifest(upload, manifest) => (*upload, manifest.clone()),
-        };
-        let mut encoded = Vec::new();
-        for extent in extents(head.bucket(), upload, vec![manifest], 0..u64::MAX) {
-            encoded.extend(self.read_extent(head, extent).await?);
+        match content {
+            Content::Inline(_) => Ok(Vec::new()),
+            Content::Pieces(_, pieces) => Ok(pieces.clone()),
+            Content::Manifest(upload, manifest) => {
+                decode(self.read_piece(head, *upload, manifest, Holder::Version(None)).await?)
+            }
         }
-        let pieces = Msg::<Vec<Piece>>::from_bytes(encoded.into());
-        Ok(pieces.map_err(|_| Error::MissingData("its list of parts is corrupt".into()))?.to_owned())
+    }
+
+    /// Reads and decodes a page of versions or events.
+    pub(crate) async fn read_blob<T: Wire>(&self, head: &HeadKey, blob: &Blob) -> Result<T, Error> {
+        decode(self.read_piece(head, blob.upload, &blob.piece, Holder::Page).await?)
+    }
+
+    #[boxed]
+    async fn read_piece(
+        &self,
+        head: &HeadKey,
+        upload: UploadId,
+        piece: &Piece,
+        holder: Holder,
+    ) -> Result<Bytes, Error> {
+        let mut data = Vec::new();
+        for extent in extents(head.bucket(), upload, vec![piece.clone()], 0..u64::MAX, holder) {
+            data.extend_from_slice(&self.read_extent(head, extent).await?);
+        }
+        Ok(data.into())
     }
 
     pub(crate) async fn download(
@@ -113,15 +139,20 @@ impl Store {
         if range.start > range.end || range.end > object.size {
             return Err(outside());
         }
+
+        let data_key = self.unwrap_key(version.extension.data_key.as_ref())?;
         let upload = match &object.content {
-            Content::Inline(bytes) => {
+            Content::Inline(stored) => {
+                let opened = data_key.map(|data_key| data_key.open(None, stored)).transpose()?;
+                let bytes = opened.as_ref().unwrap_or(stored);
                 let wanted = bytes.get(clamp(range.start)..clamp(range.end)).ok_or_else(outside)?;
                 return Ok(stream::iter([Ok(Bytes::copy_from_slice(wanted))]).boxed());
             }
             Content::Pieces(upload, _) | Content::Manifest(upload, _) => *upload,
         };
-        let extents =
-            extents(head.bucket(), upload, self.pieces(&head, &object.content).await?, range).peekable();
+
+        let pieces = self.pieces(&head, &object.content).await?;
+        let extents = extents(head.bucket(), upload, pieces, range, Holder::Version(data_key)).peekable();
         let reader = Reader { store: self.clone(), head, extents, reads: VecDeque::new(), is_metered };
         Ok(stream::try_unfold(reader, Reader::next).try_flatten().boxed())
     }
@@ -140,23 +171,58 @@ impl Store {
     }
 
     #[boxed]
-    async fn read_extent(&self, head: &HeadKey, Extent { at, len, wanted }: Extent) -> Result<Bytes, Error> {
+    async fn read_extent(
+        &self,
+        head: &HeadKey,
+        Extent { at, len, wanted, holder }: Extent,
+    ) -> Result<Bytes, Error> {
+        let bytes = match holder {
+            Holder::Version(Some(data_key)) => {
+                data_key.open(Some(at), &self.read_stored(head, at, len + SEAL_BYTES, holder).await?)?.into()
+            }
+            _ => self.read_stored(head, at, len, holder).await?,
+        };
+        Ok(bytes.slice(wanted))
+    }
+
+    #[boxed]
+    async fn read_stored(
+        &self,
+        head: &HeadKey,
+        at: ChunkKey,
+        len: usize,
+        holder: Holder,
+    ) -> Result<Bytes, Error> {
         if let Some(bytes) = self.read_chunk(at).await?.filter(|bytes| bytes.len() == len) {
-            return Ok(bytes.slice(wanted));
+            return Ok(bytes);
         }
-        if self.read_head(head).await?.version_of_upload(at.upload).is_none() {
-            return Err(Error::Replaced);
-        }
+        self.require_holder(head, at.upload, holder).await?;
+
         // The first read can end without the chunk while some replicas are unreachable.
         if let Some(bytes) = self.read_chunk_from_all(at).await?.filter(|bytes| bytes.len() == len) {
-            return Ok(bytes.slice(wanted));
+            return Ok(bytes);
         }
-        if self.read_head(head).await?.version_of_upload(at.upload).is_none() {
-            return Err(Error::Replaced);
-        }
+        self.require_holder(head, at.upload, holder).await?;
+
         self.note_missing_chunk(head);
         Err(Error::MissingData(format!("no replica has chunk {} of piece {:016x}", at.index, at.piece)))
     }
+
+    /// Fails with [`Error::Replaced`] if the key no longer refers to an upload.
+    async fn require_holder(&self, key: &HeadKey, upload: UploadId, holder: Holder) -> Result<(), Error> {
+        let head = self.read_head(key).await?;
+        let is_held = match holder {
+            Holder::Version(_) => self.find_by_upload(key, &head, upload).await?.is_some(),
+            Holder::Page => head.blob(upload).is_some(),
+        };
+        if is_held { Ok(()) } else { Err(Error::Replaced) }
+    }
+}
+
+fn decode<T: Wire>(encoded: Bytes) -> Result<T, Error> {
+    let decoded =
+        Msg::<T>::from_bytes(encoded).map_err(|_| Error::MissingData("its metadata is corrupt".into()))?;
+    Ok(decoded.to_owned())
 }
 
 /// The state of a download.
@@ -214,6 +280,7 @@ fn extents(
     upload: UploadId,
     pieces: Vec<Piece>,
     range: Range<u64>,
+    holder: Holder,
 ) -> impl Iterator<Item = Extent> + Send {
     let mut offset = 0;
     pieces.into_iter().flat_map(move |piece| {
@@ -225,7 +292,7 @@ fn extents(
             let index = u32::try_from(chunk).unwrap_or(u32::MAX);
             let (base, len) = (chunk * step, piece.chunk_len(index));
             let wanted = clamp(start.saturating_sub(base))..clamp(end - base).min(len);
-            Extent { at: ChunkKey { bucket, upload, piece: piece.id, index }, len, wanted }
+            Extent { at: ChunkKey { bucket, upload, piece: piece.id, index }, len, wanted, holder }
         })
     })
 }

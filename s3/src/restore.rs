@@ -1,19 +1,33 @@
 //! Versions as a backup records them, and their restore.
 
 use crate::{
-    Attributes, Body, Bucket, Error, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version,
-    head::{Change, Head, HeadKey},
+    Attributes, Body, Bucket, Error, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version, VersionId,
+    VersionState,
+    encryption::{DataKey, WrappedKey},
+    head::{Change, Command, HeadKey, StateUpdate, v1},
     multipart::multipart_etag,
     mutant::Mutant,
-    object::Content,
+    object::{Content, Extension},
     write::{BodyReader, PutGuard},
 };
+use rondel_core::proto::boxed;
 
 /// A restore does not verify a larger version, because reading it could outlast the client's request. It rewrites such a
 /// version if it may replace, and otherwise leaves it.
 const VERIFIED_BYTES_MAX: u64 = 4 << 30;
+/// The end of the year 9000. Later times could overflow the serials and dates of the versions that follow.
+const TIME_MAX_MS: u64 = 221_876_928_000_000;
 
-/// Everything about a version except its key and its data. It does not depend on the cluster that stored it.
+#[derive(Clone, Copy)]
+pub(crate) struct RestoreMode {
+    /// Whether the version replaces another null version, or in a repair the held attributes.
+    pub(crate) replaces: bool,
+    /// Whether the key has the version with damaged data.
+    pub(crate) is_repair: bool,
+}
+
+/// Everything about a version except its key, its data and its [state](VersionState).
+/// It does not depend on the cluster that stored it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VersionRecord {
     /// See [`Version::serial`].
@@ -66,9 +80,18 @@ impl Store {
         record: &VersionRecord,
         replaces: bool,
     ) -> Result<bool, Error> {
-        let head = self.read_head(&HeadKey::new(bucket.id, key)?).await?;
-        Ok(!head.keeps_instead_of(record.serial, record.is_null, replaces)
-            || self.needs_repair(bucket, key, &head, record.serial, replaces).await)
+        let head_key = HeadKey::new(bucket.id, key)?;
+        let head = self.read_head(&head_key).await?;
+        match self.find_by_serial(&head_key, &head, record.serial).await {
+            Ok(Some(held)) => return Ok(self.needs_repair(bucket, key, &held, replaces).await),
+            Ok(None) | Err(Error::MissingData(_)) => {}
+            Err(error) => return Err(error),
+        }
+
+        let Some(null) = head.version(Some(VersionId::Null)).filter(|_| record.is_null) else {
+            return Ok(true);
+        };
+        Ok(replaces && !self.context(&bucket.settings(), key).await?.protects(null))
     }
 
     /// Writes a version of a backup into new chunks, with its id, time and ETag. Returns `false` if the key has the version
@@ -84,51 +107,150 @@ impl Store {
         body: &mut dyn Body,
         replaces: bool,
     ) -> Result<bool, Error> {
-        let (head, mut body) = (HeadKey::new(bucket.id, key)?, BodyReader::new(body));
-        let VersionRecord { serial, is_null, modified_ms, etag, size, attributes, parts } = record;
-        let is_repair =
-            size > 0 && self.needs_repair(bucket, key, &self.read_head(&head).await?, serial, replaces).await;
-
-        let (mut object, mut guard) = (None, None);
-        if let Some(etag) = etag {
-            let count = u16::try_from(parts.len()).ok().filter(|count| *count <= PARTS_MAX);
-            let count = count.ok_or_else(|| Error::Invalid("the object has too many parts".into()))?;
-            let (content, computed);
-            (content, computed, guard) = self.restore_data(bucket, &head, size, parts, &mut body).await?;
-            if computed != etag {
-                return Err(Error::Invalid(format!("the data has the ETag {computed}, not {etag}")));
-            }
-            object = Some(Object { size, etag, parts: count, attributes, content });
-        }
-        body.finish().await?;
-
-        let is_written = match object {
-            Some(object) if is_repair => {
-                self.repair_version(&head, serial, object, replaces).await?;
-                true
-            }
-            object => {
-                let version = Version { serial, is_null, request: None, modified_ms, object };
-                self.edit_head(&head, Change::Restore { version, replaces }).await?.version().is_some()
-            }
-        };
-        guard.iter_mut().for_each(PutGuard::disarm);
-        self.confirm_write(bucket, &head).await?;
-        Ok(is_written)
+        self.restore_with(bucket, key, record, VersionState::default(), body, replaces).await
     }
 
-    /// Whether `head` has the version `serial`, and its data can't be verified. Rewriting intact data is harmless, so any
-    /// failed read counts.
-    async fn needs_repair(
+    /// As [`Store::restore`], with the version's lock. The data is encrypted if it was, or if the bucket requires that.
+    /// A restore replaces no locked version, and gives up the key's [lost versions](Store::forget_lost_versions) if this is one.
+    ///
+    /// # Errors
+    /// As [`Store::restore`].
+    #[boxed]
+    pub async fn restore_with(
         &self,
         bucket: &Bucket,
         key: &str,
-        head: &Head,
-        serial: u128,
+        record: VersionRecord,
+        mut state: VersionState,
+        body: &mut dyn Body,
         replaces: bool,
-    ) -> bool {
-        let held = head.versions.iter().find(|version| version.serial == serial);
-        let Some(version @ Version { object: Some(object), .. }) = held else { return false };
+    ) -> Result<bool, Error> {
+        let head = HeadKey::new(bucket.id, key)?;
+        let mut mode = RestoreMode { replaces, is_repair: false };
+        match self.version_by_serial(bucket, key, record.serial).await {
+            Ok(Some(held)) => {
+                mode.is_repair = self.needs_repair(bucket, key, &held, replaces).await;
+                state.is_encrypted |= held.state().is_encrypted;
+            }
+            Ok(None) => {}
+            Err(Error::MissingData(_)) => _ = self.forget_lost_pages(&head).await?,
+            Err(error) => return Err(error),
+        }
+
+        self.write_record(bucket, &head, record, state, body, mode).await
+    }
+
+    /// Gives a version the tags and lock of a backup, if those are of a later revision. It never weakens a lock. Returns
+    /// `false` if the key lacks the version.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a lock in a bucket without object lock, or [`Error::Unavailable`].
+    #[boxed]
+    pub async fn restore_state(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        record: &VersionRecord,
+        state: VersionState,
+    ) -> Result<bool, Error> {
+        match self.version_by_serial(bucket, key, record.serial).await {
+            Ok(Some(held)) if held.extension.revision >= state.revision => Ok(true),
+            Ok(Some(_)) => self.update_state(bucket, key, record, state, false).await,
+            Ok(None) | Err(Error::MissingData(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    #[boxed]
+    pub(crate) async fn update_state(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        record: &VersionRecord,
+        state: VersionState,
+        is_replicated: bool,
+    ) -> Result<bool, Error> {
+        let settings = bucket.settings();
+        let update = StateUpdate {
+            serial: record.serial,
+            tags: record.attributes.tags.clone(),
+            lock: state.lock.admitted(&settings)?,
+            revision: state.revision,
+            is_replicated,
+        };
+
+        let context = self.context(&settings, key).await?;
+        match self.execute(&HeadKey::new(bucket.id, key)?, Command::Update(update), context).await {
+            Err(Error::NoSuchVersion) => Ok(false),
+            updated => updated.map(|_| true),
+        }
+    }
+
+    /// Writes a version of a backup or of another bucket, and returns whether the head has taken it.
+    #[boxed]
+    pub(crate) async fn write_record(
+        &self,
+        bucket: &Bucket,
+        head: &HeadKey,
+        record: VersionRecord,
+        state: VersionState,
+        body: &mut dyn Body,
+        mode: RestoreMode,
+    ) -> Result<bool, Error> {
+        let VersionRecord { serial, is_null, modified_ms, etag, size, attributes, parts } = record;
+        if modified_ms > TIME_MAX_MS || serial >> 80 > u128::from(TIME_MAX_MS) {
+            return Err(Error::Invalid("the version's time is after the year 9000".into()));
+        }
+        let settings = bucket.settings();
+        let mut extension =
+            Extension { is_replica: state.is_replica, revision: state.revision, ..Extension::default() };
+
+        let mut body = BodyReader::new(body);
+        let mut object = None;
+        let mut guard = None;
+        if let Some(etag) = etag {
+            let count = u16::try_from(parts.len()).ok().filter(|count| *count <= PARTS_MAX);
+            let count = count.ok_or_else(|| Error::Invalid("the object has too many parts".into()))?;
+            extension.lock = state.lock.admitted(&settings)?;
+            let data_key = self.new_data_key(state.is_encrypted || settings.encrypts).await?;
+
+            let (content, computed, upload) =
+                self.restore_data(bucket, head, size, parts, &mut body, data_key).await?;
+            if computed != etag {
+                return Err(Error::Invalid(format!("the data has the ETag {computed}, not {etag}")));
+            }
+            extension.data_key = self.wrap_key(data_key)?;
+            object = Some(Object { size, etag, parts: count, attributes, content });
+            guard = upload;
+        }
+        body.finish().await?;
+
+        let RestoreMode { replaces, is_repair } = mode;
+        let master_key = extension.data_key.as_ref().map(WrappedKey::master);
+        let command = match object {
+            Some(object) if is_repair => {
+                Command::Repair { serial, object, replaces, data_key: extension.data_key }
+            }
+            object => {
+                let version = v1::Version { serial, is_null, request: None, modified_ms, object };
+                Command::Change(Change::Restore { version, replaces }, extension)
+            }
+        };
+        let added = self.execute(head, command, self.context(&settings, head.key()).await?).await?.version();
+        guard.iter_mut().for_each(PutGuard::disarm);
+
+        match &added {
+            Some(version) => self.confirm_version(bucket, head, version).await?,
+            None => self.confirm_write(bucket, head).await?,
+        }
+        self.confirm_master_key(head, master_key).await?;
+        Ok(is_repair || added.is_some())
+    }
+
+    /// Whether a version's data can't be verified. Rewriting intact data is harmless, so any failed read counts.
+    #[boxed]
+    async fn needs_repair(&self, bucket: &Bucket, key: &str, version: &Version, replaces: bool) -> bool {
+        let Some(object) = &version.object else { return false };
         if self.breaks(Mutant::RestoreTrustsHead) {
             return false;
         }
@@ -147,11 +269,12 @@ impl Store {
         size: u64,
         mut parts: Vec<ObjectPart>,
         body: &mut BodyReader<'_>,
+        data_key: Option<DataKey>,
     ) -> Result<(Content, String, Option<PutGuard>), Error> {
         let is_multipart = !parts.is_empty();
         if !is_multipart {
             if let Some(len) = self.inline_len(bucket, size) {
-                return Ok((Content::Inline(body.read(len).await?), hex::encode(body.take_md5()), None));
+                return Ok((body.read_inline(len, data_key).await?, hex::encode(body.take_md5()), None));
             }
             parts.push(ObjectPart { number: 0, size, checksum: None });
         }
@@ -163,7 +286,7 @@ impl Store {
         let guard = self.open_put(head, crate::Conditions::default(), None).await?;
         let (mut pieces, mut md5s) = (Vec::new(), Vec::new());
         for part in parts {
-            pieces.push(self.write_piece(head, guard.upload, part, body).await?);
+            pieces.push(self.write_piece(head, guard.upload, part, body, data_key).await?);
             md5s.push(body.take_md5());
         }
         let etag = if is_multipart { multipart_etag(&md5s) } else { hex::encode(md5s.as_flattened()) };

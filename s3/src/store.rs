@@ -1,12 +1,13 @@
 //! The handle to a cluster's object storage, and its configuration.
 
 use crate::{
-    Bucket, Error, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head, metrics::Metrics, mutant::Mutant,
+    Bucket, Error, Keyring, RequestOptions, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head,
+    metrics::Metrics, mutant::Mutant, pages,
 };
 use metrics::{NoopRecorder, Recorder};
 use rondel_core::{
     Cluster,
-    consensus::PropertySet,
+    consensus::{FORMAT_OF_REGISTER_SCHEMAS, PropertySet},
     env::Env,
     node::{Builder, ChangeError, Properties},
     proto::boxed,
@@ -14,7 +15,11 @@ use rondel_core::{
     request::{Service, Total},
 };
 use rondel_spool::{Budget, Spool};
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, RwLock},
+    time::Duration,
+};
 
 /// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;
@@ -26,6 +31,8 @@ pub const OBJECT_BYTES_MAX: u64 = 5 << 40;
 /// The service of the property set that enables S3. The set's `n_val` is the replication factor.
 const PROPERTIES: &str = "s3";
 const ENABLED: &str = "enabled";
+/// The properties of that set if a release with pages has enabled S3.
+const SPILLS_EARLY: &[u8] = br#"{"pages":true}"#;
 const REPLICAS: u8 = 3;
 /// The timeout of each request to other nodes.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,7 +86,7 @@ impl fmt::Debug for Config {
 ///
 /// Operations on one key are linearizable, and need a majority of the key's replicas.
 #[derive(Clone)]
-pub struct Store(pub(crate) Arc<Shared>);
+pub struct Store(pub(crate) Arc<Shared>, pub(crate) Option<Arc<RequestOptions>>);
 
 pub(crate) struct Shared {
     pub(crate) cluster: Cluster,
@@ -90,6 +97,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) properties: Properties,
     pub(crate) memory: Budget,
+    pub(crate) keyring: RwLock<Keyring>,
+    pub(crate) pages: pages::State,
 }
 
 impl fmt::Debug for Store {
@@ -121,7 +130,7 @@ impl Store {
 
     /// Returns a handle that runs no background work.
     pub(crate) fn without_gc(cluster: &Cluster, config: Config, spool: Option<Spool>) -> Self {
-        Self(Arc::new(Shared {
+        let shared = Shared {
             cluster: cluster.clone(),
             chunks: cluster.service(),
             bucket_cache: BucketCache::default(),
@@ -129,8 +138,11 @@ impl Store {
             metrics: Metrics::new(&*config.recorder),
             properties: cluster.properties_of(PROPERTIES),
             memory: Budget::new(config.memory_bytes, spool),
+            keyring: RwLock::default(),
+            pages: pages::State::default(),
             config,
-        }))
+        };
+        Self(Arc::new(shared), None)
     }
 
     /// Enables S3 in the cluster, with three replicas or as many as the cluster has. This can't be undone.
@@ -145,7 +157,7 @@ impl Store {
         let n = replicas.ok_or_else(|| ChangeError::Refused("this node is not ready".into()))?.min(REPLICAS);
         self.0.cluster.enable_registers(n).await?;
         let set = |held: Option<&PropertySet>| {
-            Ok(Some(held.cloned().unwrap_or_else(|| PropertySet::new(n, b"{}".to_vec()))))
+            Ok(Some(held.cloned().unwrap_or_else(|| PropertySet::new(n, SPILLS_EARLY.to_vec()))))
         };
         self.0.properties.change(ENABLED, set).await
     }
@@ -176,6 +188,33 @@ impl Store {
         let chunks = self.0.chunks.totals(&prefixes).await?;
         let sum = |(heads, chunks): (Total, Total)| Total { bytes: heads.bytes + chunks.bytes, ..heads };
         Ok(heads.into_iter().zip(chunks).map(sum).collect())
+    }
+
+    /// Permanently excludes the releases that know neither [`Settings`](crate::Settings) nor the later schema of heads.
+    /// The store does this before it first uses them. Call it before storing a document that those releases would ignore.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] names the members that run such a release. [`Error::Unavailable`].
+    #[boxed]
+    pub async fn exclude_earlier_releases(&self) -> Result<(), Error> {
+        self.0.cluster.require_format(FORMAT_OF_REGISTER_SCHEMAS).await.map_err(
+            |error| match Error::of_change(error) {
+                Error::Invalid(why) => {
+                    Error::Invalid(format!("the request needs a feature that not all members have: {why}"))
+                }
+                other => other,
+            },
+        )
+    }
+
+    pub(crate) fn has_excluded_earlier_releases(&self) -> bool {
+        self.0.cluster.has_format(FORMAT_OF_REGISTER_SCHEMAS)
+    }
+
+    /// Whether a long list of versions is reason enough to exclude earlier releases. If one of them has enabled S3, the
+    /// cluster keeps the option to downgrade until a head is full.
+    pub(crate) fn spills_early(&self) -> bool {
+        self.0.properties.current().get(ENABLED).is_some_and(|set| set.properties == SPILLS_EARLY)
     }
 
     pub(crate) fn env(&self) -> &Env {

@@ -3,7 +3,8 @@
 use crate::{
     Attributes, Conditions, Error, ObjectPart, Store, UploadId,
     chunk::{Chunk, ChunkBuffer, ChunkKey},
-    head::{Change, HeadKey},
+    encryption::{DataKey, SEAL_BYTES},
+    head::{Change, Command, Context, HeadKey},
     memory::{BUFFER_FACTOR, WRITE_FACTOR, share_of},
     object::{Content, Piece},
 };
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use md5::{Digest as _, Md5};
 use rondel_core::{
-    proto::{Msg, Wire as _},
+    proto::{Msg, Wire as _, boxed},
     vnode::BoxError,
 };
 use rondel_spool::{Buffer, Reservation, SpoolFile};
@@ -40,22 +41,26 @@ impl<'a> BodyReader<'a> {
         Self { body, rest: Bytes::new(), md5: Md5::new() }
     }
 
-    pub(crate) async fn read(&mut self, len: usize) -> Result<Vec<u8>, Error> {
+    pub(crate) async fn read_inline(
+        &mut self,
+        len: usize,
+        data_key: Option<DataKey>,
+    ) -> Result<Content, Error> {
         let mut buffer = Vec::with_capacity(len);
         while buffer.len() < len {
             buffer.extend_from_slice(&self.read_up_to(len - buffer.len()).await?);
         }
-        Ok(buffer)
+        Ok(Content::Inline(sealed(data_key, None, buffer)))
     }
 
     async fn read_chunk(&mut self, key: &str, len: usize, buffer: Buffer) -> Result<ReceivedChunk, Error> {
         match buffer {
             Buffer::Memory(memory) => {
-                let mut chunk = ChunkBuffer::new(key, len);
+                let mut chunk = ChunkBuffer::new(key, len + SEAL_BYTES);
                 while chunk.size() < len {
                     chunk.append(&self.read_up_to(len - chunk.size()).await?);
                 }
-                Ok(ReceivedChunk::Memory(chunk.finish(), memory))
+                Ok(ReceivedChunk::Memory(chunk, memory))
             }
             Buffer::File(mut file) => {
                 while file.size() < len {
@@ -93,17 +98,37 @@ impl<'a> BodyReader<'a> {
 
 /// The data of a chunk that waits to be written.
 enum ReceivedChunk {
-    Memory(Msg<Chunk>, Reservation),
+    Memory(ChunkBuffer, Reservation),
     File(SpoolFile),
 }
 
 impl ReceivedChunk {
-    /// Frees the chunk's buffer. The caller must have working memory for the data.
-    async fn into_archive(self, key: String) -> Result<Msg<Chunk>, Error> {
+    /// Seals the chunk if it has a data key, and frees its buffer. The caller must have working memory for the data.
+    async fn into_archive(
+        self,
+        key: String,
+        at: ChunkKey,
+        data_key: Option<DataKey>,
+    ) -> Result<Msg<Chunk>, Error> {
         match self {
-            Self::Memory(chunk, _memory) => Ok(chunk),
-            Self::File(file) => Ok(Msg::new(&Chunk { key, bytes: file.into_vec().await? })),
+            Self::Memory(mut chunk, _memory) => {
+                if let Some(data_key) = data_key {
+                    let trailer = data_key.seal_in_place(Some(at), chunk.data_mut());
+                    chunk.append(&trailer);
+                }
+                Ok(chunk.finish())
+            }
+            Self::File(file) => {
+                Ok(Msg::new(&Chunk { key, bytes: sealed(data_key, Some(at), file.into_vec().await?) }))
+            }
         }
+    }
+}
+
+fn sealed(data_key: Option<DataKey>, at: Option<ChunkKey>, data: Vec<u8>) -> Vec<u8> {
+    match data_key {
+        Some(data_key) => data_key.seal(at, data),
+        None => data,
     }
 }
 
@@ -151,10 +176,21 @@ impl Store {
         request: Option<u64>,
     ) -> Result<PutGuard, Error> {
         let id = self.new_upload_id();
-        let mut guard = PutGuard { store: self.clone(), head: head.clone(), upload: id, is_closed: false };
         let open =
             Change::Open { id, attributes: Attributes::default(), conditions: Some(conditions), request };
-        match self.edit_head(head, open).await {
+        self.open_guarded(head, id, open.into()).await
+    }
+
+    /// Sends the command that opens the upload `id`.
+    #[boxed]
+    pub(crate) async fn open_guarded(
+        &self,
+        head: &HeadKey,
+        id: UploadId,
+        open: Command,
+    ) -> Result<PutGuard, Error> {
+        let mut guard = PutGuard { store: self.clone(), head: head.clone(), upload: id, is_closed: false };
+        match self.execute(head, open, Context::default()).await {
             Ok(_) => Ok(guard),
             Err(Error::Unknown) => {
                 Err(Error::Unavailable("the upload could not be opened: try again".into()))
@@ -173,6 +209,7 @@ impl Store {
         upload: UploadId,
         part: ObjectPart,
         body: &mut BodyReader<'_>,
+        data_key: Option<DataKey>,
     ) -> Result<Piece, Error> {
         let piece =
             Piece { id: self.env().random_u64(), chunk_bytes: self.0.config.chunk_bytes.max(1), part };
@@ -196,7 +233,9 @@ impl Store {
                 // A task of its own frees the memory even while this request waits for its client.
                 self.env().bulk().spawn("s3-chunk", async move {
                     let _memory = store.0.memory.working_memory(&share, len * WRITE_FACTOR).await;
-                    let write = async { store.write_chunk(at, received.into_archive(key).await?).await };
+                    let write = async {
+                        store.write_chunk(at, received.into_archive(key, at, data_key).await?).await
+                    };
                     let _ = done.send(write.await);
                 });
                 writes.push_back(write);
@@ -241,13 +280,20 @@ impl Store {
         if pieces.len() <= PIECES_IN_HEAD_MAX {
             return Ok(Content::Pieces(upload, pieces));
         }
-        let encoded = pieces.encode();
+        Ok(Content::Manifest(upload, self.write_encoded(head, upload, pieces.encode()).await?))
+    }
+
+    /// Writes metadata as a new piece of an open upload. It is never encrypted, so that garbage collection needs no key.
+    #[boxed]
+    pub(crate) async fn write_encoded(
+        &self,
+        head: &HeadKey,
+        upload: UploadId,
+        encoded: Bytes,
+    ) -> Result<Piece, Error> {
         let part = ObjectPart { number: 0, size: encoded.len() as u64, checksum: None };
         let mut body = stream::iter([Ok(encoded)]);
-        Ok(Content::Manifest(
-            upload,
-            self.write_piece(head, upload, part, &mut BodyReader::new(&mut body)).await?,
-        ))
+        self.write_piece(head, upload, part, &mut BodyReader::new(&mut body), None).await
     }
 }
 

@@ -31,6 +31,10 @@ impl ChunkBuffer {
         self.archive.len() - self.data_start
     }
 
+    pub(crate) fn data_mut(&mut self) -> &mut [u8] {
+        &mut self.archive[self.data_start..]
+    }
+
     pub(crate) fn append(&mut self, data: &[u8]) {
         self.archive.extend_from_slice(data);
     }

@@ -26,7 +26,7 @@ pub struct Collected {
 
 /// The pieces of an upload that its head needs. Once a piece is not needed, it never is again.
 pub(super) enum Needed {
-    /// The upload is open.
+    /// The upload is open, or the metadata that lists its pieces is lost.
     All,
     Pieces(BTreeSet<u64>),
 }
@@ -104,15 +104,27 @@ impl Store {
     }
 
     async fn collect_head(&self, key: HeadKey, due_ms: u64) -> Result<u64, Error> {
-        let garbage = self.read_head(&key).await?.garbage;
-        let due: Vec<Garbage> = garbage.iter().filter(|entry| entry.since_ms <= due_ms).copied().collect();
+        let Head { mut garbage, pages, .. } = self.read_head(&key).await?;
+        garbage.retain(|entry| entry.since_ms <= due_ms);
+
+        let mut done: Vec<Garbage> = Vec::new();
         let mut deleted = 0;
-        for entry in &due {
+        for entry in garbage {
+            if pages.iter().any(|page| page.blob.upload == entry.upload) {
+                match self.compact_page(&key, entry.upload).await {
+                    Ok(()) | Err(Error::MissingData(_)) => {}
+                    // The entry stays for the next pass.
+                    Err(Error::Replaced | Error::DiskFull) => continue,
+                    Err(error) => return Err(error),
+                }
+            }
             deleted += self.delete_unneeded(&key, entry.upload, due_ms).await?;
+            done.push(entry);
         }
+
         self.0.metrics.chunks_collected.increment(deleted);
-        if !due.is_empty() {
-            self.edit_head(&key, Change::Forget(due)).await?;
+        if !done.is_empty() {
+            self.edit_head(&key, Change::Forget(done)).await?;
         }
         Ok(deleted)
     }
@@ -170,8 +182,20 @@ impl Store {
         if head.upload(upload).is_some() && !self.breaks(Mutant::SweepOpenUploads) {
             return Ok(Needed::All);
         }
+        if let Some(blob) = head.blob(upload) {
+            return Ok(Needed::Pieces([blob.piece.id].into()));
+        }
+
+        let version = match self.find_by_upload(key, head, upload).await {
+            _ if self.breaks(Mutant::IgnorePages) => head.version_of_upload(upload).cloned(),
+            Err(Error::MissingData(_)) if self.breaks(Mutant::LostPageNeedsNothing) => None,
+            // A lost page may have a version of any upload in its range.
+            Err(Error::MissingData(_)) => return Ok(Needed::All),
+            version => version?,
+        };
+
         let mut needed = BTreeSet::new();
-        if let Some(object) = head.version_of_upload(upload).and_then(|version| version.object.as_ref()) {
+        if let Some(object) = version.and_then(|version| version.object) {
             match self.pieces(key, &object.content).await {
                 Ok(pieces) => needed.extend(pieces.iter().map(|piece| piece.id)),
                 // Without its manifest, any piece may belong to the version.

@@ -2,9 +2,10 @@
 
 use super::SweepReport;
 use crate::{
-    Attributes, Bucket, Download, Error, KEY_BYTES_MAX, ListRequest, PUT_BYTES_MAX, Store, UploadId,
-    WriteOptions,
+    Attributes, Bucket, Download, Error, KEY_BYTES_MAX, ListRequest, PUT_BYTES_MAX, RequestOptions, Store,
+    UploadId, Version, WriteOptions,
     chunk::{ChunkKey, PART_INDEX},
+    encryption::is_sealed,
     head::{Field, HeadKey},
 };
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 pub struct LostFound {
     /// The number of objects that were written.
     pub objects: u64,
-    /// The number of objects that were not written, because their data is damaged.
+    /// The number of objects that were not written, because their data is damaged, or its data key is lost.
     pub unreadable: u64,
 }
 
@@ -107,7 +108,12 @@ impl Store {
     async fn copy_chunks(&self, target: &Arc<Bucket>, name: &str, run: Vec<ChunkKey>) -> Result<(), Error> {
         // All chunks of a piece but the last have the same size.
         let full_chunks = run.len() - 1;
-        let chunk_bytes = self.clone().require_chunk(run[0]).await?.len();
+        let first = self.clone().require_chunk(run[0]).await?;
+        if is_sealed(&first) {
+            return Err(Error::MissingData("it is encrypted, and its data key was in the lost head".into()));
+        }
+
+        let chunk_bytes = first.len();
         let last_bytes = self.clone().require_chunk(run[full_chunks]).await?.len();
         let size = full_chunks as u64 * chunk_bytes as u64 + last_bytes as u64;
 
@@ -132,25 +138,48 @@ impl Store {
             let page = self.list_heads(bucket, Field::Objects, &request).await?;
             for key in &page.items {
                 let key = HeadKey::new(bucket, key)?;
-                for version in self.read_head(&key).await?.versions {
-                    let Some(object) = &version.object else { continue };
-                    // An object may be larger than a put can be.
-                    for index in 0..object.size.div_ceil(PUT_BYTES_MAX).max(1) {
-                        let start = index * PUT_BYTES_MAX;
-                        let size = (object.size - start).min(PUT_BYTES_MAX);
-                        let name = name_of(None, &key, &format!("{:032x}-{index:04}", version.serial));
-                        let copied =
-                            match self.download(key.clone(), &version, start..start + size, false).await {
-                                Ok(data) => self.put_copy(target, &name, size, data).await,
-                                Err(error) => Err(error),
-                            };
-                        report.count(&key, copied)?;
+                let head = self.read_head(&key).await?;
+                let mut below = None;
+                loop {
+                    let found = self.versions_below(&key, &head, below).await?;
+                    report.unreadable += found.lost as u64;
+                    for version in &found.versions {
+                        self.copy_orphaned_version(&key, version, target, report).await?;
+                    }
+                    below = found.next;
+                    if below.is_none() {
+                        break;
                     }
                 }
             }
             let Some(next) = page.next else { return Ok(()) };
             request.after = next;
         }
+    }
+
+    async fn copy_orphaned_version(
+        &self,
+        key: &HeadKey,
+        version: &Version,
+        target: &Arc<Bucket>,
+        report: &mut LostFound,
+    ) -> Result<(), Error> {
+        let Some(object) = &version.object else { return Ok(()) };
+        let writer =
+            self.with(RequestOptions { encrypts: version.state().is_encrypted, ..RequestOptions::default() });
+
+        // An object may be larger than a put can be.
+        for index in 0..object.size.div_ceil(PUT_BYTES_MAX).max(1) {
+            let start = index * PUT_BYTES_MAX;
+            let size = (object.size - start).min(PUT_BYTES_MAX);
+            let name = name_of(None, key, &format!("{:032x}-{index:04}", version.serial));
+            let copied = match self.download(key.clone(), version, start..start + size, false).await {
+                Ok(data) => writer.put_copy(target, &name, size, data).await,
+                Err(error) => Err(error),
+            };
+            report.count(key, copied)?;
+        }
+        Ok(())
     }
 
     async fn put_copy(

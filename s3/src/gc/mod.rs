@@ -4,6 +4,7 @@
 //! harm if two nodes believe that they are this owner.
 
 mod collector;
+mod expiry;
 mod lost_found;
 mod pause;
 mod sweep;
@@ -80,7 +81,7 @@ impl Store {
         self.0.gc.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_leader(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         let slots = self.0.cluster.serves_key::<ChunkVnode>(LEADER_KEY, self.replicas().unwrap_or(0));
         slots.iter().find(|slot| slot.is_owner).is_some_and(|slot| slot.node == self.0.cluster.node())
     }
@@ -127,7 +128,7 @@ impl Store {
 pub(crate) fn start(store: &Store, mut properties: Properties) {
     let (env, shared) = (store.env().clone(), Arc::downgrade(&store.0));
     store.env().spawn("s3-gc", async move {
-        let alive = |shared: &Weak<_>| shared.upgrade().map(Store);
+        let alive = |shared: &Weak<_>| shared.upgrade().map(|shared| Store(shared, None));
         while !alive(&shared).is_some_and(|store| store.is_enabled()) {
             if shared.strong_count() == 0 || !properties.changed().await {
                 return;
@@ -155,6 +156,10 @@ pub(crate) fn start(store: &Store, mut properties: Properties) {
                     store.is_gc_paused() || status.last_sweep.is_some_and(|sweep| sweep.is_stopped);
                 store.0.metrics.gc_lag_seconds.set(status.gc_lag);
                 store.0.metrics.sweep_stopped.set(u8::from(is_stopped));
+
+                let keys = store.key_status();
+                let missing = keys.in_use.iter().filter(|key| !keys.held.contains(key));
+                store.0.metrics.master_keys_missing.set(missing.count() as f64);
                 drop(store);
                 env.sleep(COLLECT_INTERVAL).await;
             }

@@ -1,12 +1,12 @@
 //! The sweep: finds the data that no garbage entry names.
 //!
 //! That is chunks which arrived after their upload was collected, and keys of deleted buckets. The sweep reads only index
-//! entries and heads.
+//! entries, heads and their pages.
 
 use crate::{
     Error, ListRequest, Store, UploadId,
     chunk::{ChunkKey, malformed_entry},
-    head::{Change, Field, HeadKey},
+    head::{Authority, Change, Context, Field, HeadKey},
     listing::successor,
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -81,8 +81,8 @@ impl Store {
                 report.deleted_chunks += self.delete_unneeded(&key, upload, 0).await?;
             }
             for bucket in deleted_buckets {
-                self.purge(bucket, Field::Objects).await?;
-                self.purge(bucket, Field::Uploads).await?;
+                self.purge(bucket, Field::Objects, forced).await?;
+                self.purge_uploads(bucket).await?;
             }
         }
         self.0.metrics.chunks_swept.increment(report.deleted_chunks);
@@ -159,18 +159,37 @@ impl Store {
 
     /// Aborts the multipart uploads of a deleted bucket.
     pub(crate) async fn purge_uploads(&self, bucket: u64) -> Result<(), Error> {
-        self.purge(bucket, Field::Uploads).await
+        self.purge(bucket, Field::Uploads, false).await
     }
 
-    async fn purge(&self, bucket: u64, field: Field) -> Result<(), Error> {
+    /// Removes the keys of a deleted bucket. The bucket may merely be lost, so locked versions stay unless this is `forced`.
+    async fn purge(&self, bucket: u64, field: Field, forced: bool) -> Result<(), Error> {
+        let mut context = Context::default();
+        if self.has_excluded_earlier_releases() {
+            context.clock_ms = self.lock_clock_ms().await?;
+            context.authority = if forced { Authority::BypassAll } else { Authority::None };
+        }
+
         let mut request = ListRequest { limit: usize::MAX, ..ListRequest::default() };
         loop {
             let page = self.list_heads(bucket, field, &request).await?;
             for key in &page.items {
-                self.edit_head(&HeadKey::new(bucket, key)?, Change::Purge).await?;
+                self.purge_head(&HeadKey::new(bucket, key)?, &context).await?;
             }
             let Some(next) = page.next else { return Ok(()) };
             request.after = next;
         }
+    }
+
+    async fn purge_head(&self, key: &HeadKey, context: &Context) -> Result<(), Error> {
+        self.forget_lost_pages(key).await?;
+        for page in self.read_head(key).await?.pages {
+            for version in self.live_versions(key, &page).await? {
+                if !context.protects(&version) {
+                    self.remove_version(key, version.id(), context.clone()).await?;
+                }
+            }
+        }
+        self.execute(key, Change::Purge.into(), context.clone()).await.map(drop)
     }
 }

@@ -18,6 +18,8 @@ pub(crate) enum Field {
     Garbage = b'g',
     /// Heads with unfinished puts. The term is the time at which the oldest began.
     Puts = b'p',
+    /// Heads with undelivered changes. A term is the [`outbox_prefix`] of a destination, and the time of its oldest change.
+    Outbox = b'x',
 }
 
 impl Field {
@@ -48,6 +50,22 @@ pub(super) fn add_entries(key: &HeadKey, head: &Head, out: &mut Index) {
     if let Some(started_ms) = puts.map(|upload| upload.started_ms).min() {
         add(Field::Puts, &started_ms.to_be_bytes());
     }
+
+    let events = head.outbox.queues.iter().map(|queue| (Some(queue.target.as_str()), queue.since_ms()));
+    let replication = (None, head.outbox.ranges.iter().map(|range| range.since_ms).min());
+    for (webhook, since_ms) in events.chain([replication]) {
+        if let Some(since_ms) = since_ms {
+            add(
+                Field::Outbox,
+                &[&outbox_prefix(key.bucket(), webhook)[..], &since_ms.to_be_bytes()].concat(),
+            );
+        }
+    }
+}
+
+/// Returns the common prefix of the terms for a bucket's webhook, or with `None` for its replication.
+pub(crate) fn outbox_prefix(bucket: u64, webhook: Option<&str>) -> Vec<u8> {
+    [&bucket.to_be_bytes(), webhook.unwrap_or_default().as_bytes(), &[0]].concat()
 }
 
 /// Returns the common prefix of the terms of all keys that start with `text`. Each byte is raised by one, which UTF-8 has

@@ -1,25 +1,41 @@
-//! The head of a key: the register that holds its versions, its open uploads and its garbage.
+//! The head of a key: the register that holds its versions, its open uploads, its outbox and its garbage.
 
+mod client;
+mod command;
 mod conditions;
+mod effects;
 mod index;
+mod lock;
 mod operations;
+mod outbox;
+mod pages;
 mod repair;
 mod salvage;
+pub(crate) mod v1;
 
+pub(crate) use client::ATTEMPTS_MAX;
+pub(crate) use command::{Command, Context, Failure, Outcome, Scope};
 pub use conditions::Conditions;
-pub(crate) use index::{Field, decode_summary, key_of_term, listing_prefix};
-pub(crate) use operations::{Change, Edit, NewVersion, Outcome, Source};
+pub(crate) use effects::Subscription;
+pub(crate) use index::{Field, decode_summary, key_of_term, listing_prefix, outbox_prefix};
+pub(crate) use lock::{Authority, LockChange, StateUpdate};
+pub(crate) use operations::{Change, NewVersion, Source};
+pub(crate) use outbox::{EventPage, EventQueue, Outbox, OutboxChange, PendingRange, RANGES_MAX};
+pub(crate) use pages::{Blob, Page, PageSwap, Recall};
 
-use crate::{Config, Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId};
+use crate::{Config, Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId, object::Extension};
 use rondel_core::{
     Cluster,
-    proto::{Msg, boxed},
-    register::{LostWrite, Operations, Register, RegisterError, SalvageOutcome},
+    proto::Msg,
+    register::{
+        DowngradedValue, EarlierValue, LostWrite, Operations, Register, RegisterError, SalvageOutcome,
+    },
     vnode::Index,
     wire,
 };
 
-/// The maximum number of versions of a key. A delete may add one marker beyond it.
+/// The maximum number of versions in a head. A delete may add one marker beyond it. Older versions move to pages, so this
+/// limits a key only while the cluster has members of a release without pages.
 pub const VERSIONS_MAX: usize = 1_000;
 /// The maximum number of open uploads of a key.
 const UPLOADS_MAX: usize = 1_000;
@@ -71,6 +87,9 @@ pub(crate) struct Head {
     pub(crate) uploads: Vec<Upload>,
     /// Oldest first.
     pub(crate) garbage: Vec<Garbage>,
+    /// The remaining versions, newest first.
+    pub(crate) pages: Vec<Page>,
+    pub(crate) outbox: Outbox,
 }
 
 /// A reminder that an upload may have chunks that are not needed.
@@ -78,8 +97,8 @@ pub(crate) struct Head {
 #[derive(Copy, PartialEq, Eq)]
 pub(crate) struct Garbage {
     pub(crate) upload: UploadId,
-    /// Whether the upload was aborted or its last version removed. Otherwise it was completed, and may have unused parts.
-    /// An upload gets at most one entry of each kind.
+    /// Whether the upload was aborted or its last version removed. Otherwise it was completed, and may have unused parts,
+    /// or it is a page with dead versions. An upload gets at most one entry of each kind.
     pub(crate) is_released: bool,
     /// When readers lost access to the data, in Unix milliseconds. 0 makes the entry due at once.
     pub(crate) since_ms: u64,
@@ -91,6 +110,17 @@ impl Head {
         self.versions.iter().find(|version| id.is_none_or(|id| version.id() == id))
     }
 
+    pub(crate) fn version_by_serial(&self, serial: u128) -> Option<&Version> {
+        self.versions
+            .binary_search_by(|version| serial.cmp(&version.serial))
+            .ok()
+            .map(|at| &self.versions[at])
+    }
+
+    fn versions_not_in<'a>(&'a self, other: &Self) -> impl Iterator<Item = &'a Version> {
+        self.versions.iter().filter(|version| other.version_by_serial(version.serial).is_none())
+    }
+
     pub(crate) fn upload(&self, id: UploadId) -> Option<&Upload> {
         self.uploads.iter().find(|upload| upload.id == id)
     }
@@ -100,16 +130,24 @@ impl Head {
         self.versions.iter().rfind(|version| version.upload() == Some(id))
     }
 
-    /// Removes the versions that `is_removed` selects, and records the uploads that no version needs any more.
+    /// Removes the versions that `is_removed` selects, and records the uploads that no version in the head needs any more.
     pub(crate) fn remove_versions(&mut self, now_ms: u64, mut is_removed: impl FnMut(&Version) -> bool) {
         let removed: Vec<Version> = self.versions.extract_if(.., |version| is_removed(version)).collect();
         for upload in removed.iter().filter_map(Version::upload) {
-            let is_noted = self.garbage.iter().any(|garbage| garbage.upload == upload && garbage.is_released);
-            if !is_noted && self.version_of_upload(upload).is_none() {
-                self.garbage.push(Garbage { upload, is_released: true, since_ms: now_ms });
+            if self.version_of_upload(upload).is_none() {
+                self.release(upload, now_ms);
             }
         }
         self.garbage.iter_mut().rev().skip(DELAYED_GARBAGE_MAX).for_each(|garbage| garbage.since_ms = 0);
+    }
+
+    /// Records an upload as garbage. A version in a page may share the upload, so this can happen again. The entry then
+    /// gets a later time, which a collector that has seen only the earlier one does not remove.
+    fn release(&mut self, upload: UploadId, mut since_ms: u64) {
+        for earlier in self.garbage.extract_if(.., |entry| entry.upload == upload && entry.is_released) {
+            since_ms = since_ms.max(earlier.since_ms + 1);
+        }
+        self.garbage.push(Garbage { upload, is_released: true, since_ms });
     }
 
     /// Aborts the uploads that `is_aborted` selects.
@@ -127,7 +165,14 @@ impl Head {
         let latest = self.versions.first();
         let clock = latest.map_or(0, |latest| (latest.serial >> 64) + 1).max(u128::from(now_ms) << 16);
         let modified_ms = latest.map_or(0, |latest| latest.modified_ms).max(now_ms);
-        Version { serial: clock << 64 | u128::from(nonce), is_null, request: None, modified_ms, object: None }
+        Version {
+            serial: clock << 64 | u128::from(nonce),
+            is_null,
+            request: None,
+            modified_ms,
+            object: None,
+            extension: Extension::default(),
+        }
     }
 
     /// Inserts a version in order. A null version replaces the previous one.
@@ -144,8 +189,17 @@ impl Register for Head {
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {
-        on.add::<Edit>();
-        on.add::<repair::Repair>();
+        on.add::<v1::Edit>();
+        on.add::<v1::Repair>();
+        on.add::<command::Execute>();
+    }
+
+    fn migrate(earlier: &EarlierValue<'_>) -> Option<Self> {
+        earlier.decode::<v1::Head>().map(Self::from)
+    }
+
+    fn downgrade(&self) -> Option<DowngradedValue> {
+        self.to_first_schema().as_ref().map(DowngradedValue::new)
     }
 
     fn prefix_len(key: &[u8]) -> usize {
@@ -160,21 +214,5 @@ impl Register for Head {
 
     async fn salvage(cluster: &Cluster, lost: LostWrite<Self>) -> Result<SalvageOutcome, RegisterError> {
         Store::without_gc(cluster, Config::default(), None).salvage_head(lost).await
-    }
-}
-
-impl Store {
-    /// Reads a head. The result reflects every change that was acknowledged before the call.
-    #[boxed]
-    pub(crate) async fn read_head(&self, key: &HeadKey) -> Result<Head, Error> {
-        Ok(self.heads()?.get(key.encode()).await?.map(|found| found.value).unwrap_or_default())
-    }
-
-    /// Changes a head atomically, and returns the version that the change concerns, if any.
-    #[boxed]
-    pub(crate) async fn edit_head(&self, key: &HeadKey, change: Change) -> Result<Outcome, Error> {
-        let heads = if change.frees_room() { self.heads()?.frees_room() } else { self.heads()? };
-        let edit = Edit { change, nonce: self.env().random_u64() };
-        heads.alter(key.encode(), &edit).await?.checked()
     }
 }

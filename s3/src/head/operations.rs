@@ -1,25 +1,13 @@
-//! The atomic changes of a head. They run on the key's coordinator, and are pure.
+//! The changes of a head's versions and uploads. They run on the key's coordinator, and are pure.
+//!
+//! The types are part of the [first schema](v1), so a new operation must be a [`Command`](super::Command).
 
-use super::{Conditions, Garbage, HEAD_BYTES_MAX, Head, HeadKey, UPLOADS_MAX, VERSIONS_MAX};
+use super::{Conditions, Garbage, Head, Outcome, Scope, UPLOADS_MAX, VERSIONS_MAX, v1};
 use crate::{
-    Attributes, Error, LifecycleRule, Object, Upload, UploadId, Version, VersionId, Versioning, lifecycle,
-    object::Content,
+    Attributes, LifecycleRule, Object, Upload, UploadId, Version, VersionId, Versioning, lifecycle,
+    object::Extension,
 };
-use rondel_core::{
-    message,
-    proto::{Msg, Wire as _},
-    register::{Alter, Draft},
-    vnode::Refusal,
-    wire,
-};
-
-/// Applies a change to a head.
-#[message(id = 1, reply = Outcome, released = none)]
-pub(crate) struct Edit {
-    pub(super) change: Change,
-    /// The random part of a new version's serial.
-    pub(super) nonce: u64,
-}
+use rondel_core::wire;
 
 #[wire(released = none)]
 pub(crate) enum Change {
@@ -38,7 +26,7 @@ pub(crate) enum Change {
     Commit(NewVersion),
     /// Adds a version of a backup, unless the key has it. It replaces another null version only if `replaces` is set.
     Restore {
-        version: Version,
+        version: v1::Version,
         replaces: bool,
     },
     /// Removes a version. Without an id it acts as `versioning` requires.
@@ -60,7 +48,7 @@ pub(crate) enum Change {
     },
     /// Aborts the plain puts that began before this time.
     AbortPutsBefore(u64),
-    /// Removes all versions and uploads, because the bucket is deleted.
+    /// Removes all uploads, because the bucket is deleted. Unless the head has pages, it also removes all unlocked versions.
     Purge,
     /// Removes garbage entries whose chunks have been deleted.
     Forget(Vec<Garbage>),
@@ -81,17 +69,6 @@ pub(crate) enum Source {
     Version(u128, Attributes),
 }
 
-/// The result of a change.
-#[wire(released = none)]
-#[expect(clippy::large_enum_variant, reason = "most changes return a version")]
-pub(crate) enum Outcome {
-    Done,
-    /// The version that was added, removed or annotated. It has no inline data.
-    Version(Version),
-    Sequence(u64),
-    Rejected(Rejection),
-}
-
 #[wire(released = none)]
 pub(crate) enum Rejection {
     NoSuchKey,
@@ -99,31 +76,6 @@ pub(crate) enum Rejection {
     NoSuchUpload,
     PreconditionFailed,
     Limit(String),
-}
-
-impl Outcome {
-    fn of(version: &Version) -> Self {
-        let mut version = version.clone();
-        if let Some(Object { content: Content::Inline(bytes), .. }) = &mut version.object {
-            bytes.clear();
-        }
-        Self::Version(version)
-    }
-
-    pub(super) fn checked(self) -> Result<Self, Error> {
-        let Self::Rejected(rejection) = self else { return Ok(self) };
-        Err(match rejection {
-            Rejection::NoSuchKey => Error::NoSuchKey,
-            Rejection::NoSuchVersion => Error::NoSuchVersion,
-            Rejection::NoSuchUpload => Error::NoSuchUpload,
-            Rejection::PreconditionFailed => Error::PreconditionFailed,
-            Rejection::Limit(why) => Error::Invalid(why),
-        })
-    }
-
-    pub(crate) fn version(self) -> Option<Version> {
-        if let Self::Version(version) = self { Some(version) } else { None }
-    }
 }
 
 impl Change {
@@ -145,38 +97,14 @@ impl Change {
     }
 }
 
-impl Alter<Head> for Edit {
-    fn alter(edit: &Msg<Self>, draft: &mut Draft<'_, Head>) -> Result<Outcome, Refusal> {
-        let Self { change, nonce } = edit.to_owned();
-        let key =
-            HeadKey::decode(draft.key()).ok_or_else(|| Refusal::Because("the key is malformed".into()))?;
-        let before: Head = draft.value().map(Msg::to_owned).unwrap_or_default();
-        let (mut head, may_grow) = (before.clone(), !change.frees_room());
-        let outcome = match head.apply(key.key(), change, draft.unix_ms(), nonce) {
-            Ok(outcome) => outcome,
-            Err(rejection) => return Ok(Outcome::Rejected(rejection)),
-        };
-        if head == before {
-            return Ok(outcome);
-        }
-        // A head with one version and nothing else is always within the limit.
-        let entries = head.versions.len() + head.uploads.len() + head.garbage.len();
-        if may_grow && entries > 1 && head.encode().len() > HEAD_BYTES_MAX {
-            return Ok(Outcome::Rejected(Rejection::Limit(format!(
-                "the metadata of the key's versions and uploads exceeds {HEAD_BYTES_MAX} bytes: delete some"
-            ))));
-        }
-        if entries == 0 {
-            draft.delete()
-        } else {
-            draft.set(&head)
-        }
-        Ok(outcome)
-    }
-}
-
 impl Head {
-    fn apply(&mut self, key: &str, change: Change, now_ms: u64, nonce: u64) -> Result<Outcome, Rejection> {
+    pub(super) fn apply(
+        &mut self,
+        change: Change,
+        extension: Extension,
+        scope: &Scope<'_>,
+    ) -> Result<Outcome, Rejection> {
+        let Scope { now_ms, nonce, context, .. } = *scope;
         match change {
             Change::Open { id, attributes, conditions, request } => {
                 if let Some(conditions) = &conditions
@@ -196,52 +124,71 @@ impl Head {
                     attributes,
                     is_multipart,
                     parts_begun: 0,
+                    extension,
                 });
             }
             Change::BeginPart(id) => {
                 let upload = self.uploads.iter_mut().find(|upload| upload.id == id && upload.is_multipart);
                 let upload = upload.ok_or(Rejection::NoSuchUpload)?;
                 upload.parts_begun += 1;
-                return Ok(Outcome::Sequence(upload.parts_begun));
+                return Ok(Outcome::Part {
+                    sequence: upload.parts_begun,
+                    data_key: upload.extension.data_key.clone(),
+                });
             }
             Change::Abort(id) => {
                 self.upload(id).ok_or(Rejection::NoSuchUpload)?;
                 self.abort_uploads(|upload| upload.id == id);
             }
-            Change::Commit(new) => return self.commit(new, now_ms, nonce),
-            Change::Restore { version, replaces } => return self.restore(version, replaces, now_ms),
+            Change::Commit(new) => return self.commit(new, extension, now_ms, nonce),
+            Change::Restore { version, replaces } => {
+                let is_locked =
+                    self.version(Some(VersionId::Null)).is_some_and(|held| context.protects(held));
+                return self.restore(version.with(extension), replaces && !is_locked, now_ms);
+            }
             Change::Delete { id, versioning, conditions } => {
                 conditions.check_delete(self.version(id))?;
                 return Ok(self.delete(id, versioning, now_ms, nonce));
             }
             Change::Annotate { id, tags, is_public } => {
-                let missing = if id.is_some() { Rejection::NoSuchVersion } else { Rejection::NoSuchKey };
-                let version = self.versions.iter_mut().find(|version| id.is_none_or(|id| version.id() == id));
-                let version = version.ok_or(missing)?;
+                let version = self.object_version_mut(id)?;
                 let attributes = &mut version.object.as_mut().ok_or(Rejection::NoSuchKey)?.attributes;
                 attributes.is_public = is_public.unwrap_or(attributes.is_public);
                 if let Some(tags) = tags {
                     attributes.tags = tags;
                 }
+                // A revision alone must not take the head out of the first schema.
+                if !version.extension.is_empty() || !context.replication.is_empty() {
+                    version.extension.revise(now_ms);
+                }
                 return Ok(Outcome::of(version));
             }
-            Change::Expire { rules, versioning } => {
-                lifecycle::apply(self, key, &rules, versioning, now_ms, nonce)
-            }
+            Change::Expire { rules, versioning } => lifecycle::apply(self, &rules, versioning, scope),
             Change::AbortPutsBefore(ms) => {
                 self.abort_uploads(|upload| !upload.is_multipart && upload.started_ms < ms)
             }
             Change::Purge => {
-                self.remove_versions(0, |_| true);
+                if self.pages.is_empty() {
+                    self.remove_versions(0, |version| !context.protects(version));
+                }
                 self.abort_uploads(|_| true);
             }
             Change::Forget(done) => self.garbage.retain(|garbage| {
-                !done
-                    .iter()
-                    .any(|done| (done.upload, done.is_released) == (garbage.upload, garbage.is_released))
+                !done.iter().any(|done| {
+                    (done.upload, done.is_released) == (garbage.upload, garbage.is_released)
+                        && done.since_ms >= garbage.since_ms
+                })
             }),
         }
         Ok(Outcome::Done)
+    }
+
+    /// Returns the version with this id, or the latest, unless it is a delete marker.
+    pub(super) fn object_version_mut(&mut self, id: Option<VersionId>) -> Result<&mut Version, Rejection> {
+        let missing = if id.is_some() { Rejection::NoSuchVersion } else { Rejection::NoSuchKey };
+        let version =
+            self.versions.iter_mut().find(|version| id.is_none_or(|id| version.id() == id)).ok_or(missing)?;
+        if version.object.is_some() { Ok(version) } else { Err(Rejection::NoSuchKey) }
     }
 
     /// Returns the version that an earlier attempt of this client request has written.
@@ -249,17 +196,26 @@ impl Head {
         self.versions.iter().find(|version| request.is_some() && version.request == request)
     }
 
-    fn commit(&mut self, new: NewVersion, now_ms: u64, nonce: u64) -> Result<Outcome, Rejection> {
+    fn commit(
+        &mut self,
+        new: NewVersion,
+        mut extension: Extension,
+        now_ms: u64,
+        nonce: u64,
+    ) -> Result<Outcome, Rejection> {
         let NewVersion { source, versioning, conditions, request } = new;
         let (object, upload) = match source {
             Source::Object(object) => {
                 let upload = object.content.upload();
+                if let Some(open) = upload.and_then(|id| self.upload(id)).filter(|open| open.is_multipart) {
+                    extension.data_key.clone_from(&open.extension.data_key);
+                }
                 (object, upload)
             }
             Source::Version(serial, attributes) => {
-                let source = self.versions.iter().find(|version| version.serial == serial);
-                let object =
-                    source.and_then(|version| version.object.clone()).ok_or(Rejection::NoSuchVersion)?;
+                let source = self.version_by_serial(serial).ok_or(Rejection::NoSuchVersion)?;
+                let object = source.object.clone().ok_or(Rejection::NoSuchVersion)?;
+                extension.data_key.clone_from(&source.extension.data_key);
                 (Object { attributes, ..object }, None)
             }
         };
@@ -267,10 +223,11 @@ impl Head {
             return self.version_of_upload(id).map(Outcome::of).ok_or(Rejection::NoSuchUpload);
         }
         let is_same = |version: &&Version| {
-            version
-                .object
-                .as_ref()
-                .is_some_and(|held| held.etag == object.etag && held.attributes == object.attributes)
+            version.extension.data_key.is_some() == extension.data_key.is_some()
+                && version
+                    .object
+                    .as_ref()
+                    .is_some_and(|held| held.etag == object.etag && held.attributes == object.attributes)
         };
         if let Some(earlier) = self.version_of_request(request).filter(is_same).map(Outcome::of) {
             self.abort_uploads(|open| Some(open.id) == upload);
@@ -279,7 +236,7 @@ impl Head {
         conditions.check_put(self.version(None))?;
         let is_null = versioning != Versioning::Enabled;
         self.add(
-            Version { request, object: Some(object), ..self.next_version(now_ms, nonce, is_null) },
+            Version { request, object: Some(object), extension, ..self.next_version(now_ms, nonce, is_null) },
             now_ms,
         )
     }
@@ -296,12 +253,12 @@ impl Head {
     }
 
     /// Whether a restore must skip a version, because the key has it or has another null version.
-    pub(crate) fn keeps_instead_of(&self, serial: u128, is_null: bool, replaces: bool) -> bool {
+    fn keeps_instead_of(&self, serial: u128, is_null: bool, replaces: bool) -> bool {
         self.versions.iter().any(|held| held.serial == serial || is_null && held.is_null && !replaces)
     }
 
     /// Adds a version, and closes its upload if that is open.
-    fn add(&mut self, version: Version, now_ms: u64) -> Result<Outcome, Rejection> {
+    pub(super) fn add(&mut self, version: Version, now_ms: u64) -> Result<Outcome, Rejection> {
         let closed = self.uploads.extract_if(.., |upload| Some(upload.id) == version.upload());
         let multipart = closed.filter(|upload| upload.is_multipart);
         self.garbage.extend(multipart.map(|upload| Garbage {

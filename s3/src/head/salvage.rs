@@ -1,6 +1,6 @@
 //! Adds the versions of a head that an accepted loss has dropped to the key's current head.
 
-use super::{Head, HeadKey, VERSIONS_MAX};
+use super::{Command, Context, Head, HeadKey, Scope, StateUpdate, VERSIONS_MAX, operations::Rejection};
 use crate::{Error, Store, Version, chunk::ChunkKey};
 use rondel_core::register::{LostWrite, RegisterError, SalvageOutcome};
 
@@ -9,7 +9,11 @@ impl Store {
     pub(super) async fn salvage_head(&self, lost: LostWrite<Head>) -> Result<SalvageOutcome, RegisterError> {
         let Some(key) = HeadKey::decode(&lost.key) else { return Ok(SalvageOutcome::Unreadable) };
         let current = lost.current.as_ref().map(|current| current.value.clone()).unwrap_or_default();
+        if !current.fits_first_schema() || !lost.value.fits_first_schema() {
+            return self.salvage_by_commands(&key, &lost.value).await.map_err(|_| RegisterError::Unavailable);
+        }
 
+        // Earlier releases may be members, and know only compare-and-set.
         let mut head = current.clone();
         let mut is_complete = true;
         for version in &lost.value.versions {
@@ -30,6 +34,51 @@ impl Store {
         let outcome =
             if head == current { SalvageOutcome::Superseded } else { lost.replace_with(&head).await? };
         Ok(if is_complete { outcome } else { SalvageOutcome::Unreadable })
+    }
+
+    /// Adds the lost versions one by one. Each command is conditional on the head that it finds.
+    async fn salvage_by_commands(&self, key: &HeadKey, lost: &Head) -> Result<SalvageOutcome, Error> {
+        // A head that has gone back may list pages that have been collected since.
+        self.forget_lost_pages(key).await?;
+
+        let mut outcomes = self.salvage_versions(key, lost.versions.clone()).await?;
+        for page in &lost.pages {
+            match self.live_versions(key, page).await {
+                Err(Error::Replaced | Error::MissingData(_)) => outcomes.push(SalvageOutcome::Unreadable),
+                versions => outcomes.extend(self.salvage_versions(key, versions?).await?),
+            }
+        }
+
+        let mut by_precedence = [SalvageOutcome::Unreadable, SalvageOutcome::Restored].into_iter();
+        Ok(by_precedence.find(|outcome| outcomes.contains(outcome)).unwrap_or(SalvageOutcome::Superseded))
+    }
+
+    async fn salvage_versions(
+        &self,
+        key: &HeadKey,
+        versions: Vec<Version>,
+    ) -> Result<Vec<SalvageOutcome>, Error> {
+        let current = self.read_head(key).await?;
+        let mut outcomes = Vec::new();
+        for version in versions {
+            match self.find_by_serial(key, &current, version.serial).await? {
+                Some(held) if held.extension.revision >= version.extension.revision => continue,
+                None if current.supersedes(&version) => continue,
+                None if !self.has_all_chunks(key, &version).await? => {
+                    tracing::warn!(key = key.key(), version = %version.id(), "cannot salvage an S3 version");
+                    outcomes.push(SalvageOutcome::Unreadable);
+                    continue;
+                }
+                _ => {}
+            }
+
+            match self.execute(key, Command::Salvage(version), Context::default()).await {
+                Ok(_) => outcomes.push(SalvageOutcome::Restored),
+                Err(error) if error.is_locked() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(outcomes)
     }
 
     async fn has_all_chunks(&self, key: &HeadKey, version: &Version) -> Result<bool, Error> {
@@ -53,6 +102,20 @@ impl Store {
 }
 
 impl Head {
+    pub(super) fn salvage_version(&mut self, lost: Version, scope: &Scope<'_>) -> Result<(), Rejection> {
+        if self.version_by_serial(lost.serial).is_some() {
+            let update = StateUpdate {
+                serial: lost.serial,
+                tags: lost.object.map(|object| object.attributes.tags).unwrap_or_default(),
+                lock: lost.extension.lock,
+                revision: lost.extension.revision,
+                is_replicated: false,
+            };
+            return self.update_state(update, scope.context);
+        }
+        if self.supersedes(&lost) { Ok(()) } else { self.add(lost, scope.now_ms).map(drop) }
+    }
+
     /// Whether this head has the `lost` version, has released its data, or has a null version that must stay.
     fn supersedes(&self, lost: &Version) -> bool {
         let outranks = |held: &Version| {

@@ -1,0 +1,70 @@
+//! Sends the events of one key to one webhook, in order.
+
+use super::{Courier, Event, EventBatch};
+use crate::{
+    Error, Owner,
+    head::{Head, HeadKey, OutboxChange},
+    lifecycle::DAY_MS,
+};
+
+const BATCH_EVENTS_MAX: usize = 100;
+/// A failed event of a deleted bucket is dropped at this age, since no client can remove its notification rule.
+const ORPHAN_AGE_MAX_MS: u64 = DAY_MS;
+
+impl Courier {
+    pub(super) async fn drain_events(&self, key: &HeadKey, head: &Head, webhook: &str) -> Result<(), Error> {
+        let Some(queue) = head.outbox.queue(webhook) else { return Ok(()) };
+        let acknowledge = |through| {
+            self.store.change_outbox(key, OutboxChange::Notified { target: webhook.to_owned(), through })
+        };
+
+        for page in &queue.pages {
+            match self.store.read_blob::<Vec<Event>>(key, &page.blob).await {
+                Err(Error::MissingData(_)) => self.store.0.metrics.events_dropped.increment(page.len),
+                events => self.send_events(key, webhook, &events?).await?,
+            }
+            acknowledge(page.last).await?;
+        }
+
+        if let Some(last) = queue.events.last() {
+            self.send_events(key, webhook, &queue.events).await?;
+            acknowledge(last.sequencer).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends events, unless their bucket no longer names the webhook.
+    async fn send_events(&self, key: &HeadKey, webhook: &str, events: &[Event]) -> Result<(), Error> {
+        let metrics = &self.store.0.metrics;
+        for events in events.chunks(BATCH_EVENTS_MAX) {
+            let _request = self.small_requests.acquire().await;
+            let bucket = self.store.bucket_of(&self.destination).await?;
+            let owner = match &bucket {
+                Some(bucket) if !bucket.settings().webhooks().contains(webhook) => return Ok(()),
+                Some(bucket) => bucket.owner.clone(),
+                None => Owner { name: self.destination.owner.clone(), id: self.destination.owner_id },
+            };
+
+            let batch = EventBatch {
+                target: webhook.to_owned(),
+                bucket: self.destination.bucket.clone(),
+                owner,
+                key: key.key().to_owned(),
+                events: events.to_vec(),
+            };
+            match self.checked(self.transport.notify(&batch).await) {
+                Ok(()) => metrics.events_delivered.increment(events.len() as u64),
+                Err(_) if bucket.is_none() && self.are_old(events) => {
+                    metrics.events_dropped.increment(events.len() as u64)
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn are_old(&self, events: &[Event]) -> bool {
+        let now_ms = self.store.0.cluster.time().map_or(0, |time| time.earliest_ms);
+        events.iter().all(|event| now_ms.saturating_sub(event.time_ms) > ORPHAN_AGE_MAX_MS)
+    }
+}

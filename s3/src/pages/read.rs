@@ -1,0 +1,286 @@
+//! Finds versions in a head and its pages.
+//!
+//! A page may be replaced and collected after its head was read. The lookup then starts again with the current head.
+
+use super::{StoredVersions, lock};
+use crate::{
+    Bucket, Error, Store, UploadId, Version,
+    head::{ATTEMPTS_MAX, Head, HeadKey, Page, Recall},
+};
+use futures_util::future::BoxFuture;
+use rondel_core::proto::boxed;
+use std::{cmp::Reverse, sync::Arc, time::Duration};
+
+const CACHED_PAGES_MAX: usize = 16;
+/// Pages never change, but the cache must not hide the loss of one for long.
+const CACHE_TTL: Duration = Duration::from_secs(5);
+
+/// Consecutive versions of a key.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VersionPage {
+    /// The versions, newest first. There may be none even if more follow.
+    pub versions: Vec<Version>,
+    /// The serial below which older versions may follow.
+    pub next: Option<u128>,
+    /// The number of versions in this range whose metadata is lost: see [`Store::forget_lost_versions`].
+    pub lost: usize,
+}
+
+impl VersionPage {
+    /// Fails if versions are lost.
+    pub(crate) fn complete(self, key: &HeadKey) -> Result<Self, Error> {
+        if self.lost == 0 { Ok(self) } else { Err(Error::MissingData(lost_versions(key.key(), self.lost))) }
+    }
+
+    pub(crate) fn problem(&self, key: &str) -> Option<String> {
+        (self.lost > 0).then(|| lost_versions(key, self.lost))
+    }
+}
+
+impl Store {
+    /// Returns the newest versions of a key, or the next ones whose serials are `below` a bound: at most about 2,000.
+    ///
+    /// # Errors
+    /// [`Error::MissingData`] if too few replicas of the key's head are intact, or [`Error::Unavailable`].
+    #[boxed]
+    pub async fn version_page(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        below: Option<u128>,
+    ) -> Result<VersionPage, Error> {
+        let key = HeadKey::new(bucket.id, key)?;
+        self.versions_below(&key, &self.read_head_unless_lost(&key).await?, below).await
+    }
+
+    /// Returns the version with this [serial](Version::serial).
+    ///
+    /// # Errors
+    /// [`Error::MissingData`] if its page is lost, or [`Error::Unavailable`].
+    #[boxed]
+    pub async fn version_by_serial(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        serial: u128,
+    ) -> Result<Option<Version>, Error> {
+        let key = HeadKey::new(bucket.id, key)?;
+        self.find_by_serial(&key, &self.read_head(&key).await?, serial).await
+    }
+
+    #[boxed]
+    pub(crate) async fn find_by_serial(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        serial: u128,
+    ) -> Result<Option<Version>, Error> {
+        self.look_up(key, head, serial, |store, key, head, serial| {
+            Box::pin(async move {
+                match head.page_of(serial) {
+                    Some(page) => store.find_in_page(key, page, &|version| version.serial == serial).await,
+                    None => Ok(head.version_by_serial(serial).cloned()),
+                }
+            })
+        })
+        .await
+    }
+
+    /// Returns a version whose data is in this upload. Fails if a page that may have one is unreadable.
+    #[boxed]
+    pub(crate) async fn find_by_upload(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        upload: UploadId,
+    ) -> Result<Option<Version>, Error> {
+        self.look_up(key, head, upload, |store, key, head, upload| {
+            Box::pin(async move {
+                let mut found = head.version_of_upload(upload).cloned();
+                for page in &head.pages {
+                    if found.is_none() && page.may_refer_to(upload) {
+                        found = store
+                            .find_in_page(key, page, &|version| version.upload() == Some(upload))
+                            .await?;
+                    }
+                }
+                Ok(found)
+            })
+        })
+        .await
+    }
+
+    /// As [`Store::version_page`]. It reads at most one page, and none if the head has the next version.
+    #[boxed]
+    pub(crate) async fn versions_below(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        below: Option<u128>,
+    ) -> Result<VersionPage, Error> {
+        self.look_up(key, head, below, |store, key, head, below| {
+            Box::pin(store.next_versions(key, head, below))
+        })
+        .await
+    }
+
+    /// Returns up to `limit` versions whose serials are `below` a bound, newest first.
+    #[boxed]
+    pub(crate) async fn collect_versions(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        mut below: Option<u128>,
+        limit: usize,
+    ) -> Result<Vec<Version>, Error> {
+        let mut versions = Vec::new();
+        loop {
+            let page = self.versions_below(key, head, below).await?.complete(key)?;
+            versions.extend(page.versions);
+            below = page.next;
+            if below.is_none() || versions.len() >= limit {
+                versions.truncate(limit);
+                return Ok(versions);
+            }
+        }
+    }
+
+    /// Returns what a command needs from pages: its subject, and the next versions if it may remove the head's last
+    /// one that is newer than all pages.
+    #[boxed]
+    pub(crate) async fn read_recalls(
+        &self,
+        key: &HeadKey,
+        subject: Option<u128>,
+    ) -> Result<Vec<Recall>, Error> {
+        self.look_up(key, &self.read_head(key).await?, subject, |store, key, head, subject| {
+            Box::pin(async move {
+                let subject_page = subject.and_then(|serial| head.page_of(serial));
+                let refill_page =
+                    head.pages.first().filter(|_| subject_page.is_none() && head.newer_than_pages() <= 1);
+                let Some(page) = subject_page.or(refill_page) else { return Ok(Vec::new()) };
+
+                let stored = store.read_page(key, page).await?;
+                let refill = refill_page.map_or(0, |_| store.page_sizes().kept);
+                let wanted = page
+                    .live(&stored)
+                    .enumerate()
+                    .filter(|(rank, (_, version))| *rank < refill || Some(version.serial) == subject);
+                let versions = wanted.map(|(_, (position, version))| (position, version.clone())).collect();
+                Ok(vec![Recall { page: page.blob.upload, versions }])
+            })
+        })
+        .await
+    }
+
+    /// Returns the recall of all live versions of a page.
+    #[boxed]
+    pub(crate) async fn recall_all(&self, key: &HeadKey, page: &Page) -> Result<Recall, Error> {
+        let stored = self.read_page(key, page).await?;
+        let versions = page.live(&stored).map(|(position, version)| (position, version.clone())).collect();
+        Ok(Recall { page: page.blob.upload, versions })
+    }
+
+    pub(crate) async fn live_versions(&self, key: &HeadKey, page: &Page) -> Result<Vec<Version>, Error> {
+        Ok(self.recall_all(key, page).await?.versions.into_iter().map(|(_, version)| version).collect())
+    }
+
+    async fn next_versions(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        below: Option<u128>,
+    ) -> Result<VersionPage, Error> {
+        let is_wanted = |serial: u128| below.is_none_or(|below| serial < below);
+        let in_head = |from: u128| -> Vec<Version> {
+            head.versions
+                .iter()
+                .filter(|version| version.serial >= from && is_wanted(version.serial))
+                .cloned()
+                .collect()
+        };
+        let Some(page) = head.pages.iter().find(|page| is_wanted(page.oldest)) else {
+            return Ok(VersionPage { versions: in_head(0), next: None, lost: 0 });
+        };
+
+        let newer = in_head(page.newest + 1);
+        if !newer.is_empty() {
+            return Ok(VersionPage { versions: newer, next: Some(page.newest + 1), lost: 0 });
+        }
+
+        let mut found = VersionPage { versions: in_head(page.oldest), next: Some(page.oldest), lost: 0 };
+        match self.live_versions(key, page).await {
+            Err(Error::MissingData(_)) => found.lost = page.live_count(),
+            versions => {
+                found.versions.extend(versions?.into_iter().filter(|version| is_wanted(version.serial)))
+            }
+        }
+        found.versions.sort_by_key(|version| Reverse(version.serial));
+        Ok(found)
+    }
+
+    async fn find_in_page(
+        &self,
+        key: &HeadKey,
+        page: &Page,
+        matches: &(dyn Fn(&Version) -> bool + Sync),
+    ) -> Result<Option<Version>, Error> {
+        let stored = self.read_page(key, page).await?;
+        Ok(page.live(&stored).map(|(_, version)| version).find(|version| matches(version)).cloned())
+    }
+
+    /// Runs a lookup on `head`, and again on the current head whenever it misses a replaced page.
+    async fn look_up<A: Copy, T>(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        argument: A,
+        lookup: Lookup<A, T>,
+    ) -> Result<T, Error> {
+        let mut current = None;
+        for _ in 0..ATTEMPTS_MAX {
+            match lookup(self, key, current.as_ref().unwrap_or(head), argument).await {
+                Err(Error::Replaced) => {}
+                result => return result,
+            }
+            current = Some(self.read_head(key).await?);
+        }
+        Err(Error::Overloaded)
+    }
+
+    #[boxed]
+    pub(super) async fn read_page(&self, key: &HeadKey, page: &Page) -> Result<StoredVersions, Error> {
+        let upload = page.blob.upload;
+        let now = self.env().now();
+        {
+            let mut cache = lock(&self.0.pages.cache);
+            cache.retain(|(_, read, _)| now < *read + CACHE_TTL);
+            if let Some((.., versions)) = cache.iter().find(|(cached, ..)| *cached == upload) {
+                return Ok(versions.clone());
+            }
+        }
+
+        let versions: StoredVersions = match self.read_blob(key, &page.blob).await {
+            Err(Error::MissingData(_)) => {
+                return Err(Error::MissingData(lost_versions(key.key(), page.live_count())));
+            }
+            versions => Arc::new(versions?),
+        };
+
+        let mut cache = lock(&self.0.pages.cache);
+        if cache.len() >= CACHED_PAGES_MAX {
+            cache.pop_front();
+        }
+        cache.push_back((upload, now, versions.clone()));
+        Ok(versions)
+    }
+}
+
+type Lookup<A, T> = for<'a> fn(&'a Store, &'a HeadKey, &'a Head, A) -> BoxFuture<'a, Result<T, Error>>;
+
+fn lost_versions(key: &str, count: usize) -> String {
+    format!(
+        "the metadata of {count} old versions of {key:?} is lost: restore a backup, or give them up with `rondel s3 forget-lost BUCKET KEY`"
+    )
+}

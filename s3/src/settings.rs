@@ -1,0 +1,165 @@
+//! A bucket's settings for encryption, object lock, notifications and replication.
+
+use crate::{Bucket, DefaultRetention, Error, Store, Version, Versioning};
+use rondel_core::{feed::FEEDS_PER_KEY_MAX, wire};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Each webhook of a bucket needs a feed, and so does its replication.
+const WEBHOOKS_MAX: usize = FEEDS_PER_KEY_MAX - 1;
+
+/// The settings that this crate keeps among a bucket's [documents](Bucket::documents).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Whether all new objects are encrypted.
+    pub encrypts: bool,
+    /// Whether versions can be locked. It can't be turned off.
+    pub has_object_lock: bool,
+    /// The retention of new versions whose requests name none.
+    pub default_retention: Option<DefaultRetention>,
+    /// The rules that send events to webhooks.
+    pub notifications: Vec<NotificationRule>,
+    /// Where new versions are replicated to.
+    pub replication: Option<Replication>,
+}
+
+/// Selects the events that a webhook gets. It gets each event once, under the first rule that matches.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NotificationRule {
+    /// The rule's name.
+    pub id: String,
+    /// The webhook's name.
+    pub target: String,
+    /// Patterns for [`EventKind::matches`](crate::EventKind::matches).
+    pub events: Vec<String>,
+    /// Keys must start with this.
+    pub prefix: String,
+    /// Keys must end with this.
+    pub suffix: String,
+}
+
+/// The destination of a bucket's replication, and the versions that it gets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Replication {
+    /// The name of the remote cluster.
+    pub target: String,
+    /// The name of the bucket in the remote cluster.
+    pub bucket: String,
+    /// The enabled rules. The first that matches a version decides.
+    pub rules: Vec<ReplicationRule>,
+}
+
+/// Selects versions for replication.
+#[wire(released = none)]
+#[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplicationRule {
+    /// The rule's name.
+    pub id: String,
+    /// Keys must start with this.
+    pub prefix: String,
+    /// Objects must have all of these tags.
+    pub tags: Vec<(String, String)>,
+    /// Whether delete markers are replicated. A marker has no tags.
+    pub replicates_delete_markers: bool,
+}
+
+/// Whether replication rules select a version.
+pub(crate) fn replicates(rules: &[ReplicationRule], key: &str, version: &Version) -> bool {
+    let tags = version.object.as_ref().map_or(&[][..], |object| &object.attributes.tags);
+    let matches = |rule: &&ReplicationRule| {
+        key.starts_with(&rule.prefix) && rule.tags.iter().all(|tag| tags.contains(tag))
+    };
+    rules.iter().find(matches).is_some_and(|rule| version.object.is_some() || rule.replicates_delete_markers)
+}
+
+impl Settings {
+    /// The name of the document that has the settings as JSON. A bucket with the default settings has no such document.
+    pub const DOCUMENT: &str = "settings";
+
+    /// Returns the settings in a bucket's documents.
+    #[must_use]
+    pub fn of(documents: &BTreeMap<String, String>) -> Self {
+        // A bucket is stored only if its settings parse.
+        Self::parse(documents).unwrap_or_default()
+    }
+
+    /// Writes the settings into a bucket's documents.
+    pub fn store(&self, documents: &mut BTreeMap<String, String>) {
+        if *self == Self::default() {
+            documents.remove(Self::DOCUMENT);
+        } else {
+            documents.insert(Self::DOCUMENT.to_owned(), serde_json::json!(self).to_string());
+        }
+    }
+
+    pub(crate) fn needs_versioning(&self) -> bool {
+        self.has_object_lock || self.replication.is_some()
+    }
+
+    pub(crate) fn webhooks(&self) -> BTreeSet<&str> {
+        self.notifications.iter().map(|rule| rule.target.as_str()).collect()
+    }
+
+    fn parse(documents: &BTreeMap<String, String>) -> Result<Self, Error> {
+        let Some(json) = documents.get(Self::DOCUMENT) else { return Ok(Self::default()) };
+        serde_json::from_str(json)
+            .map_err(|error| Error::Invalid(format!("the bucket's settings are malformed: {error}")))
+    }
+
+    fn check(&self, before: &Self, versioning: Versioning) -> Result<(), Error> {
+        let problem = if before.has_object_lock && !self.has_object_lock {
+            "object lock can't be turned off"
+        } else if self.needs_versioning() && versioning != Versioning::Enabled {
+            "a bucket with object lock or replication must have versioning enabled"
+        } else if self.default_retention.is_some() && !self.has_object_lock {
+            "a default retention needs object lock"
+        } else if self.webhooks().iter().any(|name| name.is_empty() || name.contains('\0')) {
+            "a notification rule names no webhook"
+        } else if self.webhooks().len() > WEBHOOKS_MAX {
+            &format!("a bucket can notify at most {WEBHOOKS_MAX} webhooks")
+        } else {
+            return Ok(());
+        };
+        Err(Error::Invalid(problem.to_owned()))
+    }
+}
+
+impl Bucket {
+    /// Returns the bucket's settings.
+    #[must_use]
+    pub fn settings(&self) -> Settings {
+        Settings::of(&self.documents)
+    }
+
+    /// Changes the bucket's settings. Call it within [`Store::update_bucket`].
+    pub fn change_settings(&mut self, change: impl FnOnce(&mut Settings)) {
+        let mut settings = self.settings();
+        change(&mut settings);
+        settings.store(&mut self.documents);
+    }
+}
+
+impl Store {
+    /// Validates the settings of a bucket that is about to be stored, and prepares the cluster for them.
+    #[rondel_core::proto::boxed]
+    pub(crate) async fn admit_settings(&self, before: &Settings, bucket: &Bucket) -> Result<(), Error> {
+        let settings = Settings::parse(&bucket.documents)?;
+        settings.check(before, bucket.versioning)?;
+        if settings == *before {
+            return Ok(());
+        }
+
+        if settings.encrypts && !before.encrypts {
+            self.prepare_encryption().await?;
+        }
+        self.exclude_earlier_releases().await?;
+        self.create_feeds(bucket).await
+    }
+}
