@@ -1,4 +1,7 @@
 //! One temporary file. It is opened for each access, so a paused transfer costs no file descriptor.
+//!
+//! The data may belong to an encrypted object, so the file is a sequence of AES-256-GCM segments. Each file has a random
+//! key that exists only in memory.
 
 use crate::{Spool, SpoolError};
 use bytes::Bytes;
@@ -6,8 +9,9 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
 use std::{
-    mem,
+    io, mem,
     path::PathBuf,
     sync::{
         Arc,
@@ -19,7 +23,7 @@ use std::{
 pub struct SpoolFile {
     entry: Arc<Entry>,
     written: usize,
-    /// Appended bytes that are too few to be worth a write.
+    /// Appended bytes that do not yet fill a segment.
     tail: Vec<u8>,
 }
 
@@ -28,12 +32,17 @@ struct Entry {
     spool: Spool,
     client: String,
     path: PathBuf,
+    key: LessSafeKey,
     charged: AtomicU64,
 }
 
 impl SpoolFile {
     pub(crate) fn new(spool: Spool, client: String, path: PathBuf) -> Self {
-        let entry = Entry { spool, client, path, charged: AtomicU64::new(0) };
+        let mut secret = [0; 32];
+        spool.env().entropy(&mut secret);
+        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &secret).expect("the key has 256 bits"));
+
+        let entry = Entry { spool, client, path, key, charged: AtomicU64::new(0) };
         Self { entry: Arc::new(entry), written: 0, tail: Vec::new() }
     }
 
@@ -48,13 +57,14 @@ impl SpoolFile {
     /// # Errors
     /// [`SpoolError`]. The file is then incomplete, and must be dropped.
     pub async fn append(&mut self, mut bytes: Bytes) -> Result<(), SpoolError> {
-        while self.tail.len() + bytes.len() >= WRITE_BYTES_MIN {
+        while self.tail.len() + bytes.len() >= SEGMENT_BYTES {
             let entry = Arc::clone(&self.entry);
             let offset = self.written;
             let tail = mem::take(&mut self.tail);
-            let piece = bytes.split_to(bytes.len().min(WRITE_BYTES_MAX));
-            self.written += tail.len() + piece.len();
-            self.entry.spool.run(&self.entry.client, move || entry.write(offset, &tail, &piece)).await?;
+            let len = (tail.len() + bytes.len()).min(WRITE_BYTES_MAX) / SEGMENT_BYTES * SEGMENT_BYTES;
+            let piece = bytes.split_to(len - tail.len());
+            self.written += len;
+            self.entry.spool.run(&self.entry.client, move || entry.write(offset, tail, &piece)).await?;
         }
 
         self.tail.extend_from_slice(&bytes);
@@ -88,26 +98,43 @@ impl SpoolFile {
 
     async fn read(&self, offset: usize, len: usize, capacity: usize) -> Result<Vec<u8>, SpoolError> {
         let entry = Arc::clone(&self.entry);
-        let read = move || {
-            let mut bytes = vec![0; capacity];
-            bytes.truncate(len);
-            entry.spool.env().disk().open(&entry.path, false)?.read_at(offset as u64, &mut bytes)?;
-            Ok(bytes)
-        };
-        self.entry.spool.run(&self.entry.client, read).await
+        self.entry.spool.run(&self.entry.client, move || entry.read(offset, len, capacity)).await
     }
 }
 
 impl Entry {
-    fn write(&self, offset: usize, first: &[u8], second: &[u8]) -> Result<(), SpoolError> {
-        let bytes = (first.len() + second.len()) as u64;
-        self.spool.charge(&self.client, bytes)?;
-        self.charged.fetch_add(bytes, Ordering::Relaxed);
+    /// Encrypts and writes whole segments. `segment` has the beginning of the first, and `rest` what follows.
+    fn write(&self, offset: usize, mut segment: Vec<u8>, mut rest: &[u8]) -> Result<(), SpoolError> {
+        let len = segment.len() + rest.len();
+        self.spool.charge(&self.client, len as u64)?;
+        self.charged.fetch_add(len as u64, Ordering::Relaxed);
 
         // Recreating a file that an operator has removed would replace its data with zeroes.
         let file = self.spool.env().disk().open(&self.path, offset == 0)?;
-        file.write_at(offset as u64, first)?;
-        Ok(file.write_at((offset + first.len()) as u64, second)?)
+        for (position, nonce) in segments(offset, len) {
+            let (next, later) = rest.split_at(SEGMENT_BYTES - segment.len());
+            segment.extend_from_slice(next);
+            rest = later;
+
+            self.key.seal_in_place_append_tag(nonce, Aad::empty(), &mut segment).expect("a segment is short");
+            file.write_at(position, &segment)?;
+            segment.clear();
+        }
+        Ok(())
+    }
+
+    /// Reads and decrypts whole segments.
+    fn read(&self, offset: usize, len: usize, capacity: usize) -> Result<Vec<u8>, SpoolError> {
+        let file = self.spool.env().disk().open(&self.path, false)?;
+        let mut bytes = Vec::with_capacity(capacity);
+        let mut segment = vec![0; SEALED_BYTES];
+
+        for (position, nonce) in segments(offset, len) {
+            file.read_at(position, &mut segment)?;
+            let plain = self.key.open_in_place(nonce, Aad::empty(), &mut segment);
+            bytes.extend_from_slice(plain.map_err(|_| io::Error::other("a temporary file is damaged"))?);
+        }
+        Ok(bytes)
     }
 }
 
@@ -133,7 +160,18 @@ impl Drop for Entry {
     }
 }
 
-const WRITE_BYTES_MIN: usize = 32 << 10;
+/// Returns the file position and the nonce of each segment in a range of the data. No segment is written twice.
+fn segments(offset: usize, len: usize) -> impl Iterator<Item = (u64, Nonce)> {
+    (offset / SEGMENT_BYTES..(offset + len) / SEGMENT_BYTES).map(|index| {
+        let position = index as u64 * SEALED_BYTES as u64;
+        let mut nonce = [0; NONCE_LEN];
+        nonce[..8].copy_from_slice(&position.to_le_bytes());
+        (position, Nonce::assume_unique_for_key(nonce))
+    })
+}
+
+const SEGMENT_BYTES: usize = 32 << 10;
+const SEALED_BYTES: usize = SEGMENT_BYTES + MAX_TAG_LEN;
 /// Other files get a turn after a write of this size.
 const WRITE_BYTES_MAX: usize = 1 << 20;
-const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 2 * SEGMENT_BYTES;
