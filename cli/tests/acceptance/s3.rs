@@ -1,7 +1,9 @@
 //! The S3 listener, as its clients see it: objects, access control, limits and guards.
 
 mod compatibility;
+mod delivery;
 mod exactness;
+mod protection;
 
 use crate::{
     harness::{Answer, Dev, Http, eventually, json, rondel},
@@ -209,7 +211,7 @@ fn accepts_only_intact_bodies(client: &S3) {
     ];
     let huge_chunk = format!("7fffffff;chunk-signature={}\r\n", "0".repeat(64));
     fails(client.send("PUT", "/docs/bad", &signed, huge_chunk.as_bytes()), 400, "InvalidRequest");
-    let encrypted = [("x-amz-server-side-encryption", "AES256")];
+    let encrypted = [("x-amz-server-side-encryption", "aws:kms")];
     fails(client.send("PUT", "/docs/bad", &encrypted, b"text"), 501, "NotImplemented");
     fails(client.get("/docs/bad"), 404, "NoSuchKey");
     ok(client.send(

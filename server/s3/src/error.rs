@@ -12,6 +12,7 @@ use s3s::{S3Error, S3ErrorCode as Code, StdError};
 pub(crate) fn to_s3(error: Error) -> S3Error {
     let message = error.to_string();
     let code = match error {
+        _ if error.is_locked() => Code::AccessDenied,
         Error::NoSuchBucket => Code::NoSuchBucket,
         Error::BucketExists(_) => Code::BucketAlreadyExists,
         Error::BucketNotEmpty => Code::BucketNotEmpty,
@@ -71,7 +72,8 @@ pub(crate) fn no_room(error: SpoolError) -> S3Error {
     S3Error::with_message(Code::SlowDown, error.to_string())
 }
 
-fn custom(code: &'static str, status: StatusCode, message: String) -> S3Error {
+/// Returns an error whose code `s3s` lacks, or gives another status than Amazon does.
+pub(crate) fn custom(code: &'static str, status: StatusCode, message: String) -> S3Error {
     let mut error = S3Error::with_message(Code::Custom(code.into()), message);
     error.set_status_code(status);
     error

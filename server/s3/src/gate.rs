@@ -10,10 +10,13 @@ mod rights;
 pub(crate) use action::Action;
 pub(crate) use documents::DocumentCache;
 
-use crate::policy::{Effect, Policy, PolicyError, Request, principals};
+use crate::{
+    policy::{self, Context, Effect, Policy, PolicyError, Request, principals},
+    public_access::PublicAccessBlock,
+};
 use rondel_access::{Login, On, Permission, Principal, S3_PERMISSIONS, S3_TYPE, Target};
 use rondel_s3::{Bucket, KEY_BYTES_MAX, Owner, Store};
-use rondel_server::{audit::Event, gateway::Gateway};
+use rondel_server::{Guard, audit::Event, gateway::Gateway};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 use std::{net::IpAddr, sync::Arc};
 
@@ -21,6 +24,8 @@ use std::{net::IpAddr, sync::Arc};
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) who: Principal,
+    /// What the conditions of a policy see of the request.
+    pub(crate) context: Context,
     user_id: Option<u64>,
     key_id: Option<Arc<str>>,
     decisions: rights::Decisions,
@@ -32,7 +37,7 @@ impl Caller {
         Some(Owner { name: self.who.user()?.to_owned(), id: self.user_id? })
     }
 
-    fn address(&self) -> Option<IpAddr> {
+    pub(crate) fn address(&self) -> Option<IpAddr> {
         self.who.from.map(|from| from.ip().to_canonical())
     }
 }
@@ -58,13 +63,14 @@ pub(crate) struct Gate {
 
 impl Gate {
     pub(crate) fn new(gateway: Gateway, store: Store) -> Self {
-        Self { gateway, store, policies: Arc::new(DocumentCache::new("policy")) }
+        Self { gateway, store, policies: Arc::new(DocumentCache::new(policy::DOCUMENT)) }
     }
 
     /// Returns the caller of a request on the connection of `guest`. The signature by `key_id` must have been verified.
     pub(crate) fn identify(&self, guest: &Principal, key_id: Option<&str>) -> S3Result<Caller> {
         let mut caller = Caller {
             who: guest.clone(),
+            context: Context::default(),
             user_id: None,
             key_id: key_id.map(Arc::from),
             decisions: rights::Decisions::default(),
@@ -105,7 +111,7 @@ impl Gate {
         resource: Resource<'_>,
     ) -> S3Result<()> {
         if self.allows(caller, bucket, action, resource) {
-            caller.decisions.allow(bucket, action, resource);
+            caller.decisions.allow(bucket, action, resource, &caller.context);
             Ok(())
         } else {
             Err(self.deny(caller, action, &bucket.name))
@@ -131,12 +137,18 @@ impl Gate {
             Some(effect) => effect == Effect::Allow,
             None => {
                 is_owner
-                    || is_public(bucket, action, resource)
+                    || (is_public(bucket, action, resource) && !PublicAccessBlock::of(bucket).ignores_acls)
                     || self.is_granted(caller, action, &bucket.name)
                     // Some clients ask for the location before any other request.
                     || (action == Action::GetBucketLocation && self.has_any_grant(caller, &bucket.name))
             }
         }
+    }
+
+    /// Returns whether the decision on an action may depend on a version's tags.
+    pub(crate) fn tests_existing_tags(&self, bucket: &Bucket, action: Action) -> bool {
+        self.policy(bucket)
+            .is_some_and(|parsed| matches!(&*parsed, Ok(policy) if policy.tests_existing_tags(action)))
     }
 
     /// Checks that the caller may create a bucket of this name, and returns its owner.
@@ -167,6 +179,10 @@ impl Gate {
     pub(crate) fn has_any_grant(&self, caller: &Caller, bucket: &str) -> bool {
         let Some(bucket) = target(bucket) else { return false };
         S3_PERMISSIONS.iter().any(|permission| self.has_grant(caller, *permission, On::Bucket(&bucket)))
+    }
+
+    pub(crate) fn guard(&self) -> &Guard {
+        self.gateway.guard()
     }
 
     /// Returns the id of the user with this name.
@@ -213,22 +229,21 @@ impl Gate {
         self.record(caller, action, bucket, if succeeded { "ok" } else { "failed" });
     }
 
-    /// Records the ACL that a caller gives to an object.
-    pub(crate) fn audit_acl(
+    /// Records a change of an object's ACL or lock. `details` is a JSON object.
+    pub(crate) fn audit_object(
         &self,
         caller: &Caller,
+        action: Action,
         bucket: &str,
-        key: &str,
-        is_public: bool,
+        details: serde_json::Value,
         succeeded: bool,
     ) {
-        let acl = if is_public { "public-read" } else { "private" };
         self.gateway.audit(&Event {
             who: &caller.who,
-            what: Action::PutObjectAcl.name(),
+            what: action.name(),
             on: Some(format!("s3/{bucket}")),
             result: if succeeded { "ok" } else { "failed" },
-            more: Some(serde_json::json!({ "key": bounded(key), "acl": acl })),
+            more: Some(details),
         });
     }
 
@@ -243,6 +258,10 @@ impl Gate {
         self.gateway.audit(&Event { who, what: "login", on: None, result, more });
     }
 
+    fn policy(&self, bucket: &Bucket) -> Option<Arc<Result<Policy, PolicyError>>> {
+        self.policies.get(bucket, |json| Policy::parse(json, &bucket.name))
+    }
+
     fn policy_effect(
         &self,
         caller: &Caller,
@@ -250,7 +269,7 @@ impl Gate {
         action: Action,
         resource: Resource<'_>,
     ) -> Option<Effect> {
-        let policy = self.policies.get(bucket, |json| Policy::parse(json, &bucket.name))?;
+        let policy = self.policy(bucket)?;
         // A later release may have stored a policy that this one can't read. It may contain a deny.
         let Ok(policy) = &*policy else { return Some(Effect::Deny) };
         let (path, prefix) = match resource {
@@ -261,7 +280,11 @@ impl Gate {
         let (user, address, is_secure) = (caller.who.user(), caller.address(), caller.who.is_private);
         let is_name_reused =
             user.zip(caller.user_id).is_some_and(|(name, id)| principals::is_name_reused(bucket, name, id));
-        policy.evaluate(&Request { user, is_name_reused, action, path: &path, prefix, address, is_secure })
+        let context = &caller.context;
+        policy.effect(
+            bucket,
+            &Request { user, is_name_reused, action, path: &path, prefix, address, is_secure, context },
+        )
     }
 
     fn is_granted(&self, caller: &Caller, action: Action, bucket: &str) -> bool {
@@ -299,8 +322,8 @@ pub(crate) fn target(bucket: &str) -> Option<rondel_buckets::Bucket> {
     rondel_buckets::Bucket::typed(S3_TYPE, bucket.to_owned()).ok()
 }
 
-/// Cuts a key or prefix that is too long to select any object, so that it costs no more than a valid one.
-fn bounded(key: &str) -> &str {
+/// Cuts a text at the length of the longest key, which bounds the cost of matching or logging it.
+pub(crate) fn bounded(key: &str) -> &str {
     key.char_indices().nth(KEY_BYTES_MAX).map_or(key, |(end, _)| &key[..end])
 }
 

@@ -10,6 +10,7 @@ mod gate;
 mod listener;
 mod operations;
 mod policy;
+mod public_access;
 mod viewers;
 mod wildcard;
 mod xml;

@@ -10,25 +10,33 @@ mod checksum;
 mod conditions;
 mod copy;
 mod delete;
+mod delivery;
 mod document;
 mod dto;
+mod encryption;
 mod form;
 mod get;
 mod lifecycle;
 mod list;
 mod location;
+mod lock;
 mod metadata;
 mod multipart;
+mod notification;
 mod payload;
 mod put;
+mod replica;
+mod replication;
 mod scope;
 mod settings;
 mod tags;
 
 pub(crate) use amend::amend_response;
 pub(crate) use document::{DocumentDigests, is_checksum_of_nothing};
+pub(crate) use encryption::is_encryption_header;
 pub(crate) use form::{form_credential, prepare_form};
 pub(crate) use metadata::{OriginalHeaders, USER_PREFIX, http_date, is_stored_header};
+pub(crate) use replica::{ReplicaInput, replicate_object};
 
 use crate::gate::Gate;
 use rondel_core::env::Env;
@@ -81,11 +89,32 @@ serve! {
     settings::get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput;
     settings::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput;
     settings::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput;
+    lock::get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput;
+    lock::put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput;
+    lock::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput;
+    lock::put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput;
+    lock::get_object_lock_configuration(GetObjectLockConfigurationInput)
+        -> GetObjectLockConfigurationOutput;
+    lock::put_object_lock_configuration(PutObjectLockConfigurationInput)
+        -> PutObjectLockConfigurationOutput;
+    encryption::get_bucket_encryption(GetBucketEncryptionInput) -> GetBucketEncryptionOutput;
+    encryption::put_bucket_encryption(PutBucketEncryptionInput) -> PutBucketEncryptionOutput;
+    encryption::delete_bucket_encryption(DeleteBucketEncryptionInput) -> DeleteBucketEncryptionOutput;
+    settings::get_public_access_block(GetPublicAccessBlockInput) -> GetPublicAccessBlockOutput;
+    settings::put_public_access_block(PutPublicAccessBlockInput) -> PutPublicAccessBlockOutput;
+    settings::delete_public_access_block(DeletePublicAccessBlockInput) -> DeletePublicAccessBlockOutput;
     lifecycle::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput)
         -> GetBucketLifecycleConfigurationOutput;
     lifecycle::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput)
         -> PutBucketLifecycleConfigurationOutput;
     lifecycle::delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput;
+    notification::get_bucket_notification_configuration(GetBucketNotificationConfigurationInput)
+        -> GetBucketNotificationConfigurationOutput;
+    notification::put_bucket_notification_configuration(PutBucketNotificationConfigurationInput)
+        -> PutBucketNotificationConfigurationOutput;
+    replication::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
+    replication::put_bucket_replication(PutBucketReplicationInput) -> PutBucketReplicationOutput;
+    replication::delete_bucket_replication(DeleteBucketReplicationInput) -> DeleteBucketReplicationOutput;
     tags::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput;
     tags::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput;
     tags::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput;

@@ -1,17 +1,55 @@
 //! Bucket policies: the subset of AWS's policy language that docs/using/s3-access.md lists, and its evaluation.
 //!
 //! A policy with any other element is refused when it is set, so that none is obeyed in part.
+//!
+//! Release 1249768 knows fewer actions and conditions. The others make up the *extended* language.
 
 mod check;
+mod condition;
+mod context;
 mod parse;
 pub(crate) mod principals;
 #[cfg(test)]
 mod tests;
 
-use crate::{gate::Action, wildcard::Subject};
+pub(crate) use context::{Context, Key};
+
+use crate::{gate::Action, public_access::PublicAccessBlock, wildcard::Subject};
+use condition::{Condition, Test, Values};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use rondel_s3::Bucket;
 use s3s::{S3Result, s3_error};
 use std::{collections::BTreeMap, net::IpAddr};
+
+/// The name of the policy in [`Bucket::documents`].
+pub(crate) const DOCUMENT: &str = "policy";
+/// The document with the hash of a policy whose wildcards may allow extended actions. Release 1249768 does not update
+/// it, so the policies that it stores gain no rights by an upgrade.
+const HASH_DOCUMENT: &str = "policy-hash";
+
+/// Replaces a bucket's policy. `users` is the result of [`validate`].
+pub(crate) fn store(bucket: &mut Bucket, json: &str, users: &BTreeMap<String, u64>) {
+    bucket.documents.insert(DOCUMENT.to_owned(), json.to_owned());
+    bucket.documents.insert(HASH_DOCUMENT.to_owned(), hash(json));
+    principals::bind(bucket, users);
+}
+
+pub(crate) fn remove(bucket: &mut Bucket) {
+    bucket.documents.remove(DOCUMENT);
+    bucket.documents.remove(HASH_DOCUMENT);
+    principals::bind(bucket, &BTreeMap::new());
+}
+
+/// Returns whether a bucket's policy uses the extended language. Release 1249768 would then deny every request.
+pub(crate) fn is_extended(bucket: &Bucket) -> bool {
+    let policy = bucket.documents.get(DOCUMENT).and_then(|json| Policy::parse(json, &bucket.name).ok());
+    let basic = Action::set_where(|action| !action.is_extended());
+
+    policy.iter().flat_map(|policy| &policy.statements).any(|statement| {
+        statement.action_patterns.iter().any(|(_, actions)| actions & basic == 0)
+            || statement.conditions.iter().any(|condition| condition.is_extended)
+    })
+}
 
 /// Checks a new policy for a bucket, and returns the ids of the users that it names.
 ///
@@ -37,8 +75,15 @@ pub(crate) fn validate(
 
 /// Returns whether a policy allows anything to anonymous clients in a network larger than one organization's.
 pub(crate) fn is_public(json: &str, bucket: &str) -> bool {
-    let Ok(policy) = Policy::parse(json, bucket) else { return false };
-    let anonymous = policy.statements.iter().filter(|it| it.effect == Effect::Allow && it.users.is_none());
+    Policy::parse(json, bucket).is_ok_and(|policy| policy.is_public)
+}
+
+fn hash(json: &str) -> String {
+    blake3::hash(json.as_bytes()).to_string()
+}
+
+fn allow_the_public(statements: &[Statement]) -> bool {
+    let anonymous = statements.iter().filter(|it| it.effect == Effect::Allow && it.users.is_none());
     let networks = anonymous.flat_map(Statement::source_networks).collect();
 
     IpNet::aggregate(&networks).iter().any(|network| match network {
@@ -56,6 +101,7 @@ pub(crate) struct PolicyError(String);
 #[derive(Debug)]
 pub(crate) struct Policy {
     statements: Vec<Statement>,
+    is_public: bool,
 }
 
 /// What a statement does to the requests that it matches. The greater effect wins.
@@ -79,6 +125,7 @@ pub(crate) struct Request<'a> {
     pub(crate) prefix: Option<&'a str>,
     pub(crate) address: Option<IpAddr>,
     pub(crate) is_secure: bool,
+    pub(crate) context: &'a Context,
 }
 
 #[derive(Debug)]
@@ -96,37 +143,48 @@ struct Statement {
     conditions: Vec<Condition>,
 }
 
-#[derive(Debug)]
-struct Condition {
-    test: Test,
-    is_negated: bool,
-}
-
-/// A test passes if the request has the fact, and any of the values matches it.
-#[derive(Debug)]
-enum Test {
-    Address(Vec<IpNet>),
-    Secure(Vec<bool>),
-    PrefixEquals(Vec<String>),
-    PrefixLike(Vec<String>),
-}
-
 impl Policy {
-    /// Returns the policy's effect on a request, or `None` if no statement matches.
-    pub(crate) fn evaluate(&self, request: &Request<'_>) -> Option<Effect> {
+    /// Returns the effect of a bucket's policy on a request, or `None` if it has none.
+    pub(crate) fn effect(&self, bucket: &Bucket, request: &Request<'_>) -> Option<Effect> {
+        let is_restricted = || self.is_public && PublicAccessBlock::of(bucket).restricts_policy;
+        let predates_action = || {
+            let document = |name| bucket.documents.get(name).map(String::as_str);
+            request.action.is_extended() && document(DOCUMENT).map(hash).as_deref() != document(HASH_DOCUMENT)
+        };
+        self.evaluate(request)
+            .filter(|effect| *effect == Effect::Deny || !(is_restricted() || predates_action()))
+    }
+
+    /// Returns whether the policy's effect on an action may depend on a version's tags.
+    pub(crate) fn tests_existing_tags(&self, action: Action) -> bool {
+        self.statements.iter().any(|it| it.actions & action.bit() != 0 && it.tests_existing_tags())
+    }
+
+    /// Returns the greatest effect of the statements that match a request.
+    fn evaluate(&self, request: &Request<'_>) -> Option<Effect> {
         let path = Subject::new(request.path);
-        let prefix = Subject::new(request.prefix.unwrap_or_default());
-        self.statements.iter().filter(|it| it.matches(request, &path, &prefix)).map(|it| it.effect).max()
+        let prefix = request.prefix.map(|prefix| (&Key::Prefix, Subject::new(prefix)));
+        let values = request.context.values.iter().map(|(key, value)| (key, Subject::new(value)));
+        let values = Vec::from_iter(values.chain(prefix));
+
+        self.statements.iter().filter(|it| it.matches(request, &path, &values)).map(|it| it.effect).max()
     }
 }
 
 impl Statement {
-    fn matches(&self, request: &Request<'_>, path: &Subject<'_>, prefix: &Subject<'_>) -> bool {
+    fn matches(&self, request: &Request<'_>, path: &Subject<'_>, values: &Values<'_>) -> bool {
         let name = request.user.filter(|_| self.effect == Effect::Deny || !request.is_name_reused);
         self.actions & request.action.bit() != 0
             && self.users.as_ref().is_none_or(|users| users.iter().any(|user| name == Some(user)))
             && self.paths.iter().any(|pattern| path.matches(pattern))
-            && self.conditions.iter().all(|it| it.test.passes(request, prefix) != it.is_negated)
+            && self
+                .conditions
+                .iter()
+                .all(|it| it.holds(request, values).unwrap_or(self.effect == Effect::Allow))
+    }
+
+    fn tests_existing_tags(&self) -> bool {
+        self.conditions.iter().filter_map(Condition::key).any(Key::is_existing_tag)
     }
 
     /// Returns the networks that the conditions admit, wholly or in part.
@@ -144,20 +202,5 @@ impl Statement {
         let excluded = IpNet::aggregate(&excluded);
         admitted.retain(|network| !excluded.iter().any(|it| it.contains(network)));
         admitted
-    }
-}
-
-impl Test {
-    fn passes(&self, request: &Request<'_>, prefix: &Subject<'_>) -> bool {
-        match self {
-            Self::Address(networks) => {
-                request.address.is_some_and(|ip| networks.iter().any(|it| it.contains(&ip)))
-            }
-            Self::Secure(values) => values.contains(&request.is_secure),
-            Self::PrefixEquals(values) => values.iter().any(|value| request.prefix == Some(value)),
-            Self::PrefixLike(patterns) => {
-                request.prefix.is_some() && patterns.iter().any(|it| prefix.matches(it))
-            }
-        }
     }
 }

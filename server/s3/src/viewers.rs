@@ -2,7 +2,7 @@
 
 use crate::{
     gate::Action,
-    policy::{Effect, Policy, Request, principals},
+    policy::{Context, Effect, Policy, Request, principals},
 };
 use rondel_access::Principal;
 use rondel_s3::Bucket;
@@ -21,14 +21,18 @@ pub fn policy_allows_listing(
     let Ok(policy) = Policy::parse(bucket.documents.get("policy")?, &bucket.name) else { return Some(false) };
 
     let user = who.user();
-    let effect = policy.evaluate(&Request {
-        user,
-        is_name_reused: user.is_some_and(|name| principals::is_name_reused(bucket, name, user_id)),
-        action: if lists_versions { Action::ListBucketVersions } else { Action::ListBucket },
-        path: &bucket.name,
-        prefix: Some(prefix),
-        address: who.from.map(|from| from.ip().to_canonical()),
-        is_secure: who.is_private,
-    });
+    let effect = policy.effect(
+        bucket,
+        &Request {
+            user,
+            is_name_reused: user.is_some_and(|name| principals::is_name_reused(bucket, name, user_id)),
+            action: if lists_versions { Action::ListBucketVersions } else { Action::ListBucket },
+            path: &bucket.name,
+            prefix: Some(prefix),
+            address: who.from.map(|from| from.ip().to_canonical()),
+            is_secure: who.is_private,
+            context: Context::EMPTY,
+        },
+    );
     effect.map(|effect| effect == Effect::Allow)
 }

@@ -28,6 +28,10 @@ impl<'a> Subject<'a> {
         Self { text, index: OnceCell::new() }
     }
 
+    pub(crate) fn text(&self) -> &'a str {
+        self.text
+    }
+
     /// Returns whether `pattern` matches the whole text.
     pub(crate) fn matches(&self, pattern: &str) -> bool {
         let mut text = self.text.chars();

@@ -26,16 +26,19 @@ macro_rules! actions {
 
 actions! {
     Get: GetObject GetObjectVersion GetObjectAttributes GetObjectVersionAttributes GetObjectAcl GetObjectVersionAcl
-        GetObjectTagging GetObjectVersionTagging,
+        GetObjectTagging GetObjectVersionTagging GetObjectRetention GetObjectLegalHold,
     Put: PutObject PutObjectTagging PutObjectVersionTagging DeleteObjectTagging DeleteObjectVersionTagging
-        AbortMultipartUpload ListMultipartUploadParts,
+        AbortMultipartUpload ListMultipartUploadParts PutObjectRetention,
     Delete: DeleteObject DeleteObjectVersion,
     ListKeys: ListBucket ListBucketVersions ListBucketMultipartUploads,
     GetBucket: GetBucketLocation GetBucketAcl GetBucketPolicy GetBucketPolicyStatus GetBucketCors GetBucketTagging
-        GetBucketVersioning GetLifecycleConfiguration,
-    // An object's ACL can publish it, which a user who may only write must not do.
+        GetBucketVersioning GetLifecycleConfiguration GetEncryptionConfiguration GetBucketObjectLockConfiguration
+        GetBucketPublicAccessBlock GetBucketNotification GetReplicationConfiguration,
+    // A user who may only write must not publish an object by its ACL, lift its lock, or forge its versions.
     SetBucket: PutObjectAcl PutObjectVersionAcl CreateBucket DeleteBucket PutBucketAcl PutBucketPolicy
-        DeleteBucketPolicy PutBucketCors PutBucketTagging PutBucketVersioning PutLifecycleConfiguration,
+        DeleteBucketPolicy PutBucketCors PutBucketTagging PutBucketVersioning PutLifecycleConfiguration
+        PutEncryptionConfiguration PutBucketObjectLockConfiguration PutBucketPublicAccessBlock PutBucketNotification
+        PutReplicationConfiguration PutObjectLegalHold BypassGovernanceRetention ReplicateObject,
 }
 
 impl Action {
@@ -45,10 +48,51 @@ impl Action {
         1 << self as u32
     }
 
+    /// Returns the set of the actions that pass a test.
+    pub(crate) fn set_where(test: impl Fn(Self) -> bool) -> u64 {
+        Self::ALL.iter().filter(|action| test(**action)).fold(0, |all, action| all | action.bit())
+    }
+
     /// Whether its resource is an object rather than the bucket.
     pub(crate) fn is_on_object(self) -> bool {
         matches!(self.permission(), Permission::Get | Permission::Put | Permission::Delete)
-            || matches!(self, Self::PutObjectAcl | Self::PutObjectVersionAcl)
+            || matches!(self, Self::PutObjectAcl | Self::PutObjectVersionAcl | Self::PutObjectLegalHold)
+            || self.is_privileged()
+    }
+
+    /// Whether it can lift a retention. A policy allows such an action only by its full name, and to named users.
+    pub(crate) fn is_privileged(self) -> bool {
+        matches!(self, Self::BypassGovernanceRetention | Self::ReplicateObject)
+    }
+
+    /// Whether it belongs to the extended policy language, which release 1249768 lacks.
+    pub(crate) fn is_extended(self) -> bool {
+        self.is_privileged()
+            || matches!(
+                self,
+                Self::GetObjectRetention
+                    | Self::PutObjectRetention
+                    | Self::GetObjectLegalHold
+                    | Self::PutObjectLegalHold
+                    | Self::GetBucketObjectLockConfiguration
+                    | Self::PutBucketObjectLockConfiguration
+                    | Self::GetEncryptionConfiguration
+                    | Self::PutEncryptionConfiguration
+                    | Self::GetBucketPublicAccessBlock
+                    | Self::PutBucketPublicAccessBlock
+                    | Self::GetBucketNotification
+                    | Self::PutBucketNotification
+                    | Self::GetReplicationConfiguration
+                    | Self::PutReplicationConfiguration
+            )
+    }
+
+    /// Whether it reads or annotates a version, so that a policy can test that version's tags.
+    pub(crate) fn has_existing_tags(self) -> bool {
+        self.is_on_object()
+            && !self.is_privileged()
+            && self.permission() != Permission::Delete
+            && !matches!(self, Self::PutObject | Self::AbortMultipartUpload | Self::ListMultipartUploadParts)
     }
 
     /// Whether the ACL `public-read` of an object allows it.

@@ -1,6 +1,7 @@
 //! The rights that a request has used. A transfer can outlast them, so it checks them again as it proceeds.
 
 use super::{Action, Caller, Gate, Resource};
+use crate::policy::Context;
 use futures_util::future::BoxFuture;
 use rondel_access::Denied;
 use rondel_s3::Bucket;
@@ -23,13 +24,26 @@ struct ObjectRight {
     action: Action,
     key: String,
     is_public: bool,
+    context: Context,
 }
 
 impl Decisions {
-    pub(super) fn allow(&self, bucket: &Arc<Bucket>, action: Action, resource: Resource<'_>) {
+    pub(super) fn allow(
+        &self,
+        bucket: &Arc<Bucket>,
+        action: Action,
+        resource: Resource<'_>,
+        context: &Context,
+    ) {
         // Only operations on objects transfer data.
         if let Resource::Object { key, is_public } = resource {
-            let right = ObjectRight { bucket: Arc::clone(bucket), action, key: key.to_owned(), is_public };
+            let right = ObjectRight {
+                bucket: Arc::clone(bucket),
+                action,
+                key: key.to_owned(),
+                is_public,
+                context: context.clone(),
+            };
             self.record().allowed.push(right);
         }
     }
@@ -65,7 +79,8 @@ impl Gate {
         }
 
         let allowed = caller.decisions.record().allowed.clone();
-        for ObjectRight { bucket, action, key, is_public } in allowed {
+        for ObjectRight { bucket, action, key, is_public, context } in allowed {
+            let caller = &Caller { context, ..caller.clone() };
             // While the bucket's register is unavailable, its policy can't change either.
             let current =
                 self.store.bucket(&bucket.name).await.ok().filter(|current| current.id == bucket.id);

@@ -4,7 +4,7 @@
 //! asks for an unsupported feature is refused, because ignoring it could, for example, store data unencrypted.
 
 use super::{normalize::parse_date, query::Query};
-use crate::operations::{is_checksum_of_nothing, is_stored_header};
+use crate::operations::{is_checksum_of_nothing, is_encryption_header, is_stored_header};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 use s3s::{S3Result, region::Region, s3_error};
 use std::time::Duration;
@@ -35,6 +35,9 @@ const SUPPORTED: &[&str] = &[
     "metadata-directive",
     "mp-object-size",
     "object-attributes",
+    "object-lock-legal-hold",
+    "object-lock-mode",
+    "object-lock-retain-until-date",
     "object-ownership",
     "optional-object-attributes",
     "part-number-marker",
@@ -68,6 +71,9 @@ const NOT_HOISTED: [&str; 8] = [
 ];
 /// How the parameters begin that follow a `response-` parameter in the text that version 2 signs.
 const SIGNED_AFTER_OVERRIDES: [&str; 5] = ["&response-", "&tagging", "&uploadId=", "&uploads", "&versionId="];
+/// The subresources that version 2 does not sign.
+const UNSIGNED_IN_V2: [&str; 5] =
+    ["encryption", "legal-hold", "policyStatus", "publicAccessBlock", "retention"];
 
 /// How a request's body is encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -177,8 +183,7 @@ fn check_v2_query(query: &Query) -> S3Result<()> {
         // Values are signed unescaped, so moving a parameter into the preceding value keeps the signature valid.
         let hides_parameter =
             name.starts_with("response-") && SIGNED_AFTER_OVERRIDES.iter().any(|start| value.contains(start));
-        // Version 2 does not sign this subresource.
-        if name == "policyStatus" || hides_parameter {
+        if UNSIGNED_IN_V2.contains(&name) || hides_parameter {
             return Err(s3_error!(AccessDenied, "this use of {name:?} needs Signature Version 4"));
         }
     }
@@ -203,6 +208,7 @@ fn check_supported(name: &HeaderName, value: &HeaderValue) -> S3Result<()> {
     if INTEGERS.contains(&suffix) && !value.to_str().is_ok_and(|text| text.parse::<i64>().is_ok()) {
         Err(s3_error!(InvalidArgument, "the header {name} must be an integer"))
     } else if SUPPORTED.contains(&suffix)
+        || is_encryption_header(name.as_str())
         || SUPPORTED_PREFIXES.iter().any(|prefix| suffix.starts_with(prefix))
         || suffix.strip_prefix("checksum-").is_some_and(|kind| SUPPORTED_CHECKSUMS.contains(&kind))
     {
@@ -339,9 +345,9 @@ mod tests {
 
     #[test]
     fn unsupported_features_are_refused_unless_their_header_is_empty() {
-        assert_eq!(refusal("/b/k", &[("x-amz-server-side-encryption", "AES256")]), Some(NotImplemented));
-        assert_eq!(refusal("/b/k", &[("x-amz-server-side-encryption", "")]), None);
-        assert_eq!(refusal(&format!("{URL}60&x-amz-object-lock-mode=GOVERNANCE"), &[]), Some(NotImplemented));
+        assert_eq!(refusal("/b/k", &[("x-amz-grant-read", "id=ann")]), Some(NotImplemented));
+        assert_eq!(refusal("/b/k", &[("x-amz-grant-read", "")]), None);
+        assert_eq!(refusal(&format!("{URL}60&x-amz-mfa=1"), &[]), Some(NotImplemented));
         let streaming = (CONTENT_SHA256, "STREAMING-UNSIGNED-PAYLOAD-TRAILER");
         assert_eq!(refusal("/b/k", &[streaming]), Some(InvalidRequest));
         assert_eq!(refusal("/b/k", &[streaming, V4]), None);
@@ -379,6 +385,7 @@ mod tests {
     fn version_2_url_cannot_be_turned_into_another_request() {
         let with = |parameter| refusal(&format!("/b?Signature=0&Expires=1&{parameter}"), &[]);
         assert_eq!(with("policyStatus"), Some(AccessDenied));
+        assert_eq!(with("legal-hold"), Some(AccessDenied));
         assert_eq!(with("response-content-type=a%26versionId%3D1"), Some(AccessDenied));
         assert_eq!(with("response-content-disposition=Q%26A.pdf&versionId=1"), None);
     }

@@ -9,7 +9,7 @@ mod table;
 mod tests;
 
 use super::query::Query;
-use crate::xml::schema::Element;
+use crate::{operations::is_encryption_header, xml::schema::Element};
 use http::{HeaderMap, Method, header, request::Parts};
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeSet;
@@ -61,6 +61,8 @@ pub(super) enum BodyKind {
     Empty,
     /// Object data, which is streamed.
     Data,
+    /// A version's record, and then object data of any size.
+    Replica,
     Form,
     Json,
     Xml(&'static Element),
@@ -91,6 +93,7 @@ impl Route {
         let route = route.ok_or_else(|| s3_error!(NotImplemented, "the operation is not supported"))?;
 
         route.check_parameters(&request.method, query)?;
+        route.check_protection(&request.headers)?;
         if !request.method.is_safe() {
             route.check_headers(&request.headers)?;
         }
@@ -150,6 +153,24 @@ impl Route {
             name if name.starts_with("x-amz-") || name.starts_with("x-minio-") => false,
             // Amazon leaves `x-` to clients, for notes in access logs. `response-` concerns only downloads.
             name => name.starts_with("x-") || name.starts_with("response-"),
+        }
+    }
+
+    /// Refuses a header that asks for encryption or a lock, if the operation would ignore it.
+    fn check_protection(&self, headers: &HeaderMap) -> S3Result<()> {
+        let operation = self.name;
+        let is_misplaced = |name: &str| match operation {
+            // Some clients repeat the headers of an upload's creation in its completion.
+            "PutObject" | "CopyObject" | "CreateMultipartUpload" | "CompleteMultipartUpload" => false,
+            "UploadPart" | "UploadPartCopy" => name.starts_with("x-amz-object-lock-"),
+            _ => name.starts_with("x-amz-object-lock-") || is_encryption_header(name),
+        };
+
+        match headers.iter().find(|(name, value)| !value.is_empty() && is_misplaced(name.as_str())) {
+            Some((name, _)) => {
+                Err(s3_error!(InvalidArgument, "the header {name} is not supported with {operation}"))
+            }
+            None => Ok(()),
         }
     }
 

@@ -1,7 +1,12 @@
 //! Access control lists. Only `private` and `public-read` exist, and a bucket's owner owns all of its objects.
 
-use super::{Operations, Reply, dto};
-use crate::{error::to_s3, gate::Action};
+use super::{Operations, Reply, dto, form::Form, scope::replace_document};
+use crate::{
+    error::to_s3,
+    gate::{Action, Resource},
+    policy::Key,
+    public_access::PublicAccessBlock,
+};
 use rondel_s3::{Bucket, Owner};
 use s3s::{
     S3Error, S3Request, S3Response, S3Result,
@@ -33,12 +38,14 @@ pub(super) async fn put_bucket_acl(
     request: S3Request<PutBucketAclInput>,
 ) -> Reply<PutBucketAclOutput> {
     let PutBucketAclInput { bucket, acl, access_control_policy, .. } = &request.input;
-    let prepare = |bucket: &Bucket| {
-        let is_public =
-            parse(acl.as_ref().map(|acl| acl.as_str()), access_control_policy.as_ref(), &bucket.owner)?;
-        Ok(is_public.then(|| PUBLIC_READ.to_owned()))
-    };
-    operations.set_document(&request, bucket, (Action::PutBucketAcl, DOCUMENT), prepare).await?;
+    let mut scope = operations.scope(&request, bucket).await?;
+    let canned =
+        to_canned(acl.as_ref().map(|acl| acl.as_str()), access_control_policy.as_ref(), &scope.bucket.owner);
+    scope.context().add(Key::Acl, canned.as_ref().ok());
+    scope.authorize(Action::PutBucketAcl, Resource::Bucket)?;
+
+    let document = is_public_in(&scope.bucket, Some(canned?))?.then(|| PUBLIC_READ.to_owned());
+    scope.update_bucket(Action::PutBucketAcl, replace_document(DOCUMENT, document)).await?;
     Ok(S3Response::new(PutBucketAclOutput {}))
 }
 
@@ -62,17 +69,34 @@ pub(super) async fn put_object_acl(
     request: S3Request<PutObjectAclInput>,
 ) -> Reply<PutObjectAclOutput> {
     let PutObjectAclInput { bucket, key, version_id, acl, access_control_policy, .. } = &request.input;
-    let (scope, id) =
-        (operations.scope(&request, bucket).await?, dto::parse_version_id(version_id.as_deref())?);
-    scope
-        .authorize_key(if id.is_some() { Action::PutObjectVersionAcl } else { Action::PutObjectAcl }, key)?;
-    let is_public =
-        parse(acl.as_ref().map(|acl| acl.as_str()), access_control_policy.as_ref(), &scope.bucket.owner)?;
+    let mut scope = operations.scope(&request, bucket).await?;
+    let canned =
+        to_canned(acl.as_ref().map(|acl| acl.as_str()), access_control_policy.as_ref(), &scope.bucket.owner);
+    scope.context().add(Key::Acl, canned.as_ref().ok());
+    let actions = [Action::PutObjectAcl, Action::PutObjectVersionAcl];
+    let id = scope.authorize_change(actions, key, version_id.as_deref()).await?;
+    let is_public = is_public_in(&scope.bucket, Some(canned?))?;
 
-    let changed = operations.store.annotate(&scope.bucket, key, id, None, Some(is_public)).await;
+    let changed = scope.store().annotate(&scope.bucket, key, id, None, Some(is_public)).await;
     scope.audit_acl(key, is_public, changed.is_ok());
     changed.map_err(to_s3)?;
     Ok(S3Response::new(PutObjectAclOutput::default()))
+}
+
+/// Returns the canned ACL that a request asks for.
+pub(super) fn canned<T>(request: &S3Request<T>) -> S3Result<Option<&str>> {
+    let has_short_name = request.extensions.get::<Form>().is_some_and(|form| form.field("acl").is_some());
+    dto::field(request, if has_short_name { "acl" } else { "x-amz-acl" })
+}
+
+/// As [`is_public`], but refuses an ACL that the bucket's public access block forbids.
+pub(super) fn is_public_in(bucket: &Bucket, canned: Option<&str>) -> S3Result<bool> {
+    if matches!(canned, Some(PUBLIC_READ | "public-read-write" | "authenticated-read"))
+        && PublicAccessBlock::of(bucket).blocks_acls
+    {
+        return Err(s3_error!(AccessDenied, "the bucket's setting BlockPublicAcls forbids public ACLs"));
+    }
+    is_public(canned)
 }
 
 /// Returns whether a canned ACL lets all clients read.
@@ -87,27 +111,33 @@ pub(super) fn is_public(canned: Option<&str>) -> S3Result<bool> {
     }
 }
 
-/// As [`is_public`], for a request that has either a canned ACL or the equivalent list of grants.
-fn parse(canned: Option<&str>, policy: Option<&AccessControlPolicy>, owner: &Owner) -> S3Result<bool> {
+/// Returns the canned ACL of a request that has either one, or the equivalent list of grants.
+fn to_canned<'a>(
+    canned: Option<&'a str>,
+    policy: Option<&AccessControlPolicy>,
+    owner: &Owner,
+) -> S3Result<&'a str> {
     let policy = match (canned, policy) {
-        (Some(_), None) => return is_public(canned),
+        (Some(canned), None) => return Ok(canned),
         (None, Some(policy)) => policy,
         _ => return Err(s3_error!(InvalidRequest, "give either x-amz-acl or an access control policy")),
     };
-    let (mut has_owner, mut is_public) = (false, false);
+
+    let mut has_owner = false;
+    let mut canned = "private";
     for Grant { grantee, permission } in policy.grants.iter().flatten() {
         match (grantee, permission.as_ref().map(Permission::as_str)) {
             (Some(user), Some(Permission::FULL_CONTROL)) if user.id.as_ref() == Some(&owner.name) => {
                 has_owner = true
             }
             (Some(group), Some(Permission::READ)) if group.uri.as_deref() == Some(ALL_USERS) => {
-                is_public = true
+                canned = PUBLIC_READ
             }
             _ => return Err(unsupported()),
         }
     }
     let named = policy.owner.as_ref().and_then(|named| named.id.as_ref());
-    if has_owner && named.is_none_or(|name| *name == owner.name) { Ok(is_public) } else { Err(unsupported()) }
+    if has_owner && named.is_none_or(|name| *name == owner.name) { Ok(canned) } else { Err(unsupported()) }
 }
 
 fn unsupported() -> S3Error {
@@ -143,10 +173,10 @@ mod tests {
     fn grants_are_accepted_only_if_they_equal_a_supported_canned_acl() {
         let user = |name: &str| Owner { name: name.into(), id: 1 };
         let check = |grants| {
-            parse(None, Some(&AccessControlPolicy { grants: Some(grants), owner: None }), &user("ann"))
+            to_canned(None, Some(&AccessControlPolicy { grants: Some(grants), owner: None }), &user("ann"))
         };
-        assert!(!check(grants(&user("ann"), false)).unwrap());
-        assert!(check(grants(&user("ann"), true)).unwrap());
+        assert_eq!(check(grants(&user("ann"), false)).unwrap(), "private");
+        assert_eq!(check(grants(&user("ann"), true)).unwrap(), PUBLIC_READ);
         assert!(check([grants(&user("ann"), false), grants(&user("bob"), false)].concat()).is_err());
         assert!(check(Vec::new()).is_err());
     }

@@ -2,7 +2,7 @@
 
 use super::{Operations, Reply, acl, dto, list};
 use crate::{error::to_s3, gate::Action};
-use rondel_s3::{Bucket, Error};
+use rondel_s3::{Bucket, Error, Settings};
 use s3s::{
     S3Request, S3Response, S3Result,
     dto::{
@@ -83,7 +83,8 @@ pub(super) async fn create_bucket(
             let is_same = [acl::DOCUMENT, LOCATION]
                 .iter()
                 .all(|name| bucket.documents.get(*name) == documents.get(*name));
-            if !is_same || region(operations, &bucket) != CLASSIC_REGION {
+            let lacks_lock = Settings::of(&documents).has_object_lock && !bucket.settings().has_object_lock;
+            if !is_same || lacks_lock || region(operations, &bucket) != CLASSIC_REGION {
                 return Err(s3_error!(BucketAlreadyOwnedByYou, "you already own a bucket with this name"));
             }
         }
@@ -93,13 +94,16 @@ pub(super) async fn create_bucket(
 }
 
 fn initial_documents(input: &CreateBucketInput) -> S3Result<BTreeMap<String, String>> {
-    if input.object_lock_enabled_for_bucket == Some(true) {
-        return Err(s3_error!(NotImplemented, "object lock is not supported"));
-    }
     if input.object_ownership.as_ref().is_some_and(|ownership| ownership.as_str() != "BucketOwnerPreferred") {
         return Err(s3_error!(NotImplemented, "the only supported object ownership is BucketOwnerPreferred"));
     }
+
     let mut documents = BTreeMap::new();
+    if input.object_lock_enabled_for_bucket == Some(true) {
+        let mut settings = Settings::default();
+        settings.has_object_lock = true;
+        settings.store(&mut documents);
+    }
     if acl::is_public(input.acl.as_ref().map(|acl| acl.as_str()))? {
         documents.insert(acl::DOCUMENT.to_owned(), acl::PUBLIC_READ.to_owned());
     }

@@ -4,17 +4,17 @@ use super::{
     Operations, Reply, amend,
     checksum::{self, Algorithm, with_checksum},
     conditions::{self, ReadConditions, Verdict},
-    dto, get, lifecycle,
+    dto, encryption, get, lifecycle,
     metadata::attributes,
     multipart,
     payload::Payload,
     put,
     scope::{Found, Scope},
 };
-use crate::{error::to_s3, gate::Action};
+use crate::{error::to_s3, gate::Action, policy::Key};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
-use rondel_s3::{Attributes, Bucket, Error, WriteOptions};
+use rondel_s3::{Attributes, Bucket, Error, EventKind, Store, WriteOptions};
 use rondel_server::admission::Permit;
 use s3s::{
     S3Request, S3Result,
@@ -80,19 +80,23 @@ impl Source {
         ))
     }
 
+    /// Returns `BUCKET/KEY` for policies. It is decoded, so that no other spelling of the header evades a deny.
+    fn path(&self) -> String {
+        format!("{}/{}", self.bucket.name, self.key)
+    }
+
     fn version_id(&self) -> Option<String> {
         dto::version_id(&self.bucket, self.found.version().id())
     }
 
     async fn read(
         &self,
-        operations: &Operations,
+        store: &Store,
         range: Range<u64>,
         algorithm: Option<Algorithm>,
     ) -> S3Result<Payload> {
         let size = range.end - range.start;
-        let download =
-            operations.store.read_unmetered(&self.bucket, &self.key, self.found.version(), range).await;
+        let download = store.read_unmetered(&self.bucket, &self.key, self.found.version(), range).await;
         Ok(Payload::of_copy(download.map_err(to_s3)?, Arc::clone(&self.permit), size, algorithm))
     }
 }
@@ -139,10 +143,11 @@ pub(super) async fn copy_object(
     request: S3Request<CopyObjectInput>,
 ) -> Reply<CopyObjectOutput> {
     let (input, key) = (&request.input, request.input.key.clone());
-    let scope = operations.scope(&request, &input.bucket).await?;
-    scope.authorize_key(Action::PutObject, &key)?;
-    let mut attributes = attributes!(request);
-    let replaces_headers = replaces(input.metadata_directive.as_ref().map(|directive| directive.as_str()))?;
+    let mut scope = operations.scope(&request, &input.bucket).await?;
+    scope.preauthorize_write(&key)?;
+    let mut attributes = attributes!(request, &scope.bucket);
+    let metadata_directive = input.metadata_directive.as_ref().map(|directive| directive.as_str());
+    let replaces_headers = replaces(metadata_directive)?;
     let replaces_tags = replaces(input.tagging_directive.as_ref().map(|directive| directive.as_str()))?;
     let algorithm = Algorithm::requested(input.checksum_algorithm.as_ref())?;
     let if_match = conditions::from_header(&request.headers, "if-match")?;
@@ -151,7 +156,9 @@ pub(super) async fn copy_object(
 
     let (source, source_scope) = source!(&scope, request).await?;
     let original = &source.found.object().attributes;
-    let changes = replaces_headers || replaces_tags || algorithm.is_some() || input.storage_class.is_some();
+    let encrypts = encryption::is_requested(&request)? || scope.bucket.settings().encrypts;
+    let changes =
+        encrypts || replaces_headers || replaces_tags || algorithm.is_some() || input.storage_class.is_some();
     if source.bucket.id == scope.bucket.id && source.key == key && !source.is_named && !changes {
         return Err(s3_error!(InvalidRequest, "a copy of an object onto itself must change its metadata"));
     }
@@ -163,16 +170,24 @@ pub(super) async fn copy_object(
         if !original.tags.is_empty() {
             let action =
                 if source.is_named { Action::GetObjectVersionTagging } else { Action::GetObjectTagging };
-            source_scope.authorize_key(action, &source.key)?;
+            source_scope.on_version(&source.found).authorize_key(action, &source.key)?;
         }
     }
-    scope.authorize_attributes(&key, &attributes)?;
+
+    scope.context().add(Key::CopySource, Some(source.path()));
+    scope.context().add(Key::MetadataDirective, metadata_directive);
+    let store = scope.authorize_creation(&request, &key, &attributes, EventKind::Copy)?;
     operations.gate.check_room(&scope.bucket)?;
 
-    let early = CopyObjectOutput { copy_source_version_id: source.version_id(), ..Default::default() };
-    let (worker, bucket) = (operations.clone(), scope.bucket);
+    let early = CopyObjectOutput {
+        copy_source_version_id: source.version_id(),
+        server_side_encryption: encryption::algorithm(encrypts),
+        ..Default::default()
+    };
+    let bucket = scope.bucket;
     let work = async move {
-        let written = write(&worker, &source, (&bucket, &key), attributes, algorithm, options).await?;
+        let written =
+            write(&store, &source, (&bucket, &key), attributes, algorithm, encrypts, options).await?;
         let checksum = written.object().attributes.checksum.as_ref();
         let result = CopyObjectResult {
             checksum_type: checksum.map(checksum::kind),
@@ -184,6 +199,7 @@ pub(super) async fn copy_object(
             copy_object_result: Some(with_checksum!(result, checksum)),
             copy_source_version_id: source.version_id(),
             expiration: lifecycle::expiration(&bucket, &key, &written),
+            server_side_encryption: encryption::algorithm(written.version().state().is_encrypted),
             version_id: dto::new_version_id(written.version().id()),
             ..Default::default()
         })
@@ -194,24 +210,26 @@ pub(super) async fn copy_object(
     .await
 }
 
-/// Writes the copy. Within one key the data stays in place, unless a checksum of another algorithm needs a pass over it.
+/// Writes the copy. Within one key the data stays in place, unless encryption or another checksum needs a pass over it.
 async fn write(
-    operations: &Operations,
+    store: &Store,
     source: &Source,
     (bucket, key): (&Arc<Bucket>, &str),
     attributes: Attributes,
     algorithm: Option<Algorithm>,
+    encrypts: bool,
     options: WriteOptions,
 ) -> S3Result<Found> {
     let object = source.found.object();
     let held = Algorithm::of(object.attributes.checksum.as_ref())?;
     let algorithm = algorithm.or(held);
-    if source.bucket.id != bucket.id || source.key != key || algorithm != held {
-        let payload = source.read(operations, 0..object.size, algorithm).await?;
-        return put::write(operations, bucket, key, payload, attributes, options).await;
+    let adds_encryption = encrypts && !source.found.version().state().is_encrypted;
+    if source.bucket.id != bucket.id || source.key != key || algorithm != held || adds_encryption {
+        let payload = source.read(store, 0..object.size, algorithm).await?;
+        return put::write(store, bucket, key, payload, attributes, options).await;
     }
     let attributes = Attributes { checksum: object.attributes.checksum.clone(), ..attributes };
-    match operations.store.copy_in_place(bucket, key, source.found.version(), attributes, options).await {
+    match store.copy_in_place(bucket, key, source.found.version(), attributes, options).await {
         // The client's next attempt finds the version that has replaced the source.
         Err(Error::NoSuchVersion) => Err(to_s3(Error::Replaced)),
         copied => Found::new(copied.map_err(to_s3)?),
@@ -231,19 +249,25 @@ pub(super) async fn upload_part_copy(
     request: S3Request<UploadPartCopyInput>,
 ) -> Reply<UploadPartCopyOutput> {
     let (input, key) = (&request.input, request.input.key.clone());
-    let scope = operations.scope(&request, &input.bucket).await?;
-    scope.authorize_key(Action::PutObject, &key)?;
+    let mut scope = operations.scope(&request, &input.bucket).await?;
+    scope.preauthorize_write(&key)?;
     let (id, number) = (dto::parse_upload_id(&input.upload_id)?, multipart::part_number(input.part_number)?);
     let (source, _) = source!(&scope, request).await?;
     let range = source_range(input.copy_source_range.as_deref(), source.found.object().size)?;
     let upload = operations.store.upload(&scope.bucket, &key, id).await.map_err(to_s3)?;
+    scope.context().add(Key::CopySource, Some(source.path()));
+    scope.authorize_upload(&request, &key, &upload)?;
     operations.gate.check_room(&scope.bucket)?;
 
-    let early = UploadPartCopyOutput { copy_source_version_id: source.version_id(), ..Default::default() };
+    let early = UploadPartCopyOutput {
+        copy_source_version_id: source.version_id(),
+        server_side_encryption: encryption::algorithm(upload.is_encrypted()),
+        ..Default::default()
+    };
     let (worker, bucket, output) = (operations.clone(), scope.bucket, early.clone());
     let work = async move {
         let payload =
-            source.read(&worker, range, Algorithm::of(upload.attributes.checksum.as_ref())?).await?;
+            source.read(&worker.store, range, Algorithm::of(upload.attributes.checksum.as_ref())?).await?;
         let (part, checksum) = multipart::write_part(&worker, &bucket, &key, (id, number), payload).await?;
         let result = CopyPartResult {
             e_tag: Some(ETag::Strong(part.etag())),

@@ -13,6 +13,7 @@ use s3s::{
     },
     s3_error,
 };
+use serde_json::json;
 use std::sync::Arc;
 
 const KEYS_MAX: usize = 1_000;
@@ -30,7 +31,9 @@ pub(super) async fn delete_object(
         input.if_match_size,
         input.if_match_last_modified_time.as_ref(),
     )?;
-    let deleted = delete(operations, &scope, &input.key, input.version_id.as_deref(), conditions).await?;
+    let bypasses = bypasses_governance(&scope, input.bypass_governance_retention);
+    let deleted =
+        delete(operations, &scope, &input.key, input.version_id.as_deref(), conditions, bypasses).await?;
     let version_id = deleted.version.and_then(|id| dto::version_id(&scope.bucket, id));
     Ok(S3Response::new(DeleteObjectOutput {
         delete_marker: deleted.is_delete_marker.then_some(true),
@@ -52,8 +55,9 @@ pub(super) async fn delete_objects(
         context.count_items(objects.len() as u64 - 1);
     }
 
+    let bypasses = bypasses_governance(&scope, request.input.bypass_governance_retention);
     let deletes: Vec<_> =
-        objects.iter().map(|object| delete_listed(operations, &scope, object).boxed()).collect();
+        objects.iter().map(|object| delete_listed(operations, &scope, object, bypasses).boxed()).collect();
     let results: Vec<_> = stream::iter(deletes).buffered(KEYS_AT_ONCE).boxed().collect().await;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (ObjectIdentifier { key, version_id, .. }, result) in objects.into_iter().zip(results) {
@@ -84,6 +88,7 @@ async fn delete_listed(
     operations: &Operations,
     scope: &Scope<'_>,
     object: &ObjectIdentifier,
+    bypasses: bool,
 ) -> S3Result<Deleted> {
     // A refused key awaits nothing, so a batch of them would otherwise evaluate all its policies in one poll.
     tokio::task::yield_now().await;
@@ -96,6 +101,7 @@ async fn delete_listed(
         &object.key,
         object.version_id.as_deref().filter(|id| !id.is_empty()),
         conditions,
+        bypasses,
     )
     .await
 }
@@ -106,6 +112,7 @@ async fn delete(
     key: &str,
     id: Option<&str>,
     conditions: Conditions,
+    bypasses: bool,
 ) -> S3Result<Deleted> {
     let id = dto::parse_version_id(id)?;
     scope
@@ -114,7 +121,19 @@ async fn delete(
         check_room_for_marker(operations, scope, key).await?;
     }
 
-    operations.store.delete(&scope.bucket, key, id, conditions).await.map_err(to_s3)
+    let Some(version) = id.filter(|_| bypasses) else {
+        return scope.store().delete(&scope.bucket, key, id, conditions).await.map_err(to_s3);
+    };
+
+    let deleted = scope.bypassing_store(key)?.delete(&scope.bucket, key, id, conditions).await;
+    let details = json!({ "version": version.to_string() });
+    scope.audit_object(Action::BypassGovernanceRetention, key, details, deleted.is_ok());
+    deleted.map_err(to_s3)
+}
+
+/// Whether `x-amz-bypass-governance-retention` applies. Some clients send it to buckets without object lock too.
+fn bypasses_governance(scope: &Scope<'_>, header: Option<bool>) -> bool {
+    header == Some(true) && scope.bucket.settings().has_object_lock
 }
 
 /// At a full quota, admits a delete marker only on top of an object. That is at most one for each object, and is how

@@ -1,10 +1,11 @@
 //! Conversions between stored values and s3s's types.
 
+use super::form::Form;
 use http::HeaderMap;
 use rondel_s3::{Bucket, UploadId, VersionId, Versioning};
 use s3s::{
-    S3Error, S3Result,
-    dto::{Initiator, Owner, Timestamp},
+    S3Error, S3Request, S3Result,
+    dto::{Initiator, Owner, Timestamp, TimestampFormat},
     s3_error, xml,
 };
 use time::OffsetDateTime;
@@ -20,9 +21,23 @@ pub(super) fn header<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<
         .transpose()
 }
 
+/// Returns a field of a form, or the header of any other request, unless it is empty.
+pub(super) fn field<'a, T>(request: &'a S3Request<T>, name: &str) -> S3Result<Option<&'a str>> {
+    match request.extensions.get::<Form>() {
+        Some(form) => Ok(form.field(name).filter(|value| !value.is_empty())),
+        None => header(&request.headers, name),
+    }
+}
+
 /// Converts Unix milliseconds. Like S3, it drops fractions of a second, so that listings agree with `Last-Modified`.
 pub(super) fn timestamp(ms: u64) -> Timestamp {
     OffsetDateTime::from_unix_timestamp(long(ms / 1_000)).map(Timestamp::from).unwrap_or_default()
+}
+
+pub(super) fn format_time(time: &Timestamp, format: TimestampFormat) -> S3Result<String> {
+    let mut text = Vec::new();
+    time.format(format, &mut text).map_err(S3Error::internal_error)?;
+    String::from_utf8(text).map_err(S3Error::internal_error)
 }
 
 pub(super) fn unix_s(timestamp: &Timestamp) -> i64 {

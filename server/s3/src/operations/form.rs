@@ -3,7 +3,7 @@
 //! The fields before the file are parsed here, and passed on in a canonical encoding. So s3s, which checks them against
 //! the signed policy, can't see other values than the operation does.
 
-use super::{acl, dto, tags};
+use super::{dto, is_encryption_header, tags};
 use crate::xml::{self, schema};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -32,8 +32,8 @@ const FILENAME_CHARS_MAX: usize = 255;
 const FILENAME_VARIABLE: &str = "${filename}";
 /// Bounds the growth of a form by [`FILENAME_VARIABLE`].
 const FILENAME_USES_MAX: usize = 16;
-/// The `x-amz-` fields that a form may have, besides user metadata.
-const SUPPORTED: [&str; 16] = [
+/// The `x-amz-` fields that a form may have, besides user metadata and those for encryption.
+const SUPPORTED: [&str; 19] = [
     "acl",
     "algorithm",
     "checksum-algorithm",
@@ -45,6 +45,9 @@ const SUPPORTED: [&str; 16] = [
     "credential",
     "date",
     "expected-bucket-owner",
+    "object-lock-legal-hold",
+    "object-lock-mode",
+    "object-lock-retain-until-date",
     "request-payer",
     "sdk-checksum-algorithm",
     "signature",
@@ -104,11 +107,8 @@ pub(crate) fn form_credential(request: &Request<Body>) -> Option<&str> {
 }
 
 impl Form {
-    /// Sets the attributes that a form names otherwise than a put does.
+    /// Sets the tags, which a form names otherwise than a put does.
     pub(super) fn apply(&self, attributes: &mut Attributes) -> S3Result<()> {
-        if let Some(canned) = self.field("acl") {
-            attributes.is_public = acl::is_public(Some(canned))?;
-        }
         if let Some(xml) = self.field("tagging").filter(|xml| !xml.is_empty()) {
             let Tagging { tag_set } = dto::from_xml(&xml::canonicalize(xml.as_bytes(), &schema::TAGGING)?)?;
             attributes.tags = tags::from_set(&tag_set, tags::OBJECT_TAGS_MAX)?;
@@ -186,7 +186,9 @@ impl Form {
         for (name, value) in self.0.iter().filter(|(_, value)| !value.is_empty()) {
             let is_supported = match name.strip_prefix("x-amz-") {
                 Some("content-sha256") => value == "UNSIGNED-PAYLOAD",
-                Some(suffix) => SUPPORTED.contains(&suffix) || suffix.starts_with("meta-"),
+                Some(suffix) => {
+                    SUPPORTED.contains(&suffix) || suffix.starts_with("meta-") || is_encryption_header(name)
+                }
                 None => !name.starts_with("if-") || name == "if-match" || name == "if-none-match",
             };
             if !is_supported {
@@ -328,7 +330,7 @@ mod tests {
         for name in ["x-amz-meta-a", "x-amz-checksum-sha256", "if-none-match", "submit"] {
             assert!(is_accepted(name), "{name}");
         }
-        for name in ["key", "x-amz-server-side-encryption", "x-amz-checksum-sha512", "if-unmodified-since"] {
+        for name in ["key", "x-amz-grant-read", "x-amz-checksum-sha512", "if-unmodified-since"] {
             assert!(!is_accepted(name), "{name}");
         }
 

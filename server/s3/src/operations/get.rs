@@ -4,7 +4,7 @@ use super::{
     Operations, Reply, amend,
     checksum::{self, with_checksum},
     conditions::{ReadConditions, Verdict},
-    dto, lifecycle, metadata, multipart,
+    dto, encryption, lifecycle, lock, metadata, multipart,
     scope::{Actions, Found, Scope},
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
     gate::Action,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header::CONTENT_RANGE};
-use rondel_s3::{Checksum, Error, ObjectPart};
+use rondel_s3::{Checksum, Error, ObjectPart, ReplicationStatus};
 use s3s::{
     S3Error, S3Request, S3Response, S3Result,
     dto::{
@@ -161,6 +161,11 @@ async fn select<T: Sync>(
         content_range.map(|range| format!("bytes {}-{}/{}", range.start, range.end - 1, object.size));
     let range = part.unwrap_or(0..object.size);
     insert(&mut headers, "content-length", &(range.end - range.start).to_string())?;
+
+    let status = operations.store.replication_status(&scope.bucket, query.key, found.version()).await;
+    if let Some(status) = status.map_err(to_s3)? {
+        insert(&mut headers, "x-amz-replication-status", replication_status_name(status))?;
+    }
     Ok(Selection { found, range, content_range, metadata, headers })
 }
 
@@ -185,15 +190,26 @@ fn describe(scope: &Scope<'_>, query: &Query<'_>, found: &Found) -> S3Result<(He
             "x-amz-expiration",
             lifecycle::expiration(&scope.bucket, query.key, found).filter(|_| query.version_id.is_none()),
         ),
+        (encryption::HEADER, version.state().is_encrypted.then(|| encryption::AES256.to_owned())),
         ("x-amz-tagging-count", (tags > 0).then(|| tags.to_string())),
         ("x-amz-version-id", dto::version_id(&scope.bucket, version.id())),
     ];
-    for (name, value) in derived.iter().chain(&query.overrides) {
+    for (name, value) in
+        derived.iter().chain(&lock::headers(scope, query.key, found)?).chain(&query.overrides)
+    {
         if let Some(value) = value {
             insert(&mut headers, name, value)?;
         }
     }
     Ok((headers, user))
+}
+
+fn replication_status_name(status: ReplicationStatus) -> &'static str {
+    match status {
+        ReplicationStatus::Completed => "COMPLETED",
+        ReplicationStatus::Replica => "REPLICA",
+        _ => "PENDING",
+    }
 }
 
 fn wants_checksum(mode: Option<&ChecksumMode>) -> S3Result<bool> {

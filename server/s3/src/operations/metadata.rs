@@ -1,9 +1,9 @@
 //! The headers that are stored with an object, and sent back by reads.
 
-use super::form::Form;
+use super::{dto, form::Form};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{
-    S3Error, S3Request, S3Result,
+    S3Request, S3Result,
     dto::{StorageClass, Timestamp, TimestampFormat},
     s3_error,
 };
@@ -30,14 +30,14 @@ pub(crate) struct OriginalHeaders(pub(crate) HeaderMap);
 
 /// Returns the [`Attributes`](rondel_s3::Attributes) that a put, a copy or a new upload asks for, without a checksum.
 macro_rules! attributes {
-    ($request:expr) => {{
+    ($request:expr, $bucket:expr) => {{
         use $crate::operations::{acl, metadata, tags};
         metadata::check_storage_class($request.input.storage_class.as_ref())?;
         rondel_s3::Attributes {
             headers: metadata::headers(&$request)?,
             tags: tags::from_header($request.input.tagging.as_deref())?,
             checksum: None,
-            is_public: acl::is_public($request.input.acl.as_ref().map(|acl| acl.as_str()))?,
+            is_public: acl::is_public_in($bucket, acl::canned(&$request)?)?,
         }
     }};
 }
@@ -67,7 +67,7 @@ pub(super) fn headers<T>(request: &S3Request<T>) -> S3Result<Vec<(String, String
 }
 
 /// Selects and validates the headers to store, and sorts them, so that two attempts of a request have equal attributes.
-fn select<'a>(sent: impl Iterator<Item = (&'a str, &'a [u8])>) -> S3Result<Vec<(String, String)>> {
+pub(super) fn select<'a>(sent: impl Iterator<Item = (&'a str, &'a [u8])>) -> S3Result<Vec<(String, String)>> {
     let mut values_by_name = BTreeMap::<_, Vec<_>>::new();
     for (name, value) in sent.filter(|(name, _)| is_stored_header(name)) {
         // The fields of a form can have any name and value.
@@ -108,9 +108,7 @@ fn without_aws_chunked(codings: &str) -> String {
 }
 
 pub(crate) fn http_date(time: &Timestamp) -> S3Result<String> {
-    let mut text = Vec::new();
-    time.format(TimestampFormat::HttpDate, &mut text).map_err(S3Error::internal_error)?;
-    String::from_utf8(text).map_err(S3Error::internal_error)
+    dto::format_time(time, TimestampFormat::HttpDate)
 }
 
 #[cfg(test)]

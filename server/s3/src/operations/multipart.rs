@@ -3,13 +3,15 @@
 use super::{
     Operations, Reply,
     checksum::{self, Algorithm, fields, with_checksum},
-    conditions, dto, lifecycle, location,
+    conditions, dto, encryption, lifecycle, location,
     metadata::attributes,
     payload::{Declared, Payload},
     scope::Found,
 };
 use crate::{error::to_s3, gate::Action};
-use rondel_s3::{Bucket, Checksum, Completion, Error, PARTS_MAX, Part, PendingCompletion, UploadId};
+use rondel_s3::{
+    Bucket, Checksum, Completion, Error, EventKind, PARTS_MAX, Part, PendingCompletion, UploadId,
+};
 use s3s::{
     S3Request, S3Response, S3Result,
     dto::{
@@ -26,16 +28,17 @@ pub(super) async fn create_multipart_upload(
     request: S3Request<CreateMultipartUploadInput>,
 ) -> Reply<CreateMultipartUploadOutput> {
     let (input, key) = (&request.input, &request.input.key);
-    let scope = operations.scope(&request, &input.bucket).await?;
-    scope.authorize_key(Action::PutObject, key)?;
-    let mut attributes = attributes!(request);
-    scope.authorize_attributes(key, &attributes)?;
+    let mut scope = operations.scope(&request, &input.bucket).await?;
+    let mut attributes = attributes!(request, &scope.bucket);
+    let store = scope.authorize_creation(&request, key, &attributes, EventKind::CompleteMultipartUpload)?;
+    let encrypts = encryption::is_requested(&request)? || scope.bucket.settings().encrypts;
+
     let algorithm = Algorithm::requested(input.checksum_algorithm.as_ref())?;
     attributes.checksum =
         checksum::of_upload(algorithm, input.checksum_type.as_ref().map(|kind| kind.as_str()))?;
     let checksum_type = attributes.checksum.as_ref().map(checksum::kind);
     operations.gate.check_room(&scope.bucket)?;
-    let id = operations.store.create_upload(&scope.bucket, key, attributes).await.map_err(to_s3)?;
+    let id = store.create_upload(&scope.bucket, key, attributes).await.map_err(to_s3)?;
     let (abort_date, abort_rule_id) = lifecycle::abort(&scope.bucket, key, operations.env.unix_ms());
     Ok(S3Response::new(CreateMultipartUploadOutput {
         abort_date,
@@ -44,6 +47,7 @@ pub(super) async fn create_multipart_upload(
         checksum_algorithm: algorithm.map(|algorithm| algorithm.name().to_owned().into()),
         checksum_type,
         key: Some(key.clone()),
+        server_side_encryption: encryption::algorithm(encrypts),
         upload_id: Some(id.to_string()),
         ..Default::default()
     }))
@@ -56,9 +60,11 @@ pub(super) async fn upload_part(
     let body = request.input.body.take();
     let (input, key) = (&request.input, &request.input.key);
     let scope = operations.scope(&request, &input.bucket).await?;
-    scope.authorize_key(Action::PutObject, key)?;
+    scope.preauthorize_write(key)?;
     let (id, number) = (dto::parse_upload_id(&input.upload_id)?, part_number(input.part_number)?);
     let upload = operations.store.upload(&scope.bucket, key, id).await.map_err(to_s3)?;
+    scope.authorize_upload(&request, key, &upload)?;
+
     let requested = Algorithm::requested(input.checksum_algorithm.as_ref())?;
     let declared = Declared {
         length: input.content_length,
@@ -69,7 +75,11 @@ pub(super) async fn upload_part(
     let payload = Payload::of_request(&request, body, &declared)?;
     operations.gate.check_room(&scope.bucket)?;
     let (part, checksum) = write_part(operations, &scope.bucket, key, (id, number), payload).await?;
-    let output = UploadPartOutput { e_tag: Some(ETag::Strong(part.etag())), ..Default::default() };
+    let output = UploadPartOutput {
+        e_tag: Some(ETag::Strong(part.etag())),
+        server_side_encryption: encryption::algorithm(upload.is_encrypted()),
+        ..Default::default()
+    };
     Ok(S3Response::new(with_checksum!(output, checksum.as_ref())))
 }
 
@@ -97,9 +107,12 @@ pub(super) async fn complete_multipart_upload(
     operations: &Operations,
     request: S3Request<CompleteMultipartUploadInput>,
 ) -> Reply<CompleteMultipartUploadOutput> {
-    let (input, key, store) = (&request.input, &request.input.key, &operations.store);
+    let input = &request.input;
+    let key = &input.key;
     let scope = operations.scope(&request, &input.bucket).await?;
-    scope.authorize_key(Action::PutObject, key)?;
+    scope.preauthorize_write(key)?;
+    let store = scope.store();
+
     let id = dto::parse_upload_id(&input.upload_id)?;
     let options =
         conditions::write_options(&request.headers, input.if_match.as_ref(), input.if_none_match.as_ref())?;
@@ -117,6 +130,7 @@ pub(super) async fn complete_multipart_upload(
         Found::new(match store.prepare_completion(&scope.bucket, key, id, &etags).await.map_err(to_s3)? {
             Completion::Done(version) => version,
             Completion::Pending(pending) => {
+                scope.authorize_upload(&request, key, pending.upload())?;
                 let checksum = verify(input, listed, &pending)?;
                 store.complete(&scope.bucket, pending, checksum, options).await.map_err(to_s3)?
             }
@@ -129,6 +143,7 @@ pub(super) async fn complete_multipart_upload(
         expiration: lifecycle::expiration(&scope.bucket, key, &written),
         key: Some(key.clone()),
         location: Some(location::request_url(&request)?),
+        server_side_encryption: encryption::algorithm(written.version().state().is_encrypted),
         version_id: dto::new_version_id(written.version().id()),
         ..Default::default()
     };

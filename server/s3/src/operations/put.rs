@@ -3,19 +3,19 @@
 use super::{
     Operations, Reply, amend,
     checksum::{self, Algorithm, fields, with_checksum},
-    conditions, dto,
+    conditions, dto, encryption,
     form::Form,
     lifecycle, location,
     metadata::attributes,
     payload::{Declared, Payload},
     scope::Found,
 };
-use crate::{error::to_s3, gate::Action};
+use crate::error::to_s3;
 use http::{
     HeaderValue,
     header::{ETAG, LOCATION},
 };
-use rondel_s3::{Attributes, Bucket, WriteOptions};
+use rondel_s3::{Attributes, Bucket, EventKind, Store, WriteOptions};
 use s3s::{
     S3Error, S3Request, S3Response, S3Result,
     dto::{ETag, PostResponse, PutObjectInput, PutObjectOutput},
@@ -29,15 +29,17 @@ pub(super) async fn put_object(
 ) -> Reply<PutObjectOutput> {
     let body = request.input.body.take();
     let (input, key) = (&request.input, &request.input.key);
-    let scope = operations.scope(&request, &input.bucket).await?;
+    let mut scope = operations.scope(&request, &input.bucket).await?;
     scope.expect_owner(input.expected_bucket_owner.as_deref())?;
-    scope.authorize_key(Action::PutObject, key)?;
-    let mut attributes = attributes!(request);
+
+    let mut attributes = attributes!(request, &scope.bucket);
     let form = request.extensions.get::<Form>();
     if let Some(form) = form {
         form.apply(&mut attributes)?;
     }
-    scope.authorize_attributes(key, &attributes)?;
+    let kind = if form.is_some() { EventKind::Post } else { EventKind::Put };
+    let store = scope.authorize_creation(&request, key, &attributes, kind)?;
+
     let options =
         conditions::write_options(&request.headers, input.if_match.as_ref(), input.if_none_match.as_ref())?;
     let declared = Declared {
@@ -49,12 +51,13 @@ pub(super) async fn put_object(
     let payload = Payload::of_request(&request, body, &declared)?;
     operations.gate.check_room(&scope.bucket)?;
 
-    let written = write(operations, &scope.bucket, key, payload, attributes, options).await?;
+    let written = write(&store, &scope.bucket, key, payload, attributes, options).await?;
     let checksum = written.object().attributes.checksum.as_ref();
     let output = PutObjectOutput {
         e_tag: Some(ETag::Strong(written.object().etag.clone())),
         checksum_type: checksum.map(checksum::kind),
         expiration: lifecycle::expiration(&scope.bucket, key, &written),
+        server_side_encryption: encryption::algorithm(written.version().state().is_encrypted),
         version_id: dto::new_version_id(written.version().id()),
         ..Default::default()
     };
@@ -79,6 +82,9 @@ fn describe_form_upload(
     if let Some(id) = &response.output.version_id {
         response.headers.insert(X_AMZ_VERSION_ID, header(id)?);
     }
+    if let Some(algorithm) = &response.output.server_side_encryption {
+        response.headers.insert(encryption::HEADER, header(algorithm.as_str())?);
+    }
     if form.redirect().is_some() {
         return Ok(());
     }
@@ -93,15 +99,14 @@ fn describe_form_upload(
 
 /// Stages and verifies a payload, and commits it as the key's latest version.
 pub(super) async fn write(
-    operations: &Operations,
+    store: &Store,
     bucket: &Arc<Bucket>,
     key: &str,
     mut payload: Payload,
     attributes: Attributes,
     options: WriteOptions,
 ) -> S3Result<Found> {
-    let staged =
-        operations.store.stage(bucket, key, payload.size, &mut payload, options).await.map_err(to_s3)?;
+    let staged = store.stage(bucket, key, payload.size, &mut payload, options).await.map_err(to_s3)?;
     let attributes = Attributes { checksum: payload.verify(staged.md5())?, ..attributes };
-    Found::new(operations.store.commit(staged, attributes).await.map_err(to_s3)?)
+    Found::new(store.commit(staged, attributes).await.map_err(to_s3)?)
 }

@@ -1,21 +1,27 @@
 //! The first steps of operations: identifying the caller, reading the bucket, and authorization.
 
-use super::{Operations, dto};
+use super::{Operations, acl, dto, encryption, lock};
 use crate::{
     error::{to_s3, with_headers},
-    gate::{Action, Caller, Resource},
+    gate::{Action, Caller, Resource, bounded},
+    policy::{self, Context, Key},
+    public_access::PublicAccessBlock,
 };
-use http::{HeaderMap, HeaderValue};
-use rondel_s3::{Attributes, Bucket, Error, Object, Version, VersionId};
+use http::{HeaderMap, HeaderValue, header::REFERER};
+use rondel_s3::{
+    Attributes, Bucket, Error, EventKind, Object, RequestOptions, Store, Upload, Version, VersionId,
+};
 use rondel_server::admission::Permit;
 use s3s::{
     S3Error, S3Request, S3Result,
     header::{X_AMZ_DELETE_MARKER, X_AMZ_VERSION_ID},
     s3_error,
 };
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// A caller at a bucket. Nothing is authorized yet.
+#[derive(Clone)]
 pub(super) struct Scope<'a> {
     operations: &'a Operations,
     caller: Caller,
@@ -45,7 +51,10 @@ impl Found {
 impl Operations {
     /// Identifies the caller, and reads the bucket.
     pub(super) async fn scope<T: Sync>(&self, request: &S3Request<T>, bucket: &str) -> S3Result<Scope<'_>> {
-        let caller = self.gate.caller(request)?;
+        let mut caller = self.gate.caller(request)?;
+        let referer = request.headers.get(REFERER).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        caller.context.add(Key::Referer, referer.as_deref().map(bounded));
+
         let scope =
             Scope { operations: self, caller, bucket: self.store.bucket(bucket).await.map_err(to_s3)? };
         scope.expect_owner(dto::header(&request.headers, "x-amz-expected-bucket-owner")?)?;
@@ -74,9 +83,7 @@ impl Operations {
     ) -> S3Result<()> {
         let scope = self.authorized(request, bucket, action).await?;
         let change = prepare(&scope.bucket)?;
-        let changed = self.store.update_bucket(&scope.bucket, change).await;
-        scope.audit(action, changed.is_ok());
-        changed.map_err(to_s3)
+        scope.update_bucket(action, change).await
     }
 
     /// As [`Self::change_bucket`], for one of [`Bucket::documents`]. `None` removes the document.
@@ -87,15 +94,7 @@ impl Operations {
         (action, name): (Action, &'static str),
         prepare: impl FnOnce(&Bucket) -> S3Result<Option<String>> + Send,
     ) -> S3Result<()> {
-        let prepare = |bucket: &Bucket| {
-            let document = prepare(bucket)?;
-            Ok(move |bucket: &mut Bucket| {
-                match &document {
-                    Some(document) => bucket.documents.insert(name.to_owned(), document.clone()),
-                    None => bucket.documents.remove(name),
-                };
-            })
-        };
+        let prepare = |bucket: &Bucket| Ok(replace_document(name, prepare(bucket)?));
         self.change_bucket(request, bucket, action, prepare).await
     }
 }
@@ -105,6 +104,54 @@ impl Scope<'_> {
     pub(super) async fn at(&self, bucket: &str) -> S3Result<Self> {
         let bucket = self.operations.store.bucket(bucket).await.map_err(to_s3)?;
         Ok(Self { operations: self.operations, caller: self.caller.clone(), bucket })
+    }
+
+    /// Returns the values that later authorizations show to the conditions of a policy.
+    pub(super) fn context(&mut self) -> &mut Context {
+        &mut self.caller.context
+    }
+
+    /// Returns the scope for actions on a version, in which a policy sees the version's tags.
+    pub(super) fn on_version(&self, found: &Found) -> Self {
+        let mut scope = self.clone();
+        scope.context().add_existing_tags(&found.object().attributes.tags);
+        scope
+    }
+
+    /// Returns the store for the caller's writes, whose events name the caller.
+    pub(super) fn store(&self) -> Store {
+        self.operations.store.with(self.options())
+    }
+
+    /// As [`Self::store`], and authorizes it to bypass the governance retention of a key's versions.
+    pub(super) fn bypassing_store(&self, key: &str) -> S3Result<Store> {
+        self.authorize_key(Action::BypassGovernanceRetention, key)?;
+
+        let mut options = self.options();
+        options.bypasses_governance = true;
+        Ok(self.operations.store.with(options))
+    }
+
+    /// Makes and audits a change of the bucket's settings, which must be authorized.
+    pub(super) async fn update_bucket(
+        &self,
+        action: Action,
+        change: impl Fn(&mut Bucket) + Send + Sync,
+    ) -> S3Result<()> {
+        let store = &self.operations.store;
+        let mut preview = Bucket::clone(&self.bucket);
+        change(&mut preview);
+
+        let update = async {
+            // A node of an earlier release would ignore the block, or fail to parse the policy.
+            if preview.documents.contains_key(PublicAccessBlock::DOCUMENT) || policy::is_extended(&preview) {
+                store.exclude_earlier_releases().await?;
+            }
+            store.update_bucket(&self.bucket, change).await
+        };
+        let changed = update.await;
+        self.audit(action, changed.is_ok());
+        changed.map_err(to_s3)
     }
 
     /// Returns the permit that holds while the caller keeps the rights that its request has used.
@@ -128,20 +175,85 @@ impl Scope<'_> {
         self.authorize(action, Resource::Object { key, is_public: false })
     }
 
-    /// Authorizes the ACL and the tags of a new object, which need permissions beyond [`Action::PutObject`].
-    /// A public ACL is audited here, before the upload that may still fail.
-    pub(super) fn authorize_attributes(&self, key: &str, attributes: &Attributes) -> S3Result<()> {
-        if attributes.is_public {
-            self.authorize_key(Action::PutObjectAcl, key)?;
+    /// Authorizes a new object or multipart upload, whose ACL, tags and lock need actions beyond [`Action::PutObject`].
+    /// Returns the store that applies the requested lock and encryption.
+    pub(super) fn authorize_creation<T>(
+        &mut self,
+        request: &S3Request<T>,
+        key: &str,
+        attributes: &Attributes,
+        kind: EventKind,
+    ) -> S3Result<Store> {
+        let context = &mut self.caller.context;
+        let lock = lock::requested(self.operations, request, context)?;
+        context.add(Key::Acl, acl::canned(request)?);
+        context.add(Key::Encryption, dto::field(request, encryption::HEADER)?.map(bounded));
+        context.add_request_tags(&attributes.tags);
+
+        for (action, is_needed) in [
+            (Action::PutObject, true),
+            (Action::PutObjectAcl, attributes.is_public),
+            (Action::PutObjectTagging, !attributes.tags.is_empty()),
+            (Action::PutObjectRetention, lock.retention.is_some()),
+            (Action::PutObjectLegalHold, lock.has_legal_hold),
+        ] {
+            if is_needed {
+                self.authorize_key(action, key)?;
+            }
         }
-        if !attributes.tags.is_empty() {
-            self.authorize_key(Action::PutObjectTagging, key)?;
+        if lock.retention.is_some() || lock.has_legal_hold {
+            lock::require_object_lock(&self.bucket)?;
         }
 
+        let mut options = self.options();
+        options.encrypts = encryption::is_requested(request)?;
+        options.lock = lock;
+        options.created_by = kind;
+
+        // A public ACL is audited before the upload, which may still fail.
         if attributes.is_public {
             self.audit_acl(key, true, true);
         }
+        Ok(self.operations.store.with(options))
+    }
+
+    /// Refuses a caller who may not write a key on any condition. It comes before reading an upload or a copy's source.
+    pub(super) fn preauthorize_write(&self, key: &str) -> S3Result<()> {
+        self.deferring(|key| *key != Key::Referer).authorize_key(Action::PutObject, key)
+    }
+
+    /// Authorizes a part or the completion of an upload. Its creation has met the conditions on its options.
+    pub(super) fn authorize_upload<T>(
+        &self,
+        request: &S3Request<T>,
+        key: &str,
+        upload: &Upload,
+    ) -> S3Result<()> {
+        let mut scope = self.deferring(Key::is_upload_option);
+        scope.context().add_request_tags(&upload.attributes.tags);
+        scope.authorize_key(Action::PutObject, key)?;
+
+        if encryption::is_requested(request)? && !upload.is_encrypted() {
+            return Err(s3_error!(InvalidArgument, "the upload was created without encryption"));
+        }
         Ok(())
+    }
+
+    /// Authorizes a change of a version's tags, ACL or lock, and returns the id to change. If the policy tests the
+    /// version's tags, that is the id of the tested version, so that the change can't reach a newer one.
+    pub(super) async fn authorize_change(
+        &self,
+        actions: Actions,
+        key: &str,
+        id: Option<&str>,
+    ) -> S3Result<Option<VersionId>> {
+        let action = actions[usize::from(id.is_some())];
+        if self.operations.gate.tests_existing_tags(&self.bucket, action) {
+            return Ok(Some(self.find(actions, key, id).await?.version().id()));
+        }
+
+        self.authorize_key(action, key)?;
+        dto::parse_version_id(id)
     }
 
     pub(super) fn audit(&self, action: Action, succeeded: bool) {
@@ -149,11 +261,36 @@ impl Scope<'_> {
     }
 
     pub(super) fn audit_acl(&self, key: &str, is_public: bool, succeeded: bool) {
-        self.operations.gate.audit_acl(&self.caller, &self.bucket.name, key, is_public, succeeded);
+        let acl = if is_public { acl::PUBLIC_READ } else { "private" };
+        self.audit_object(Action::PutObjectAcl, key, json!({ "acl": acl }), succeeded);
+    }
+
+    /// Audits an action on a key. `details` must be a JSON object.
+    pub(super) fn audit_object(&self, action: Action, key: &str, mut details: Value, succeeded: bool) {
+        details["key"] = bounded(key).into();
+        self.operations.gate.audit_object(&self.caller, action, &self.bucket.name, details, succeeded);
     }
 
     pub(super) async fn revoke_grants(&self) -> S3Result<()> {
         self.operations.gate.revoke_grants(&self.caller, &self.bucket.name).await
+    }
+
+    pub(super) fn allows_key(&self, action: Action, key: &str) -> bool {
+        self.allows(action, Resource::Object { key, is_public: false })
+    }
+
+    /// Returns a scope that leaves the conditions on some keys to another authorization.
+    fn deferring(&self, keys: fn(&Key) -> bool) -> Self {
+        let mut scope = self.clone();
+        scope.context().deferred = Some(keys);
+        scope
+    }
+
+    fn options(&self) -> RequestOptions {
+        let mut options = RequestOptions::default();
+        options.principal = self.caller.who.to_string();
+        options.source_ip = self.caller.address().map(|ip| ip.to_string()).unwrap_or_default();
+        options
     }
 
     fn allows(&self, action: Action, resource: Resource<'_>) -> bool {
@@ -165,15 +302,18 @@ impl Scope<'_> {
         let id = dto::parse_version_id(id)?;
         let action = actions[usize::from(id.is_some())];
         let may_list = || self.allows(Action::ListBucket, Resource::Listing { prefix: key });
-        if !self.allows(action, Resource::Object { key, is_public: true }) && !may_list() {
+        let best_case = Resource::Object { key, is_public: true };
+        if !self.deferring(Key::is_existing_tag).allows(action, best_case) && !may_list() {
             // No outcome of the read could change the answer.
             self.authorize_key(action, key)?;
         }
         let missing = match self.operations.store.version(&self.bucket, key, id).await {
             Ok(version) => match &version.object {
                 Some(object) => {
-                    self.authorize(action, Resource::Object { key, is_public: object.attributes.is_public })?;
-                    return Found::new(version);
+                    let resource = Resource::Object { key, is_public: object.attributes.is_public };
+                    let found = Found(version);
+                    self.on_version(&found).authorize(action, resource)?;
+                    return Ok(found);
                 }
                 None if id.is_some() => {
                     self.authorize_key(action, key)?;
@@ -191,6 +331,16 @@ impl Scope<'_> {
             self.authorize(Action::ListBucket, Resource::Listing { prefix: key })?;
         }
         Err(missing)
+    }
+}
+
+/// Returns the change that sets one of [`Bucket::documents`], or removes it.
+pub(super) fn replace_document(name: &'static str, document: Option<String>) -> impl Fn(&mut Bucket) {
+    move |bucket| {
+        match &document {
+            Some(document) => bucket.documents.insert(name.to_owned(), document.clone()),
+            None => bucket.documents.remove(name),
+        };
     }
 }
 

@@ -107,10 +107,12 @@ async fn replace<T: Sync>(
     (bucket, key, id): (&str, &str, Option<&str>),
     set: &[Tag],
 ) -> S3Result<Option<String>> {
-    let (scope, id) = (operations.scope(request, bucket).await?, dto::parse_version_id(id)?);
-    scope.authorize_key(actions[usize::from(id.is_some())], key)?;
+    let mut scope = operations.scope(request, bucket).await?;
     let tags = from_set(set, OBJECT_TAGS_MAX)?;
-    let id = operations.store.annotate(&scope.bucket, key, id, Some(tags), None).await.map_err(to_s3)?;
+    scope.context().add_request_tags(&tags);
+    let id = scope.authorize_change(actions, key, id).await?;
+
+    let id = scope.store().annotate(&scope.bucket, key, id, Some(tags), None).await.map_err(to_s3)?;
     Ok(dto::version_id(&scope.bucket, id))
 }
 
@@ -136,7 +138,7 @@ fn to_set(tags: &[(String, String)]) -> Vec<Tag> {
     tags.iter().map(|(key, value)| Tag { key: Some(key.clone()), value: Some(value.clone()) }).collect()
 }
 
-fn validate(mut tags: Tags, count_max: usize) -> S3Result<Tags> {
+pub(super) fn validate(mut tags: Tags, count_max: usize) -> S3Result<Tags> {
     if tags.len() > count_max {
         return Err(s3_error!(InvalidTag, "there are more than {count_max} tags"));
     }

@@ -2,7 +2,7 @@
 //!
 //! Only new policies are checked. A stored one that failed to load would deny every request.
 
-use super::{Effect, Statement, Test};
+use super::{Effect, Key, Statement, Test};
 use crate::{gate::Action, wildcard};
 use rondel_access::Permission;
 use rondel_s3::KEY_BYTES_MAX;
@@ -16,11 +16,17 @@ impl Statement {
             .paths
             .iter()
             .any(|path| path.contains('*') || path.split_once('/').is_some_and(|(_, key)| !key.is_empty()));
-        let covered = actions_where(|it| if it.is_on_object() { covers_objects } else { covers_bucket });
+        let covered = Action::set_where(|it| if it.is_on_object() { covers_objects } else { covers_bucket });
 
         for (pattern, actions) in &self.action_patterns {
             if *actions == Action::CreateBucket.bit() {
                 return Err(format!("{pattern:?} does not apply to an existing bucket"));
+            }
+            if actions & self.actions == 0 {
+                return Err(format!("{pattern:?} can be allowed only by its full name, and to named users"));
+            }
+            if self.tests_existing_tags() && actions & Action::set_where(Action::has_existing_tags) == 0 {
+                return Err(format!("s3:ExistingObjectTag does not apply to {pattern:?}"));
             }
             // Ceph's clients expect such an allow to be stored, and it exposes nothing.
             if actions & covered == 0 && self.effect == Effect::Deny {
@@ -48,18 +54,21 @@ impl Statement {
     }
 
     fn check_prefixes(&self, actions: u64) -> Result<(), String> {
-        let listings = actions_where(|it| it.permission() == Permission::ListKeys);
+        let listings = Action::set_where(|it| it.permission() == Permission::ListKeys);
         let mut excluded = BTreeSet::new();
         let mut required = Vec::new();
         for condition in &self.conditions {
-            let (Test::PrefixEquals(values) | Test::PrefixLike(values)) = &condition.test else { continue };
+            let (Test::Equals(Key::Prefix, values) | Test::Like(Key::Prefix, values)) = &condition.test
+            else {
+                continue;
+            };
             if actions == 0 || actions & !listings != 0 {
                 return Err(
                     "s3:prefix applies only to listings of the bucket: select objects by Resource".to_owned()
                 );
             }
 
-            let is_like = matches!(condition.test, Test::PrefixLike(_));
+            let is_like = matches!(condition.test, Test::Like(..));
             let values = values.iter().map(move |value| (value, is_like && value.contains(['*', '?'])));
             if condition.is_negated { excluded.extend(values) } else { required.push(values) }
         }
@@ -69,8 +78,4 @@ impl Statement {
         }
         Ok(())
     }
-}
-
-fn actions_where(test: impl Fn(Action) -> bool) -> u64 {
-    Action::ALL.iter().filter(|action| test(**action)).fold(0, |all, action| all | action.bit())
 }

@@ -1,6 +1,6 @@
 //! Parses the JSON of a bucket policy, and refuses every element that is not supported.
 
-use super::{Condition, Effect, Policy, PolicyError, Statement, Test};
+use super::{Condition, Effect, Key, Policy, PolicyError, Statement, Test, allow_the_public};
 use crate::{
     gate::Action,
     wildcard::{self, Subject},
@@ -8,7 +8,7 @@ use crate::{
 use ipnet::IpNet;
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
-use std::{collections::BTreeSet, fmt, net::IpAddr};
+use std::{cmp::Ordering, collections::BTreeSet, fmt, net::IpAddr};
 
 /// S3's limit for the size of a policy.
 const POLICY_BYTES_MAX: usize = 20 << 10;
@@ -48,7 +48,7 @@ impl Policy {
                 "the patterns of a policy have at most {BACKTRACKED_BYTES_MAX} bytes after their first *"
             );
         }
-        Ok(Self { statements })
+        Ok(Self { is_public: allow_the_public(&statements), statements })
     }
 }
 
@@ -62,10 +62,17 @@ fn statement(value: &Value, bucket: &str, names: &[Subject<'_>]) -> Parsed<State
     };
     let action_patterns =
         strings(fields.get("Action"), "Action", |it| Ok((it.to_owned(), actions(it, names)?)))?;
+    let users = users(fields.get("Principal"))?;
+
+    let ordinary = Action::set_where(|action| !action.is_privileged());
+    let effective = action_patterns.iter().map(|(pattern, actions)| {
+        let is_explicit = users.is_some() && !pattern.contains(['*', '?']);
+        if effect == Effect::Deny || is_explicit { *actions } else { actions & ordinary }
+    });
     Ok(Statement {
         effect,
-        users: users(fields.get("Principal"))?,
-        actions: action_patterns.iter().fold(0, |all, (_, bits)| all | bits),
+        actions: effective.fold(0, |all, actions| all | actions),
+        users,
         action_patterns,
         paths: strings(fields.get("Resource"), "Resource", |resource| path(resource, bucket))?,
         conditions: fields.get("Condition").map_or(Ok(Vec::new()), conditions)?,
@@ -112,26 +119,60 @@ fn conditions(value: &Value) -> Parsed<Vec<Condition>> {
             refuse!("the condition {operator:?} must be an object with at least one key");
         };
         for (key, values) in keys {
-            let values = Some(values);
-            let test = match (operator.as_str(), key.to_ascii_lowercase().as_str()) {
-                ("IpAddress" | "NotIpAddress", "aws:sourceip") => {
-                    Test::Address(strings(values, key, network)?)
-                }
-                ("Bool", "aws:securetransport") => {
-                    Test::Secure(list(values, key)?.iter().map(boolean).collect::<Parsed<_>>()?)
-                }
-                ("StringEquals" | "StringNotEquals", "s3:prefix") => {
-                    Test::PrefixEquals(strings(values, key, literal)?)
-                }
-                ("StringLike" | "StringNotLike", "s3:prefix") => {
-                    Test::PrefixLike(strings(values, key, literal)?)
-                }
-                _ => refuse!("the condition {operator:?} on {key:?} is not supported"),
-            };
-            conditions.push(Condition { test, is_negated: operator.contains("Not") });
+            conditions.push(condition(operator, key, values)?);
         }
     }
     Ok(conditions)
+}
+
+fn condition(operator: &str, name: &str, values: &Value) -> Parsed<Condition> {
+    let is_negated = operator.contains("Not");
+    let (is_for_all, unqualified) = match operator.split_once(':') {
+        Some(("ForAllValues", rest)) => (true, rest),
+        Some(("ForAnyValue", rest)) => (false, rest),
+        _ => (is_negated, operator),
+    };
+    let base = unqualified.strip_suffix("IfExists").unwrap_or(unqualified);
+
+    let key = Key::parse(&literal(name)?);
+    let is_extended =
+        base != operator || base == "Null" || key.as_ref().is_some_and(|key| *key != Key::Prefix);
+    // Like the header, a policy may begin a copy's source with a slash.
+    let is_source = key == Some(Key::CopySource);
+    let texts =
+        || strings(Some(values), name, |it| literal(if is_source { it.trim_start_matches('/') } else { it }));
+    let booleans = || list(Some(values), name)?.iter().map(|it| boolean(it, name)).collect::<Parsed<_>>();
+
+    let test = match (base, key, comparison(base)) {
+        ("IpAddress" | "NotIpAddress", ..) if name.eq_ignore_ascii_case("aws:SourceIp") => {
+            Test::Address(strings(Some(values), name, network)?)
+        }
+        ("Bool", ..) if name.eq_ignore_ascii_case("aws:SecureTransport") => Test::Secure(booleans()?),
+        ("Null", Some(key), _) if base == operator => Test::Null(key, booleans()?),
+        ("StringEquals" | "StringNotEquals", Some(key), _) => Test::Equals(key, texts()?),
+        ("StringLike" | "StringNotLike", Some(key), _) => Test::Like(key, texts()?),
+        (_, Some(key @ Key::RetentionDays), Some(accepts)) => {
+            Test::Numeric(key, accepts, strings(Some(values), name, number)?)
+        }
+        _ => refuse!("the condition {operator:?} on {name:?} is not supported"),
+    };
+    Ok(Condition { test, is_negated, is_for_all, is_optional: base != unqualified, is_extended })
+}
+
+/// Returns the comparison of a numeric operator, before any negation.
+fn comparison(operator: &str) -> Option<fn(Ordering) -> bool> {
+    match operator.strip_prefix("Numeric")? {
+        "Equals" | "NotEquals" => Some(Ordering::is_eq),
+        "LessThan" => Some(Ordering::is_lt),
+        "LessThanEquals" => Some(Ordering::is_le),
+        "GreaterThan" => Some(Ordering::is_gt),
+        "GreaterThanEquals" => Some(Ordering::is_ge),
+        _ => None,
+    }
+}
+
+fn number(text: &str) -> Parsed<u64> {
+    text.parse().map_err(|_| PolicyError(format!("{text:?} is not a whole number")))
 }
 
 fn network(text: &str) -> Parsed<IpNet> {
@@ -139,9 +180,9 @@ fn network(text: &str) -> Parsed<IpNet> {
     network.map_err(|_| PolicyError(format!("{text:?} is not an IP address or network")))
 }
 
-fn boolean(value: &Value) -> Parsed<bool> {
+fn boolean(value: &Value, key: &str) -> Parsed<bool> {
     let parsed = value.as_bool().or_else(|| value.as_str()?.to_ascii_lowercase().parse().ok());
-    parsed.ok_or_else(|| PolicyError("aws:SecureTransport must be true or false".to_owned()))
+    parsed.ok_or_else(|| PolicyError(format!("the value for {key} must be true or false")))
 }
 
 fn literal(text: &str) -> Parsed<String> {
@@ -152,14 +193,14 @@ fn literal(text: &str) -> Parsed<String> {
 }
 
 fn backtracked_bytes(statement: &Statement) -> usize {
-    let prefixes = statement.conditions.iter().flat_map(|condition| match &condition.test {
-        Test::PrefixLike(patterns) => patterns.as_slice(),
+    let patterns = statement.conditions.iter().flat_map(|condition| match &condition.test {
+        Test::Like(_, patterns) => patterns.as_slice(),
         _ => &[],
     });
     statement
         .paths
         .iter()
-        .chain(prefixes)
+        .chain(patterns)
         .filter_map(|it| it.split_once('*'))
         .map(|(_, rest)| rest.len())
         .sum()

@@ -21,6 +21,7 @@ fn get(path: &str) -> Request<'_> {
         prefix: None,
         address,
         is_secure: false,
+        context: Context::EMPTY,
     }
 }
 
@@ -46,6 +47,29 @@ fn deny_wins_if_all_of_its_conditions_hold() {
 }
 
 #[test]
+fn operators_decide_on_missing_and_multiple_values() {
+    for (operator, value, expected) in [
+        ("StringEquals", "a", [false, true, true, false]),
+        ("StringNotEquals", "a", [true, false, false, true]),
+        ("StringLikeIfExists", "a*", [true, true, true, false]),
+        ("ForAllValues:StringEquals", "a", [true, true, false, false]),
+        ("ForAnyValue:StringNotEquals", "a", [false, false, true, true]),
+        ("Null", "true", [true, false, false, false]),
+    ] {
+        let condition = serde_json::json!({operator: {"s3:RequestObjectTagKeys": value}});
+        let json = POLICY.replace(r#""s3:get*""#, &format!(r#""s3:get*", "Condition": {condition}"#));
+        let policy = Policy::parse(&json, "docs").unwrap();
+
+        let allowed = ["", "a", "ab", "b"].map(|names| {
+            let mut context = Context::default();
+            names.chars().for_each(|name| context.add(Key::RequestTagKeys, Some(name)));
+            policy.evaluate(&Request { context: &context, ..get("docs/public/a") }).is_some()
+        });
+        assert_eq!(allowed, expected, "{operator}");
+    }
+}
+
+#[test]
 fn unsupported_elements_are_refused_by_name() {
     for (from, to, named) in [
         (r#""Action": "s3:get*""#, r#""NotAction": "s3:get*""#, "NotAction"),
@@ -53,8 +77,8 @@ fn unsupported_elements_are_refused_by_name() {
         ("docs/public/*", "other/*", "other/*"),
         ("docs/public/*", "docs/${aws:username}/*", "variables"),
         ("iam:::user/bob", "iam::123:root", "123:root"),
-        ("StringLike", "StringLikeIfExists", "StringLikeIfExists"),
-        ("s3:prefix", "aws:Referer", "aws:Referer"),
+        ("StringLike", "NumericLessThan", "NumericLessThan"),
+        ("s3:prefix", "aws:SourceVpc", "aws:SourceVpc"),
         ("10.0.0.0/8", "10.0.0.0/33", "/33"),
         ("NotIpAddress", "Bool", "repeated"),
         (r#"["bob/*"]"#, "[]", "empty"),
@@ -108,6 +132,9 @@ fn statements_without_effect_are_refused_but_still_load() {
         (r#"["bob/*"]}"#, r#""a"}, "StringNotEquals": {"s3:prefix": "a"}"#, "every prefix"),
         ("10.0.0.0/8", "::ffff:10.0.0.1/128", "IPv4"),
         ("*.key", &"k".repeat(1_025), "longer than a key"),
+        ("s3:get*", "s3:ReplicateObject", "named users"),
+        ("s3:ListBucket", "s3:Bypass*", "full name"),
+        ("s3:prefix", "s3:ExistingObjectTag/a", "does not apply"),
         ("user/bob", "user/staff", "not a user"),
     ] {
         let json = POLICY.replace(from, to);

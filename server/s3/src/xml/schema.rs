@@ -73,6 +73,15 @@ const OBJECT: Element = parent(
     &[text("Key"), text("VersionId"), text("ETag"), text("LastModifiedTime"), integer("Size")],
 );
 
+pub(crate) const ENCRYPTION: Element = parent("ServerSideEncryptionConfiguration", &[ENCRYPTION_RULE]);
+const ENCRYPTION_RULE: Element = parent(
+    "Rule",
+    &[
+        parent("ApplyServerSideEncryptionByDefault", &[text("SSEAlgorithm"), text("KMSMasterKeyID")]),
+        text("BucketKeyEnabled"),
+    ],
+);
+
 pub(crate) const LIFECYCLE: Element = parent("LifecycleConfiguration", &[LIFECYCLE_RULE]);
 const LIFECYCLE_RULE: Element = parent(
     "Rule",
@@ -93,6 +102,49 @@ const SIZE_ABOVE: Element = integer("ObjectSizeGreaterThan");
 const SIZE_BELOW: Element = integer("ObjectSizeLessThan");
 const NONCURRENT_DAYS: Element = integer("NoncurrentDays");
 const NONCURRENT_KEPT: Element = integer("NewerNoncurrentVersions");
+
+pub(crate) const OBJECT_LOCK: Element =
+    parent("ObjectLockConfiguration", &[text("ObjectLockEnabled"), parent("Rule", &[DEFAULT_RETENTION])]);
+const DEFAULT_RETENTION: Element =
+    parent("DefaultRetention", &[text("Mode"), integer("Days"), integer("Years")]);
+pub(crate) const RETENTION: Element = parent("Retention", &[text("Mode"), text("RetainUntilDate")]);
+pub(crate) const LEGAL_HOLD: Element = parent("LegalHold", &[text("Status")]);
+
+pub(crate) const PUBLIC_ACCESS_BLOCK: Element = parent(
+    "PublicAccessBlockConfiguration",
+    &[
+        text("BlockPublicAcls"),
+        text("IgnorePublicAcls"),
+        text("BlockPublicPolicy"),
+        text("RestrictPublicBuckets"),
+    ],
+);
+
+pub(crate) const NOTIFICATION: Element = parent(
+    "NotificationConfiguration",
+    &[
+        parent("QueueConfiguration", &[text("Id"), text("Queue"), text("Event"), KEY_FILTER]),
+        parent("TopicConfiguration", &[text("Id"), text("Topic"), text("Event"), KEY_FILTER]),
+        parent("CloudFunctionConfiguration", &[text("Id"), text("CloudFunction"), text("Event"), KEY_FILTER]),
+    ],
+);
+const KEY_FILTER: Element =
+    parent("Filter", &[parent("S3Key", &[parent("FilterRule", &[text("Name"), text("Value")])])]);
+
+pub(crate) const REPLICATION: Element = parent("ReplicationConfiguration", &[text("Role"), REPLICATION_RULE]);
+const REPLICATION_RULE: Element = parent(
+    "Rule",
+    &[
+        text("ID"),
+        text("Status"),
+        integer("Priority"),
+        text("Prefix"),
+        parent("Filter", &[text("Prefix"), TAG, parent("And", &[text("Prefix"), TAG])]),
+        parent("Destination", &[text("Bucket"), text("StorageClass")]),
+        parent("DeleteMarkerReplication", &[text("Status")]),
+        parent("ExistingObjectReplication", &[text("Status")]),
+    ],
+);
 
 pub(crate) const TAGGING: Element = parent("Tagging", &[parent("TagSet", &[TAG])]);
 const TAG: Element = parent("Tag", &[text("Key"), text("Value")]);

@@ -1,11 +1,12 @@
 //! The route of each operation in [`crate::operations`].
 
 use super::{
-    BodyKind::{self, Data, Empty, Form, Json, Xml},
+    BodyKind::{self, Data, Empty, Form, Json, Replica, Xml},
     Route,
     Target::{self, Bucket, Object, Service},
 };
 use crate::xml::schema;
+use rondel_server::s3_delivery::protocol;
 
 type Names = &'static [&'static str];
 
@@ -13,11 +14,19 @@ type Names = &'static [&'static str];
 pub(super) static ROUTES: &[Route] = &[
     route("GetObjectAttributes", "GET", Object, &["attributes"]).parameters(VERSION),
     route("GetObjectAcl", "GET", Object, &["acl"]).parameters(VERSION),
+    route("GetObjectRetention", "GET", Object, &["retention"]).parameters(VERSION),
+    route("GetObjectLegalHold", "GET", Object, &["legal-hold"]).parameters(VERSION),
     route("GetObjectTagging", "GET", Object, &["tagging"]).parameters(VERSION),
     route("ListParts", "GET", Object, &["uploadId"]).parameters(&["max-parts", "part-number-marker"]),
     route("GetObject", "GET", Object, &[]).parameters(DOWNLOAD),
     route("HeadObject", "HEAD", Object, &[]).parameters(DOWNLOAD),
     route("PutObjectAcl", "PUT", Object, &["acl"]).parameters(VERSION).body(Xml(&schema::ACL)),
+    route("PutObjectRetention", "PUT", Object, &["retention"])
+        .parameters(VERSION)
+        .body(Xml(&schema::RETENTION)),
+    route("PutObjectLegalHold", "PUT", Object, &["legal-hold"])
+        .parameters(VERSION)
+        .body(Xml(&schema::LEGAL_HOLD)),
     route("PutObjectTagging", "PUT", Object, &["tagging"]).parameters(VERSION).body(Xml(&schema::TAGGING)),
     route("UploadPartCopy", "PUT", Object, &["partNumber", "uploadId"])
         .copy()
@@ -30,6 +39,9 @@ pub(super) static ROUTES: &[Route] = &[
     route("CompleteMultipartUpload", "POST", Object, &["uploadId"])
         .headers(PUT_CONDITIONS)
         .body(Xml(&schema::COMPLETION)),
+    route("ReplicateObject", "POST", Object, &[protocol::MODE])
+        .parameters(&[protocol::RECORD_BYTES, protocol::RECORD_HASH])
+        .body(Replica),
     route("DeleteObjectTagging", "DELETE", Object, &["tagging"]).parameters(VERSION),
     route("AbortMultipartUpload", "DELETE", Object, &["uploadId"])
         .headers(&["x-amz-if-match-initiated-time"]),
@@ -40,6 +52,11 @@ pub(super) static ROUTES: &[Route] = &[
     route("GetBucketLocation", "GET", Bucket, &["location"]),
     route("GetBucketPolicy", "GET", Bucket, &["policy"]),
     route("GetBucketPolicyStatus", "GET", Bucket, &["policyStatus"]),
+    route("GetObjectLockConfiguration", "GET", Bucket, &["object-lock"]),
+    route("GetBucketEncryption", "GET", Bucket, &["encryption"]),
+    route("GetPublicAccessBlock", "GET", Bucket, &["publicAccessBlock"]),
+    route("GetBucketNotificationConfiguration", "GET", Bucket, &["notification"]),
+    route("GetBucketReplication", "GET", Bucket, &["replication"]),
     route("GetBucketTagging", "GET", Bucket, &["tagging"]),
     route("GetBucketVersioning", "GET", Bucket, &["versioning"]),
     route("ListMultipartUploads", "GET", Bucket, &["uploads"]).parameters(LISTING),
@@ -51,6 +68,13 @@ pub(super) static ROUTES: &[Route] = &[
     route("PutBucketCors", "PUT", Bucket, &["cors"]).body(Xml(&schema::CORS)),
     route("PutBucketLifecycleConfiguration", "PUT", Bucket, &["lifecycle"]).body(Xml(&schema::LIFECYCLE)),
     route("PutBucketPolicy", "PUT", Bucket, &["policy"]).body(Json),
+    route("PutObjectLockConfiguration", "PUT", Bucket, &["object-lock"]).body(Xml(&schema::OBJECT_LOCK)),
+    route("PutBucketEncryption", "PUT", Bucket, &["encryption"]).body(Xml(&schema::ENCRYPTION)),
+    route("PutPublicAccessBlock", "PUT", Bucket, &["publicAccessBlock"])
+        .body(Xml(&schema::PUBLIC_ACCESS_BLOCK)),
+    route("PutBucketNotificationConfiguration", "PUT", Bucket, &["notification"])
+        .body(Xml(&schema::NOTIFICATION)),
+    route("PutBucketReplication", "PUT", Bucket, &["replication"]).body(Xml(&schema::REPLICATION)),
     route("PutBucketTagging", "PUT", Bucket, &["tagging"]).body(Xml(&schema::TAGGING)),
     route("PutBucketVersioning", "PUT", Bucket, &["versioning"]).body(Xml(&schema::VERSIONING)),
     route("CreateBucket", "PUT", Bucket, &[]).body(Xml(&schema::BUCKET)),
@@ -59,6 +83,9 @@ pub(super) static ROUTES: &[Route] = &[
     route("DeleteBucketCors", "DELETE", Bucket, &["cors"]),
     route("DeleteBucketLifecycle", "DELETE", Bucket, &["lifecycle"]),
     route("DeleteBucketPolicy", "DELETE", Bucket, &["policy"]),
+    route("DeleteBucketEncryption", "DELETE", Bucket, &["encryption"]),
+    route("DeletePublicAccessBlock", "DELETE", Bucket, &["publicAccessBlock"]),
+    route("DeleteBucketReplication", "DELETE", Bucket, &["replication"]),
     route("DeleteBucketTagging", "DELETE", Bucket, &["tagging"]),
     route("DeleteBucket", "DELETE", Bucket, &[]),
     route("ListBuckets", "GET", Service, &[]).parameters(&[

@@ -1,0 +1,84 @@
+//! The request context: the values that a request has for the condition keys of policies.
+//!
+//! An operation adds the values that take effect, wherever the client has put them. So a client can't meet a condition
+//! with a header that the operation ignores.
+
+/// A condition key with text or a number as its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Key {
+    Prefix,
+    Referer,
+    Acl,
+    Encryption,
+    CopySource,
+    MetadataDirective,
+    LockMode,
+    LegalHold,
+    RetentionDays,
+    ExistingTag(String),
+    RequestTag(String),
+    RequestTagKeys,
+}
+
+impl Key {
+    /// Parses a key's name. Only the name of a tag is case-sensitive.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (name, tag) = text.split_once('/').map_or((text, None), |(name, tag)| (name, Some(tag)));
+        Some(match (name.to_ascii_lowercase().as_str(), tag) {
+            (_, Some("")) => return None,
+            ("s3:prefix", None) => Self::Prefix,
+            ("aws:referer", None) => Self::Referer,
+            ("s3:x-amz-acl", None) => Self::Acl,
+            ("s3:x-amz-server-side-encryption", None) => Self::Encryption,
+            ("s3:x-amz-copy-source", None) => Self::CopySource,
+            ("s3:x-amz-metadata-directive", None) => Self::MetadataDirective,
+            ("s3:object-lock-mode", None) => Self::LockMode,
+            ("s3:object-lock-legal-hold", None) => Self::LegalHold,
+            ("s3:object-lock-remaining-retention-days", None) => Self::RetentionDays,
+            ("s3:existingobjecttag", Some(tag)) => Self::ExistingTag(tag.to_owned()),
+            ("s3:requestobjecttag", Some(tag)) => Self::RequestTag(tag.to_owned()),
+            ("s3:requestobjecttagkeys", None) => Self::RequestTagKeys,
+            _ => return None,
+        })
+    }
+
+    pub(crate) fn is_existing_tag(&self) -> bool {
+        matches!(self, Self::ExistingTag(_))
+    }
+
+    /// Whether only the request that creates a multipart upload has this key's value.
+    pub(crate) fn is_upload_option(&self) -> bool {
+        matches!(self, Self::Acl | Self::Encryption | Self::LockMode | Self::LegalHold | Self::RetentionDays)
+    }
+}
+
+/// The values of a request. A key may have none, or several.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Context {
+    pub(super) values: Vec<(Key, String)>,
+    /// Selects the keys that another authorization checks. Conditions on them count in the caller's favour.
+    pub(crate) deferred: Option<fn(&Key) -> bool>,
+}
+
+impl Context {
+    pub(crate) const EMPTY: &Self = &Self { values: Vec::new(), deferred: None };
+
+    pub(crate) fn add(&mut self, key: Key, value: Option<impl ToString>) {
+        self.values.extend(value.map(|value| (key, value.to_string())));
+    }
+
+    /// Adds the tags that the request gives to a version.
+    pub(crate) fn add_request_tags(&mut self, tags: &[(String, String)]) {
+        for (name, value) in tags {
+            self.add(Key::RequestTag(name.clone()), Some(value));
+            self.add(Key::RequestTagKeys, Some(name));
+        }
+    }
+
+    /// Adds the tags of the version that the request acts on.
+    pub(crate) fn add_existing_tags(&mut self, tags: &[(String, String)]) {
+        for (name, value) in tags {
+            self.add(Key::ExistingTag(name.clone()), Some(value));
+        }
+    }
+}
