@@ -14,6 +14,7 @@ use crate::{
     shares::{Shares, Turn},
     tls::{Line, Tls, TlsFiles},
     usage::Usage,
+    s3_delivery::Remote,
     webhooks::Webhook,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -63,6 +64,7 @@ struct Inner {
     search: Option<Arc<Search>>,
     feed_retention_max: Duration,
     webhooks: Arc<[Webhook]>,
+    s3_remotes: Arc<[Remote]>,
     /// Shared by all copies of a guard, since the listeners are bound after some are made.
     listeners: Arc<OnceLock<BTreeMap<String, SocketAddr>>>,
 }
@@ -104,6 +106,7 @@ impl Guard {
             search: None,
             feed_retention_max: RETENTION_MAX_DEFAULT,
             webhooks: Arc::default(),
+            s3_remotes: Arc::default(),
             listeners: Arc::default(),
         }))
     }
@@ -200,6 +203,16 @@ impl Guard {
 
     pub(crate) fn webhooks(&self) -> &[Webhook] {
         &self.0.webhooks
+    }
+
+    /// Sets the clusters to which S3 buckets may replicate. By default there are none.
+    #[must_use]
+    pub fn with_s3_remotes(self, remotes: Vec<Remote>) -> Self {
+        self.with(|inner| inner.s3_remotes = remotes.into())
+    }
+
+    pub(crate) fn s3_remotes(&self) -> &[Remote] {
+        &self.0.s3_remotes
     }
 
     /// Checks that a client may attach the search index that a property change names, to a bucket or bucket type.

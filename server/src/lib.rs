@@ -29,6 +29,7 @@ mod riak;
 pub mod riak_json;
 #[cfg(test)]
 mod rt;
+pub mod s3_delivery;
 pub mod services;
 mod shares;
 pub mod snapshot;

@@ -1,12 +1,18 @@
-//! The pool of HTTP/1.1 connections to one webhook target. It uses no proxy, and follows no redirect.
+//! The pool of HTTP/1.1 connections to one webhook or S3 listener. It uses no proxy, and follows no redirect.
 
 use super::{PostError, TIMEOUT, WebhookUrl};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{Request, Response, StatusCode, body::Incoming, client::conn::http1};
+use futures_util::TryStreamExt as _;
+use http_body_util::{BodyExt as _, Limited, StreamBody, combinators::UnsyncBoxBody};
+use hyper::{
+    Request, Response,
+    body::{Frame, Incoming},
+    client::conn::http1,
+};
 use hyper_util::rt::TokioIo;
 use rondel_core::env::{Env, tls_crypto};
 use rondel_pki::PemFile;
+use rondel_s3::Download;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use std::{
     io,
@@ -16,7 +22,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    sync::Semaphore,
+    sync::{Notify, Semaphore},
 };
 use tokio_rustls::TlsConnector;
 
@@ -29,9 +35,10 @@ const DRAIN_BYTES_MAX: usize = 64 << 10;
 /// The node closes a connection rather than wait longer for the response body.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Sender = http1::SendRequest<Full<Bytes>>;
+type RequestBody = UnsyncBoxBody<Bytes, rondel_s3::Error>;
+type Sender = http1::SendRequest<RequestBody>;
 
-pub(super) struct Connections {
+pub(crate) struct Connections {
     url: WebhookUrl,
     tls: Option<TlsConnector>,
     permits: Semaphore,
@@ -41,7 +48,7 @@ pub(super) struct Connections {
 
 impl Connections {
     /// Returns an empty pool that trusts the CA certificates in `pem`, or else those of the system.
-    pub(super) fn new(url: &WebhookUrl, pem: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn new(url: &WebhookUrl, pem: Option<&str>) -> Result<Self, String> {
         if pem.is_some() && !url.is_https {
             return Err("the URL does not begin with https://".into());
         }
@@ -50,39 +57,56 @@ impl Connections {
         Ok(Self { url: url.clone(), tls, permits: Semaphore::new(CONNECTIONS_MAX), idle: Mutex::default() })
     }
 
-    /// Sends a request, possibly twice, and returns the status of the response.
-    pub(super) async fn send(
+    pub(crate) fn authority(&self) -> &str {
+        &self.url.authority
+    }
+
+    /// Sends a request, possibly twice, with a stream from `body`. Fails once it has made no progress for `idle_timeout`.
+    ///
+    /// The response's body is empty if it is too large or too slow.
+    pub(crate) async fn send(
         &self,
         env: &Env,
-        request: Request<Full<Bytes>>,
-    ) -> Result<StatusCode, PostError> {
+        idle_timeout: Duration,
+        head: Request<()>,
+        body: &(dyn Fn() -> Download + Sync),
+    ) -> Result<Response<Bytes>, PostError> {
         let _permit = self.permits.acquire().await;
-        let exchange = env.timeout(TIMEOUT, self.exchange(env, request)).await;
-        let (sender, response) = exchange.map_err(|_| PostError::Timeout)??;
-        let status = response.status();
+        let progress = Arc::new(Notify::new());
+        let request = || head.clone().map(|()| with_progress(body(), Arc::clone(&progress)));
+        let stalled = async { while env.timeout(idle_timeout, progress.notified()).await.is_ok() {} };
 
-        let body = Limited::new(response.into_body(), DRAIN_BYTES_MAX).collect();
-        if let Ok(Ok(_)) = env.timeout(DRAIN_TIMEOUT, body).await {
-            self.idle().push((sender, env.now() + IDLE_MAX));
-        }
-        Ok(status)
+        let (sender, response) = tokio::select! {
+            biased;
+            exchanged = self.exchange(env, &request) => exchanged?,
+            () = stalled => return Err(PostError::Timeout(idle_timeout)),
+        };
+
+        let (parts, body) = response.into_parts();
+        let Ok(Ok(body)) = env.timeout(DRAIN_TIMEOUT, Limited::new(body, DRAIN_BYTES_MAX).collect()).await
+        else {
+            return Ok(Response::from_parts(parts, Bytes::new()));
+        };
+        self.idle().push((sender, env.now() + IDLE_MAX));
+        Ok(Response::from_parts(parts, body.to_bytes()))
     }
 
     async fn exchange(
         &self,
         env: &Env,
-        request: Request<Full<Bytes>>,
+        request: &(dyn Fn() -> Request<RequestBody> + Sync),
     ) -> Result<(Sender, Response<Incoming>), PostError> {
         // The target may close an idle connection at any moment, so only a failure on a new one counts.
         if let Some(mut sender) = self.take_idle(env.now())
             && sender.ready().await.is_ok()
-            && let Ok(response) = sender.send_request(request.clone()).await
+            && let Ok(response) = sender.send_request(request()).await
         {
             return Ok((sender, response));
         }
 
-        let mut sender = self.connect(env).await?;
-        let response = sender.send_request(request).await?;
+        let connected = env.timeout(TIMEOUT, self.connect(env)).await;
+        let mut sender = connected.map_err(|_| PostError::Timeout(TIMEOUT))??;
+        let response = sender.send_request(request()).await?;
         Ok((sender, response))
     }
 
@@ -105,6 +129,11 @@ impl Connections {
     fn idle(&self) -> MutexGuard<'_, Vec<(Sender, Instant)>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns a body that signals `progress` whenever the connection takes more of it.
+fn with_progress(body: Download, progress: Arc<Notify>) -> RequestBody {
+    StreamBody::new(body.inspect_ok(move |_| progress.notify_one()).map_ok(Frame::data)).boxed_unsync()
 }
 
 /// Spawns the task that drives a connection until its sender is dropped.

@@ -7,21 +7,22 @@ mod connections;
 mod signature;
 mod url;
 
+pub(crate) use connections::Connections;
 pub use url::WebhookUrl;
 
 use bytes::Bytes;
-use connections::Connections;
-use http_body_util::Full;
+use futures_util::{StreamExt as _, stream};
 use hyper::{Request, StatusCode, header};
 use rondel_core::env::Env;
 use signature::SigningKeys;
 use std::{
+    error::Error as _,
     io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-/// How long a target has to accept the connection and send its status.
+/// How long a target has to accept a connection, and a webhook to send its status.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The section `webhooks.NAME` of a node's configuration.
@@ -90,6 +91,10 @@ impl Webhook {
         &self.config.name
     }
 
+    pub(crate) fn users(&self) -> &[String] {
+        &self.config.users
+    }
+
     /// Whether the target's `users` match a user, or with `None` a guest.
     pub(crate) fn lists(&self, user: Option<&str>) -> bool {
         self.config.users.iter().any(|listed| listed == "*" || Some(listed.as_str()) == user)
@@ -101,14 +106,16 @@ impl Webhook {
         let request = Request::post(&self.config.url.path)
             .header(header::HOST, &self.config.url.authority)
             .header(header::CONTENT_TYPE, "application/json")
+            .header(header::CONTENT_LENGTH, body.len())
             .header(header::USER_AGENT, concat!("rondel/", env!("CARGO_PKG_VERSION")))
             .header("webhook-id", id)
             .header("webhook-timestamp", timestamp_s)
             .header("webhook-signature", self.keys.sign(id, timestamp_s, &body))
-            .body(Full::new(body))
+            .body(())
             .expect("the URL has been parsed, and the other headers are ASCII");
 
-        match self.connections.send(env, request).await? {
+        let body = || stream::iter([Ok(body.clone())]).boxed();
+        match self.connections.send(env, TIMEOUT, request, &body).await?.status() {
             status if status.is_success() => Ok(()),
             status if status.is_redirection() => Err(PostError::Redirect(status)),
             status => Err(PostError::Status(status)),
@@ -125,11 +132,22 @@ pub(crate) enum PostError {
     #[error("failed the TLS handshake: {0}")]
     Tls(&'static str),
     #[error("sent no valid response: {0}")]
-    Http(#[from] hyper::Error),
-    #[error("did not respond within {TIMEOUT:?}")]
-    Timeout,
+    Http(hyper::Error),
+    #[error("lacks a version whose data this cluster can't read: {0}")]
+    Read(String),
+    #[error("did not respond within {0:?}")]
+    Timeout(Duration),
     #[error("responded with {0}, and redirects are not followed")]
     Redirect(StatusCode),
     #[error("responded with {0}")]
     Status(StatusCode),
+}
+
+impl From<hyper::Error> for PostError {
+    fn from(error: hyper::Error) -> Self {
+        match error.source().and_then(|cause| cause.downcast_ref::<rondel_s3::Error>()) {
+            Some(cause) => Self::Read(cause.to_string()),
+            None => Self::Http(error),
+        }
+    }
 }

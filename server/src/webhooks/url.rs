@@ -1,4 +1,4 @@
-//! The URL of a webhook target.
+//! The URL of a webhook target, or of an S3 remote.
 
 use hyper::Uri;
 use rustls::pki_types::ServerName;
@@ -15,12 +15,18 @@ pub struct WebhookUrl {
     pub(super) path: String,
 }
 
+impl WebhookUrl {
+    pub(crate) fn has_path(&self) -> bool {
+        self.path != "/"
+    }
+}
+
 impl FromStr for WebhookUrl {
     /// The end of a sentence that begins with the setting's name.
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const MALFORMED: &str = "is not a valid URL; give one such as https://example.org/changes";
+        const MALFORMED: &str = "is not a valid URL; give one such as https://example.org:8443";
 
         if !text.is_ascii() {
             return Err("has characters outside ASCII; percent-encode them");
@@ -34,7 +40,7 @@ impl FromStr for WebhookUrl {
 
         let authority = uri.authority().ok_or(MALFORMED)?;
         if authority.as_str().contains('@') {
-            return Err("has a user name or password; remove it, and have the receiver verify the signature");
+            return Err("has a user name or password; remove it, because requests are signed instead");
         }
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         // `Uri` treats a malformed port as an absent one.

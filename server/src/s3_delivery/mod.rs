@@ -1,0 +1,85 @@
+//! Delivery of the S3 outbox: event notifications to webhooks, and versions to the buckets of other clusters.
+//!
+//! The store decides what is due, and retries what fails. Only a node's configuration gives a target its address, and
+//! each delivery checks again that the bucket's owner may use the target.
+
+mod credentials;
+mod events;
+#[doc(hidden)]
+pub mod protocol;
+mod remote;
+mod target;
+
+pub use remote::{Remote, RemoteConfig, RemoteConfigError};
+pub use target::TargetError;
+
+use crate::Guard;
+use futures_util::future::BoxFuture;
+use remote::SourceVersion;
+use rondel_core::env::Env;
+use rondel_s3::{Bucket, EventBatch, Replication, Store, Transport, Version};
+use std::sync::Arc;
+use time::OffsetDateTime;
+
+/// Delivers to the [webhooks](Guard::with_webhooks) and [remotes](Guard::with_s3_remotes) of a node.
+pub struct HttpTransport {
+    env: Env,
+    guard: Guard,
+    store: Store,
+    region: String,
+}
+
+impl HttpTransport {
+    /// Returns a transport whose events name `region`.
+    #[must_use]
+    pub fn new(env: &Env, guard: &Guard, store: &Store, region: &str) -> Self {
+        Self { env: env.clone(), guard: guard.clone(), store: store.clone(), region: region.to_owned() }
+    }
+}
+
+impl Transport for HttpTransport {
+    fn notify<'a>(&'a self, batch: &'a EventBatch) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let name = &batch.target;
+            let webhook = self.guard.s3_webhook(name, &batch.owner).map_err(|error| error.to_string())?;
+
+            let body = events::message(batch, &self.region);
+            let id = format!("msg_{:.32}", blake3::hash(body.as_bytes()).to_hex());
+            let posted = webhook.post(&self.env, &id, body.into()).await;
+            posted.map_err(|error| format!("the webhook `{name}` {error}"))
+        })
+    }
+
+    fn replicate<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        to: &'a Replication,
+        key: &'a str,
+        version: &'a Version,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let name = &to.target;
+            let remote = self.guard.s3_remote(name, &bucket.owner).map_err(|error| error.to_string())?;
+
+            let record = self.store.record(bucket, key, version).await.map_err(|error| error.to_string())?;
+            let source = Arc::new(SourceVersion {
+                store: self.store.clone(),
+                bucket: bucket.clone(),
+                key: key.to_owned(),
+                version: version.clone(),
+                size: record.size,
+                record: protocol::encode_record(key, record, version.state()),
+            });
+
+            let sent = remote.replicate(&self.env.bulk(), &to.bucket, &source).await;
+            sent.map_err(|error| format!("the remote `{name}` {error}"))
+        })
+    }
+}
+
+/// Formats a time as `2026-12-31T23:59:59`, in UTC.
+fn utc_seconds(unix_ms: u64) -> String {
+    let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1_000).cast_signed());
+    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    format!("{}T{:02}:{:02}:{:02}", time.date(), time.hour(), time.minute(), time.second())
+}
