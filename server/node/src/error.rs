@@ -2,7 +2,7 @@
 
 use rondel_core::{membership::token::TokenError, node::StartError, ring::BitsError};
 use rondel_kv::PropsError;
-use rondel_server::{tls::TlsError, webhooks::WebhookConfigError};
+use rondel_server::{s3_delivery::RemoteConfigError, tls::TlsError, webhooks::WebhookConfigError};
 use std::{
     io,
     net::{IpAddr, SocketAddr},
@@ -105,4 +105,7 @@ pub enum NodeError {
     /// A file of a webhook target can't be used.
     #[error(transparent)]
     Webhook(WebhookConfigError),
+    /// A setting of an S3 remote can't be used.
+    #[error(transparent)]
+    S3Remote(RemoteConfigError),
 }

@@ -31,7 +31,7 @@ becomes its items with commas between them. A node ignores a variable that names
   {{- if kindIs "map" $value }}
     {{- include "rondel.variables" (dict "settings" $value "prefix" (print $key ".") "into" $.into "files" $.files) }}
   {{- else if kindIs "invalid" $value }}
-  {{- else if not (has (regexReplaceAll "^webhooks[.][a-z0-9_]+[.]" $key "webhooks.NAME." | upper | replace "." "_") $known) }}
+  {{- else if not (has (regexReplaceAll "^(webhooks|s3_remotes)[.][a-z0-9_]+[.]" $key "${1}.NAME." | upper | replace "." "_") $known) }}
     {{- fail (printf "settings has the unknown key %s: `rondel config describe` lists the keys; use env for other variables" $key) }}
   {{- else if hasKey $.into (print "RONDEL_" $name) }}
     {{- fail (printf "settings has the key %s twice, dotted and nested: remove one" $key) }}

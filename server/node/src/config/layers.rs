@@ -156,16 +156,34 @@ impl Layers {
 
     /// Returns the names under which a key can have a value: its own, or one for each section that replaces its `NAME`.
     pub fn names_of(&self, key: &Key) -> Vec<String> {
-        let sections = self.section_names();
-        if sections.is_empty() || !key.name.contains(PLACEHOLDER) {
-            return vec![key.name.to_owned()];
+        match key.name.split_once(PLACEHOLDER).map(|(prefix, _)| self.section_names(prefix)) {
+            Some(sections) if !sections.is_empty() => {
+                sections.iter().map(|section| key.name.replace(PLACEHOLDER, section)).collect()
+            }
+            _ => vec![key.name.to_owned()],
         }
-        sections.iter().map(|section| key.name.replace(PLACEHOLDER, section)).collect()
     }
 
-    /// Returns the names that the operator has put in place of `NAME`.
-    pub(super) fn section_names(&self) -> BTreeSet<String> {
-        self.values.keys().filter_map(|name| find(name)?.section_in(name)).map(str::to_owned).collect()
+    /// Returns the names that the operator has put in place of `NAME`, in the keys that begin with `prefix`.
+    pub(super) fn section_names(&self, prefix: &str) -> BTreeSet<String> {
+        let names = self.values.keys().filter(|name| name.starts_with(prefix));
+        names.filter_map(|name| find(name)?.section_in(name)).map(str::to_owned).collect()
+    }
+
+    /// Adds a problem for each of the `required` keys that a section under `prefix` lacks.
+    pub(super) fn require_in_sections(&mut self, prefix: &str, required: &[&str]) {
+        for name in self.section_names(prefix) {
+            let section = format!("{prefix}{name}.");
+            let Some(present) = self.values.keys().find(|key| key.starts_with(&section)).cloned() else {
+                continue;
+            };
+
+            for key in required.iter().map(|key| format!("{section}{key}")) {
+                if self.get(&key).is_none() {
+                    self.complain_about(&present, format!("is set, and {key} is not; a target needs it"));
+                }
+            }
+        }
     }
 
     /// Returns the problems of all layers so far.

@@ -67,6 +67,8 @@ pub enum Kind {
     Url,
     /// Names of users, with commas between them; or `*`.
     Users,
+    /// `http` or `https` URLs, with commas between them. They are never shown.
+    Urls,
 }
 
 /// A value that fits its key's kind.
@@ -119,6 +121,9 @@ impl Kind {
             )),
             Self::Secret | Self::Users => Ok(Value::Text(text.into())),
             Self::Url => text.parse::<WebhookUrl>().map(|_| Value::Text(text.into())).map_err(Into::into),
+            Self::Urls => list_items(text)
+                .try_for_each(|url| Self::Url.parse(url).map(drop))
+                .map(|()| Value::Text(text.into())),
             Self::Duration => parse_seconds(text)
                 .map(Value::Number)
                 .ok_or_else(|| format!("is `{text}`; give seconds, or a duration such as 90m, 12h or 30d")),
@@ -197,6 +202,7 @@ impl fmt::Display for Kind {
             Self::Hosts => out.write_str("host names"),
             Self::Duration => out.write_str("duration such as 12h"),
             Self::Url => out.write_str("http or https URL"),
+            Self::Urls => out.write_str("http or https URLs"),
             Self::Users => out.write_str("user names, or *"),
             Self::Domain => out.write_str("domain name"),
             Self::Label => out.write_str("lower-case name"),
