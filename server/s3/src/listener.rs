@@ -15,6 +15,7 @@ mod metrics;
 mod normalize;
 mod pacer;
 mod query;
+mod replica;
 mod response;
 mod routes;
 mod state;
@@ -87,6 +88,7 @@ pub(crate) struct Service {
     s3: S3Service,
     /// Has no limit for clock skew, which `s3s` would apply to the date of a form. A form expires with its policy.
     s3_for_forms: S3Service,
+    operations: Operations,
     admission: Admission,
     domain: Domain,
     /// `None` if the configured region can't be named in a signature.
@@ -134,6 +136,7 @@ impl Service {
             cluster: node.cluster.clone(),
             s3,
             s3_for_forms,
+            operations,
             admission,
             domain,
             region,
@@ -290,7 +293,9 @@ impl Service {
                 }
                 self.call_s3s(route, request).await?
             }
-            BodyKind::Xml(_) => Box::pin(self.call_twice(state, route, request, None)).await?,
+            BodyKind::Xml(_) | BodyKind::Replica => {
+                Box::pin(self.call_twice(state, route, request, None)).await?
+            }
             _ => match normalize::headers(request.headers()) {
                 None => self.call_s3s(route, request).await?,
                 normalized => Box::pin(self.call_twice(state, route, request, normalized)).await?,

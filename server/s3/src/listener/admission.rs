@@ -78,10 +78,10 @@ impl Admission {
     ) -> S3Result<&'a Admitted> {
         let caller = self.gate.identify(&state.guest, key_id)?;
 
-        let is_upload = matches!(route.body, BodyKind::Data);
+        let is_upload = matches!(route.body, BodyKind::Data | BodyKind::Replica);
         let length = headers.get(http::header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()).unwrap_or(0);
-        if is_upload && length > PUT_BYTES_MAX {
+        if matches!(route.body, BodyKind::Data) && length > PUT_BYTES_MAX {
             return Err(s3_error!(EntityTooLarge, "a put or a part has at most {PUT_BYTES_MAX} bytes"));
         }
         if !is_upload && length > DOCUMENT_BYTES_MAX as u64 {

@@ -9,7 +9,7 @@ use rondel_server::admission::{Api, ClientMetrics, RequestKind};
 use std::time::Duration;
 
 /// The values of the label `operation`. The first stands for all others, and for requests that were not admitted.
-const OPERATIONS: [&str; 15] = [
+const OPERATIONS: [&str; 16] = [
     "Other",
     "GetObject",
     "PutObject",
@@ -25,6 +25,7 @@ const OPERATIONS: [&str; 15] = [
     "UploadPartCopy",
     "CompleteMultipartUpload",
     "AbortMultipartUpload",
+    "ReplicateObject",
 ];
 const STATUSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 

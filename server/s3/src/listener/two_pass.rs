@@ -3,7 +3,7 @@
 //! `s3s` must verify the bytes that the client sent, but may parse only [canonical XML](crate::xml) and
 //! [normalized headers](super::normalize), and has no hook between these steps. So such a request passes it twice. The
 //! first pass checks the signature, and ends in [`SignatureCheck`]. The second pass has the rewritten request, and the
-//! admitted caller in place of the signature.
+//! admitted caller in place of the signature. A [replica](super::replica) takes only the first pass.
 
 use super::{
     Service,
@@ -78,8 +78,12 @@ impl Service {
         };
 
         let key_id = verified.key_id.as_deref();
-        self.admission.admit(state, route, key_id, bucket.as_deref(), &parts.headers).await?;
+        let admitted = self.admission.admit(state, route, key_id, bucket.as_deref(), &parts.headers).await?;
         let mut body = response.into_body();
+        if let BodyKind::Replica = route.body {
+            parts.extensions.insert(admitted.caller.clone());
+            return self.receive_replica(state, bucket.unwrap_or_default(), parts, body).await;
+        }
         if let BodyKind::Xml(root) = route.body {
             let document = read_canonical(&self.env, body, root).await?;
             parts.headers.insert(header::CONTENT_LENGTH, document.len().into());

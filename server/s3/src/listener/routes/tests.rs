@@ -105,13 +105,16 @@ fn random_request_is_refused_or_routed_as_s3s_routes_it() {
             rng.choice(["/", "/docs", "/docs/", "/docs%2F", "/docs//", "/docs%2fk", "/docs/k"]).unwrap();
         let header = rng.choice(["", "x-amz-copy-source:docs/a"]).unwrap();
         let request = format!("{} {path}?{query} {header}", route.method);
-        // `s3s` recognises a form by its body.
-        let Some(name) = operation(&request).filter(|name| *name != "PostObject") else { continue };
+        // `s3s` recognises a form by its body, and does not know replicas.
+        let Some(name) = operation(&request).filter(|name| !["PostObject", "ReplicateObject"].contains(name))
+        else {
+            continue;
+        };
 
         let response = service.call(http::Request::from_parts(parts(&request), s3s::Body::empty()));
         let error = response.now_or_never().unwrap().unwrap().body().bytes().unwrap();
         assert!(str::from_utf8(&error).unwrap().contains(&format!(">{name}<")), "{request}: {error:?}");
         reached.insert(name);
     }
-    assert_eq!(reached.len(), ROUTES.len() - 1);
+    assert_eq!(reached.len(), ROUTES.len() - 2);
 }

@@ -1,0 +1,95 @@
+//! ReplicateObject, which stores a version of another cluster. Its metadata has the same limits as that of a put.
+
+use super::{Operations, checksum::Algorithm, metadata, scope::Scope, tags};
+use crate::{error::to_s3, gate::Action};
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use rondel_s3::{PARTS_MAX, VersionId, VersionRecord, VersionState};
+use s3s::{S3Request, S3Result, StdError, s3_error};
+use serde_json::json;
+use std::mem::take;
+
+/// The start of the year 10000, which responses can't express.
+const DATES_END_MS: u64 = 253_402_300_800_000;
+/// Clocks reach this serial after the year 6000. It leaves room for the serials of later writes to the key.
+const SERIAL_MAX: u128 = u128::MAX / 2;
+/// More than a SHA-256 in base64 with a number of parts.
+const CHECKSUM_BYTES_MAX: usize = 64;
+
+pub(crate) struct ReplicaInput {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
+    pub(crate) record: VersionRecord,
+    pub(crate) state: VersionState,
+}
+
+/// Stores a version, or without `data` only updates its tags and lock. Returns whether the bucket now has it.
+pub(crate) async fn replicate_object(
+    operations: &Operations,
+    request: S3Request<ReplicaInput>,
+    data: Option<BoxStream<'static, Result<Bytes, StdError>>>,
+) -> S3Result<bool> {
+    let scope = operations.scope(&request, &request.input.bucket).await?;
+    let ReplicaInput { key, mut record, state, .. } = request.input;
+    scope.authorize_key(Action::ReplicateObject, &key)?;
+    validate(&mut record, state)?;
+
+    let id = VersionId::Unique(record.serial);
+    let applied = apply(operations, &scope, &key, record, state, data).await;
+
+    // A later revision of a version can lift its lock.
+    if state.revision > 0 && scope.bucket.settings().has_object_lock && !matches!(applied, Ok(false)) {
+        let details = json!({ "version": id.to_string(), "lock": state.lock });
+        scope.audit_object(Action::ReplicateObject, &key, details, applied.is_ok());
+    }
+    applied
+}
+
+async fn apply(
+    operations: &Operations,
+    scope: &Scope<'_>,
+    key: &str,
+    record: VersionRecord,
+    state: VersionState,
+    data: Option<BoxStream<'static, Result<Bytes, StdError>>>,
+) -> S3Result<bool> {
+    let store = scope.store();
+    if data.is_none() && store.update_replica(&scope.bucket, key, &record, state).await.map_err(to_s3)? {
+        return Ok(true);
+    }
+
+    // A source that has only asked learns of a full quota before it sends the data.
+    if record.etag.is_some() {
+        operations.gate.check_room(&scope.bucket)?;
+    }
+    let Some(mut data) = data else { return Ok(false) };
+    store.put_replica(&scope.bucket, key, record, state, &mut data).await.map_err(to_s3)?;
+    Ok(true)
+}
+
+/// Checks what the store does not, and makes the version private. The store compares the sizes and ETag with the data.
+fn validate(record: &mut VersionRecord, state: VersionState) -> S3Result<()> {
+    let attributes = &mut record.attributes;
+    let headers = attributes.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    attributes.headers = metadata::select(headers)?;
+    attributes.tags = tags::validate(take(&mut attributes.tags), tags::OBJECT_TAGS_MAX)?;
+    attributes.is_public = false;
+
+    Algorithm::of(attributes.checksum.as_ref())?;
+    let of_parts = record.parts.iter().filter_map(|part| part.checksum.as_ref());
+    let mut checksums = attributes.checksum.iter().map(|checksum| &checksum.value).chain(of_parts);
+    if !checksums.all(|it| it.len() <= CHECKSUM_BYTES_MAX && it.bytes().all(|byte| byte.is_ascii_graphic())) {
+        return Err(s3_error!(InvalidRequest, "the record has a malformed checksum"));
+    }
+
+    let numbers = record.parts.iter().map(|part| part.number);
+    if !std::iter::once(0).chain(numbers).chain([PARTS_MAX + 1]).is_sorted_by(|a, b| a < b) {
+        return Err(s3_error!(InvalidPartOrder, "part numbers must ascend, from 1 to at most {PARTS_MAX}"));
+    }
+
+    let retained_until_ms = state.lock.retention.map_or(0, |retention| retention.until_ms);
+    if record.modified_ms.max(retained_until_ms) >= DATES_END_MS || record.serial > SERIAL_MAX {
+        return Err(s3_error!(InvalidRequest, "the record has a date or version id that is out of range"));
+    }
+    Ok(())
+}
