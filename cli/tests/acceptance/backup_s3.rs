@@ -233,3 +233,58 @@ fn a_backup_skips_damaged_objects_and_an_earlier_one_repairs_them() {
     assert!(restore(&["--at", first["name"].as_str().unwrap()]).ok().contains("restored: 1\n"));
     assert!(photos.get("cat", "").body == cat);
 }
+
+#[test]
+fn an_encrypted_backup_restores_locks_and_encryption_and_never_weakens_a_lock() {
+    let source = Dev::with_s3(1, &[]);
+    let vault = Dev::with_s3(1, &[]);
+    let records = Client::new(&source, "records");
+    let hold = |client: &Client, key| {
+        client.put(key, "legal-hold", b"<LegalHold><Status>ON</Status></LegalHold>");
+    };
+    let data = noise(200_000);
+    let headers = [
+        ("x-amz-server-side-encryption", "AES256"),
+        ("x-amz-object-lock-mode", "COMPLIANCE"),
+        ("x-amz-object-lock-retain-until-date", "2090-01-01T00:00:00Z"),
+    ];
+    Client::new(&vault, "vault").put("", "", b"");
+    assert_eq!(
+        records.s3.send("PUT", "/records", &[("x-amz-bucket-object-lock-enabled", "true")], b"").status,
+        200
+    );
+    assert_eq!(records.s3.send("PUT", "/records/deed", &headers, &data).status, 200);
+    records.put("memo", "", b"text");
+
+    let old_client = Http::connect(&source.address("node1", "admin")).get("/v1/backup/s3/buckets");
+    assert_eq!(old_client.status, 409, "{}", old_client.text());
+
+    let key_file = source.scratch("backup.keys");
+    fs::write(&key_file, "5a".repeat(32)).unwrap();
+    let key = ["--key-file", key_file.to_str().unwrap()];
+    backup(&vault, "create", &source, &key).ok();
+    backup(&vault, "restore", &vault, &key).ok();
+    hold(&records, "deed");
+    assert!(backup(&vault, "create", &source, &key).ok().contains("incremental"));
+    backup(&vault, "create", &source, &["--keep", "1s"]).fails(1, &["needs the key", "--key-file"]);
+    Running::spawn(command(&vault, "verify").env("RONDEL_BACKUP_KEY_FILE", &key_file)).ended().ok();
+
+    let stored = Client::new(&vault, "vault");
+    for name in elements(&stored.get("", "list-type=2"), "Key") {
+        let file = stored.get(&name.replace(' ', "%20"), "");
+        assert!(file.status == 200 && !file.body.windows(16).any(|bytes| bytes == &data[..16]), "{name}");
+    }
+
+    let restored = Client::new(&vault, "records");
+    backup(&vault, "restore", &vault, &key).ok();
+    let deed = restored.get("deed", "");
+    assert!(deed.body == data);
+    assert_eq!(deed.header("x-amz-object-lock-legal-hold"), "ON");
+    for (name, value) in headers {
+        assert!(deed.header(name).starts_with(value.trim_end_matches('Z')), "{name}");
+    }
+
+    hold(&restored, "memo");
+    backup(&vault, "restore", &vault, &[key[0], key[1], "--replace"]).ok();
+    assert_eq!(restored.get("memo", "").header("x-amz-object-lock-legal-hold"), "ON");
+}

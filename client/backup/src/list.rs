@@ -38,10 +38,12 @@ impl Summary {
 /// Returns the backups by name, and so oldest first. A backup whose manifest is unreadable is listed with that error.
 ///
 /// # Errors
-/// The directory cannot be listed.
+/// The directory cannot be listed, or lacks a key.
 pub fn list(
     directory: &Directory,
 ) -> Result<BTreeMap<String, Result<Summary, DirectoryError>>, DirectoryError> {
+    directory.check_keys()?;
+
     let entry = |name: String| match directory.manifest(&name) {
         // Another process has removed it since the listing.
         Err(_) if !directory.contains(&name) => None,

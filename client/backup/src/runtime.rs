@@ -33,8 +33,12 @@ pub(crate) fn crypto() -> rustls::crypto::CryptoProvider {
 
 /// Returns 128 random bits in hexadecimal.
 pub(crate) fn unique_id() -> io::Result<String> {
-    let mut bytes = [0; 16];
+    Ok(format!("{:032x}", u128::from_be_bytes(random_bytes()?)))
+}
+
+pub(crate) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
     let random = crypto().secure_random;
     random.fill(&mut bytes).map_err(|_| io::Error::other("the system has no source of randomness"))?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+    Ok(bytes)
 }

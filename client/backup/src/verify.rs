@@ -21,8 +21,10 @@ pub struct VerifyReport {
 /// Reads all backups and reports those that cannot be restored. A data file is checked once, however many backups need it.
 ///
 /// # Errors
-/// The directory cannot be listed. A corrupt backup is not an error: see [`VerifyReport::corrupt`].
+/// The directory cannot be listed, or lacks a key. A corrupt backup is not an error: see [`VerifyReport::corrupt`].
 pub fn verify(directory: &Directory) -> Result<VerifyReport, DirectoryError> {
+    directory.check_keys()?;
+
     let (mut names, mut corrupt) = (directory.names()?, BTreeMap::new());
     let mut checked = Checked::default();
     for name in &names {

@@ -1,6 +1,10 @@
 //! `rondel backup create`: takes one backup, or one in each period, and shows its progress and result.
 
-use super::{BackupEntry, Create, cluster, errors::create_failure, except, location};
+use super::{
+    BackupEntry, Create, cluster,
+    errors::{create_failure, directory_failure},
+    except, location,
+};
 use crate::{
     commands::progress::Progress,
     failure::{Kind, failure, failure_of},
@@ -69,7 +73,7 @@ impl Report for CreateReport {
 
 /// Takes one backup, or periodic backups until interrupted.
 pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
-    let directory = location::open_or_create(&options.folder, output)?;
+    let directory = location::open_or_create(&options.folder, &options.keys, output)?;
     let Some(every) = options.every else {
         let created = tokio::select! {
             biased;
@@ -79,6 +83,9 @@ pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> 
         output.report_outcome(&created)?;
         return created.check_complete();
     };
+
+    // The key file is read only once, so no later attempt could succeed.
+    directory.check_keys().map_err(directory_failure)?;
     let (every, mut ends) = (Duration::from_secs(every), rt::Ends::listen()?);
     loop {
         let begun = rt::now();
@@ -133,6 +140,10 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
                 message(&error.into())
             ));
         }
+        CreateEvent::PlainText(versions) => output.warn(format!(
+            "this backup has {} in plain text; encrypt backups with --key-file, in a new directory",
+            counted(versions, "encrypted S3 object")
+        )),
         _ => {}
     };
     let report = rondel_backup::create(directory, &cluster(&flags.hosts, output), &options, show).await;

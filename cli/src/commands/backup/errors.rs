@@ -78,6 +78,15 @@ fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
         DirectoryError::Leased(_) => {
             "wait until the other `rondel backup` has finished; if it was killed, its lock expires in 2 minutes"
         }
+        DirectoryError::KeyFile { .. } => {
+            "name a file with 64 hexadecimal digits per line, as `rondel s3 key generate FILE` writes it"
+        }
+        DirectoryError::MissingKey { .. } => {
+            "name a file that has this key with --key-file or RONDEL_BACKUP_KEY_FILE"
+        }
+        DirectoryError::NotEncrypted(_) => {
+            "keep encrypted backups in a directory of their own, and read plain ones without a key file"
+        }
         DirectoryError::NewerFormat { .. } => "use the release that wrote it, or a later one",
         DirectoryError::UnreadableFile { .. } | DirectoryError::CorruptFile(_) => {
             "use another backup: `rondel backup verify` shows which are intact"

@@ -2,25 +2,44 @@
 
 use super::errors::directory_failure;
 use crate::{failure::failure, output::Output};
-use rondel_backup::{Directory, S3Config};
-use std::{env, path::Path};
+use clap::Args;
+use rondel_backup::{BackupKeys, Directory, S3Config};
+use std::{
+    env,
+    path::{Path, PathBuf},
+};
+
+#[derive(Args, Debug, Default)]
+pub(super) struct KeyFile {
+    /// Encrypt and decrypt backups with the keys in this file, which `rondel s3 key generate` makes
+    #[arg(long, value_name = "FILE", env = "RONDEL_BACKUP_KEY_FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl KeyFile {
+    fn read(&self) -> anyhow::Result<Option<BackupKeys>> {
+        self.key_file.as_deref().map(BackupKeys::read).transpose().map_err(directory_failure)
+    }
+}
 
 /// Opens a directory for reading.
-pub(super) fn open(folder: &Path, output: Output) -> anyhow::Result<Directory> {
+pub(super) fn open(folder: &Path, keys: &KeyFile, output: Output) -> anyhow::Result<Directory> {
+    let keys = keys.read()?;
     let directory = match s3_url(folder) {
         Some(url) => Directory::open_s3(url, &waiting_config(output)?),
         None => Directory::open(folder),
     };
-    directory.map_err(directory_failure)
+    Ok(directory.map_err(directory_failure)?.with_keys(keys))
 }
 
 /// Opens a directory for adding backups.
-pub(super) fn open_or_create(folder: &Path, output: Output) -> anyhow::Result<Directory> {
+pub(super) fn open_or_create(folder: &Path, keys: &KeyFile, output: Output) -> anyhow::Result<Directory> {
+    let keys = keys.read()?;
     let directory = match s3_url(folder) {
         Some(url) => Directory::open_or_create_s3(url, &waiting_config(output)?),
         None => Directory::open_or_create(folder),
     };
-    directory.map_err(directory_failure)
+    Ok(directory.map_err(directory_failure)?.with_keys(keys))
 }
 
 pub(super) fn s3_url(folder: &Path) -> Option<&str> {

@@ -16,6 +16,7 @@ use crate::{
 use clap::{Args, Subcommand};
 use errors::{DiscoveryError, directory_failure};
 use indicatif::{HumanBytes, HumanCount};
+use location::KeyFile;
 use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, Skipped, Summary};
 use serde::Serialize;
 use std::{
@@ -44,6 +45,8 @@ pub(crate) struct Of {
     /// The backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR")]
     folder: PathBuf,
+    #[command(flatten)]
+    keys: KeyFile,
 }
 
 #[derive(Args, Debug)]
@@ -51,6 +54,8 @@ pub(crate) struct Create {
     /// The backup directory, which only its owner can read, or s3://BUCKET/PREFIX at AWS_ENDPOINT_URL
     #[arg(value_name = "DIR")]
     folder: PathBuf,
+    #[command(flatten)]
+    keys: KeyFile,
     /// Keep running, and create a backup at this interval: 5m, 1h
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     every: Option<u64>,
@@ -69,6 +74,8 @@ pub(crate) struct Restore {
     /// The backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR")]
     folder: PathBuf,
+    #[command(flatten)]
+    keys: KeyFile,
     /// Restore the newest backup begun before this time (ISO 8601, UTC unless it has an offset) [default: the newest
     /// backup]
     #[arg(long, value_name = "TIME", value_parser = moment)]
@@ -97,6 +104,9 @@ pub(crate) struct Restore {
     /// Also restore users, groups and access keys that were removed after the backup
     #[arg(long, conflicts_with_all = ["no_users", "bucket_type", "bucket"])]
     revive_users: bool,
+    /// Also restore the notification and replication rules of another cluster's S3 buckets
+    #[arg(long)]
+    s3_targets: bool,
     /// Report what would be restored, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -109,10 +119,10 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {
         Command::Create(options) => rt::single_threaded()?.block_on(create::run(&options, output)),
         Command::Restore(options) => rt::single_threaded()?.block_on(restore::run(&options, output)),
-        Command::List(Of { folder }) => {
-            Ok(output.report(&list(&location::open(&folder, output)?).map_err(directory_failure)?)?)
+        Command::List(Of { folder, keys }) => {
+            Ok(output.report(&list(&location::open(&folder, &keys, output)?).map_err(directory_failure)?)?)
         }
-        Command::Verify(Of { folder }) => verify(&folder, output),
+        Command::Verify(Of { folder, keys }) => verify(&folder, &keys, output),
     }
 }
 
@@ -240,8 +250,8 @@ impl Report for VerifyReport {
     }
 }
 
-fn verify(folder: &Path, output: Output) -> anyhow::Result<()> {
-    let report = rondel_backup::verify(&location::open(folder, output)?).map_err(directory_failure)?;
+fn verify(folder: &Path, keys: &KeyFile, output: Output) -> anyhow::Result<()> {
+    let report = rondel_backup::verify(&location::open(folder, keys, output)?).map_err(directory_failure)?;
     if report.backups == 0 && report.corrupt.is_empty() {
         let what = format!("{} has no backup to verify", folder.display());
         return Err(failure_of(Kind::NotFound, what, "make one with `rondel backup create`"));
@@ -273,7 +283,8 @@ mod tests {
     fn verify_fails_in_a_folder_where_no_backup_was_completed() {
         let folder = tempfile::tempdir().unwrap();
         drop(Directory::open_or_create(folder.path()).unwrap());
-        let error = verify(folder.path(), Output::new(crate::output::Format::Json)).unwrap_err();
+        let error =
+            verify(folder.path(), &KeyFile::default(), Output::new(crate::output::Format::Json)).unwrap_err();
         assert_eq!(crate::failure::kind(&error), Kind::NotFound, "{error}");
     }
 }

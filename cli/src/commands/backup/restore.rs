@@ -90,7 +90,7 @@ impl Report for RestoreOutput {
 /// Restores the backup that the flags select. Fails after the report if the cluster refused any row, or if the
 /// backup has skipped a selected key or lacks part of a selected bucket that had data.
 pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
-    let directory = location::open(&flags.folder, output)?;
+    let directory = location::open(&flags.folder, &flags.keys, output)?;
     let options = flags.options()?;
     let mut progress = None;
     let show = |event| match event {
@@ -165,6 +165,7 @@ impl Restore {
         options.replace = self.replace;
         options.skip_users = self.no_users;
         options.revive_users = self.revive_users;
+        options.s3_targets = self.s3_targets;
         options.dry_run = self.dry_run;
         Ok(options)
     }

@@ -71,6 +71,11 @@ pub(super) async fn find(
             return Ok(None);
         }
     };
+    // A chain has one key, so that an old key is no longer needed once its backups have expired.
+    if directory.has_older_key(&name)? {
+        return Ok(None);
+    }
+
     let Members { away, .. } = cluster.members(Duration::ZERO).await?;
     let Some(covered_ms) = last_covered(directory, settings, &away)? else { return Ok(None) };
     let path = format!("/v1/backup/belated?since_ms={}", covered_ms.saturating_sub(OVERLAP_MS));

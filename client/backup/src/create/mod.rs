@@ -11,8 +11,7 @@ use crate::{
     Cluster, ClusterError, Summary,
     cluster::{BACKUPS_PATH, ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
     directory::{
-        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest,
-        SettingsFile, name_at,
+        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, Manifest, SettingsFile, name_at,
     },
     runtime,
 };
@@ -59,6 +58,8 @@ pub enum CreateEvent {
     Resuming(ClusterError),
     /// The backup is complete, but the cluster could not be told, and still reports the age of the previous one.
     Unreported(ClusterError),
+    /// The directory has no keys, so the backup holds the plain text of this many encrypted S3 versions.
+    PlainText(u64),
 }
 
 /// The result of [`create`].
@@ -103,6 +104,8 @@ pub async fn create(
     options: &CreateOptions,
     mut on_event: impl FnMut(CreateEvent) + Send,
 ) -> Result<CreateReport, CreateError> {
+    directory.check_keys()?;
+
     let started = runtime::now();
     let (name, settings) = begin(directory, cluster).await?;
     let synced_ms = synced_ms(cluster).await?.filter(|synced_ms| *synced_ms < settings.now_ms);
@@ -119,8 +122,9 @@ pub async fn create(
     let format = if highest_token.is_some() { FORMAT_CONSISTENT } else { FORMAT };
     // A node of an earlier release scans as it does for its own format, on which no incremental backup builds.
     let (format, mut gaps) = gaps.map_or((1, Vec::new()), |gaps| (format, gaps));
-    let format = if s3.is_some() { FORMAT_S3 } else { format };
     let format = if skipped.is_empty() { format } else { FORMAT_SKIPPED };
+    let (s3, s3_format) = s3.unzip();
+    let format = format.max(s3_format.unwrap_or(0));
     // Without a readable earlier backup, the rows of the reachable nodes are the only evidence.
     let _ = mark_known_rows(directory, &mut gaps);
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();

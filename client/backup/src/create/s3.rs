@@ -1,7 +1,8 @@
 //! Downloads the S3 buckets of a cluster into a catalog and packs.
 //!
 //! Keys are read in batches. If a response breaks off, the next node is asked for the keys that are not complete yet, and
-//! the data of an unfinished version stays in the pack unused.
+//! the data of an unfinished version stays in the pack unused. A response has one page of each key's versions, and
+//! each further page takes a request of its own.
 
 use super::{
     CreateError, CreateEvent,
@@ -10,7 +11,10 @@ use super::{
 use crate::{
     Cluster, ClusterError,
     cluster::{S3_PATH, query_value},
-    directory::{Directory, DirectoryError, Entry, Extent, Manifest, Packs, S3Files, S3Writer},
+    directory::{
+        DataFile, Directory, DirectoryError, Entry, Extent, FORMAT_S3, FORMAT_S3_EXTENDED, Manifest, Packs,
+        S3Files, S3Writer,
+    },
     runtime,
 };
 use bytes::BytesMut;
@@ -22,18 +26,24 @@ use rondel_server::backup::{
 use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
 };
 
-/// The versions of one key whose data is in the packs.
-type Stored = Vec<(Serial, Extent)>;
+/// Releases that read only [`FORMAT_S3`] keep at most this many versions of a key.
+const BASIC_VERSIONS_MAX: usize = 1_000;
+/// The versions in a page. Nodes without paging never fill one, because it exceeds [`BASIC_VERSIONS_MAX`].
+const PAGE_VERSIONS: usize = 2_000;
+/// The stored versions that are named for one page. The excess allows for those that have been deleted since.
+const PAGE_KNOWN_MAX: usize = 4 * PAGE_VERSIONS;
+/// A request takes no further key once it names this many stored versions.
+const REQUEST_KNOWN_MAX: usize = 100_000;
 
 /// The S3 data that a chain has.
 #[derive(Debug, Default)]
 pub(super) struct S3Base {
-    /// By the hash of the bucket's id and the key.
-    keys: FxHashMap<[u8; 16], Stored>,
+    /// By the hash of the bucket's id and the key: the versions that have data, oldest first.
+    keys: FxHashMap<[u8; 16], Vec<(Serial, Extent)>>,
     /// The size of the chain's packs.
     bytes: u64,
 }
@@ -54,26 +64,71 @@ impl S3Base {
                 Entry::Version { .. } => {}
             }
         }
+
+        base.keys.values_mut().for_each(|stored| stored.sort_unstable_by_key(|(serial, _)| *serial));
         Ok(base)
     }
+}
+
+/// A key whose next page of versions is still to be read.
+#[derive(Default)]
+struct PendingKey<'a> {
+    key: String,
+    /// The last version of the previous page.
+    below: Option<Serial>,
+    /// The base's versions under `below`, oldest first.
+    base: &'a [(Serial, Extent)],
+    /// The data of the page that has arrived, also in failed attempts.
+    received: BTreeMap<Serial, Extent>,
+    /// The catalog files of the previous pages, oldest version first.
+    newer: Vec<DataFile>,
+}
+
+impl PendingKey<'_> {
+    fn request(&self) -> KeyRequest {
+        let known = self.base_of_page().iter().map(|(serial, _)| serial).chain(self.received.keys());
+        KeyRequest { key: self.key.clone(), known: known.copied().collect() }
+    }
+
+    /// Returns the data of a version that the node does not send again.
+    fn stored(&self, serial: Serial) -> Option<Extent> {
+        let base = self.base_of_page();
+        let index = base.binary_search_by_key(&serial, |(serial, _)| *serial).ok();
+        index.map(|index| base[index].1).or_else(|| self.received.get(&serial).copied())
+    }
+
+    fn base_of_page(&self) -> &[(Serial, Extent)] {
+        &self.base[self.base.len().saturating_sub(PAGE_KNOWN_MAX)..]
+    }
+}
+
+/// Removes the keys of the next request: some first pages, or one later page.
+fn take_batch<'a>(keys: &mut VecDeque<PendingKey<'a>>) -> VecDeque<PendingKey<'a>> {
+    let mut known = 0;
+    let first_pages = keys.iter().take_while(|key| {
+        known += key.base_of_page().len();
+        key.below.is_none() && known <= REQUEST_KNOWN_MAX
+    });
+    let count = first_pages.count().max(1);
+    keys.drain(..count).collect()
 }
 
 fn hash(bucket: u64, key: &str) -> [u8; 16] {
     Row::mark_of(&[&bucket.to_be_bytes(), key.as_bytes()].concat())
 }
 
-/// Downloads all buckets and versions, except the data that `base` has. Returns `None` if the cluster has no S3 bucket.
-/// Adds the damaged keys and versions to `skipped`.
+/// Downloads all buckets and versions, except the data that `base` has. Returns the files and the format that they need,
+/// or `None` if the cluster has no S3 bucket. Adds the damaged keys and versions to `skipped`.
 pub(super) async fn buckets(
     directory: &Directory,
     cluster: &Cluster<'_>,
     base: &S3Base,
     skipped: &mut BTreeSet<Skipped>,
     on_event: &mut (impl FnMut(CreateEvent) + Send),
-) -> Result<Option<S3Files>, CreateError> {
+) -> Result<Option<(S3Files, u32)>, CreateError> {
     let writer = S3Writer::new(directory, base.bytes)?;
-    let mut download = Download { writer, skipped, on_event, versions: 0, listener: 0, failures: 0 };
-    let page: Vec<BucketRecord> = match download.get(cluster, "buckets").await {
+    let mut download = Download::new(writer, skipped, on_event);
+    let page: Vec<BucketRecord> = match download.get(cluster, "buckets?extended=true").await {
         // S3 can't be enabled while any member runs a release without it.
         Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
         page => page?,
@@ -85,7 +140,12 @@ pub(super) async fn buckets(
     let downloaded = download.all_buckets(cluster, base, page).await;
     (download.on_event)(CreateEvent::DownloadEnded);
     downloaded?;
-    Ok(Some(download.writer.finish()?))
+
+    if download.encrypted > 0 && !directory.is_encrypted() {
+        (download.on_event)(CreateEvent::PlainText(download.encrypted));
+    }
+    let format = if download.is_extended { FORMAT_S3_EXTENDED } else { FORMAT_S3 };
+    Ok(Some((download.writer.finish()?, format)))
 }
 
 struct Download<'a> {
@@ -94,6 +154,12 @@ struct Download<'a> {
     on_event: &'a mut (dyn FnMut(CreateEvent) + Send),
     /// The number of versions in the catalog.
     versions: u64,
+    /// The number of versions that the cluster stores encrypted.
+    encrypted: u64,
+    /// Whether the catalog needs [`FORMAT_S3_EXTENDED`].
+    is_extended: bool,
+    /// The keys that wait for a request.
+    queue: VecDeque<PendingKey<'a>>,
     /// Selects the admin listener, and advances with each failure.
     listener: usize,
     /// The number of failures since the last progress.
@@ -124,16 +190,34 @@ enum StreamError {
     Failed(String),
 }
 
-impl Download<'_> {
+impl<'a> Download<'a> {
+    fn new(
+        writer: S3Writer<'a>,
+        skipped: &'a mut BTreeSet<Skipped>,
+        on_event: &'a mut (dyn FnMut(CreateEvent) + Send),
+    ) -> Self {
+        Self {
+            writer,
+            skipped,
+            on_event,
+            versions: 0,
+            encrypted: 0,
+            is_extended: false,
+            queue: VecDeque::new(),
+            listener: 0,
+            failures: 0,
+        }
+    }
+
     /// Downloads the buckets of the first page, and those of all later pages.
     async fn all_buckets(
         &mut self,
         cluster: &Cluster<'_>,
-        base: &S3Base,
+        base: &'a S3Base,
         mut page: Vec<BucketRecord>,
     ) -> Result<(), CreateError> {
         while let Some(last) = page.last() {
-            let next = format!("buckets?after={}", query_value(&last.name));
+            let next = format!("buckets?extended=true&after={}", query_value(&last.name));
             for bucket in page {
                 self.bucket(cluster, base, bucket).await?;
             }
@@ -145,24 +229,28 @@ impl Download<'_> {
     async fn bucket(
         &mut self,
         cluster: &Cluster<'_>,
-        base: &S3Base,
+        base: &'a S3Base,
         bucket: BucketRecord,
     ) -> Result<(), CreateError> {
         let (name, id, mut next) = (bucket.name.clone(), bucket.id, Some(String::new()));
+        self.is_extended |= bucket.is_extended();
         self.writer.put_entry(&Entry::Bucket(bucket)).map_err(CreateError::WriteRow)?;
         while let Some(after) = next {
             let resource =
                 format!("keys?bucket={}&id={id}&after={}", query_value(&name), query_value(&after));
             let page: KeyPage = self.get(cluster, &resource).await?;
-            let with_stored = |key: String| {
-                let stored = base.keys.get(&hash(id, &key)).cloned().unwrap_or_default();
-                (key, stored)
-            };
-            let mut keys: VecDeque<_> = page.keys.into_iter().map(with_stored).collect();
-            while !keys.is_empty() {
-                match self.read(cluster, &name, id, &mut keys).await {
-                    Err(CreateError::Cluster(error)) => self.pause_after(error).await?,
-                    read => read?,
+            self.queue.extend(page.keys.into_iter().map(|key| {
+                let base = base.keys.get(&hash(id, &key)).map(Vec::as_slice).unwrap_or_default();
+                PendingKey { key, base, ..PendingKey::default() }
+            }));
+
+            while !self.queue.is_empty() {
+                let mut keys = take_batch(&mut self.queue);
+                while !keys.is_empty() {
+                    match self.read(cluster, &name, id, &mut keys).await {
+                        Err(CreateError::Cluster(error)) => self.pause_after(error).await?,
+                        read => read?,
+                    }
                 }
             }
             next = page.next;
@@ -198,27 +286,30 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Asks one node for `keys`, and removes each that is complete.
+    /// Asks one node for `keys`, and removes each whose page is complete.
     async fn read(
         &mut self,
         cluster: &Cluster<'_>,
         bucket: &str,
         id: u64,
-        keys: &mut VecDeque<(String, Stored)>,
+        keys: &mut VecDeque<PendingKey<'a>>,
     ) -> Result<(), CreateError> {
         let (client, address) = cluster.endpoint(self.listener)?;
-        let key_request = |(key, stored): &(String, Stored)| KeyRequest {
-            key: key.clone(),
-            known: stored.iter().map(|(serial, _)| *serial).collect(),
+        let mut path = format!("{S3_PATH}/versions?skip_damaged=true&extended=true&limit={PAGE_VERSIONS}");
+        if let Some(below) = keys.front().and_then(|key| key.below) {
+            path += &format!("&below={}", String::from(below));
+        }
+
+        let request = ReadRequest {
+            bucket: bucket.to_owned(),
+            id,
+            keys: keys.iter().map(PendingKey::request).collect(),
         };
-        let request =
-            ReadRequest { bucket: bucket.to_owned(), id, keys: keys.iter().map(key_request).collect() };
         let (mut response, mut failure) = (Response::default(), None);
         let mut sink = |chunk: bytes::Bytes| {
             response.buffer.extend_from_slice(&chunk);
             self.receive(&mut response, keys).map_err(|error| failure.insert(error).to_string().into())
         };
-        let path = format!("{S3_PATH}/versions?skip_damaged=true");
         let answer = client.stream_with_body(&address, &path, &request, &mut sink).await;
         let error = match (failure, answer) {
             (Some(StreamError::Write(error)), _) => return Err(CreateError::WriteRow(error)),
@@ -234,7 +325,7 @@ impl Download<'_> {
     fn receive(
         &mut self,
         response: &mut Response,
-        keys: &mut VecDeque<(String, Stored)>,
+        keys: &mut VecDeque<PendingKey<'a>>,
     ) -> Result<(), StreamError> {
         loop {
             if response.buffer.first() == Some(&Skipped::TAG) {
@@ -245,11 +336,11 @@ impl Download<'_> {
             }
 
             let Some(frame) = S3Frame::take(&mut response.buffer)? else { return Ok(()) };
-            let (key, stored) = keys.front_mut().ok_or(BadFrame)?;
+            let pending = keys.front_mut().ok_or(BadFrame)?;
             match (frame, response.open.take()) {
-                (S3Frame::Version(record), None) if record.key == *key => {
-                    match stored.iter().find(|(serial, _)| *serial == record.serial) {
-                        Some((_, data)) => response.versions.push((*record, *data)),
+                (S3Frame::Version(record), None) if record.key == pending.key => {
+                    match pending.stored(record.serial) {
+                        Some(data) => response.versions.push((*record, data)),
                         None if record.size == 0 => response.versions.push((*record, Extent::default())),
                         None => {
                             let size = record.size;
@@ -265,7 +356,7 @@ impl Download<'_> {
                         continue;
                     }
                     let data = Extent { offset, bytes: self.writer.offset() - offset };
-                    stored.push((record.serial, data));
+                    pending.received.insert(record.serial, data);
                     response.versions.push((record, data));
                 }
                 (S3Frame::Restart, _) => {
@@ -273,7 +364,7 @@ impl Download<'_> {
                     response.skipped.clear();
                 }
                 (S3Frame::KeyEnd, None) => {
-                    self.put_key(mem::take(&mut response.versions))?;
+                    self.put_page(mem::take(pending), mem::take(&mut response.versions))?;
                     self.skipped.extend(response.skipped.drain(..));
                     keys.pop_front();
                 }
@@ -283,16 +374,44 @@ impl Download<'_> {
         }
     }
 
-    /// Adds the versions of a key to the catalog, in the order of their restore. Delete markers come last, because a lifecycle
-    /// rule may remove a marker that is its key's only version.
-    fn put_key(&mut self, mut versions: Vec<(VersionRecord, Extent)>) -> Result<(), DirectoryError> {
-        versions.sort_by_key(|(record, _)| record.is_delete_marker());
-        for (record, data) in versions {
-            self.writer.put_entry(&Entry::Version { record, data })?;
+    /// Adds a page of versions, newest first, to the catalog, and queues the key again if the page is full.
+    ///
+    /// The catalog has the order of a restore. A key's newest object comes first, so that clients and lifecycle rules never
+    /// take an old one for current. The other versions follow oldest first, so that the store only appends to its pages.
+    fn put_page(
+        &mut self,
+        mut key: PendingKey<'a>,
+        mut versions: Vec<(VersionRecord, Extent)>,
+    ) -> Result<(), DirectoryError> {
+        self.failures = 0;
+        self.is_extended |= versions.len() > BASIC_VERSIONS_MAX;
+        for (record, _) in &versions {
+            self.is_extended |= record.is_extended();
+            self.encrypted += u64::from(record.is_encrypted());
             self.versions += 1;
             (self.on_event)(CreateEvent::Downloaded(self.versions));
         }
-        self.failures = 0;
+
+        let next =
+            versions.last().filter(|_| versions.len() >= PAGE_VERSIONS).map(|(record, _)| record.serial);
+        let entry = |(record, data)| Entry::Version { record, data };
+        if key.below.is_none()
+            && let Some(newest) = versions.iter().position(|(record, _)| !record.is_delete_marker())
+        {
+            self.writer.put_entry(&entry(versions.remove(newest)))?;
+        }
+
+        let entries: Vec<_> = versions.into_iter().rev().map(entry).collect();
+        let Some(below) = next else {
+            entries.iter().try_for_each(|entry| self.writer.put_entry(entry))?;
+            return self.writer.put_files(key.newer);
+        };
+
+        key.newer.splice(..0, self.writer.set_aside(&entries)?);
+        key.base = &key.base[..key.base.partition_point(|(serial, _)| *serial < below)];
+        key.below = next;
+        key.received.clear();
+        self.queue.push_front(key);
         Ok(())
     }
 }
@@ -315,10 +434,10 @@ mod tests {
         let empty = directory.manifest(&copy(&directory, 1, None, Vec::new())).unwrap();
         let writer = S3Writer::new(&directory, 0).unwrap();
         let skipped = &mut BTreeSet::new();
-        let mut download =
-            Download { writer, skipped, on_event: &mut drop, versions: 0, listener: 0, failures: 0 };
-        let (mut response, mut keys) =
-            (Response::default(), VecDeque::from([("k".to_owned(), Stored::new())]));
+        let on_event = &mut drop;
+        let mut download = Download::new(writer, skipped, on_event);
+        let mut response = Response::default();
+        let mut keys = VecDeque::from([PendingKey { key: "k".into(), ..PendingKey::default() }]);
         let data = |text: &'static str| S3Frame::Data(text.into());
         let first =
             [version("2", 4), data("ke"), data("pt"), version("1", 9), data("gone"), S3Frame::Restart];
@@ -335,5 +454,35 @@ mod tests {
             other => panic!("{other:?}"),
         };
         assert_eq!(directory.catalog(&manifest).map(read).collect::<Vec<_>>(), ["new", "kept"]);
+    }
+
+    #[test]
+    fn pages_reuse_the_data_of_the_base_and_are_cataloged_oldest_first_after_the_newest_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open_or_create(dir.path()).unwrap();
+        let empty = directory.manifest(&copy(&directory, 1, None, Vec::new())).unwrap();
+        let stored = |offset| (Serial::try_from(format!("{offset:x}")).unwrap(), Extent { offset, bytes: 1 });
+        let base: Vec<_> = (0..).map(stored).take(PAGE_KNOWN_MAX + 2).collect();
+        let skipped = &mut BTreeSet::new();
+        let on_event = &mut drop;
+        let mut download = Download::new(S3Writer::new(&directory, 0).unwrap(), skipped, on_event);
+        download.queue.push_back(PendingKey { key: "k".into(), base: &base, ..PendingKey::default() });
+
+        for page in base.rchunks(PAGE_VERSIONS) {
+            let mut keys = take_batch(&mut download.queue);
+            let mut response = Response::default();
+            let versions = page.iter().rev().map(|(serial, _)| version(&String::from(*serial), 1));
+            response.buffer.extend(versions.chain([S3Frame::KeyEnd]).map(|frame| frame.encode()));
+            download.receive(&mut response, &mut keys).unwrap();
+        }
+        assert!(download.queue.is_empty() && download.is_extended);
+
+        let manifest = Manifest { s3: Some(download.writer.finish().unwrap()), ..empty };
+        let found = directory.catalog(&manifest).map(|entry| match entry.unwrap() {
+            Entry::Version { record, data } => (record.serial, data),
+            other => panic!("{other:?}"),
+        });
+        let (newest, older) = base.split_last().unwrap();
+        assert!(found.eq([newest].into_iter().chain(older).copied()));
     }
 }

@@ -59,7 +59,7 @@ impl Directory {
 
     fn in_bucket(url: &str, client: Arc<Client>, lease: Option<Lease>) -> Self {
         let bucket = Some(AssertUnwindSafe(Bucket { client, lease, manifests: Mutex::default() }));
-        Self { path: PathBuf::from(url), _writer_lock: None, readers_lock: None, bucket }
+        Self { path: PathBuf::from(url), _writer_lock: None, readers_lock: None, bucket, keys: None }
     }
 
     /// Fails unless this process is still the only writer. A file lock can't be lost.
@@ -80,7 +80,7 @@ impl Directory {
         self.confirm_lease()?;
         let bases = manifest.after.as_deref().map(|base| self.chain(base)).transpose()?.unwrap_or_default();
         self.check_sizes(bases.iter().chain([manifest]))?;
-        let json = manifest.encode()?;
+        let json = self.seal_manifest(name, manifest)?;
         let stored = bucket.client.put_if(&manifest_key(name), &json, Condition::Absent);
         match stored.map_err(DirectoryError::writing(&self.path))? {
             Some(stored) if stored.body == json => Ok(()),

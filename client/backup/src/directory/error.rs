@@ -122,6 +122,25 @@ pub enum DirectoryError {
     /// The catalog of S3 versions refers to data that no file of the backup or its bases has.
     #[error("the data of an S3 object is in no file of the backup")]
     MissingData,
+    /// A key file is unreadable or malformed.
+    #[error("cannot use the key file {}", path.display())]
+    KeyFile {
+        /// The path of the key file.
+        path: PathBuf,
+        /// The cause, which contains no key.
+        source: io::Error,
+    },
+    /// A backup is encrypted with a key that the directory was not given.
+    #[error("{} is encrypted, and needs the key {}", path.display(), fingerprint.escape_debug())]
+    MissingKey {
+        /// The path of the manifest.
+        path: PathBuf,
+        /// The fingerprint of the key.
+        fingerprint: String,
+    },
+    /// The directory has keys, and this manifest is plain.
+    #[error("{} is not encrypted", .0.display())]
+    NotEncrypted(PathBuf),
 }
 
 impl DirectoryError {

@@ -8,7 +8,8 @@
 //!
 //! Format 3 adds `highest_token`. Only backups with a strongly consistent bucket type have it, so that earlier releases refuse
 //! these and still read the others. Likewise, format 4 adds `s3`, and only backups with an S3 bucket have it.
-//! Format 5 adds `skipped`, and only backups that have skipped a damaged key have it.
+//! Format 5 adds `skipped`, and only backups that have skipped a damaged key have it. Format 6 adds fields to the
+//! S3 catalog. Format 7 is the [envelope](super::encryption) of an encrypted manifest, which has one of the other formats.
 
 use super::{DirectoryError, Pack, S3Files};
 use rondel_server::backup::{Gap, Settings, Skipped};
@@ -23,8 +24,12 @@ pub(crate) const FORMAT_CONSISTENT: u32 = 3;
 pub(crate) const FORMAT_S3: u32 = 4;
 /// The format version of a backup that has skipped damaged keys.
 pub(crate) const FORMAT_SKIPPED: u32 = 5;
+/// The format version of a backup with an [extended](rondel_server::backup::s3) S3 bucket or version.
+pub(crate) const FORMAT_S3_EXTENDED: u32 = 6;
+/// The format version of an encrypted backup.
+pub(super) const FORMAT_ENCRYPTED: u32 = 7;
 /// The newest format of backups that this release reads.
-pub const FORMAT_MAX: u32 = FORMAT_SKIPPED;
+pub const FORMAT_MAX: u32 = FORMAT_ENCRYPTED;
 /// The length of what follows the checksummed bytes: see [`trailer`].
 const TRAILER_BYTES: usize = 84;
 
@@ -96,34 +101,6 @@ pub(crate) struct DataFile {
 }
 
 impl Manifest {
-    /// Parses the manifest at `path`. The format version is checked first, so that a newer format is not reported as corruption.
-    pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Self, DirectoryError> {
-        let corrupt = |source| DirectoryError::CorruptManifest { path: path.to_owned(), source };
-        let mut json: serde_json::Value = serde_json::from_slice(text).map_err(corrupt)?;
-        let format = json["format"].as_u64();
-        if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_MAX)) {
-            return Err(DirectoryError::NewerFormat { path: path.to_owned(), format });
-        }
-        if format != Some(1) {
-            let (body, end) = text.split_at(text.len().saturating_sub(TRAILER_BYTES));
-            if end != trailer(body).as_bytes() {
-                return Err(DirectoryError::CorruptFile(path.to_owned()));
-            }
-            json.as_object_mut().and_then(|fields| fields.remove("checksum"));
-        }
-        serde_json::from_value(json).map_err(corrupt)
-    }
-
-    /// The content of the manifest's file.
-    pub(super) fn encode(&self) -> serde_json::Result<Vec<u8>> {
-        let mut text = serde_json::to_vec_pretty(self)?;
-        if self.format > 1 {
-            text.truncate(text.len() - "\n}".len());
-            text.extend(trailer(&text).into_bytes());
-        }
-        Ok(text)
-    }
-
     /// The names of the all files.
     pub(super) fn file_names(&self) -> impl Iterator<Item = &str> {
         self.sized_files().map(|(name, _)| name).chain([&*self.settings])
@@ -166,6 +143,36 @@ impl Manifest {
     pub(crate) fn is_of_same_cluster(&self, other: &Self) -> bool {
         self.lineage == other.lineage || !self.members.is_disjoint(&other.members)
     }
+}
+
+/// Parses the manifest or envelope at `path`. The format version is checked before the checksum, so that a newer format is
+/// not reported as corruption.
+pub(super) fn decode(path: &Path, text: &[u8]) -> Result<serde_json::Value, DirectoryError> {
+    let corrupt = |source| DirectoryError::CorruptManifest { path: path.to_owned(), source };
+    let mut json: serde_json::Value = serde_json::from_slice(text).map_err(corrupt)?;
+    let format = json["format"].as_u64();
+    if let Some(format) = format.filter(|format| *format > u64::from(FORMAT_MAX)) {
+        return Err(DirectoryError::NewerFormat { path: path.to_owned(), format });
+    }
+
+    if format != Some(1) {
+        let (body, end) = text.split_at(text.len().saturating_sub(TRAILER_BYTES));
+        if end != trailer(body).as_bytes() {
+            return Err(DirectoryError::CorruptFile(path.to_owned()));
+        }
+        json.as_object_mut().and_then(|fields| fields.remove("checksum"));
+    }
+    Ok(json)
+}
+
+/// Returns the text of a manifest or envelope of this format.
+pub(super) fn encode(content: &impl Serialize, format: u32) -> serde_json::Result<Vec<u8>> {
+    let mut text = serde_json::to_vec_pretty(content)?;
+    if format > 1 {
+        text.truncate(text.len() - "\n}".len());
+        text.extend(trailer(&text).into_bytes());
+    }
+    Ok(text)
 }
 
 /// The end of a manifest's JSON object: the checksum of `body`, and the closing brace.

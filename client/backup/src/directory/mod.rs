@@ -9,9 +9,11 @@
 //! | `readers` | locked shared by readers, and exclusively while backups are removed |
 //!
 //! A manifest is written last, so every file that it names is complete and durable. A directory in a [bucket] has
-//! the same layout.
+//! the same layout, and so has one with [encryption].
 
 mod bucket;
+mod cipher;
+mod encryption;
 mod error;
 mod foreign;
 mod manifest;
@@ -24,10 +26,12 @@ mod storage;
 pub(crate) mod tests;
 mod writer;
 
+pub use encryption::BackupKeys;
 pub use error::DirectoryError;
 pub use manifest::FORMAT_MAX;
 pub(crate) use manifest::{
-    DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_SKIPPED, Manifest, SettingsFile,
+    DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_EXTENDED, FORMAT_SKIPPED, Manifest,
+    SettingsFile,
 };
 pub(crate) use s3::{Entry, Extent, Pack, Packs, S3Files, S3Writer};
 pub(crate) use writer::RowWriter;
@@ -58,6 +62,8 @@ pub struct Directory {
     readers_lock: Option<File>,
     /// `None` on a file system. A panic can't leave its caches or connections inconsistent.
     bucket: Option<AssertUnwindSafe<bucket::Bucket>>,
+    /// `None` if the backups are not encrypted.
+    keys: Option<BackupKeys>,
 }
 
 impl Directory {
@@ -74,7 +80,7 @@ impl Directory {
         let lock_path = path.join(READERS_LOCK);
         let readers_lock = open_lock(&lock_path).or_else(|_| File::open(&lock_path)).ok();
         let readers_lock = readers_lock.filter(|lock| lock.lock_shared().is_ok());
-        Ok(Self { path: path.to_owned(), _writer_lock: None, readers_lock, bucket: None })
+        Ok(Self { path: path.to_owned(), _writer_lock: None, readers_lock, bucket: None, keys: None })
     }
 
     /// Opens a directory for adding backups, and creates it if necessary. Only its owner can read a new directory, because
@@ -103,7 +109,13 @@ impl Directory {
             TryLockError::Error(source) => DirectoryError::LocksUnavailable { path: path.to_owned(), source },
         })?;
         let readers_lock = Some(open_lock(&path.join(READERS_LOCK)).map_err(&unwritable)?);
-        Ok(Self { path: path.to_owned(), _writer_lock: Some(writer_lock), readers_lock, bucket: None })
+        Ok(Self {
+            path: path.to_owned(),
+            _writer_lock: Some(writer_lock),
+            readers_lock,
+            bucket: None,
+            keys: None,
+        })
     }
 
     /// The names of all backups, oldest first.
@@ -141,9 +153,13 @@ impl Directory {
     }
 
     pub(crate) fn manifest(&self, name: &str) -> Result<Manifest, DirectoryError> {
+        self.open_manifest(name, self.manifest_json(name)?)
+    }
+
+    fn manifest_json(&self, name: &str) -> Result<serde_json::Value, DirectoryError> {
         let path = self.manifest_path(name);
         let text = self.bucket.as_ref().map_or_else(|| fs::read(&path), |bucket| bucket.manifest(name));
-        Manifest::parse(&path, &text.map_err(DirectoryError::reading(&path))?)
+        manifest::decode(&path, &text.map_err(DirectoryError::reading(&path))?)
     }
 
     /// The manifests of a backup and of all that it builds on, newest first. The last one is a full backup.
@@ -170,7 +186,7 @@ impl Directory {
         if let Some(bucket) = &self.bucket {
             return self.commit_to(bucket, name, manifest);
         }
-        let json = manifest.encode()?;
+        let json = self.seal_manifest(name, manifest)?;
         let write = || {
             // The directory entries of the files must be durable before the manifest is.
             File::open(self.path.join(FILES))?.sync_all()?;

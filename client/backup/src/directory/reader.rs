@@ -1,6 +1,10 @@
 //! Reads the data files and settings of a backup. A file's hash is checked before any of its content is returned.
 
-use super::{DataFile, Directory, DirectoryError, Manifest, SettingsFile, storage::FileReader};
+use super::{
+    DataFile, Directory, DirectoryError, FILES, Manifest, SettingsFile,
+    cipher::{Decryptor, encrypted_size},
+    storage::FileReader,
+};
 use bytes::BytesMut;
 use rondel_server::backup::{Frame, Row, Settings};
 use std::{
@@ -22,11 +26,11 @@ impl Directory {
     }
 
     pub(crate) fn settings_file(&self, manifest: &Manifest) -> Result<SettingsFile, DirectoryError> {
-        Ok(serde_json::from_reader(self.open_checked(&manifest.settings)?)?)
+        Ok(serde_json::from_reader(self.decompress(&manifest.settings)?)?)
     }
 
     pub(crate) fn rows(&self, file: &DataFile) -> Result<RowReader, DirectoryError> {
-        Ok(RowReader { file: self.open_checked(&file.name)?, buffer: BytesMut::new(), rows_left: file.rows })
+        Ok(RowReader { file: self.decompress(&file.name)?, buffer: BytesMut::new(), rows_left: file.rows })
     }
 
     /// Checks the hashes of a manifest's settings and data files, without decompressing any. S3 data is not among them.
@@ -59,6 +63,7 @@ impl Directory {
         for manifest in manifests {
             size(&manifest.settings)?;
             for (name, bytes) in manifest.sized_files() {
+                let bytes = if self.is_encrypted() { encrypted_size(bytes) } else { bytes };
                 if *size(name)? != bytes {
                     return Err(DirectoryError::CorruptFile(self.file_path(name)));
                 }
@@ -80,10 +85,18 @@ impl Directory {
         Ok(())
     }
 
-    fn open_checked(&self, name: &str) -> Result<Decompressor, DirectoryError> {
+    fn decompress(&self, name: &str) -> Result<Decompressor, DirectoryError> {
+        let mut file = self.open_checked(name)?;
+        if let Some(keys) = &self.keys {
+            file = Box::new(Decryptor::new(keys, FILES, file).map_err(self.unreadable(name))?);
+        }
+        Ok(Decoder::new(file)?)
+    }
+
+    fn open_checked(&self, name: &str) -> Result<FileReader<'static>, DirectoryError> {
         if self.bucket.is_none() {
             self.check_hash(name)?;
-            return Ok(Decoder::new(Box::new(File::open(self.file_path(name))?) as FileReader<'_>)?);
+            return Ok(Box::new(File::open(self.file_path(name))?));
         }
         // Holding the file in memory saves a second download.
         let mut content = Vec::new();
@@ -91,7 +104,7 @@ impl Directory {
             self.open_file(name, 0).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut content));
         read.map_err(self.unreadable(name))?;
         self.check_content(name, &content[..])?;
-        Ok(Decoder::new(Box::new(Cursor::new(content)) as FileReader<'_>)?)
+        Ok(Box::new(Cursor::new(content)))
     }
 
     fn unreadable(&self, name: &str) -> impl FnOnce(io::Error) -> DirectoryError + use<> {

@@ -49,6 +49,20 @@ pub(crate) enum Entry {
     },
 }
 
+impl Entry {
+    /// Whether the entry is [extended](rondel_server::backup::s3).
+    pub(crate) fn is_extended(&self) -> bool {
+        match self {
+            Self::Bucket(bucket) => bucket.is_extended(),
+            Self::Version { record, .. } => record.is_extended(),
+        }
+    }
+
+    fn to_row(&self) -> serde_json::Result<Row> {
+        Ok(Row { holds: Holds::Value, row: Bytes::new(), item: serde_json::to_vec(self)?.into() })
+    }
+}
+
 /// A range of compressed bytes in the packs of a chain.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -92,11 +106,19 @@ impl<'a> S3Writer<'a> {
     }
 
     pub(crate) fn put_entry(&mut self, entry: &Entry) -> Result<(), DirectoryError> {
-        self.catalog.put(Row {
-            holds: Holds::Value,
-            row: Bytes::new(),
-            item: serde_json::to_vec(entry)?.into(),
-        })
+        self.catalog.put(entry.to_row()?)
+    }
+
+    /// Writes entries into files that are not yet part of the catalog: see [`S3Writer::put_files`].
+    pub(crate) fn set_aside(&self, entries: &[Entry]) -> Result<Vec<DataFile>, DirectoryError> {
+        let mut writer = RowWriter::new(self.directory);
+        entries.iter().try_for_each(|entry| writer.put(entry.to_row()?))?;
+        writer.finish()
+    }
+
+    /// Appends entries that were set aside to the catalog.
+    pub(crate) fn put_files(&mut self, files: Vec<DataFile>) -> Result<(), DirectoryError> {
+        files.into_iter().try_for_each(|file| self.catalog.put_file(file))
     }
 
     /// The offset that the next data gets.
@@ -196,7 +218,7 @@ impl Read for Packs<'_> {
                 let &(pack, end) =
                     self.packs.get(self.index_of(self.offset)).ok_or(io::ErrorKind::UnexpectedEof)?;
                 let left = end - self.offset;
-                self.directory.open_file(&pack.name, pack.bytes - left)?.take(left)
+                self.directory.open_decrypted(&pack.name, pack.bytes - left)?.take(left)
             }
         };
         let count = rest.read(out)?;

@@ -1,6 +1,9 @@
 //! The file operations of a backup directory, on a file system or in a bucket.
 
-use super::{DRAFT, Directory, DirectoryError, FILES};
+use super::{
+    DRAFT, Directory, DirectoryError, FILES,
+    cipher::{Decryptor, Encryptor},
+};
 use crate::remote::{Client, ObjectReader};
 use std::{
     collections::BTreeMap,
@@ -46,6 +49,14 @@ impl Directory {
         Ok(self.entries(FILES)?.into_iter().filter_map(sized).collect())
     }
 
+    /// Opens a file at an offset in its plain text.
+    pub(super) fn open_decrypted(&self, name: &str, offset: u64) -> io::Result<FileReader<'_>> {
+        let Some(keys) = &self.keys else { return self.open_file(name, offset) };
+        let decryptor = Decryptor::new(keys, FILES, self.open_file(name, 0)?)?;
+        Ok(Box::new(decryptor.starting_at(offset, |position| self.open_file(name, position))?))
+    }
+
+    /// Opens a file as it is stored.
     pub(super) fn open_file(&self, name: &str, offset: u64) -> io::Result<FileReader<'_>> {
         if let Some(bucket) = &self.bucket {
             return Ok(Box::new(ObjectReader::new(&bucket.client, format!("{FILES}/{name}"), offset)));
@@ -65,9 +76,15 @@ impl Directory {
 
 /// A file that is being written, and gets its hash as its name. Dropping it discards the content.
 pub(super) struct NewFile {
+    stored: StoredFile,
+    encryptor: Option<Encryptor>,
+    /// The size before encryption.
+    pub(super) bytes: u64,
+}
+
+struct StoredFile {
     content: Content,
     hasher: blake3::Hasher,
-    pub(super) bytes: u64,
 }
 
 enum Content {
@@ -85,13 +102,21 @@ impl NewFile {
                 Content::Local(file.map_err(DirectoryError::writing(&files))?)
             }
         };
-        Ok(Self { content, hasher: blake3::Hasher::new(), bytes: 0 })
+
+        let mut stored = StoredFile { content, hasher: blake3::Hasher::new() };
+        let encryptor =
+            directory.keys.as_ref().map(|keys| Encryptor::new(keys, FILES, &mut stored)).transpose()?;
+        Ok(Self { stored, encryptor, bytes: 0 })
     }
 
-    /// Stores the file durably under its hash, and returns that name and the file's size.
-    pub(super) fn finish(self, directory: &Directory) -> io::Result<(String, u64)> {
-        let name = self.hasher.finalize().to_hex().to_string();
-        match self.content {
+    /// Stores the file durably under its hash, and returns that name and the file's size before encryption.
+    pub(super) fn finish(mut self, directory: &Directory) -> io::Result<(String, u64)> {
+        if let Some(encryptor) = self.encryptor {
+            encryptor.finish(&mut self.stored)?;
+        }
+
+        let name = self.stored.hasher.finalize().to_hex().to_string();
+        match self.stored.content {
             Content::Remote(client, bytes) => client.put(&format!("{FILES}/{name}"), &bytes)?,
             Content::Local(file) => {
                 file.as_file().sync_all()?;
@@ -105,12 +130,26 @@ impl NewFile {
 
 impl Write for NewFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match &mut self.encryptor {
+            Some(encryptor) => encryptor.write(bytes, &mut self.stored)?,
+            None => self.stored.write_all(bytes)?,
+        }
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Write for StoredFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = match &mut self.content {
             Content::Local(file) => file.write(bytes)?,
             Content::Remote(_, buffer) => buffer.write(bytes)?,
         };
         self.hasher.update(&bytes[..count]);
-        self.bytes += count as u64;
         Ok(count)
     }
 

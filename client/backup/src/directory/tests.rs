@@ -9,6 +9,12 @@ fn row(holds: Holds, name: &str, bytes: usize) -> Row {
     Row { holds, row: Bytes::copy_from_slice(name.as_bytes()), item: vec![7; bytes].into() }
 }
 
+/// Returns keys that each consist of one repeated byte.
+pub(super) fn keys(bytes: &[u8]) -> BackupKeys {
+    let lines: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}").repeat(32)).collect();
+    BackupKeys::parse(&lines.join("\n")).unwrap()
+}
+
 pub(crate) fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, rows: Vec<Row>) -> String {
     let mut writer = RowWriter::new(directory);
     rows.into_iter().for_each(|row| writer.put(row).unwrap());
@@ -295,4 +301,43 @@ fn retention_keeps_the_last_good_copy_of_each_skipped_key() {
     copy(&directory, 7, None, Vec::new());
     directory.remove_before(9).unwrap();
     assert_eq!(directory.names().unwrap(), ["7"]);
+}
+
+#[test]
+fn a_missing_key_is_named_and_stops_retention() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut directory = Directory::open_or_create(dir.path()).unwrap();
+    for key in [1, 2] {
+        directory = directory.with_keys(Some(keys(&[key])));
+        copy(&directory, key.into(), None, vec![row(Holds::Object, "a", 9)]);
+    }
+
+    for (held, missing) in [(None, 2), (Some(keys(&[2])), 1)] {
+        directory = directory.with_keys(held);
+        let error = crate::verify(&directory).unwrap_err().to_string();
+        assert!(error.ends_with(&keys(&[missing]).newest.to_string()), "{error}");
+        assert!(matches!(directory.remove_before(99), Err(DirectoryError::MissingKey { .. })));
+    }
+
+    directory = directory.with_keys(Some(keys(&[1, 2])));
+    assert!(crate::verify(&directory).unwrap().corrupt.is_empty());
+    assert_eq!(["1", "2"].map(|name| directory.has_older_key(name).unwrap()), [true, false]);
+    assert_eq!(directory.remove_before(99).unwrap(), 1);
+}
+
+#[test]
+fn plain_and_swapped_files_fail_the_verification_of_encrypted_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    copy(&directory, 1, None, Vec::new());
+    let directory = directory.with_keys(Some(keys(&[1])));
+    assert!(matches!(crate::verify(&directory), Err(DirectoryError::NotEncrypted(_))));
+
+    for began_ms in 2..=4 {
+        copy(&directory, began_ms, None, vec![row(Holds::Object, "a", 9)]);
+    }
+    let rows_of = |name| directory.file_path(&directory.manifest(name).unwrap().files[0].name);
+    fs::copy(directory.manifest_path("4"), directory.manifest_path("2")).unwrap();
+    fs::copy(rows_of("4"), rows_of("3")).unwrap();
+    assert_eq!(crate::verify(&directory).unwrap().corrupt.keys().collect::<Vec<_>>(), ["1", "2", "3"]);
 }

@@ -61,6 +61,13 @@ impl<'a> RowWriter<'a> {
         Ok(())
     }
 
+    /// Appends the rows of a complete file.
+    pub(super) fn put_file(&mut self, file: DataFile) -> Result<(), DirectoryError> {
+        self.close_file()?;
+        self.closed.push(file);
+        Ok(())
+    }
+
     /// Closes and syncs the last file, and returns the manifest entries of all files.
     pub(crate) fn finish(mut self) -> Result<Vec<DataFile>, DirectoryError> {
         self.close_file()?;

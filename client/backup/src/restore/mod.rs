@@ -44,6 +44,9 @@ pub struct RestoreOptions {
     pub revive_users: bool,
     /// Changes nothing, and reports what a restore would do.
     pub dry_run: bool,
+    /// Restores the notification and replication rules of S3 buckets also into another cluster, which then sends to the
+    /// same targets as the cluster that was backed up.
+    pub s3_targets: bool,
 }
 
 /// The progress of [`restore`].
@@ -136,8 +139,8 @@ pub enum RestoreError {
     /// This many references to unchanged values have no target in the chain. All other rows were uploaded.
     #[error("{0} values are missing from the backups that should contain them")]
     MissingValues(usize),
-    /// The named listener runs a release without S3. The cluster is unchanged.
-    #[error("{0} runs an earlier release, which can't restore S3 buckets")]
+    /// The named listener runs a release without S3, or without a feature that the buckets use. The cluster is unchanged.
+    #[error("{0} runs an earlier release, which can't restore S3 buckets like these")]
     S3Unsupported(String),
 }
 
@@ -151,12 +154,15 @@ pub async fn restore(
     options: &RestoreOptions,
     mut on_event: impl FnMut(RestoreEvent),
 ) -> Result<RestoreReport, RestoreError> {
+    directory.check_keys()?;
+
     let name = select::backup(directory, options.at.as_deref())?;
     let chain = directory.chain(&name)?;
     let SettingsFile { settings: Settings { sets, .. }, uses_transactions } =
         directory.settings_file(&chain[0])?;
     // A corrupt file must not leave the cluster half restored.
-    let has_s3 = s3::check(directory, options, &chain)?;
+    let s3_needs = s3::check(directory, options, &chain)?;
+    let has_s3 = s3_needs.is_some();
     let is_s3_only = has_s3 && options.selected_type().is_some();
     if !is_s3_only {
         chain.iter().try_for_each(|manifest| directory.check_files(manifest))?;
@@ -173,15 +179,16 @@ pub async fn restore(
     }
     let mut report = RestoreReport { name, gaps, skipped, ..RestoreReport::default() };
     // A node that can't restore S3 buckets is found before anything changes.
-    if has_s3 {
-        s3::enable(cluster, true).await?;
+    if let Some(needs) = s3_needs {
+        s3::enable(cluster, needs, true).await?;
     }
+
+    let current: Settings = cluster.get(SETTINGS_PATH).await?;
+    let Members { members, .. } = cluster.members(Duration::ZERO).await?;
+    let is_in_place = chain[0].lineage == current.lineage || !chain[0].members.is_disjoint(&members);
     if is_s3_only {
         on_event(RestoreEvent::UploadStarted);
     } else {
-        let current: Settings = cluster.get(SETTINGS_PATH).await?;
-        let Members { members, .. } = cluster.members(Duration::ZERO).await?;
-        let is_in_place = chain[0].lineage == current.lineage || !chain[0].members.is_disjoint(&members);
         let restore =
             Restore { directory, cluster, options, chain: &chain, sets: &sets, current, is_in_place };
 
@@ -193,9 +200,9 @@ pub async fn restore(
             restore.warn_of_partial_transactions(&mut report)?;
         }
     }
-    if has_s3 {
-        s3::enable(cluster, options.dry_run).await?;
-        s3::restore(directory, cluster, options, &chain, &mut report, &mut on_event).await?;
+    if let Some(needs) = s3_needs {
+        s3::enable(cluster, needs, options.dry_run).await?;
+        s3::restore(directory, cluster, options, &chain, is_in_place, &mut report, &mut on_event).await?;
     }
     Ok(report)
 }

@@ -63,26 +63,44 @@ fn selected<'a>(
     entries.flatten()
 }
 
-/// Checks the hashes of the files that hold the selected S3 data, and returns whether there is any.
+/// What the selected buckets and versions need of a cluster.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Needs {
+    extended: bool,
+    master_key: bool,
+}
+
+/// Checks the hashes of the files that hold the selected S3 data. Returns `None` if there is no such data.
 pub(super) fn check(
     directory: &Directory,
     options: &RestoreOptions,
     chain: &[Manifest],
-) -> Result<bool, DirectoryError> {
-    let (packs, mut needed, mut is_selected) = (Packs::new(directory, chain), BTreeSet::new(), false);
+) -> Result<Option<Needs>, DirectoryError> {
+    let packs = Packs::new(directory, chain);
+    let mut needed_packs = BTreeSet::new();
+    let mut needs: Option<Needs> = None;
     for entry in selected(directory, options, &chain[0]) {
-        is_selected = true;
-        if let Entry::Version { data, .. } = entry? {
-            needed.extend(packs.holding(data)?);
+        let entry = entry?;
+        let needs = needs.get_or_insert_default();
+        needs.extended |= entry.is_extended();
+        match entry {
+            Entry::Bucket(bucket) => needs.master_key |= bucket.encrypts(),
+            Entry::Version { record, data } => {
+                needs.master_key |= record.is_encrypted();
+                needed_packs.extend(packs.holding(data)?);
+            }
         }
     }
-    needed.into_iter().try_for_each(|pack| directory.check_hash(&pack.name))?;
-    Ok(is_selected)
+
+    needed_packs.into_iter().try_for_each(|pack| directory.check_hash(&pack.name))?;
+    Ok(needs)
 }
 
-/// Enables S3 in the cluster. A dry run only checks that the node supports it.
-pub(super) async fn enable(cluster: &Cluster<'_>, dry_run: bool) -> Result<(), RestoreError> {
-    match cluster.post::<serde_json::Value>(&format!("{S3_PATH}/enable?dry_run={dry_run}"), &()).await {
+/// Enables S3 in the cluster, with the features that the restore needs. A dry run only checks that the node supports them.
+pub(super) async fn enable(cluster: &Cluster<'_>, needs: Needs, dry_run: bool) -> Result<(), RestoreError> {
+    let resource = if needs.extended { "extend" } else { "enable" };
+    let path = format!("{S3_PATH}/{resource}?master_key={}&dry_run={dry_run}", needs.master_key);
+    match cluster.post::<serde_json::Value>(&path, &()).await {
         Err(ClusterError::Refused { address, status: StatusCode::NOT_FOUND, .. }) => {
             Err(RestoreError::S3Unsupported(address))
         }
@@ -96,6 +114,7 @@ pub(super) async fn restore(
     cluster: &Cluster<'_>,
     options: &RestoreOptions,
     chain: &[Manifest],
+    is_in_place: bool,
     report: &mut RestoreReport,
     on_event: &mut dyn FnMut(RestoreEvent),
 ) -> Result<(), RestoreError> {
@@ -104,11 +123,13 @@ pub(super) async fn restore(
     let (mut batch, mut batch_bytes, mut outcome) = (Vec::new(), 0_u64, BucketOutcome::Equal);
     for entry in selected(directory, options, &chain[0]) {
         match (entry?, &outcome) {
-            (Entry::Bucket(bucket), _) => {
+            (Entry::Bucket(mut bucket), _) => {
                 upload.batch(mem::take(&mut batch)).await?;
                 upload.requests.bucket.clone_from(&bucket.name);
+                // A test cluster must not write to the replicas and webhooks of production.
+                let omits_targets = !is_in_place && !options.s3_targets && bucket.remove_targets();
                 outcome = upload.requests.post_json("buckets", &bucket).await?;
-                upload.note_bucket(&outcome);
+                upload.note_bucket(&outcome, omits_targets);
             }
             (Entry::Version { .. }, BucketOutcome::Refused(_)) => upload.report.refused += 1,
             (Entry::Version { .. }, BucketOutcome::Created) if options.dry_run => {
@@ -135,8 +156,15 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    fn note_bucket(&mut self, outcome: &BucketOutcome) {
+    fn note_bucket(&mut self, outcome: &BucketOutcome, omits_targets: bool) {
         let name = format!("{S3_TYPE}/{}", self.requests.bucket);
+        if omits_targets {
+            self.report.warnings.push(format!(
+                "the notification and replication rules of {name} are left out, because this is another cluster; \
+                 --s3-targets restores them"
+            ));
+        }
+
         match outcome {
             BucketOutcome::Created => self.report.settings.push(name),
             BucketOutcome::Equal => {}
@@ -187,11 +215,20 @@ impl Upload<'_> {
     }
 
     async fn send_small(&mut self, versions: &[(VersionRecord, Extent)]) -> Result<(), RestoreError> {
+        // Packs have a key's versions newest first, and each backward seek would open a pack again.
+        let mut loaded: Vec<_> =
+            versions.iter().map(|(record, data)| (record, *data, Bytes::new())).collect();
+        let mut by_offset: Vec<_> = loaded.iter_mut().collect();
+        by_offset.sort_unstable_by_key(|(_, data, _)| data.offset);
+        for (record, data, bytes) in by_offset {
+            let read = self.packs.open(*data).and_then(|mut data| read_up_to(&mut data, record.size));
+            *bytes = read.map_err(DirectoryError::Io)?;
+        }
+
         let mut body = BytesMut::new();
-        for (record, data) in versions {
-            let bytes = self.packs.open(*data).and_then(|mut data| read_up_to(&mut data, record.size));
+        for (record, _, bytes) in loaded {
             body.extend_from_slice(&S3Frame::Version(Box::new(record.clone())).encode());
-            body.extend_from_slice(&S3Frame::Data(bytes.map_err(DirectoryError::Io)?).encode());
+            body.extend_from_slice(&S3Frame::Data(bytes).encode());
         }
         let outcomes: Vec<VersionOutcome> = self.requests.post("versions", body.freeze()).await?;
         versions.iter().zip(outcomes).for_each(|((record, _), outcome)| self.note_version(record, outcome));
@@ -248,8 +285,11 @@ impl Requests<'_> {
         resource: &str,
         mut request: impl AsyncFnMut(&AdminClient, &str, &str) -> Result<Answer, AdminError>,
     ) -> Result<T, RestoreError> {
-        let (bucket, RestoreOptions { replace, dry_run, .. }) = (query_value(&self.bucket), self.options);
-        let path = format!("{S3_PATH}/{resource}?bucket={bucket}&replace={replace}&dry_run={dry_run}");
+        let bucket = query_value(&self.bucket);
+        let RestoreOptions { replace, dry_run, s3_targets, .. } = self.options;
+        let path = format!(
+            "{S3_PATH}/{resource}?bucket={bucket}&replace={replace}&dry_run={dry_run}&targets={s3_targets}"
+        );
         let mut attempts = 0;
         loop {
             let (client, address) = self.cluster.endpoint(self.listener)?;

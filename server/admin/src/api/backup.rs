@@ -1,7 +1,7 @@
 //! Backup and restore: `/v1/backup/…`.
 
 use bytes::{BufMut as _, BytesMut};
-use rondel_server::backup::{BadFrame, Gap, Setting};
+use rondel_server::backup::{BadFrame, Gap, Setting, s3::Serial};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, ops::AddAssign};
 
@@ -61,6 +61,21 @@ pub(crate) struct S3BucketsQuery {
     /// The last name of the previous page.
     #[serde(default)]
     pub(crate) after: String,
+    /// Whether the client can store extended records.
+    #[serde(default)]
+    pub(crate) extended: bool,
+}
+
+/// The query of `GET /v1/backup/s3/versions`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct S3VersionsQuery {
+    /// Whether the client can store extended records.
+    pub(crate) extended: bool,
+    /// The last version of the previous page.
+    pub(crate) below: Option<Serial>,
+    /// The most versions of each key.
+    pub(crate) limit: Option<usize>,
 }
 
 /// The query of `GET /v1/backup/s3/keys`.
@@ -73,13 +88,17 @@ pub(crate) struct S3KeysQuery {
     pub(crate) after: String,
 }
 
-/// The query of a `POST` under `/v1/backup/s3/`. The flags are those of [`Trial`].
+/// The query of a `POST` under `/v1/backup/s3/`. `replace` and `dry_run` are those of [`Trial`].
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct S3RestoreQuery {
     pub(crate) bucket: String,
     pub(crate) replace: bool,
     pub(crate) dry_run: bool,
+    /// Whether the restore has encrypted buckets or versions.
+    pub(crate) master_key: bool,
+    /// Whether an existing bucket gets the notification and replication rules that it lacks.
+    pub(crate) targets: bool,
 }
 
 /// A message between the frames of `GET /v1/backup/rows?notices=true`: a tag byte, a 32-bit length, and JSON.

@@ -6,7 +6,7 @@ use super::{
     cluster::{Answer, ErrorResponse, running},
     node::NodeAdmin,
 };
-use crate::api::backup::{S3BucketsQuery, S3KeysQuery, S3RestoreQuery, SkipQuery};
+use crate::api::backup::{S3BucketsQuery, S3KeysQuery, S3RestoreQuery, S3VersionsQuery, SkipQuery};
 use axum::{
     Json, Router,
     body::{Body, BodyDataStream, to_bytes},
@@ -28,6 +28,8 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 /// The longest pause within a streamed version. A client that has lost power would otherwise hold the upload's memory.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
 
+const UPGRADE_ADVICE: &str = "run `rondel backup` of the same release as the nodes";
+
 /// Returns the routes.
 pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
@@ -35,6 +37,7 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/s3/keys", get(keys))
         .route(Administer, "/v1/backup/s3/versions", get(read))
         .route(Administer, "/v1/backup/s3/enable", post(enable))
+        .route(Administer, "/v1/backup/s3/extend", post(extend))
         .route(Administer, "/v1/backup/s3/buckets", post(restore_bucket))
         .route(Administer, "/v1/backup/s3/match", post(match_versions))
         .route(Administer, "/v1/backup/s3/versions", post(restore_versions))
@@ -73,9 +76,14 @@ async fn json<T: DeserializeOwned>(body: Body) -> Result<T, ErrorResponse> {
 
 async fn buckets(
     State(node): State<Arc<NodeAdmin>>,
-    Query(S3BucketsQuery { after }): Query<S3BucketsQuery>,
+    Query(S3BucketsQuery { after, extended }): Query<S3BucketsQuery>,
 ) -> Answer<Vec<BucketRecord>> {
-    Ok(Json(s3(&node)?.buckets(&after).await?))
+    let buckets = s3(&node)?.buckets(&after).await?;
+    if !extended && let Some(bucket) = buckets.iter().find(|bucket| bucket.is_extended()) {
+        let message = format!("s3/{} has settings that this client can't back up", bucket.name);
+        return Err(ErrorResponse { status: StatusCode::CONFLICT, message, advice: UPGRADE_ADVICE });
+    }
+    Ok(Json(buckets))
 }
 
 async fn keys(
@@ -89,16 +97,24 @@ async fn keys(
 async fn read(
     State(node): State<Arc<NodeAdmin>>,
     Query(SkipQuery { skip_damaged }): Query<SkipQuery>,
+    Query(S3VersionsQuery { extended, below, limit }): Query<S3VersionsQuery>,
     body: Body,
 ) -> Result<Response, ErrorResponse> {
     let s3 = s3(&node)?;
     let request = json(body).await?;
 
     let frames = match skip_damaged {
-        true => s3.read_skipping_damaged(request).boxed(),
+        true => s3.read_page(request, below, limit.unwrap_or(usize::MAX)).boxed(),
         false => s3.read(request).map(Ok).boxed(),
     };
-    let encoded = frames.map(|frame| frame.map_or_else(|skipped| skipped.encode(), |frame| frame.encode()));
+    let encoded = frames.map(move |frame| match frame {
+        Ok(S3Frame::Version(record)) if !extended && record.is_extended() => {
+            let reason = "this client can't back up locked, encrypted or replicated S3 objects";
+            S3Frame::Failed(format!("{reason}: {UPGRADE_ADVICE}")).encode()
+        }
+        Ok(frame) => frame.encode(),
+        Err(skipped) => skipped.encode(),
+    });
     Ok(Body::from_stream(encoded.map(Ok::<_, Infallible>)).into_response())
 }
 
@@ -110,18 +126,44 @@ async fn enable(
     Ok(Json(serde_json::json!({})))
 }
 
+/// As [`enable`], for extended records. Releases that would restore them in part lack this route.
+async fn extend(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(query): Query<S3RestoreQuery>,
+) -> Answer<serde_json::Value> {
+    let s3 = s3(&node)?;
+    if query.master_key && !s3.has_master_key() {
+        return Err(ErrorResponse {
+            status: StatusCode::CONFLICT,
+            message: "the backup has encrypted S3 buckets or objects, and this node has no master key"
+                .to_owned(),
+            advice: "set s3.key_file on all nodes; a new cluster can use a new key from `rondel s3 key generate FILE`",
+        });
+    }
+
+    s3.enable(query.dry_run).await?;
+    if !query.dry_run {
+        s3.exclude_earlier_releases().await?;
+    }
+    Ok(Json(serde_json::json!({})))
+}
+
 async fn restore_bucket(
     State(node): State<Arc<NodeAdmin>>,
-    Query(S3RestoreQuery { replace, dry_run, .. }): Query<S3RestoreQuery>,
+    Query(S3RestoreQuery { replace, dry_run, targets, .. }): Query<S3RestoreQuery>,
     body: Body,
 ) -> Answer<BucketOutcome> {
     let (s3, record): (_, BucketRecord) = (s3(&node)?, json(body).await?);
-    Ok(Json(s3.restore_bucket(&record, replace, dry_run).await?))
+    let outcome = s3.restore_bucket(&record, replace, dry_run).await?;
+    if targets && outcome == BucketOutcome::Differs {
+        return Ok(Json(s3.restore_targets(&record, dry_run).await?));
+    }
+    Ok(Json(outcome))
 }
 
 async fn match_versions(
     State(node): State<Arc<NodeAdmin>>,
-    Query(S3RestoreQuery { bucket, replace, dry_run }): Query<S3RestoreQuery>,
+    Query(S3RestoreQuery { bucket, replace, dry_run, .. }): Query<S3RestoreQuery>,
     body: Body,
 ) -> Answer<Vec<VersionOutcome>> {
     let (s3, records): (_, Vec<VersionRecord>) = (s3(&node)?, json(body).await?);

@@ -3,6 +3,9 @@
 //! The client drives both. A backup lists the buckets, pages through their keys, and [reads](S3Backups::read) the keys in
 //! batches, so a failed request costs only that batch. A restore writes each version as a new upload that keeps its id, time
 //! and ETag. Open uploads are in no backup.
+//!
+//! A record is *extended* if it has something that releases without object lock would ignore, such as a lock, encryption or
+//! a public access block. Their clients and nodes never get such a record.
 
 mod frame;
 mod read;

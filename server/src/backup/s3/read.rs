@@ -1,6 +1,6 @@
 //! Reads S3 buckets, keys and versions for a backup.
 //!
-//! The versions of a key come from one read of its head. If the data of one is collected during the read, the key is read
+//! The versions of a key are read page by page. If the data of one is collected during the read, the key is read
 //! again, so that a key that exists throughout a backup is never missing from it.
 
 use super::{BucketRecord, S3BackupError, S3Backups, S3Frame, Serial, VersionRecord};
@@ -10,9 +10,9 @@ use futures_util::{
     future::{join_all, ready},
     stream,
 };
-use rondel_s3::{Bucket, Error, ListRequest, Store, Version, VersionId};
+use rondel_s3::{Bucket, Error, ListRequest, Store, Version, VersionId, VersionPage};
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::mpsc;
 
 /// The number of heads or buckets that are read at once.
@@ -125,12 +125,24 @@ impl S3Backups {
         &self,
         request: ReadRequest,
     ) -> impl Stream<Item = Result<S3Frame, Skipped>> + Send + use<> {
+        self.read_page(request, None, usize::MAX)
+    }
+
+    /// As [`S3Backups::read_skipping_damaged`], for the newest `limit` intact versions of each key that are older than
+    /// `below`.
+    pub fn read_page(
+        &self,
+        request: ReadRequest,
+        below: Option<Serial>,
+        limit: usize,
+    ) -> impl Stream<Item = Result<S3Frame, Skipped>> + Send + use<> {
+        let below = below.map(|Serial(serial)| serial);
         let (backups, (frames, mut received)) = (self.clone(), mpsc::channel(FRAMES_QUEUED));
         self.cluster.env().spawn("s3-backup", async move {
             let sent = tokio::select! {
                 biased;
                 () = frames.closed() => return,
-                sent = backups.send_keys(request, &frames) => sent,
+                sent = backups.send_keys(request, below, limit, &frames) => sent,
             };
             if let Err(reason) = sent {
                 send(&frames, S3Frame::Failed(reason)).await;
@@ -146,7 +158,13 @@ impl S3Backups {
         }
     }
 
-    async fn send_keys(&self, request: ReadRequest, frames: &FrameSender) -> Result<(), String> {
+    async fn send_keys(
+        &self,
+        request: ReadRequest,
+        below: Option<u128>,
+        limit: usize,
+        frames: &FrameSender,
+    ) -> Result<(), String> {
         let ReadRequest { bucket: name, id, keys } = request;
         let found =
             self.find_bucket(&name).await.map_err(|error| format!("s3/{name} cannot be read: {error}"))?;
@@ -157,16 +175,17 @@ impl S3Backups {
             return Ok(());
         };
         for batch in keys.chunks(READS_AT_ONCE) {
-            let heads =
-                join_all(batch.iter().map(|request| self.store.versions_for_backup(&bucket, &request.key)))
+            let pages =
+                join_all(batch.iter().map(|request| self.store.version_page(&bucket, &request.key, below)))
                     .await;
-            for (KeyRequest { key, known }, versions) in batch.iter().zip(heads) {
+            for (KeyRequest { key, known }, page) in batch.iter().zip(pages) {
                 let failed = |error| format!("s3/{name}/{} cannot be read: {error}", key.escape_debug());
-                let reader =
-                    KeyReader { store: &self.store, bucket: &bucket, key, known: known.clone(), frames };
-                match versions {
+                let known = known.iter().copied().collect();
+                let mut reader =
+                    KeyReader { store: &self.store, bucket: &bucket, key, below, limit, known, frames };
+                match reader.send_key(page).await {
                     Err(Error::MissingData(_)) => reader.skip(None).await,
-                    versions => reader.send_key(versions.map_err(failed)?).await.map_err(failed)?,
+                    sent => sent.map_err(failed)?,
                 }
                 send(frames, S3Frame::KeyEnd).await;
             }
@@ -180,35 +199,54 @@ struct KeyReader<'a> {
     store: &'a Store,
     bucket: &'a Bucket,
     key: &'a str,
+    below: Option<u128>,
+    limit: usize,
     /// The versions whose data the client has, including those that an earlier attempt has sent.
-    known: Vec<Serial>,
+    known: BTreeSet<Serial>,
     frames: &'a FrameSender,
 }
 
 impl KeyReader<'_> {
-    async fn send_key(mut self, mut versions: Vec<Version>) -> Result<(), Error> {
+    async fn send_key(&mut self, mut first_page: Result<VersionPage, Error>) -> Result<(), Error> {
         for _ in 0..ATTEMPTS_MAX {
-            match self.send_versions(&versions).await {
+            match self.send_versions(first_page?).await {
                 Err(Error::Replaced) => send(self.frames, S3Frame::Restart).await,
                 sent => return sent,
             }
-            versions = self.store.versions(self.bucket, self.key).await?;
+            first_page = self.store.version_page(self.bucket, self.key, self.below).await;
         }
         Err(Error::Replaced)
     }
 
-    async fn send_versions(&mut self, versions: &[Version]) -> Result<(), Error> {
-        for version in versions {
-            match self.send_version(version).await {
-                Err(Error::MissingData(_)) => self.skip(Some(version.id())).await,
-                sent => sent?,
+    async fn send_versions(&mut self, mut page: VersionPage) -> Result<(), Error> {
+        let mut sent = 0;
+        loop {
+            // The ids of a lost page's versions are unknown.
+            if page.lost > 0 {
+                self.skip(None).await;
             }
+
+            for version in &page.versions {
+                if sent == self.limit {
+                    return Ok(());
+                }
+                match self.send_version(version).await {
+                    Ok(()) => sent += 1,
+                    Err(Error::MissingData(_)) => self.skip(Some(version.id())).await,
+                    Err(error) => return Err(error),
+                }
+            }
+
+            if page.next.is_none() {
+                return Ok(());
+            }
+            page = self.store.version_page(self.bucket, self.key, page.next).await?;
         }
-        Ok(())
     }
 
     async fn send_version(&mut self, version: &Version) -> Result<(), Error> {
-        let record = VersionRecord::new(self.key, self.store.record(self.bucket, self.key, version).await?);
+        let stored = self.store.record(self.bucket, self.key, version).await?;
+        let record = VersionRecord::new(self.key, stored, version.state());
         let VersionRecord { serial, size, .. } = record;
         send(self.frames, S3Frame::Version(Box::new(record))).await;
         if size == 0 || self.known.contains(&serial) {
@@ -219,7 +257,7 @@ impl KeyReader<'_> {
         while let Some(bytes) = data.try_next().await? {
             send(self.frames, S3Frame::Data(bytes)).await;
         }
-        self.known.push(serial);
+        self.known.insert(serial);
         Ok(())
     }
 

@@ -3,9 +3,20 @@
 //! Their JSON is the disk format, so they mirror the types of `rondel-s3` instead of reusing them. A new field needs a
 //! default. Unknown fields are refused, so that no release restores a record in part.
 
-use rondel_s3::{Attributes, Bucket, Checksum, Expiry, LifecycleRule, ObjectPart, Versioning};
+use rondel_s3::{
+    Attributes, Bucket, Checksum, Expiry, LifecycleRule, Lock, ObjectPart, Retention, RetentionMode,
+    Settings, VersionState, Versioning,
+};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, num::ParseIntError};
+use std::{
+    collections::BTreeMap,
+    num::{NonZeroU64, ParseIntError},
+};
+
+/// The documents that have the XML of a bucket's notification and replication rules.
+const TARGET_DOCUMENTS: [&str; 2] = ["notification", "replication"];
+/// The documents that make a bucket's record extended.
+const EXTENDED_DOCUMENTS: [&str; 2] = [Settings::DOCUMENT, "public-access-block"];
 
 /// A bucket and its settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +61,7 @@ struct RuleRecord {
 }
 
 /// Identifies a write among all writes of its key. In JSON it is 32 hexadecimal digits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Serial(pub(super) u128);
 
@@ -78,6 +89,23 @@ pub struct VersionRecord {
     pub(super) is_public: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     parts: Vec<PartRecord>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retention: Option<RetentionRecord>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_legal_hold: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_encrypted: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_replica: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    revision: Option<NonZeroU64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RetentionRecord {
+    is_compliance: bool,
+    until_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +126,32 @@ struct PartRecord {
 }
 
 impl BucketRecord {
+    /// Whether the record is [extended](super).
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        EXTENDED_DOCUMENTS.iter().any(|name| self.documents.contains_key(*name))
+    }
+
+    /// Whether the bucket encrypts its objects by default.
+    #[must_use]
+    pub fn encrypts(&self) -> bool {
+        Settings::of(&self.documents).encrypts
+    }
+
+    /// Removes the notification and replication rules, and returns whether there were any.
+    pub fn remove_targets(&mut self) -> bool {
+        let mut settings = Settings::of(&self.documents);
+        if settings.notifications.is_empty() && settings.replication.is_none() {
+            return false;
+        }
+
+        settings.notifications.clear();
+        settings.replication = None;
+        settings.store(&mut self.documents);
+        self.documents.retain(|name, _| !TARGET_DOCUMENTS.contains(&name.as_str()));
+        true
+    }
+
     pub(super) fn new(bucket: &Bucket, is_orphaned: bool) -> Self {
         Self {
             name: bucket.name.clone(),
@@ -203,7 +257,19 @@ impl VersionRecord {
         self.etag.is_none()
     }
 
-    pub(super) fn new(key: &str, record: rondel_s3::VersionRecord) -> Self {
+    /// Whether the record is [extended](super).
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        self.state() != VersionState::default()
+    }
+
+    /// Whether the cluster stores the version encrypted. A backup receives its plain text.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.is_encrypted
+    }
+
+    pub(crate) fn new(key: &str, record: rondel_s3::VersionRecord, state: VersionState) -> Self {
         let rondel_s3::VersionRecord { serial, is_null, modified_ms, etag, size, attributes, parts } = record;
         let Attributes { headers, tags, checksum, is_public } = attributes;
         let checksum = checksum.map(|Checksum { algorithm, value, is_composite }| ChecksumRecord {
@@ -212,11 +278,46 @@ impl VersionRecord {
             is_composite,
         });
         let part = |ObjectPart { number, size, checksum }| PartRecord { number, size, checksum };
-        let (key, serial, parts) = (key.to_owned(), Serial(serial), parts.into_iter().map(part).collect());
-        Self { key, serial, is_null, modified_ms, etag, size, headers, tags, checksum, is_public, parts }
+        let retention = state.lock.retention.map(|Retention { mode, until_ms }| RetentionRecord {
+            is_compliance: mode == RetentionMode::Compliance,
+            until_ms,
+        });
+
+        Self {
+            key: key.to_owned(),
+            serial: Serial(serial),
+            is_null,
+            modified_ms,
+            etag,
+            size,
+            headers,
+            tags,
+            checksum,
+            is_public,
+            parts: parts.into_iter().map(part).collect(),
+            retention,
+            has_legal_hold: state.lock.has_legal_hold,
+            is_encrypted: state.is_encrypted,
+            is_replica: state.is_replica,
+            revision: NonZeroU64::new(state.revision),
+        }
     }
 
-    pub(super) fn to_stored(&self) -> rondel_s3::VersionRecord {
+    pub(crate) fn state(&self) -> VersionState {
+        let retention = self.retention.map(|RetentionRecord { is_compliance, until_ms }| Retention {
+            mode: if is_compliance { RetentionMode::Compliance } else { RetentionMode::Governance },
+            until_ms,
+        });
+
+        let mut state = VersionState::default();
+        state.lock = Lock { retention, has_legal_hold: self.has_legal_hold };
+        state.is_encrypted = self.is_encrypted;
+        state.is_replica = self.is_replica;
+        state.revision = self.revision.map_or(0, NonZeroU64::get);
+        state
+    }
+
+    pub(crate) fn to_stored(&self) -> rondel_s3::VersionRecord {
         let Self {
             serial, is_null, modified_ms, etag, size, headers, tags, checksum, is_public, parts, ..
         } = self.clone();
@@ -247,8 +348,26 @@ mod tests {
         );
         let stored = serde_json::from_str::<VersionRecord>(text).unwrap().to_stored();
         assert_eq!(stored.serial, 1 << 127 | 255);
-        assert_eq!(serde_json::to_string(&VersionRecord::new("a/b", stored)).unwrap(), text);
-        assert!(serde_json::from_str::<VersionRecord>(&text.replace("tags", "retention")).is_err());
+        assert_eq!(
+            serde_json::to_string(&VersionRecord::new("a/b", stored, VersionState::default())).unwrap(),
+            text
+        );
+        assert!(serde_json::from_str::<VersionRecord>(&text.replace("tags", "unknown")).is_err());
+    }
+
+    #[test]
+    fn the_format_of_an_extended_version_never_changes() {
+        let text = concat!(
+            r#"{"key":"k","serial":"800000000000000000000000000000ff","is_null":false,"modified_ms":7,"etag":"e","#,
+            r#""size":5,"retention":{"is_compliance":true,"until_ms":9},"has_legal_hold":true,"is_encrypted":true,"#,
+            r#""is_replica":true,"revision":3}"#
+        );
+        let record: VersionRecord = serde_json::from_str(text).unwrap();
+        assert!(record.is_extended());
+        assert_eq!(
+            serde_json::to_string(&VersionRecord::new("k", record.to_stored(), record.state())).unwrap(),
+            text
+        );
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Restores S3 buckets and versions. Buckets are matched by name, and their owners by user name.
 //!
-//! A restore never removes a version, except the null version that it replaces, and never changes the settings of a bucket
-//! that exists.
+//! A restore never removes a version, except the null version that it replaces. It never weakens a lock, and never
+//! overwrites a setting of a bucket that exists.
 
 use super::{BucketRecord, S3BackupError, S3Backups, VersionRecord};
 use crate::links::{has_type, part_name};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use rondel_access::S3_TYPE;
 use rondel_core::node::ChangeError;
-use rondel_s3::{Body, Bucket, Error, Owner, Versioning};
+use rondel_s3::{Body, Bucket, Error, Lock, Owner, RetentionMode, Versioning};
 use serde::{Deserialize, Serialize};
 
 /// The document that marks a bucket between its creation and the change that gives it the backup's settings. A repeated
@@ -40,7 +40,7 @@ pub enum BucketOutcome {
 pub enum VersionOutcome {
     /// The version is absent or damaged, and its data is needed.
     Missing,
-    /// The version was written, or its tags and ACL were.
+    /// The version was written, or its tags, ACL and lock were.
     Restored,
     /// The key has the version intact, or keeps another null version.
     Stays,
@@ -61,6 +61,20 @@ impl S3Backups {
             ));
         }
         if dry_run { Ok(()) } else { self.store.enable().await }
+    }
+
+    /// Whether this node has a master key, which the restore of encrypted buckets and versions needs.
+    #[must_use]
+    pub fn has_master_key(&self) -> bool {
+        !self.store.key_status().held.is_empty()
+    }
+
+    /// Raises the cluster's format, which must precede the restore of an [extended](super) record.
+    ///
+    /// # Errors
+    /// [`S3BackupError`], as when a member runs an earlier release.
+    pub async fn exclude_earlier_releases(&self) -> Result<(), S3BackupError> {
+        Ok(self.store.exclude_earlier_releases().await?)
     }
 
     /// Creates a bucket with its settings, unless one of that name exists. A bucket of another owner is refused without
@@ -111,8 +125,35 @@ impl S3Backups {
         Ok(BucketOutcome::Created)
     }
 
-    /// Returns for each version whether its data is needed. With `replace`, it restores the tags and ACLs of the versions
-    /// that the bucket has, unless this is a dry run.
+    /// Adds the backup's notification and replication rules to a bucket that lacks only these.
+    ///
+    /// # Errors
+    /// [`S3BackupError`].
+    pub async fn restore_targets(
+        &self,
+        record: &BucketRecord,
+        dry_run: bool,
+    ) -> Result<BucketOutcome, S3BackupError> {
+        let mut without_targets = record.clone();
+        without_targets.remove_targets();
+        let add_targets = |bucket: &mut Bucket| {
+            if compare(bucket, &without_targets, false) == BucketOutcome::Equal {
+                bucket.documents.clone_from(&record.documents);
+            }
+        };
+
+        let bucket = self.store.bucket(&record.name).await?;
+        if compare(&bucket, &without_targets, false) != BucketOutcome::Equal {
+            return Ok(BucketOutcome::Differs);
+        }
+        if !dry_run {
+            self.store.update_bucket(&bucket, add_targets).await?;
+        }
+        Ok(BucketOutcome::Equal)
+    }
+
+    /// Returns for each version whether its data is needed. Unless this is a dry run, the versions that the bucket has get
+    /// the backup's later locks, and with `replace` its tags and ACLs.
     ///
     /// # Errors
     /// [`S3BackupError`].
@@ -125,9 +166,10 @@ impl S3Backups {
     ) -> Result<Vec<VersionOutcome>, S3BackupError> {
         let (bucket, mut outcomes) = (self.store.bucket(bucket).await?, Vec::new());
         for batch in records.chunks(KEYS_AT_ONCE) {
-            let matches = batch.iter().map(|record| self.match_version(&bucket, record, replace, dry_run));
-            for outcome in join_all(matches).await {
-                outcomes.push(refusal_as_outcome(outcome)?);
+            let keys = batch.chunk_by(|one, other| one.key == other.key);
+            let matches = join_all(keys.map(|records| self.match_key(&bucket, records, replace, dry_run)));
+            for matched in matches.await {
+                outcomes.extend(matched?);
             }
         }
         Ok(outcomes)
@@ -169,6 +211,21 @@ impl S3Backups {
         refusal_as_outcome(self.write(&bucket, record, data, replace).await)
     }
 
+    /// Matches the versions of a key in turn, because concurrent changes of one page would conflict.
+    async fn match_key(
+        &self,
+        bucket: &Bucket,
+        records: &[VersionRecord],
+        replace: bool,
+        dry_run: bool,
+    ) -> Result<Vec<VersionOutcome>, S3BackupError> {
+        let mut outcomes = Vec::new();
+        for record in records {
+            outcomes.push(refusal_as_outcome(self.match_version(bucket, record, replace, dry_run).await)?);
+        }
+        Ok(outcomes)
+    }
+
     async fn match_version(
         &self,
         bucket: &Bucket,
@@ -176,23 +233,31 @@ impl S3Backups {
         replace: bool,
         dry_run: bool,
     ) -> Result<VersionOutcome, Error> {
-        check_versioning(bucket, record)?;
+        check_bucket(bucket, record)?;
         if self.store.would_restore(bucket, &record.key, &record.to_stored(), replace).await? {
             return Ok(VersionOutcome::Missing);
         }
-        let versions = if replace { self.store.versions(bucket, &record.key).await? } else { Vec::new() };
-        let is_annotated = |version: &&rondel_s3::Version| {
-            let attributes = version.object.as_ref().map(|object| &object.attributes);
-            version.serial() == record.serial.0
-                && attributes
-                    .is_some_and(|held| held.tags != record.tags || held.is_public != record.is_public)
-        };
-        let Some(version) = versions.iter().find(is_annotated) else { return Ok(VersionOutcome::Stays) };
-        if !dry_run {
-            let (tags, is_public) = (Some(record.tags.clone()), Some(record.is_public));
-            self.store.annotate(bucket, &record.key, Some(version.id()), tags, is_public).await?;
+        let state = record.state();
+        if !replace && state.lock == Lock::default() {
+            return Ok(VersionOutcome::Stays);
         }
-        Ok(VersionOutcome::Restored)
+
+        let held = self.store.version_by_serial(bucket, &record.key, record.serial.0).await?;
+        let Some(held) = held else { return Ok(VersionOutcome::Missing) };
+        let attributes = held.object.as_ref().map(|object| &object.attributes);
+        let is_annotated = replace
+            && attributes.is_some_and(|held| held.tags != record.tags || held.is_public != record.is_public);
+        let lacks_lock =
+            state.revision > held.state().revision && adds_protection(state.lock, held.state().lock);
+
+        if lacks_lock && !dry_run {
+            self.store.restore_state(bucket, &record.key, &record.to_stored(), state).await?;
+        }
+        if is_annotated && !dry_run {
+            let tags = Some(record.tags.clone());
+            self.store.annotate(bucket, &record.key, Some(held.id()), tags, Some(record.is_public)).await?;
+        }
+        Ok(if lacks_lock || is_annotated { VersionOutcome::Restored } else { VersionOutcome::Stays })
     }
 
     async fn write_key(
@@ -216,8 +281,11 @@ impl S3Backups {
         data: &mut dyn Body,
         replace: bool,
     ) -> Result<VersionOutcome, Error> {
-        check_versioning(bucket, record)?;
-        let is_written = self.store.restore(bucket, &record.key, record.to_stored(), data, replace).await?;
+        check_bucket(bucket, record)?;
+        let is_written = self
+            .store
+            .restore_with(bucket, &record.key, record.to_stored(), record.state(), data, replace)
+            .await?;
         Ok(if is_written { VersionOutcome::Restored } else { VersionOutcome::Stays })
     }
 }
@@ -237,11 +305,26 @@ fn compare(bucket: &Bucket, record: &BucketRecord, replace: bool) -> BucketOutco
     if has_owner && has_settings { BucketOutcome::Equal } else { BucketOutcome::Differs }
 }
 
-/// Refuses what an unversioned bucket can't hold: its deletes would never remove such a version.
-fn check_versioning(bucket: &Bucket, record: &VersionRecord) -> Result<(), Error> {
+/// Whether `lock` protects a version in any way in which `held` does not.
+fn adds_protection(lock: Lock, held: Lock) -> bool {
+    let adds_retention = lock.retention.is_some_and(|new| {
+        held.retention.is_none_or(|held| {
+            new.until_ms > held.until_ms || new.mode == RetentionMode::Compliance && held.mode != new.mode
+        })
+    });
+    adds_retention || lock.has_legal_hold && !held.has_legal_hold
+}
+
+/// Refuses a version that the bucket can't hold, because it lacks versioning or object lock.
+fn check_bucket(bucket: &Bucket, record: &VersionRecord) -> Result<(), Error> {
     if bucket.versioning == Versioning::Off && (!record.is_null || record.is_delete_marker()) {
         return Err(Error::Invalid(
             "the bucket is versioned only in the backup: enable its versioning".into(),
+        ));
+    }
+    if record.state().lock != Lock::default() && !bucket.settings().has_object_lock {
+        return Err(Error::Invalid(
+            "the bucket has object lock only in the backup: enable its object lock".into(),
         ));
     }
     Ok(())
