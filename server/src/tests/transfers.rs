@@ -70,6 +70,23 @@ fn paused_transfers_delay_no_other_and_complete_intact() {
 }
 
 #[test]
+fn spool_files_hold_no_plain_text() {
+    in_a_cluster(async |node| {
+        let data = b"secret ".repeat(20_000);
+        let mut file = node.spool(0).create("ann", 0).await.unwrap();
+        for piece in data.chunks(50_000) {
+            file.append(piece.to_vec().into()).await.unwrap();
+        }
+
+        let path = node.node.data_dir().join("spool/0");
+        let mut stored = vec![0; 100_000];
+        node.node.env().disk().open(&path, false).unwrap().read_at(0, &mut stored).unwrap();
+        assert!(!stored.windows(6).any(|bytes| bytes == b"secret"));
+        assert!(file.into_vec().await.unwrap() == data);
+    });
+}
+
+#[test]
 fn client_that_fills_its_share_of_the_spool_leaves_room_for_another() {
     in_a_cluster(async |node| {
         node.cluster.control().disk(0).set_capacity(1 << 30);
