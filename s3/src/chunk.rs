@@ -168,10 +168,20 @@ impl Handle<WriteChunk> for ChunkVnode {
 impl Store {
     /// Writes a chunk durably to a quorum, and retries while replicas are overloaded or unreachable.
     pub(crate) async fn write_chunk(&self, at: ChunkKey, chunk: Msg<Chunk>) -> Result<(), Error> {
+        self.write_chunk_to(Need::Count(0), at, chunk).await
+    }
+
+    /// As [`Store::write_chunk`], and `owners` of the quorum must not be fallbacks.
+    pub(crate) async fn write_chunk_to(
+        &self,
+        owners: Need,
+        at: ChunkKey,
+        chunk: Msg<Chunk>,
+    ) -> Result<(), Error> {
         let message =
             Msg::<WriteChunk>::from_bytes(chunk.bytes().clone()).expect("both have the same archive");
         let (env, frees_room) = (self.env(), chunk.key.is_empty());
-        let mut options = Options { frees_room, ..self.chunk_options()? };
+        let mut options = Options { owners, frees_room, ..self.chunk_options()? };
         let (until, mut pause) = (env.now() + WRITE_TIMEOUT, RETRY_PAUSE_MIN);
         loop {
             let write = self.0.chunks.update_archived(at.encode(), message.clone());

@@ -170,7 +170,6 @@ impl Store {
         let context = self.context(&settings, head.key()).await?;
         let lock = self.initial_lock(&settings, lock).await?;
         let extension = Extension { lock, data_key: self.wrap_key(data_key)?, ..Extension::default() };
-        let master_key = extension.data_key.as_ref().map(WrappedKey::master);
         let new = NewVersion { source, versioning: current.versioning, conditions, request };
         let commit = Command::Change(Change::Commit(new), extension);
 
@@ -185,6 +184,8 @@ impl Store {
 
         let version = outcome.version().ok_or(Error::Unknown)?;
         self.confirm_version(bucket, head, &version).await?;
+        // A retry gets the version of its first attempt, which may have an earlier master key.
+        let master_key = data_key.and(version.extension.data_key.as_ref()).map(WrappedKey::master);
         self.confirm_master_key(head, master_key).await?;
         Ok(version)
     }

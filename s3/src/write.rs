@@ -280,20 +280,13 @@ impl Store {
         if pieces.len() <= PIECES_IN_HEAD_MAX {
             return Ok(Content::Pieces(upload, pieces));
         }
-        Ok(Content::Manifest(upload, self.write_encoded(head, upload, pieces.encode()).await?))
-    }
 
-    /// Writes metadata as a new piece of an open upload. It is never encrypted, so that garbage collection needs no key.
-    #[boxed]
-    pub(crate) async fn write_encoded(
-        &self,
-        head: &HeadKey,
-        upload: UploadId,
-        encoded: Bytes,
-    ) -> Result<Piece, Error> {
+        // A manifest is never encrypted, so that garbage collection needs no key.
+        let encoded = pieces.encode();
         let part = ObjectPart { number: 0, size: encoded.len() as u64, checksum: None };
         let mut body = stream::iter([Ok(encoded)]);
-        self.write_piece(head, upload, part, &mut BodyReader::new(&mut body), None).await
+        let manifest = self.write_piece(head, upload, part, &mut BodyReader::new(&mut body), None).await?;
+        Ok(Content::Manifest(upload, manifest))
     }
 }
 

@@ -29,6 +29,8 @@ pub(super) enum Cause {
     Lifecycle,
     /// A change of the version that the command returns.
     Annotation(Option<EventKind>),
+    /// A restore that may change the version with this serial.
+    Restore(u128),
     Resync,
     Maintenance,
 }
@@ -55,6 +57,8 @@ impl Cause {
                 Self::Annotation(Some(EventKind::RetentionPut))
             }
             Command::Lock { change: LockChange::LegalHold(_), .. } => Self::Annotation(None),
+            Command::Update(update) if !update.is_replicated => Self::Restore(update.serial),
+            Command::Repair { serial, .. } => Self::Restore(*serial),
             Command::Outbox(OutboxChange::Resync) => Self::Resync,
             _ => Self::Maintenance,
         }
@@ -104,6 +108,11 @@ impl Recorder<'_> {
                     self.notify(kind, version);
                 }
                 self.replicate(version);
+            }
+            (Cause::Restore(serial), _) => {
+                if let Some(version) = self.head.version_by_serial(serial).cloned() {
+                    self.replicate(&version);
+                }
             }
             (Cause::Resync, _) => self.add_range(self.head.version(None).map_or(0, Version::serial), 0),
             (Cause::Annotation(_) | Cause::Maintenance, _) => {}

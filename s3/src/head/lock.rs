@@ -89,7 +89,7 @@ impl Head {
         Ok(Outcome::of(version))
     }
 
-    pub(super) fn update_state(&mut self, update: StateUpdate, context: &Context) -> Result<(), Rejection> {
+    pub(super) fn update_state(&mut self, update: StateUpdate, context: &Context) -> Result<(), Failure> {
         let version = self.versions.iter_mut().find(|version| version.serial == update.serial);
         let Version { object, extension, .. } = version.ok_or(Rejection::NoSuchVersion)?;
         // A source does not count the changes of tags while its replication is off, so a tie goes to the source.
@@ -99,9 +99,14 @@ impl Head {
 
         let may_weaken = update.is_replicated && extension.is_replica;
         let authority = if may_weaken { context.authority } else { Authority::None };
-        let binding = context.binding_retention(extension.lock, authority);
-        if binding.is_none_or(|held| update.lock.retention.is_some_and(|new| new.covers(held))) {
-            extension.lock.retention = update.lock.retention;
+        match (context.binding_retention(extension.lock, authority), update.lock.retention) {
+            (None, new) => extension.lock.retention = new,
+            (Some(held), Some(new)) if new.covers(held) => extension.lock.retention = Some(new),
+            // The new retention is longer but less strict. The source must send it again once the held one has ended.
+            (Some(held), Some(new)) if update.is_replicated && new.until_ms > held.until_ms => {
+                return Err(retained(held));
+            }
+            (Some(_), _) => {}
         }
         extension.lock.has_legal_hold =
             update.lock.has_legal_hold || extension.lock.has_legal_hold && !may_weaken;

@@ -1,6 +1,6 @@
 //! Adds the versions of a head that an accepted loss has dropped to the key's current head.
 
-use super::{Command, Context, Head, HeadKey, Scope, StateUpdate, VERSIONS_MAX, operations::Rejection};
+use super::{Command, Context, Failure, Head, HeadKey, Scope, StateUpdate, VERSIONS_MAX};
 use crate::{Error, Store, Version, chunk::ChunkKey};
 use rondel_core::register::{LostWrite, RegisterError, SalvageOutcome};
 
@@ -102,7 +102,7 @@ impl Store {
 }
 
 impl Head {
-    pub(super) fn salvage_version(&mut self, lost: Version, scope: &Scope<'_>) -> Result<(), Rejection> {
+    pub(super) fn salvage_version(&mut self, lost: Version, scope: &Scope<'_>) -> Result<(), Failure> {
         if self.version_by_serial(lost.serial).is_some() {
             let update = StateUpdate {
                 serial: lost.serial,
@@ -113,7 +113,11 @@ impl Head {
             };
             return self.update_state(update, scope.context);
         }
-        if self.supersedes(&lost) { Ok(()) } else { self.add(lost, scope.now_ms).map(drop) }
+
+        if !self.supersedes(&lost) {
+            self.add(lost, scope.now_ms)?;
+        }
+        Ok(())
     }
 
     /// Whether this head has the `lost` version, has released its data, or has a null version that must stay.

@@ -175,10 +175,12 @@ impl Store {
             }
         }
 
+        let mut outcome = Ok(());
         for entry in self.bucket_entries(WITH_DESTINATIONS.to_vec()).await? {
-            self.create_feeds(&*self.bucket(&String::from_utf8_lossy(&entry.key)).await?).await?;
+            let name = String::from_utf8_lossy(&entry.key);
+            outcome = outcome.and(async { self.create_feeds(&*self.bucket(&name).await?).await }.await);
         }
-        Ok(())
+        outcome
     }
 
     /// Publishes the lag, and deletes the feeds that have been unused for long enough.

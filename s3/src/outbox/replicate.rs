@@ -129,7 +129,8 @@ impl Courier {
             bucket.settings().replication.filter(|to| !to.rules.is_empty()).ok_or_else(not_replicated)?;
 
         if replicates(&to.rules, key.key(), version) {
-            self.checked(self.transport.replicate(&bucket, &to, key.key(), version).await)?;
+            let sent = self.transport.replicate(&bucket, &to, key.key(), version).await;
+            self.checked(sent.map_err(|why| format!("version {}: {why}", version.id())))?;
             self.store.0.metrics.versions_replicated.increment(1);
         }
         Ok(())

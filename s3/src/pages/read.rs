@@ -157,18 +157,22 @@ impl Store {
         self.look_up(key, &self.read_head(key).await?, subject, |store, key, head, subject| {
             Box::pin(async move {
                 let subject_page = subject.and_then(|serial| head.page_of(serial));
-                let refill_page =
-                    head.pages.first().filter(|_| subject_page.is_none() && head.newer_than_pages() <= 1);
-                let Some(page) = subject_page.or(refill_page) else { return Ok(Vec::new()) };
+                let refill_page = head.pages.first().filter(|_| head.newer_than_pages() <= 1);
 
-                let stored = store.read_page(key, page).await?;
-                let refill = refill_page.map_or(0, |_| store.page_sizes().kept);
-                let wanted = page
-                    .live(&stored)
-                    .enumerate()
-                    .filter(|(rank, (_, version))| *rank < refill || Some(version.serial) == subject);
-                let versions = wanted.map(|(_, (position, version))| (position, version.clone())).collect();
-                Ok(vec![Recall { page: page.blob.upload, versions }])
+                let mut recalls = Vec::new();
+                for page in
+                    refill_page.into_iter().chain(subject_page.filter(|page| Some(*page) != refill_page))
+                {
+                    let stored = store.read_page(key, page).await?;
+                    let refill = if Some(page) == refill_page { store.page_sizes().kept } else { 0 };
+                    let ranked = page.live(&stored).enumerate();
+                    let wanted = ranked
+                        .filter(|(rank, (_, version))| *rank < refill || Some(version.serial) == subject);
+                    let versions =
+                        wanted.map(|(_, (position, version))| (position, version.clone())).collect();
+                    recalls.push(Recall { page: page.blob.upload, versions });
+                }
+                Ok(recalls)
             })
         })
         .await

@@ -1,18 +1,23 @@
 //! Writes pages: spills the long lists of a head, and compacts pages that have dead versions.
 //!
-//! A page is written as the data of a put is. One command then swaps it in, unless what it replaces has changed.
+//! A page is written into an open upload. One command then swaps it in, unless what it replaces has changed.
 
 use super::lock;
 use crate::{
-    Bucket, Error, Store, UploadId, Version,
+    Bucket, Error, ObjectPart, Store, UploadId, Version,
+    chunk::{Chunk, ChunkKey},
     head::{
         ATTEMPTS_MAX, Blob, Command, Context, EventPage, EventQueue, Head, HeadKey, OutboxChange, Page,
         PageSwap,
     },
+    object::Piece,
     write::PutGuard,
 };
 use bytes::Bytes;
-use rondel_core::proto::{Wire as _, boxed};
+use rondel_core::{
+    proto::{Msg, Wire as _, boxed},
+    request::Need,
+};
 use std::{cmp::Reverse, time::Duration};
 
 /// A page of this size gets no more versions.
@@ -196,11 +201,17 @@ impl Store {
         Ok(())
     }
 
+    /// Writes a page as one chunk to a majority of its owners. On fallbacks alone it could be taken for lost.
     #[boxed]
     async fn write_blob(&self, key: &HeadKey, encoded: Bytes) -> Result<(Blob, PutGuard), Error> {
         let upload = self.new_upload_id();
         let guard = self.open_guarded(key, upload, Command::OpenPage(upload)).await?;
-        let piece = self.write_encoded(key, upload, encoded).await?;
+
+        let part = ObjectPart { number: 0, size: encoded.len() as u64, checksum: None };
+        let piece = Piece { id: 0, chunk_bytes: u32::MAX, part };
+        let at = ChunkKey { bucket: key.bucket(), upload, piece: piece.id, index: 0 };
+        let chunk = Msg::new(&Chunk { key: key.key().to_owned(), bytes: encoded.into() });
+        self.write_chunk_to(Need::Quorum, at, chunk).await?;
         Ok((Blob { upload, piece }, guard))
     }
 
