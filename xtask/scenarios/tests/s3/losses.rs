@@ -1,6 +1,9 @@
 //! Objects after an accepted loss of their heads: returning nodes, the pause of garbage collection, and salvage.
 
-use super::*;
+use super::{
+    fixture::{KEY, SPILLED, simulate_versioned},
+    *,
+};
 use rondel_core::{
     consensus::Wish,
     mutant::{LossMutant, Mutants},
@@ -48,26 +51,32 @@ fn after_return<T>(
         in_new_bucket(&store, "late").await.put("inline", b"small").await.unwrap();
         assert_eq!(store.collect_garbage(true).await.unwrap().chunks, 6);
 
-        let lost = [cluster.node(0).await.node(), cluster.node(1).await.node()];
-        cluster.give_up(0);
-        cluster.give_up(1);
-        cluster.heal();
-        let survivor = cluster.node(2).await;
-        survivor.recover().await.unwrap();
-        for node in lost {
-            survivor.stage(Wish::Leave { node, forced: true }).await.unwrap();
-        }
-        cluster.commit().await.unwrap_err();
-        survivor.commit_accepting_loss(None).await.unwrap();
-        cluster.settle().await.unwrap();
-
-        cluster.start(0);
-        cluster.control().sleep(DETECTED * 2).await;
-        cluster.node(0).await.handed_over().await;
-        cluster.give_up(0);
+        let survivor = recover_on_last_node(&cluster).await;
         scenario(&cluster, Client { store: Store::start(&survivor, config(mutant)), bucket: writer.bucket })
             .await
     })
+}
+
+/// Recovers the cluster on node 2 alone, and lets node 0 return to hand off its data.
+async fn recover_on_last_node(cluster: &TestCluster) -> rondel_core::Cluster {
+    let lost = [cluster.node(0).await.node(), cluster.node(1).await.node()];
+    cluster.give_up(0);
+    cluster.give_up(1);
+    cluster.heal();
+    let survivor = cluster.node(2).await;
+    survivor.recover().await.unwrap();
+    for node in lost {
+        survivor.stage(Wish::Leave { node, forced: true }).await.unwrap();
+    }
+    cluster.commit().await.unwrap_err();
+    survivor.commit_accepting_loss(None).await.unwrap();
+    cluster.settle().await.unwrap();
+
+    cluster.start(0);
+    cluster.control().sleep(DETECTED * 2).await;
+    cluster.node(0).await.handed_over().await;
+    cluster.give_up(0);
+    survivor
 }
 
 async fn in_new_bucket(store: &Store, name: &str) -> Client {
@@ -166,5 +175,34 @@ fn lifecycle_rules_and_the_abort_of_old_puts_wait_for_a_forced_sweep() {
 
         client.store.sweep(true).await.unwrap();
         assert_eq!(client.store.apply_lifecycle().await.unwrap(), 3);
+    });
+}
+
+#[test]
+fn a_salvage_restores_the_versions_in_pages_and_their_locks() {
+    let protect = |settings: &mut rondel_s3::Settings| {
+        settings.encrypts = true;
+        settings.has_object_lock = true;
+    };
+    simulate_versioned(1, None, protect, async |cluster, clients| {
+        let [writer, _, survivor] = &clients[..] else { unreachable!() };
+        let old = writer.put_versions(10, 100).await;
+        cluster.control().sleep(SPILLED).await;
+        cluster.isolate(2);
+        cluster.control().sleep(DETECTED).await;
+        writer.store.set_legal_hold(&writer.bucket, KEY, Some(old[9]), true).await.unwrap();
+        let new = writer.put_versions(10, 100).await;
+        cluster.control().sleep(COLLECTED * 2).await;
+
+        recover_on_last_node(cluster).await;
+        assert_eq!(survivor.listed_ids(100).await, old);
+        let found = in_new_bucket(&survivor.store, "found").await;
+        assert_eq!(survivor.store.copy_unreferenced(&found.bucket).await.unwrap().unreadable, 10);
+
+        assert_eq!(salvage(cluster, 0).await.restored, 1);
+        survivor.store.sweep(true).await.unwrap();
+        assert!(survivor.delete_version(old[9]).await.unwrap_err().is_locked());
+        assert_eq!(survivor.listed_ids(100).await, [new, old].concat());
+        assert_eq!(survivor.store.check(&survivor.bucket, "").await.unwrap().defects, []);
     });
 }

@@ -3,12 +3,17 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 mod buckets;
+mod encryption;
+mod fixture;
 mod gc;
 mod large;
 mod listings;
+mod lock;
 mod losses;
 mod objects;
+mod outbox;
 mod split;
+mod versions;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};

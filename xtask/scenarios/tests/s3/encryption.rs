@@ -1,0 +1,75 @@
+//! Encrypted objects: rotation of the master key, and nodes without it.
+
+use super::{fixture::*, *};
+use rondel_s3::Keyring;
+
+#[test]
+fn a_rotation_covers_pages_open_uploads_and_running_puts() {
+    simulate_versioned(
+        1,
+        None,
+        |settings| settings.encrypts = true,
+        async |_, clients| {
+            let client @ Client { store, bucket } = &clients[0];
+            let ids = client.put_versions(14, 3).await;
+            let upload = client.begin("parts").await.unwrap();
+            let first = client.put_part("parts", upload, 1, &data(1, 700)).await.unwrap();
+            let running = store
+                .stage(bucket, "running", 1_500, &mut body(&data(2, 1_500)), WriteOptions::default())
+                .await;
+
+            let new = keyring(&[2]).fingerprints()[0];
+            clients.iter().for_each(|client| client.store.set_keyring(keyring(&[1, 2])));
+            store.use_master_key(new).await.unwrap();
+            assert_eq!(store.rewrap(bucket, "").await.unwrap().changed, 2);
+            assert_eq!(store.rewrap(bucket, "").await.unwrap().changed, 0);
+            store.retire_master_keys(new).await.unwrap();
+            clients.iter().for_each(|client| client.store.set_keyring(keyring(&[2])));
+
+            let version = store.commit(running.unwrap(), Attributes::default()).await.unwrap();
+            assert_eq!(
+                clients[1].read("running", &version, 500..1_030).await.unwrap(),
+                data(2, 1_500)[500..1_030]
+            );
+            let second = clients[1].put_part("parts", upload, 2, b"end").await.unwrap();
+            assert!(client.complete("parts", upload, &[first, second]).await.unwrap().state().is_encrypted);
+            assert_eq!(clients[2].get("parts").await.unwrap(), [&data(1, 700)[..], b"end"].concat());
+            for (seed, id) in (0..).zip(ids.into_iter().rev()) {
+                assert_eq!(clients[2].get_version(KEY, Some(id)).await.unwrap(), data(seed, 3));
+            }
+        },
+    );
+}
+
+#[test]
+fn nodes_without_the_master_key_name_it_and_delete_nothing() {
+    simulate_versioned(
+        2,
+        None,
+        |settings| settings.encrypts = true,
+        async |cluster, clients| {
+            let client @ Client { store, bucket } = &clients[0];
+            client.put_versions(10, 100).await;
+            client.put_in_parts(KEY, &data(0, 2_000), 100).await.unwrap();
+
+            for wrong in [Keyring::default(), keyring(&[9])] {
+                clients.iter().for_each(|client| client.store.set_keyring(wrong.clone()));
+                let errors = [
+                    client.get(KEY).await.err(),
+                    client.put(KEY, b"").await.err(),
+                    store.check(bucket, "").await.err(),
+                ];
+                for error in errors.map(Option::unwrap) {
+                    assert!(error.is_missing_key());
+                    assert!(error.to_string().contains(&keyring(&[1]).fingerprints()[0].to_string()));
+                }
+            }
+            cluster.control().sleep(COLLECTED).await;
+            store.sweep(true).await.unwrap();
+
+            store.set_keyring(keyring(&[1]));
+            let checked = store.check(bucket, "").await.unwrap();
+            assert_eq!((checked.versions, checked.defects), (11, Vec::new()));
+        },
+    );
+}

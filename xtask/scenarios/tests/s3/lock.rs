@@ -1,0 +1,106 @@
+//! Object lock against deletes, restores, replication and wrong clocks.
+
+use super::{fixture::*, *};
+use rondel_s3::{
+    DefaultRetention, Period, RequestOptions, Retention, RetentionMode, Settings, VersionState, Versioning,
+};
+
+/// Long enough for every node to hear the time of the others.
+const GOSSIPED: Duration = Duration::from_secs(30);
+
+fn retain(mode: RetentionMode) -> impl Fn(&mut Settings) {
+    move |settings| {
+        settings.has_object_lock = true;
+        settings.default_retention = Some(DefaultRetention { mode, period: Period::Days(2) });
+    }
+}
+
+fn bypassing(client: &Client) -> Client {
+    let mut options = RequestOptions::default();
+    options.bypasses_governance = true;
+    Client { store: client.store.with(options), ..client.clone() }
+}
+
+#[test]
+fn only_a_bypass_ends_governance_and_nothing_ends_compliance_or_a_hold() {
+    simulate_versioned(1, None, retain(RetentionMode::Governance), async |_, clients| {
+        let client @ Client { store, bucket } = &clients[0];
+        let privileged = bypassing(client);
+        let ids = client.put_versions(12, 1).await;
+        let [governed, held, compliant] = [ids[9], ids[10], ids[11]];
+        let strict = Some(Retention { mode: RetentionMode::Compliance, until_ms: u64::MAX });
+
+        store.set_legal_hold(bucket, KEY, Some(held), true).await.unwrap();
+        assert!(store.set_retention(bucket, KEY, Some(compliant), strict).await.unwrap_err().is_locked());
+        privileged.store.set_retention(bucket, KEY, Some(compliant), strict).await.unwrap();
+        client.delete(KEY).await.unwrap();
+
+        assert!(client.delete_version(governed).await.unwrap_err().is_locked());
+        privileged.delete_version(governed).await.unwrap();
+        for id in [held, compliant] {
+            assert!(privileged.delete_version(id).await.unwrap_err().is_locked());
+        }
+        assert!(
+            privileged.store.set_retention(bucket, KEY, Some(compliant), None).await.unwrap_err().is_locked()
+        );
+
+        assert!(
+            store.update_bucket(bucket, |bucket| bucket.versioning = Versioning::Suspended).await.is_err()
+        );
+        assert!(store.update_bucket(bucket, |bucket| bucket.documents.clear()).await.is_err());
+    });
+}
+
+#[test]
+fn a_retention_ends_only_when_all_clocks_have_passed_it() {
+    let is_deleted_early = |mutant| {
+        simulate_versioned(2, mutant, retain(RetentionMode::Compliance), async |cluster, clients| {
+            let control = cluster.control();
+            control.sleep(GOSSIPED).await;
+            let now = control.node_env(0).unix_time();
+            control.set_unix_time(0, now - DAY * 10);
+            let id = clients[0].put(KEY, b"data").await.unwrap().id();
+
+            for node in [0, 1] {
+                control.set_unix_time(node, now + DAY * 3);
+            }
+            let at_once = clients[0].delete_version(id).await;
+            control.sleep(GOSSIPED).await;
+            let later = clients[1].delete_version(id).await;
+
+            control.set_unix_time(2, now + DAY * 3);
+            control.sleep(GOSSIPED).await;
+            clients[0].delete_version(id).await.unwrap();
+            [at_once, later].map(|outcome| !outcome.is_err_and(|error| error.is_locked()))
+        })
+    };
+    assert_eq!(is_deleted_early(None), [false; 2]);
+    assert_eq!(is_deleted_early(Some(Mutant::TrustOwnClock)), [true; 2]);
+}
+
+#[test]
+fn no_restore_replica_or_stale_request_removes_or_unlocks_a_null_version() {
+    simulate(3, 3, &config(None), async |_, mut clients| {
+        let stale = clients[1].clone();
+        let client = &mut clients[0];
+        let replaced = client.put(KEY, b"old").await.unwrap();
+        let locked = client.put(KEY, b"new").await.unwrap();
+        client.configure(|bucket| bucket.versioning = Versioning::Enabled).await;
+        client.configure(|bucket| bucket.change_settings(|settings| settings.has_object_lock = true)).await;
+        let Client { store, bucket } = &*client;
+        store.set_legal_hold(bucket, KEY, None, true).await.unwrap();
+
+        let record = store.record(bucket, KEY, &replaced).await.unwrap();
+        assert!(!store.would_restore(bucket, KEY, &record, true).await.unwrap());
+        assert!(!store.restore(bucket, KEY, record, &mut body(b"old"), true).await.unwrap());
+
+        let record = store.record(bucket, KEY, &locked).await.unwrap();
+        let mut unlocked = VersionState::default();
+        unlocked.revision = u64::MAX;
+        assert!(store.restore_state(bucket, KEY, &record, unlocked).await.unwrap());
+        assert!(store.update_replica(bucket, KEY, &record, unlocked).await.unwrap());
+
+        assert!(stale.delete(KEY).await.unwrap_err().is_locked());
+        assert_eq!(client.get(KEY).await.unwrap(), b"new");
+    });
+}

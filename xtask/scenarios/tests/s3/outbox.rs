@@ -1,0 +1,180 @@
+//! Events and replication through outages, the loss of their feeds, and the deletion of their bucket.
+
+use super::{fixture::*, *};
+use futures_util::future::BoxFuture;
+use rondel_s3::{
+    EventBatch, EventKind, LifecycleRule, NotificationRule, Replication, ReplicationRule, ReplicationStatus,
+    Settings, Transport, Versioning,
+};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, Ordering},
+};
+
+/// Long enough for the repair of a feed, a retry and the delivery of a backlog.
+const DELIVERED: Duration = Duration::from_secs(45);
+
+/// A webhook, and a second bucket of the same cluster as the destination of replication.
+struct Receiver {
+    replica: Client,
+    is_down: AtomicBool,
+    events: Mutex<BTreeMap<u128, (EventKind, VersionId)>>,
+}
+
+impl Receiver {
+    /// Starts the deliveries of all nodes to a receiver that is down.
+    async fn start(cluster: &TestCluster, clients: &[Client]) -> Arc<Self> {
+        let bucket = clients[0].store.create_bucket("replica", owner(), BTreeMap::new()).await.unwrap();
+        let mut replica = Client { bucket, ..clients[0].clone() };
+        replica.configure(|bucket| bucket.versioning = Versioning::Enabled).await;
+
+        let receiver = Arc::new(Self { replica, is_down: true.into(), events: Mutex::default() });
+        for client in clients {
+            cluster.control().spawn("outbox", client.store.clone().run_outbox(receiver.clone()));
+        }
+        receiver
+    }
+
+    async fn recover(&self, cluster: &TestCluster) {
+        self.is_down.store(false, Ordering::Relaxed);
+        cluster.control().sleep(DELIVERED).await;
+    }
+
+    fn connect(&self) -> Result<(), String> {
+        if self.is_down.load(Ordering::Relaxed) { Err("connection refused".into()) } else { Ok(()) }
+    }
+
+    fn events(&self) -> Vec<(EventKind, VersionId)> {
+        self.events.lock().unwrap().values().copied().collect()
+    }
+}
+
+impl Transport for Receiver {
+    fn notify<'a>(&'a self, batch: &'a EventBatch) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.connect()?;
+            self.events
+                .lock()
+                .unwrap()
+                .extend(batch.events.iter().map(|event| (event.sequencer, (event.kind, event.version))));
+            Ok(())
+        })
+    }
+
+    fn replicate<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        _: &'a Replication,
+        key: &'a str,
+        version: &'a Version,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            self.connect()?;
+            let store = &self.replica.store;
+            let record = store.record(bucket, key, version).await.unwrap();
+            let mut data =
+                store.read_unmetered(bucket, key, version, 0..record.size).await.unwrap().err_into();
+            store
+                .put_replica(&self.replica.bucket, key, record, version.state(), &mut data)
+                .await
+                .map_err(|error| error.to_string())
+        })
+    }
+}
+
+fn notify(settings: &mut Settings) {
+    let mut rule = NotificationRule::default();
+    rule.target = "hook".into();
+    rule.events = vec!["s3:ObjectCreated:*".into(), "s3:ObjectRemoved:Delete".into()];
+    settings.notifications = vec![rule.clone(), rule];
+}
+
+fn replicate(settings: &mut Settings) {
+    settings.replication.insert(Replication::default()).rules.push(ReplicationRule::default());
+}
+
+#[test]
+fn a_hot_key_loses_nothing_to_an_outage_lifecycle_rules_or_deleted_feeds() {
+    let both = |settings: &mut Settings| {
+        notify(settings);
+        replicate(settings);
+    };
+    simulate_versioned(1, None, both, async |cluster, mut clients| {
+        let receiver = Receiver::start(cluster, &clients).await;
+        let rule = LifecycleRule { noncurrent_days: Some(1), ..LifecycleRule::default() };
+        clients[0].configure(|bucket| bucket.lifecycle = vec![rule.clone()]).await;
+        let client @ Client { store, bucket } = &clients[0];
+        let ids = client.put_versions(120, 1).await;
+        let latest = store.version(bucket, KEY, None).await.unwrap();
+        let status = async || store.replication_status(bucket, KEY, &latest).await.unwrap();
+
+        advance_clocks(cluster, DAY * 3);
+        assert_eq!(store.apply_lifecycle().await.unwrap(), 0);
+        cluster.control().sleep(DELIVERED).await;
+        store.sweep(true).await.unwrap();
+        assert_eq!(status().await, Some(ReplicationStatus::Pending));
+        let backlogs = store.backlogs().await.unwrap();
+        assert_eq!(backlogs.len(), 2);
+        for backlog in backlogs {
+            assert!(backlog.lag >= DAY * 3);
+            assert!(backlog.last_error.unwrap().contains("connection refused"));
+        }
+
+        for feed in cluster.node(0).await.feeds().list() {
+            feed.delete().await.unwrap();
+        }
+        receiver.recover(cluster).await;
+        assert_eq!(receiver.events(), Vec::from_iter(ids.iter().rev().map(|id| (EventKind::Put, *id))));
+        assert_eq!(receiver.replica.listed_ids(1_000).await, ids);
+        assert_eq!(status().await, Some(ReplicationStatus::Completed));
+        assert_eq!(store.apply_lifecycle().await.unwrap(), 1);
+    });
+}
+
+#[test]
+fn a_resync_sends_existing_versions_and_a_late_delivery_undoes_no_tags() {
+    simulate_versioned(
+        2,
+        None,
+        |_| {},
+        async |cluster, mut clients| {
+            let receiver = Receiver::start(cluster, &clients).await;
+            let ids = clients[0].put_versions(20, 100).await;
+            clients[0].configure(|bucket| bucket.change_settings(replicate)).await;
+            let Client { store, bucket } = &clients[0];
+            let untagged = store.version(bucket, KEY, Some(ids[15])).await.unwrap();
+
+            assert_eq!(store.resync(bucket, "").await.unwrap().changed, 1);
+            receiver.recover(cluster).await;
+            assert_eq!(receiver.replica.listed_ids(100).await, ids);
+
+            store.annotate(bucket, KEY, Some(ids[15]), Some(tags("new")), None).await.unwrap();
+            cluster.control().sleep(DELIVERED).await;
+            receiver.replicate(bucket, &Replication::default(), KEY, &untagged).await.unwrap();
+            let replica = store.version(&receiver.replica.bucket, KEY, Some(ids[15])).await.unwrap();
+            assert_eq!(replica.object.unwrap().attributes.tags, tags("new"));
+        },
+    );
+}
+
+#[test]
+fn the_events_of_a_deleted_bucket_arrive_in_order_and_then_its_feed_goes() {
+    let kinds = |mutant| {
+        simulate(3, 3, &config(mutant), async |cluster, mut clients| {
+            let receiver = Receiver::start(cluster, &clients).await;
+            let client = &mut clients[0];
+            client.configure(|bucket| bucket.change_settings(notify)).await;
+            client.put_versions(2, 1).await;
+            client.delete(KEY).await.unwrap();
+            client.store.delete_bucket(&client.bucket).await.unwrap();
+
+            cluster.control().sleep(DELIVERED * 4).await;
+            receiver.recover(cluster).await;
+            cluster.control().sleep(DELIVERED * 3).await;
+            assert!(cluster.node(0).await.feeds().list().is_empty());
+            Vec::from_iter(receiver.events().into_iter().map(|(kind, _)| kind))
+        })
+    };
+    assert_eq!(kinds(None), [EventKind::Put, EventKind::Put, EventKind::Delete]);
+    assert_eq!(kinds(Some(Mutant::AcknowledgeFailedDelivery)), []);
+}
