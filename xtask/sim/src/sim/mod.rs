@@ -78,6 +78,9 @@ pub(crate) struct Options {
     /// Play these episodes instead of those that the seed draws
     #[arg(long, requires = "combined", value_delimiter = ',')]
     episodes: Vec<combined::Episode>,
+    /// Give every run a versioned S3 bucket with encryption, object lock, events and replication
+    #[arg(long, requires = "combined")]
+    archive: bool,
     /// Each run checks that registers are linearizable
     #[arg(long, conflicts_with_all = ["pairs", "links", "combined"])]
     strong: bool,
@@ -106,7 +109,7 @@ impl Options {
         match (self.pairs, self.links, self.combined) {
             (true, ..) => pairs::draw(seed),
             (_, true, _) => linked::draw(seed),
-            (.., true) => combined::draw(seed, &self.episodes, mutant),
+            (.., true) => combined::draw(seed, &self.episodes, self.archive, mutant),
             _ if self.strong => strong::draw(seed),
             _ => Plan::draw(seed),
         }

@@ -2,6 +2,7 @@
 
 use super::{
     ServiceMutant,
+    archive::{self, Contents},
     ledger::{Freshness, Key, Versions},
     node::Node,
     site::{CheckResult, Site, eventually, failed},
@@ -13,7 +14,7 @@ use rondel_server::{
     backup::{
         Gap, Row, Settings,
         s3::{
-            BucketOutcome, BucketRecord, KeyRequest, ReadRequest, S3Backups, S3Frame, VersionOutcome,
+            BucketOutcome, BucketRecord, KeyRequest, ReadRequest, S3Backups, S3Frame, Serial, VersionOutcome,
             VersionRecord,
         },
     },
@@ -36,6 +37,8 @@ pub(super) struct Backup {
     began: Duration,
     /// The versions by workload name and key, once the backup has been checked.
     contents: BTreeMap<(&'static str, Key), Versions>,
+    /// The versions of the archive, once the backup has been checked.
+    archived: Contents,
     /// The TTL of the plain bucket.
     ttl: Option<Duration>,
 }
@@ -92,6 +95,7 @@ impl Backup {
             s3_buckets,
             began,
             contents: BTreeMap::new(),
+            archived: Contents::new(),
             ttl: site.ledger().ttl,
         })
     }
@@ -121,6 +125,12 @@ impl Backup {
         if let Some(bank) = site.bank() {
             bank.check_backup(&self, self.began)?;
         }
+        if let Some(archive) = site.archive()
+            && !self.skipped.iter().any(|[_, bucket, _]| bucket == archive::BUCKET)
+        {
+            let took = site.run.control.elapsed() - self.began;
+            self.archived = archive.observe_backup(self.s3_versions(archive::BUCKET), took)?;
+        }
         Ok(self)
     }
 
@@ -133,9 +143,13 @@ impl Backup {
     }
 
     /// Returns the data of each version of an S3 key.
-    pub(super) fn s3_objects(&self, key: Key) -> impl Iterator<Item = &[u8]> {
-        let versions = self.s3_buckets.iter().flat_map(|bucket| &bucket.versions);
+    pub(super) fn s3_objects(&self, bucket: &str, key: Key) -> impl Iterator<Item = &[u8]> {
+        let versions = self.s3_versions(bucket).iter();
         versions.filter(move |(record, _)| record.key == key.to_string()).map(|(_, bytes)| &bytes[..])
+    }
+
+    fn s3_versions(&self, bucket: &str) -> &[(VersionRecord, Vec<u8>)] {
+        self.s3_buckets.iter().find(|it| it.record.name == bucket).map_or(&[], |it| &it.versions)
     }
 
     /// Restores everything into a cluster whose ledger is at a checkpoint, and updates the ledger: the backup fills the keys
@@ -148,7 +162,14 @@ impl Backup {
             None => rows.await?,
         }
         for bucket in &self.s3_buckets {
-            eventually(&site.run.control, async || bucket.restore(&s3_backups(node), replace).await).await?;
+            let restore =
+                eventually(&site.run.control, async || bucket.restore(&s3_backups(node), replace).await);
+            if bucket.record.name == archive::BUCKET {
+                site.with_archive(async |it| it.check_restore(&self.archived, replace, restore).await)
+                    .await?;
+            } else {
+                restore.await?;
+            }
         }
 
         for (workload, key) in site.run.keys() {
@@ -220,21 +241,30 @@ impl BucketBackup {
             pin!(s3.read_skipping_damaged(ReadRequest { bucket: record.name.clone(), id: record.id, keys }));
 
         let mut versions = Vec::new();
-        // The bucket is unversioned, so a key has at most one version.
-        let mut current = None;
+        let mut of_key: Vec<VersionRecord> = Vec::new();
+        // After a restart, the node does not send complete data again.
+        let mut data: BTreeMap<Serial, Vec<u8>> = BTreeMap::new();
         while let Some(frame) = frames.next().await {
+            if matches!(frame, Ok(S3Frame::Restart) | Err(_))
+                && let Some(partial) =
+                    of_key.pop_if(|last| data.get(&last.serial).map_or(0, Vec::len) as u64 != last.size)
+            {
+                data.remove(&partial.serial);
+            }
+
             match frame {
-                Ok(S3Frame::Version(version)) => current = Some((*version, Vec::new())),
-                Ok(S3Frame::Data(bytes)) => {
-                    current.as_mut().ok_or("data precedes its version")?.1.extend(bytes)
-                }
-                Ok(S3Frame::Restart) => current = None,
-                Ok(S3Frame::KeyEnd) => versions.extend(current.take()),
+                Ok(S3Frame::Version(version)) => of_key.push(*version),
+                Ok(S3Frame::Data(bytes)) => data
+                    .entry(of_key.last().ok_or("data precedes its version")?.serial)
+                    .or_default()
+                    .extend(bytes),
+                Ok(S3Frame::Restart) => of_key.clear(),
+                Ok(S3Frame::KeyEnd) => versions.extend(of_key.drain(..).map(|version| {
+                    let bytes = data.remove(&version.serial).unwrap_or_default();
+                    (version, bytes)
+                })),
                 Ok(S3Frame::Failed(reason)) => return Err(format!("a backup of S3 objects fails: {reason}")),
-                Err(damaged) => {
-                    current = None;
-                    skipped.push(damaged.names());
-                }
+                Err(damaged) => skipped.push(damaged.names()),
             }
         }
         Ok(Self { record, versions })

@@ -2,6 +2,7 @@
 
 use super::{
     Episode, Scenario,
+    archive::{Archive, form_remote},
     backup::Backup,
     bank::Bank,
     client::{Client, Contract},
@@ -15,7 +16,7 @@ use super::{
 use crate::sim::{check::Violation, pairs::Course, plan::small};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
-    future::{try_join, try_join_all, try_join3},
+    future::{try_join, try_join_all, try_join3, try_join4},
     stream::FuturesUnordered,
 };
 use rondel_core::{
@@ -64,6 +65,7 @@ pub(in crate::sim) async fn play(
 ) -> Vec<Violation> {
     sim.set_time_max(RUN_MAX);
     let run = Arc::new(Run::new(sim.control(), scenario, mutants));
+    let _remote = if scenario.has_archive { Some(form_remote(&run).await) } else { None };
     let mut driver = Driver {
         run: run.clone(),
         control: sim.control(),
@@ -82,11 +84,21 @@ impl Driver {
     async fn play(&mut self, scenario: &Scenario) -> CheckResult {
         self.prepare().await.map_err(|violation| format!("at the start: {violation}"))?;
         let mut mirrors = Mirror::create_some(&self.site, self.control.rng("feeds")).await?;
+        // The rotation of the S3 master key spans this episode.
+        let rotation = self.control.rng("rotation").index(scenario.episodes.len());
 
         for (index, episode) in scenario.episodes.iter().enumerate() {
             self.control.note(&format!("episode {index}: {episode:?}"));
             let context = |when| move |violation| format!("{when} episode {index}, {episode:?}: {violation}");
             self.use_healthy_cluster().await.map_err(context("before"))?;
+            if index == rotation {
+                self.site.with_archive(Archive::begin_rotation).await.map_err(context("before"))?;
+            }
+            self.site
+                .with_archive(async |it| it.prepare_for(*episode).await)
+                .await
+                .map_err(context("before"))?;
+
             let earlier_site = self.site.clone();
             self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
             self.perform_with_consumers(*episode, &mut mirrors).await.map_err(context("in"))?;
@@ -97,6 +109,11 @@ impl Driver {
                 mirror.check(&self.site, *episode, is_new_cluster).await.map_err(context("after"))?;
             }
             self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
+
+            self.site.with_archive(Archive::checkpoint).await.map_err(context("after"))?;
+            if index == rotation {
+                self.site.with_archive(Archive::rotate).await.map_err(context("after"))?;
+            }
         }
         self.audit().await.map_err(|violation| format!("at the end: {violation}"))
     }
@@ -120,6 +137,7 @@ impl Driver {
             workload.create(&node).await?;
         }
         self.site.with_bank(Bank::reset).await?;
+        self.site.with_archive(Archive::create).await?;
         self.use_healthy_cluster().await?;
         self.back_up().await
     }
@@ -175,7 +193,8 @@ impl Driver {
             outcome
         };
         let bank = site.with_bank(async |bank| bank.keep_busy(&is_over).await);
-        try_join3(procedure, try_join_all(clients), bank).await.map(drop)
+        let archive = site.with_archive(async |archive| archive.keep_busy(&is_over).await);
+        try_join4(procedure, try_join_all(clients), bank, archive).await.map(drop)
     }
 
     /// Writes and deletes keys with at least `n_val_min` replicas through `nodes`. If these are all nodes, every request
@@ -200,7 +219,8 @@ impl Driver {
             bank.through(nodes).race().await?;
             if nodes == site.cluster.nodes() { bank.expect_progress().await } else { Ok(()) }
         });
-        try_join(bursts, bank).await.map(drop)
+        let archive = site.with_archive(async |archive| archive.through(nodes).races(2).await);
+        try_join3(bursts, bank, archive).await.map(drop)
     }
 
     /// Checks that all keys with three replicas can be read, written and listed through one of `nodes`, without a retry.
@@ -220,7 +240,8 @@ impl Driver {
             CheckResult::Ok(())
         });
         let bank = self.site.with_bank(async |bank| bank.through(nodes).expect_progress().await);
-        try_join(try_join_all(probes), bank).await.map(drop)
+        let archive = self.site.with_archive(async |archive| archive.through(nodes).expect_progress().await);
+        try_join3(try_join_all(probes), bank, archive).await.map(drop)
     }
 
     /// Reads and lists all keys at once through one of `nodes`. The requests may fail.

@@ -2,8 +2,10 @@
 //!
 //! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
 //! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
-//! every key. A [`bank`] does the same for transactions. The first violation ends the run.
+//! every key. A [`bank`] does the same for transactions, and an [`archive`] for S3 versions. The first violation ends
+//! the run.
 
+mod archive;
 mod backup;
 mod bank;
 mod client;
@@ -32,6 +34,8 @@ use std::fmt;
 
 /// The number of episodes that a seed draws.
 const EPISODES: usize = 3;
+/// One seed in this many has an archive, which doubles its cost. The others keep the S3 heads in their first format.
+const ARCHIVE_EVERY: u64 = 6;
 
 /// What a seed draws for a combined run.
 #[derive(Debug, Clone)]
@@ -40,6 +44,8 @@ pub(crate) struct Scenario {
     /// Whether the cluster has consistent keys and S3. Restarted voters follow other rules without registers, so some
     /// runs have buckets with one and two replicas instead.
     has_registers: bool,
+    /// Whether the cluster has a versioned S3 bucket, which needs registers.
+    has_archive: bool,
     /// Whether the grace period is so short that tombstones are collected within the run.
     collects_tombstones: bool,
     pub(super) mutant: Option<ServiceMutant>,
@@ -47,15 +53,21 @@ pub(crate) struct Scenario {
 }
 
 /// Returns the combined run of a seed. Any `chosen` episodes replace those that the seed draws.
-pub(super) fn draw(seed: u64, chosen: &[Episode], mutant: Option<&str>) -> Plan {
+pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool, mutant: Option<&str>) -> Plan {
+    let mutant = mutant.and_then(ServiceMutant::named);
+    let needs_archive = needs_archive || mutant.is_some_and(ServiceMutant::needs_archive);
+
     let mut rng = Rng::from_seed(seed ^ 0x4E_C0_7E_47);
     let mut scenario = loop {
         let scenario = Scenario::without_episodes(&mut rng);
-        if chosen.iter().all(|episode| scenario.allows(*episode)) {
+        if chosen.iter().all(|episode| scenario.allows(*episode))
+            && (scenario.has_registers || !needs_archive)
+        {
             break scenario;
         }
     };
-    scenario.mutant = mutant.and_then(ServiceMutant::named);
+    scenario.mutant = mutant;
+    scenario.has_archive = needs_archive || scenario.has_registers && seed.is_multiple_of(ARCHIVE_EVERY);
 
     scenario.episodes = chosen.to_vec();
     while chosen.is_empty() && scenario.episodes.len() < EPISODES {
@@ -86,6 +98,7 @@ impl Scenario {
         Self {
             shape: Shape { nodes, bits, replicas: 3 },
             has_registers: rng.chance(0.8),
+            has_archive: false,
             collects_tombstones: rng.chance(0.1),
             mutant: None,
             episodes: Vec::new(),
@@ -119,6 +132,9 @@ impl fmt::Display for Scenario {
         if !self.has_registers {
             write!(out, ", no registers")?;
         }
+        if self.has_archive {
+            write!(out, ", a versioned S3 bucket")?;
+        }
         if self.collects_tombstones {
             write!(out, ", tombstones are collected")?;
         }
@@ -133,7 +149,7 @@ mod tests {
     #[test]
     fn a_hundred_seeds_draw_every_episode() {
         let drawn: Vec<_> =
-            (0..100).flat_map(|seed| draw(seed, &[], None).combined.unwrap().episodes).collect();
+            (0..100).flat_map(|seed| draw(seed, &[], false, None).combined.unwrap().episodes).collect();
         for episode in Episode::value_variants() {
             assert!(drawn.contains(episode), "{episode:?}");
         }

@@ -17,6 +17,14 @@ impl ServiceMutant {
     pub(super) fn named(name: &str) -> Option<Self> {
         all_mutants().into_iter().find(|(known, ..)| *known == name)?.2
     }
+
+    /// Whether only a run with an archive can detect the mutant.
+    pub(super) fn needs_archive(self) -> bool {
+        matches!(
+            self,
+            Self::S3(S3Mutant::IgnorePages | S3Mutant::TrustOwnClock | S3Mutant::AcknowledgeFailedDelivery)
+        )
+    }
 }
 
 /// Returns the name and the switches of each mutant.
@@ -42,6 +50,9 @@ pub(in crate::sim) fn all_mutants() -> Vec<(&'static str, Mutants, Option<Servic
         transaction("backup-skips-deleted-keys", TransactionMutant::BackupSkipsDeletedKeys),
         s3("sweep-after-loss", S3Mutant::SweepAfterLoss),
         s3("restore-trusts-head", S3Mutant::RestoreTrustsHead),
+        s3("ignore-pages", S3Mutant::IgnorePages),
+        s3("trust-own-clock", S3Mutant::TrustOwnClock),
+        s3("acknowledge-failed-delivery", S3Mutant::AcknowledgeFailedDelivery),
         restore("restore-merges-over-removals", RestoreMutant::MergeOverRemovals),
         restore("restore-spends-token-margin", RestoreMutant::FullMarginInPlace),
         recovery("vote-when-rolled-back", RecoveryMutant::VoteWhenRolledBack),

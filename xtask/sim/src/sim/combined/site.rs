@@ -2,6 +2,7 @@
 
 use super::{
     Scenario,
+    archive::ArchiveState,
     ledger::{Key, KeyRecord, Ledger, Semantics, Version},
     node::Node,
     workloads::{self, BANK, Objects, Workload},
@@ -16,7 +17,7 @@ use std::{
     collections::BTreeMap,
     fmt::Display,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -43,6 +44,8 @@ pub(super) struct Run {
     /// The bucket of the bank, in runs with registers.
     pub(super) accounts: Option<Arc<Objects>>,
     pub(super) bank_rng: Mutex<Rng>,
+    /// The node that has the replicas of the archives, in runs with an archive.
+    pub(super) remote: OnceLock<Weak<Node>>,
     pub(super) answers: Mutex<Answers>,
     /// The changes to each node's configuration, which apply at its next start.
     pub(super) overrides: Mutex<BTreeMap<u32, Overrides>>,
@@ -62,6 +65,7 @@ pub(super) struct Overrides {
 pub(super) struct Site {
     pub(super) run: Arc<Run>,
     pub(super) cluster: TestCluster,
+    pub(super) archive: Option<Arc<ArchiveState>>,
     ledger: Mutex<Ledger>,
     /// The services of each running node, with the count of starts that identifies its process.
     nodes: Mutex<BTreeMap<u32, (u64, Arc<Node>)>>,
@@ -77,6 +81,7 @@ impl Run {
             accounts: scenario
                 .has_registers
                 .then(|| Arc::new(Objects::new(BANK, Semantics::Linearizable, 3))),
+            remote: OnceLock::new(),
             answers: Mutex::default(),
             overrides: Mutex::default(),
             mutants,
@@ -131,8 +136,13 @@ impl Site {
         .numbered_from(first);
         cluster.form().await;
 
-        let site =
-            Arc::new(Self { run: run.clone(), cluster, ledger: Mutex::default(), nodes: Mutex::default() });
+        let site = Arc::new(Self {
+            run: run.clone(),
+            cluster,
+            archive: ArchiveState::new(run),
+            ledger: Mutex::default(),
+            nodes: Mutex::default(),
+        });
         run.control.spawn("supervisor", supervise(run.control.clone(), Arc::downgrade(&site)));
         site
     }
@@ -166,7 +176,11 @@ impl Site {
         };
         let starts = self.run.control.starts(number);
         if nodes.get(&number).is_none_or(|(known, _)| *known != starts) {
-            nodes.insert(number, (starts, Arc::new(Node::start(number, cluster, self.run.scenario.mutant))));
+            let node = Node::start(number, cluster, self.run.scenario.mutant);
+            if let Some(archive) = &self.archive {
+                archive.attach(&node);
+            }
+            nodes.insert(number, (starts, Arc::new(node)));
         }
         Some(nodes[&number].1.clone())
     }

@@ -4,6 +4,7 @@
 //! comes back with a restore.
 
 use crate::sim::combined::{
+    archive,
     backup::Backup,
     client::Contract,
     driver::Driver,
@@ -101,7 +102,8 @@ impl Driver {
         self.read_everything(&nodes, DAMAGED).await?;
         let node = self.any_node().await?;
         let damaged = damaged_keys(&node).await?;
-        let skipped = Backup::create(&self.site, &node, false).await?.checked(&self.site)?.skipped;
+        let mut skipped = Backup::create(&self.site, &node, false).await?.checked(&self.site)?.skipped;
+        skipped.retain(|[_, bucket, _]| bucket != archive::BUCKET);
         if !skipped.iter().map(|[.., key]| key.clone()).eq(damaged.iter().map(ToString::to_string)) {
             return Err(format!("the S3 objects {damaged:?} are damaged, and a backup skips {skipped:?}"));
         }

@@ -3,6 +3,7 @@
 use super::{Failure, Profile, Quorum, Reading, Update, Workload, group_of, parse_key};
 use crate::sim::combined::{
     Episode,
+    archive::Archive,
     backup::Backup,
     ledger::{Key, Semantics, Version, Versions},
     node::Node,
@@ -13,7 +14,8 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt as _, future::LocalBoxFuture, stream};
 use md5::{Digest as _, Md5};
 use rondel_s3::{
-    Attributes, Body, Bucket, Completion, Conditions, Error, ListRequest, Owner, Store, WriteOptions,
+    Attributes, Body, Bucket, Completion, Conditions, Error, ListRequest, Owner, Store, VersionId,
+    WriteOptions,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,8 +61,7 @@ impl Workload for S3Objects {
 
     async fn create(&self, node: &Node) -> CheckResult {
         node.s3.enable().await.map_err(failed("enabling S3"))?;
-        let created =
-            node.s3.create_bucket(BUCKET, Owner { name: "ada".into(), id: 1 }, BTreeMap::new()).await;
+        let created = node.s3.create_bucket(BUCKET, owner(), BTreeMap::new()).await;
         created.map(drop).map_err(failed("creating a bucket"))
     }
 
@@ -91,8 +92,11 @@ impl Workload for S3Objects {
 
         match update.version {
             Some(version) => {
-                lock(&self.etags).insert(etag(version), version);
-                put(&node.s3, &bucket, &key, version, WriteOptions { conditions, request: None }).await?;
+                lock(&self.etags).insert(etag_of(&payload(version), layout(version).1), version);
+                let options = WriteOptions { conditions, request: None };
+                let is_multipart = layout(version).1;
+                put(&node.s3, &bucket, &key, &payload(version), is_multipart, Attributes::default(), options)
+                    .await?;
             }
             None => _ = node.s3.delete(&bucket, &key, None, conditions).await?,
         }
@@ -119,7 +123,7 @@ impl Workload for S3Objects {
     }
 
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
-        backup.s3_objects(key).map(version_of).collect()
+        backup.s3_objects(BUCKET, key).map(version_of).collect()
     }
 
     async fn maintain(&self, node: &Node) -> Result<(), Failure> {
@@ -130,13 +134,17 @@ impl Workload for S3Objects {
     /// Checks that a full garbage collection spares all objects, and that no chunk outlives their deletion.
     fn audit<'a>(&'a self, site: &'a Site) -> LocalBoxFuture<'a, CheckResult> {
         Box::pin(async move {
+            site.with_archive(Archive::audit).await?;
+
             let control = &site.run.control;
             let node = site.first_node().await?;
             let later = node.cluster.env().unix_time() + ABANDONED_AFTER;
             site.cluster.nodes().into_iter().for_each(|number| control.set_unix_time(number, later));
 
-            eventually(control, async || collect_all(&node.s3).await.map_err(failed("garbage collection")))
-                .await?;
+            eventually(control, async || {
+                collect_all(&node.s3, BUCKET).await.map_err(failed("garbage collection"))
+            })
+            .await?;
             let damaged = eventually(control, async || damaged_keys(&node).await).await?;
             if !damaged.is_empty() {
                 return Err(format!("after garbage collection, the S3 objects {damaged:?} are damaged"));
@@ -170,21 +178,25 @@ async fn entries_of_lost_chunks(site: &Site) -> CheckResult<u64> {
     Ok(keys.len() as u64)
 }
 
-async fn put(
+pub(in crate::sim::combined) fn owner() -> Owner {
+    Owner { name: "ada".into(), id: 1 }
+}
+
+pub(in crate::sim::combined) async fn put(
     store: &Store,
     bucket: &Arc<Bucket>,
     key: &str,
-    version: Version,
+    bytes: &[u8],
+    is_multipart: bool,
+    attributes: Attributes,
     options: WriteOptions,
-) -> Result<(), Error> {
-    let bytes = payload(version);
-    let (size, is_multipart) = layout(version);
+) -> Result<VersionId, Error> {
     if !is_multipart {
-        let staged = store.stage(bucket, key, size as u64, &mut body(&bytes), options).await?;
-        return store.commit(staged, Attributes::default()).await.map(drop);
+        let staged = store.stage(bucket, key, bytes.len() as u64, &mut body(bytes), options).await?;
+        return Ok(store.commit(staged, attributes).await?.id());
     }
 
-    let upload = store.create_upload(bucket, key, Attributes::default()).await?;
+    let upload = store.create_upload(bucket, key, attributes).await?;
     let mut parts = Vec::new();
     for (number, part) in (1..).zip(bytes.chunks(PART_BYTES)) {
         let staged =
@@ -192,14 +204,14 @@ async fn put(
         parts.push((number, store.commit_part(staged, None).await?.etag()));
     }
     match store.prepare_completion(bucket, key, upload, &parts).await? {
-        Completion::Done(_) => Ok(()),
-        Completion::Pending(pending) => store.complete(bucket, pending, None, options).await.map(drop),
+        Completion::Done(version) => Ok(version.id()),
+        Completion::Pending(pending) => Ok(store.complete(bucket, pending, None, options).await?.id()),
     }
 }
 
-/// Aborts all uploads, and deletes all data that no object needs.
-async fn collect_all(store: &Store) -> Result<(), Error> {
-    let bucket = store.bucket(BUCKET).await?;
+/// Aborts all uploads of a bucket, and deletes all data that no object needs.
+pub(in crate::sim::combined) async fn collect_all(store: &Store, name: &str) -> Result<(), Error> {
+    let bucket = store.bucket(name).await?;
     for (key, upload) in store.list_uploads(&bucket, &everything(), None).await?.items {
         store.abort_upload(&bucket, &key, upload.id).await?;
     }
@@ -221,6 +233,8 @@ async fn delete_all(store: &Store) -> Result<u64, Error> {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         match error {
+            // No run removes a master key before its rotation has ended.
+            _ if error.is_missing_key() => Self::wrong(error),
             Error::PreconditionFailed | Error::NoSuchKey | Error::Replaced => Self::Conflict,
             Error::Unavailable(_) | Error::Overloaded | Error::DiskFull | Error::NotEnabled => {
                 Self::refused(error)
@@ -236,9 +250,13 @@ fn layout(version: Version) -> (usize, bool) {
     LAYOUTS[version as usize % LAYOUTS.len()]
 }
 
-/// Returns the data of a version: its number, and then random bytes.
 fn payload(version: Version) -> Vec<u8> {
-    let mut bytes = vec![0; layout(version).0];
+    sized_payload(version, layout(version).0)
+}
+
+/// Returns the data of a version: its number, and then random bytes.
+pub(in crate::sim::combined) fn sized_payload(version: Version, size: usize) -> Vec<u8> {
+    let mut bytes = vec![0; size];
     fastrand::Rng::with_seed(version.into()).fill(&mut bytes);
     bytes[..size_of::<Version>()].copy_from_slice(&version.to_le_bytes());
     bytes
@@ -251,18 +269,16 @@ fn version_of(bytes: &[u8]) -> Result<Version, Failure> {
         .ok_or(Failure::wrong("no client has written this data"))
 }
 
-fn etag(version: Version) -> String {
-    let bytes = payload(version);
-    let (size, is_multipart) = layout(version);
+pub(in crate::sim::combined) fn etag_of(bytes: &[u8], is_multipart: bool) -> String {
     if !is_multipart {
-        return hex::encode(Md5::digest(&bytes));
+        return hex::encode(Md5::digest(bytes));
     }
     let md5s: Vec<u8> = bytes.chunks(PART_BYTES).flat_map(Md5::digest).collect();
-    format!("{}-{}", hex::encode(Md5::digest(&md5s)), size.div_ceil(PART_BYTES))
+    format!("{}-{}", hex::encode(Md5::digest(&md5s)), bytes.len().div_ceil(PART_BYTES))
 }
 
 /// Returns a body whose frames don't align with chunks.
-fn body(bytes: &[u8]) -> impl Body + use<> {
+pub(in crate::sim::combined) fn body(bytes: &[u8]) -> impl Body + use<> {
     stream::iter(bytes.chunks(300).map(|frame| Ok(Bytes::copy_from_slice(frame))).collect::<Vec<_>>())
 }
 
