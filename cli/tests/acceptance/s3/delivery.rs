@@ -2,7 +2,7 @@
 
 use super::{MIB, admin, fails, ok, random_bytes};
 use crate::{
-    harness::{Dev, Receiver, eventually, free_ports, json, rondel},
+    harness::{Dev, Receiver, eventually, finds, free_ports, json, rondel},
     s3_client::{S3, elements},
 };
 use serde_json::json;
@@ -135,6 +135,9 @@ fn does_not_trust_a_foreign_server(dev: &Dev) {
         admin(dev, "s3 status").to_string().contains("is not the S3 listener").then_some(())
     });
     assert_eq!(ann.get("/notes/note").header("x-amz-replication-status"), "PENDING");
+
+    assert_eq!(admin(dev, "s3 resync notes")["keys"], 1);
+    finds(&["--admin", &dev.address("node1", "admin")], "s3-replication-fails", &["to foreign"]);
 }
 
 /// Sends the request that `foreign` has received to the real target.
