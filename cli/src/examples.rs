@@ -104,6 +104,11 @@ rondel s3 check photos --format json
 rondel s3 gc --now
 rondel s3 lost-found recovered
 rondel s3 set-owner photos ann
+rondel s3 resync photos
+rondel s3 forget-lost photos 2026/cat.jpg
+rondel s3 key generate /etc/rondel/s3.keys
+rondel s3 key status
+rondel s3 key rotate
 rondel mapreduce orders --field total --reduce reduce_sum
 rondel mapreduce orders --map @map.js --reduce Riak.reduceMax
 rondel mapreduce --job job.json

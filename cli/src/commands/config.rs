@@ -49,6 +49,12 @@ fn check(flags: &Flags, output: Output) -> anyhow::Result<()> {
         "correct the files that tls.cert, tls.key, tls.client_ca and tls.client_crl name".into()
     })?;
     config.load_webhooks(rondel_import::read_text)?;
+    config.load_s3_remotes(rondel_import::read_text)?;
+    if let Some(file) = config.s3_key_file(rondel_import::read_text) {
+        file.read().advise(|| {
+            "copy the cluster's key file to s3.key_file, or create the first one with `rondel s3 key generate`".into()
+        })?;
+    }
     Ok(output.report(&CheckReport { ok: true })?)
 }
 
@@ -64,7 +70,7 @@ fn show(flags: &Flags, output: Output) -> anyhow::Result<()> {
 fn shown(key: &Key, layers: &Layers) -> Vec<ShownKey> {
     let shown = |name: String| {
         let (value, place) = match layers.get(&name) {
-            Some((_, place)) if matches!(key.kind, Kind::Secret | Kind::Url) => {
+            Some((_, place)) if matches!(key.kind, Kind::Secret | Kind::Url | Kind::Urls) => {
                 (Some("(secret)".into()), place.clone())
             }
             Some((value, place)) => (Some(value.to_string()), place.clone()),

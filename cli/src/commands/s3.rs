@@ -1,5 +1,7 @@
 //! `rondel s3`: enables, inspects and maintains S3 object storage through the admin API. S3 clients handle the objects.
 
+pub(super) mod key;
+
 use super::cluster::{change, first, get};
 use crate::{
     admin_client,
@@ -9,12 +11,12 @@ use crate::{
     targets::AdminHosts,
 };
 use clap::Subcommand;
-use indicatif::HumanBytes;
+use indicatif::{HumanBytes, HumanCount};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rondel_admin::api::{
     s3::{
-        BucketNames, CheckPage, Enabled, GcReport, GcRequest, LostFoundReport, LostFoundRequest, Overview,
-        SetOwner,
+        BucketNames, CheckPage, Enabled, ForgetLostReport, GcReport, GcRequest, LostFoundReport,
+        LostFoundRequest, Overview, ResyncPage, SetOwner,
     },
     status::Status,
 };
@@ -35,7 +37,7 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 pub(crate) enum Command {
     /// Enable S3 in the cluster. This can't be undone, and rules out a downgrade to release cfab08f or older
     Enable(AdminHosts),
-    /// Show the buckets, the stored bytes of each user, and the state of garbage collection
+    /// Show the buckets, the stored bytes of each user, the backlogs of replication and events, and garbage collection
     Status(AdminHosts),
     /// Read every object and compare it with its ETag. Exits with 1 if data is missing or wrong
     Check {
@@ -71,6 +73,44 @@ pub(crate) enum Command {
         #[command(flatten)]
         hosts: AdminHosts,
     },
+    /// Queue all versions that a bucket's replication rules select, such as those older than the rules
+    Resync {
+        /// The source bucket
+        bucket: String,
+        #[command(flatten)]
+        hosts: AdminHosts,
+    },
+    /// Permanently drop the versions of a key that `rondel s3 check` reports as lost, so that listings work again
+    ForgetLost {
+        /// The bucket
+        bucket: String,
+        /// The object's key
+        key: String,
+        #[command(flatten)]
+        hosts: AdminHosts,
+    },
+    /// Manage the master keys of server-side encryption
+    #[command(subcommand)]
+    Key(key::Command),
+}
+
+/// The result of queuing a bucket for replication.
+#[derive(Serialize)]
+struct ResyncSummary {
+    bucket: String,
+    keys: u64,
+    queued: u64,
+}
+
+impl Report for ResyncSummary {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let queued = HumanCount(self.queued);
+        writeln!(
+            out,
+            "queued {queued} of {}; `rondel s3 status` shows the backlog",
+            counted(self.keys, "key")
+        )
+    }
 }
 
 /// The result of checking one bucket.
@@ -104,6 +144,13 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 let done: SetOwner = change(&hosts, "/v1/s3/set-owner", &SetOwner::new(bucket, user)).await?;
                 Ok(output.report(&done)?)
             }
+            Command::Resync { bucket, hosts } => resync(&hosts, bucket, output).await,
+            Command::ForgetLost { bucket, key, hosts } => {
+                let request = json!({ "bucket": bucket, "key": key });
+                let report: ForgetLostReport = post_long(&hosts, "/v1/s3/forget-lost", &request).await?;
+                Ok(output.report(&report)?)
+            }
+            Command::Key(command) => key::run(command, output).await,
         }
     })
 }
@@ -200,6 +247,19 @@ pub(super) async fn post_long<T: DeserializeOwned>(
         client.post(host, path, request).await.map_err(admin_client::explain)
     };
     first(hosts, path, post).await
+}
+
+async fn resync(hosts: &AdminHosts, bucket: String, output: Output) -> anyhow::Result<()> {
+    let mut summary = ResyncSummary { bucket, keys: 0, queued: 0 };
+    let mut next = Some(String::new());
+    while let Some(after) = next {
+        let request = json!({ "bucket": summary.bucket, "after": after });
+        let page: ResyncPage = post_long(hosts, "/v1/s3/resync", &request).await?;
+        summary.keys += page.keys;
+        summary.queued += page.queued;
+        next = page.next;
+    }
+    Ok(output.report(&summary)?)
 }
 
 async fn copy_unreferenced(hosts: &AdminHosts, bucket: String, output: Output) -> anyhow::Result<()> {

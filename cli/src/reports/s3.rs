@@ -3,8 +3,12 @@
 use super::quotas::write_owners;
 use crate::output::{Report, Table, counted, one_line};
 use indicatif::{HumanBytes, HumanCount};
-use rondel_admin::api::s3::{
-    Bucket, Defect, Enabled, GcReport, LostFoundReport, NodeReport, Overview, SetOwner, Sweep,
+use rondel_admin::api::{
+    master_keys::{MasterKeys, NodeKeys, Rotation},
+    s3::{
+        Backlog, Bucket, Defect, Enabled, ForgetLostReport, GcReport, LostFoundReport, NodeReport, Overview,
+        SetOwner, Sweep,
+    },
 };
 use std::io::{self, Write};
 
@@ -47,6 +51,17 @@ impl Report for Overview {
             table.write(out)?;
         }
         write_owners(&self.users, out)?;
+
+        if !self.backlogs.is_empty() {
+            let mut table = Table::new(["BUCKET", "SENDS", "TO", "PENDING KEYS", "LAG", "STATE"]);
+            self.backlogs.iter().for_each(|backlog| table.row(backlog_row(backlog)));
+            writeln!(out)?;
+            table.write(out)?;
+        }
+        if let Some(error) = &self.backlogs_error {
+            writeln!(out, "\nthe backlogs of replication and events are unknown: {}", one_line(error))?;
+        }
+
         let mut table = Table::new(["NODE", "COLLECTOR", "LAST SWEEP", "MISSING CHUNKS"]);
         for node in &self.nodes {
             let sweep = node.last_sweep.as_ref().map_or_else(|| "-".into(), sweep);
@@ -69,6 +84,23 @@ impl Report for Overview {
 fn bucket_row(Bucket { name, owner, owner_removed, stored, .. }: &Bucket) -> [String; 4] {
     let owner = format!("{}{}", one_line(owner), if *owner_removed { " (removed)" } else { "" });
     [one_line(name), owner, HumanCount(stored.objects).to_string(), HumanBytes(stored.bytes).to_string()]
+}
+
+fn backlog_row(backlog: &Backlog) -> [String; 6] {
+    let state = match &backlog.last_error {
+        Some(error) if backlog.is_failing => format!("failing: {}", one_line(error)),
+        None if backlog.is_failing => "failing".into(),
+        _ if backlog.keys > 0 => "sending".into(),
+        _ => "up to date".into(),
+    };
+    [
+        one_line(backlog.bucket.as_deref().unwrap_or("-")),
+        if backlog.is_replication { "versions" } else { "events" }.into(),
+        one_line(&backlog.target),
+        format!("{}{}", HumanCount(backlog.keys), if backlog.keys >= Backlog::KEYS_MAX { "+" } else { "" }),
+        format!("{} s", HumanCount(backlog.lag_s)),
+        state,
+    ]
 }
 
 fn collector(node: &NodeReport) -> String {
@@ -127,5 +159,63 @@ impl Report for Defect {
 impl Report for SetOwner {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{} now owns {}", one_line(&self.user), one_line(&self.bucket))
+    }
+}
+
+impl Report for ForgetLostReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "dropped {}", counted(self.versions, "lost version"))
+    }
+}
+
+impl Report for MasterKeys {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        match &self.current {
+            Some(current) => writeln!(out, "the current master key is {current}")?,
+            None => writeln!(out, "no master key has been used yet")?,
+        }
+        if self.in_use.len() > 1 {
+            writeln!(out, "a rotation has not finished; in use: {}", self.in_use.join(", "))?;
+        }
+
+        let mut table = Table::new(["NODE", "KEYS, NEWEST LAST", "STATE"]);
+        for (name, keys) in &self.nodes {
+            let held = keys.as_ref().map(|keys| keys.held.join(", ")).unwrap_or_default();
+            let state =
+                keys.as_ref().map_or_else(|| "no report; it may run an earlier release".into(), key_state);
+            table.row([one_line(name), held, state]);
+        }
+        for name in &self.missing {
+            table.row([one_line(name), String::new(), "no answer".into()]);
+        }
+        writeln!(out)?;
+        table.write(out)
+    }
+}
+
+fn key_state(keys: &NodeKeys) -> String {
+    let lacking = keys.lacking();
+    match &keys.file_error {
+        Some(error) => one_line(error),
+        None if keys.held.is_empty() => "s3.key_file is not set".into(),
+        None if lacking.is_empty() => "ok".into(),
+        None => format!("lacks {}", lacking.join(", ")),
+    }
+}
+
+impl Report for Rotation {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(
+            out,
+            "the only master key in use is {}; rewrapped {}",
+            self.current,
+            counted(self.rewrapped, "object")
+        )?;
+        if self.removable.is_empty() {
+            return Ok(());
+        }
+
+        writeln!(out, "You may now remove from the nodes' key files: {}", self.removable.join(", "))?;
+        writeln!(out, "Keep an offline copy: older disks and encrypted backups may need them.")
     }
 }

@@ -118,6 +118,9 @@ fn a_user_browses_only_what_grants_and_policies_allow() {
     let versions = all_pages(&mut as_bob, "/v1/data/s3/versions?bucket=docs&key=a", &["versions"]);
     assert_eq!(column(&versions, "is_delete_marker"), [true, false, false]);
     assert_eq!(column(&versions, "is_latest"), [true, false, false]);
+
+    assert!(versions[1].get("has_legal_hold").is_none(), "a listing does not reveal locks");
+    assert_eq!(as_bob("/v1/data/s3/settings?bucket=docs"), json!({ "settings": null, "backlogs": [] }));
 }
 
 #[track_caller]

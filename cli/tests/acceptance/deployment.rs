@@ -91,6 +91,7 @@ fn the_chart_opens_the_s3_listener_only_on_request() {
     }
     assert!(!environment("{}").unwrap().contains_key("RONDEL_LISTEN_S3"));
     assert_eq!(environment("s3: {enabled: true}").unwrap()["RONDEL_LISTEN_S3"], "0.0.0.0:8080");
+    assert!(environment("s3: {keySecretName: keys}").unwrap()["RONDEL_S3_KEY_FILE"].ends_with("/s3.keys"));
 }
 
 /// rustls matches a wildcard only if at least two labels follow it.

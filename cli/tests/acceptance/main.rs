@@ -62,6 +62,7 @@ mod routing;
 mod rust_client;
 mod s3;
 mod s3_client;
+mod s3_master_keys;
 mod search;
 mod security;
 mod staleness;

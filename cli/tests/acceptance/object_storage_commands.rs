@@ -28,7 +28,7 @@ fn an_owners_quota_refuses_uploads_until_a_delete_and_the_dev_key_survives_a_res
     }
     let mut dev = Dev::with_s3(1, &[]);
     let (key, file) = (dev.s3_key(), dev.scratch("object"));
-    for secret in ["cluster.json", "s3.env"] {
+    for secret in ["cluster.json", "s3.env", "s3.keys"] {
         assert_eq!(fs::metadata(dev.dir().join(secret)).unwrap().permissions().mode() & 0o777, 0o600);
     }
     fs::write(&file, vec![7; 1_500_000]).unwrap();
@@ -40,6 +40,8 @@ fn an_owners_quota_refuses_uploads_until_a_delete_and_the_dev_key_survives_a_res
     assert_eq!(checked, json!({ "bucket": "full", "versions": 1, "bytes": 1_500_000, "defects": 0 }));
     run(&dev, "s3 check absent").fails(4, &["there is no S3 bucket `absent`"]);
     assert_eq!(run(&dev, "s3 lost-found empty").ok(), "copied 0 objects; 0 unreadable\n");
+    assert_eq!(run(&dev, "s3 forget-lost full a").ok(), "dropped 0 lost versions\n");
+    run(&dev, "s3 resync full").fails(1, &["is not replicated"]);
     run(&dev, "repair salvage absent").fails(1, &["not a data directory"]);
     run(&dev, "bucket-type create s3").fails(1, &["reserved"]);
 

@@ -20,7 +20,7 @@ use crate::{
 use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_access::Access;
-use rondel_admin::serve::{AdminServer, StartedNode, StatusCache};
+use rondel_admin::serve::{AdminServer, KeyFile, StartedNode, StatusCache};
 use rondel_core::{
     env::Env,
     node::{Builder, Cluster, NodeState, StartPhase},
@@ -29,7 +29,15 @@ use rondel_core::{
 use rondel_mapreduce::{Launcher, MapReduce, Scripts};
 use rondel_s3::Store;
 use rondel_search::Search;
-use rondel_server::{Guard, audit::Audit, feeds::Pusher, interfaces, tls::Tls, webhooks::Webhook};
+use rondel_server::{
+    Guard,
+    audit::Audit,
+    feeds::Pusher,
+    interfaces,
+    s3_delivery::{HttpTransport, Remote},
+    tls::Tls,
+    webhooks::Webhook,
+};
 use rondel_spool::Spool;
 use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
@@ -53,6 +61,8 @@ pub struct StartingNode {
     tls: Tls,
     audit: Audit,
     webhooks: Vec<Webhook>,
+    s3_remotes: Vec<Remote>,
+    key_file: Option<KeyFile>,
     launcher: Option<Arc<dyn Launcher>>,
     commit: Option<&'static str>,
 }
@@ -72,6 +82,8 @@ impl StartingNode {
         let tls = Tls::new(env, config.tls.clone(), certificate_names(&config, &interfaces), &*recorder);
         tls.check().map_err(NodeError::Tls)?;
         let webhooks = config.load_webhooks(read_text).map_err(NodeError::Webhook)?;
+        let s3_remotes = config.load_s3_remotes(read_text).map_err(NodeError::S3Remote)?;
+        let key_file = config.s3_key_file(read_text);
         let status = StatusCache::default();
         let builder =
             Cluster::builder(env.clone(), node_config(&config, read_text)?).recorder(recorder.clone());
@@ -100,6 +112,8 @@ impl StartingNode {
             tls,
             audit,
             webhooks,
+            s3_remotes,
+            key_file,
             launcher: None,
             commit: None,
         })
@@ -142,6 +156,9 @@ impl StartingNode {
         let spool = Spool::new(&env, &config.dir, config.store_disk_reserve_bytes, &*self.recorder);
         let s3_store =
             Store::start_with_spool(&cluster, s3_config(&config, self.recorder.clone()), spool.clone());
+        if let Some(file) = &self.key_file {
+            file.watch(&env, s3_store.clone()).await;
+        }
         let (client, registry) = services::start(&cluster, &config, &scripts, s3_store.clone());
         let (recorder, disk_reserve_bytes) = (self.recorder.clone(), config.store_disk_reserve_bytes);
         let search = Search::start(&cluster, rondel_search::Config { recorder, disk_reserve_bytes });
@@ -155,6 +172,7 @@ impl StartingNode {
             .with_spool(spool)
             .with_registry(&registry)
             .with_webhooks(self.webhooks)
+            .with_s3_remotes(self.s3_remotes)
             .with_feed_retention_max(Duration::from_secs(config.feed_retention_max_s))
             .with_search(search.clone());
         if config.runs_map_reduce {
@@ -170,6 +188,7 @@ impl StartingNode {
         parts.scripts = Some(scripts.clone());
         parts.commit = self.commit;
         parts.s3_policy = Some(rondel_s3_api::policy_allows_listing);
+        parts.s3_key_file = self.key_file;
         admin.attach(parts);
         env.spawn("certificates", tls.keep(access));
         if let Some(token) = cluster.join_token() {
@@ -193,6 +212,8 @@ impl StartingNode {
         };
         let (stop_clients, clients_stopping) = watch::channel(false);
         env.spawn("pushed feeds", Pusher::new(&node, scripts).run(clients_stopping.clone()));
+        let transport = HttpTransport::new(&env, &guard, &s3_store, &config.s3.region);
+        env.spawn("s3 outbox", s3_store.clone().run_outbox(Arc::new(transport)));
         let open = |key: &str| match interfaces::all().iter().find(|interface| interface.key == key) {
             Some(interface) => (interface.open)(&node),
             None => rondel_s3_api::open(&node, s3_store.clone(), s3_api_config(&config)),

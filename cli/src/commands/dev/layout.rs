@@ -2,7 +2,8 @@
 //!
 //! `DIR/dev.json` stores the cluster's parameters, so that a later `rondel dev` restarts the same cluster.
 //! `DIR/cluster.json` lists the nodes for other programs. `DIR/NODE/data` is a node's data directory, and
-//! `DIR/NODE/log` its log file. With S3, `DIR/s3.env` has the environment variables for S3 clients.
+//! `DIR/NODE/log` its log file. With S3, `DIR/s3.env` has the environment variables for S3 clients, and
+//! `DIR/s3.keys` the master keys.
 
 use crate::{
     cluster_file::{ClusterFile, cluster_file},
@@ -129,6 +130,11 @@ impl Layout {
         keep(&self.dir, &plan)?;
         self.plan = plan;
         Ok(())
+    }
+
+    /// The path of the nodes' common file of master keys, if the cluster serves S3.
+    pub(super) fn key_file(&self) -> Option<PathBuf> {
+        self.plan.s3.then(|| self.dir.join("s3.keys"))
     }
 
     /// The path at which the join token is kept once the cluster has formed.

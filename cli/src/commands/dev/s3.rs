@@ -1,9 +1,13 @@
-//! `rondel dev --s3`: enables S3 in a local cluster, and provides a user with an access key.
+//! `rondel dev --s3`: enables S3 in a local cluster, and provides a master key and a user with an access key.
 
-use super::supervisor::Supervisor;
+use super::{layout::Layout, supervisor::Supervisor};
 use crate::{
     cluster_file::{ClusterFile, S3Key},
-    commands::cluster::{change, get},
+    commands::{
+        cluster::{change, get},
+        s3::key,
+    },
+    config::{self, Flags},
     failure::failure,
     output::shell_word,
     rt,
@@ -17,16 +21,42 @@ use rondel_admin::api::{
 };
 use rondel_node::{config::KEYS, files::write_private};
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    env,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// The file in the cluster's directory that sets the environment variables for S3 clients.
 pub(super) const VARIABLES_FILE: &str = "s3.env";
 /// The user who owns the key, and may create buckets.
 const USER: &str = "dev";
+const KEY_FILE_KEY: &str = "s3.key_file";
 const REGION_KEY: &str = "s3.region";
 /// How long the nodes may take to reach each other, and to learn of the key.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns the environment variable that gives nodes the cluster's key file, and creates the file if it is missing.
+/// Returns `None` without S3, or if the user has configured another file.
+///
+/// Unlike `--set`, a variable also suits a node that restarts after the binary was replaced by an earlier release.
+pub(super) fn provide_key_file(
+    layout: &Layout,
+    settings: &[String],
+) -> anyhow::Result<Option<(String, PathBuf)>> {
+    let Some(path) = layout.key_file() else { return Ok(None) };
+    let flags = Flags { config: env::var_os("RONDEL_CONFIG").map(PathBuf::from), set: settings.to_vec() };
+    if config::read(&flags)?.get(KEY_FILE_KEY).is_some() {
+        return Ok(None);
+    }
+
+    if !path.exists() {
+        key::generate(&path)?;
+    }
+    Ok(KEYS.iter().find(|key| key.name == KEY_FILE_KEY).map(|key| (key.variable(), path)))
+}
 
 /// Makes a cluster with S3 listeners usable, and returns the content of [`VARIABLES_FILE`]. The key of an earlier run
 /// stays in use for as long as the cluster has it. `settings` are the nodes' `KEY=VALUE` assignments.

@@ -3,7 +3,10 @@
 //! The nodes are children of this single-threaded process. The task that reaps a child clears its pid before any other
 //! task runs, so a signal never reaches a process that has reused the pid.
 
-use super::layout::{Layout, NodeHome};
+use super::{
+    layout::{Layout, NodeHome},
+    s3,
+};
 use crate::{
     admin_client,
     cluster_file::{ClusterFile, ClusterFileNode, S3Key, read_cluster_file},
@@ -69,6 +72,8 @@ pub(super) struct Supervisor {
     extra: Vec<String>,
     stopping: AtomicBool,
     s3_key: Mutex<Option<S3Key>>,
+    /// The environment variable that names the file of S3 master keys.
+    key_file_variable: Option<(String, PathBuf)>,
 }
 
 struct Node {
@@ -112,6 +117,7 @@ impl Supervisor {
         let s3_key = read_cluster_file(layout.dir()).ok().flatten().and_then(|cluster| cluster.s3_key);
         Ok(Arc::new(Self {
             s3_key: Mutex::new(s3_key),
+            key_file_variable: s3::provide_key_file(&layout, &extra)?,
             nodes: Mutex::new(nodes.collect()),
             layout: Mutex::new(layout),
             env: Env::production(),
@@ -358,6 +364,7 @@ impl Supervisor {
         }
         let mut child = Command::new(&self.program)
             .args(self.arguments(node))
+            .envs(self.key_file_variable.clone())
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -2,8 +2,9 @@
 
 import { commandList, commandPanel, emptyState } from "./commands.js";
 import { h } from "./dom.js";
-import { size, timestamp } from "./format.js";
+import { count, size, timestamp } from "./format.js";
 import { cursorPager, form, PAGE_SIZE, submitButton, textField } from "./forms.js";
+import { settingsPanels } from "./s3-settings.js";
 import { commandLine, placeholder } from "./shell.js";
 import { href } from "./url.js";
 import { facts, heading, link, loaded, panel, state, table, text } from "./widgets.js";
@@ -85,6 +86,7 @@ function folderPage(visit, bucket, prefix) {
       form(href("s3", { bucket }), textField("Keys that start with", "prefix", prefix), submitButton("Filter")),
       listing,
     ),
+    !prefix && resource.data && settingsPanels(visit, bucket),
     isPassable(bucket + folder) &&
       commandPanel([
         ["Upload a file here", commandLine("aws s3 cp", [FILE, `s3://${bucket}/${folder}`])],
@@ -107,7 +109,8 @@ function versionsPage(visit, bucket, key) {
   const resource = visit.load("v1/data/s3/versions", { query: { bucket, key, after, limit: PAGE_SIZE } });
   const folder = key.slice(0, key.lastIndexOf("/") + 1);
 
-  const listing = loaded(resource, ({ versions, next }) => [
+  const listing = loaded(resource, ({ versions, next, lost }) => [
+    lost > 0 && h("p", state("bad", `This key has lost at least ${count(lost, "version")}.`)),
     versions.length > 0
       ? h(
           "ol.entries",
@@ -152,11 +155,15 @@ function versionEntry(bucket, key, version) {
       timestamp(version.modified_ms),
       version.is_latest && h("span.chip", state("good", "latest")),
       version.is_delete_marker && h("span.chip", state("warn", "delete marker")),
+      version.is_replica && h("span.chip", "replica"),
+      version.has_legal_hold && h("span.chip", state("warn", "legal hold")),
     ),
     facts([
       ["Version", h("code", text(version.id))],
       ["Size", !version.is_delete_marker && size(version.bytes)],
       ["ETag", version.etag && h("code", text(version.etag))],
+      ["Encryption", version.is_encrypted && "AES-256 (SSE-S3)"],
+      ["Retention", version.retention && `${version.retention.mode} until ${timestamp(version.retention.until_ms)}`],
     ]),
     isPassable(bucket + key) && h("details", h("summary", "Commands for this version"), commands),
   );

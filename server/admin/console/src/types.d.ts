@@ -26,7 +26,8 @@ interface Routes {
   "v1/object": StoredObject;
   "v1/data/s3/buckets": { enabled: boolean; buckets: { name: string; created_ms: number }[] };
   "v1/data/s3/objects": { folders: string[]; objects: (S3Content & { key: string })[]; next: string | null };
-  "v1/data/s3/versions": { versions: S3Version[]; next: string | null };
+  "v1/data/s3/versions": { versions: S3Version[]; next: string | null; lost: number };
+  "v1/data/s3/settings": { settings: S3Settings | null; backlogs: S3Backlog[] };
   "v1/search": { indexes: SearchIndex[]; missing?: string[] };
   "v1/search/query": SearchResults;
   "v1/jobs": { jobs: Job[]; missing?: string[] };
@@ -212,6 +213,29 @@ interface S3Version extends S3Content {
   id: string;
   is_latest: boolean;
   is_delete_marker: boolean;
+  is_encrypted?: boolean;
+  is_replica?: boolean;
+  has_legal_hold?: boolean;
+  retention?: { mode: string; until_ms: number } | null;
+}
+interface S3Settings {
+  encrypts: boolean;
+  has_object_lock: boolean;
+  default_retention: { mode: string; period: number; unit: string } | null;
+  notifications: { target: string; events: string[]; prefix: string; suffix: string }[];
+  replication: {
+    target: string;
+    bucket: string;
+    rules: { prefix: string; tags: [string, string][]; delete_markers: boolean }[];
+  } | null;
+}
+interface S3Backlog {
+  target: string;
+  is_replication: boolean;
+  keys: number;
+  lag_s: number;
+  is_failing: boolean;
+  last_error: string | null;
 }
 
 interface SearchIndex {

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { commandFor, follow, navigating, open, shows, withPage } from "./browser.js";
+import { commandFor, follow, navigating, open, shows, stub, withPage } from "./browser.js";
 import { rondel, shell } from "./cluster.js";
 import { AWKWARD_KEYS, BIG_ID, MANY_KEYS, MARKUP } from "./fixtures.js";
 
@@ -157,6 +157,43 @@ describe("the S3 browser", () => {
       for (const name of ["photos", `${MARKUP}/`, MARKUP]) await follow(page, name);
       const echoed = await shell((await commandFor(page, "Delete it")).replace("aws s3 rm", "printf %s"));
       assert.equal(echoed, `s3://photos/${MARKUP}/${MARKUP}`);
+    }),
+  );
+
+  it(
+    "shows encryption and locks, and pages through the versions of a key",
+    withPage(async page => {
+      await open(page, "#/s3?bucket=vault");
+      await shows(page, "[data-key=Settings]", /AES-256.*governance for 30 days/s);
+
+      await follow(page, "state");
+      const newest = await page.locator("#versions > li").allInnerTexts();
+      assert.match(newest[0] ?? "", /latest.*legal hold.*102 B.*AES-256.*governance until/s);
+
+      await follow(page, "Next");
+      const oldest = await page.locator("#versions > li").allInnerTexts();
+      assert.equal(new Set([...newest, ...oldest].map(entry => /\d+ B/.exec(entry)?.[0])).size, 102);
+      assert.doesNotMatch(oldest.join(), /latest|legal hold/);
+    }),
+  );
+
+  it(
+    "shows a bucket's targets with their backlog",
+    withPage(async page => {
+      const rule = { prefix: MARKUP, tags: [["tier", "gold"]], delete_markers: true };
+      await stub(page, "v1/data/s3/settings", () => ({
+        settings: {
+          replication: { target: "west", bucket: "copy", rules: [rule] },
+          notifications: [{ target: "audit", events: ["s3:ObjectCreated:*"], prefix: "", suffix: ".jpg" }],
+        },
+        backlogs: [
+          { target: "west", is_replication: true, keys: 1000, lag_s: 600, is_failing: true, last_error: MARKUP },
+        ],
+      }));
+      await open(page, "#/s3?bucket=photos");
+
+      await shows(page, "[data-key=Settings]", /to copy at west.*tier=gold.*to audit.*\.jpg/s);
+      await shows(page, "[data-key=Backlog]", `${MARKUP}1,000+10 minutes`);
     }),
   );
 });

@@ -20,7 +20,7 @@ export const AWKWARD_KEYS = new Map([
 ]);
 export const PASSWORD = "rosebud";
 
-await Promise.all([storeObjects(), storeTypedValues(), storeS3Objects(), addUsers()]);
+await Promise.all([storeObjects(), storeTypedValues(), storeS3Objects(), storeLockedVersions(), addUsers()]);
 await Promise.all([indexPeople(), addFailingHook(), addSettings()]);
 
 await shell("rondel security ca > ca.pem && rondel security enable --closed");
@@ -75,6 +75,23 @@ async function storeS3Objects() {
 
   for (const body of ["first", "the second"]) await s3("PUT", "photos/2026/cat.jpg", { body });
   await s3("PUT", `photos/${MARKUP}/${MARKUP}`, { body: "x" });
+}
+
+/** Stores more versions of `vault/state` than fit on a page. The size of each is its number. */
+async function storeLockedVersions() {
+  const settings = {
+    versioning: "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
+    encryption: `<ServerSideEncryptionConfiguration><Rule>
+      <ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault>
+      </Rule></ServerSideEncryptionConfiguration>`,
+    "object-lock": `<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>
+      <Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>30</Days></DefaultRetention></Rule></ObjectLockConfiguration>`,
+  };
+  await s3("PUT", "vault");
+  for (const [name, body] of Object.entries(settings)) await s3("PUT", "vault", { query: `${name}=`, body });
+
+  for (let bytes = 1; bytes <= 102; bytes += 1) await s3("PUT", "vault/state", { body: "x".repeat(bytes) });
+  await s3("PUT", "vault/state", { query: "legal-hold=", body: "<LegalHold><Status>ON</Status></LegalHold>" });
 }
 
 /** Adds `root`, who may do everything, and `ann`, who may read the bucket `carts`. */

@@ -14,6 +14,7 @@ pub mod hooks;
 pub mod hot_keys;
 pub mod jobs;
 pub mod links;
+pub mod master_keys;
 pub mod quotas;
 pub mod registers;
 pub mod repair;

@@ -1,6 +1,9 @@
 //! The administration of S3 object storage: `/v1/s3` and the routes below it.
 
-use super::quotas::{Totals, UserUsage};
+use super::{
+    master_keys::NodeKeys,
+    quotas::{Totals, UserUsage},
+};
 use serde::{Deserialize, Serialize};
 
 /// The state of S3 in a cluster: `GET /v1/s3`.
@@ -24,6 +27,38 @@ pub struct Overview {
     pub nodes: Vec<NodeReport>,
     /// The names of the other members.
     pub missing: Vec<String>,
+    /// The backlog of each bucket's replication and event targets.
+    #[serde(default)]
+    pub backlogs: Vec<Backlog>,
+    /// Why the backlogs are unknown, if they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlogs_error: Option<String>,
+}
+
+/// The changes of a bucket that have not reached a remote cluster or a webhook yet.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Backlog {
+    /// The bucket's name, if the client may see it.
+    pub bucket: Option<String>,
+    /// The name of the remote or the webhook.
+    pub target: String,
+    /// Whether the target receives versions rather than events.
+    pub is_replication: bool,
+    /// The number of keys with pending changes, up to [`Self::KEYS_MAX`].
+    pub keys: u64,
+    /// The age of the oldest pending change.
+    pub lag_s: u64,
+    /// Whether deliveries to the target fail.
+    pub is_failing: bool,
+    /// The last delivery's error. It may name a key, so only administrators and the bucket's owner see it.
+    pub last_error: Option<String>,
+}
+
+impl Backlog {
+    /// The number of keys at which counting stops.
+    pub const KEYS_MAX: u64 = 1_000;
 }
 
 /// The names of all buckets: `GET /v1/s3/buckets`.
@@ -70,6 +105,8 @@ pub struct NodeReport {
     pub missing_chunks: u64,
     /// Whether the sweep and the lifecycle rules are paused, because a loss of metadata was accepted.
     pub is_gc_paused: bool,
+    /// The node's master keys. None from a release without encryption.
+    pub master_keys: Option<NodeKeys>,
 }
 
 /// The result of a sweep for unreferenced data.
@@ -209,4 +246,24 @@ impl SetOwner {
     pub fn new(bucket: impl Into<String>, user: impl Into<String>) -> Self {
         Self { bucket: bucket.into(), user: user.into() }
     }
+}
+
+/// The result of queuing some keys of a bucket for replication: `POST /v1/s3/resync`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ResyncPage {
+    /// The number of keys that were visited.
+    pub keys: u64,
+    /// The number of keys whose versions were queued.
+    pub queued: u64,
+    /// The value of `after` for the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// The response of `POST /v1/s3/forget-lost`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ForgetLostReport {
+    /// The number of lost versions that the key no longer refers to.
+    pub versions: u64,
 }

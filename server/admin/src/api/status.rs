@@ -4,7 +4,7 @@ use super::{
     capabilities::{Capability, CapabilityState, MEMBERSHIP},
     feeds::FeedProblem,
     registers::RegisterStatus,
-    s3::NodeReport,
+    s3::{Backlog, NodeReport},
     search::SearchStatus,
     vitals::Vitals,
 };
@@ -205,6 +205,9 @@ pub struct ClusterStatus {
     /// The problems of change feeds, by feed. Only `GET /v1/status?of=all` looks for them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub feed_problems: BTreeMap<String, Vec<FeedProblem>>,
+    /// The pending S3 replication and events, without bucket names. Only `GET /v1/status?of=all` looks for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub s3_backlogs: Vec<Backlog>,
 }
 
 /// The buckets of a type with `placement=bucket` that exceed the advised 100,000 keys or 1 GiB.

@@ -5,6 +5,7 @@
 mod cluster;
 mod feeds;
 mod load;
+mod master_keys;
 mod member;
 mod node;
 mod placement;
@@ -113,6 +114,8 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(status.cluster.large_groups.iter().map(placement::finding));
     found.extend(search::findings(&speaking));
     found.extend(s3::findings(&speaking));
+    found.extend(s3::backlog_findings(&status.cluster.s3_backlogs));
+    found.extend(master_keys::findings(&speaking));
     found.extend(feeds::findings(status));
     found.sort_by_key(|finding| finding.severity);
     found
@@ -370,6 +373,7 @@ mod tests {
             include_str!("mod.rs").split("#[cfg(test)]").next().unwrap(),
             include_str!("cluster.rs"),
             include_str!("load.rs"),
+            include_str!("master_keys.rs"),
             include_str!("member.rs"),
             include_str!("node.rs"),
             include_str!("placement.rs"),

@@ -5,12 +5,17 @@ use super::{
     Severity::{Critical, Warning},
     sentence,
 };
-use crate::api::{s3::NodeReport, status::NodeStatus};
+use crate::api::{
+    s3::{Backlog, NodeReport},
+    status::NodeStatus,
+};
 use indicatif::{HumanCount, HumanDuration};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// A collector that is further behind is reported. A node's restart or a large deletion causes a shorter lag.
 const LAG_MAX: Duration = Duration::from_secs(600);
+/// Replication or events that are further behind are reported, even if deliveries succeed.
+const DELIVERY_LAG_MAX: Duration = Duration::from_secs(300);
 
 /// The steps that save what can be saved after a loss of metadata.
 const AFTER_LOSS: &str = "run `rondel repair salvage DIRECTORY` on the data directories of removed nodes, if you have any; list \
@@ -26,6 +31,43 @@ pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
     let reports = || nodes.iter().filter_map(|node| node.s3.as_ref());
     let paused = reports().any(|report| report.is_gc_paused).then(gc_paused);
     reports().flat_map(of_report).flatten().chain(paused).collect()
+}
+
+/// Returns one finding for each target that fails or lags, however many buckets use it.
+pub(super) fn backlog_findings(backlogs: &[Backlog]) -> impl Iterator<Item = Finding> {
+    let mut worst = BTreeMap::new();
+    for backlog in backlogs {
+        let known = worst.entry((backlog.is_replication, &backlog.target)).or_insert(backlog);
+        *known = std::cmp::max_by_key(*known, backlog, |backlog| (backlog.is_failing, backlog.lag_s));
+    }
+    worst.into_values().filter_map(delivery_behind)
+}
+
+fn delivery_behind(backlog: &Backlog) -> Option<Finding> {
+    let lag = Duration::from_secs(backlog.lag_s);
+    let rule = match (backlog.is_replication, backlog.is_failing) {
+        (true, true) => (Warning, "s3-replication-fails"),
+        (false, true) => (Warning, "s3-events-fail"),
+        _ if lag <= DELIVERY_LAG_MAX => return None,
+        (true, false) => (Warning, "s3-replication-lags"),
+        (false, false) => (Warning, "s3-events-lag"),
+    };
+
+    let (subject, why) = if backlog.is_replication {
+        (
+            "S3 replication",
+            "The remote lacks recent versions, and lifecycle rules skip them until it has them.",
+        )
+    } else {
+        ("the delivery of S3 events", "Events are queued, but a key with too many drops its oldest.")
+    };
+    let (verb, remedy) = if backlog.is_failing {
+        ("fails, and is", "remove the cause that `rondel s3 status` shows; the nodes retry by themselves")
+    } else {
+        ("is", "if the lag in `rondel s3 status` keeps growing, speed up the target or write less")
+    };
+    let what = format!("{subject} to {} {verb} {} behind", backlog.target, HumanDuration(lag));
+    Some(Finding::new(rule, what, why, remedy))
 }
 
 fn gc_paused() -> Finding {
@@ -93,6 +135,20 @@ mod tests {
     use super::*;
     use crate::api::status::tests::sample;
     use serde_json::json;
+
+    #[test]
+    fn a_target_that_fails_or_lags_is_reported_once() {
+        let backlogs: Vec<Backlog> = serde_json::from_value(json!([
+            { "target": "a", "lag_s": 300 },
+            { "target": "b", "lag_s": 301 },
+            { "target": "b", "is_replication": true, "is_failing": true },
+            { "target": "b", "is_replication": true, "lag_s": 900 },
+        ]))
+        .unwrap();
+
+        let rules = Vec::from_iter(backlog_findings(&backlogs).map(|finding| finding.rule));
+        assert_eq!(rules, ["s3-events-lag", "s3-replication-fails"]);
+    }
 
     #[test]
     fn each_problem_has_its_finding_and_a_healthy_node_has_none() {

@@ -18,6 +18,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long a status request waits for a feed's backlog. `rondel doctor` gives the whole request two seconds.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
+/// The S3 store manages the feeds of this service itself, and reports their backlogs.
+const S3_SERVICE: &str = "s3-heads";
 
 /// Returns the routes.
 pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
@@ -26,7 +28,8 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
 
 /// Returns the problems by the name of their feed.
 pub(super) async fn problems(cluster: &Cluster) -> BTreeMap<String, Vec<FeedProblem>> {
-    let feeds = cluster.feeds().list();
+    let mut feeds = cluster.feeds().list();
+    feeds.retain(|feed| feed.definition().service != S3_SERVICE);
     let problems = join_all(feeds.iter().map(|feed| problems_of(cluster, feed))).await;
 
     let names = feeds.iter().map(|feed| feed.name().to_owned());

@@ -26,6 +26,7 @@ impl Gauges {
         describe_gauge!(DISK_SIZE, "The size of the file system with the data directory");
         describe_gauge!(QUOTA_USED, "The used share of the fullest storage quota, by scope");
         describe_gauge!(STOPPED_INDEXES, "Search indexes that this node has stopped updating after an error");
+        describe_gauge!(KEY_FILE_FAILING, "1 while the file of S3 master keys can't be loaded");
         describe_gauge!(BACKUP_AGE, "Time since the last complete backup has finished");
     }
 
@@ -39,6 +40,9 @@ impl Gauges {
         }
         if let Some(age) = node.last_backup().age() {
             gauge!(BACKUP_AGE).set(age);
+        }
+        if let Some(file) = node.key_file.get() {
+            gauge!(KEY_FILE_FAILING).set(u8::from(file.error().is_some()));
         }
 
         let Some(guard) = node.guard() else { return };
@@ -74,3 +78,4 @@ const DISK_SIZE: &str = "rondel_disk_size_bytes";
 const QUOTA_USED: &str = "rondel_quota_used_ratio";
 const STOPPED_INDEXES: &str = "rondel_search_stopped_indexes";
 const BACKUP_AGE: &str = "rondel_backup_age_seconds";
+const KEY_FILE_FAILING: &str = "rondel_s3_key_file_failing";

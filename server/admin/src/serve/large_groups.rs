@@ -1,20 +1,17 @@
 //! The search for oversized buckets in types with `placement=bucket`, for the doctor rule `group-too-large`.
 //!
-//! It lists the buckets of each large type, which can take long. So it runs in the background, only when a status is
-//! requested, and that request gets the previous result unless the new one arrives quickly.
+//! It lists the buckets of each large type, which can take long.
 
+use super::cached_query::CachedQuery;
 use crate::api::status::LargeGroups;
 use rondel_buckets::Placement;
 use rondel_core::{env::Env, request::Total};
 use rondel_kv::Client;
 use rondel_server::{services::ServiceRegistry, usage::Usage};
-use std::time::{Duration, Instant};
-use tokio::sync::watch;
+use std::time::Duration;
 
 /// The advised maximum size of a group (docs/operating/tuning.md).
 const GROUP_MAX: Total = Total { items: 100_000, bytes: 1 << 30 };
-/// How long a status request waits for a search that it has started.
-const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The minimum pause between two searches.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 /// The pause after a search is at least this multiple of its duration.
@@ -22,15 +19,7 @@ const PAUSE_FACTOR: u32 = 100;
 
 /// The latest search of one node.
 #[derive(Debug, Default)]
-pub(super) struct GroupSearch(watch::Sender<SearchState>);
-
-#[derive(Debug, Default)]
-struct SearchState {
-    found: Vec<LargeGroups>,
-    is_running: bool,
-    /// The earliest start of the next search.
-    due: Option<Instant>,
-}
+pub(super) struct GroupSearch(CachedQuery<Vec<LargeGroups>>);
 
 impl GroupSearch {
     /// Returns the latest result, after starting a search if one is due.
@@ -45,30 +34,16 @@ impl GroupSearch {
         if types.is_empty() {
             return Vec::new();
         }
-        let began = env.now();
-        let starts = self.0.send_if_modified(|state| {
-            let starts = !state.is_running && state.due.is_none_or(|due| due <= began);
-            state.is_running |= starts;
-            starts
-        });
-        if starts {
-            let (state, usage, clock) = (self.0.clone(), Usage::from_registry(registry), env.clone());
-            env.spawn("large groups", async move {
-                let mut found = Vec::new();
-                for kind in types {
-                    let previous = state.borrow().found.clone();
-                    found.extend(search(&usage, &kind.name, previous).await);
-                }
-                let now = clock.now();
-                let pause = PAUSE_MIN.max(now.saturating_duration_since(began) * PAUSE_FACTOR);
-                state.send_replace(SearchState { found, is_running: false, due: Some(now + pause) });
-            });
-            let mut state = self.0.subscribe();
-            let _ = env
-                .timeout(WAIT_MAX, async { state.wait_for(|state| !state.is_running).await.is_ok() })
-                .await;
-        }
-        self.0.borrow().found.clone()
+
+        let usage = Usage::from_registry(registry);
+        let query = |previous: Vec<LargeGroups>| async move {
+            let mut found = Vec::new();
+            for kind in types {
+                found.extend(search(&usage, &kind.name, previous.clone()).await);
+            }
+            found
+        };
+        self.0.latest(env, |duration| PAUSE_MIN.max(duration * PAUSE_FACTOR), query).await
     }
 }
 

@@ -7,9 +7,12 @@ use super::{
     feeds,
     gauges::Gauges,
     hints::Rates,
+    key_file::KeyFile,
     large_groups::GroupSearch,
     last_backup::LastBackup,
-    registers, s3, search,
+    registers, s3,
+    s3_backlogs::BacklogCache,
+    search,
     settings::{self, ExplicitSetting},
     status_rpc::{self, AskPast, AskStatus},
     vitals::Watch,
@@ -69,6 +72,8 @@ pub(crate) struct NodeAdmin {
     phase: watch::Receiver<StartPhase>,
     /// The commit from which the node was built.
     pub(super) commit: OnceLock<&'static str>,
+    /// The file of S3 master keys, if one is configured.
+    pub(super) key_file: OnceLock<KeyFile>,
     cluster: OnceLock<Cluster>,
     client: OnceLock<Client>,
     registry: OnceLock<ServiceRegistry>,
@@ -83,6 +88,7 @@ pub(crate) struct NodeAdmin {
     watch: Watch,
     aside: Mutex<Option<(Instant, u64)>>,
     group_search: GroupSearch,
+    s3_backlogs: BacklogCache,
     /// The members for which a hints gauge has been published.
     hinted: Mutex<BTreeSet<String>>,
     recorder: Arc<PrometheusRecorder>,
@@ -113,6 +119,7 @@ impl NodeAdmin {
         Self {
             phase,
             commit: OnceLock::new(),
+            key_file: OnceLock::new(),
             cluster: OnceLock::new(),
             client: OnceLock::new(),
             registry: OnceLock::new(),
@@ -127,6 +134,7 @@ impl NodeAdmin {
             watch: Watch::default(),
             aside: Mutex::default(),
             group_search: GroupSearch::default(),
+            s3_backlogs: BacklogCache::default(),
             hinted: Mutex::default(),
             recorder,
             metrics,
@@ -246,7 +254,7 @@ impl NodeAdmin {
         told.node.spool_fails =
             self.spool.get().is_some_and(|spool| spool.has_failed_within(Duration::from_mins(10)));
         told.node.search = self.search.get().and_then(|indexes| search::status(cluster.name(), indexes));
-        told.node.s3 = self.s3().map(|store| s3::report(cluster.name(), store));
+        told.node.s3 = self.s3().map(|store| s3::report(self, cluster, store));
         let remarks = cluster.link_remarks().into_iter();
         told.node.link_remarks =
             remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
@@ -362,16 +370,18 @@ impl AdminService for NodeAdmin {
             let large_groups = async {
                 Some(self.group_search.latest(cluster.env(), self.client()?, self.registry()?).await)
             };
-            let (others, items, large_groups, feed_problems) = tokio::join!(
+            let (others, items, large_groups, feed_problems, s3_backlogs) = tokio::join!(
                 status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}),
                 self.items_set_aside(cluster),
                 large_groups,
-                feeds::problems(cluster)
+                feeds::problems(cluster),
+                self.s3_backlogs.latest(cluster.env(), self.s3())
             );
             others.into_values().for_each(|node| told.add_report(node));
             told.cluster.set_aside_items = items;
             told.cluster.large_groups = large_groups.unwrap_or_default();
             told.cluster.feed_problems = feed_problems;
+            told.cluster.s3_backlogs = s3_backlogs;
             told.evaluate_rules();
         }
         Ok(told)
@@ -501,6 +511,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             set_aside_items: 0,
             large_groups: Vec::new(),
             feed_problems: BTreeMap::new(),
+            s3_backlogs: Vec::new(),
         },
         members: members(&status.members),
         capabilities: Vec::new(),

@@ -101,6 +101,7 @@ const MODULES: &[(&str, &str)] = &[
     ("quotas.js", include_str!("../../console/src/quotas.js")),
     ("ring.js", include_str!("../../console/src/ring.js")),
     ("s3.js", include_str!("../../console/src/s3.js")),
+    ("s3-settings.js", include_str!("../../console/src/s3-settings.js")),
     ("search.js", include_str!("../../console/src/search.js")),
     ("shell.js", include_str!("../../console/src/shell.js")),
     ("staleness.js", include_str!("../../console/src/staleness.js")),

@@ -1,17 +1,19 @@
-//! Admin routes for S3 object storage: enabling it, its state, checks, garbage collection and bucket ownership.
+//! Admin routes for S3 object storage: enabling it, its state, checks, repairs, garbage collection and bucket ownership.
 
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    master_keys,
     node::NodeAdmin,
     quotas::{kept, unable, usage_by_owner, usage_of},
+    s3_backlogs,
     security::{JsonBody, Node, bad},
     status_rpc::{self, AskStatus, RepeatSweep},
 };
 use crate::api::{
     s3::{
-        Bucket, BucketNames, CheckPage, Defect, Enabled, GcReport, GcRequest, LostFoundReport,
-        LostFoundRequest, NodeReport, Overview, SetOwner, Sweep, UserAccess,
+        Bucket, BucketNames, CheckPage, Defect, Enabled, ForgetLostReport, GcReport, GcRequest,
+        LostFoundReport, LostFoundRequest, NodeReport, Overview, ResyncPage, SetOwner, Sweep, UserAccess,
     },
     status::NodeStatus,
 };
@@ -26,7 +28,7 @@ use rondel_access::{
     Permission::{self, Administer, Operate, View},
     S3_PERMISSIONS, S3_TYPE, Target,
 };
-use rondel_core::request::Total;
+use rondel_core::{Cluster, request::Total};
 use rondel_s3::{BucketSummary, Error, Owner, Store, SweepReport};
 use rondel_server::Principal;
 use serde::Deserialize;
@@ -46,21 +48,48 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Operate, "/v1/s3/gc", post(collect))
         .route(Administer, "/v1/s3/lost-found", post(copy_unreferenced))
         .route(Administer, "/v1/s3/set-owner", post(set_owner))
+        .route(Administer, "/v1/s3/resync", post(resync))
+        .route(Administer, "/v1/s3/forget-lost", post(forget_lost))
+        .route(View, "/v1/s3/keys", get(master_keys::status))
+        .route(Administer, "/v1/s3/keys/rotate", post(master_keys::rotate))
         .with_state(Node { authorizer: authorizer.clone(), node })
 }
 
-/// Returns the report of the node with this name.
-pub(super) fn report(node: &str, store: &Store) -> NodeReport {
+/// Returns this node's report.
+pub(super) fn report(node: &NodeAdmin, cluster: &Cluster, store: &Store) -> NodeReport {
     let status = store.status();
     NodeReport {
-        node: node.to_owned(),
+        node: cluster.name().to_owned(),
         is_leader: status.is_leader,
         gc_lag_ms: u64::try_from(status.gc_lag.as_millis()).unwrap_or(u64::MAX),
         gc_error: status.gc_error,
         last_sweep: status.last_sweep.map(sweep),
         missing_chunks: status.missing_chunks,
         is_gc_paused: store.is_gc_paused(),
+        master_keys: Some(master_keys::report(node, store)),
     }
+}
+
+/// Returns the reports of the members that answer, and the names of the others, both sorted by name.
+pub(super) async fn member_reports(
+    node: &NodeAdmin,
+    cluster: &Cluster,
+    store: &Store,
+) -> (Vec<NodeReport>, Vec<String>) {
+    let others = status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}).await;
+
+    let members = cluster.status().members.into_iter();
+    let missing =
+        members.filter(|member| member.node != cluster.node() && !others.contains_key(&member.node));
+    let mut missing: Vec<String> = missing.map(|member| member.name).collect();
+    missing.sort();
+
+    // A cached status may be from just before S3 was enabled.
+    let others =
+        others.into_values().map(|other| NodeReport { node: other.name, ..other.s3.unwrap_or_default() });
+    let mut nodes: Vec<NodeReport> = others.chain([report(node, cluster, store)]).collect();
+    nodes.sort_by(|a, b| a.node.cmp(&b.node));
+    (nodes, missing)
 }
 
 /// Sweeps again if this node's last sweep has stopped. Its alarm would otherwise last until the next scheduled sweep.
@@ -80,24 +109,26 @@ fn sweep(report: SweepReport) -> Sweep {
 async fn overview(State(node): State<Node>, Extension(who): Extension<Principal>) -> Answer<Overview> {
     let (cluster, access, usage) = (running(&node.node)?, node.access()?, usage_of(&node.node)?);
     let Some(store) = node.node.s3() else { return Ok(Json(Overview::default())) };
-    let (buckets, others) =
-        tokio::join!(usage.of_s3_buckets(), status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}));
-    let members = cluster.status().members.into_iter();
-    let missing =
-        members.filter(|member| member.node != cluster.node() && !others.contains_key(&member.node));
-    let mut missing: Vec<String> = missing.map(|member| member.name).collect();
-    missing.sort();
-    // A cached status may be from just before S3 was enabled.
-    let others =
-        others.into_values().map(|other| NodeReport { node: other.name, ..other.s3.unwrap_or_default() });
-    let mut nodes: Vec<NodeReport> = others.chain([report(cluster.name(), store)]).collect();
-    nodes.sort_by(|a, b| a.node.cmp(&b.node));
+    let (buckets, backlogs, (nodes, missing)) = tokio::join!(
+        usage.of_s3_buckets(),
+        s3_backlogs::all(store),
+        member_reports(&node.node, cluster, store)
+    );
+
+    let backlogs_error = backlogs.as_ref().err().map(ToString::to_string);
+    let mut backlogs = backlogs.unwrap_or_default();
+    if access.may(&who, &[Administer], On::Cluster).is_err() {
+        backlogs.iter_mut().for_each(|backlog| backlog.last_error = None);
+    }
+
     let buckets_error = buckets.as_ref().err().map(ToString::to_string);
     let mut buckets = buckets.unwrap_or_default();
     let total = kept(buckets.iter().fold(Total::default(), |sum, (_, total)| sum.plus(*total)));
     if !node.authorizer.shows_names(&who, On::Type(S3_TYPE)) {
         buckets.clear();
+        backlogs.iter_mut().for_each(|backlog| backlog.bucket = None);
     }
+
     let users = usage_by_owner(&buckets, access);
     let describe = |(bucket, total): (BucketSummary, Total)| Bucket {
         owner_removed: access.user_id(&bucket.owner.name) != Some(bucket.owner.id),
@@ -107,7 +138,18 @@ async fn overview(State(node): State<Node>, Extension(who): Extension<Principal>
         stored: kept(total),
     };
     let (replicas, buckets) = (store.replicas().ok(), buckets.into_iter().map(describe).collect());
-    Ok(Json(Overview { enabled: true, replicas, total, buckets, users, buckets_error, nodes, missing }))
+    Ok(Json(Overview {
+        enabled: true,
+        replicas,
+        total,
+        buckets,
+        users,
+        buckets_error,
+        nodes,
+        missing,
+        backlogs,
+        backlogs_error,
+    }))
 }
 
 async fn enable(State(node): State<Node>) -> Answer<Enabled> {
@@ -155,9 +197,9 @@ async fn bucket_names(State(node): State<Node>) -> Answer<BucketNames> {
     Ok(Json(BucketNames { buckets: buckets.into_iter().map(|bucket| bucket.name).collect() }))
 }
 
-/// The query of `GET /v1/s3/check`.
+/// The query of `GET /v1/s3/check`, and the body of `POST /v1/s3/resync`.
 #[derive(Deserialize)]
-struct CheckQuery {
+struct PageRequest {
     bucket: String,
     #[serde(default)]
     after: String,
@@ -165,7 +207,7 @@ struct CheckQuery {
 
 async fn check(
     State(node): State<Node>,
-    query: Result<Query<CheckQuery>, QueryRejection>,
+    query: Result<Query<PageRequest>, QueryRejection>,
 ) -> Answer<CheckPage> {
     let Query(query) = query.map_err(|error| bad(error.body_text(), "name a bucket: `?bucket=NAME`"))?;
     let store = store(&node)?;
@@ -230,6 +272,47 @@ async fn set_owner(
     Ok(Json(request))
 }
 
+async fn resync(
+    State(node): State<Node>,
+    Extension(who): Extension<Principal>,
+    request: JsonBody<PageRequest>,
+) -> Answer<ResyncPage> {
+    let store = store(&node)?;
+    let Json(PageRequest { bucket: name, after }) = request?;
+    let bucket = find_bucket(store, &name).await?;
+    if bucket.settings().replication.is_none() {
+        return Err(bad(
+            format!("the S3 bucket `{name}` is not replicated"),
+            "add a rule with `aws s3api put-bucket-replication`",
+        ));
+    }
+
+    let page = store.resync(&bucket, &after).await?;
+    node.audit(&who, "s3-resync", format!("s3/{name}"), json!({ "after": after, "queued": page.changed }));
+    Ok(Json(ResyncPage { keys: page.keys, queued: page.changed, next: page.next }))
+}
+
+/// The body of `POST /v1/s3/forget-lost`.
+#[derive(Deserialize)]
+struct ForgetLostRequest {
+    bucket: String,
+    key: String,
+}
+
+async fn forget_lost(
+    State(node): State<Node>,
+    Extension(who): Extension<Principal>,
+    request: JsonBody<ForgetLostRequest>,
+) -> Answer<ForgetLostReport> {
+    let store = store(&node)?;
+    let Json(ForgetLostRequest { bucket: name, key }) = request?;
+    let bucket = find_bucket(store, &name).await?;
+
+    let versions = store.forget_lost_versions(&bucket, &key).await? as u64;
+    node.audit(&who, "s3-forget-lost", format!("s3/{name}"), json!({ "key": key, "versions": versions }));
+    Ok(Json(ForgetLostReport { versions }))
+}
+
 pub(super) fn store(node: &Node) -> Result<&Store, ErrorResponse> {
     running(&node.node)?;
     node.node.s3().ok_or_else(|| Error::NotEnabled.into())
@@ -257,6 +340,9 @@ impl From<Error> for ErrorResponse {
                 (StatusCode::CONFLICT, "S3 is not enabled in this cluster".into(), "run `rondel s3 enable`")
             }
             Error::NoSuchBucket => (StatusCode::NOT_FOUND, error.to_string(), SEE_BUCKETS),
+            _ if error.is_missing_key() => {
+                (StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "see `rondel s3 key status`")
+            }
             Error::Invalid(_) | Error::KeyTooLong => return bad(error, "correct the request"),
             _ => return unable(error),
         };

@@ -8,7 +8,9 @@ use super::{
     authorization::{Authorizer, Caller},
     backup, bucket_types, cluster,
     data::{self, ListingPolicy},
-    discovery, downgrades, feeds, hooks, jobs, last_backup, links,
+    discovery, downgrades, feeds, hooks, jobs,
+    key_file::KeyFile,
+    last_backup, links,
     listener::AdminListener,
     local_socket,
     node::NodeAdmin,
@@ -67,6 +69,8 @@ pub struct StartedNode {
     pub commit: Option<&'static str>,
     /// Evaluates S3 bucket policies for the data browser. Without it, only administrators list a bucket with a policy.
     pub s3_policy: Option<ListingPolicy>,
+    /// The file of S3 master keys, whose errors the node reports.
+    pub s3_key_file: Option<KeyFile>,
 }
 
 impl StartedNode {
@@ -84,6 +88,7 @@ impl StartedNode {
             scripts: None,
             commit: None,
             s3_policy: None,
+            s3_key_file: None,
         }
     }
 }
@@ -139,6 +144,7 @@ impl AdminServer {
             scripts,
             commit,
             s3_policy,
+            s3_key_file,
         } = started;
         let env = cluster.env().clone();
         if let Some(engine) = guard.map_reduce() {
@@ -157,6 +163,9 @@ impl AdminServer {
         }
         if let Some(policy) = s3_policy {
             self.s3_policy.get_or_init(|| policy);
+        }
+        if let Some(file) = s3_key_file {
+            self.node.key_file.get_or_init(|| file);
         }
         if let Some(spool) = guard.spool() {
             self.node.watch_spool(spool.clone());

@@ -450,7 +450,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Users,
         default: "",
         about: "The comma-separated users whose feeds may post to the target, or `*` for all. Administrators always \
-            may, as does every client while security is off.",
+            may, as does every client while security is off. For S3 events, the list applies even then.",
     },
     Key {
         name: "s3.domain",
@@ -479,11 +479,44 @@ pub const KEYS: &[Key] = &[
         about: "Memory for the data of S3 uploads and downloads on this node. Further transfers use temporary files.",
     },
     Key {
+        name: "s3.key_file",
+        kind: Kind::Path,
+        default: "",
+        about: "The file with the master keys of S3 encryption, from `rondel s3 key generate`. It must be outside the \
+            data directory, and have the same keys on all nodes. The node reloads it when it changes.",
+    },
+    Key {
         name: "s3.signature_2",
         kind: Kind::Choice(&["false", "true"]),
         default: "false",
         about: "Whether S3 requests may have Signature Version 2 in their Authorization header, as those of old Riak \
             CS clients do. Presigned URLs and forms may always use it.",
+    },
+    Key {
+        name: "s3_remotes.NAME.urls",
+        kind: Kind::Urls,
+        default: "",
+        about: "The comma-separated S3 listeners of the cluster NAME, to which buckets can replicate. A node uses \
+            one until it fails. Define the same remotes on all nodes.",
+    },
+    Key {
+        name: "s3_remotes.NAME.credentials_file",
+        kind: Kind::Path,
+        default: "",
+        about: "The file with an access key of the remote, as `rondel security add-key` prints it. Required.",
+    },
+    Key {
+        name: "s3_remotes.NAME.ca_file",
+        kind: Kind::Path,
+        default: "",
+        about: "The CA certificates that an https remote is verified against (PEM). Defaults to those of the system.",
+    },
+    Key {
+        name: "s3_remotes.NAME.users",
+        kind: Kind::Users,
+        default: "",
+        about: "The comma-separated users whose buckets may replicate to the remote, or `*` for all. While security \
+            is on, administrators also may. While it is off, the default is all.",
     },
     Key {
         name: "doctor.link_lag_s",

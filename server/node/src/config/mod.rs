@@ -3,8 +3,10 @@
 //! [`Config::from_layers`] returns either a valid configuration or every problem at once, each with its place.
 
 mod filter;
+mod key_file;
 mod keys;
 mod layers;
+mod s3_remotes;
 mod value;
 mod webhooks;
 
@@ -15,11 +17,12 @@ use value::list_items;
 pub use value::{Kind, Value, parse_bytes, parse_rate};
 
 use ipnet::IpNet;
-use rondel_admin::api::security::networks;
+use rondel_admin::{api::security::networks, serve::KeyFile};
 use rondel_core::store::{Backend, Compression, StoreOptions};
 use rondel_kv::{PropsChange, SyncOnWrite};
 use rondel_server::{
     interfaces,
+    s3_delivery::{Remote, RemoteConfig, RemoteConfigError},
     tls::TlsFiles,
     webhooks::{Webhook, WebhookConfig, WebhookConfigError},
 };
@@ -122,6 +125,7 @@ pub struct Config {
     pub(crate) feed_retention_max_s: u64,
     /// The targets to which change feeds may post.
     webhooks: Vec<WebhookConfig>,
+    s3_remotes: Vec<RemoteConfig>,
     /// The settings of object storage.
     pub(crate) s3: S3Settings,
     /// The replication lag, in seconds, above which the doctor warns about this node.
@@ -144,6 +148,8 @@ pub(crate) struct S3Settings {
     pub(crate) memory_bytes: usize,
     /// Whether the `Authorization` header may have Signature Version 2.
     pub(crate) signature_2: bool,
+    /// The file of master keys.
+    key_file: Option<PathBuf>,
 }
 
 /// The format of log lines.
@@ -214,6 +220,19 @@ impl Config {
     /// The first problem with a file.
     pub fn load_webhooks(&self, read_text: ReadText) -> Result<Vec<Webhook>, WebhookConfigError> {
         self.webhooks.iter().map(|target| Webhook::load(target, read_text)).collect()
+    }
+
+    /// Reads the access keys and CA certificates of the S3 remotes.
+    ///
+    /// # Errors
+    /// The first problem with a remote.
+    pub fn load_s3_remotes(&self, read_text: ReadText) -> Result<Vec<Remote>, RemoteConfigError> {
+        self.s3_remotes.iter().map(|remote| Remote::load(remote, read_text)).collect()
+    }
+
+    /// Returns the file of S3 master keys, if one is configured.
+    pub fn s3_key_file(&self, read_text: ReadText) -> Option<KeyFile> {
+        self.s3.key_file.clone().map(|path| KeyFile::new(path, read_text))
     }
 
     /// Returns the `host:port` at which clients reach the Protocol Buffers listener that is bound to `bound`, or `None`
@@ -301,11 +320,13 @@ impl Config {
             runs_scripts: text(&layers, "scripts.enabled").as_deref() == Some("true"),
             feed_retention_max_s: number(&layers, "feeds.retention_max"),
             webhooks: webhooks::targets(&layers),
+            s3_remotes: s3_remotes::remotes(&layers),
             s3: S3Settings {
                 domain: text(&layers, "s3.domain"),
                 region: text(&layers, "s3.region").unwrap_or_default(),
                 keep_replaced_s: number(&layers, "s3.keep_replaced_s"),
                 memory_bytes: number(&layers, "s3.memory_bytes"),
+                key_file: maybe_path(&layers, key_file::KEY),
                 signature_2: text(&layers, "s3.signature_2").as_deref() == Some("true"),
             },
             link_lag_max_s: number(&layers, "doctor.link_lag_s"),
@@ -374,7 +395,9 @@ fn check_together(layers: &mut Layers) {
             layers.complain_about(one, format!("is set, and {other} is not; both are needed"));
         }
     }
-    webhooks::check(layers);
+    layers.require_in_sections("webhooks.", &["url", "secret_file"]);
+    layers.require_in_sections("s3_remotes.", &["urls", "credentials_file"]);
+    key_file::check(layers);
     let cluster = address(layers, "listen.cluster");
     match host(layers, "advertise.host") {
         None if cluster.ip().is_unspecified() => layers.complain_about(

@@ -37,6 +37,7 @@ pub(super) fn router(
         .route_for_data("/v1/data/s3/buckets", get(s3::buckets))
         .route_for_data("/v1/data/s3/objects", get(s3::objects))
         .route_for_data("/v1/data/s3/versions", get(s3::versions))
+        .route_for_data("/v1/data/s3/settings", get(s3::settings))
         .with_state(Node { authorizer: authorizer.clone(), node })
         .layer(Extension(policy))
 }

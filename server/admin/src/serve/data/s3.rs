@@ -8,12 +8,15 @@ use crate::serve::{
     admission::Admitted,
     cluster::{Answer, ErrorResponse, running},
     s3::{find_bucket, store},
+    s3_backlogs,
     security::{Node, bad},
 };
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use bytes::Bytes;
 use rondel_access::{Access, Denied, On, Permission, Principal, S3_PERMISSIONS, S3_TYPE, Target};
-use rondel_s3::{Bucket, KEY_BYTES_MAX, ListRequest, VersionId, VersionSummary};
+use rondel_s3::{
+    Bucket, Error, KEY_BYTES_MAX, ListRequest, Period, Retention, RetentionMode, Settings, Version, VersionId,
+};
 use rondel_server::{admission::RequestContext, audit::Event};
 use serde_json::{Value, json};
 use std::sync::{Arc, OnceLock};
@@ -79,18 +82,58 @@ pub(super) async fn versions(
     let listing = Listing { prefix: &key, has_versions: true, policy: policy.get().copied() };
     let bucket = listing.authorize(&node, &admitted, &query).await?;
 
-    // A key sorts before all others that begin with it, so its versions come first.
-    let request = ListRequest {
-        prefix: key.clone(),
-        delimiter: String::new(),
-        after: if after.is_some() { key.clone() } else { String::new() },
-        limit: query.limit()?,
-    };
-    let page = store(&node)?.list_versions(&bucket, &request, after).await?;
+    let viewer = Viewer { access: node.access()?, who: admitted.principal() };
+    let shows_state = viewer.manages(&bucket);
 
-    let last = page.items.last().filter(|last| last.key == key && page.next.is_some());
-    let versions = page.items.iter().filter(|version| version.key == key).map(version_json);
-    Ok(Json(json!({ "versions": Value::from_iter(versions), "next": last.map(|last| last.id.to_string()) })))
+    let store = store(&node)?;
+    let limit = query.limit()?;
+    let below = match after {
+        None => None,
+        Some(VersionId::Unique(serial)) => Some(serial),
+        Some(VersionId::Null) => match store.version(&bucket, &key, after).await {
+            // A deleted null version has no known place, so the listing starts again.
+            Err(Error::NoSuchVersion | Error::NoSuchKey) => None,
+            version => Some(version?.serial()),
+        },
+    };
+
+    // One version beyond the limit shows that another page follows.
+    let mut page = store.version_page(&bucket, &key, below).await?;
+    while page.versions.len() <= limit && page.next.is_some() {
+        let older = store.version_page(&bucket, &key, page.next).await?;
+        page.versions.extend(older.versions);
+        page.lost += older.lost;
+        page.next = older.next;
+    }
+
+    let next = (page.versions.len() > limit).then(|| page.versions[limit - 1].id().to_string());
+    let versions = page.versions.iter().take(limit).enumerate();
+    let versions =
+        versions.map(|(index, version)| version_json(version, index == 0 && below.is_none(), shows_state));
+    Ok(Json(json!({ "versions": Value::from_iter(versions), "next": next, "lost": page.lost })))
+}
+
+pub(super) async fn settings(
+    State(node): State<Node>,
+    Extension(admitted): Admitted,
+    Extension(policy): Policy,
+    query: QueryResult,
+) -> Answer<Value> {
+    let query = DataQuery::parse(query)?;
+    let listing = Listing { prefix: "", has_versions: false, policy: policy.get().copied() };
+    let bucket = listing.authorize(&node, &admitted, &query).await?;
+    let viewer = Viewer { access: node.access()?, who: admitted.principal() };
+    if !viewer.manages(&bucket) {
+        return Ok(Json(json!({ "settings": null, "backlogs": [] })));
+    }
+
+    let settings = bucket.settings();
+    let mut backlogs = Vec::new();
+    if settings.replication.is_some() || !settings.notifications.is_empty() {
+        backlogs = s3_backlogs::all(store(&node)?).await?;
+        backlogs.retain(|backlog| backlog.bucket.as_ref() == Some(&bucket.name));
+    }
+    Ok(Json(json!({ "settings": settings_json(&settings), "backlogs": backlogs })))
 }
 
 /// What a request lists in its bucket.
@@ -148,6 +191,11 @@ impl Viewer<'_> {
         self.access.may(self.who, &[Permission::Administer], On::Cluster).is_ok()
     }
 
+    /// Whether the client sees a bucket's settings and its versions' locks, which a listing in S3 does not reveal.
+    fn manages(&self, bucket: &Bucket) -> bool {
+        self.is_administrator() || self.user().is_ok_and(|(_, id)| id == bucket.owner.id)
+    }
+
     /// Returns the name and id of the user. S3 has no guests, whatever the security mode.
     fn user(&self) -> Result<(&str, u64), Denied> {
         let name = self.who.user().filter(|_| self.who.is_private).ok_or(Denied::NeedsLogin)?;
@@ -195,13 +243,56 @@ fn text(name: Bytes) -> Result<String, ErrorResponse> {
     })
 }
 
-fn version_json(version: &VersionSummary) -> Value {
-    json!({
-        "id": version.id.to_string(),
-        "is_latest": version.is_latest,
+fn version_json(version: &Version, is_latest: bool, shows_state: bool) -> Value {
+    let mut json = json!({
+        "id": version.id().to_string(),
+        "is_latest": is_latest,
         "is_delete_marker": version.object.is_none(),
-        "bytes": version.object.as_ref().map(|(size, _)| size),
+        "bytes": version.object.as_ref().map(|object| object.size),
         "modified_ms": version.modified_ms,
-        "etag": version.object.as_ref().map(|(_, etag)| etag),
+        "etag": version.object.as_ref().map(|object| &object.etag),
+    });
+
+    if shows_state {
+        let state = version.state();
+        let retention = state.lock.retention;
+        json["is_encrypted"] = state.is_encrypted.into();
+        json["is_replica"] = state.is_replica.into();
+        json["has_legal_hold"] = state.lock.has_legal_hold.into();
+        json["retention"] = retention
+            .map(|Retention { mode, until_ms }| json!({ "mode": mode_name(mode), "until_ms": until_ms }))
+            .into();
+    }
+    json
+}
+
+fn settings_json(settings: &Settings) -> Value {
+    let default_retention = settings.default_retention.map(|retention| match retention.period {
+        Period::Days(days) => json!({ "mode": mode_name(retention.mode), "period": days, "unit": "day" }),
+        Period::Years(years) => json!({ "mode": mode_name(retention.mode), "period": years, "unit": "year" }),
+    });
+    let notifications = settings.notifications.iter().map(|rule| {
+        json!({ "target": rule.target, "events": rule.events, "prefix": rule.prefix, "suffix": rule.suffix })
+    });
+    let replication = settings.replication.as_ref().map(|replication| {
+        let rules = replication.rules.iter().map(|rule| {
+            json!({ "prefix": rule.prefix, "tags": rule.tags, "delete_markers": rule.replicates_delete_markers })
+        });
+        json!({ "target": replication.target, "bucket": replication.bucket, "rules": Value::from_iter(rules) })
+    });
+
+    json!({
+        "encrypts": settings.encrypts,
+        "has_object_lock": settings.has_object_lock,
+        "default_retention": default_retention,
+        "notifications": Value::from_iter(notifications),
+        "replication": replication,
     })
+}
+
+fn mode_name(mode: RetentionMode) -> &'static str {
+    match mode {
+        RetentionMode::Governance => "governance",
+        RetentionMode::Compliance => "compliance",
+    }
 }

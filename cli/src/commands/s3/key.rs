@@ -1,0 +1,108 @@
+//! `rondel s3 key`: generates, shows and rotates the master keys of S3 encryption.
+
+use super::{get, post_long};
+use crate::{
+    failure::Advise,
+    output::{Output, Report},
+    targets::AdminHosts,
+};
+use anyhow::Context as _;
+use clap::Subcommand;
+use rondel_admin::api::master_keys::{MasterKeys, RotateRequest, Rotation};
+use rondel_core::env::Env;
+use rondel_s3::Keyring;
+use serde::Serialize;
+use std::{
+    fs::File,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
+
+/// The subcommands of `rondel s3 key`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Append a new master key to a key file, or create the file. Does not contact the cluster
+    Generate {
+        /// The key file. A new one can be read only by its owner
+        file: PathBuf,
+    },
+    /// Show which master keys are in use, and which ones each node has
+    Status(AdminHosts),
+    /// Switch to the last key of the nodes' key files, and rewrap all data keys. Repeat it if it is interrupted
+    Rotate {
+        /// Switch although a key in use is lost. The rotation finishes only once that key's objects are deleted
+        #[arg(long)]
+        accept_loss: bool,
+        #[command(flatten)]
+        hosts: AdminHosts,
+    },
+}
+
+/// A key that was added to a file.
+#[derive(Serialize)]
+pub(crate) struct GeneratedKey {
+    file: String,
+    fingerprint: String,
+    /// The number of keys in the file, including the new one.
+    keys: usize,
+}
+
+impl Report for GeneratedKey {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let next = if self.keys == 1 { "set s3.key_file" } else { "run `rondel s3 key rotate`" };
+        writeln!(out, "added the key {} to {}", self.fingerprint, self.file)?;
+        writeln!(
+            out,
+            "Back up the file. To encrypt S3 objects with this key, copy it to all nodes and {next}."
+        )
+    }
+}
+
+pub(super) async fn run(command: Command, output: Output) -> anyhow::Result<()> {
+    match command {
+        Command::Generate { file } => output.report(&generate(&file)?)?,
+        Command::Status(hosts) => output.report(&get::<MasterKeys>(&hosts, "/v1/s3/keys").await?)?,
+        Command::Rotate { accept_loss, hosts } => {
+            let mut request = RotateRequest::default();
+            request.accept_loss = accept_loss;
+            output.report(&post_long::<Rotation>(&hosts, "/v1/s3/keys/rotate", &request).await?)?;
+        }
+    }
+    Ok(())
+}
+
+/// Durably adds a random key to the key file at `path`, which need not exist.
+pub(crate) fn generate(path: &Path) -> anyhow::Result<GeneratedKey> {
+    append_key(path)
+        .with_context(|| format!("cannot add a key to {}", path.display()))
+        .advise(|| "name a writable key file in UTF-8, or a new file in an existing directory".into())
+}
+
+/// Appends in place rather than by a rename, so that the file keeps its owner, mode and links.
+fn append_key(path: &Path) -> anyhow::Result<GeneratedKey> {
+    let mut file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
+    anyhow::ensure!(file.metadata()?.is_file(), "it is not a regular file");
+    file.lock()?;
+    let existing = io::read_to_string(&file)?;
+
+    let mut key = [0; 32];
+    Env::production().entropy(&mut key);
+    let separator = if existing.is_empty() || existing.ends_with('\n') { "" } else { "\n" };
+    let addition = format!("{separator}{}\n", Keyring::line(key));
+    let fingerprints = Keyring::parse(&format!("{existing}{addition}"))?.fingerprints();
+
+    if let Err(error) = file.write_all(addition.as_bytes()) {
+        // Half a line would make the older keys unusable too.
+        file.set_len(existing.len() as u64)?;
+        return Err(error.into());
+    }
+    file.sync_all()?;
+    File::open(path.canonicalize()?.with_file_name("."))?.sync_all()?;
+
+    Ok(GeneratedKey {
+        file: path.display().to_string(),
+        fingerprint: fingerprints.last().expect("a key was added").to_string(),
+        keys: fingerprints.len(),
+    })
+}

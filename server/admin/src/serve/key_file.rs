@@ -1,0 +1,83 @@
+//! The file of S3 master keys, which a running node reloads.
+//!
+//! A missing or malformed file never stops the node. The store keeps the keys that it has, and the status reports the error.
+
+use rondel_core::env::Env;
+use rondel_s3::{Keyring, KeyringError, Store};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A file of S3 master keys. Clones share the outcome of the last load.
+#[derive(Debug, Clone)]
+pub struct KeyFile {
+    path: PathBuf,
+    read_text: fn(&Path) -> io::Result<String>,
+    error: Arc<Mutex<Option<String>>>,
+}
+
+/// A key file can't be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyFileError {
+    /// The file can't be read.
+    #[error("cannot read the key file {}: {}", .0.display(), .1)]
+    Unreadable(PathBuf, io::Error),
+    /// The file's text is not a list of keys.
+    #[error("the key file {} is malformed: {}", .0.display(), .1)]
+    Malformed(PathBuf, KeyringError),
+}
+
+impl KeyFile {
+    /// Returns a handle on the file at `path`, without reading it. `read_text` decides which encodings are accepted.
+    pub fn new(path: PathBuf, read_text: fn(&Path) -> io::Result<String>) -> Self {
+        Self { path, read_text, error: Arc::default() }
+    }
+
+    /// Reads the keys, blocking the thread.
+    ///
+    /// # Errors
+    /// The file is unreadable or malformed.
+    pub fn read(&self) -> Result<Keyring, KeyFileError> {
+        let text = (self.read_text)(&self.path);
+        let text = text.map_err(|error| KeyFileError::Unreadable(self.path.clone(), error))?;
+        Keyring::parse(&text).map_err(|error| KeyFileError::Malformed(self.path.clone(), error))
+    }
+
+    /// Loads the keys into `store`, and spawns a task that reloads them for as long as the node runs.
+    pub async fn watch(&self, env: &Env, store: Store) {
+        self.load(env, &store).await;
+
+        let file = self.clone();
+        let task_env = env.clone();
+        env.spawn("master keys", async move {
+            loop {
+                task_env.sleep(RELOAD_INTERVAL).await;
+                file.load(&task_env, &store).await;
+            }
+        });
+    }
+
+    /// Loads the keys into `store`, or records the error.
+    pub(super) async fn load(&self, env: &Env, store: &Store) {
+        let file = self.clone();
+        let Ok(keyring) = env.block(move || file.read()).await else { return };
+        let error = keyring.map(|keyring| store.set_keyring(keyring)).err().map(|error| error.to_string());
+
+        let mut recorded = self.error.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(error) = error.as_ref().filter(|_| error != *recorded) {
+            tracing::error!(%error, "s3.key_file can't be used; any keys loaded earlier stay in effect");
+        }
+        *recorded = error;
+    }
+
+    /// Returns the error of the last load, if it has failed.
+    pub(super) fn error(&self) -> Option<String> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
