@@ -668,3 +668,42 @@ tests:
         eval_time: 18m
         exp_samples:
           - { labels: '{alertname="RondelTransactionsConflict"}', value: 1 }
+
+  - name: a key file disappears, its node restarts, and the file is restored
+    interval: 1m
+    input_series:
+      - { series: 'rondel_s3_key_file_failing{job="rondel", instance="a"}', values: 1x19 0x10 }
+      - { series: 'rondel_s3_master_keys_missing{job="rondel", instance="a"}', values: 0x9 1x9 0x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelS3KeyFileFails"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{alertname="RondelS3KeyMissing"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: []
+
+  - name: S3 deliveries fall behind while another node takes over the collector, and events are dropped
+    interval: 1m
+    input_series:
+      - { series: 'rondel_s3_replication_lag_seconds{job="rondel", instance="a"}', values: 200x9 400x3 0x16 }
+      - { series: 'rondel_s3_replication_lag_seconds{job="rondel", instance="b"}', values: 0x13 700x5 0x10 }
+      - { series: 'rondel_s3_event_lag_seconds{job="rondel", instance="a"}', values: 200x9 400x9 0x10 }
+      - { series: 'rondel_s3_events_dropped_total{job="rondel", instance="a"}', values: 0x19 7x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="RondelS3ReplicationLags"}', value: 1 }
+          - { labels: '{alertname="RondelS3EventsLag"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - { labels: '{alertname="RondelS3EventsDropped"}', value: 1 }

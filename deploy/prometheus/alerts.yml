@@ -454,3 +454,47 @@ groups:
           summary: Deleted and replaced S3 objects still take disk space, and count towards quotas.
           description: "The garbage collector of {{ $labels.job }} has not completed a pass for {{ $value | humanizeDuration }}."
           runbook: docs/using/s3.md#garbage-collection
+
+      - alert: RondelS3KeyMissing
+        expr: rondel_s3_master_keys_missing > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Requests for encrypted S3 objects fail on a node.
+          description: "{{ $labels.instance }} lacks {{ $value }} of the master keys in use."
+          runbook: docs/operating/monitoring.md#an-s3-master-key-is-missing
+
+      - alert: RondelS3KeyFileFails
+        expr: rondel_s3_key_file_failing > 0 unless rondel_s3_master_keys_missing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A node will have no S3 master keys after its next restart.
+          description: "{{ $labels.instance }} can't load its s3.key_file."
+          runbook: docs/operating/monitoring.md#an-s3-master-key-is-missing
+
+      - alert: RondelS3ReplicationLags
+        expr: max by (job) (rondel_s3_replication_lag_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The replica of an S3 bucket lacks recent versions.
+          description: "S3 replication from {{ $labels.job }} is {{ $value | humanizeDuration }} behind."
+          runbook: docs/operating/monitoring.md#s3-replication-or-events-lag
+
+      - alert: RondelS3EventsLag
+        expr: max by (job) (rondel_s3_event_lag_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: S3 event notifications are late.
+          description: "An event in {{ $labels.job }} has been pending for {{ $value | humanizeDuration }}."
+          runbook: docs/operating/monitoring.md#s3-replication-or-events-lag
+
+      - alert: RondelS3EventsDropped
+        expr: sum by (job) (increase(rondel_s3_events_dropped_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Some S3 event notifications will never be delivered.
+          description: "{{ $labels.job }} has dropped {{ $value | humanize }} events within an hour."
+          runbook: docs/operating/monitoring.md#s3-replication-or-events-lag

@@ -34,7 +34,7 @@ tls:
 login:
   secretName: ""
 
-# A secret whose entries appear in /etc/rondel/webhooks, for the settings webhooks.NAME.secret_file and ca_file. Settings
+# A secret whose entries appear in /etc/rondel/webhooks, for the files of webhooks.NAME and s3_remotes.NAME. Settings
 # become environment variables, so NAME can't have a hyphen.
 webhooks:
   secretName: ""
@@ -42,6 +42,7 @@ webhooks:
 # Whether the nodes listen for S3 clients, on port 8080. Run `rondel s3 enable` once afterwards.
 s3:
   enabled: false
+  keySecretName: ""             # a secret with s3.keys, the master keys from `rondel s3 key generate`
 
 # Keys of the configuration, dotted (`store.cache_bytes: 512MiB`) or nested (`store: {cache_bytes: 512MiB}`): see
 # `rondel config describe`. An unknown key is an error.

@@ -95,6 +95,9 @@ spec:
             {{- if (.Values.s3).enabled }}
             - {name: RONDEL_LISTEN_S3, value: "0.0.0.0:8080"}
             {{- end }}
+            {{- if (.Values.s3).keySecretName }}
+            - {name: RONDEL_S3_KEY_FILE, value: /etc/rondel/s3-keys/s3.keys}
+            {{- end }}
             {{- $variables := dict }}
             {{- include "rondel.variables" (dict "settings" .Values.settings "prefix" "" "into" $variables "files" .Files) }}
             {{- range $name, $value := $variables }}
@@ -143,8 +146,16 @@ spec:
             {{- if (.Values.webhooks).secretName }}
             - {name: webhooks, mountPath: /etc/rondel/webhooks, readOnly: true}
             {{- end }}
-      {{- if or .Values.tls.secretName (.Values.login).secretName (.Values.webhooks).secretName }}
+            {{- if (.Values.s3).keySecretName }}
+            - {name: s3-keys, mountPath: /etc/rondel/s3-keys, readOnly: true}
+            {{- end }}
+      {{- if or .Values.tls.secretName (.Values.s3).keySecretName (.Values.login).secretName (.Values.webhooks).secretName }}
       volumes:
+        {{- with (.Values.s3).keySecretName }}
+        - name: s3-keys
+          # A missing secret must not keep the key-value store from starting.
+          secret: {secretName: {{ . | quote }}, defaultMode: 0440, optional: true}
+        {{- end }}
         {{- with (.Values.webhooks).secretName }}
         - name: webhooks
           secret: {secretName: {{ . | quote }}, defaultMode: 0440}
