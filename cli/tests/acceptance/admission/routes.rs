@@ -219,6 +219,11 @@ fn admin(adder: &str) -> Vec<Route> {
     routes
 }
 
+/// The record of a replicated delete marker, and its BLAKE3 hash.
+const REPLICA: &str =
+    r#"{"key":"k","serial":"00000000000000000000000000000001","is_null":false,"modified_ms":1,"size":0}"#;
+const REPLICA_HASH: &str = "2f2ecc3d0855d885a6d74fa8be429ed83f8d67ce41b81ea2f9a9fc0c46b756b0";
+
 /// Returns the request for a row of S3's table: `"Name", "METHOD", Target, &["subresource"])…`.
 fn s3(row: &str) -> Route {
     let arguments = row.split(')').next().unwrap();
@@ -235,7 +240,12 @@ fn s3(row: &str) -> Route {
         "partNumber" | "list-type" => format!("{name}=2"),
         _ => name.to_owned(),
     });
-    let target = format!("{path}?{}", Vec::from_iter(query).join("&"));
+    let target = match name {
+        "ReplicateObject" => {
+            format!("{path}?rondel-replica=update&record-bytes={}&record-hash={REPLICA_HASH}", REPLICA.len())
+        }
+        _ => format!("{path}?{}", Vec::from_iter(query).join("&")),
+    };
 
     let headers: &[_] = match name {
         "CopyObject" | "UploadPartCopy" => &[("x-amz-copy-source", "docs/absent")],
@@ -251,6 +261,19 @@ fn s3(row: &str) -> Route {
              </CORSRule></CORSConfiguration>"
         }
         "PutBucketVersioning" => "<VersioningConfiguration/>",
+        "PutObjectRetention" => "<Retention/>",
+        "PutObjectLegalHold" => "<LegalHold><Status>OFF</Status></LegalHold>",
+        "PutObjectLockConfiguration" => "<ObjectLockConfiguration/>",
+        "PutBucketEncryption" => {
+            "<ServerSideEncryptionConfiguration><Rule/></ServerSideEncryptionConfiguration>"
+        }
+        "PutPublicAccessBlock" => "<PublicAccessBlockConfiguration/>",
+        "PutBucketNotificationConfiguration" => "<NotificationConfiguration/>",
+        "PutBucketReplication" => {
+            "<ReplicationConfiguration><Role/><Rule><Status>Enabled</Status>\
+             <Destination><Bucket/></Destination></Rule></ReplicationConfiguration>"
+        }
+        "ReplicateObject" => REPLICA,
         "PutBucketPolicy" => POLICY,
         "DeleteObjects" => "<Delete><Object><Key>k</Key></Object></Delete>",
         "PostObject" => {
