@@ -302,7 +302,8 @@ fn explain(plan: &Plan, report: &Report, options: &Options) {
     let kind = options.kind().map(|kind| format!(" --{kind}")).unwrap_or_default();
     let episodes = options.episodes.iter().filter_map(ValueEnum::to_possible_value);
     let episodes = episodes.fold(String::new(), |text, episode| text + " --episodes " + episode.get_name());
-    println!("  again: cargo xtask sim{kind}{episodes} --seed {}{mutant} --log FILE", plan.seed);
+    let archive = if options.archive { " --archive" } else { "" };
+    println!("  again: cargo xtask sim{kind}{archive}{episodes} --seed {}{mutant} --log FILE", plan.seed);
 }
 
 /// Shrinks a failing plan by removing faults one at a time while it still fails.

@@ -62,7 +62,8 @@ impl LossyTransport {
 
     async fn copy(&self, bucket: &Bucket, key: &str, version: &Version) -> Result<(), Failure> {
         let record = self.source.record(bucket, key, version).await?;
-        let bytes = download(&self.source, bucket, key, version).await?;
+        // The outbox may have read the version before a rotation removed its master key. The retry reads it again.
+        let bytes = download(&self.source, bucket, key, version).await.map_err(Failure::refused)?;
         let state = version.state();
         let key = key.to_owned();
         let name = self.state.replica.clone();
