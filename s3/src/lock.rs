@@ -57,6 +57,7 @@ pub struct DefaultRetention {
 
 /// The length of a default retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "S3 has no other unit")]
 pub enum Period {
     /// A number of days.
     Days(u32),

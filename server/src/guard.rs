@@ -10,11 +10,11 @@ use crate::{
     feeds::RETENTION_MAX_DEFAULT,
     ledger::Ledger,
     quotas::Quotas,
+    s3_delivery::Remote,
     services::ServiceRegistry,
     shares::{Shares, Turn},
     tls::{Line, Tls, TlsFiles},
     usage::Usage,
-    s3_delivery::Remote,
     webhooks::Webhook,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};

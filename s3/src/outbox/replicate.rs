@@ -16,6 +16,7 @@ const FAILURES_MAX: usize = 2;
 
 /// A version's part in replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ReplicationStatus {
     /// The version, or a change of it, waits for delivery.
     Pending,
