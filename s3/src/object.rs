@@ -89,6 +89,17 @@ pub(crate) struct Extension {
     pub(crate) is_replicated: bool,
     /// See [`VersionState::revision`].
     pub(crate) revision: u64,
+    pub(crate) remote_lock: RemoteLock,
+}
+
+/// The parts of a version's lock that replication has placed. It can lift only those.
+#[wire(released = none)]
+#[derive(Copy, PartialEq, Eq, Default)]
+pub(crate) struct RemoteLock {
+    /// The latest revision that the source has sent. Unlike the version's revision, no local change raises it.
+    pub(crate) revision: u64,
+    pub(crate) has_retention: bool,
+    pub(crate) has_legal_hold: bool,
 }
 
 impl Extension {

@@ -1,8 +1,8 @@
 //! The destination's side of replication. Deliveries may repeat, and arrive in any order.
 
 use crate::{
-    Body, Bucket, Error, RequestOptions, Store, VersionId, VersionRecord, VersionState, Versioning,
-    head::HeadKey, restore::RestoreMode,
+    Body, Bucket, Error, Store, VersionId, VersionRecord, VersionState, Versioning, head::HeadKey,
+    object::RemoteLock, restore::RestoreMode,
 };
 use rondel_core::proto::boxed;
 
@@ -33,14 +33,19 @@ impl Store {
             initial.lock = self.initial_lock(&bucket.settings(), state.lock).await?;
         }
 
-        let mode = RestoreMode { replaces: false, is_repair: false };
+        let remote_lock = RemoteLock {
+            revision: state.revision,
+            has_retention: state.lock.retention.is_some(),
+            has_legal_hold: state.lock.has_legal_hold,
+        };
+        let mode = RestoreMode { replaces: false, is_repair: false, remote_lock };
         let is_stored = self.write_record(bucket, &head, record.clone(), initial, body, mode).await?
             || self.update_replica(bucket, key, &record, state).await?;
         if is_stored { Ok(()) } else { Err(Error::Replaced) }
     }
 
-    /// Gives a replica the tags and lock of its source, unless its own are of a later revision. Returns `false` if the key
-    /// lacks the version. A retention in compliance mode is never shortened.
+    /// Gives a replica the tags and lock of its source, unless it has later ones. Returns `false` if the key
+    /// lacks the version. It weakens neither a retention in compliance mode, nor a lock that this cluster has placed.
     ///
     /// # Errors
     /// As [`Store::put_replica`].
@@ -53,12 +58,7 @@ impl Store {
         state: VersionState,
     ) -> Result<bool, Error> {
         require_versioning(bucket)?;
-
-        // A source without a retention must not remove the destination's default.
-        let bypasses_governance =
-            state.lock.retention.is_some() || bucket.settings().default_retention.is_none();
-        let store = self.with(RequestOptions { bypasses_governance, ..RequestOptions::default() });
-        store.update_state(bucket, key, record, state, true).await
+        self.update_state(bucket, key, record, state, true).await
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
     head::{Change, Command, HeadKey, StateUpdate, v1},
     multipart::multipart_etag,
     mutant::Mutant,
-    object::{Content, Extension},
+    object::{Content, Extension, RemoteLock},
     write::{BodyReader, PutGuard},
 };
 use rondel_core::proto::boxed;
@@ -24,6 +24,7 @@ pub(crate) struct RestoreMode {
     pub(crate) replaces: bool,
     /// Whether the key has the version with damaged data.
     pub(crate) is_repair: bool,
+    pub(crate) remote_lock: RemoteLock,
 }
 
 /// Everything about a version except its key, its data and its [state](VersionState).
@@ -126,7 +127,7 @@ impl Store {
         replaces: bool,
     ) -> Result<bool, Error> {
         let head = HeadKey::new(bucket.id, key)?;
-        let mut mode = RestoreMode { replaces, is_repair: false };
+        let mut mode = RestoreMode { replaces, is_repair: false, remote_lock: RemoteLock::default() };
         match self.version_by_serial(bucket, key, record.serial).await {
             Ok(Some(held)) => {
                 mode.is_repair = self.needs_repair(bucket, key, &held, replaces).await;
@@ -202,8 +203,12 @@ impl Store {
             return Err(Error::Invalid("the version's time is after the year 9000".into()));
         }
         let settings = bucket.settings();
-        let mut extension =
-            Extension { is_replica: state.is_replica, revision: state.revision, ..Extension::default() };
+        let mut extension = Extension {
+            is_replica: state.is_replica,
+            revision: state.revision,
+            remote_lock: mode.remote_lock,
+            ..Extension::default()
+        };
 
         let mut body = BodyReader::new(body);
         let mut object = None;
@@ -225,7 +230,7 @@ impl Store {
         }
         body.finish().await?;
 
-        let RestoreMode { replaces, is_repair } = mode;
+        let RestoreMode { replaces, is_repair, .. } = mode;
         let master_key = extension.data_key.as_ref().map(WrappedKey::master);
         let command = match object {
             Some(object) if is_repair => {

@@ -1,7 +1,7 @@
 //! The enforcement of object lock, and the commands that change a version's lock.
 
 use super::{Context, Failure, Head, Outcome, Scope, operations::Rejection};
-use crate::{Lock, Retention, RetentionMode, Version, VersionId};
+use crate::{Lock, Retention, RetentionMode, Version, VersionId, object::Extension};
 use rondel_core::wire;
 
 /// The locks that a command may override.
@@ -29,7 +29,7 @@ pub(crate) struct StateUpdate {
     pub(crate) tags: Vec<(String, String)>,
     pub(crate) lock: Lock,
     pub(crate) revision: u64,
-    /// Whether the update comes by replication. Only then can it weaken a lock, and only that of a replica.
+    /// Whether the update comes by replication. Only then can it weaken a lock.
     pub(crate) is_replicated: bool,
 }
 
@@ -72,9 +72,12 @@ impl Head {
         scope: &Scope<'_>,
     ) -> Result<Outcome, Failure> {
         let version = self.object_version_mut(id)?;
-        let lock = &mut version.extension.lock;
+        let Extension { lock, remote_lock, .. } = &mut version.extension;
         match change {
-            LockChange::LegalHold(is_held) => lock.has_legal_hold = is_held,
+            LockChange::LegalHold(is_held) => {
+                lock.has_legal_hold = is_held;
+                remote_lock.has_legal_hold = false;
+            }
             LockChange::Retention(new) => {
                 if let Some(held) = scope.context.binding_retention(*lock, scope.context.authority)
                     && !new.is_some_and(|new| new.mode == held.mode && new.covers(held))
@@ -82,6 +85,7 @@ impl Head {
                     return Err(retained(held));
                 }
                 lock.retention = new;
+                remote_lock.has_retention = false;
             }
         }
 
@@ -92,28 +96,59 @@ impl Head {
     pub(super) fn update_state(&mut self, update: StateUpdate, context: &Context) -> Result<(), Failure> {
         let version = self.versions.iter_mut().find(|version| version.serial == update.serial);
         let Version { object, extension, .. } = version.ok_or(Rejection::NoSuchVersion)?;
-        // A source does not count the changes of tags while its replication is off, so a tie goes to the source.
-        let is_current = update.revision > extension.revision
-            || update.is_replicated && update.revision == extension.revision;
-        let Some(object) = object.as_mut().filter(|_| is_current) else { return Ok(()) };
+        let Some(object) = object else { return Ok(()) };
 
-        let may_weaken = update.is_replicated && extension.is_replica;
-        let authority = if may_weaken { context.authority } else { Authority::None };
-        match (context.binding_retention(extension.lock, authority), update.lock.retention) {
-            (None, new) => extension.lock.retention = new,
-            (Some(held), Some(new)) if new.covers(held) => extension.lock.retention = Some(new),
-            // The new retention is longer but less strict. The source must send it again once the held one has ended.
-            (Some(held), Some(new)) if update.is_replicated && new.until_ms > held.until_ms => {
-                return Err(retained(held));
+        // A source does not count the changes of tags while its replication is off, so a tie goes to the source.
+        let is_later = update.revision > extension.revision
+            || update.is_replicated && update.revision == extension.revision;
+        if update.is_replicated && update.revision >= extension.remote_lock.revision {
+            extension.mirror_lock(update.lock, context)?;
+            extension.remote_lock.revision = update.revision;
+        } else if is_later {
+            extension.strengthen_lock(update.lock, context);
+        }
+
+        if is_later {
+            extension.revision = update.revision;
+            object.attributes.tags = update.tags;
+        }
+        Ok(())
+    }
+}
+
+impl Extension {
+    /// Takes the lock of the version's source, but keeps what this cluster has placed.
+    fn mirror_lock(&mut self, source: Lock, context: &Context) -> Result<(), Failure> {
+        let authority =
+            if self.remote_lock.has_retention { Authority::BypassGovernance } else { Authority::None };
+        match (context.binding_retention(self.lock, authority), source.retention) {
+            (None, new) => {
+                self.lock.retention = new;
+                self.remote_lock.has_retention = new.is_some();
             }
+            (Some(held), Some(new)) if new.covers(held) => self.lock.retention = Some(new),
+            // The new retention is longer but less strict. The source must send it again once the held one has ended.
+            (Some(held), Some(new)) if new.until_ms > held.until_ms => return Err(retained(held)),
             (Some(_), _) => {}
         }
-        extension.lock.has_legal_hold =
-            update.lock.has_legal_hold || extension.lock.has_legal_hold && !may_weaken;
 
-        extension.revision = update.revision;
-        object.attributes.tags = update.tags;
+        if self.remote_lock.has_legal_hold || !self.lock.has_legal_hold {
+            self.lock.has_legal_hold = source.has_legal_hold;
+            self.remote_lock.has_legal_hold = source.has_legal_hold;
+        }
         Ok(())
+    }
+
+    fn strengthen_lock(&mut self, other: Lock, context: &Context) {
+        let binding = context.binding_retention(self.lock, Authority::None);
+        if binding.is_none_or(|held| other.retention.is_some_and(|new| new.covers(held))) {
+            self.lock.retention = other.retention;
+        }
+        self.lock.has_legal_hold |= other.has_legal_hold;
+
+        // The other lock may have been placed in this cluster.
+        self.remote_lock.has_retention = false;
+        self.remote_lock.has_legal_hold = false;
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::{fixture::*, *};
 use rondel_s3::{
-    DefaultRetention, Period, RequestOptions, Retention, RetentionMode, Settings, VersionState, Versioning,
+    DefaultRetention, Lock, Period, RequestOptions, Retention, RetentionMode, Settings, VersionState,
+    Versioning,
 };
 
 /// Long enough for every node to hear the time of the others.
@@ -103,4 +104,40 @@ fn no_restore_replica_or_stale_request_removes_or_unlocks_a_null_version() {
         assert!(stale.delete(KEY).await.unwrap_err().is_locked());
         assert_eq!(client.get(KEY).await.unwrap(), b"new");
     });
+}
+
+#[test]
+fn replication_lifts_only_the_locks_that_it_has_placed() {
+    simulate_versioned(
+        4,
+        None,
+        |settings| settings.has_object_lock = true,
+        async |_, clients| {
+            let Client { store, bucket } = &clients[0];
+            let source = clients[0].put("source", b"").await.unwrap();
+            let record = store.record(bucket, "source", &source).await.unwrap();
+            let retention = Some(Retention { mode: RetentionMode::Governance, until_ms: u64::MAX });
+            let locked = Lock { retention, has_legal_hold: true };
+            let replicate = async |revision, lock| {
+                let mut state = VersionState::default();
+                state.revision = revision;
+                state.lock = lock;
+                store.put_replica(bucket, KEY, record.clone(), state, &mut body(b"")).await.unwrap();
+                store.version(bucket, KEY, None).await.unwrap().state().lock
+            };
+
+            assert_eq!(replicate(0, locked).await, locked);
+            assert_eq!(replicate(1, Lock::default()).await, Lock::default());
+
+            // A later change of the replica's tags does not hide the source's lock, and neither does a late delivery.
+            store.annotate(bucket, KEY, None, Some(tags("local")), None).await.unwrap();
+            assert_eq!(replicate(2, locked).await, locked);
+            assert_eq!(replicate(1, Lock::default()).await, locked);
+
+            store.set_retention(bucket, KEY, None, retention).await.unwrap();
+            store.set_legal_hold(bucket, KEY, None, true).await.unwrap();
+            assert_eq!(replicate(u64::MAX - 1, locked).await, locked);
+            assert_eq!(replicate(u64::MAX, Lock::default()).await, locked);
+        },
+    );
 }
