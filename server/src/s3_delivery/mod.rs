@@ -72,7 +72,7 @@ impl Transport for HttpTransport {
             });
 
             let sent = remote.replicate(&self.env.bulk(), &to.bucket, &source).await;
-            sent.map_err(|error| format!("the remote `{name}` {error}"))
+            sent.map_err(|error| format!("for its bucket {}, the remote `{name}` {error}", to.bucket))
         })
     }
 }

@@ -54,7 +54,8 @@ impl Report for GeneratedKey {
         writeln!(out, "added the key {} to {}", self.fingerprint, self.file)?;
         writeln!(
             out,
-            "Back up the file. To encrypt S3 objects with this key, copy it to all nodes and {next}."
+            "Keep a safe copy of the file. For S3 objects, copy it to all nodes and {next}.\n\
+             For backups, name it with --key-file instead."
         )
     }
 }
