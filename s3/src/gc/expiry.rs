@@ -18,7 +18,8 @@ impl Store {
     /// # Errors
     /// The first error. Other buckets are processed regardless.
     pub async fn apply_lifecycle(&self) -> Result<u64, Error> {
-        let (mut changed, mut failure) = (0, None);
+        let mut changed = 0;
+        let mut failure = None;
         for summary in self.list_buckets(None).await? {
             match async { self.expire_bucket(&*self.bucket(&summary.name).await?).await }.await {
                 Ok(keys) => changed += keys,
