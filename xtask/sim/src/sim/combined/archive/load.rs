@@ -21,7 +21,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// Retentions end during an episode, within the reach of a skewed clock, during the audit, or only at its end.
 const RETENTIONS: [Duration; 4] =
     [Duration::from_secs(20), Duration::from_secs(200), DAY, DAY.saturating_mul(30)];
-/// So many puts in a row move versions from the head to a page.
+/// The number of consecutive puts that moves versions from the head to a page.
 const PUTS_PER_SPILL: usize = 3;
 
 impl Archive<'_> {

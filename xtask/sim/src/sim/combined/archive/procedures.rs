@@ -207,7 +207,7 @@ impl Archive<'_> {
         self.delete_with_wrong_clocks().await?;
         self.drain().await?;
 
-        self.advance_clocks(LIFECYCLE_DUE).await;
+        self.advance_clocks(LIFECYCLE_DUE).await?;
         let expire =
             async || self.insist("a lifecycle pass", async |store| Ok(store.apply_lifecycle().await?)).await;
         let collect = async || {
@@ -217,7 +217,7 @@ impl Archive<'_> {
         collect().await?;
         self.checkpoint().await?;
 
-        self.advance_clocks(RETENTIONS_OVER).await;
+        self.advance_clocks(RETENTIONS_OVER).await?;
         expire().await?;
         self.checkpoint().await?;
         self.delete_all().await?;
@@ -262,13 +262,22 @@ impl Archive<'_> {
         Ok(())
     }
 
-    /// Steps the true time and all clocks, and lets the members hear from each other.
-    async fn advance_clocks(self, step: Duration) {
+    /// Steps the true time and all clocks, and waits until each member has heard the new time of all others.
+    async fn advance_clocks(self, step: Duration) -> CheckResult {
         let later = self.state.now() + step;
         for number in self.site.cluster.nodes().into_iter().chain([REMOTE_NODE]) {
             self.state.control.set_unix_time(number, later);
         }
-        self.state.control.sleep(DETECTION).await;
+
+        for number in self.site.cluster.nodes() {
+            eventually(&self.state.control, async || match self.site.node(number).await?.cluster.time() {
+                // A reading is behind by the latency of its reply.
+                Some(time) if Duration::from_millis(time.earliest_ms) + DETECTION >= later => Ok(()),
+                time => Err(format!("node {number} does not learn the new time: {time:?}")),
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Replaces the key file of all nodes.
