@@ -15,7 +15,7 @@ const EVENT_PAGES_MAX: usize = 1_000;
 pub(crate) struct Outbox {
     /// One for each webhook that has undelivered events.
     pub(crate) queues: Vec<EventQueue>,
-    /// The versions that wait for replication, in the order in which they were added.
+    /// The versions that wait for replication. New ranges go at the end.
     pub(crate) ranges: Vec<PendingRange>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct EventPage {
 #[wire(released = none)]
 #[derive(Copy, PartialEq, Eq)]
 pub(crate) struct PendingRange {
-    /// Changes whenever a version is added, so that an earlier delivery can't acknowledge it.
+    /// Grows whenever a version is added, so that an earlier delivery can't acknowledge it.
     pub(crate) id: u128,
     pub(crate) newest: u128,
     pub(crate) oldest: u128,
@@ -56,8 +56,8 @@ pub(crate) struct PendingRange {
 pub(crate) enum OutboxChange {
     /// Removes a webhook's events up to a sequencer.
     Notified { target: String, through: u128 },
-    /// For each id of a range and serial: removes that serial and the greater ones from the range.
-    Replicated(Vec<(u128, u128)>),
+    /// Removes each of these parts from the ranges with its id, and makes room in a full list.
+    Replicated(Vec<PendingRange>),
     /// Replaces the oldest events in the head with their page, and closes its upload.
     Spill { target: String, page: EventPage },
     /// Adds all versions for replication.
@@ -68,6 +68,26 @@ impl EventQueue {
     /// Returns the time of the oldest event, in Unix milliseconds.
     pub(crate) fn since_ms(&self) -> Option<u64> {
         self.pages.first().map(|page| page.since_ms).or(self.events.first().map(|event| event.time_ms))
+    }
+}
+
+impl PendingRange {
+    /// Returns what remains of this range after the delivery of `sent`.
+    fn without(self, sent: Self) -> [Option<Self>; 2] {
+        if sent.id != self.id {
+            return [Some(self), None];
+        }
+        [
+            (self.oldest < sent.oldest).then(|| Self { newest: self.newest.min(sent.oldest - 1), ..self }),
+            (self.newest > sent.newest).then(|| Self { oldest: self.oldest.max(sent.newest + 1), ..self }),
+        ]
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.id = self.id.max(other.id);
+        self.newest = self.newest.max(other.newest);
+        self.oldest = self.oldest.min(other.oldest);
+        self.since_ms = self.since_ms.min(other.since_ms);
     }
 }
 
@@ -94,13 +114,26 @@ impl Outbox {
 
     pub(super) fn add_range(&mut self, new: PendingRange) {
         let same = self.ranges.iter().position(|held| held.newest == new.newest && held.oldest == new.oldest);
-        let Some(held) = self.ranges.get_mut(same.unwrap_or(RANGES_MAX - 1)) else {
-            return self.ranges.push(new);
-        };
+        match self.ranges.get_mut(same.unwrap_or(RANGES_MAX - 1)) {
+            Some(held) => held.merge(new),
+            None => self.ranges.push(new),
+        }
+    }
 
-        held.id = new.id;
-        held.newest = held.newest.max(new.newest);
-        held.oldest = held.oldest.min(new.oldest);
+    fn acknowledge(&mut self, parts: Vec<PendingRange>) {
+        for sent in parts {
+            self.ranges = self.ranges.iter().flat_map(|range| range.without(sent)).flatten().collect();
+        }
+
+        // Ranges that keep failing must leave room for new ones. The versions between two merged ranges are sent again.
+        while self.ranges.len() >= RANGES_MAX - 1 {
+            self.ranges.sort_by_key(|range| range.oldest);
+            let gap_below = |at: &usize| self.ranges[*at].oldest.saturating_sub(self.ranges[at - 1].newest);
+            let closest = (1..self.ranges.len()).min_by_key(gap_below).unwrap_or(1);
+
+            let upper = self.ranges.remove(closest);
+            self.ranges[closest - 1].merge(upper);
+        }
     }
 }
 
@@ -113,11 +146,7 @@ impl Head {
                 let delivered: Vec<_> = queue.pages.extract_if(.., |page| page.last <= through).collect();
                 delivered.iter().for_each(|page| self.release(page.blob.upload, 0));
             }
-            OutboxChange::Replicated(progress) => self.outbox.ranges.retain_mut(|range| {
-                let Some((_, serial)) = progress.iter().find(|(id, _)| *id == range.id) else { return true };
-                range.newest = range.newest.min(serial.saturating_sub(1));
-                *serial > range.oldest
-            }),
+            OutboxChange::Replicated(parts) => self.outbox.acknowledge(parts),
             OutboxChange::Spill { target, page } => {
                 self.close_upload(page.blob.upload)?;
                 let queue = self.outbox.queue_mut(&target);

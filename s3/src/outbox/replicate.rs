@@ -9,10 +9,10 @@ use crate::{
 use rondel_core::proto::boxed;
 
 const SMALL_BYTES_MAX: u64 = 1 << 20;
-/// The most versions of one range that a node sends before it records its progress.
+/// The most versions of one range that a node sends before it records its progress, unless one of them has failed.
 const VERSIONS_PER_ROUND: usize = 256;
-/// A round ends after this many ranges have failed. So one damaged version does not hold up the others.
-const FAILURES_MAX: usize = 2;
+/// The most parts of ranges in one acknowledgement. Further ones are sent again.
+const PARTS_MAX: usize = 1_024;
 
 /// A version's part in replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,45 +77,110 @@ impl Store {
     }
 }
 
+/// The results of one pass over a head's pending ranges.
+struct Round {
+    /// The parts of ranges whose versions the destination has acknowledged.
+    sent: Vec<PendingRange>,
+    first_error: Option<Error>,
+    consecutive_failures: u64,
+    failures_max: u64,
+}
+
+impl Round {
+    /// The round's limit of consecutive failures is at least `n` with probability `2 / n`. So rounds are short during an
+    /// outage, and yet some round gets past any number of versions that keep failing.
+    fn new(random: u64) -> Self {
+        let failures_max = u64::MAX / (random / 2).max(1);
+        Self { sent: Vec::new(), first_error: None, consecutive_failures: 0, failures_max }
+    }
+
+    fn is_over(&self) -> bool {
+        self.consecutive_failures >= self.failures_max
+    }
+
+    fn record_failure(&mut self, error: Error) {
+        self.consecutive_failures += 1;
+        self.first_error.get_or_insert(error);
+    }
+
+    /// Records a part as sent. It replaces the previous one if it extends that to older versions.
+    fn record_sent(&mut self, part: PendingRange) {
+        self.sent.pop_if(|last| last.id == part.id && last.newest == part.newest);
+        if self.sent.len() < PARTS_MAX {
+            self.sent.push(part);
+        }
+    }
+}
+
 impl Courier {
     /// Sends one round of versions. Its acknowledgement changes the head, so the feed asks for the next round.
     pub(super) async fn drain_ranges(&self, key: &HeadKey, head: &Head) -> Result<(), Error> {
-        let mut progress = Vec::new();
-        let mut failures = Vec::new();
+        let ranges = &head.outbox.ranges;
+        let mut round = Round::new(self.store.env().random_u64());
 
         // While the list is full, each write changes its last range, which then can't be acknowledged.
-        for range in head.outbox.ranges.iter().take(RANGES_MAX - 1).rev() {
-            let mut reached = None;
-            failures.extend(self.send_range(key, head, range, &mut reached).await.err());
-            progress.extend(reached.map(|serial| (range.id, serial)));
-            if failures.len() == FAILURES_MAX {
+        for range in ranges.iter().take(RANGES_MAX - 1).rev() {
+            if let Err(error) = self.send_range(key, head, *range, &mut round).await {
+                round.record_failure(error);
+            }
+            if round.is_over() {
                 break;
             }
         }
 
-        if !progress.is_empty() {
-            self.store.change_outbox(key, OutboxChange::Replicated(progress)).await?;
+        if !round.sent.is_empty() || ranges.len() == RANGES_MAX {
+            self.store.change_outbox(key, OutboxChange::Replicated(round.sent)).await?;
         }
-        failures.into_iter().next().map_or(Ok(()), Err)
+        round.first_error.map_or(Ok(()), Err)
     }
 
-    /// Sends the newest versions of a range, and sets `reached` to the serial from which all are done.
+    /// Sends the newest versions of a range. Those that fail, and those of lost pages, stay pending.
     async fn send_range(
         &self,
         key: &HeadKey,
         head: &Head,
-        range: &PendingRange,
-        reached: &mut Option<u128>,
+        range: PendingRange,
+        round: &mut Round,
     ) -> Result<(), Error> {
-        let page = self.store.versions_below(key, head, range.newest.checked_add(1)).await?.complete(key)?;
-        let in_range = page.versions.partition_point(|version| version.serial >= range.oldest);
+        // The part of the range below its last failure.
+        let mut rest = range;
+        let mut sent_count = 0;
+        let mut below = range.newest.checked_add(1);
 
-        for version in &page.versions[..in_range.min(VERSIONS_PER_ROUND)] {
-            self.send_version(key, version).await?;
-            *reached = Some(version.serial);
+        loop {
+            let page = self.store.versions_below(key, head, below).await?;
+            for version in page.versions.iter().take_while(|version| version.serial >= range.oldest) {
+                if round.is_over() || sent_count == VERSIONS_PER_ROUND && rest == range {
+                    return Ok(());
+                }
+                if let Err(error) = self.send_version(key, version).await {
+                    round.record_failure(error);
+                    let Some(older) = version.serial.checked_sub(1) else { return Ok(()) };
+                    rest.newest = older;
+                    continue;
+                }
+
+                if page.lost > 0 {
+                    rest.newest = version.serial;
+                }
+                sent_count += 1;
+                round.consecutive_failures = 0;
+                round.record_sent(PendingRange { oldest: version.serial, ..rest });
+            }
+
+            below = page.next;
+            if let Err(error) = page.complete(key) {
+                round.record_failure(error);
+                let Some(older) = below.and_then(|below| below.checked_sub(1)) else { return Ok(()) };
+                rest.newest = older;
+            }
+            if below.is_none_or(|below| below <= range.oldest) {
+                break;
+            }
         }
-        if in_range <= VERSIONS_PER_ROUND {
-            *reached = Some(page.next.unwrap_or(0));
+
+        if rest.newest >= rest.oldest {
+            round.record_sent(rest);
         }
         Ok(())
     }

@@ -18,6 +18,8 @@ const DELIVERED: Duration = Duration::from_secs(45);
 struct Receiver {
     replica: Client,
     is_down: AtomicBool,
+    /// The versions that the destination refuses.
+    refused: Mutex<Vec<VersionId>>,
     events: Mutex<BTreeMap<u128, (EventKind, VersionId)>>,
 }
 
@@ -28,7 +30,12 @@ impl Receiver {
         let mut replica = Client { bucket, ..clients[0].clone() };
         replica.configure(|bucket| bucket.versioning = Versioning::Enabled).await;
 
-        let receiver = Arc::new(Self { replica, is_down: true.into(), events: Mutex::default() });
+        let receiver = Arc::new(Self {
+            replica,
+            is_down: true.into(),
+            refused: Mutex::default(),
+            events: Mutex::default(),
+        });
         for client in clients {
             cluster.control().spawn("outbox", client.store.clone().run_outbox(receiver.clone()));
         }
@@ -70,6 +77,10 @@ impl Transport for Receiver {
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             self.connect()?;
+            if self.refused.lock().unwrap().contains(&version.id()) {
+                return Err("the version is refused".into());
+            }
+
             let store = &self.replica.store;
             let record = store.record(bucket, key, version).await.unwrap();
             let mut data =
@@ -129,6 +140,42 @@ fn a_hot_key_loses_nothing_to_an_outage_lifecycle_rules_or_deleted_feeds() {
         assert_eq!(status().await, Some(ReplicationStatus::Completed));
         assert_eq!(store.apply_lifecycle().await.unwrap(), 1);
     });
+}
+
+#[test]
+fn versions_that_the_destination_refuses_hold_up_no_others() {
+    // Positions count from the newest version. The last pattern has more runs than a head has ranges.
+    let patterns: [fn(usize) -> bool; 4] =
+        [|at| at == 0, |at| (10..15).contains(&at), |at| at >= 40, |at| at % 2 == 0];
+
+    for is_refused in patterns {
+        simulate_versioned(4, None, replicate, async |cluster, clients| {
+            let receiver = Receiver::start(cluster, &clients).await;
+            let client @ Client { store, bucket } = &clients[0];
+            let mut ids = client.put_versions(80, 1).await;
+            let refused: Vec<_> = (0..ids.len()).filter(|at| is_refused(*at)).map(|at| ids[at]).collect();
+            receiver.refused.lock().unwrap().clone_from(&refused);
+
+            receiver.recover(cluster).await;
+            ids.insert(0, client.put(KEY, b"later").await.unwrap().id());
+            cluster.control().sleep(DELIVERED * 4).await;
+            let accepted = Vec::from_iter(ids.iter().copied().filter(|id| !refused.contains(id)));
+            assert_eq!(receiver.replica.listed_ids(100).await, accepted);
+            assert!(store.backlogs().await.unwrap()[0].last_error.as_ref().unwrap().contains("is refused"));
+
+            for (id, status) in
+                [(ids[0], ReplicationStatus::Completed), (refused[0], ReplicationStatus::Pending)]
+            {
+                let version = store.version(bucket, KEY, Some(id)).await.unwrap();
+                assert_eq!(store.replication_status(bucket, KEY, &version).await.unwrap(), Some(status));
+            }
+
+            receiver.refused.lock().unwrap().clear();
+            cluster.control().sleep(DELIVERED).await;
+            assert_eq!(receiver.replica.listed_ids(100).await, ids);
+            assert!(store.backlogs().await.unwrap().iter().all(|backlog| backlog.keys == 0));
+        });
+    }
 }
 
 #[test]
