@@ -1,8 +1,10 @@
 //! The destination's side of replication. Deliveries may repeat, and arrive in any order.
 
 use crate::{
-    Body, Bucket, Error, Store, VersionId, VersionRecord, VersionState, Versioning, head::HeadKey,
-    object::RemoteLock, restore::RestoreMode,
+    Body, Bucket, Error, Store, VersionId, VersionRecord, VersionState, Versioning,
+    head::{Command, HeadKey, StateUpdate},
+    object::RemoteLock,
+    restore::RestoreMode,
 };
 use rondel_core::proto::boxed;
 
@@ -58,7 +60,20 @@ impl Store {
         state: VersionState,
     ) -> Result<bool, Error> {
         require_versioning(bucket)?;
-        self.update_state(bucket, key, record, state, true).await
+        let settings = bucket.settings();
+        let update = StateUpdate {
+            serial: record.serial,
+            tags: record.attributes.tags.clone(),
+            lock: state.lock.admitted(&settings)?,
+            revision: state.revision,
+            is_replicated: true,
+        };
+
+        let context = self.context(&settings, key).await?;
+        match self.execute(&HeadKey::new(bucket.id, key)?, Command::Update(update), context).await {
+            Err(Error::NoSuchVersion) => Ok(false),
+            updated => updated.map(|_| true),
+        }
     }
 }
 

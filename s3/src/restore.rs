@@ -1,10 +1,10 @@
 //! Versions as a backup records them, and their restore.
 
 use crate::{
-    Attributes, Body, Bucket, Error, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version, VersionId,
-    VersionState,
+    Attributes, Body, Bucket, Error, Lock, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version,
+    VersionId, VersionState,
     encryption::{DataKey, WrappedKey},
-    head::{Change, Command, HeadKey, StateUpdate, v1},
+    head::{Change, Command, HeadKey, SavedLock, v1},
     multipart::multipart_etag,
     mutant::Mutant,
     object::{Content, Extension, RemoteLock},
@@ -130,6 +130,7 @@ impl Store {
         let mut mode = RestoreMode { replaces, is_repair: false, remote_lock: RemoteLock::default() };
         match self.version_by_serial(bucket, key, record.serial).await {
             Ok(Some(held)) => {
+                self.restore_lock(bucket, key, &held, state, replaces).await?;
                 mode.is_repair = self.needs_repair(bucket, key, &held, replaces).await;
                 state.is_encrypted |= held.state().is_encrypted;
             }
@@ -141,50 +142,44 @@ impl Store {
         self.write_record(bucket, &head, record, state, body, mode).await
     }
 
-    /// Gives a version the tags and lock of a backup, if those are of a later revision. It never weakens a lock. Returns
-    /// `false` if the key lacks the version.
+    /// Returns whether [`Store::restore_lock`] would change this version.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    pub async fn would_restore_lock(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        held: &Version,
+        state: VersionState,
+        replaces: bool,
+    ) -> Result<bool, Error> {
+        let context = self.context(&bucket.settings(), key).await?;
+        Ok(saved_lock(held, state, replaces).strengthens(held, &context))
+    }
+
+    /// Adds the lock in a backup's `state` to that of a version, and never weakens it. Without `replaces`, a version whose
+    /// tags or lock have changed since the backup stays as it is.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a lock in a bucket without object lock, or [`Error::Unavailable`].
     #[boxed]
-    pub async fn restore_state(
+    pub async fn restore_lock(
         &self,
         bucket: &Bucket,
         key: &str,
-        record: &VersionRecord,
+        held: &Version,
         state: VersionState,
-    ) -> Result<bool, Error> {
-        match self.version_by_serial(bucket, key, record.serial).await {
-            Ok(Some(held)) if held.extension.revision >= state.revision => Ok(true),
-            Ok(Some(_)) => self.update_state(bucket, key, record, state, false).await,
-            Ok(None) | Err(Error::MissingData(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    #[boxed]
-    pub(crate) async fn update_state(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        record: &VersionRecord,
-        state: VersionState,
-        is_replicated: bool,
-    ) -> Result<bool, Error> {
+        replaces: bool,
+    ) -> Result<(), Error> {
         let settings = bucket.settings();
-        let update = StateUpdate {
-            serial: record.serial,
-            tags: record.attributes.tags.clone(),
-            lock: state.lock.admitted(&settings)?,
-            revision: state.revision,
-            is_replicated,
-        };
-
-        let context = self.context(&settings, key).await?;
-        match self.execute(&HeadKey::new(bucket.id, key)?, Command::Update(update), context).await {
-            Err(Error::NoSuchVersion) => Ok(false),
-            updated => updated.map(|_| true),
+        if state.lock.admitted(&settings)? == Lock::default() {
+            return Ok(());
         }
+
+        let command = Command::RestoreLock(saved_lock(held, state, replaces));
+        let context = self.context(&settings, key).await?;
+        self.execute(&HeadKey::new(bucket.id, key)?, command, context).await.map(drop)
     }
 
     /// Writes a version of a backup or of another bucket, and returns whether the head has taken it.
@@ -297,4 +292,8 @@ impl Store {
         let etag = if is_multipart { multipart_etag(&md5s) } else { hex::encode(md5s.as_flattened()) };
         Ok((self.content_of(head, guard.upload, pieces).await?, etag, Some(guard)))
     }
+}
+
+fn saved_lock(held: &Version, state: VersionState, replaces: bool) -> SavedLock {
+    SavedLock { serial: held.serial, lock: state.lock, revision: state.revision, replaces }
 }

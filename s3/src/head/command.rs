@@ -4,8 +4,8 @@
 //! that no locked version is gone, and records the difference in the outbox. A failure discards all of that.
 
 use super::{
-    Change, HEAD_BYTES_MAX, Head, HeadKey, LockChange, OutboxChange, PageSwap, Recall, Source, StateUpdate,
-    Subscription, effects::Cause, lock::Authority, operations::Rejection,
+    Change, HEAD_BYTES_MAX, Head, HeadKey, LockChange, OutboxChange, PageSwap, Recall, SavedLock, Source,
+    StateUpdate, Subscription, effects::Cause, lock::Authority, operations::Rejection,
 };
 use crate::{
     Attributes, EventKind, LifecycleRule, Object, ReplicationRule, Upload, UploadId, Version, VersionId,
@@ -39,6 +39,7 @@ pub(crate) enum Command {
         change: LockChange,
     },
     Update(StateUpdate),
+    RestoreLock(SavedLock),
     /// Replaces the data of a version, with `replaces` also its attributes, and closes the new data's upload.
     Repair {
         serial: u128,
@@ -157,6 +158,7 @@ impl Command {
             // A full disk must neither let a retention run out, nor keep a hold in place.
             Self::Lock { .. } | Self::ExpireThrough(..) | Self::SwapPages(_) => true,
             Self::Update(_)
+            | Self::RestoreLock(_)
             | Self::Repair { .. }
             | Self::Salvage(_)
             | Self::OpenPage(_)
@@ -175,6 +177,7 @@ impl Command {
             },
             Self::Change(Change::Restore { version, .. }, _) => Some(version.serial),
             Self::Update(StateUpdate { serial, .. })
+            | Self::RestoreLock(SavedLock { serial, .. })
             | Self::Repair { serial, .. }
             | Self::Salvage(Version { serial, .. }) => Some(*serial),
             _ => None,
@@ -242,6 +245,7 @@ impl Head {
             Command::Change(change, extension) => return Ok(self.apply(change, extension, scope)?),
             Command::Lock { id, change } => return self.change_lock(id, change, scope),
             Command::Update(update) => self.update_state(update, scope.context)?,
+            Command::RestoreLock(saved) => self.restore_lock(saved, scope.context),
             Command::Repair { serial, object, replaces, data_key } => {
                 self.repair(serial, object, data_key, replaces, scope)?
             }

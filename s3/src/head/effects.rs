@@ -57,7 +57,7 @@ impl Cause {
                 Self::Annotation(Some(EventKind::RetentionPut))
             }
             Command::Lock { change: LockChange::LegalHold(_), .. } => Self::Annotation(None),
-            Command::Update(update) if !update.is_replicated => Self::Restore(update.serial),
+            Command::RestoreLock(saved) => Self::Restore(saved.serial),
             Command::Repair { serial, .. } => Self::Restore(*serial),
             Command::Outbox(OutboxChange::Resync) => Self::Resync,
             _ => Self::Maintenance,

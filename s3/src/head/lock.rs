@@ -22,7 +22,7 @@ pub(crate) enum LockChange {
     LegalHold(bool),
 }
 
-/// The tags and lock that a version has in another cluster, a backup or a lost head.
+/// The tags and lock that a version has in another cluster or a lost head.
 #[wire(released = none)]
 pub(crate) struct StateUpdate {
     pub(crate) serial: u128,
@@ -31,6 +31,27 @@ pub(crate) struct StateUpdate {
     pub(crate) revision: u64,
     /// Whether the update comes by replication. Only then can it weaken a lock.
     pub(crate) is_replicated: bool,
+}
+
+/// The lock that a version has in a backup.
+#[wire(released = none)]
+#[derive(Copy)]
+pub(crate) struct SavedLock {
+    pub(crate) serial: u128,
+    pub(crate) lock: Lock,
+    pub(crate) revision: u64,
+    /// Whether the lock also applies to a version that has changed since the backup.
+    pub(crate) replaces: bool,
+}
+
+impl SavedLock {
+    /// Whether the restore of this lock would change the version.
+    pub(crate) fn strengthens(&self, version: &Version, context: &Context) -> bool {
+        let held = &version.extension;
+        version.object.is_some()
+            && (self.replaces || self.revision > held.revision)
+            && context.strengthened(held.lock, self.lock) != held.lock
+    }
 }
 
 impl Context {
@@ -45,6 +66,19 @@ impl Context {
             return Err(Failure::Locked("it has a legal hold".into()));
         }
         self.binding_retention(lock, self.authority).map_or(Ok(()), |retention| Err(retained(retention)))
+    }
+
+    /// Returns the `held` lock with those parts of `other` that add protection, and remove none.
+    fn strengthened(&self, held: Lock, other: Lock) -> Lock {
+        let has_ended = self.binding_retention(held, Authority::None).is_none();
+        let is_stronger = |new: &Retention| {
+            held.retention.is_none_or(|old| new.covers(old) || has_ended && new.until_ms > old.until_ms)
+        };
+
+        Lock {
+            retention: other.retention.filter(is_stronger).or(held.retention),
+            has_legal_hold: held.has_legal_hold || other.has_legal_hold,
+        }
     }
 
     /// Returns a lock's retention, unless that has ended or `authority` overrides it.
@@ -91,6 +125,15 @@ impl Head {
 
         version.extension.revise(scope.now_ms);
         Ok(Outcome::of(version))
+    }
+
+    pub(super) fn restore_lock(&mut self, saved: SavedLock, context: &Context) {
+        let version = self.versions.iter_mut().find(|version| version.serial == saved.serial);
+        if let Some(Version { extension, .. }) = version.filter(|held| saved.strengthens(held, context)) {
+            extension.strengthen_lock(saved.lock, context);
+            // With the current time as its revision, the version would refuse the lock of a later backup.
+            extension.revise(saved.revision);
+        }
     }
 
     pub(super) fn update_state(&mut self, update: StateUpdate, context: &Context) -> Result<(), Failure> {
@@ -140,11 +183,7 @@ impl Extension {
     }
 
     fn strengthen_lock(&mut self, other: Lock, context: &Context) {
-        let binding = context.binding_retention(self.lock, Authority::None);
-        if binding.is_none_or(|held| other.retention.is_some_and(|new| new.covers(held))) {
-            self.lock.retention = other.retention;
-        }
-        self.lock.has_legal_hold |= other.has_legal_hold;
+        self.lock = context.strengthened(self.lock, other);
 
         // The other lock may have been placed in this cluster.
         self.remote_lock.has_retention = false;

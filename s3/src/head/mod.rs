@@ -18,7 +18,7 @@ pub(crate) use command::{Command, Context, Failure, Outcome, Scope};
 pub use conditions::Conditions;
 pub(crate) use effects::Subscription;
 pub(crate) use index::{Field, decode_summary, key_of_term, listing_prefix, outbox_prefix};
-pub(crate) use lock::{Authority, LockChange, StateUpdate};
+pub(crate) use lock::{Authority, LockChange, SavedLock, StateUpdate};
 pub(crate) use operations::{Change, NewVersion, Source};
 pub(crate) use outbox::{EventPage, EventQueue, Outbox, OutboxChange, PendingRange, RANGES_MAX};
 pub(crate) use pages::{Blob, Page, PageSwap, Recall};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use rondel_access::S3_TYPE;
 use rondel_core::node::ChangeError;
-use rondel_s3::{Body, Bucket, Error, Lock, Owner, RetentionMode, Versioning};
+use rondel_s3::{Body, Bucket, Error, Lock, Owner, Versioning};
 use serde::{Deserialize, Serialize};
 
 /// The document that marks a bucket between its creation and the change that gives it the backup's settings. A repeated
@@ -247,11 +247,10 @@ impl S3Backups {
         let attributes = held.object.as_ref().map(|object| &object.attributes);
         let is_annotated = replace
             && attributes.is_some_and(|held| held.tags != record.tags || held.is_public != record.is_public);
-        let lacks_lock =
-            state.revision > held.state().revision && adds_protection(state.lock, held.state().lock);
+        let lacks_lock = self.store.would_restore_lock(bucket, &record.key, &held, state, replace).await?;
 
         if lacks_lock && !dry_run {
-            self.store.restore_state(bucket, &record.key, &record.to_stored(), state).await?;
+            self.store.restore_lock(bucket, &record.key, &held, state, replace).await?;
         }
         if is_annotated && !dry_run {
             let tags = Some(record.tags.clone());
@@ -303,16 +302,6 @@ fn compare(bucket: &Bucket, record: &BucketRecord, replace: bool) -> BucketOutco
         && bucket.lifecycle == record.lifecycle()
         && bucket.documents == record.documents;
     if has_owner && has_settings { BucketOutcome::Equal } else { BucketOutcome::Differs }
-}
-
-/// Whether `lock` protects a version in any way in which `held` does not.
-fn adds_protection(lock: Lock, held: Lock) -> bool {
-    let adds_retention = lock.retention.is_some_and(|new| {
-        held.retention.is_none_or(|held| {
-            new.until_ms > held.until_ms || new.mode == RetentionMode::Compliance && held.mode != new.mode
-        })
-    });
-    adds_retention || lock.has_legal_hold && !held.has_legal_hold
 }
 
 /// Refuses a version that the bucket can't hold, because it lacks versioning or object lock.

@@ -98,11 +98,45 @@ fn no_restore_replica_or_stale_request_removes_or_unlocks_a_null_version() {
         let record = store.record(bucket, KEY, &locked).await.unwrap();
         let mut unlocked = VersionState::default();
         unlocked.revision = u64::MAX;
-        assert!(store.restore_state(bucket, KEY, &record, unlocked).await.unwrap());
         assert!(store.update_replica(bucket, KEY, &record, unlocked).await.unwrap());
 
         assert!(stale.delete(KEY).await.unwrap_err().is_locked());
         assert_eq!(client.get(KEY).await.unwrap(), b"new");
+    });
+}
+
+#[test]
+fn a_restore_adds_a_lock_without_tags_and_a_lifted_one_only_if_it_replaces() {
+    let protect = |settings: &mut rondel_s3::Settings| settings.has_object_lock = true;
+    simulate_versioned(5, None, protect, async |_, clients| {
+        let Client { store, bucket } = &clients[0];
+        let untagged = clients[0].put(KEY, b"").await.unwrap();
+        let record = store.record(bucket, KEY, &untagged).await.unwrap();
+        let latest = async || store.version(bucket, KEY, None).await.unwrap();
+        store.annotate(bucket, KEY, None, Some(tags("local")), None).await.unwrap();
+        store.set_legal_hold(bucket, KEY, None, true).await.unwrap();
+
+        let retention = Some(Retention { mode: RetentionMode::Governance, until_ms: u64::MAX });
+        let mut saved = latest().await.state();
+        saved.revision += 1;
+        saved.lock = Lock { retention, has_legal_hold: false };
+        let restore = async |saved, replaces| {
+            let before = latest().await;
+            let is_predicted = store.would_restore_lock(bucket, KEY, &before, saved, replaces).await.unwrap();
+            store.restore_with(bucket, KEY, record.clone(), saved, &mut body(b""), replaces).await.unwrap();
+
+            let after = latest().await;
+            assert_eq!(after != before, is_predicted);
+            assert_eq!(after.object, before.object);
+            after.state().lock
+        };
+        assert_eq!(restore(saved, false).await, Lock { retention, has_legal_hold: true });
+
+        let saved = latest().await.state();
+        store.set_legal_hold(bucket, KEY, None, false).await.unwrap();
+        assert!(!restore(saved, false).await.has_legal_hold);
+        assert_eq!(restore(saved, true).await, saved.lock);
+        assert!(!store.would_restore_lock(bucket, KEY, &latest().await, saved, true).await.unwrap());
     });
 }
 
