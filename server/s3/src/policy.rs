@@ -26,17 +26,26 @@ pub(crate) const DOCUMENT: &str = "policy";
 /// The document with the hash of a policy whose wildcards may allow extended actions. Release 1249768 does not update
 /// it, so the policies that it stores gain no rights by an upgrade.
 const HASH_DOCUMENT: &str = "policy-hash";
+/// The empty document that marks an [extended](is_extended) policy. Backups choose their format by it.
+const EXTENDED_DOCUMENT: &str = "policy-extended";
 
 /// Replaces a bucket's policy. `users` is the result of [`validate`].
 pub(crate) fn store(bucket: &mut Bucket, json: &str, users: &BTreeMap<String, u64>) {
     bucket.documents.insert(DOCUMENT.to_owned(), json.to_owned());
     bucket.documents.insert(HASH_DOCUMENT.to_owned(), hash(json));
     principals::bind(bucket, users);
+
+    if is_extended(bucket) {
+        bucket.documents.insert(EXTENDED_DOCUMENT.to_owned(), String::new());
+    } else {
+        bucket.documents.remove(EXTENDED_DOCUMENT);
+    }
 }
 
 pub(crate) fn remove(bucket: &mut Bucket) {
     bucket.documents.remove(DOCUMENT);
     bucket.documents.remove(HASH_DOCUMENT);
+    bucket.documents.remove(EXTENDED_DOCUMENT);
     principals::bind(bucket, &BTreeMap::new());
 }
 

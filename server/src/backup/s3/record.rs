@@ -16,7 +16,7 @@ use std::{
 /// The documents that have the XML of a bucket's notification and replication rules.
 const TARGET_DOCUMENTS: [&str; 2] = ["notification", "replication"];
 /// The documents that make a bucket's record extended.
-const EXTENDED_DOCUMENTS: [&str; 2] = [Settings::DOCUMENT, "public-access-block"];
+const EXTENDED_DOCUMENTS: [&str; 3] = [Settings::DOCUMENT, "public-access-block", "policy-extended"];
 
 /// A bucket and its settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
