@@ -3,6 +3,7 @@
 //! Clients ([`load`]) and the outbox's [`transport`] record everything in a [`journal`]. A checkpoint waits for the outbox
 //! to drain, checks each version's history against the [`model`], and compares the replica with its source.
 
+mod defaults;
 mod journal;
 mod load;
 mod model;

@@ -164,7 +164,9 @@ impl Archive<'_> {
             let is_right = match states {
                 [Some(held), Some(saved), Some(found)] => {
                     let label = if replace { saved.label } else { held.label };
+                    let lacks_hold = replace && saved.lock.has_legal_hold && !found.lock.has_legal_hold;
                     *found == State { label, lock: found.lock, ..*held }
+                        && !lacks_hold
                         && found.protects_like(held, self.state.now())
                 }
                 [held, saved, found] => found == held.or(saved),
@@ -208,6 +210,7 @@ impl Archive<'_> {
         self.drain().await?;
 
         self.advance_clocks(LIFECYCLE_DUE).await?;
+        self.put_with_defaults().await?;
         let expire =
             async || self.insist("a lifecycle pass", async |store| Ok(store.apply_lifecycle().await?)).await;
         let collect = async || {
