@@ -16,6 +16,8 @@ use std::sync::{PoisonError, RwLockReadGuard};
 
 /// The property set with the fingerprints of the master keys in use, as a JSON array. The last is the current key.
 const MASTER_KEYS: &str = "master-keys";
+/// The property set with the fingerprints of the master keys whose loss the operator has accepted.
+const LOST_KEYS: &str = "lost-master-keys";
 
 /// The master keys that the cluster uses, and those that one node has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,7 +55,8 @@ impl Store {
                     "{MISSING_KEY}: {node} has none. Set `s3.key_file` on every node to use encryption"
                 ))
             })?;
-            self.change_master_keys(&|keys| Ok(if keys.is_empty() { vec![newest] } else { keys })).await?;
+            self.change_keys(MASTER_KEYS, &|keys| Ok(if keys.is_empty() { vec![newest] } else { keys }))
+                .await?;
         }
 
         let current = self.current_master_key()?;
@@ -80,7 +83,22 @@ impl Store {
 
     pub(crate) fn unwrap_key(&self, wrapped: Option<&WrappedKey>) -> Result<Option<DataKey>, Error> {
         let Some(wrapped) = wrapped else { return Ok(None) };
-        wrapped.open(&self.keyring()).ok_or_else(|| self.missing_key(wrapped.master()))?.map(Some)
+        let master = wrapped.master();
+        let opened = wrapped.open(&self.keyring());
+
+        match opened {
+            Some(key) => key.map(Some),
+            None if self.is_lost(master) => {
+                Err(Error::MissingData(format!("its master key {master} is lost")))
+            }
+            None => Err(self.missing_key(master)),
+        }
+    }
+
+    /// Whether the operator has accepted the loss of a master key, and has not given it back to this node.
+    fn is_lost(&self, master: Fingerprint) -> bool {
+        fingerprints(self.0.properties.current().get(LOST_KEYS)).contains(&master)
+            && !self.keyring().fingerprints().contains(&master)
     }
 
     fn current_master_key(&self) -> Result<Fingerprint, Error> {
@@ -90,7 +108,7 @@ impl Store {
     }
 
     #[boxed]
-    async fn change_master_keys(&self, change: &KeysChange<'_>) -> Result<(), Error> {
+    async fn change_keys(&self, set: &str, change: &KeysChange<'_>) -> Result<(), Error> {
         self.exclude_earlier_releases().await?;
 
         let change = |held: Option<&PropertySet>| {
@@ -98,7 +116,7 @@ impl Store {
                 change(fingerprints(held))?.iter().map(Fingerprint::to_string).collect();
             Ok(Some(PropertySet::new(1, keys.to_string().into_bytes())))
         };
-        self.0.properties.change(MASTER_KEYS, change).await.map_err(Error::of_change)
+        self.0.properties.change(set, change).await.map_err(Error::of_change)
     }
 
     fn keyring(&self) -> RwLockReadGuard<'_, Keyring> {

@@ -1,6 +1,6 @@
 //! Rotation of the master key: wraps the data keys in heads and pages again, and rewrites no data.
 
-use super::{Fingerprint, WrappedKey};
+use super::{Fingerprint, LOST_KEYS, MASTER_KEYS, WrappedKey};
 use crate::{
     Bucket, Error, PassPage, Store, Version,
     head::{ATTEMPTS_MAX, Command, Context, Field, Head, HeadKey, Page},
@@ -18,10 +18,17 @@ impl Store {
         if !self.key_status().held.contains(&key) {
             return Err(self.missing_key(key));
         }
-        self.change_master_keys(&|keys| {
-            Ok(keys.into_iter().filter(|other| *other != key).chain([key]).collect())
-        })
-        .await
+        self.change_keys(MASTER_KEYS, &|keys| Ok(with_last(keys, key))).await
+    }
+
+    /// Accepts the loss of a master key. Rotations then skip its versions, and reads of them fail with
+    /// [`Error::MissingData`]. Their data stays, and a node that gets the key back can read it again.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    #[boxed]
+    pub async fn accept_master_key_loss(&self, key: Fingerprint) -> Result<(), Error> {
+        self.change_keys(LOST_KEYS, &|keys| Ok(with_last(keys, key))).await
     }
 
     /// Wraps the data keys of some keys after `after` with the current master key. A pass covers all acknowledged writes
@@ -61,7 +68,7 @@ impl Store {
     /// [`Error::Invalid`] if another key has become current.
     #[boxed]
     pub async fn retire_master_keys(&self, current: Fingerprint) -> Result<(), Error> {
-        self.change_master_keys(&|keys| match keys.last() == Some(&current) {
+        self.change_keys(MASTER_KEYS, &|keys| match keys.last() == Some(&current) {
             true => Ok(vec![current]),
             false => Err(ChangeError::Refused(format!("{current} is not the current master key"))),
         })
@@ -135,11 +142,15 @@ impl Store {
         Ok(is_changed)
     }
 
-    /// Returns a data key under the current master key, or `None` if it has that key already.
+    /// Returns a data key under the current master key, or `None` if it has that key already, or a lost one.
     fn rewrapped(&self, wrapped: &WrappedKey) -> Result<Option<WrappedKey>, Error> {
-        if wrapped.master() == self.current_master_key()? {
+        if wrapped.master() == self.current_master_key()? || self.is_lost(wrapped.master()) {
             return Ok(None);
         }
         self.wrap_key(self.unwrap_key(Some(wrapped))?)
     }
+}
+
+fn with_last(keys: Vec<Fingerprint>, last: Fingerprint) -> Vec<Fingerprint> {
+    keys.into_iter().filter(|key| *key != last).chain([last]).collect()
 }

@@ -31,7 +31,7 @@ pub(crate) enum Command {
     Status(AdminHosts),
     /// Switch to the last key of the nodes' key files, and rewrap all data keys. Repeat it if it is interrupted
     Rotate {
-        /// Switch although a key in use is lost. The rotation finishes only once that key's objects are deleted
+        /// Give up the keys that no member has. Their objects then count as damaged, and `rondel s3 check` lists them
         #[arg(long)]
         accept_loss: bool,
         #[command(flatten)]

@@ -44,7 +44,7 @@ impl NodeKeys {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RotateRequest {
-    /// Whether to begin although members lack an older key that is in use.
+    /// Whether to give up the keys in use that no member has.
     pub accept_loss: bool,
 }
 

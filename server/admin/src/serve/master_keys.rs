@@ -66,6 +66,13 @@ pub(super) async fn rotate(
         await_members(&node, |keys| (!has_switched(keys)).then(|| format!("does not use {current} yet")))
             .await?;
 
+    let held: BTreeSet<String> = members.nodes.into_values().flatten().flat_map(|keys| keys.held).collect();
+    for key in store.key_status().in_use {
+        if accept_loss && !held.contains(&key.to_string()) {
+            store.accept_master_key_loss(key).await?;
+        }
+    }
+
     let mut rewrapped = 0;
     for bucket in store.list_buckets(None).await? {
         match rewrap_bucket(cluster.env(), store, &bucket.name).await {
@@ -76,7 +83,6 @@ pub(super) async fn rotate(
     }
     store.retire_master_keys(newest).await?;
 
-    let held: BTreeSet<String> = members.nodes.into_values().flatten().flat_map(|keys| keys.held).collect();
     let removable = held.into_iter().filter(|key| *key != current).collect();
     let rotation = Rotation { current, rewrapped, removable };
     node.audit(&who, "s3-key-rotate", "s3".into(), json!(rotation));

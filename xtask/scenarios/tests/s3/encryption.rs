@@ -73,3 +73,29 @@ fn nodes_without_the_master_key_name_it_and_delete_nothing() {
         },
     );
 }
+
+#[test]
+fn an_accepted_loss_of_a_master_key_lists_its_versions_and_deletes_nothing() {
+    let encrypt = |settings: &mut rondel_s3::Settings| settings.encrypts = true;
+    simulate_versioned(3, None, encrypt, async |cluster, clients| {
+        let client @ Client { store, bucket } = &clients[0];
+        let ids = client.put_versions(10, 100).await;
+        cluster.control().sleep(SPILLED).await;
+        let [lost, new] = keyring(&[1, 2]).fingerprints()[..] else { unreachable!() };
+
+        store.set_keyring(keyring(&[2]));
+        store.use_master_key(new).await.unwrap();
+        assert!(store.rewrap(bucket, "").await.unwrap_err().is_missing_key());
+
+        store.accept_master_key_loss(lost).await.unwrap();
+        assert_eq!(store.rewrap(bucket, "").await.unwrap().changed, 0);
+        let defects = store.check(bucket, "").await.unwrap().defects;
+        assert_eq!(Vec::from_iter(defects.iter().map(|defect| defect.version)), ids);
+        store.sweep(true).await.unwrap();
+
+        store.set_keyring(keyring(&[1, 2]));
+        assert_eq!(store.rewrap(bucket, "").await.unwrap().changed, 1);
+        store.set_keyring(keyring(&[2]));
+        assert_eq!(store.check(bucket, "").await.unwrap().defects, []);
+    });
+}
