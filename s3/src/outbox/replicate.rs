@@ -6,13 +6,16 @@ use crate::{
     head::{Command, Field, Head, HeadKey, OutboxChange, PendingRange, RANGES_MAX},
     settings::replicates,
 };
-use rondel_core::proto::boxed;
+use rondel_core::{env::Env, proto::boxed};
+use std::time::{Duration, Instant};
 
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// The most versions of one range that a node sends before it records its progress, unless one of them has failed.
 const VERSIONS_PER_ROUND: usize = 256;
 /// The most parts of ranges in one acknowledgement. Further ones are sent again.
 const PARTS_MAX: usize = 1_024;
+/// For this long a round tolerates one more failure for each range.
+const QUICK_ROUND: Duration = Duration::from_secs(5);
 
 /// A version's part in replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +81,10 @@ impl Store {
 }
 
 /// The results of one pass over a head's pending ranges.
-struct Round {
+struct Round<'a> {
+    env: &'a Env,
+    quick_until: Instant,
+    range_count: u64,
     /// The parts of ranges whose versions the destination has acknowledged.
     sent: Vec<PendingRange>,
     first_error: Option<Error>,
@@ -86,16 +92,25 @@ struct Round {
     failures_max: u64,
 }
 
-impl Round {
+impl<'a> Round<'a> {
     /// The round's limit of consecutive failures is at least `n` with probability `2 / n`. So rounds are short during an
     /// outage, and yet some round gets past any number of versions that keep failing.
-    fn new(random: u64) -> Self {
-        let failures_max = u64::MAX / (random / 2).max(1);
-        Self { sent: Vec::new(), first_error: None, consecutive_failures: 0, failures_max }
+    fn new(env: &'a Env, range_count: usize) -> Self {
+        let failures_max = u64::MAX / (env.random_u64() / 2).max(1);
+        Self {
+            env,
+            quick_until: env.now() + QUICK_ROUND,
+            range_count: range_count as u64,
+            sent: Vec::new(),
+            first_error: None,
+            consecutive_failures: 0,
+            failures_max,
+        }
     }
 
     fn is_over(&self) -> bool {
-        self.consecutive_failures >= self.failures_max
+        let extra = if self.env.now() < self.quick_until { self.range_count } else { 0 };
+        self.consecutive_failures >= self.failures_max.saturating_add(extra)
     }
 
     fn record_failure(&mut self, error: Error) {
@@ -116,7 +131,7 @@ impl Courier {
     /// Sends one round of versions. Its acknowledgement changes the head, so the feed asks for the next round.
     pub(super) async fn drain_ranges(&self, key: &HeadKey, head: &Head) -> Result<(), Error> {
         let ranges = &head.outbox.ranges;
-        let mut round = Round::new(self.store.env().random_u64());
+        let mut round = Round::new(self.store.env(), ranges.len());
 
         // While the list is full, each write changes its last range, which then can't be acknowledged.
         for range in ranges.iter().take(RANGES_MAX - 1).rev() {
@@ -140,7 +155,7 @@ impl Courier {
         key: &HeadKey,
         head: &Head,
         range: PendingRange,
-        round: &mut Round,
+        round: &mut Round<'_>,
     ) -> Result<(), Error> {
         // The part of the range below its last failure.
         let mut rest = range;
