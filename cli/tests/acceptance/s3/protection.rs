@@ -23,12 +23,29 @@ fn encryption_locks_and_policies_protect_objects() {
     let key = admin(&dev, "security add-key bob");
     let bob = S3::new(&address, ["id", "secret"].map(|field| key[field].as_str().unwrap().to_owned()).into());
 
+    backs_up_only_an_extended_policy_in_a_later_format(&dev, &owner);
     encrypts_every_kind_of_write(&owner, &address);
     ok(owner.send("PUT", "/vault", &[("x-amz-bucket-object-lock-enabled", "true")], b""));
     bypasses_only_governance_and_only_by_name(&owner, &bob);
     tests_the_tags_of_the_served_version(&owner, &bob);
     tests_the_values_that_take_effect(&owner, &bob);
     blocks_public_access(&owner, &S3::anonymous(&address));
+}
+
+fn backs_up_only_an_extended_policy_in_a_later_format(dev: &Dev, owner: &S3) {
+    ok(owner.put("/vault", b""));
+    for (key, is_extended) in [("s3:ExistingObjectTag/class", true), ("aws:SourceIp", false)] {
+        let operator = if is_extended { "StringEquals" } else { "IpAddress" };
+        allow_bob(owner, &["s3:GetObject"], json!({operator: {key: "127.0.0.1/32"}}));
+
+        let folder = dev.dir().join(operator);
+        admin(dev, &format!("backup create {}", folder.display()));
+        let mut files = std::fs::read_dir(folder.join("copies")).unwrap().map(|file| file.unwrap().path());
+        let manifest = files.find(|path| path.extension().is_some_and(|it| it == "json")).unwrap();
+        let manifest: Value = serde_json::from_slice(&std::fs::read(manifest).unwrap()).unwrap();
+        assert_eq!(manifest["format"] == 6, is_extended, "{manifest}");
+    }
+    ok(owner.send("DELETE", "/vault", &[], b""));
 }
 
 fn encrypts_every_kind_of_write(client: &S3, address: &str) {
