@@ -1,6 +1,6 @@
 //! The stored forms of versions, objects and uploads.
 
-use crate::{Lock, encryption::WrappedKey};
+use crate::{Lock, Retention, encryption::WrappedKey};
 use rondel_core::wire;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
@@ -89,6 +89,8 @@ pub(crate) struct Extension {
     pub(crate) is_replicated: bool,
     /// See [`VersionState::revision`].
     pub(crate) revision: u64,
+    /// See [`VersionState::tags_revision`].
+    pub(crate) tags_revision: u64,
     pub(crate) remote_lock: RemoteLock,
 }
 
@@ -100,6 +102,8 @@ pub(crate) struct RemoteLock {
     pub(crate) revision: u64,
     pub(crate) has_retention: bool,
     pub(crate) has_legal_hold: bool,
+    /// The source's retention, if it is either longer or stricter than the one that this cluster has placed. Both bind.
+    pub(crate) second_retention: Option<Retention>,
 }
 
 impl Extension {
@@ -126,6 +130,8 @@ pub struct VersionState {
     /// A hybrid logical clock that orders the changes of tags and lock. It stays 0 for a version that is not locked,
     /// encrypted or replicated.
     pub revision: u64,
+    /// The revision at which the tags last changed.
+    pub tags_revision: u64,
 }
 
 impl Version {
@@ -145,8 +151,14 @@ impl Version {
     /// Returns the version's protection and origin.
     #[must_use]
     pub fn state(&self) -> VersionState {
-        let Extension { lock, is_replica, revision, .. } = self.extension;
-        VersionState { lock, is_encrypted: self.extension.data_key.is_some(), is_replica, revision }
+        let Extension { lock, is_replica, revision, tags_revision, .. } = self.extension;
+        VersionState {
+            lock,
+            is_encrypted: self.extension.data_key.is_some(),
+            is_replica,
+            revision,
+            tags_revision,
+        }
     }
 
     /// Returns the upload whose chunks hold the version's data.

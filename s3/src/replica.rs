@@ -39,6 +39,7 @@ impl Store {
             revision: state.revision,
             has_retention: state.lock.retention.is_some(),
             has_legal_hold: state.lock.has_legal_hold,
+            second_retention: None,
         };
         let mode = RestoreMode { replaces: false, is_repair: false, remote_lock };
         let is_stored = self.write_record(bucket, &head, record.clone(), initial, body, mode).await?
@@ -66,6 +67,7 @@ impl Store {
             tags: record.attributes.tags.clone(),
             lock: state.lock.admitted(&settings)?,
             revision: state.revision,
+            tags_revision: state.tags_revision,
             is_replicated: true,
         };
 

@@ -201,6 +201,7 @@ impl Store {
         let mut extension = Extension {
             is_replica: state.is_replica,
             revision: state.revision,
+            tags_revision: state.tags_revision,
             remote_lock: mode.remote_lock,
             ..Extension::default()
         };

@@ -29,6 +29,7 @@ pub(crate) struct StateUpdate {
     pub(crate) tags: Vec<(String, String)>,
     pub(crate) lock: Lock,
     pub(crate) revision: u64,
+    pub(crate) tags_revision: u64,
     /// Whether the update comes by replication. Only then can it weaken a lock.
     pub(crate) is_replicated: bool,
 }
@@ -65,12 +66,15 @@ impl Context {
         if lock.has_legal_hold && self.authority != Authority::BypassAll {
             return Err(Failure::Locked("it has a legal hold".into()));
         }
-        self.binding_retention(lock, self.authority).map_or(Ok(()), |retention| Err(retained(retention)))
+
+        let retentions = [lock.retention, version.extension.remote_lock.second_retention];
+        let binding = retentions.into_iter().find_map(|retention| self.binding(retention, self.authority));
+        binding.map_or(Ok(()), |retention| Err(retained(retention)))
     }
 
     /// Returns the `held` lock with those parts of `other` that add protection, and remove none.
     fn strengthened(&self, held: Lock, other: Lock) -> Lock {
-        let has_ended = self.binding_retention(held, Authority::None).is_none();
+        let has_ended = self.binding(held.retention, Authority::None).is_none();
         let is_stronger = |new: &Retention| {
             held.retention.is_none_or(|old| new.covers(old) || has_ended && new.until_ms > old.until_ms)
         };
@@ -81,14 +85,12 @@ impl Context {
         }
     }
 
-    /// Returns a lock's retention, unless that has ended or `authority` overrides it.
-    fn binding_retention(&self, lock: Lock, authority: Authority) -> Option<Retention> {
-        lock.retention.filter(|retention| retention.until_ms > self.clock_ms).filter(|retention| {
-            match authority {
-                Authority::None => true,
-                Authority::BypassGovernance => retention.mode == RetentionMode::Compliance,
-                Authority::BypassAll => false,
-            }
+    /// Returns a retention, unless it has ended or `authority` overrides it.
+    fn binding(&self, retention: Option<Retention>, authority: Authority) -> Option<Retention> {
+        retention.filter(|retention| retention.until_ms > self.clock_ms).filter(|retention| match authority {
+            Authority::None => true,
+            Authority::BypassGovernance => retention.mode == RetentionMode::Compliance,
+            Authority::BypassAll => false,
         })
     }
 }
@@ -113,13 +115,15 @@ impl Head {
                 remote_lock.has_legal_hold = false;
             }
             LockChange::Retention(new) => {
-                if let Some(held) = scope.context.binding_retention(*lock, scope.context.authority)
+                if let Some(held) = scope.context.binding(lock.retention, scope.context.authority)
                     && !new.is_some_and(|new| new.mode == held.mode && new.covers(held))
                 {
                     return Err(retained(held));
                 }
                 lock.retention = new;
                 remote_lock.has_retention = false;
+                remote_lock.second_retention =
+                    scope.context.binding(remote_lock.second_retention, scope.context.authority);
             }
         }
 
@@ -141,18 +145,17 @@ impl Head {
         let Version { object, extension, .. } = version.ok_or(Rejection::NoSuchVersion)?;
         let Some(object) = object else { return Ok(()) };
 
-        // A source does not count the changes of tags while its replication is off, so a tie goes to the source.
-        let is_later = update.revision > extension.revision
-            || update.is_replicated && update.revision == extension.revision;
         if update.is_replicated && update.revision >= extension.remote_lock.revision {
             extension.mirror_lock(update.lock, context)?;
             extension.remote_lock.revision = update.revision;
-        } else if is_later {
+        } else if update.revision > extension.revision {
             extension.strengthen_lock(update.lock, context);
         }
+        extension.revision = extension.revision.max(update.revision);
 
-        if is_later {
-            extension.revision = update.revision;
+        // A source does not count the changes of tags while its replication is off, so a tie goes to the update.
+        if update.tags_revision >= extension.tags_revision {
+            extension.tags_revision = update.tags_revision;
             object.attributes.tags = update.tags;
         }
         Ok(())
@@ -162,22 +165,32 @@ impl Head {
 impl Extension {
     /// Takes the lock of the version's source, but keeps what this cluster has placed.
     fn mirror_lock(&mut self, source: Lock, context: &Context) -> Result<(), Failure> {
-        let authority =
-            if self.remote_lock.has_retention { Authority::BypassGovernance } else { Authority::None };
-        match (context.binding_retention(self.lock, authority), source.retention) {
-            (None, new) => {
-                self.lock.retention = new;
-                self.remote_lock.has_retention = new.is_some();
-            }
-            (Some(held), Some(new)) if new.covers(held) => self.lock.retention = Some(new),
-            // The new retention is longer but less strict. The source must send it again once the held one has ended.
-            (Some(held), Some(new)) if new.until_ms > held.until_ms => return Err(retained(held)),
-            (Some(_), _) => {}
-        }
+        self.mirror_retention(source.retention, context)?;
 
         if self.remote_lock.has_legal_hold || !self.lock.has_legal_hold {
             self.lock.has_legal_hold = source.has_legal_hold;
             self.remote_lock.has_legal_hold = source.has_legal_hold;
+        }
+        Ok(())
+    }
+
+    fn mirror_retention(&mut self, source: Option<Retention>, context: &Context) -> Result<(), Failure> {
+        let remote = &mut self.remote_lock;
+        let authority = if remote.has_retention { Authority::BypassGovernance } else { Authority::None };
+        remote.second_retention = context.binding(remote.second_retention, Authority::BypassGovernance);
+
+        match (context.binding(self.lock.retention, authority), source) {
+            (None, new) => {
+                self.lock.retention = new;
+                remote.has_retention = new.is_some();
+            }
+            (Some(held), Some(new)) if new.covers(held) || remote.has_retention => {
+                self.lock.retention = Some(stronger(held, new)?);
+            }
+            (Some(held), Some(new)) if !held.covers(new) => {
+                remote.second_retention = Some(stronger(remote.second_retention.unwrap_or(new), new)?);
+            }
+            (Some(_), _) => {}
         }
         Ok(())
     }
@@ -188,6 +201,18 @@ impl Extension {
         // The other lock may have been placed in this cluster.
         self.remote_lock.has_retention = false;
         self.remote_lock.has_legal_hold = false;
+    }
+}
+
+/// Returns the retention that covers the other. If neither does, the source must send its `new` one again once the `held`
+/// one has ended by this cluster's clocks too.
+fn stronger(held: Retention, new: Retention) -> Result<Retention, Failure> {
+    if new.covers(held) {
+        Ok(new)
+    } else if held.covers(new) {
+        Ok(held)
+    } else {
+        Err(retained(held))
     }
 }
 

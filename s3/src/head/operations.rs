@@ -154,12 +154,16 @@ impl Head {
                 let version = self.object_version_mut(id)?;
                 let attributes = &mut version.object.as_mut().ok_or(Rejection::NoSuchKey)?.attributes;
                 attributes.is_public = is_public.unwrap_or(attributes.is_public);
+                let changes_tags = tags.is_some();
                 if let Some(tags) = tags {
                     attributes.tags = tags;
                 }
                 // A revision alone must not take the head out of the first schema.
                 if !version.extension.is_empty() || !context.replication.is_empty() {
                     version.extension.revise(now_ms);
+                }
+                if changes_tags {
+                    version.extension.tags_revision = version.extension.revision;
                 }
                 return Ok(Outcome::of(version));
             }

@@ -109,6 +109,7 @@ impl Head {
                 tags: lost.object.map(|object| object.attributes.tags).unwrap_or_default(),
                 lock: lost.extension.lock,
                 revision: lost.extension.revision,
+                tags_revision: lost.extension.tags_revision,
                 is_replicated: false,
             };
             return self.update_state(update, scope.context);

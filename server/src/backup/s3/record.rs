@@ -99,6 +99,8 @@ pub struct VersionRecord {
     is_replica: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revision: Option<NonZeroU64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    tags_revision: Option<NonZeroU64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -300,6 +302,7 @@ impl VersionRecord {
             is_encrypted: state.is_encrypted,
             is_replica: state.is_replica,
             revision: NonZeroU64::new(state.revision),
+            tags_revision: NonZeroU64::new(state.tags_revision),
         }
     }
 
@@ -314,6 +317,7 @@ impl VersionRecord {
         state.is_encrypted = self.is_encrypted;
         state.is_replica = self.is_replica;
         state.revision = self.revision.map_or(0, NonZeroU64::get);
+        state.tags_revision = self.tags_revision.map_or(0, NonZeroU64::get);
         state
     }
 
@@ -360,7 +364,7 @@ mod tests {
         let text = concat!(
             r#"{"key":"k","serial":"800000000000000000000000000000ff","is_null":false,"modified_ms":7,"etag":"e","#,
             r#""size":5,"retention":{"is_compliance":true,"until_ms":9},"has_legal_hold":true,"is_encrypted":true,"#,
-            r#""is_replica":true,"revision":3}"#
+            r#""is_replica":true,"revision":3,"tags_revision":2}"#
         );
         let record: VersionRecord = serde_json::from_str(text).unwrap();
         assert!(record.is_extended());

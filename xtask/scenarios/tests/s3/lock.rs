@@ -175,3 +175,55 @@ fn replication_lifts_only_the_locks_that_it_has_placed() {
         },
     );
 }
+
+#[test]
+fn a_replica_obeys_both_a_longer_and_a_stricter_retention() {
+    for is_source_stricter in [false, true] {
+        let protect = |settings: &mut rondel_s3::Settings| settings.has_object_lock = true;
+        simulate_versioned(6, None, protect, async |cluster, clients| {
+            let client @ Client { store, bucket } = &clients[0];
+            let version = client.put(KEY, b"").await.unwrap();
+            let record = store.record(bucket, KEY, &version).await.unwrap();
+            let mut options = RequestOptions::default();
+            options.bypasses_governance = true;
+            let bypassing = Client { store: store.with(options), ..client.clone() };
+
+            let strict =
+                Retention { mode: RetentionMode::Compliance, until_ms: version.modified_ms + 3_600_000 };
+            let long = Retention { mode: RetentionMode::Governance, until_ms: u64::MAX };
+            let mut source = VersionState::default();
+            source.lock.retention = Some(if is_source_stricter { strict } else { long });
+            store
+                .set_retention(bucket, KEY, None, Some(if is_source_stricter { long } else { strict }))
+                .await
+                .unwrap();
+            assert!(store.update_replica(bucket, KEY, &record, source).await.unwrap());
+            assert!(bypassing.delete_version(version.id()).await.unwrap_err().is_locked());
+
+            advance_clocks(cluster, DAY);
+            cluster.control().sleep(Duration::from_mins(3)).await;
+            assert!(client.delete_version(version.id()).await.unwrap_err().is_locked());
+            bypassing.delete_version(version.id()).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_later_lock_from_the_source_undoes_no_tags_of_the_replica() {
+    let protect = |settings: &mut rondel_s3::Settings| settings.has_object_lock = true;
+    simulate_versioned(7, None, protect, async |_, clients| {
+        let Client { store, bucket } = &clients[0];
+        let source = clients[0].put("source", b"").await.unwrap();
+        let record = store.record(bucket, "source", &source).await.unwrap();
+        store.put_replica(bucket, KEY, record.clone(), source.state(), &mut body(b"")).await.unwrap();
+
+        store.annotate(bucket, KEY, None, Some(tags("local")), None).await.unwrap();
+        store.set_legal_hold(bucket, "source", None, true).await.unwrap();
+        let held = store.version(bucket, "source", None).await.unwrap().state();
+        store.update_replica(bucket, KEY, &record, held).await.unwrap();
+
+        let replica = store.version(bucket, KEY, None).await.unwrap();
+        assert!(replica.state().lock.has_legal_hold);
+        assert_eq!(replica.object.unwrap().attributes.tags, tags("local"));
+    });
+}
