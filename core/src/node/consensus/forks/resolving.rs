@@ -14,6 +14,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 /// How long the members that answer have to adopt the new state.
 const ADOPTED_WITHIN: Duration = Duration::from_secs(20);
 const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// A branch that still has a majority may commit a change during the survey. The resolution then begins again.
+const ATTEMPTS_MAX: usize = 4;
 
 /// The outcome of [`Cluster::resolve_fork`]. Nodes are given by name, since a dropped branch may have other members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +48,13 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError::Refused`] if there is no fork, or the branch cannot be kept. Nothing has changed.
     pub async fn resolve_fork(&self, keep: NodeId, is_dry_run: bool) -> Result<ForkResolution, ChangeError> {
-        self.0.resolve_fork(keep, is_dry_run).await
+        let mut attempts = 1;
+        loop {
+            match self.0.resolve_fork(keep, is_dry_run).await {
+                Err(ChangeError::Undecided(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+                outcome => return outcome,
+            }
+        }
     }
 }
 
