@@ -73,6 +73,8 @@ pub(super) async fn rotate(
         }
     }
 
+    // This node skips the versions of a lost key that only other members have got back, so that key is not removable.
+    let own_keys = report(&node.node, store).held;
     let mut rewrapped = 0;
     for bucket in store.list_buckets(None).await? {
         match rewrap_bucket(cluster.env(), store, &bucket.name).await {
@@ -83,7 +85,7 @@ pub(super) async fn rotate(
     }
     store.retire_master_keys(newest).await?;
 
-    let removable = held.into_iter().filter(|key| *key != current).collect();
+    let removable = held.into_iter().filter(|key| *key != current && own_keys.contains(key)).collect();
     let rotation = Rotation { current, rewrapped, removable };
     node.audit(&who, "s3-key-rotate", "s3".into(), json!(rotation));
     Ok(Json(rotation))
