@@ -4,6 +4,7 @@
 //! own recorder: nothing here is global, so that many nodes can run in one process.
 
 mod feeds;
+mod relay;
 mod transactions;
 mod value_log;
 
@@ -13,6 +14,7 @@ use metrics::{
     Counter, Gauge, Histogram, Recorder, Unit, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
+use relay::RelayMetrics;
 use std::{sync::Arc, time::Duration};
 use transactions::TransactionMetrics;
 use value_log::ValueLogMetrics;
@@ -83,6 +85,7 @@ pub(crate) struct Metrics {
     pub(crate) services: Vec<ServiceMetrics>,
     pub(crate) registers: RegisterMetrics,
     pub(crate) value_log: ValueLogMetrics,
+    pub(crate) relay: RelayMetrics,
     pub(crate) feeds: FeedMetrics,
     pub(crate) transactions: TransactionMetrics,
     pub(crate) fast_reads: Counter,
@@ -175,6 +178,7 @@ impl Metrics {
                 services: services.iter().map(|service| of_service(service)).collect(),
                 registers: of_registers(),
                 value_log: ValueLogMetrics::register(),
+                relay: RelayMetrics::register(),
                 feeds: FeedMetrics::register(),
                 transactions: TransactionMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),

@@ -270,6 +270,19 @@ tests:
         eval_time: 74m
         exp_samples: [{ labels: '{alertname="RondelDiskFull"}', value: 1 }]
 
+  - name: one link is relayed for a minute, and another for a quarter of an hour
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_relayed_links{job="rondel", instance="a"}', values: 0x8 1x1 0x10 }
+      - { series: 'rondel_core_relayed_links{job="rondel", instance="b"}', values: 2x15 0x5 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{alertname="RondelLinkRelayed", instance="b"}', value: 1 }]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples: []
+
   - name: a store has stopped, so its node is not ready
     interval: 15s
     input_series:

@@ -252,6 +252,15 @@ groups:
           runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
       # A member without data has nothing to compare, and anti-entropy skips a member whose disk is full.
+      - alert: RondelLinkRelayed
+        expr: rondel_core_relayed_links > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Two members can't reach each other, and depend on a third that relays between them.
+          description: "{{ $value }} connections of {{ $labels.instance }} go through a relay."
+          runbook: docs/operating/operations.md#members-cannot-reach-each-other
+
       - alert: RondelCopiesNotCompared
         expr: |
           rate(rondel_core_compared_partitions_total[10m]) == 0 and rondel_core_compared_partitions_total > 0

@@ -21,7 +21,10 @@ use std::{
     net::SocketAddr,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -30,6 +33,9 @@ use tokio::runtime::Handle;
 /// Kernel buffer size of a UDP socket. It must absorb a burst from a few hundred peers, because QUIC treats a dropped
 /// datagram as congestion.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+
+/// A node binds a socket for every attempt to reach a dead peer, and one warning covers them all.
+static HAS_WARNED_OF_BUFFERS: AtomicBool = AtomicBool::new(false);
 
 /// The production backend.
 #[derive(Clone)]
@@ -149,7 +155,9 @@ impl Backend for Production {
         let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
         let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
         let (receive, send) = (usable(socket.recv_buffer_size()?), usable(socket.send_buffer_size()?));
-        if let Some(sysctls) = held_back_by(receive, send) {
+        if let Some(sysctls) = held_back_by(receive, send)
+            && !HAS_WARNED_OF_BUFFERS.swap(true, Ordering::Relaxed)
+        {
             tracing::warn!(
                 %addr,
                 receive,

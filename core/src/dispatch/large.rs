@@ -44,6 +44,12 @@ impl Shared {
             return (class, &self.transport);
         }
 
+        // A relay has little bandwidth, and a stalled connection has none.
+        if !self.bulk.is_direct(to) && self.transport.is_direct(to) {
+            self.bulk.connect(to);
+            return (class, &self.transport);
+        }
+
         // Clients must not depend on the bulk port, which a firewall may block, or on a connection to an earlier process.
         if self
             .bulk

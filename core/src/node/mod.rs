@@ -47,6 +47,7 @@ pub use properties::{Properties, PropertySets};
 pub use registers::RegisterStatus;
 pub use reports::{
     hot_keys::{HotKey, HotSpots},
+    network::NetworkStatus,
     repairs::{MemberRepair, PartitionRepair, Repairs},
     ring_view::{RingView, ServedSlot, SlotView},
     routes::{RouteMember, Routes},

@@ -1,4 +1,5 @@
-//! Memory budgets: limits on the bytes queued to one peer, and to all peers together.
+//! Memory budgets: limits on the bytes queued to one peer, and to all peers together. A relay counts its tunnels
+//! in the same way.
 
 use std::sync::{
     Arc,
@@ -34,6 +35,10 @@ impl Budget {
             return None;
         }
         Some(Reservation { budget: self.clone(), bytes })
+    }
+
+    pub(super) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
     }
 
     fn reserve(&self, bytes: usize) -> bool {

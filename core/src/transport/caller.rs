@@ -10,10 +10,10 @@ use super::{
     close,
     greeting::{CommonMessages, GreetingError, receive_hello, send_hello},
     lane::{FrameReader, Lane, Outgoing, write_lane},
-    link::{LARGE_FRAME_TIMEOUT, STREAM_LANE, STREAM_OWN},
+    link::{LARGE_FRAME_TIMEOUT, STREAM_LANE, STREAM_OWN, STREAM_TUNNEL},
     lock,
     peers::{Called, Refusal, Traffic},
-    quic,
+    quic, relay,
     shared::Shared,
     tls::{self, Fingerprint},
     watchdog::Progress,
@@ -87,6 +87,7 @@ pub(super) struct Caller {
     credit: Semaphore,
     control_credit: Semaphore,
     budget: Arc<Budget>,
+    tunnels: Arc<Budget>,
     /// Set once the caller is known to be a member. It counts this connection for that peer.
     called: OnceLock<Called>,
     traffic: Arc<Traffic>,
@@ -232,6 +233,7 @@ impl Caller {
             credit: Semaphore::new(CREDIT_BYTES),
             control_credit: Semaphore::new(CONTROL_CREDIT_BYTES),
             budget: Budget::part_of(&shared.replies_queued, REPLY_BYTES_MAX),
+            tunnels: shared.relay.caller_budget(),
             called: OnceLock::new(),
             traffic: remote.as_ref().map(|remote| remote.traffic.clone()).unwrap_or_default(),
             lanes: Mutex::default(),
@@ -323,6 +325,14 @@ impl Caller {
                 }
             }
             STREAM_OWN => self.close(close::NOT_ALLOWED, "strangers send no large requests"),
+            STREAM_TUNNEL => {
+                // The connection stays open for a non-member: this node may not have learnt of its joining yet.
+                if self.member()
+                    && let Some(_counted) = self.tunnels.take(1)
+                {
+                    relay::serve(&self.shared, &self.progress, sender, receiver).await;
+                }
+            }
             _ => self.close(close::FRAME, "a stream of no known kind, or one too many"),
         }
     }

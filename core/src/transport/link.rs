@@ -6,23 +6,24 @@
 //! handshake, and all fail when it ends. The next request creates a new link.
 
 use super::{
+    Route,
     budget::{Budget, Reservation},
     close,
-    greeting::{CommonMessages, GreetingError, receive_hello, send_hello},
+    dial::{self, Detours, DialError, Dialled},
+    greeting::{CommonMessages, receive_hello, send_hello},
     in_flight::InFlight,
     lane::{FrameReader, Lane, Outgoing, ReadFailure, write_lane},
     peers::{Refusal, Traffic},
-    quic,
     shared::Shared,
-    tls::{self, Fingerprint},
-    watchdog::{Progress, allows_silence},
+    tls::Fingerprint,
+    watchdog::Progress,
 };
 use crate::{
     env::Env,
-    membership::certificate::CERTIFICATE_NAME,
     reply::{Failure, FailureCode, ReplyTo},
 };
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use quinn::{Connection, RecvStream, SendStream};
 use rondel_proto::{
     frame::{
@@ -39,11 +40,14 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use tokio::sync::Notify;
 
 /// First byte of a stream that carries many requests.
 pub(super) const STREAM_LANE: u8 = 1;
 /// First byte of a stream that carries one request and its reply.
 pub(super) const STREAM_OWN: u8 = 2;
+/// First byte of a stream that carries a [tunnel](super::tunnel).
+pub(super) const STREAM_TUNNEL: u8 = 3;
 
 /// How long a frame on a stream of its own may take from its first byte to its last.
 pub(super) const LARGE_FRAME_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,6 +90,7 @@ struct Ask {
 /// The state of a link after the handshake.
 struct Up {
     connection: Connection,
+    route: Route,
     progress: Arc<Progress>,
     common: CommonMessages,
     boot: u64,
@@ -97,6 +102,8 @@ struct Up {
 pub(super) struct Link {
     env: Env,
     up: OnceLock<Up>,
+    /// Notified when the link comes up or ends.
+    changed: Notify,
     control: Lane<Ask>,
     lanes: Vec<Lane<Ask>>,
     large: Lane<Ask>,
@@ -115,6 +122,7 @@ impl Link {
         Arc::new(Self {
             env: shared.env.clone(),
             up: OnceLock::new(),
+            changed: Notify::new(),
             control: Lane::new(),
             lanes: (0..config.request_streams.max(1)).map(|_| Lane::new()).collect(),
             large: Lane::new(),
@@ -195,6 +203,7 @@ impl Link {
         // Set before `up` is read. `run` sets `up` and then reads this flag, so at least one of the two closes the
         // connection.
         self.ended.store(true, Ordering::SeqCst);
+        self.changed.notify_waiters();
         let lost = match self.up.get() {
             Some(up) => {
                 up.connection.close(code.into(), why.as_bytes());
@@ -216,6 +225,27 @@ impl Link {
 
     pub(super) fn connected(&self) -> bool {
         self.up.get().is_some() && !self.ended()
+    }
+
+    /// Completes when the link is up or has ended.
+    pub(super) async fn dialled(&self) {
+        let changed = self.changed.notified();
+        if self.up.get().is_none() && !self.ended() {
+            changed.await;
+        }
+    }
+
+    pub(super) fn connection(&self) -> Option<&Connection> {
+        self.up.get().map(|up| &up.connection)
+    }
+
+    /// Returns the link's route, after the handshake.
+    pub(super) fn route(&self) -> Option<Route> {
+        self.up.get().map(|up| up.route)
+    }
+
+    pub(super) fn is_relayed(&self) -> bool {
+        matches!(self.route(), Some(Route::Relayed(_)))
     }
 
     pub(super) fn progress(&self) -> Option<&Arc<Progress>> {
@@ -300,45 +330,6 @@ fn unsupported() -> Failure {
     )
 }
 
-/// Why a peer could not be reached.
-#[derive(Debug, thiserror::Error)]
-enum DialError {
-    #[error("no connection within the time allowed")]
-    Slow,
-    #[error("this node's own certificate: {0}")]
-    Tls(#[from] rustls::Error),
-    #[error("the address can't be dialled: {0}")]
-    Connect(#[from] quinn::ConnectError),
-    #[error("{0}")]
-    Connection(#[source] quinn::ConnectionError),
-    #[error("the node at that address has another certificate than expected")]
-    Certificate,
-    #[error(transparent)]
-    Greeting(#[from] GreetingError),
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    #[error("the connection was lost: {0}")]
-    Write(#[from] quinn::WriteError),
-}
-
-impl From<quinn::ConnectionError> for DialError {
-    fn from(error: quinn::ConnectionError) -> Self {
-        match &error {
-            quinn::ConnectionError::TransportError(failed) if failed.code == tls::wrong_certificate() => {
-                Self::Certificate
-            }
-            _ => Self::Connection(error),
-        }
-    }
-}
-
-impl DialError {
-    /// Whether the wrong node answered at the address.
-    fn is_distrust(&self) -> bool {
-        matches!(self, Self::Certificate | Self::Refused(_))
-    }
-}
-
 /// A guard that ends a link when its task ends or is dropped with the node. It breaks a cycle: a waiting requester
 /// keeps the node alive, which keeps the link alive.
 pub(super) struct Driven(pub(super) Arc<Link>);
@@ -361,20 +352,30 @@ pub(super) struct Disconnect {
 type Stream = (SendStream, RecvStream);
 
 /// Dials and serves a link until it ends.
-pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) -> Disconnect {
-    let dialled = shared.env.timeout(shared.config.connect_timeout, dial(shared, link, target)).await;
+pub(super) async fn run(
+    shared: &Arc<Shared>,
+    link: &Arc<Link>,
+    target: Target,
+    detours: Detours,
+) -> Disconnect {
+    let dialled =
+        shared.env.timeout(shared.config.connect_timeout, open(shared, link, target, detours)).await;
     let (mut distrust, mut is_other_lineage) = (false, false);
-    let why = match dialled.unwrap_or(Err(DialError::Slow)) {
-        Ok((connection, _)) if link.ended() => {
+    let why = match dialled.unwrap_or(Err(DialError::Slow(target.addr))) {
+        Ok((Dialled { connection, .. }, _)) if link.ended() => {
             connection.close(close::NORMAL.into(), b"no longer wanted");
             "no longer wanted".to_owned()
         }
-        Ok((connection, streams)) => {
+        Ok((Dialled { connection, tunnel_closed, .. }, streams)) => {
             for (index, stream) in streams.into_iter().enumerate() {
                 spawn_lane(link, &connection, index, stream);
             }
             shared.env.spawn("transport large", send_large(link.clone(), connection.clone()));
-            receive_large(shared, link, &connection).await
+            tokio::select! {
+                biased;
+                why = receive_large(shared, link, &connection) => why,
+                Some(_) = OptionFuture::from(tunnel_closed) => "the connection to the relay has ended".to_owned(),
+            }
         }
         Err(error) => {
             distrust = error.is_distrust();
@@ -392,28 +393,16 @@ pub(super) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, target: Target) 
     Disconnect { why, distrust, is_other_lineage }
 }
 
-/// Connects without keep-alives to a member whose release allows that, and with them to any other node.
-async fn connect(shared: &Shared, target: Target) -> Result<Connection, DialError> {
-    let tls = shared.tls().client(target.fingerprint)?;
-    if target.node.is_some() {
-        let client = quic::silent_client(&shared.env, &shared.config, tls.clone());
-        let connection = shared.endpoint.connect_with(client, target.addr, CERTIFICATE_NAME)?.await?;
-        if allows_silence(&connection) {
-            return Ok(connection);
-        }
-        // The peer's idle timeout applies, and quinn can't enable keep-alives on an open connection.
-        connection.close(close::NORMAL.into(), b"connecting again with keep-alives");
-    }
-    let client = quic::client(&shared.env, &shared.config, tls);
-    Ok(shared.endpoint.connect_with(client, target.addr, CERTIFICATE_NAME)?.await?)
-}
-
-async fn dial(
-    shared: &Shared,
+/// Connects, exchanges hellos, and opens the link's streams.
+async fn open(
+    shared: &Arc<Shared>,
     link: &Arc<Link>,
     target: Target,
-) -> Result<(Connection, Vec<Stream>), DialError> {
-    let connection = connect(shared, target).await?;
+    detours: Detours,
+) -> Result<(Dialled, Vec<Stream>), DialError> {
+    // Boxed, so that the link's task does not keep the memory of the attempts.
+    let dialled = Box::pin(dial::connect(shared, target, detours)).await?;
+    let connection = dialled.connection.clone();
     let greeted = greet(shared, &connection, target).await;
     let (control, common, theirs) = match greeted {
         Ok(greeted) => greeted,
@@ -429,11 +418,12 @@ async fn dial(
         streams.push((sender, receiver));
     }
     let (boot, nonce) = (theirs.boot, theirs.nonce);
-    let dialled = Arc::downgrade(link);
-    let has_requests = move || dialled.upgrade().is_some_and(|link| link.in_flight() > 0);
+    let tracked = Arc::downgrade(link);
+    let has_requests = move || tracked.upgrade().is_some_and(|link| link.in_flight() > 0);
     let progress = shared.watchdog.track(&connection, has_requests);
     let up = Up {
-        connection: connection.clone(),
+        connection,
+        route: dialled.route,
         progress: progress.clone(),
         common,
         boot,
@@ -443,7 +433,8 @@ async fn dial(
     // A link is dialled once, so nothing has been set before.
     let _ = link.up.set(up);
     progress.note_use();
-    Ok((connection, streams))
+    link.changed.notify_waiters();
+    Ok((dialled, streams))
 }
 
 async fn greet(

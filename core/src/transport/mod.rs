@@ -12,6 +12,7 @@
 //!   §3).
 //! * A message is never sent to a peer that has another schema for it.
 //! * An idle connection between members carries no packets (`watchdog`).
+//! * Two members that can't reach each other connect through a third that reaches both (`dial`, `tunnel`, `relay`).
 //!
 //! Internally, `link` is an outbound connection, `caller` an inbound one, `peers` tracks the members, and `shared`
 //! connects them.
@@ -20,22 +21,30 @@ mod budget;
 mod caller;
 mod config;
 mod congestion;
+mod dial;
 mod greeting;
 mod identify;
 mod in_flight;
 mod lane;
 mod link;
+mod mtu_probe;
+mod path;
 mod peers;
 mod quic;
+mod relay;
+mod reroute;
 mod shared;
 mod sweep;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod tunnel;
+mod udp;
 mod visit;
 mod watchdog;
 
 pub use config::{Identity, TransportConfig};
+pub use path::{PeerPath, Route};
 pub use peers::{Peer, PeerStats};
 pub use tls::Fingerprint;
 pub(crate) use visit::Visit;
@@ -284,6 +293,27 @@ impl Transport {
         if let Some(remote) = self.0.shared.peers.get(peer) {
             remote.verify();
         }
+    }
+
+    /// Reports that `relay` has reached `peer` after this node failed to. The next tunnel to `peer` tries it first.
+    pub(crate) fn suggest_relay(&self, peer: NodeId, relay: NodeId) {
+        if let Some(remote) = self.0.shared.peers.get(peer) {
+            remote.suggest_relay(relay);
+            // An idle connection would otherwise notice the cut at the expense of its next request.
+            remote.verify();
+        }
+    }
+
+    /// Reports that a peer is back from an outage, so that the failures to connect to it no longer count.
+    pub(crate) fn forget_failures(&self, peer: NodeId) {
+        if let Some(remote) = self.0.shared.peers.get(peer) {
+            remote.forget_failures();
+        }
+    }
+
+    /// Whether the connection to a peer is up, needs no relay and has not stalled.
+    pub(crate) fn is_direct(&self, peer: NodeId) -> bool {
+        self.0.shared.peers.get(peer).is_some_and(|remote| remote.direct_link().is_some())
     }
 
     /// Sends one request to a node that is not a peer yet, on a separate connection. The node must present the

@@ -1,9 +1,12 @@
 //! Peer table: the committed members, their addresses, and the state of the connections to them.
 
 use super::{
-    close,
+    Route, close,
+    dial::Detours,
     link::{self, Disconnect, Link, Target},
-    lock,
+    lock, mtu_probe,
+    path::PathHistory,
+    reroute,
     shared::Shared,
     tls::Fingerprint,
     watchdog::Progress,
@@ -19,8 +22,9 @@ use rondel_proto::{
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    pin::pin,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -189,6 +193,7 @@ pub(super) struct Remote {
     /// The open inbound connections, oldest first.
     callers: Mutex<Vec<Arc<Progress>>>,
     state: Mutex<RemoteState>,
+    history: Mutex<PathHistory>,
 }
 
 /// A guard that lists an inbound connection with its peer while it is open.
@@ -228,6 +233,8 @@ struct RemoteState {
     told: bool,
     /// The last connection was refused because the peer follows another lineage.
     is_other_lineage: bool,
+    /// The member that has last reached the peer on this node's behalf.
+    relay: Option<NodeId>,
     rng: Rng,
 }
 
@@ -242,6 +249,7 @@ impl Remote {
             why: String::new(),
             told: false,
             is_other_lineage: false,
+            relay: None,
             rng,
         };
         Self {
@@ -251,11 +259,36 @@ impl Remote {
             connections: AtomicU64::new(0),
             callers: Mutex::default(),
             state: Mutex::new(state),
+            history: Mutex::default(),
         }
     }
 
     fn at(&self) -> Peer {
         lock(&self.state).at
+    }
+
+    pub(super) fn target(&self) -> Target {
+        let Peer { node, addr, fingerprint } = self.at();
+        Target { node: Some(node), addr, fingerprint }
+    }
+
+    pub(super) fn history(&self) -> MutexGuard<'_, PathHistory> {
+        lock(&self.history)
+    }
+
+    pub(super) fn suggested_relay(&self) -> Option<NodeId> {
+        lock(&self.state).relay
+    }
+
+    pub(super) fn suggest_relay(&self, relay: NodeId) {
+        lock(&self.state).relay = Some(relay);
+    }
+
+    pub(super) fn forget_failures(&self) {
+        self.history().failure = None;
+        let mut state = lock(&self.state);
+        state.attempts = 0;
+        state.not_before = None;
     }
 
     /// Updates the address and certificate. Returns whether the certificate changed.
@@ -308,6 +341,15 @@ impl Remote {
     /// # Errors
     /// `Unreachable` during the backoff after a failed connection, or if the peer was removed.
     pub(super) fn link(self: &Arc<Self>, shared: &Arc<Shared>) -> Result<Arc<Link>, Failure> {
+        self.link_with(shared, Detours::AnyRelay)
+    }
+
+    /// As [`Remote::link`], with the routes that a new link may try.
+    pub(super) fn link_with(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        detours: Detours,
+    ) -> Result<Arc<Link>, Failure> {
         let mut state = lock(&self.state);
         if let Some(link) = &state.link
             && !link.ended()
@@ -323,15 +365,79 @@ impl Remote {
         self.connections.fetch_add(1, Ordering::Relaxed);
         let link = Link::new(shared, self.traffic.clone());
         state.link = Some(link.clone());
-        let target = Target { node: Some(self.node), addr: state.at.addr, fingerprint: state.at.fingerprint };
         drop(state);
-        shared.add_link(&link);
-        let (shared, remote, dialled) = (shared.clone(), self.clone(), link::Driven(link.clone()));
-        shared.env.clone().spawn("transport link", async move {
-            let ended = link::run(&shared, &dialled.0, target).await;
-            remote.lost(&shared, &dialled.0, ended);
-        });
+
+        self.drive(shared, &link, detours);
         Ok(link)
+    }
+
+    /// Dials a further link, which gets no requests until it [replaces](Remote::replace) the current one.
+    pub(super) fn dial_successor(self: &Arc<Self>, shared: &Arc<Shared>, detours: Detours) -> Arc<Link> {
+        let link = Link::new(shared, self.traffic.clone());
+        self.drive(shared, &link, detours);
+        link
+    }
+
+    /// Spawns the task that dials, serves and supervises a link.
+    fn drive(self: &Arc<Self>, shared: &Arc<Shared>, link: &Arc<Link>, detours: Detours) {
+        shared.add_link(link);
+        let shared = shared.clone();
+        let remote = self.clone();
+        let driven = link::Driven(link.clone());
+        shared.env.clone().spawn("transport link", async move {
+            let link = &driven.0;
+            let mut running = pin!(link::run(&shared, link, remote.target(), detours));
+            let ended = tokio::select! {
+                biased;
+                ended = &mut running => ended,
+                () = reroute::supervise(&shared, &remote, link) => running.await,
+            };
+
+            if link.route().is_none() && remote.uses(link) {
+                remote.history().failure = Some((shared.env.now(), ended.why.clone()));
+                mtu_probe::start(&shared, &remote);
+            }
+            remote.lost(&shared, link, ended);
+        });
+    }
+
+    /// Records that a link has come up.
+    pub(super) fn connected(&self, shared: &Shared, link: &Link) {
+        self.history().connected(link, shared.env.now());
+
+        if let Some(Route::Relayed(relay)) = link.route() {
+            self.suggest_relay(relay);
+            let addr = self.at().addr;
+            let relay = shared.peers.get(relay).map(|relay| tracing::field::display(relay.at().addr));
+            tracing::warn!(class = shared.config.class, %addr, relay, "a member answers only through a relay");
+        }
+    }
+
+    /// Makes `successor` the current link, if it is up and `old` is still current. Returns whether it did.
+    pub(super) fn replace(&self, old: &Arc<Link>, successor: &Arc<Link>) -> bool {
+        let mut state = lock(&self.state);
+        let replaces =
+            successor.connected() && state.link.as_ref().is_some_and(|link| Arc::ptr_eq(link, old));
+        if replaces {
+            self.connections.fetch_add(1, Ordering::Relaxed);
+            state.link = Some(successor.clone());
+        }
+        replaces
+    }
+
+    /// Whether `link` is the current link.
+    pub(super) fn uses(&self, link: &Arc<Link>) -> bool {
+        lock(&self.state).link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
+    }
+
+    pub(super) fn connected_link(&self) -> Option<Arc<Link>> {
+        lock(&self.state).link.clone().filter(|link| link.connected())
+    }
+
+    /// Returns the current link if it is up, needs no relay and has not stalled.
+    pub(super) fn direct_link(&self) -> Option<Arc<Link>> {
+        let link = self.connected_link()?;
+        (!link.is_relayed() && !link.progress()?.is_stalled()).then_some(link)
     }
 
     /// Handles the end of a link, and sets the exponential backoff for the next.
@@ -384,7 +490,7 @@ impl Remote {
     }
 
     pub(super) fn run_that_knows(&self, (service, message): (u32, u16)) -> Option<(u64, u64)> {
-        let link = lock(&self.state).link.clone().filter(|link| link.connected())?;
+        let link = self.connected_link()?;
         link.run().filter(|_| link.knows(service, message))
     }
 
@@ -394,7 +500,7 @@ impl Remote {
 
     /// See [`Transport::connection_to`](super::Transport::connection_to).
     pub(super) fn connection(&self) -> Option<u64> {
-        let link = lock(&self.state).link.clone().filter(|link| link.connected())?;
+        let link = self.connected_link()?;
         let caller = lock(&self.callers).last().cloned()?;
         let (outbound, inbound) = (link.progress()?.unbroken_period(), caller.unbroken_period());
         Some((self.connections.load(Ordering::Relaxed) << 32) + outbound? + inbound?)
@@ -416,8 +522,17 @@ impl Remote {
 
     /// Whether connections to the peer have failed repeatedly and recently.
     pub(super) fn is_unreachable(&self, now: Instant) -> bool {
+        self.has_failed_within(LATELY, now)
+    }
+
+    /// Whether connections to the peer have failed repeatedly, and the next attempt can't have ended yet.
+    pub(super) fn is_failing_now(&self, shared: &Shared) -> bool {
+        self.has_failed_within(shared.config.connect_timeout, shared.env.now())
+    }
+
+    fn has_failed_within(&self, period: Duration, now: Instant) -> bool {
         let state = lock(&self.state);
-        let has_failed_lately = state.not_before.is_some_and(|at| now < at + LATELY);
+        let has_failed_lately = state.not_before.is_some_and(|at| now < at + period);
         has_failed_lately
             && state.attempts >= IN_A_ROW
             && !state.link.as_ref().is_some_and(|link| link.connected())

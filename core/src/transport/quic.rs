@@ -2,9 +2,9 @@
 
 use super::{StartError, TransportConfig, congestion::FlooredCubic, tls::Tls};
 use crate::env::Env;
-use quinn::{Endpoint, VarInt};
+use quinn::{AsyncUdpSocket, Endpoint, VarInt};
 use std::{
-    fmt,
+    fmt, io,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -32,7 +32,9 @@ const ACK_WITHIN: Duration = Duration::from_millis(2);
 /// network with retransmissions (`a_slow_link_carries_as_much_as_it_can`).
 const WINDOW_MIN_BYTES: u64 = 64 << 10;
 /// The minimum MTU that QUIC requires of every path.
-const MTU_MIN: u16 = 1200;
+pub(super) const MTU_MIN: u16 = 1200;
+/// The largest datagram from a fresh port or in a tunnel: that of Ethernet. An endpoint's buffers grow with it.
+pub(super) const DETOUR_MTU_MAX: u16 = 1472;
 /// Round-trip time assumed before the first measurement. A lost first packet is resent after three times this.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
@@ -56,6 +58,23 @@ pub(super) fn endpoint(
         .map_err(|source| StartError::Endpoint { addr: config.bind, source })
 }
 
+/// Starts an endpoint on `socket` that only dials.
+pub(super) fn dialling_endpoint(
+    env: &Env,
+    config: &TransportConfig,
+    socket: Arc<dyn AsyncUdpSocket>,
+) -> io::Result<Endpoint> {
+    // With the listener's reset key, this endpoint would hand out the tokens that end the listener's connections.
+    let mut secret = [0; 32];
+    env.entropy(&mut secret);
+    Endpoint::new_with_abstract_socket(
+        endpoint_config(env, config, &secret),
+        None,
+        socket,
+        env.quic_runtime(),
+    )
+}
+
 /// Returns the server configuration, which accepts any client that proves possession of its key.
 pub(super) fn server(
     env: &Env,
@@ -70,12 +89,12 @@ pub(super) fn server(
     Ok(server)
 }
 
-/// The stateless reset key is derived from the node's private key, and connection ids use no per-process key. A
+/// The stateless reset key is derived from `key`, and connection ids use no per-process key. With its private key, a
 /// restarted node can therefore reset its peers' old connections at once.
 ///
 /// The maximum UDP payload limits the peers' MTU discovery, which quinn's default would cap at 1,500 bytes.
-fn endpoint_config(env: &Env, config: &TransportConfig, key_pkcs8_der: &[u8]) -> quinn::EndpointConfig {
-    let secret = blake3::derive_key("rondel 2026 QUIC stateless reset", key_pkcs8_der);
+fn endpoint_config(env: &Env, config: &TransportConfig, key: &[u8]) -> quinn::EndpointConfig {
+    let secret = blake3::derive_key("rondel 2026 QUIC stateless reset", key);
     let ids = env.clone();
     let mut settings = env.quic_endpoint_config();
     settings

@@ -5,12 +5,15 @@ use super::{
     budget::Budget,
     caller::{self, Caller},
     close,
+    dial::DETOURED_DIALS_MAX,
     link::{Class, Link, Target},
-    lock,
+    lock, mtu_probe,
     peers::{Peers, Refusal, not_a_member, same_lineage},
     quic,
+    relay::RelayLimits,
     sweep::Sweep,
     tls::Tls,
+    tunnel,
     watchdog::Watchdog,
 };
 use crate::{
@@ -18,7 +21,7 @@ use crate::{
     reply::{Failure, FailureCode, ReplyTo},
 };
 use bytes::Bytes;
-use quinn::Endpoint;
+use quinn::{AsyncUdpSocket, Endpoint};
 use rondel_proto::{
     frame::{FRAME_BYTES_MAX, Head},
     hello::Hello,
@@ -26,6 +29,7 @@ use rondel_proto::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -69,6 +73,9 @@ pub(super) struct Shared {
     pub(super) replies_queued: Arc<Budget>,
     pub(super) request_credit: Semaphore,
     pub(super) reply_credit: Semaphore,
+    pub(super) detoured_dials: Semaphore,
+    pub(super) mtu_probes: Arc<Semaphore>,
+    pub(super) relay: RelayLimits,
     ids: AtomicU64,
     /// Number of inbound connections that are still in the handshake.
     pub(super) greeting: AtomicUsize,
@@ -95,6 +102,9 @@ impl Shared {
             replies_queued: Budget::new(config.node_bytes_max),
             request_credit: Semaphore::new(credit_bytes),
             reply_credit: Semaphore::new(credit_bytes),
+            detoured_dials: Semaphore::new(DETOURED_DIALS_MAX),
+            mtu_probes: Arc::new(Semaphore::new(mtu_probe::PROBES_MAX)),
+            relay: RelayLimits::new(env.now()),
             hello: RwLock::default(),
             peers: Peers::default(),
             callers: Mutex::default(),
@@ -124,6 +134,13 @@ impl Shared {
                 self.env.spawn("transport caller", caller::accept(shared, incoming));
             }
         }
+    }
+
+    /// Binds a free port on the listener's interface.
+    pub(super) fn bind_fresh_port(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let mut addr = self.config.bind;
+        addr.set_port(0);
+        self.env.bind(addr)
     }
 
     fn connections_max(&self) -> usize {
@@ -158,7 +175,8 @@ impl Shared {
         Ok(())
     }
 
-    pub(super) fn set_hello(&self, hello: Hello) {
+    pub(super) fn set_hello(&self, mut hello: Hello) {
+        hello.messages.push(tunnel::SUPPORT);
         let Identity { node, store, boot, nonce, .. } = self.identity;
         let hello = Arc::new(Hello { node, store, boot, nonce, ..hello });
         let before = {

@@ -2,6 +2,7 @@
 
 use super::{
     close,
+    dial::Detours,
     link::{self, Class, Link, Target},
     shared::Shared,
 };
@@ -23,7 +24,7 @@ impl Visit {
         shared.add_link(&link);
         let (visited, shared_by_task) = (link.clone(), shared.clone());
         shared.env.spawn("transport visit", async move {
-            link::run(&shared_by_task, &visited, target).await;
+            link::run(&shared_by_task, &visited, target, Detours::FreshPort).await;
             shared_by_task.remove_link(&visited);
         });
         Self { shared: shared.clone(), link }

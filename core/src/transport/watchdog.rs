@@ -4,11 +4,12 @@
 //! are in use: those with an unanswered request or unacknowledged data. It pings a peer that has acknowledged nothing
 //! for [`keep_alive`](super::TransportConfig::keep_alive), and closes the connection after
 //! [`idle_timeout`](super::TransportConfig::idle_timeout). Both ends do this, since both hold memory for a request.
+//! Well before that, it reports the connection as stalled, and the dialling end looks for another route.
 //!
 //! A ping is an empty QUIC datagram, which flow control can't block. Earlier releases accept no datagrams. Their
 //! connections have QUIC's keep-alive and idle timeout, and are not sampled.
 
-use super::{TransportConfig, close, lock};
+use super::{TransportConfig, close, lock, quic::MTU_MIN};
 use crate::env::Env;
 use bytes::Bytes;
 use quinn::Connection;
@@ -25,6 +26,11 @@ use tokio::sync::Notify;
 /// Samples per keep-alive interval.
 const SAMPLES_PER_PING: u32 = 3;
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// Consecutive samples without progress after which a connection has stalled. Another route then takes over in about
+/// the time that the failure detector needs for a dead peer.
+const STALLED_AFTER_SAMPLES: u32 = 3;
+/// Packet loss is counted over the current period of this many samples, and the one before.
+const SAMPLES_PER_LOSS_PERIOD: u32 = 30;
 
 /// Whether the peer's release leaves idle connections silent. Any other needs QUIC's keep-alive.
 pub(super) fn allows_silence(connection: &Connection) -> bool {
@@ -64,6 +70,8 @@ impl Watchdog {
             was_busy: false,
             acked_at: self.env.now(),
             gaps: 0,
+            fruitless_samples: 0,
+            loss: LossWindow::default(),
         };
         Arc::new(Progress {
             watchdog: self.clone(),
@@ -71,6 +79,7 @@ impl Watchdog {
             has_requests: Box::new(has_requests),
             has_keep_alive: !allows_silence(connection),
             is_sampled: AtomicBool::new(false),
+            stall: Notify::new(),
             state: Mutex::new(state),
         })
     }
@@ -101,6 +110,7 @@ pub(super) struct Progress {
     /// QUIC itself detects the loss of this connection.
     has_keep_alive: bool,
     is_sampled: AtomicBool,
+    stall: Notify,
     state: Mutex<ProgressState>,
 }
 
@@ -113,6 +123,32 @@ struct ProgressState {
     acked_at: Instant,
     /// How often two acknowledgements were more than the idle timeout apart.
     gaps: u64,
+    /// Consecutive samples in which data was outstanding, and next to none of it arrived.
+    fruitless_samples: u32,
+    loss: LossWindow,
+}
+
+/// The packets that a connection has sent, and how many of them were lost.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PacketCounts {
+    pub(super) sent: u64,
+    pub(super) lost: u64,
+}
+
+/// The packet counts at the starts of the last two periods.
+#[derive(Default)]
+struct LossWindow {
+    starts: [PacketCounts; 2],
+    samples: u32,
+}
+
+impl LossWindow {
+    fn sample(&mut self, packets: PacketCounts) {
+        self.samples += 1;
+        if self.samples == SAMPLES_PER_LOSS_PERIOD {
+            *self = Self { starts: [self.starts[1], packets], samples: 0 };
+        }
+    }
 }
 
 /// A connection's frame counters.
@@ -122,6 +158,18 @@ struct Counts {
     sent: u64,
     /// Acknowledgements received.
     acks: u64,
+    packets: PacketCounts,
+    sent_bytes: u64,
+    lost_bytes: u64,
+}
+
+impl Counts {
+    /// Whether three quarters of the bytes since `before` were lost. Acknowledgements alone do not prove progress: a path
+    /// with too small an MTU still carries pings.
+    fn is_mostly_lost_since(self, before: Self) -> bool {
+        let lost = self.lost_bytes.saturating_sub(before.lost_bytes);
+        lost >= MTU_MIN.into() && lost * 4 >= self.sent_bytes.saturating_sub(before.sent_bytes) * 3
+    }
 }
 
 impl Progress {
@@ -174,6 +222,33 @@ impl Progress {
         (silence < self.watchdog.idle_timeout).then_some(gaps)
     }
 
+    pub(super) fn is_stalled(&self) -> bool {
+        lock(&self.state).fruitless_samples >= STALLED_AFTER_SAMPLES
+    }
+
+    /// Completes when the connection has stalled. Only one task may wait.
+    pub(super) async fn stalled(&self) {
+        while !self.is_stalled() {
+            self.stall.notified().await;
+        }
+    }
+
+    /// Returns the time since the peer's last acknowledgement.
+    pub(super) fn silence(&self) -> Duration {
+        if self.has_keep_alive {
+            return Duration::ZERO;
+        }
+        self.watchdog.env.now().saturating_duration_since(lock(&self.state).acked_at)
+    }
+
+    /// Returns the packets of the last one to two loss periods.
+    pub(super) fn recent_packets(&self) -> PacketCounts {
+        let state = lock(&self.state);
+        let PacketCounts { sent, lost } = state.counts.packets;
+        let [start, _] = state.loss.starts;
+        PacketCounts { sent: sent.saturating_sub(start.sent), lost: lost.saturating_sub(start.lost) }
+    }
+
     /// Takes one sample, and returns whether to take another.
     fn sample(&self) -> bool {
         if self.connection.close_reason().is_some() {
@@ -191,7 +266,15 @@ impl Progress {
             state.gaps += u64::from(silence >= self.watchdog.idle_timeout);
             (state.silent_samples, state.awaits_ack) = (0, false);
         }
-        let is_busy = has_sent || state.awaits_ack || (self.has_requests)();
+
+        state.loss.sample(counts.packets);
+        let is_fruitless = state.awaits_ack || counts.is_mostly_lost_since(before);
+        state.fruitless_samples = if is_fruitless { state.fruitless_samples.saturating_add(1) } else { 0 };
+        if state.fruitless_samples >= STALLED_AFTER_SAMPLES {
+            self.stall.notify_one();
+        }
+
+        let is_busy = has_sent || is_fruitless || (self.has_requests)();
         // The second idle sample covers a reply that QUIC has taken and not sent yet.
         if !mem::replace(&mut state.was_busy, is_busy) && !is_busy {
             self.is_sampled.store(false, Ordering::SeqCst);
@@ -221,6 +304,9 @@ impl Progress {
         Counts {
             sent: sent.stream + sent.ping + sent.immediate_ack + sent.datagram,
             acks: stats.frame_rx.acks,
+            packets: PacketCounts { sent: stats.path.sent_packets, lost: stats.path.lost_packets },
+            sent_bytes: stats.udp_tx.bytes,
+            lost_bytes: stats.path.lost_bytes,
         }
     }
 }

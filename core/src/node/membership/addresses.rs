@@ -53,6 +53,10 @@ impl Location {
             .collect()
     }
 
+    pub(crate) fn for_requests(self) -> Option<SocketAddr> {
+        self.0[0]
+    }
+
     /// Takes the unknown addresses from `other`.
     fn or(self, other: Self) -> Self {
         Self([0, 1].map(|listener| self.0[listener].or(other.0[listener])))

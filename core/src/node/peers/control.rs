@@ -54,6 +54,13 @@ impl Node {
         wrap: impl FnOnce(M) -> liveness::Message,
     ) -> Outcome {
         let message = wrap(owned(body)?);
+        if let liveness::Message::AckFor(ack) = &message
+            && ack.answered.is_some()
+        {
+            self.shared.transport.suggest_relay(ack.target, from);
+            self.shared.bulk.suggest_relay(ack.target, from);
+        }
+
         self.carry_out(self.health.heard(&self.shared, from, message));
         Ok(().encode())
     }

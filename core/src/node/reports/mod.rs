@@ -2,6 +2,7 @@
 
 pub(super) mod hot_keys;
 pub(super) mod late_writes;
+pub(super) mod network;
 pub(super) mod polling;
 pub(super) mod repairs;
 pub(super) mod ring_view;

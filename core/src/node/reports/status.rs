@@ -287,6 +287,7 @@ impl Node {
             metrics.epoch.set(topology.epoch.0 as f64);
             metrics.hints_kept.set(self.shared.handoff.hints.by_node(&topology).values().sum::<u64>() as f64);
         }
+        metrics.relay.publish([&self.shared.transport, &self.shared.bulk]);
         metrics.value_log.publish(self.shared.durable.value_log_stats());
         metrics.store_backlog_bytes.set(stats.backlog_bytes as f64);
         metrics.store_frozen_bytes.set(stats.frozen_bytes as f64);

@@ -3,6 +3,7 @@
 mod hostile;
 mod idle;
 mod requests;
+mod routes;
 mod simulated;
 mod trust;
 

@@ -3,6 +3,7 @@
 //! Each node listens on [`LISTEN`] and advertises the same ports on [`ADVERTISE`], where the relay listens. A node sends
 //! from its listening sockets, so a datagram's source port identifies the sender. The relay forwards the datagram from
 //! the sender's advertised address, so the reply passes through the relay as well.
+//! It drops datagrams from other ports, so the nodes can't tunnel around a partition.
 
 use crate::elastic::proxy::{DATAGRAM_BYTES_MAX, received};
 use anyhow::Context;

@@ -1,0 +1,98 @@
+//! Rerouting: replaces a link that has stalled, and a tunnel whose direct path works again (docs/internals/networking.md).
+//!
+//! A connection never changes its route. Instead a successor is dialled beside it, and takes the new requests once it is up.
+//! No request is sent twice: each is answered on its own link, or fails with it.
+
+use super::{
+    close,
+    dial::{self, Detours},
+    link::Link,
+    mtu_probe,
+    peers::Remote,
+    shared::Shared,
+};
+use std::{sync::Arc, time::Duration};
+
+/// The age of a tunnel at its first probe of the direct path. A few lost datagrams suffice to open one, so it comes early.
+const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
+/// The pause between later probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The consecutive successes that a path needs after a failed probe, so that a flapping link stays bypassed.
+const PROBE_SUCCESSES: u32 = 3;
+/// How often a replaced link is checked for unanswered requests.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Watches a link until it has been replaced and closed. The caller drops this future if the link ends first.
+pub(super) async fn supervise(shared: &Arc<Shared>, remote: &Arc<Remote>, link: &Arc<Link>) {
+    link.dialled().await;
+    let Some(progress) = link.progress() else { return };
+    remote.connected(shared, link);
+
+    let successor = loop {
+        let detours = tokio::select! {
+            biased;
+            () = progress.stalled() => Detours::AnyRelay,
+            () = direct_path_restored(shared, remote), if link.is_relayed() => Detours::FreshPort,
+        };
+        if shared.closing() {
+            return;
+        }
+
+        let successor = Successor { remote, link: remote.dial_successor(shared, detours) };
+        successor.link.dialled().await;
+        let is_better = progress.is_stalled() || (link.is_relayed() && !successor.link.is_relayed());
+        if is_better && remote.replace(link, &successor.link) {
+            break successor.link.clone();
+        }
+
+        drop(successor);
+        shared.env.sleep(shared.config.keep_alive).await;
+    };
+
+    // If the successor has taken the same route, the route works again, and the old requests may yet be answered.
+    let has_moved = successor.route() != link.route();
+    drop(successor);
+    while !(has_moved && progress.is_stalled()) {
+        // Sleep first: a request may have picked the old link and not be queued yet.
+        shared.env.sleep(DRAIN_INTERVAL).await;
+        if link.in_flight() == 0 {
+            break;
+        }
+    }
+    link.end(close::NORMAL, "another connection has replaced this one");
+}
+
+/// Completes once the peer answers reliably without a relay.
+async fn direct_path_restored(shared: &Arc<Shared>, remote: &Arc<Remote>) {
+    shared.env.sleep(FIRST_PROBE_AFTER).await;
+
+    let mut successes_needed = 1;
+    loop {
+        let probe = Box::pin(dial::connect(shared, remote.target(), Detours::FreshPort));
+        if let Ok(Ok(_)) = shared.env.timeout(shared.config.connect_timeout, probe).await {
+            successes_needed -= 1;
+        } else {
+            successes_needed = PROBE_SUCCESSES;
+            mtu_probe::start(shared, remote);
+        }
+
+        if successes_needed == 0 {
+            return;
+        }
+        shared.env.sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// A guard that closes a successor unless it has become the peer's link.
+struct Successor<'a> {
+    remote: &'a Remote,
+    link: Arc<Link>,
+}
+
+impl Drop for Successor<'_> {
+    fn drop(&mut self) {
+        if !self.remote.uses(&self.link) {
+            self.link.end(close::NORMAL, "no longer wanted");
+        }
+    }
+}
