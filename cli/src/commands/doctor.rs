@@ -4,18 +4,35 @@ use super::status;
 use crate::{
     failure::{Kind, failure, kind},
     output::{Output, Report, message},
-    reports::status::write_findings,
+    reports::{
+        network::{MemberPaths, write_paths},
+        status::write_findings,
+    },
     rt,
     targets::AdminHosts,
 };
 use clap::Args;
-use rondel_admin::rules::{Finding, Severity};
+use rondel_admin::{
+    api::{network::PathState, status::Status},
+    rules::{Finding, Severity},
+};
 use serde::Serialize;
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+/// How long the nodes need to ping their peers after a status request, and to report the results.
+const PROBE_TIME: Duration = Duration::from_secs(4);
+/// How often `--network` waits for them. Only a path that has just failed needs more than one wait.
+const PROBE_WAITS_MAX: usize = 3;
 
 /// Whom to ask.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
+    /// Have every node ping its peers, and show who reaches whom. Takes a few seconds
+    #[arg(long)]
+    network: bool,
     #[command(flatten)]
     hosts: AdminHosts,
 }
@@ -24,10 +41,17 @@ pub(crate) struct Options {
 #[derive(Serialize)]
 struct Diagnosis {
     findings: Vec<Finding>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    network: Vec<MemberPaths>,
 }
 
 impl Report for Diagnosis {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        if !self.network.is_empty() {
+            write_paths(&self.network, out)?;
+            writeln!(out)?;
+        }
+
         if self.findings.is_empty() {
             return writeln!(out, "no problems found");
         }
@@ -37,16 +61,53 @@ impl Report for Diagnosis {
 
 /// Reports all findings, and fails if any requires action.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
-    let findings = match rt::single_threaded()?.block_on(status::status_of(&options.hosts)) {
-        Ok(told) => told.findings,
-        Err(error) if kind(&error) == Kind::Unavailable => vec![Finding::nobody_answers(message(&error))],
-        Err(error) => return Err(error),
-    };
-    let diagnosis = Diagnosis { findings };
+    let diagnosis = rt::single_threaded()?.block_on(diagnose(options))?;
     output.report_outcome(&diagnosis)?;
     match diagnosis.findings.iter().filter(|finding| finding.severity < Severity::Note).count() {
         0 => Ok(()),
         1 => Err(failure("one finding needs attention", "follow its advice")),
         more => Err(failure(format!("{more} findings need attention"), "begin with the first")),
     }
+}
+
+async fn diagnose(options: &Options) -> anyhow::Result<Diagnosis> {
+    let status = match probed_status(options).await {
+        Ok(status) => status,
+        Err(error) if kind(&error) == Kind::Unavailable => {
+            let starting = still_starting(&options.hosts).await;
+            let finding = starting.unwrap_or_else(|| Finding::nobody_answers(message(&error)));
+            return Ok(Diagnosis { findings: vec![finding], network: Vec::new() });
+        }
+        Err(error) => return Err(error),
+    };
+
+    let mut network = MemberPaths::all(&status);
+    if !options.network {
+        network.retain(|paths| paths.is_impaired() && !status.findings.is_empty());
+    }
+    Ok(Diagnosis { findings: status.findings, network })
+}
+
+/// Returns the status. With `--network` it waits for the pings that the first request has caused.
+async fn probed_status(options: &Options) -> anyhow::Result<Status> {
+    let mut status = status::status_of(&options.hosts).await?;
+    if !options.network {
+        return Ok(status);
+    }
+
+    for _ in 0..PROBE_WAITS_MAX {
+        rt::sleep(PROBE_TIME).await;
+        status = status::status_of(&options.hosts).await?;
+        if !MemberPaths::all(&status).iter().any(|paths| paths.has(PathState::Unknown)) {
+            break;
+        }
+    }
+    Ok(status)
+}
+
+/// Returns the finding for a node that answers health checks, but has no status yet.
+async fn still_starting(hosts: &AdminHosts) -> Option<Finding> {
+    let hosts = hosts.resolve().ok()?;
+    let (host, health) = rt::timeout(status::STATUS_WITHIN, status::first_health(&hosts)).await.ok()?.ok()?;
+    (!health.serving).then(|| Finding::still_starting(&host, &health))
 }

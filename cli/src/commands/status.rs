@@ -9,10 +9,7 @@ use crate::{
 };
 use clap::Args;
 use futures_util::future::join_all;
-use rondel_admin::{
-    api::status::{Health, Status},
-    client::Answer,
-};
+use rondel_admin::api::status::{Health, Status};
 use std::{
     io::{self, Write},
     time::Duration,
@@ -22,8 +19,9 @@ use std::{
 const PATH: &str = "/v1/status";
 /// The same, but the node also queries its peers. An older release reports only itself.
 const PATH_OF_ALL: &str = "/v1/status?of=all";
+const HEALTH_PATH: &str = "/health";
 /// Timeout per node, so that a hung node does not delay the rest.
-const STATUS_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const STATUS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Whom to ask for what.
 #[derive(Args, Debug)]
@@ -40,8 +38,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let hosts = options.hosts.resolve()?;
     rt::single_threaded()?.block_on(async {
         if options.health {
-            let (host, answer) = first(&hosts, "/health").await?;
-            let health = admin_client::decode::<Health>(&answer, &host, "/health")?;
+            let (host, health) = first_health(&hosts).await?;
             output.report_outcome(&health)?;
             return match health.reason {
                 Some(reason) if !health.serving => {
@@ -107,11 +104,12 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
     Ok(base)
 }
 
-async fn first(hosts: &[String], path: &str) -> anyhow::Result<(String, Answer)> {
+/// Returns the first host that answers, and its health.
+pub(super) async fn first_health(hosts: &[String]) -> anyhow::Result<(String, Health)> {
     let mut problems = Vec::new();
     for host in hosts {
-        match admin_client::get(host, path).await {
-            Ok(answer) => return Ok((host.clone(), answer)),
+        match admin_client::get(host, HEALTH_PATH).await {
+            Ok(answer) => return Ok((host.clone(), admin_client::decode(&answer, host, HEALTH_PATH)?)),
             Err(error) => problems.push(error),
         }
     }

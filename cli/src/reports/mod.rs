@@ -4,6 +4,7 @@ mod bucket_types;
 pub(crate) mod cluster;
 mod forks;
 mod links;
+pub(crate) mod network;
 pub(crate) mod quotas;
 mod registers;
 mod repair;

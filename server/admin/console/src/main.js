@@ -10,6 +10,7 @@ import { formTarget } from "./forms.js";
 import { hotKeysPage } from "./hot-keys.js";
 import { jobsPage } from "./jobs.js";
 import { linksPage } from "./links.js";
+import { networkPage } from "./network.js";
 import { nodesPage } from "./nodes.js";
 import { overviewPage } from "./overview.js";
 import { quotasPage } from "./quotas.js";
@@ -27,6 +28,7 @@ const SECTIONS = {
   Cluster: [
     ["", "Overview", overviewPage],
     ["nodes", "Nodes", nodesPage],
+    ["network", "Network", networkPage],
     ["ring", "Ring", ringPage],
     ["transfers", "Transfers", transfersPage],
     ["hot-keys", "Hot keys", hotKeysPage],

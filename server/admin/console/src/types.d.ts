@@ -64,6 +64,16 @@ interface Finding {
   rule: string;
   node?: string | null;
 }
+interface NetworkPath {
+  address: string;
+  state: string;
+  relay?: string;
+  rtt_us: number | null;
+  sent_packets: number;
+  lost_packets: number;
+  error?: string;
+}
+
 interface NodeStatus {
   name: string;
   release: string;
@@ -77,6 +87,8 @@ interface NodeStatus {
     rtt_us?: number | null;
     sent_bytes: number;
     received_bytes: number;
+    cluster?: NetworkPath;
+    bulk?: NetworkPath;
   }[];
   vitals?: Vitals | null;
 }

@@ -7,7 +7,7 @@ import { killNode } from "./cluster.js";
 
 describe("failures", () => {
   it(
-    "of one node show in the headline, the findings, the nodes, the ring and a key's replicas",
+    "of one node show in the headline, the findings, the nodes, the network, the ring and a key's replicas",
     withPage(async page => {
       await open(page, "#/");
 
@@ -19,6 +19,9 @@ describe("failures", () => {
 
       await open(page, "#/nodes");
       await shows(page, ".card.down", "node3");
+      await open(page, "#/network");
+      await shows(page, "[data-key=Paths] tr", /node1.*node3.*unreachable at 127/);
+      await shows(page, "[data-key=Paths] tr", /node1.*node2.*direct, [\d.]+ ms, [\d.]+ % lost/);
       await open(page, "#/ring?partition=0");
       await shows(page, "#ring-detail", "node3, which is down");
       await open(page, "#/data?bucket=carts&key=ann");

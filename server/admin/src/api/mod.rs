@@ -15,6 +15,7 @@ pub mod hot_keys;
 pub mod jobs;
 pub mod links;
 pub mod master_keys;
+pub mod network;
 pub mod quotas;
 pub mod registers;
 pub mod repair;

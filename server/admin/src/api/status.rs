@@ -3,6 +3,7 @@
 use super::{
     capabilities::{Capability, CapabilityState, MEMBERSHIP},
     feeds::FeedProblem,
+    network::NetworkPath,
     registers::RegisterStatus,
     s3::{Backlog, NodeReport},
     search::SearchStatus,
@@ -60,6 +61,9 @@ pub struct NodeStatus {
     /// The node's connections to the other members. A report that another node relays has at most 16, those with a
     /// problem first.
     pub connections: Vec<Connection>,
+    /// The node's address, while the cluster state still has an earlier one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uncommitted_address: Option<String>,
     /// Configured settings that the cluster state overrides, one sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overruled: Vec<String>,
@@ -139,6 +143,12 @@ pub struct Connection {
     /// The peer's address for bulk transfers, if connections to it keep failing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_transfers_at: Option<String>,
+    /// The path to the peer's listener for requests. Absent from older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<NetworkPath>,
+    /// The path to the peer's listener for bulk transfers. Absent from older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bulk: Option<NetworkPath>,
 }
 
 /// The state of a node's store.

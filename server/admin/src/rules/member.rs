@@ -3,7 +3,7 @@
 use super::{
     Finding,
     Severity::{Critical, Note, Warning},
-    sentence,
+    network, sentence,
 };
 use crate::{
     api::status::{DOWN, MemberStatus, NodeStatus},
@@ -32,12 +32,13 @@ pub(super) fn findings(
     } else if member.state == DOWN && connections().any(|to| to.member == *name && to.estranged) {
         vec![address_taken(member)]
     } else if member.state == DOWN {
-        vec![down(name)]
+        vec![down(member)]
     } else {
         let waits_in_vain = speaking.iter().any(|by| missed_at(by, name).is_some())
             || own.is_some_and(|own| own.store.state == "disk-full");
-        let conditions =
-            conditions(member, members).into_iter().filter(|found| !waits_in_vain || found.rule != "behind");
+        let conditions = conditions(member, members, speaking)
+            .into_iter()
+            .filter(|found| !waits_in_vain || found.rule != "behind");
         conditions.chain(reluctance(member, own)).chain(transfers_blocked(name, speaking)).collect()
     };
     found.into_iter().map(|finding| finding.about(name)).collect()
@@ -58,10 +59,11 @@ fn withdrawn(name: &str, trouble: &str, own: Option<&NodeStatus>) -> Finding {
     )
 }
 
-fn down(name: &str) -> Finding {
+fn down(MemberStatus { name, address, .. }: &MemberStatus) -> Finding {
     let gone = shell_word(name);
     let remedy = format!(
-        "restart it; if it is permanently lost: `rondel cluster replace {gone} NEW --force` with a node that has \
+        "restart it; if it runs, allow UDP to {address} (`listen.cluster`), and see `rondel doctor --network`; \
+         if it is permanently lost: `rondel cluster replace {gone} NEW --force` with a node that has \
          just joined, or `rondel cluster leave {gone} --force`, then `rondel cluster plan` and `rondel cluster \
          commit`"
     );
@@ -96,7 +98,7 @@ fn transfers_blocked(name: &str, speaking: &[&NodeStatus]) -> Option<Finding> {
     let mut misses = speaking.iter().filter_map(|by| Some((*by, missed_at(by, name)?)));
     let (by, at) = misses.find(|(by, _)| times(&by.name) <= times(name))?;
     let own = speaking.iter().find(|node| node.name == name);
-    let back = own.and_then(|own| missed_at(own, &by.name)).filter(|_| times(&by.name) == times(name));
+    let back = own.and_then(|own| missed_at(own, &by.name)).filter(|_| times(name) == 1);
     if back.is_some() && *by.name < *name {
         return None; // The finding about the other node covers this pair.
     }
@@ -118,7 +120,7 @@ fn missed_at<'a>(by: &'a NodeStatus, name: &str) -> Option<&'a str> {
     by.connections.iter().find(|to| to.member == name)?.no_transfers_at.as_deref()
 }
 
-fn conditions(member: &MemberStatus, members: &[MemberStatus]) -> Vec<Finding> {
+fn conditions(member: &MemberStatus, members: &[MemberStatus], speaking: &[&NodeStatus]) -> Vec<Finding> {
     let name = &member.name;
     let down: Vec<&str> =
         members.iter().filter(|other| other.state == DOWN).map(|other| &*other.name).collect();
@@ -128,13 +130,19 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus]) -> Vec<Finding> {
         }
         false => format!("start {}: a member that is down may hold hints for {name}", down.join(" and ")),
     };
+    let speed_up = match network::distance_ms(name, speaking) {
+        Some(ms) => {
+            format!("a round trip to it takes {ms} ms: check the network first, then its disk and its load")
+        }
+        None => "check its disk and its load".to_owned(),
+    };
     let conditions = [
         (
             member.slow,
             (Warning, "slow"),
             "is slow",
             "It responds much more slowly than the others, and is read last.",
-            "check its disk and its load",
+            &*speed_up,
         ),
         (
             member.behind,

@@ -7,6 +7,7 @@ mod feeds;
 mod load;
 mod master_keys;
 mod member;
+mod network;
 mod node;
 mod placement;
 mod registers;
@@ -18,7 +19,7 @@ mod spool;
 
 pub(crate) use registers::consensus_blocked;
 
-use crate::api::status::{NodeStatus, Status};
+use crate::api::status::{Health, NodeStatus, Status};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -90,6 +91,23 @@ impl Finding {
         Self { node: Some(node.to_owned()), ..self }
     }
 
+    /// Returns the finding for a node that has no status yet, because it is starting or waits to join.
+    pub fn still_starting(host: &str, health: &Health) -> Self {
+        let remedy = if health.forming {
+            "start the members that the join token names, and allow UDP in both directions on the ports of \
+             `listen.cluster` and `listen.bulk`, with an MTU of at least 1,280: a firewall that admits only TCP blocks them"
+        } else {
+            "wait, or see its log"
+        };
+        let why = sentence(health.reason.as_deref().unwrap_or("it is starting"));
+        Self::new(
+            (Severity::Critical, "does-not-serve"),
+            format!("the node at {host} is not ready"),
+            why,
+            remedy,
+        )
+    }
+
     /// Returns the finding for a cluster in which no admin listener answers.
     pub fn nobody_answers(why: String) -> Self {
         let remedy = "start the nodes, or name their admin listeners with --admin; if all have lost their data: \
@@ -102,7 +120,9 @@ impl Finding {
 pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     let speaking: Vec<&NodeStatus> = std::iter::once(&status.node).chain(&status.others).collect();
     let of = |name: &str| speaking.iter().find(|node| node.name == name).copied();
-    let mut found = cluster::findings(status, &speaking);
+    // A fault of the network goes first, because it explains why members seem to be down.
+    let mut found = network::findings(status);
+    found.extend(cluster::findings(status, &speaking));
     found.extend(services::findings(status));
     let of_member = |member| member::findings(member, of(&member.name), &speaking, &status.members);
     found.extend(status.members.iter().flat_map(of_member));
@@ -375,6 +395,7 @@ mod tests {
             include_str!("load.rs"),
             include_str!("master_keys.rs"),
             include_str!("member.rs"),
+            include_str!("network.rs"),
             include_str!("node.rs"),
             include_str!("placement.rs"),
             include_str!("registers.rs"),

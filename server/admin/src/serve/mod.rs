@@ -28,6 +28,7 @@ mod links;
 mod listener;
 pub(crate) mod local_socket;
 mod master_keys;
+mod network;
 mod node;
 mod page;
 mod quotas;

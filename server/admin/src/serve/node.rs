@@ -10,6 +10,7 @@ use super::{
     key_file::KeyFile,
     large_groups::GroupSearch,
     last_backup::LastBackup,
+    network::{self, NetworkProber},
     registers, s3,
     s3_backlogs::BacklogCache,
     search,
@@ -89,6 +90,7 @@ pub(crate) struct NodeAdmin {
     aside: Mutex<Option<(Instant, u64)>>,
     group_search: GroupSearch,
     s3_backlogs: BacklogCache,
+    pub(super) network: NetworkProber,
     /// The members for which a hints gauge has been published.
     hinted: Mutex<BTreeSet<String>>,
     recorder: Arc<PrometheusRecorder>,
@@ -135,6 +137,7 @@ impl NodeAdmin {
             aside: Mutex::default(),
             group_search: GroupSearch::default(),
             s3_backlogs: BacklogCache::default(),
+            network: NetworkProber::default(),
             hinted: Mutex::default(),
             recorder,
             metrics,
@@ -238,6 +241,7 @@ impl NodeAdmin {
         for name in cluster.on_other_lineage().into_iter().map(|node| names.of(node)) {
             told.node.connections.iter_mut().for_each(|to| to.other_lineage |= to.member == name);
         }
+        network::add_paths(&mut told.node, cluster, &names);
         told.node.forked_from =
             cluster.fork().map(|fork| fork.others.iter().map(|node| names.of(*node)).collect());
         told.node.store.lost_ranges = cluster.lost_ranges().len() as u64;
@@ -367,6 +371,7 @@ impl AdminService for NodeAdmin {
         told.cluster.staged =
             (cluster.staged().await.len() + cluster.staged_ring_changes().await.len()) as u64;
         if of_all {
+            self.network.probe(cluster);
             let large_groups = async {
                 Some(self.group_search.latest(cluster.env(), self.client()?, self.registry()?).await)
             };
@@ -481,8 +486,11 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
                     estranged: estranged.contains(&peer.node),
                     other_lineage: false,
                     no_transfers_at: None,
+                    cluster: None,
+                    bulk: None,
                 })
                 .collect(),
+            uncommitted_address: None,
             overruled: Vec::new(),
             forked_from: None,
             unconfirmed: false,

@@ -95,6 +95,7 @@ const MODULES: &[(&str, &str)] = &[
     ("load-charts.js", include_str!("../../console/src/load-charts.js")),
     ("main.js", include_str!("../../console/src/main.js")),
     ("names.js", include_str!("../../console/src/names.js")),
+    ("network.js", include_str!("../../console/src/network.js")),
     ("nodes.js", include_str!("../../console/src/nodes.js")),
     ("object.js", include_str!("../../console/src/object.js")),
     ("overview.js", include_str!("../../console/src/overview.js")),

@@ -22,6 +22,7 @@ use rondel_proto::id::NodeId;
 use rondel_search::Search;
 use serde::de::DeserializeOwned;
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -52,6 +53,8 @@ struct Texts {
     last_backup: Option<LastBackup>,
     /// Whether a peer has sent [`RepeatSweep`] since the last refresh.
     repeats_sweep: bool,
+    /// Whether a peer has sent [`AskStatus`] since the last refresh.
+    was_asked: bool,
 }
 
 /// The stateless service that answers peers' status requests from a [`StatusCache`].
@@ -135,7 +138,9 @@ impl Vnode for StatusVnode {
 
 impl Handle<AskStatus> for StatusVnode {
     fn handle(&mut self, _: &Msg<AskStatus>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
-        Ok(self.0.lock().status.clone())
+        let mut texts = self.0.lock();
+        texts.was_asked = true;
+        Ok(texts.status.clone())
     }
 }
 
@@ -220,6 +225,9 @@ impl StatusCache {
             let status = serde_json::to_string(&for_peers(node.told(&cluster).node)).unwrap_or_default();
             let past = serde_json::to_string(&node.past()).unwrap_or_default();
             self.store(status, past);
+            if std::mem::take(&mut self.lock().was_asked) {
+                node.network.probe(&cluster);
+            }
             let repeats_sweep = std::mem::take(&mut self.lock().repeats_sweep);
             if let Some(store) = node.s3().filter(|_| repeats_sweep) {
                 cluster.env().spawn("s3-sweep", s3::repeat_stopped_sweep(store.clone()));
@@ -247,7 +255,12 @@ fn for_peers(mut report: NodeStatus) -> NodeStatus {
 fn keep_notable(connections: &mut Vec<Connection>) {
     if connections.len() > CONNECTIONS_MAX {
         let has_finding = |to: &Connection| to.estranged || to.other_lineage || to.no_transfers_at.is_some();
-        connections.sort_by_key(|to| (!has_finding(to), to.connected));
+        connections.sort_by_key(|to| {
+            let paths = || to.cluster.iter().chain(&to.bulk);
+            let is_impaired = paths().any(|path| path.relay.is_some() || path.error.is_some());
+            let lost_packets = paths().map(|path| path.lost_packets).max();
+            (!has_finding(to), !is_impaired, Reverse(lost_packets), to.connected)
+        });
         connections.truncate(CONNECTIONS_MAX);
     }
 }
@@ -339,6 +352,8 @@ mod tests {
             estranged: false,
             other_lineage: false,
             no_transfers_at: (number == 99).then(String::new),
+            cluster: None,
+            bulk: None,
         };
         let mut connections = (0..100).map(to).collect();
         keep_notable(&mut connections);
