@@ -24,7 +24,7 @@ use std::{
     fmt,
     future::Future,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::Arc,
     task::Poll,
@@ -93,6 +93,12 @@ pub trait Backend: Send + Sync + 'static {
     /// Binds a TCP listener for clients. Port 0 picks a free port.
     fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         Err(io::Error::new(io::ErrorKind::Unsupported, format!("nobody can listen on {addr} here")))
+    }
+
+    /// Looks up the IP addresses of a host name.
+    fn resolve(&self, name: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {
+        let error = io::Error::new(io::ErrorKind::Unsupported, format!("there is no resolver for {name}"));
+        Box::pin(std::future::ready(Err(error)))
     }
 
     /// The disk that holds this node's data directory.
@@ -323,6 +329,15 @@ impl Env {
     /// If the address is in use, not local, or not permitted.
     pub fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         self.0.listen(addr)
+    }
+
+    /// Looks up the IP addresses of a host name. In production, each lookup occupies a thread until the system's
+    /// resolver returns, even if the future is dropped.
+    ///
+    /// # Errors
+    /// If the name is unknown, or the resolver fails.
+    pub async fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
+        self.0.resolve(name).await
     }
 
     /// The disk that holds this node's data directory.

@@ -18,7 +18,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::{
     future::Future as _,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _},
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{
@@ -174,6 +174,22 @@ impl Backend for Production {
     fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         let _context = self.runtime.enter();
         Listener::bind(addr)
+    }
+
+    fn resolve(&self, name: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {
+        let (sender, answer) = tokio::sync::oneshot::channel();
+        let query = (name.to_owned(), 0_u16);
+        // A runtime's shutdown waits for its blocking pool, so a hung resolver there would keep the node from stopping.
+        let spawned = thread::Builder::new().name("rondel-resolve".into()).spawn(move || {
+            let ips = query.to_socket_addrs().map(|addrs| addrs.map(|addr| addr.ip()).collect::<Vec<_>>());
+            // The caller may have given up.
+            let _ = sender.send(ips);
+        });
+
+        Box::pin(async move {
+            spawned?;
+            answer.await.map_err(io::Error::other)?
+        })
     }
 
     fn disk(&self) -> Arc<dyn Disk> {

@@ -36,6 +36,7 @@
 mod clock;
 mod control;
 mod disk;
+mod dns;
 mod executor;
 mod net;
 mod process;
@@ -79,6 +80,7 @@ struct World {
     trace: Arc<Trace>,
     tasks: Tasks,
     network: Mutex<Network>,
+    dns: Mutex<BTreeMap<String, dns::DnsRecord>>,
     machines: Mutex<BTreeMap<u32, Arc<Machine>>>,
     processes: AtomicU64,
     panicked_work: AtomicU64,
@@ -124,6 +126,7 @@ impl Sim {
             trace: Arc::new(Trace::new(seed)),
             tasks: Tasks::new(stream(seed, "schedule", 0)),
             network: Mutex::new(Network::new(stream(seed, "network", 0))),
+            dns: Mutex::default(),
             machines: Mutex::default(),
             processes: AtomicU64::new(0),
             panicked_work: AtomicU64::new(0),

@@ -10,7 +10,7 @@ use rondel_env::{Backend, BoxFuture, Disk, Env, Listener, Rng, TaskHandle};
 use std::{
     collections::BTreeMap,
     fmt, io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc, Mutex,
@@ -252,6 +252,10 @@ impl Backend for ProcessEnv {
 
     fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         Ok(Arc::new(quic::Socket::bind(&self.world, &self.process, addr)?))
+    }
+
+    fn resolve(&self, name: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {
+        self.world.resolve(name)
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
