@@ -38,6 +38,7 @@ pub use lifecycle::start::{Builder, StartError};
 pub use links::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
 pub use membership::{
     events::{MemberEvent, MemberEvents},
+    hosts::{Host, HostPort, ParseHostError},
     joining::JoinError,
     members::{Members, PlanView, PlannedMember, Transfer, Transfers},
     ring_changes::FallbackBound,
@@ -396,7 +397,7 @@ impl Node {
         }
         let members: Vec<NodeId> = state.topology.members.iter().map(|member| member.node).collect();
         self.reluctance.set_members(&members);
-        self.health.set_members(&self.shared, members);
+        self.health.set_members(&self.shared, &state.topology.members);
         // A decommissioned node learns of its removal from the voter that it asked, and has no data left.
         if state.is_formed() && state.member(me.node).is_none() && !*self.shared.lifecycle.left.borrow() {
             self.fail_as_removed();

@@ -18,7 +18,7 @@ use crate::{
     metrics::{Metrics, SharedRecorder},
     mutant::Mutant,
     node::{
-        Cluster, Node, NodeConfig, Origin, StartPhase,
+        Cluster, HostPort, Node, NodeConfig, Origin, StartPhase,
         consensus::{
             Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, forks::Forks,
             safeguards::SafeguardsFile, voting::VotingEligibility,
@@ -75,7 +75,7 @@ pub struct Builder {
     formers: Vec<ErasedService>,
     upgrade_after: Duration,
     store_options: StoreOptions,
-    seeds: Vec<SocketAddr>,
+    seeds: Vec<HostPort>,
     phase: watch::Sender<StartPhase>,
     pub(super) background: Vec<Background>,
 }
@@ -227,7 +227,13 @@ impl Builder {
     /// Sets addresses for requests at which the node looks for members that it can't reach. A node needs one only if all
     /// members that are up have changed their addresses, and it has too.
     #[must_use]
-    pub fn seeds(mut self, seeds: Vec<SocketAddr>) -> Self {
+    pub fn seeds(self, seeds: Vec<SocketAddr>) -> Self {
+        self.seed_hosts(seeds.into_iter().map(HostPort::from).collect())
+    }
+
+    /// Like [`seeds`](Self::seeds), with host names. A name may have several addresses, and is resolved at every attempt.
+    #[must_use]
+    pub fn seed_hosts(mut self, seeds: Vec<HostPort>) -> Self {
         self.seeds = seeds;
         self
     }

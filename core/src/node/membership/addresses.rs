@@ -10,10 +10,9 @@ use crate::{
     consensus::{ChangeId, DecidedState, Delta, Member, SetAddress},
     dispatch::Shared,
     membership::gossip::Address,
-    node::{Cluster, Node, NodeConfig, StartError},
-    transport::{Peer, Transport},
+    node::{Cluster, HostPort, Node, NodeConfig, StartError},
+    transport::{Fingerprint, Peer, Transport},
 };
-use futures_util::future::join_all;
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeMap,
@@ -26,8 +25,6 @@ use std::{
 const LISTENERS: [&str; 2] = ["rondel-cluster", "rondel-bulk"];
 /// The pause after an attempt to commit this node's addresses. Peers follow gossip meanwhile.
 const COMMIT_PAUSE: Duration = Duration::from_secs(2);
-/// The pause between two contacts with the seeds while a member is unreachable. Shorter than a node's warm-up.
-const SEED_PAUSE: Duration = Duration::from_secs(2);
 
 /// A node's addresses for requests and for bulk transfers, where they are known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -158,13 +155,24 @@ impl Node {
         book.observe(&self.shared, node, self.health.location_of(node));
     }
 
+    /// Dials the member whose certificate has answered at a seed there, unless that member is connected.
+    pub(super) fn follow_seed(&self, seed: SocketAddr, fingerprint: Fingerprint) {
+        let mut book = self.address_book();
+        let found = book.members.values().find(|member| member.fingerprint == fingerprint);
+        let Some(node) = found.map(|member| member.node) else { return };
+
+        if node != self.shared.me && self.shared.transport.run_of(node).is_none() {
+            book.observe(&self.shared, node, Location([Some(seed), None]).or(self.health.location_of(node)));
+        }
+    }
+
     /// Starts the tasks that publish this node's advertised addresses and contact its seeds, if it has any.
-    pub(crate) fn spawn_address_tasks(self: &Arc<Self>, own: Location, seeds: Vec<SocketAddr>) {
+    pub(crate) fn spawn_address_tasks(self: &Arc<Self>, own: Location, seeds: Vec<HostPort>) {
         if own != Location::default() {
             self.keep(self.shared.env.spawn("address", self.clone().run_address_commit(own)));
         }
-        if !seeds.is_empty() {
-            self.keep(self.shared.env.spawn("seeds", self.clone().run_seeds(seeds)));
+        for seed in seeds {
+            self.keep(self.shared.env.spawn("seed", self.clone().run_seed(seed)));
         }
     }
 
@@ -203,26 +211,5 @@ impl Node {
         let answers = self.survey(&state, &voters).await.answers;
         let answered = voters.iter().filter_map(|voter| answers.get(&voter.node));
         state.is_majority(answered.filter(|answer| !answer.is_unconfirmed).count())
-    }
-
-    /// Looks for members at the seeds while any member is down or has not been heard from.
-    async fn run_seeds(self: Arc<Self>, seeds: Vec<SocketAddr>) {
-        loop {
-            if self.shared.peers().values().any(|peer| !peer.up || peer.heard.is_none()) {
-                join_all(seeds.iter().map(|seed| self.contact_seed(*seed))).await;
-            }
-            self.shared.env.sleep(SEED_PAUSE).await;
-        }
-    }
-
-    async fn contact_seed(&self, seed: SocketAddr) {
-        let Some(fingerprint) = self.shared.transport.identify(seed).await else { return };
-        let mut book = self.address_book();
-        let found = book.members.values().find(|member| member.fingerprint == fingerprint);
-        let Some(node) = found.map(|member| member.node) else { return };
-
-        if node != self.shared.me && self.shared.transport.run_of(node).is_none() {
-            book.observe(&self.shared, node, Location([Some(seed), None]).or(self.health.location_of(node)));
-        }
     }
 }

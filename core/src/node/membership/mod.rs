@@ -3,7 +3,9 @@
 pub(super) mod addresses;
 pub(super) mod draining;
 pub(super) mod events;
+pub(super) mod hosts;
 pub(super) mod joining;
 pub(super) mod leaving;
 pub(super) mod members;
 pub(super) mod ring_changes;
+mod seeds;

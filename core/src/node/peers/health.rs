@@ -4,7 +4,7 @@
 //! Both protocols are pure state machines. This module drives them and publishes changes to the rest of the node.
 
 use crate::{
-    consensus::Root,
+    consensus::{Member, Root},
     dispatch::{PeerStatus, Shared},
     env::Rng,
     liveness::{Generation, Liveness, Message, Output, Status},
@@ -37,6 +37,8 @@ struct Machines {
     rng: Rng,
     peers: BTreeMap<NodeId, PeerStatus>,
     members: Vec<NodeId>,
+    /// The members' names, for the log.
+    names: BTreeMap<NodeId, String>,
     /// Each peer's count of answered writes when its latency was last sampled.
     answers: BTreeMap<NodeId, u32>,
     /// For each member, since when this node has been connected to a run of it other than the latest.
@@ -62,12 +64,18 @@ impl Health {
         liveness.allow_for_handshakes(HANDSHAKES_MAX);
         let (peers, members, accusations) = (BTreeMap::new(), Vec::new(), liveness.generation());
         let (answers, passed) = (BTreeMap::new(), BTreeMap::new());
-        let machines = Machines { liveness, gossip, rng, peers, members, answers, passed, accusations };
+        let names = BTreeMap::new();
+        let machines =
+            Machines { liveness, gossip, rng, peers, members, names, answers, passed, accusations };
         Self(Mutex::new(machines))
     }
 
-    pub(crate) fn set_members(&self, shared: &Shared, members: Vec<NodeId>) {
+    pub(crate) fn set_members(&self, shared: &Shared, members: &[Member]) {
+        let names = members.iter().map(|member| (member.node, member.name.clone())).collect();
+        let members: Vec<NodeId> = members.iter().map(|member| member.node).collect();
+
         let mut machines = self.lock();
+        machines.names = names;
         machines.members.clone_from(&members);
         machines.liveness.set_members(members.iter().copied());
         machines.gossip.set_members(members.iter().copied());
@@ -265,7 +273,7 @@ impl Machines {
             match output {
                 Output::Send { to, message } => wanted.messages.push((to, message)),
                 Output::Changed { node, status } => {
-                    tracing::info!(%node, ?status, "a peer's status has changed");
+                    tracing::info!(name = self.names.get(&node), %node, ?status, "a peer's status has changed");
                     changed = true;
                     if status == Status::Dead {
                         // Fail the requests that wait for the peer. Spawned, since their callbacks may lock these
@@ -277,7 +285,7 @@ impl Machines {
                     }
                 }
                 Output::Slow { node, slow } => {
-                    tracing::info!(%node, slow, "a peer's speed has changed");
+                    tracing::info!(name = self.names.get(&node), %node, slow, "a peer's speed has changed");
                     changed = true;
                 }
             }

@@ -3,13 +3,14 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 use rondel_core::{
+    node::{Host, HostPort},
     register::Register,
     testing::{Shape, Sim, TestCluster, ip},
     wire,
 };
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -30,7 +31,7 @@ impl Register for Number {
 #[derive(Default)]
 struct Settings {
     ports: BTreeMap<u32, u16>,
-    seeds: Vec<SocketAddr>,
+    seeds: Vec<HostPort>,
     is_on_loopback: bool,
 }
 
@@ -49,7 +50,7 @@ impl Scenario {
         let cluster = TestCluster::with_config(
             &sim,
             Shape::of(3),
-            move |node| node.register::<Number>().seeds(for_builder.lock().unwrap().seeds.clone()),
+            move |node| node.register::<Number>().seed_hosts(for_builder.lock().unwrap().seeds.clone()),
             move |node, config| {
                 let settings = for_config.lock().unwrap();
                 let port = settings.ports.get(&node).copied().unwrap_or(7000);
@@ -118,7 +119,7 @@ fn a_majority_of_the_voters_moves_at_once() {
 #[test]
 fn all_members_move_with_one_seed_and_later_restart_without_it() {
     Scenario::run(async |scenario, _| {
-        scenario.settings.lock().unwrap().seeds = vec![(ip(1), 8000).into()];
+        scenario.settings.lock().unwrap().seeds = vec![Host::Ip(ip(1)).with_port(8000)];
         scenario.restart_at(&[0, 1, 2], 8000).await;
         scenario.assert_committed([8000; 3]).await;
 
@@ -126,6 +127,66 @@ fn all_members_move_with_one_seed_and_later_restart_without_it() {
         scenario.restart_at(&[0, 1, 2], 8000).await;
         scenario.assert_committed([8000; 3]).await;
     });
+}
+
+#[test]
+fn all_members_move_once_a_seed_name_is_updated_although_other_seeds_hang_or_fail() {
+    Scenario::run(async |scenario, cluster| {
+        let control = cluster.control();
+        let mut ips: Vec<IpAddr> = (50..60).map(ip).collect();
+        control.set_host("nodes", &ips);
+        control.delay_lookups("hung", Duration::from_secs(1000));
+        scenario.settings.lock().unwrap().seeds =
+            HostPort::parse_list("hung:8000, unknown:8000, nodes:8000").unwrap();
+
+        scenario.restart_at(&[0, 1, 2], 8000).await;
+        assert_eq!(cluster.seen_up_by(0), [0]);
+
+        ips.push(ip(1));
+        control.set_host("nodes", &ips);
+        control.sleep(CONVERGED).await;
+        scenario.assert_committed([8000; 3]).await;
+    });
+}
+
+/// Returns what node 5 advertises within 100 s, if its name has each of these sets of addresses for 30 s in turn.
+fn advertised_after(records: Vec<Vec<IpAddr>>) -> Option<IpAddr> {
+    let sim = Sim::new(1);
+    let env = sim.node_env(5);
+    let control = (*sim).clone();
+    sim.spawn("dns", async move {
+        for ips in records {
+            control.set_host("db", &ips);
+            control.sleep(Duration::from_secs(30)).await;
+        }
+    });
+
+    let host: Host = "db".parse().unwrap();
+    let resolved = host.resolve_advertised(&env, [0_u8; 4].into());
+    sim.run_until(env.timeout(Duration::from_secs(100), resolved)).ok()
+}
+
+#[test]
+fn an_advertised_name_outwaits_a_missing_and_then_a_stale_record() {
+    assert_eq!(advertised_after(vec![vec![], vec![ip(1)], vec![ip(1), ip(5)]]), Some(ip(5)));
+}
+
+#[test]
+fn an_advertised_name_may_lead_to_a_nat_but_not_to_loopback_or_another_ip_version() {
+    assert_eq!(advertised_after(vec![vec![ip(1)]]), Some(ip(1)));
+
+    let unusable = vec!["127.0.1.1".parse().unwrap(), "2001:db8::7".parse().unwrap()];
+    assert_eq!(advertised_after(vec![unusable]), None);
+}
+
+#[test]
+fn a_seed_is_a_name_or_an_ip_address_with_a_port() {
+    for valid in ["db_1:1", "db.example.org.:8099", "192.0.2.7:8099", "[2001:db8::7]:8099"] {
+        assert_eq!(valid.parse::<HostPort>().unwrap().to_string(), valid);
+    }
+    for invalid in ["db", "db:0", "db:65536", ":1", "a..b:1", "10.0.7:1", "2001:db8::7", "udp://db:1"] {
+        assert!(invalid.parse::<HostPort>().is_err(), "{invalid}");
+    }
 }
 
 /// With one voter down, the restarted one stays unconfirmed, so nothing can be committed.
