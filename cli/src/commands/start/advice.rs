@@ -1,14 +1,15 @@
 //! Advice for startup errors.
 
 use crate::failure::with_advice;
-use rondel_core::{node::StartError, store::OpenError};
+use rondel_core::{node::StartError, store::OpenError, transport};
 use rondel_node::{NodeError, TOKEN_FILE};
+use std::io;
 
 /// Converts a node's error, and adds advice in terms of flags and configuration keys.
 pub(super) fn explain(error: NodeError) -> anyhow::Error {
     let advice: String = match error {
-        NodeError::Listen { key, .. } => {
-            format!("stop what uses that address, or choose another with --set {key}=ADDRESS:PORT")
+        NodeError::Listen { key, ref source, .. } => {
+            format!("{} with --set {key}=ADDRESS:PORT", bind_advice(source))
         }
         NodeError::Tls(_) => "correct tls.cert, tls.key, tls.client_ca and tls.client_crl, or leave them out".into(),
         NodeError::Audit(_) => "name a file that this user can write".into(),
@@ -32,8 +33,10 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
                 .into()
         }
         NodeError::Start { ref source, .. } => match **source {
-            StartError::Transport(_) => "stop what uses that address, or choose another for listen.cluster or listen.bulk".into(),
-            StartError::Store(OpenError::Io { ref source, .. }) if source.kind() == std::io::ErrorKind::Unsupported => return error.into(),
+            StartError::Transport(transport::StartError::Bind { ref source, .. }) => {
+                format!("{} for listen.cluster or listen.bulk", bind_advice(source))
+            }
+            StartError::Store(OpenError::Io { ref source, .. }) if source.kind() == io::ErrorKind::Unsupported => return error.into(),
             StartError::StoreFailed(_) | StartError::Store(OpenError::Io { .. }) => "free disk space or fix the \
                 disk, and restart the node".into(),
             // The other messages include their own advice.
@@ -44,11 +47,22 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
     with_advice(error.into(), advice)
 }
 
+/// Returns the advice for an address that can't be bound. The caller appends where to set another.
+fn bind_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrNotAvailable => {
+            "this machine does not have that address (a NAT's address belongs in advertise.host): choose one of its \
+             own, or 0.0.0.0,"
+        }
+        io::ErrorKind::PermissionDenied => "this user may not listen on that port: choose one above 1023",
+        _ => "stop what uses that address, or choose another",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::failure::advice;
-    use std::io;
 
     #[test]
     fn advice_names_the_flags_that_correct_the_error() {
@@ -63,6 +77,14 @@ mod tests {
             (
                 NodeError::Listen { key: "listen.pb", address, source: io::ErrorKind::AddrInUse.into() },
                 "--set listen.pb=ADDRESS:PORT",
+            ),
+            (
+                NodeError::Listen {
+                    key: "listen.pb",
+                    address,
+                    source: io::ErrorKind::AddrNotAvailable.into(),
+                },
+                "advertise.host",
             ),
         ] {
             let text = error.to_string();
