@@ -134,11 +134,16 @@ async fn serve(
 ) -> anyhow::Result<StopReason> {
     let mut ended = pin!(end(until_stdin_closes)?);
     let env = Env::production_with_bulk(memory::on_thread_park, bulk);
-    let starting = StartingNode::new(&env, config.clone(), rondel_import::read_text).map_err(explain)?;
-    let starting =
-        starting.with_launcher(crate::script_worker::Processes).with_commit(super::version::COMMIT);
-    env.spawn("systemd", systemd::tell_of_start(starting.phase()));
-    // Startup may take long, since a joining node waits for its cluster.
+    let start = async {
+        let config = config.clone().resolve_names(&env).await;
+        let starting = StartingNode::new(&env, config, rondel_import::read_text)?
+            .with_launcher(crate::script_worker::Processes)
+            .with_commit(super::version::COMMIT);
+        env.spawn("systemd", systemd::tell_of_start(starting.phase()));
+        starting.start().await
+    };
+
+    // Startup may take long: a node waits for its name to resolve, and a joining node for its cluster.
     let node = tokio::select! {
         biased;
         () = &mut ended => {
@@ -146,7 +151,7 @@ async fn serve(
             systemd::tell_of_end();
             return Ok(StopReason::Requested);
         }
-        started = starting.start() => started.map_err(explain)?,
+        started = start => started.map_err(explain)?,
     };
     env.spawn("systemd", systemd::tell_of_node(node.cluster().state()));
     let reason = node.run_until(ended).await;

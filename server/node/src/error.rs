@@ -108,4 +108,10 @@ pub enum NodeError {
     /// A setting of an S3 remote can't be used.
     #[error(transparent)]
     S3Remote(RemoteConfigError),
+    /// The configuration advertises a host name that the program has not resolved.
+    #[error("the advertised name {name} is not resolved: call `Config::resolve_names` first")]
+    Unresolved {
+        /// The host name.
+        name: String,
+    },
 }

@@ -9,8 +9,9 @@
 //! # async fn run(shutdown: impl Future<Output = ()>) -> Result<(), Box<dyn std::error::Error>> {
 //! let mut layers = Layers::defaults();
 //! layers.assignment("node.dir=/var/lib/rondel");
-//! let config = Config::from_layers(layers)?;
-//! let starting = StartingNode::new(&Env::production(), config, |path| std::fs::read_to_string(path))?;
+//! let env = Env::production();
+//! let config = Config::from_layers(layers)?.resolve_names(&env).await;
+//! let starting = StartingNode::new(&env, config, |path| std::fs::read_to_string(path))?;
 //! let node = starting.start().await?;
 //! let reason = node.run_until(shutdown).await;
 //! node.stop(reason).await;

@@ -70,8 +70,11 @@ pub(crate) fn advertised_pb(config: &Config, interfaces: &[BoundInterface]) -> O
 /// Returns the names by which clients reach this node, for a certificate that it issues itself.
 pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) -> Vec<String> {
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    let addresses =
-        interfaces.iter().map(|bound| bound.address.ip()).chain([config.advertise, config.admin.ip()]);
+    let addresses = interfaces
+        .iter()
+        .map(|bound| bound.address.ip())
+        .chain(config.advertise.ip())
+        .chain([config.admin.ip()]);
     let addresses = addresses.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
     let fixed = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let s3_hosts = config.s3.domain.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]);

@@ -39,8 +39,13 @@ pub(crate) fn origin(config: &Config, read_text: ReadText) -> Result<Origin, Nod
 /// Refuses a loopback address if members are on other machines: the node could never reach them, and would retry for
 /// ever.
 fn refuse_to_hide<'a>(config: &Config, members: impl IntoIterator<Item = &'a str>) -> Result<(), NodeError> {
-    let own = [config.advertise, config.cluster.ip(), config.bulk.ip()];
-    let hidden = own.iter().find(|ip| ip.is_loopback());
+    let own = [
+        config.advertise.ip(),
+        config.advertise_bulk.ip(),
+        Some(config.cluster.ip()),
+        Some(config.bulk.ip()),
+    ];
+    let hidden = own.iter().flatten().find(|ip| ip.is_loopback());
     let Some(hidden) = hidden.filter(|_| !config.dir.join(DECIDED_FILE).exists()) else { return Ok(()) };
     // Binding succeeds only for an address of this machine.
     let is_here = |ip: IpAddr| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok();
@@ -57,7 +62,7 @@ fn refuse_to_hide<'a>(config: &Config, members: impl IntoIterator<Item = &'a str
 /// An empty directory may be a member's unmounted disk, and a new cluster there would take writes that the other
 /// members never see. So a node that others can reach bootstraps a cluster only if it is configured to.
 fn refuse_to_guess(config: &Config) -> Result<(), NodeError> {
-    if config.advertise.is_loopback() || !guesses(config) {
+    if config.advertise.ip().is_some_and(|ip| ip.is_loopback()) || !guesses(config) {
         return Ok(());
     }
     Err(NodeError::NoOrigin { dir: config.dir.clone() })

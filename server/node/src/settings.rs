@@ -7,7 +7,7 @@ use crate::{
 };
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
-    node::NodeConfig,
+    node::{Host, NodeConfig},
     store::{LogConfig, StoreConfig},
 };
 use rondel_kv::Props;
@@ -15,14 +15,12 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// Returns the settings of core, with the cluster to bootstrap or join.
 pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeConfig, NodeError> {
-    let advertised = |listen: SocketAddr| SocketAddr::new(config.advertise, listen.port());
-    let any_port = |listen: SocketAddr| listen.port() == 0;
     let dir = std::path::absolute(&config.dir).map_err(NodeError::WorkingDir)?;
     let mut node = NodeConfig::new(dir, &config.name);
     node.listen = config.cluster;
     node.bulk_listen = config.bulk;
-    node.advertise = (!any_port(config.cluster)).then(|| advertised(config.cluster));
-    node.bulk_advertise = (!any_port(config.bulk)).then(|| advertised(config.bulk));
+    node.advertise = advertised(&config.advertise, config.cluster)?;
+    node.bulk_advertise = advertised(&config.advertise_bulk, config.bulk)?;
     node.zone.clone_from(&config.zone);
     node.capacity = config.capacity;
     node.lanes = config.lanes;
@@ -48,6 +46,12 @@ pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeCo
     };
     config.default_type.found_with(&mut node).map_err(NodeError::DefaultType)?;
     Ok(node)
+}
+
+/// Returns the address to advertise for a listener, or `None` if the system picks its port.
+fn advertised(host: &Host, listen: SocketAddr) -> Result<Option<SocketAddr>, NodeError> {
+    let ip = host.ip().ok_or_else(|| NodeError::Unresolved { name: host.to_string() })?;
+    Ok((listen.port() != 0).then(|| SocketAddr::new(ip, listen.port())))
 }
 
 /// Returns the settings of the key-value client.

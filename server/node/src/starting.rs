@@ -87,7 +87,7 @@ impl StartingNode {
         let status = StatusCache::default();
         let builder =
             Cluster::builder(env.clone(), node_config(&config, read_text)?).recorder(recorder.clone());
-        let builder = builder.seeds(config.seed.into_iter().collect());
+        let builder = builder.seed_hosts(config.seeds.clone());
         let builder = services::add_vnodes(builder.store_options(config.store_options), status.clone());
         let audit = Audit::new(env, config.audit_file.clone(), &*recorder).map_err(NodeError::Audit)?;
         let admin = AdminServer::start(

@@ -39,7 +39,7 @@ use tokio::{
 };
 
 /// The configuration keys that the supervisor sets for each node, regardless of `--set`.
-pub(super) const OWN_KEYS: [&str; 10] = [
+pub(super) const OWN_KEYS: [&str; 11] = [
     "node.name",
     "node.dir",
     "listen.pb",
@@ -48,6 +48,7 @@ pub(super) const OWN_KEYS: [&str; 10] = [
     "listen.cluster",
     "listen.bulk",
     "advertise.host",
+    "advertise.bulk",
     "cluster.join",
     "cluster.founders",
 ];
@@ -402,6 +403,7 @@ impl Supervisor {
             ("listen.cluster", home.cluster.to_string()),
             ("listen.bulk", home.bulk.to_string()),
             ("advertise.host", String::new()),
+            ("advertise.bulk", String::new()),
             ("cluster.join", join),
             ("cluster.founders", founders.to_string()),
         ];

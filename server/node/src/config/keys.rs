@@ -123,10 +123,18 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "advertise.host",
-        kind: Kind::Host,
+        kind: Kind::HostOrName,
         default: "",
-        about: "The IP address at which other nodes reach this one. Defaults to the listen address; required if \
-            that is 0.0.0.0 or [::].",
+        about: "The IP address or host name at which other nodes reach this one. A name is resolved at startup. \
+            Defaults to the address of listen.cluster; required if that is 0.0.0.0 or [::].",
+    },
+    Key {
+        name: "advertise.bulk",
+        kind: Kind::HostOrName,
+        default: "",
+        about: "The IP address or host name at which other nodes reach listen.bulk. Defaults to advertise.host if \
+            that is set, otherwise to the address of listen.bulk, or of listen.cluster in place of a wildcard \
+            or loopback address.",
     },
     Key {
         name: "advertise.links",
@@ -158,10 +166,11 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "cluster.seed",
-        kind: Kind::Address,
+        kind: Kind::Seeds,
         default: "",
-        about: "The current listen.cluster address of one member, through which this node finds the others. Only \
-            needed after all members have changed their addresses.",
+        about: "Members through which this node finds the others after all have changed their addresses, each with \
+            the port of its listen.cluster. A name may have several addresses, and is resolved again while any \
+            member is unreachable.",
     },
     Key {
         name: "cluster.founders",

@@ -2,6 +2,7 @@
 //!
 //! [`Config::from_layers`] returns either a valid configuration or every problem at once, each with its place.
 
+mod advertise;
 mod filter;
 mod key_file;
 mod keys;
@@ -18,7 +19,10 @@ pub use value::{Kind, Value, parse_bytes, parse_rate};
 
 use ipnet::IpNet;
 use rondel_admin::{api::security::networks, serve::KeyFile};
-use rondel_core::store::{Backend, Compression, StoreOptions};
+use rondel_core::{
+    node::{Host, HostPort},
+    store::{Backend, Compression, StoreOptions},
+};
 use rondel_kv::{PropsChange, SyncOnWrite};
 use rondel_server::{
     interfaces,
@@ -58,15 +62,17 @@ pub struct Config {
     pub(crate) cluster: SocketAddr,
     /// The address for handoff and anti-entropy.
     pub(crate) bulk: SocketAddr,
-    /// The address at which other nodes reach this one.
-    pub(crate) advertise: IpAddr,
+    /// The host at which other nodes reach `cluster`.
+    pub(crate) advertise: Host,
+    /// The host at which other nodes reach `bulk`.
+    pub(crate) advertise_bulk: Host,
     pub(crate) advertise_links: Option<IpAddr>,
     /// The value of `advertise.pb`, if it is set.
     advertise_pb: Option<String>,
     /// The cluster to join.
     pub(crate) join: Option<Join>,
-    /// The address at which this node looks for members that have moved.
-    pub(crate) seed: Option<SocketAddr>,
+    /// The hosts at which this node looks for members that have moved.
+    pub(crate) seeds: Vec<HostPort>,
     /// The name of a new cluster.
     pub(crate) cluster_name: String,
     /// The number of initial members of a new cluster.
@@ -241,9 +247,7 @@ impl Config {
         match self.advertise_pb.as_deref() {
             Some(value::NONE) => None,
             Some(address) => Some(address.to_owned()),
-            None if bound.ip().is_unspecified() => {
-                Some(SocketAddr::new(self.advertise, bound.port()).to_string())
-            }
+            None if bound.ip().is_unspecified() => Some(self.advertise.with_port(bound.port()).to_string()),
             None => Some(bound.to_string()),
         }
     }
@@ -257,7 +261,6 @@ impl Config {
         if !layers.problems().is_empty() {
             return Err(ConfigError(layers.problems().to_vec()));
         }
-        let cluster = address(&layers, "listen.cluster");
         Ok(Self {
             name: text(&layers, "node.name").unwrap_or_else(host_name),
             dir: path(&layers, "node.dir"),
@@ -267,16 +270,20 @@ impl Config {
             workers: maybe_number(&layers, "node.workers").unwrap_or_else(cores),
             clients: clients(&layers),
             admin: address(&layers, "listen.admin"),
-            cluster,
+            cluster: address(&layers, "listen.cluster"),
             bulk: address(&layers, "listen.bulk"),
-            advertise: host(&layers, "advertise.host").unwrap_or(cluster.ip()),
-            advertise_links: host(&layers, "advertise.links"),
+            advertise: advertise::cluster_host(&layers),
+            advertise_bulk: advertise::bulk_host(&layers),
+            advertise_links: advertise::host(&layers, "advertise.links").and_then(|host| host.ip()),
             advertise_pb: text(&layers, "advertise.pb"),
             join: text(&layers, "cluster.join").map(|text| match text.strip_prefix('@') {
                 Some(path) => Join::File(PathBuf::from(path)),
                 None => Join::Token(text),
             }),
-            seed: maybe_address(&layers, "cluster.seed"),
+            seeds: layers
+                .get("cluster.seed")
+                .and_then(|(value, _)| HostPort::parse_list(&value.to_string()).ok())
+                .unwrap_or_default(),
             cluster_name: text(&layers, "cluster.name").unwrap_or_default(),
             founders: number(&layers, "cluster.founders"),
             founders_said: is_said(&layers, "cluster.founders"),
@@ -398,22 +405,7 @@ fn check_together(layers: &mut Layers) {
     layers.require_in_sections("webhooks.", &["url", "secret_file"]);
     layers.require_in_sections("s3_remotes.", &["urls", "credentials_file"]);
     key_file::check(layers);
-    let cluster = address(layers, "listen.cluster");
-    match host(layers, "advertise.host") {
-        None if cluster.ip().is_unspecified() => layers.complain_about(
-            "listen.cluster",
-            format!(
-                "is {cluster}, which others can't connect to; set advertise.host to this machine's address"
-            ),
-        ),
-        Some(host) if host.is_unspecified() => {
-            layers.complain_about("advertise.host", format!("is {host}, which others can't connect to"));
-        }
-        _ => {}
-    }
-    if let Some(host) = host(layers, "advertise.links").filter(IpAddr::is_unspecified) {
-        layers.complain_about("advertise.links", format!("is {host}, which others can't connect to"));
-    }
+    advertise::check(layers);
     if text(layers, "cluster.join").is_some() && number::<u64>(layers, "cluster.founders") > 1 {
         let text = "is set, and so is cluster.join; a node either starts a cluster or joins one";
         layers.complain_about("cluster.founders", text.into());
@@ -461,13 +453,6 @@ fn host_name() -> String {
 fn text(layers: &Layers, name: &str) -> Option<String> {
     match layers.get(name) {
         Some((Value::Text(text), _)) => Some(text.clone()),
-        _ => None,
-    }
-}
-
-fn host(layers: &Layers, name: &str) -> Option<IpAddr> {
-    match layers.get(name) {
-        Some((Value::Host(host), _)) => Some(*host),
         _ => None,
     }
 }
@@ -550,7 +535,7 @@ mod tests {
     #[test]
     fn the_defaults_fit_together() {
         let config = config("").unwrap();
-        assert_eq!(config.advertise, config.cluster.ip());
+        assert_eq!(config.advertise, Host::Ip(config.cluster.ip()));
         assert_eq!((config.founders, config.partitions, config.replicas), (1, 64, 3));
         assert!(!config.name.is_empty());
     }

@@ -2,6 +2,7 @@
 
 use super::check_filter;
 use rondel_admin::api::security::networks;
+use rondel_core::node::{Host, HostPort};
 use rondel_kv::PropsChange;
 use rondel_server::webhooks::WebhookUrl;
 use std::{
@@ -69,6 +70,10 @@ pub enum Kind {
     Users,
     /// `http` or `https` URLs, with commas between them. They are never shown.
     Urls,
+    /// An IP address or a host name.
+    HostOrName,
+    /// Host names or IP addresses of members, each with a port, with commas between them.
+    Seeds,
 }
 
 /// A value that fits its key's kind.
@@ -113,6 +118,18 @@ impl Kind {
             Self::Host => match text.parse() {
                 Ok(host) => Ok(Value::Host(host)),
                 Err(_) => Err(format!("is `{text}`; give an IP address, such as 192.0.2.7")),
+            },
+            Self::HostOrName => match text.parse::<Host>() {
+                Ok(host) => Ok(host.ip().map_or_else(|| Value::Text(text.into()), Value::Host)),
+                Err(_) => Err(format!(
+                    "is `{text}`; give an IP address or a host name without a port, such as 192.0.2.7 or db1.example.org"
+                )),
+            },
+            Self::Seeds => match list_items(text).find(|seed| seed.parse::<HostPort>().is_err()) {
+                None => Ok(text.parse().map_or_else(|_| Value::Text(text.into()), Value::Address)),
+                Some(wrong) => Err(format!(
+                    "has `{wrong}`; give hosts with the port of listen.cluster, such as db1.example.org:8099,192.0.2.7:8099"
+                )),
             },
             Self::EndpointOrNone if text == NONE || is_endpoint(text) => Ok(Value::Text(text.into())),
             Self::EndpointOrNone => Err(format!(
@@ -194,6 +211,8 @@ impl fmt::Display for Kind {
             Self::AddressOrNone => out.write_str("address:port, or none"),
             Self::Host => out.write_str("address"),
             Self::EndpointOrNone => out.write_str("host:port, or none"),
+            Self::HostOrName => out.write_str("address or host name"),
+            Self::Seeds => out.write_str("host:port, with commas between several"),
             Self::Secret => out.write_str("secret text"),
             Self::Count { min, max } => write!(out, "number from {min} to {max}"),
             Self::PowerOfTwo { min, max } => write!(out, "power of two from {min} to {max}"),
@@ -358,6 +377,8 @@ mod tests {
             (Kind::EndpointOrNone, "db1:0", "a host and a port"),
             (Kind::EndpointOrNone, "0.0.0.0:8087", "a host and a port"),
             (Kind::EndpointOrNone, "::1:8087", "a host and a port"),
+            (Kind::HostOrName, "db1:8099", "without a port"),
+            (Kind::Seeds, "db1:8099,db2", "has `db2`"),
             (Kind::Host, "127.0.0.1:80", "an IP address"),
             (Kind::Count { min: 1, max: 7 }, "0", "from 1 to 7"),
             (Kind::Count { min: 1, max: 7 }, "-1", "from 1 to 7"),

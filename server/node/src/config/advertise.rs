@@ -1,0 +1,89 @@
+//! The hosts that a node advertises to its peers: their defaults, validation and resolution.
+
+use super::{Config, Layers, address};
+use rondel_core::{env::Env, node::Host};
+
+impl Config {
+    /// Replaces the host names in `advertise.host` and `advertise.bulk` with IP addresses. A node can't start before.
+    ///
+    /// Waits until the names resolve, as [`Host::resolve_advertised`] does. Drop the future to give up.
+    pub async fn resolve_names(mut self, env: &Env) -> Self {
+        if let Host::Name(name) = &self.advertise {
+            self.tls_names.push(name.trim_end_matches('.').to_owned());
+        }
+
+        let (cluster, bulk) = tokio::join!(
+            self.advertise.resolve_advertised(env, self.cluster.ip()),
+            self.advertise_bulk.resolve_advertised(env, self.bulk.ip()),
+        );
+        Self { advertise: Host::Ip(cluster), advertise_bulk: Host::Ip(bulk), ..self }
+    }
+}
+
+/// Returns the host at which peers reach `listen.cluster`.
+pub(super) fn cluster_host(layers: &Layers) -> Host {
+    host(layers, "advertise.host").unwrap_or_else(|| Host::Ip(address(layers, "listen.cluster").ip()))
+}
+
+/// Returns the host at which peers reach `listen.bulk`.
+pub(super) fn bulk_host(layers: &Layers) -> Host {
+    let cluster = address(layers, "listen.cluster").ip();
+    let bulk = address(layers, "listen.bulk").ip();
+    // A peer on another machine would reach itself at a loopback address.
+    let is_reachable = !bulk.is_unspecified() && (cluster.is_loopback() || !bulk.is_loopback());
+
+    host(layers, "advertise.bulk")
+        .or_else(|| host(layers, "advertise.host"))
+        .unwrap_or(Host::Ip(if is_reachable { bulk } else { cluster }))
+}
+
+/// Refuses to advertise a wildcard address.
+pub(super) fn check(layers: &mut Layers) {
+    let cluster = address(layers, "listen.cluster");
+    if cluster.ip().is_unspecified() && host(layers, "advertise.host").is_none() {
+        let advice = "set advertise.host to this machine's address or name";
+        layers.complain_about(
+            "listen.cluster",
+            format!("is {cluster}, which others can't connect to; {advice}"),
+        );
+    }
+
+    for key in ["advertise.host", "advertise.bulk", "advertise.links"] {
+        if let Some(Host::Ip(ip)) = host(layers, key)
+            && ip.is_unspecified()
+        {
+            layers.complain_about(key, format!("is {ip}, which others can't connect to"));
+        }
+    }
+}
+
+pub(super) fn host(layers: &Layers, key: &str) -> Option<Host> {
+    let (value, _) = layers.get(key)?;
+    value.to_string().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bulk_host_defaults_to_the_advertised_host_and_then_to_its_listener() {
+        for (settings, expected) in [
+            ("listen.bulk=198.51.100.1:8100", "198.51.100.1"),
+            ("listen.bulk=0.0.0.0:8100", "192.0.2.1"),
+            ("listen.bulk=127.0.0.1:8100", "192.0.2.1"),
+            ("listen.bulk=198.51.100.1:8100 advertise.host=db1", "db1"),
+            ("advertise.host=db1 advertise.bulk=db1.storage", "db1.storage"),
+        ] {
+            let mut layers = Layers::defaults();
+            layers.assignment("listen.cluster=192.0.2.1:8099");
+            settings.split(' ').for_each(|setting| layers.assignment(setting));
+
+            assert_eq!(
+                Config::from_layers(layers).unwrap().advertise_bulk.to_string(),
+                expected,
+                "{settings}"
+            );
+        }
+    }
+}
