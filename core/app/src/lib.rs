@@ -53,6 +53,7 @@
 //! Core itself prints nothing, reads no environment variables and never exits the process. To embed a node without this
 //! framework, use [`Cluster::builder`](rondel_core::Cluster::builder).
 
+mod advertise;
 mod commands;
 #[doc(hidden)]
 pub mod escape;

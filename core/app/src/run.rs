@@ -134,7 +134,7 @@ impl App {
         let program = program();
         // A program that reads no command line gets no arguments to check.
         let declared_args = self.args.as_deref().filter(|_| self.config.is_none());
-        let settings = match self.config {
+        let mut settings = match self.config {
             Some(node) => {
                 self.flags.iter().try_for_each(|flag| flag.set(None))?;
                 Settings::of(node)
@@ -161,9 +161,16 @@ impl App {
         if let Some(at) = settings.http {
             open(&env, at, http::routes(&told, recorder.handle())).await?;
         }
+        if let Some(hosts) = &settings.advertised {
+            tokio::select! {
+                biased;
+                () = signals.next() => return Ok(End::Done),
+                () = hosts.resolve_into(&env, &mut settings.node) => {}
+            }
+        }
         let dir = settings.node.data_dir.clone();
         let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder);
-        let builder = builder.seeds(settings.seed.into_iter().collect());
+        let builder = builder.seed_hosts(settings.seeds);
         let builder = self.parts.into_iter().fold(builder, |node, part| part(node));
         let cluster = tokio::select! {
             biased;

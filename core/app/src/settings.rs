@@ -1,10 +1,10 @@
 //! Configuration from the command line, the environment and the `--config` file, in that order of precedence.
 
-use crate::{commands, flag::AnyFlag, program::Program, text_file};
+use crate::{advertise::AdvertisedHosts, commands, flag::AnyFlag, program::Program, text_file};
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
 use rondel_core::{
     membership::JoinToken,
-    node::{Founding, NodeConfig, Origin},
+    node::{Founding, Host, HostPort, NodeConfig, Origin},
     vnode::BoxError,
 };
 use std::{
@@ -23,15 +23,17 @@ const PORT: u16 = 7400;
 const DECIDED_FILE: &str = "decided";
 
 /// Each setting's name, value placeholder and help text.
-const SETTINGS: [(&str, &str, &str); 12] = [
+const SETTINGS: [(&str, &str, &str); 14] = [
     ("data", "DIR", "Data directory; created if it is missing [default: PROGRAM-data]"),
     ("name", "NAME", "Display name of this node [default: its address]"),
     ("listen", "IP", "Address to listen on for other nodes [default: 127.0.0.1]"),
     ("port", "PORT", "Port for requests; the next two are for transfers and HTTP [default: 7400]"),
-    ("advertise", "IP", "Address that other nodes connect to, if it differs from --listen"),
+    ("advertise", "HOST", "Address or name that other nodes connect to, if it differs from --listen"),
+    ("listen-bulk", "IP", "Address to listen on for transfers, on a second network [default: --listen]"),
+    ("advertise-bulk", "HOST", "Address or name for transfers [default: --advertise, or --listen-bulk]"),
     ("found", "NODES", "Bootstrap a cluster with this many initial members [default: 1]"),
     ("join", "TOKEN", "Join the cluster that issued this token; @FILE reads it from a file"),
-    ("seed", "IP:PORT", "Current address of one member, after all members have changed their addresses"),
+    ("seed", "HOST:PORT,...", "Members through which to find the others after all have changed addresses"),
     ("zone", "ZONE", "Failure domain of this node, such as its rack"),
     ("http", "IP:PORT", "Metrics and health; `off` for none [default: 127.0.0.1, two ports above --port]"),
     ("log", "LEVEL", "error, warn, info, debug, or a filter as in RUST_LOG [default: info]"),
@@ -43,7 +45,9 @@ const SETTINGS: [(&str, &str, &str); 12] = [
 pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
     pub(crate) http: Option<SocketAddr>,
-    pub(crate) seed: Option<SocketAddr>,
+    /// `None` if `node` needs no advertised addresses, or has them already.
+    pub(crate) advertised: Option<AdvertisedHosts>,
+    pub(crate) seeds: Vec<HostPort>,
     pub(crate) log: String,
     /// The positional arguments: a command, or the program's own arguments.
     pub(crate) words: Vec<String>,
@@ -76,7 +80,15 @@ impl<E: Into<BoxError>> From<E> for Unread {
 impl Settings {
     /// The settings of a program that reads no command line.
     pub(crate) fn of(node: NodeConfig) -> Self {
-        Self { node, http: None, seed: None, log: "info".into(), words: Vec::new(), are_words_escaped: false }
+        Self {
+            node,
+            http: None,
+            advertised: None,
+            seeds: Vec::new(),
+            log: "info".into(),
+            words: Vec::new(),
+            are_words_escaped: false,
+        }
     }
 
     /// Reads a command line. `own_args` names the arguments that the program has declared, for the help.
@@ -252,6 +264,29 @@ impl Layers {
         Ok(Some(text.parse().map_err(|error| format!("{place}: {path}: {error}"))?))
     }
 
+    fn seeds(&self) -> Result<Vec<HostPort>, BoxError> {
+        let Some((value, place)) = self.given("seed") else { return Ok(Vec::new()) };
+        HostPort::parse_list(value).map_err(|error| format!("{place} is `{value}`: {error}").into())
+    }
+
+    fn advertised(&self, listen: IpAddr, listen_bulk: IpAddr) -> Result<AdvertisedHosts, BoxError> {
+        let requests = self.parsed::<Host>("advertise")?;
+        if listen.is_unspecified() && requests.is_none() {
+            return Err(format!(
+                "--listen {listen} is every address of this machine: set --advertise to the one that other \
+                 nodes use"
+            )
+            .into());
+        }
+
+        let bulk = self.parsed::<Host>("advertise-bulk")?.or_else(|| requests.clone());
+        let bulk_default = if listen_bulk.is_unspecified() { listen } else { listen_bulk };
+        Ok(AdvertisedHosts {
+            requests: requests.unwrap_or(Host::Ip(listen)),
+            bulk: bulk.unwrap_or(Host::Ip(bulk_default)),
+        })
+    }
+
     fn settings(&self, program: &Program) -> Result<Settings, BoxError> {
         let port = self.parsed::<u16>("port")?.unwrap_or(PORT);
         let after = |more: u16| match port {
@@ -262,26 +297,16 @@ impl Layers {
                 .ok_or_else(|| format!("--port {port} leaves no room for the two after it")),
         };
         let listen = self.parsed::<IpAddr>("listen")?.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-        let advertise = self.parsed::<IpAddr>("advertise")?;
-        if listen.is_unspecified() && advertise.is_none() {
-            return Err(format!(
-                "--listen {listen} is every address of this machine: set --advertise to the one that other \
-                 nodes use"
-            )
-            .into());
-        }
-        let seen_at = advertise.unwrap_or(listen);
+        let listen_bulk = self.parsed::<IpAddr>("listen-bulk")?.unwrap_or(listen);
+        let advertised = self.advertised(listen, listen_bulk)?;
         let dir = self.given("data").map_or_else(|| format!("{program}-data"), |(dir, _)| dir.to_owned());
         let name = self.given("name").map(|(name, _)| name.to_owned());
         let mut node = NodeConfig::new(
             std::path::absolute(&dir).map_err(|error| format!("--data `{dir}`: {error}"))?,
-            name.unwrap_or_else(|| SocketAddr::new(seen_at, port).to_string()),
+            name.unwrap_or_else(|| advertised.requests.with_port(port).to_string()),
         );
-        (node.listen, node.bulk_listen) = (SocketAddr::new(listen, port), SocketAddr::new(listen, after(1)?));
-        if port != 0 {
-            node.advertise = Some(SocketAddr::new(seen_at, port));
-            node.bulk_advertise = Some(SocketAddr::new(seen_at, after(1)?));
-        }
+        node.listen = SocketAddr::new(listen, port);
+        node.bulk_listen = SocketAddr::new(listen_bulk, after(1)?);
         node.lanes = std::thread::available_parallelism().map_or(1, |count| count.get().min(8));
         if let Some((zone, _)) = self.given("zone") {
             zone.clone_into(&mut node.zone);
@@ -305,7 +330,8 @@ impl Layers {
             None => Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), after(2)?)),
         };
         let log = self.given("log").map_or("info", |(log, _)| log).to_owned();
-        Ok(Settings { http, seed: self.parsed("seed")?, log, ..Settings::of(node) })
+        let advertised = (port != 0).then_some(advertised);
+        Ok(Settings { http, advertised, seeds: self.seeds()?, log, ..Settings::of(node) })
     }
 }
 
@@ -332,6 +358,16 @@ mod tests {
         assert!(settings.node.data_dir.ends_with("count-data"));
         assert_eq!((settings.node.name.as_str(), settings.node.bulk_listen.port()), ("127.0.0.1:7400", 7401));
         assert_eq!(settings.http, Some("127.0.0.1:7402".parse().unwrap()));
+    }
+
+    #[test]
+    fn seeds_and_advertised_hosts_may_be_names() {
+        let settings =
+            read(&["--advertise=a", "--advertise-bulk=a.storage", "--seed=b:7400,c:7400"]).unwrap();
+
+        assert_eq!(settings.node.name, "a:7400");
+        assert_eq!(settings.advertised.unwrap().bulk.to_string(), "a.storage");
+        assert_eq!(settings.seeds.len(), 2);
     }
 
     #[test]
@@ -393,6 +429,7 @@ mod tests {
         let path = file.path().to_str().unwrap();
         for (args, told) in [
             (&["--port", "x"][..], "--port is `x`"),
+            (&["--seed", "b"], "expected HOST:PORT"),
             (&["--port", "65535"], "leaves no room"),
             (&["--join", "abc"], "--join is `abc`"),
             (&["--join", "abc", "--listen", "0.0.0.0"], "--advertise"),
