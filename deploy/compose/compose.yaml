@@ -8,7 +8,7 @@
 #     127.0.0.1:9090               Prometheus, with the alerts
 #     127.0.0.1:3000               Grafana, with Rondel's panels
 #
-# The nodes join automatically (see deploy/container/rondel-member). Only this machine and the containers can reach them.
+# The nodes find each other by name (see deploy/container/rondel-member). Only this machine and the containers can reach them.
 
 name: rondel
 
@@ -16,6 +16,8 @@ x-node: &node
   image: rondel
   entrypoint: [rondel-member]
   command: []
+  environment: {FOUNDERS: 3}
+  networks: [nodes]
   restart: unless-stopped
   ulimits:
     nofile: 65536
@@ -27,25 +29,16 @@ services:
       context: ../..
       dockerfile: deploy/container/Containerfile
     hostname: rondel-0
-    environment: {FOUNDERS: 3, RONDEL_ADVERTISE_HOST: 172.29.87.10}
-    networks:
-      nodes: {ipv4_address: 172.29.87.10}
     ports: ["127.0.0.1:8087:8087", "127.0.0.1:8098:8098", "127.0.0.1:8093:8093"]
     volumes: ["data-0:/var/lib/rondel"]
   rondel-1:
     <<: *node
     hostname: rondel-1
-    environment: {FOUNDERS: 3, RONDEL_ADVERTISE_HOST: 172.29.87.11}
-    networks:
-      nodes: {ipv4_address: 172.29.87.11}
     ports: ["127.0.0.1:8187:8087"]
     volumes: ["data-1:/var/lib/rondel"]
   rondel-2:
     <<: *node
     hostname: rondel-2
-    environment: {FOUNDERS: 3, RONDEL_ADVERTISE_HOST: 172.29.87.12}
-    networks:
-      nodes: {ipv4_address: 172.29.87.12}
     ports: ["127.0.0.1:8287:8087"]
     volumes: ["data-2:/var/lib/rondel"]
 
@@ -71,11 +64,8 @@ services:
       - ./dashboards.yml:/etc/grafana/provisioning/dashboards/rondel.yml:ro
       - ../grafana/rondel.json:/etc/dashboards/rondel.json:ro
 
-# Fixed addresses let the members find each other after all of them have restarted.
 networks:
   nodes:
-    ipam:
-      config: [{subnet: 172.29.87.0/24}]
 
 volumes:
   data-0:

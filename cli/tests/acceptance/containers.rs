@@ -33,7 +33,7 @@ fn started_with(variables: &[(&str, &str)], number: u32, founders: &str, answers
          silent() {{ echo \"error: no node answers: $*\" >&2; exit 5; }}\n\
          [ \"$1\" != status ] || [ -z \"$RONDEL_CA$RONDEL_CERTIFICATE$RONDEL_PASSWORD_FILE\" ] || silent\n\
          case \"$*\" in\n\
-         start*) echo \"join=${{RONDEL_CLUSTER_JOIN:-}} founders=${{RONDEL_CLUSTER_FOUNDERS:-}}\";;\n{answers}\n\
+         {answers}\nstart*) echo \"join=${{RONDEL_CLUSTER_JOIN:-}} founders=${{RONDEL_CLUSTER_FOUNDERS:-}}\";;\n\
          *) silent 'Connection refused';;\nesac",
         count = dir.join("count").display()
     );
@@ -77,6 +77,24 @@ fn the_first_host_waits_for_the_other_founders_before_it_starts_a_cluster() {
     let (started, told) = started(0, "3", &later);
     assert_eq!(started, "join=token founders=");
     assert_eq!(told.matches("waiting for rondel-1 to start").count(), 1, "{told}");
+}
+
+#[test]
+fn the_first_host_waits_for_an_unreachable_host_that_is_no_founder() {
+    let pending = "'cluster token'*) [ $n -gt 60 ] && echo token || silent 'timed out';;\n\
+                   'status --health'*) silent 'timed out';;";
+    assert_eq!(started(0, "1", pending).0, "join=token founders=");
+}
+
+#[test]
+fn a_host_advertises_its_name_and_has_seeds_unless_it_is_configured_otherwise() {
+    let answers =
+        "'cluster token'*) echo token;;\nstart*) echo $RONDEL_ADVERTISE_HOST $RONDEL_CLUSTER_SEED;;";
+    let names = |variables: &[(&str, &str)]| started_with(variables, 0, "3", answers).0;
+
+    assert_eq!(names(&[("DOMAIN", ".n")]), "rondel-0.n rondel-0.n:8099,rondel-1.n:8099,rondel-2.n:8099");
+    assert_eq!(names(&[("RONDEL_ADVERTISE_HOST", "a"), ("RONDEL_CLUSTER_SEED", "b:1")]), "a b:1");
+    assert_eq!(names(&[("RONDEL_CONFIG", "rondel.toml")]), "");
 }
 
 /// Their number in the pods' template would restart all nodes whenever it changes.

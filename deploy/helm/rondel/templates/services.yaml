@@ -28,7 +28,8 @@ spec:
     - {name: admin, port: 8093, targetPort: admin}
 {{- range $number := until (int .Values.replicas) }}
 ---
-# A fixed address for each member: a pod's address changes on every start, and members that all move need a seed.
+# A fixed address for each member, so that restarted pods meet without waiting for DNS caches. If these Services are created
+# again with other addresses, the members find each other by their pods' names, which rondel-member sets as seeds.
 apiVersion: v1
 kind: Service
 metadata:

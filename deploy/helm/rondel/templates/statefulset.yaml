@@ -54,7 +54,11 @@ spec:
           args:
             - |
               host=$(uname -n)
-              until address=$(getent hosts "$host-address"); do sleep 1; done
+              until address=$(getent hosts "$host-address"); do
+                echo "waiting for the Service $host-address, which Helm creates for each of its replicas" >&2
+                sleep 1
+              done
+              # Given the name, the node would first wait for it to resolve to the pod's own address.
               export RONDEL_ADVERTISE_HOST="${address%% *}"
               # Count the hosts that have such an address. A number in this template would restart all nodes whenever it changed.
               # Stop at a repeated address, since wildcard DNS resolves every name to the same one.
