@@ -7,7 +7,7 @@ use crate::{
     test_build::{self, BENCH_PACKAGES},
 };
 use std::process::Command;
-use xtask::cargo::cargo;
+use xtask::cargo::{cargo, root};
 
 /// Single seeds of one soak. A clean soak advances CI's first seed by as many.
 pub(super) const SINGLE_SEEDS: u64 = 1_000;
@@ -22,7 +22,11 @@ const SWEEPS: [(Kind, u64, u64); 5] = [
 ];
 
 /// The release from which a cluster is upgraded.
-const PREVIOUS_RELEASE: &str = "1249768";
+const PREVIOUS_RELEASE: &str = "e978518";
+
+/// The tests in network namespaces that CI does not run, besides the rolling upgrade.
+const NETNS_TESTS: [&str; 6] =
+    ["one-direction", "one-port", "stale-nat", "bulk-network", "loss", "small-mtu"];
 
 /// Seeds of the simulated rolling upgrade of an application's schema.
 const SCHEMA_UPGRADE_SEEDS: &str = "200";
@@ -53,6 +57,9 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
             steps.push(Step::new(format!("seeds-{}-{start}", kind.name()), sweep));
         }
     }
+    for test in NETNS_TESTS {
+        steps.push(Step::new(format!("netns-{test}"), netns(&[test])?));
+    }
     let mut upgrade = bench_command("upgrade")?;
     upgrade.args(["--from", PREVIOUS_RELEASE]);
     let mut transactions = bench_command("linearizability")?;
@@ -61,6 +68,8 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("outside", own_command("outside")?),
         Step::new("elastic", bench_command("elastic")?),
         Step::new("upgrade", upgrade),
+        // The step before has built the earlier release.
+        Step::new("upgrade-cut-link", netns(&["upgrade", "--from", PREVIOUS_RELEASE])?),
         Step::new("linearizability", bench_command("linearizability")?),
         Step::new("transactions", transactions),
         Step::new("links", bench_command("links")?),
@@ -71,6 +80,12 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
 fn tests(arguments: &[&str]) -> anyhow::Result<Command> {
     let mut command = test_build::cargo_test(test_build::Scope::FirstTier)?;
     command.args(arguments);
+    Ok(command)
+}
+
+fn netns(arguments: &[&str]) -> anyhow::Result<Command> {
+    let mut command = Command::new(root()?.join("xtask/netns/check"));
+    command.arg("--release").args(arguments);
     Ok(command)
 }
 

@@ -1,0 +1,143 @@
+"""A cluster of Rondel, with the node `nodeH` on each host H."""
+
+import json
+import re
+import signal
+import subprocess
+import uuid
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from .network import HOSTS, Network
+from .polling import WAIT_MAX_S, Request, Response, send, wait_until
+
+PORTS = {"admin": 8093, "http": 8098, "cluster": 8099, "bulk": 8100}
+
+
+@dataclass
+class BucketType:
+    """The keys of one bucket type, as the keyspace of a load."""
+
+    name: str
+    port: int = PORTS["http"]
+
+    def put(self, key: str, value: bytes, query: str = "") -> Request:
+        return Request("PUT", self.get(key).path + query, value)
+
+    def get(self, key: str) -> Request:
+        return Request("GET", f"/types/{self.name}/buckets/test/keys/{key}")
+
+    def value_of(self, body: bytes) -> bytes:
+        return body
+
+
+ORDINARY = BucketType("default")
+CONSISTENT = BucketType("consistent")
+
+
+class Cluster:
+    """Changes of `program` and `settings` apply when a node next starts."""
+
+    def __init__(self, network: Network, program: Path) -> None:
+        self.network = network
+        self.program = program
+        self.settings: dict[int, dict[str, str]] = {}
+        self._variables: dict[int, list[str]] = {host: [] for host in HOSTS}
+        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+
+        for host in HOSTS:
+            self.settings[host] = {
+                "node.name": f"node{host}",
+                "node.dir": f"node{host}",
+                "advertise.host": network.addresses[host],
+                **{f"listen.{listener}": f"0.0.0.0:{port}" for listener, port in PORTS.items()},
+            }
+
+    def form(self) -> None:
+        """Starts all nodes, and waits until each accepts ordinary and consistent writes."""
+        token = Path("node1/join-token")
+        self.start(1, f"--founders={len(HOSTS)}")
+        wait_until("node1 has issued a join token", lambda: self._is_running(1) and token.exists())
+        for host in HOSTS[1:]:
+            self.start(host, f"--join=@{token}")
+        self.wait_until_connected()
+
+        created = self._command(1, "bucket-type", "create", CONSISTENT.name, "consistent=true", "--activate")
+        assert created.returncode == 0, created.stderr
+        wait_until("all nodes accept consistent writes", lambda: self._all_accept(CONSISTENT))
+
+    def start(self, host: int, *flags: str) -> None:
+        settings = [f"--set={key}={value}" for key, value in self.settings[host].items()]
+        command = ["env", *self._variables[host], str(self.program), "start", *settings, *flags]
+        self._processes[host] = self.network.spawn(host, command)
+
+    def stop(self, host: int) -> None:
+        process = self._processes.pop(host)
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(WAIT_MAX_S) == 0, f"node{host} has exited with {process.returncode}"
+
+    def restart(self, host: int) -> None:
+        self.stop(host)
+        self.start(host)
+        wait_until(f"node{host} is ready", lambda: self._is_ready(host))
+
+    def shift_clock(self, host: int, offset_s: int) -> None:
+        """Sets the error of a node's wall clock. The first call must precede the node's start."""
+        library = Path("wrong_clock.so").absolute()
+        if not library.exists():
+            source = Path(__file__).with_name("wrong_clock.c")
+            subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+
+        staged = Path("clock.new")
+        staged.symlink_to(str(offset_s))
+        link = staged.replace(f"clock{host}").absolute()
+        self._variables[host] = [f"LD_PRELOAD={library}", f"CLOCK_OFFSET_LINK={link}"]
+
+    def send(self, host: int, request: Request, listener: str = "http") -> Response:
+        return send(self.network.addresses[host], PORTS[listener], request)
+
+    def metric(self, host: int, name: str) -> float:
+        """Returns the sum of a metric's series."""
+        text = self.send(host, Request("GET", "/metrics"), "admin").body.decode()
+        values = re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.MULTILINE)
+        assert values, f"node{host} does not report {name}"
+        return sum(map(float, values))
+
+    def findings(self, rule: str) -> list[str]:
+        """Returns what `doctor` says under a rule. Its whole report stays in doctor.json."""
+        doctor = self._command(2, "doctor", "--format=json")
+        assert doctor.stdout, doctor.stderr
+        Path("doctor.json").write_text(doctor.stdout)
+
+        report: list[dict[str, Any]] = json.loads(doctor.stdout)["findings"]
+        return [finding["what"] for finding in report if finding["rule"] == rule]
+
+    def wait_for_finding(self, rule: str, *hosts: int) -> None:
+        """Waits until one finding of a rule names the nodes of all these hosts."""
+        names = [f"node{host}" for host in hosts]
+        wait_until(
+            f"doctor reports {rule} for {names}",
+            lambda: any(all(name in text for name in names) for text in self.findings(rule)),
+        )
+
+    def wait_until_connected(self) -> None:
+        wait_until("all nodes are ready", lambda: all(map(self._is_ready, HOSTS)))
+        wait_until("each node writes to all owners", lambda: self._all_accept(ORDINARY, "?pw=all"))
+
+    def _all_accept(self, keys: BucketType, query: str = "") -> bool:
+        return all(self.send(host, keys.put(uuid.uuid4().hex, b"1", query)).status == 204 for host in HOSTS)
+
+    def _is_ready(self, host: int) -> bool:
+        return self._is_running(host) and self.send(host, Request("GET", "/health"), "admin").status == 200
+
+    def _is_running(self, host: int) -> bool:
+        """Fails instead of returning false, because a wait for a node that has exited is futile."""
+        assert self._processes[host].poll() is None, self.network.log(host).read_text()[-2000:]
+        return True
+
+    def _command(self, host: int, *words: str) -> subprocess.CompletedProcess[str]:
+        admin = f"--admin={self.network.addresses[host]}:{PORTS['admin']}"
+        return subprocess.run(
+            [self.program, *words, admin], capture_output=True, text=True, timeout=WAIT_MAX_S
+        )
