@@ -58,6 +58,7 @@ mod caspaxos;
 pub mod causal;
 #[doc(hidden)]
 pub mod cause;
+mod cluster_time;
 mod dispatch;
 pub mod feed;
 mod gc;

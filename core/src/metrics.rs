@@ -5,6 +5,7 @@
 
 mod feeds;
 mod relay;
+mod time;
 mod transactions;
 mod value_log;
 
@@ -16,6 +17,7 @@ use metrics::{
 };
 use relay::RelayMetrics;
 use std::{sync::Arc, time::Duration};
+use time::TimeMetrics;
 use transactions::TransactionMetrics;
 use value_log::ValueLogMetrics;
 
@@ -128,6 +130,7 @@ pub(crate) struct Metrics {
     pub(crate) members: Gauge,
     pub(crate) epoch: Gauge,
     pub(crate) clock_behind_seconds: Gauge,
+    pub(crate) time: TimeMetrics,
     pub(crate) store: StoreMeters,
     pub(crate) store_backlog_bytes: Gauge,
     pub(crate) store_frozen_bytes: Gauge,
@@ -221,6 +224,7 @@ impl Metrics {
                 members: gauge!("rondel_core_members"),
                 epoch: gauge!("rondel_core_epoch"),
                 clock_behind_seconds: gauge!("rondel_core_clock_behind_seconds"),
+                time: TimeMetrics::register(),
                 store: StoreMeters {
                     group_batches: histogram!("rondel_core_store_group_batches"),
                     group_bytes: histogram!("rondel_core_store_group_bytes"),

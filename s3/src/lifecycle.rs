@@ -76,7 +76,7 @@ fn days_after(ms: u64, days: u32) -> u64 {
 /// Applies all rules that are due to a head.
 pub(crate) fn apply(head: &mut Head, rules: &[LifecycleRule], versioning: Versioning, scope: &Scope<'_>) {
     let Scope { key, now_ms, nonce, .. } = *scope;
-    let is_due = |at: Option<u64>| at.is_some_and(|at| at <= now_ms);
+    let is_due = |at: Option<u64>| at.is_some_and(|at| at <= scope.passed_ms);
     for rule in rules {
         head.abort_uploads(|upload| upload.is_multipart && is_due(rule.aborts_ms(key, upload.started_ms)));
         remove_noncurrent(head, std::slice::from_ref(rule), u128::MAX, scope);
@@ -112,7 +112,7 @@ pub(crate) fn remove_noncurrent(head: &mut Head, rules: &[LifecycleRule], throug
                 && rule.selects(scope.key, version.object.as_ref())
                 && rule
                     .noncurrent_days
-                    .is_some_and(|days| days_after(successor.modified_ms, days) <= scope.now_ms)
+                    .is_some_and(|days| days_after(successor.modified_ms, days) <= scope.passed_ms)
         };
         if version.serial <= through && rules.iter().any(expires) && !is_exempt(head, version, scope) {
             expired.push(version.serial);

@@ -144,7 +144,9 @@ impl Store {
         if let Some(DefaultRetention { mode, period }) =
             settings.default_retention.filter(|_| lock.retention.is_none())
         {
-            let until_ms = self.cluster_time().await?.median_ms.saturating_add(period.ms());
+            // A node that has heard no other member has only its own clock.
+            self.cluster_time().await?;
+            let until_ms = self.env().unix_ms().saturating_add(period.ms());
             lock.retention = Some(Retention { mode, until_ms });
         }
         lock.admitted(settings)
@@ -153,9 +155,9 @@ impl Store {
     /// Returns the time up to which retentions have ended.
     pub(crate) async fn lock_clock_ms(&self) -> Result<u64, Error> {
         if self.breaks(Mutant::TrustOwnClock) {
-            return Ok(self.env().unix_ms());
+            return Ok(self.env().wall_ms());
         }
-        Ok(self.cluster_time().await?.earliest_ms)
+        Ok(self.cluster_time().await?.earliest_ms.min(self.env().passed_ms()))
     }
 
     /// As [`Store::lock_clock_ms`], after waiting for clocks that are slightly behind. A client can so delete a version as

@@ -114,7 +114,7 @@ impl Audit {
             on.replace_range(end.., "…");
         }
         let mut line = Map::from_iter([
-            ("time_ms".to_owned(), json!(self.0.env.unix_ms())),
+            ("time_ms".to_owned(), json!(self.0.env.wall_ms())),
             ("user".to_owned(), event.who.to_string().into()),
             ("from".to_owned(), event.who.from.map(|from| from.ip().to_string()).into()),
             ("what".to_owned(), event.what.into()),

@@ -5,6 +5,7 @@
 //! reproducibly. Clippy's `disallowed_methods` keeps other code from reading the time, spawning, opening files or
 //! generating random numbers.
 
+mod cluster_clock;
 mod courtesy;
 mod disk;
 mod pace;
@@ -13,12 +14,15 @@ mod rng;
 mod tcp;
 
 #[doc(hidden)]
+pub use cluster_clock::{ClockOffsets, ClockReading};
+#[doc(hidden)]
 pub use courtesy::Courtesy;
 pub use disk::{Disk, File, is_shortage};
 pub use pace::Pace;
 pub use rng::Rng;
 pub use tcp::{Listener, Stream};
 
+use cluster_clock::ClusterClock;
 use quinn::AsyncUdpSocket;
 use std::{
     fmt,
@@ -41,6 +45,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns the wall-clock time since the Unix epoch. It may jump.
     fn unix_time(&self) -> Duration;
+
+    /// Reads a monotonic clock that also runs while the machine is suspended. Without one, [`Backend::now`] is used.
+    fn boot_time(&self) -> Option<Duration> {
+        None
+    }
 
     /// Completes at `at`, or soon after.
     fn sleep_until(&self, at: Instant) -> BoxFuture;
@@ -107,7 +116,12 @@ pub trait Backend: Send + Sync + 'static {
 
 /// A node's handle to time, randomness, tasks, network and disk. Cheap to clone.
 #[derive(Clone)]
-pub struct Env(Arc<dyn Backend>);
+pub struct Env(Arc<EnvParts>);
+
+struct EnvParts {
+    backend: Arc<dyn Backend>,
+    clock: Arc<ClusterClock>,
+}
 
 impl fmt::Debug for Env {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,7 +133,8 @@ impl Env {
     /// Creates an environment with the given backend.
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        Self(backend)
+        let clock = Arc::new(ClusterClock::new(backend.now()));
+        Self(Arc::new(EnvParts { backend, clock }))
     }
 
     /// Creates the production environment on the current tokio runtime.
@@ -128,14 +143,14 @@ impl Env {
     /// Outside a tokio runtime.
     #[must_use]
     pub fn production() -> Self {
-        Self(Arc::new(production::Production::new(None)))
+        Self::new(Arc::new(production::Production::new(None)))
     }
 
     /// Like [`Env::production`]. Threads of [`Env::spawn_thread`] call `on_thread_park` when they go idle, like the
     /// hook of tokio's runtime builder. Use it to release an allocator's per-thread memory.
     #[must_use]
     pub fn production_with(on_thread_park: impl Fn() + Send + Sync + 'static) -> Self {
-        Self(Arc::new(production::Production::new(Some(Arc::new(on_thread_park)))))
+        Self::new(Arc::new(production::Production::new(Some(Arc::new(on_thread_park)))))
     }
 
     /// Like [`Env::production_with`], with a second runtime for [`Env::bulk`]. Shut that runtime down first, because its
@@ -145,7 +160,7 @@ impl Env {
         on_thread_park: impl Fn() + Send + Sync + 'static,
         bulk: tokio::runtime::Handle,
     ) -> Self {
-        Self(Arc::new(production::Production::new(Some(Arc::new(on_thread_park))).with_bulk(bulk)))
+        Self::new(Arc::new(production::Production::new(Some(Arc::new(on_thread_park))).with_bulk(bulk)))
     }
 
     /// Returns the environment for tasks and UDP sockets that move large values. They hash, copy and encrypt for
@@ -154,35 +169,58 @@ impl Env {
     /// Only [`Env::production_with_bulk`] has separate threads. Any other environment returns itself.
     #[must_use]
     pub fn bulk(&self) -> Self {
-        self.0.bulk().map_or_else(|| self.clone(), Self)
+        match self.0.backend.bulk() {
+            Some(backend) => Self(Arc::new(EnvParts { backend, clock: self.0.clock.clone() })),
+            None => self.clone(),
+        }
     }
 
     /// Reads the monotonic clock.
     #[must_use]
     pub fn now(&self) -> Instant {
-        self.0.now()
+        self.0.backend.now()
     }
 
-    /// Returns the wall-clock time since the Unix epoch. It may jump.
+    /// Reads this machine's wall clock, which may be wrong and may jump. It suits certificates and signatures, which
+    /// others check by their own clocks. For data, use [`Env::unix_ms`].
     #[must_use]
     pub fn unix_time(&self) -> Duration {
-        self.0.unix_time()
+        self.0.backend.unix_time()
     }
 
-    /// Returns the wall-clock time in milliseconds since the Unix epoch.
+    /// Returns [`Env::unix_time`] in milliseconds.
+    #[must_use]
+    pub fn wall_ms(&self) -> u64 {
+        u64::try_from(self.unix_time().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the cluster's time in Unix milliseconds, for timestamps and deadlines. It ignores a minority of wrong
+    /// clocks, including this machine's. If most clocks are ahead, it follows them, and goes back when they do.
+    ///
+    /// Only a node's environment, `Cluster::env`, knows that time. Any other returns the wall clock.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
-        u64::try_from(self.unix_time().as_millis()).unwrap_or(u64::MAX)
+        self.read_clock().now_ms
+    }
+
+    /// Returns a Unix time in milliseconds that has passed even if all clocks have jumped ahead. Use it to destroy data
+    /// by age.
+    ///
+    /// It normally equals [`Env::unix_ms`]. It lags after an outage of the whole cluster, and is 0 until a new node has
+    /// learnt the time.
+    #[must_use]
+    pub fn passed_ms(&self) -> u64 {
+        self.read_clock().passed_ms
     }
 
     /// Completes at `at`, or soon after.
     pub fn sleep_until(&self, at: Instant) -> BoxFuture {
-        self.0.sleep_until(at)
+        self.0.backend.sleep_until(at)
     }
 
     /// Completes after `delay`.
     pub fn sleep(&self, delay: Duration) -> BoxFuture {
-        self.0.sleep_until(self.0.now() + delay)
+        self.0.backend.sleep_until(self.0.backend.now() + delay)
     }
 
     /// Awaits `future` until the deadline `at`.
@@ -191,7 +229,7 @@ impl Env {
     /// [`Elapsed`] if the deadline passes first. The future is then dropped.
     pub async fn timeout_at<F: Future>(&self, at: Instant, future: F) -> Result<F::Output, Elapsed> {
         let mut future = std::pin::pin!(future);
-        let mut timer = self.0.sleep_until(at);
+        let mut timer = self.0.backend.sleep_until(at);
         std::future::poll_fn(move |cx| {
             if let Poll::Ready(value) = future.as_mut().poll(cx) {
                 return Poll::Ready(Ok(value));
@@ -206,12 +244,12 @@ impl Env {
     /// # Errors
     /// [`Elapsed`] if the deadline passes first.
     pub async fn timeout<F: Future>(&self, delay: Duration, future: F) -> Result<F::Output, Elapsed> {
-        self.timeout_at(self.0.now() + delay, future).await
+        self.timeout_at(self.0.backend.now() + delay, future).await
     }
 
     /// Fills `out` with random bytes suitable for ids and cryptographic keys.
     pub fn entropy(&self, out: &mut [u8]) {
-        self.0.entropy(out);
+        self.0.backend.entropy(out);
     }
 
     /// Returns 128 random bits, suitable for an id.
@@ -238,7 +276,7 @@ impl Env {
 
     /// Spawns a task. Dropping the handle detaches it.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskHandle {
-        self.0.spawn(name, Box::pin(task))
+        self.0.backend.spawn(name, Box::pin(task))
     }
 
     /// Spawns a busy task. In production it gets a dedicated thread.
@@ -247,7 +285,7 @@ impl Env {
         name: impl Into<String>,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> TaskHandle {
-        self.0.spawn_thread(name.into(), Box::pin(task))
+        self.0.backend.spawn_thread(name.into(), Box::pin(task))
     }
 
     /// Runs blocking work, such as disk I/O, off the async threads, and returns its result.
@@ -259,7 +297,7 @@ impl Env {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, WorkLost> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        let run = self.0.block(Box::new(move || {
+        let run = self.0.backend.block(Box::new(move || {
             let _ = sender.send(work());
         }));
         run.await;
@@ -276,7 +314,7 @@ impl Env {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, WorkLost> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        let run = self.0.block_thread(Box::new(move || {
+        let run = self.0.backend.block_thread(Box::new(move || {
             let _ = sender.send(work());
         }));
         run.await;
@@ -286,13 +324,13 @@ impl Env {
     /// Lowers the CPU priority of the calling task, which must be one of [`Env::spawn_thread`]. Only Linux has
     /// priorities per thread; elsewhere this does nothing.
     pub fn lower_thread_priority(&self) {
-        self.0.lower_thread_priority();
+        self.0.backend.lower_thread_priority();
     }
 
     /// As [`Backend::stand_still`].
     #[doc(hidden)]
     pub async fn stand_still(&self) {
-        if let Some(still) = self.0.stand_still() {
+        if let Some(still) = self.0.backend.stand_still() {
             still.await;
         }
     }
@@ -300,19 +338,19 @@ impl Env {
     /// The runtime that quinn's drivers run on.
     #[must_use]
     pub fn quic_runtime(&self) -> Arc<dyn quinn::Runtime> {
-        self.0.quic_runtime()
+        self.0.backend.quic_runtime()
     }
 
     /// Returns a QUIC endpoint configuration that uses this environment's randomness.
     #[must_use]
     pub fn quic_endpoint_config(&self) -> quinn::EndpointConfig {
-        self.0.quic_endpoint_config()
+        self.0.backend.quic_endpoint_config()
     }
 
     /// Returns the TLS crypto provider.
     #[must_use]
     pub fn crypto_provider(&self) -> rustls::crypto::CryptoProvider {
-        self.0.crypto_provider()
+        self.0.backend.crypto_provider()
     }
 
     /// Binds a UDP socket. Port 0 picks a free port.
@@ -320,7 +358,7 @@ impl Env {
     /// # Errors
     /// If the address is in use, not local, or not permitted.
     pub fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        self.0.bind(addr)
+        self.0.backend.bind(addr)
     }
 
     /// Binds a TCP listener for clients. Port 0 picks a free port.
@@ -328,7 +366,7 @@ impl Env {
     /// # Errors
     /// If the address is in use, not local, or not permitted.
     pub fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
-        self.0.listen(addr)
+        self.0.backend.listen(addr)
     }
 
     /// Looks up the IP addresses of a host name. In production, each lookup occupies a thread until the system's
@@ -337,13 +375,13 @@ impl Env {
     /// # Errors
     /// If the name is unknown, or the resolver fails.
     pub async fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
-        self.0.resolve(name).await
+        self.0.backend.resolve(name).await
     }
 
     /// The disk that holds this node's data directory.
     #[must_use]
     pub fn disk(&self) -> Arc<dyn Disk> {
-        self.0.disk()
+        self.0.backend.disk()
     }
 }
 

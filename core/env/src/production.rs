@@ -13,6 +13,7 @@ mod disk;
 
 use super::{Backend, BoxFuture, Disk, Listener, TaskHandle};
 use futures_util::future::{abortable, poll_fn, ready};
+use nix::time::ClockId;
 use quinn::{AsyncUdpSocket, Runtime as _};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::{
@@ -75,6 +76,15 @@ impl Backend for Production {
 
     fn unix_time(&self) -> Duration {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+    }
+
+    fn boot_time(&self) -> Option<Duration> {
+        #[cfg(target_os = "linux")]
+        let clock = ClockId::CLOCK_BOOTTIME;
+        // On macOS this clock counts suspension, unlike that of `Instant`.
+        #[cfg(not(target_os = "linux"))]
+        let clock = ClockId::CLOCK_MONOTONIC;
+        clock.now().ok().map(Duration::from)
     }
 
     fn sleep_until(&self, at: Instant) -> BoxFuture {

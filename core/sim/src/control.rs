@@ -210,9 +210,23 @@ impl Control {
         is_let_in.then_some(client).ok_or_else(|| io::ErrorKind::ConnectionRefused.into())
     }
 
-    /// Steps a node's wall clock forwards or backwards to `time`.
+    /// Returns the Unix time that a right wall clock shows.
+    #[must_use]
+    pub fn true_time(&self) -> Duration {
+        UNIX_EPOCH + Duration::from_nanos(self.0.boot_nanos())
+    }
+
+    /// Lets time pass at once, as if all machines had been suspended. Data ages, but sleeps, timeouts and leases do not.
+    pub fn skip_time(&self, duration: Duration) {
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        self.0.skipped_nanos.fetch_add(nanos, Ordering::Relaxed);
+        self.note(&format!("skips {duration:?}"));
+    }
+
+    /// Steps a node's wall clock forwards or backwards to `time`. Nodes treat that as a fault: to age data, use
+    /// [`Control::skip_time`].
     pub fn set_unix_time(&self, node: u32, time: Duration) {
-        let elapsed = i128::from(self.0.clock.nanos());
+        let elapsed = i128::from(self.0.boot_nanos());
         let epoch = i128::try_from(time.as_nanos()).unwrap_or(i128::MAX).saturating_sub(elapsed);
         lock(&self.machine(node).state).unix_epoch_nanos = epoch;
         self.0.record(&Event::SetClock { node, millis: time.as_millis() });

@@ -83,12 +83,19 @@ struct World {
     dns: Mutex<BTreeMap<String, dns::DnsRecord>>,
     machines: Mutex<BTreeMap<u32, Arc<Machine>>>,
     processes: AtomicU64,
+    /// The time that `Control::skip_time` has skipped.
+    skipped_nanos: AtomicU64,
     panicked_work: AtomicU64,
     still_in_a_million: AtomicU32,
     deaths: tokio::sync::Notify,
 }
 
 impl World {
+    /// Returns the true time since the start of the run, including skipped time.
+    fn boot_nanos(&self) -> u64 {
+        self.clock.nanos().saturating_add(self.skipped_nanos.load(Ordering::Relaxed))
+    }
+
     fn record(&self, event: &Event<'_>) {
         self.trace.record(self.clock.nanos(), event);
     }
@@ -129,6 +136,7 @@ impl Sim {
             dns: Mutex::default(),
             machines: Mutex::default(),
             processes: AtomicU64::new(0),
+            skipped_nanos: AtomicU64::new(0),
             panicked_work: AtomicU64::new(0),
             still_in_a_million: AtomicU32::new(0),
             deaths: tokio::sync::Notify::new(),

@@ -173,8 +173,12 @@ impl Backend for ProcessEnv {
 
     fn unix_time(&self) -> Duration {
         let epoch = lock(&self.process.machine.state).unix_epoch_nanos;
-        let now = epoch + i128::from(self.world.clock.nanos());
+        let now = epoch + i128::from(self.world.boot_nanos());
         Duration::from_nanos(u64::try_from(now.max(0)).unwrap_or(u64::MAX))
+    }
+
+    fn boot_time(&self) -> Option<Duration> {
+        Some(Duration::from_nanos(self.world.boot_nanos()))
     }
 
     fn sleep_until(&self, at: Instant) -> BoxFuture {

@@ -6,6 +6,7 @@ use super::{
     item::Stamp,
     message::{CHECK, EXPIRE, GET, SWAP},
 };
+use crate::env::ClockReading;
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire};
 
@@ -19,7 +20,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) payload: Option<&'a Payload>,
     pub(crate) token: u64,
     pub(crate) next_token: u64,
-    pub(crate) unix_ms: u64,
+    pub(crate) time: ClockReading,
 }
 
 /// What an operation does to a register.
@@ -70,9 +71,9 @@ impl Proposal {
         self.must_resend
     }
 
-    pub(crate) fn snapshot<'a>(&'a self, key: &'a [u8], unix_ms: u64) -> Snapshot<'a> {
+    pub(crate) fn snapshot<'a>(&'a self, key: &'a [u8], time: ClockReading) -> Snapshot<'a> {
         let Item { payload, token, .. } = &self.item;
-        Snapshot { key, payload: payload.as_ref(), token: *token, next_token: self.next_token(), unix_ms }
+        Snapshot { key, payload: payload.as_ref(), token: *token, next_token: self.next_token(), time }
     }
 
     /// Evaluates one of core's own operations.

@@ -1,8 +1,9 @@
 //! Hybrid logical clocks: timestamps that follow the wall clock and respect causality (\[HLC\], docs/internals/protocols.md §6).
 //!
-//! The upper 48 bits are Unix milliseconds, and the lower 16 a counter that overflows into them. A node never issues a
-//! timestamp twice, even across restarts: it issues none above a durable [`Horizon`], and restarts above the last one.
+//! The upper 48 bits are Unix milliseconds, and the lower 16 a counter that overflows into them. Unless a wrong time is
+//! corrected, a node's clock never goes back: it stays below a durable [`Horizon`], and restarts above the last one.
 
+use crate::env::ClockOffsets;
 use rondel_proto::id::Hlc;
 
 /// The width of the logical counter.
@@ -17,6 +18,13 @@ const COUNTER_BITS: u32 = 16;
 pub fn later_than(last: Hlc, now_ms: u64, seen: impl IntoIterator<Item = Hlc>) -> Hlc {
     let latest = seen.into_iter().fold(last, Hlc::max);
     Hlc(latest.0.saturating_add(1).max(calendar(now_ms).0))
+}
+
+/// Returns whether only a wrong clock explains a time of writing. A right one can be ahead by its lead after a restart,
+/// and by the tolerated skew.
+#[must_use]
+pub fn is_future(written_ms: u64, now_ms: u64) -> bool {
+    written_ms > now_ms.saturating_add(Horizon::LEAD_MS + ClockOffsets::TOLERANCE_MS)
 }
 
 fn calendar(now_ms: u64) -> Hlc {

@@ -12,7 +12,7 @@ mod mine;
 mod siblings;
 mod version_vector;
 
-pub use hlc::{Horizon, later_than};
+pub use hlc::{Horizon, is_future, later_than};
 pub use mine::{Absorbed, IsHole, Issued, RowState, mine_after_absorb, next_dot};
 pub use rondel_proto::id::{Actor, Dot, Hlc, Incarnation};
 pub use siblings::{Kept, Siblings, kept, survives};

@@ -18,13 +18,14 @@ const STEP_MIN_MS: u64 = 1_000;
 
 /// Returns the latest write time of anything that may be collected now.
 fn due_ms(shared: &Shared) -> u64 {
-    shared.env.unix_ms().saturating_sub(millis(shared.gc.grace_period))
+    shared.env.passed_ms().saturating_sub(millis(shared.gc.grace_period))
 }
 
 /// The horizon, in milliseconds since 1970; 0 if nothing was ever collected.
 pub(crate) fn current_ms(shared: &Shared) -> u64 {
     // Earlier releases collected tombstones without recording a horizon.
-    let unrecorded = || if shared.gc.progress.counts().is_any() { due_ms(shared) } else { 0 };
+    let latest_ms = shared.env.unix_ms().saturating_sub(millis(shared.gc.grace_period));
+    let unrecorded = || if shared.gc.progress.counts().is_any() { latest_ms } else { 0 };
     shared.topology().and_then(|topology| topology.gc_horizon_ms()).unwrap_or_else(unrecorded)
 }
 

@@ -157,10 +157,10 @@ pub(super) struct Pass<'a> {
     unasked: BTreeSet<(usize, Partition)>,
 }
 
-/// The start of a round, by the wall clock and by the node's uptime clock.
+/// The start of a round, by the time that has certainly passed and by the node's uptime clock.
 #[derive(Debug, Clone, Copy)]
 struct Began {
-    unix_ms: u64,
+    passed_ms: u64,
     uptime_ms: u64,
 }
 
@@ -184,7 +184,7 @@ impl<'a> Pass<'a> {
             family,
             waiting: 0,
             held_up_by: BTreeSet::new(),
-            began: Began { unix_ms: shared.env.unix_ms(), uptime_ms: shared.gc.uptime.now_ms() },
+            began: Began { passed_ms: shared.env.passed_ms(), uptime_ms: shared.gc.uptime.now_ms() },
             first: None,
             found: 0,
             refused: BTreeSet::new(),
@@ -216,7 +216,7 @@ impl<'a> Pass<'a> {
         let of = &self.shared.master.services[service];
         let shards = self.shared.maintenance.indexed.shards(service);
         let began = self.first.as_ref().map_or(self.began, |first| first.began);
-        let (from, upto) = due_until(began.unix_ms.saturating_sub(millis(self.shared.gc.grace_period)));
+        let (from, upto) = due_until(began.passed_ms.saturating_sub(millis(self.shared.gc.grace_period)));
         for shard in 0..shards.count() {
             let first = shards.range(shard).0;
             let mut after = Some((first, from.clone()));

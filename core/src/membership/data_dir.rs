@@ -130,7 +130,7 @@ impl DataDir {
         };
         let certificate = Certificate::of(&identity.key_seed, &identity.certificate)
             .map_err(|error| DataDirError::Damaged { path: path.join(IDENTITY), what: error.to_string() })?;
-        let boot = count_start(&disk, path, identity.store, env.unix_ms())?;
+        let boot = count_start(&disk, path, identity.store, env.wall_ms())?;
         Ok(Self {
             path: path.to_owned(),
             disk,
@@ -241,6 +241,14 @@ impl DataDir {
     /// [`DataDirError`], which is fatal: stop the node.
     pub fn set_clock_bound(&self, bound: Hlc) -> Result<(), DataDirError> {
         self.change_boot(|boot| boot.clock_bound = boot.clock_bound.max(bound))
+    }
+
+    /// Like [`Self::set_clock_bound`], but also discards later times, which a wrong clock has left.
+    pub(crate) fn replace_clock_bound(&self, bound: Hlc) -> Result<(), DataDirError> {
+        self.change_boot(|boot| {
+            boot.clock_bound = bound;
+            boot.alive = boot.alive.min(bound);
+        })
     }
 
     /// Returns the keys of the store's marker rows: one in each of `parts` equal ranges of the ring. `parts` is a power

@@ -79,8 +79,11 @@ use crate::{
 use consensus::Consensus;
 use lifecycle::life::Life;
 use links::Links;
-use peers::{health::Health, reluctance::Reluctance, time::PeerTimes};
-use rondel_proto::{hello::Hello, id::NodeId};
+use peers::{health::Health, reluctance::Reluctance, time::PeerTimes, time_polls::NodeTime};
+use rondel_proto::{
+    hello::Hello,
+    id::{Hlc, NodeId},
+};
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
@@ -118,6 +121,7 @@ pub(crate) struct Node {
     life: Life,
     health: Health,
     reluctance: Reluctance,
+    time: NodeTime,
     peer_times: PeerTimes,
     consensus: Consensus,
     data: Arc<DataDir>,
@@ -144,6 +148,7 @@ thread_safe!(Node {
     life,
     health,
     reluctance,
+    time,
     peer_times,
     consensus,
     data,
@@ -217,7 +222,7 @@ impl Cluster {
         self.0.shared.transport.local_addr()
     }
 
-    /// Returns the environment that the node runs in.
+    /// Returns the environment that the node runs in. Unlike the one given to the builder, it shows the cluster's time.
     #[must_use]
     pub fn env(&self) -> &crate::env::Env {
         &self.0.shared.env
@@ -442,12 +447,13 @@ impl Node {
     /// Periodically records in the data directory that the node is alive.
     async fn run_alive(self: Arc<Self>) {
         loop {
-            let now = later_than(self.clock.last(), self.shared.env.unix_ms(), []);
+            let now_ms = self.shared.env.unix_ms();
+            let now = later_than(self.clock.last(now_ms), now_ms, []);
             if !self.record(move |data| data.set_alive(now)).await {
                 return;
             }
             self.shared.env.sleep(ALIVE_PERIOD).await;
-            lifecycle::uptime::keep(&self.shared);
+            lifecycle::uptime::keep(&self);
         }
     }
 
@@ -455,8 +461,13 @@ impl Node {
     async fn run_clock(self: Arc<Self>) {
         let mut horizon = Horizon::resume(self.data.clock_bound());
         loop {
-            if let Some(next) = horizon.due(self.clock.last(), self.shared.env.unix_ms()) {
-                if !self.record(move |data| data.set_clock_bound(next)).await {
+            let now_ms = self.shared.env.unix_ms();
+            if NodeClock::is_future(horizon.durable(), now_ms) {
+                horizon = Horizon::resume(Hlc(0));
+            }
+
+            if let Some(next) = horizon.due(self.clock.last(now_ms), now_ms) {
+                if !self.record(move |data| data.replace_clock_bound(next)).await {
                     return;
                 }
                 horizon.made_durable(next);
@@ -531,7 +542,7 @@ impl Node {
         )
         .await;
         self.shared.bulk.close(Duration::from_millis(100)).await;
-        lifecycle::uptime::keep(&self.shared);
+        lifecycle::uptime::keep(self);
         if let Err(error) = self.shared.durable.close().await {
             tracing::error!(%error, "the store did not close cleanly; what was acknowledged is durable all the same");
         }

@@ -170,10 +170,17 @@ impl<R: Register> Draft<'_, R> {
         self.snapshot.next_token
     }
 
-    /// Returns the coordinator's wall clock, in Unix milliseconds.
+    /// Returns the cluster's time at the coordinator, in Unix milliseconds.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
-        self.snapshot.unix_ms
+        self.snapshot.time.now_ms
+    }
+
+    /// Returns a Unix time in milliseconds that has certainly passed. Use it to destroy data by age: see
+    /// [`Env::passed_ms`](crate::env::Env::passed_ms).
+    #[must_use]
+    pub fn passed_ms(&self) -> u64 {
+        self.snapshot.time.passed_ms
     }
 
     /// Replaces the value, which also restarts its time to live.

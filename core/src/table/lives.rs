@@ -197,7 +197,7 @@ impl<E: Entry> ErasedVnode for EndingVnode<E> {
             Content::Row(Row { body: Body::Item(item), .. }) => {
                 let lives =
                     Msg::<Lives>::from_bytes(item.clone()).map_err(|_| Refusal::Unreadable)?.to_owned();
-                let content = seen::<E>(&lives, call.unix_ms)
+                let content = seen::<E>(&lives, call.time.now_ms)
                     .map_or(Content::Absent, |entry| cell.content.with_item(entry.encode()));
                 (content, lives)
             }

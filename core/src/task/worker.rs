@@ -177,7 +177,7 @@ impl Worker {
 
         let env = self.node.env();
         let failures = if self.breaks(TaskMutant::ConstantBackoff) { 1 } else { record.attempts };
-        let retry_at = env.unix_time() + backoff(env, failures, BACKOFF_MAX);
+        let retry_at = Duration::from_millis(env.unix_ms()) + backoff(env, failures, BACKOFF_MAX);
         Some(record.after_failure(error, u64::try_from(retry_at.as_millis()).ok()))
     }
 

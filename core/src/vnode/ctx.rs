@@ -7,6 +7,7 @@ use super::{
     time::clock::NodeClock,
 };
 use crate::{
+    env::ClockReading,
     mutant::{Mutant, Mutants},
     ring::Partition,
     store::{
@@ -133,7 +134,7 @@ pub(crate) struct Call<'a> {
     pub(crate) partition: Partition,
     pub(crate) node: NodeId,
     pub(crate) request_id: RequestId,
-    pub(crate) unix_ms: u64,
+    pub(crate) time: ClockReading,
     /// The key's replication factor.
     pub(crate) n: u8,
     pub(crate) write: bool,
@@ -182,11 +183,18 @@ impl<I: Wire> Ctx<'_, I> {
         self.call.request_id
     }
 
-    /// Returns this node's wall clock time in Unix milliseconds. Use it for expiry and display, never to order events
+    /// Returns the cluster's time in Unix milliseconds. Use it for expiry and display, never to order events
     /// across nodes.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
-        self.call.unix_ms
+        self.call.time.now_ms
+    }
+
+    /// Returns a Unix time in milliseconds that has certainly passed. Use it to destroy data by age: see
+    /// [`Env::passed_ms`](crate::env::Env::passed_ms).
+    #[must_use]
+    pub fn passed_ms(&self) -> u64 {
+        self.call.time.passed_ms
     }
 
     /// Returns the key's replication factor.
@@ -274,11 +282,12 @@ impl<I: Wire> Ctx<'_, I> {
         Ok(Dot { actor, counter: self.dots.next() })
     }
 
-    /// Issues a hybrid logical clock timestamp that is later than `seen` and all that this node has issued.
+    /// Issues a hybrid logical clock timestamp that is later than `seen`. It is also later than all that this node has
+    /// issued, except those that a wrong clock has put in the future.
     #[doc(alias = "hybrid logical clock")]
     #[must_use]
     pub fn hlc(&self, seen: Hlc) -> Hlc {
-        self.dots.clock.next(self.call.unix_ms, seen)
+        self.dots.clock.next(self.call.time.now_ms, seen)
     }
 }
 

@@ -47,8 +47,7 @@ impl Store {
     /// # Errors
     /// The first error. Other keys are processed regardless.
     pub async fn collect_garbage(&self, without_delay: bool) -> Result<Collected, Error> {
-        let now_ms = self.env().unix_ms();
-        let stale_ms = now_ms.saturating_sub(PUT_AGE_MAX_MS);
+        let stale_ms = self.env().passed_ms().saturating_sub(PUT_AGE_MAX_MS);
         let abort = |key: HeadKey| async move {
             // A lost write may have committed the put.
             if self.is_gc_paused() {
@@ -57,6 +56,9 @@ impl Store {
             self.edit_head(&key, Change::AbortPutsBefore(stale_ms)).await.map(|_| 0)
         };
         let aborted = self.for_each_due(Field::Puts, stale_ms, abort).await;
+
+        // Garbage is already deleted for clients. Waiting for `passed_ms` would let it fill the disks after an outage.
+        let now_ms = self.env().unix_ms();
         let keep_ms = u64::try_from(self.0.config.keep_replaced.as_millis()).unwrap_or(u64::MAX);
         let due_ms = if without_delay { u64::MAX } else { now_ms.saturating_sub(keep_ms) };
         let chunks = self.for_each_due(Field::Garbage, due_ms, |key| self.collect_head(key, due_ms)).await?;

@@ -160,6 +160,12 @@ impl Store {
     }
 
     fn dry_run<'a>(&self, key: &'a HeadKey, context: &'a Context) -> Scope<'a> {
-        Scope { key: key.key(), context, now_ms: self.env().unix_ms(), nonce: 0 }
+        Scope {
+            key: key.key(),
+            context,
+            now_ms: self.env().unix_ms(),
+            passed_ms: self.env().passed_ms(),
+            nonce: 0,
+        }
     }
 }

@@ -80,6 +80,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) context: &'a Context,
     /// The coordinator's time, in Unix milliseconds.
     pub(crate) now_ms: u64,
+    /// The time that has certainly passed, by which lifecycle rules apply.
+    pub(crate) passed_ms: u64,
     pub(crate) nonce: u64,
 }
 
@@ -201,7 +203,8 @@ impl Execute {
 
     fn try_run(self, key: &str, mut head: Head, draft: &mut Draft<'_, Head>) -> Result<Reply, Failure> {
         let Self { command, context, recalls, nonce } = self;
-        let scope = Scope { key, context: &context, now_ms: draft.unix_ms(), nonce };
+        let scope =
+            Scope { key, context: &context, now_ms: draft.unix_ms(), passed_ms: draft.passed_ms(), nonce };
         let may_grow = matches!(&command, Command::Change(change, _) if !change.frees_room());
         let only_moves = matches!(command, Command::SwapPages(_));
         let cause = Cause::of(&command, &context);

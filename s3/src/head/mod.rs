@@ -26,6 +26,7 @@ pub(crate) use pages::{Blob, Page, PageSwap, Recall};
 use crate::{Config, Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId, object::Extension};
 use rondel_core::{
     Cluster,
+    causal::is_future,
     proto::Msg,
     register::{
         DowngradedValue, EarlierValue, LostWrite, Operations, Register, RegisterError, SalvageOutcome,
@@ -164,7 +165,9 @@ impl Head {
     pub(crate) fn next_version(&self, now_ms: u64, nonce: u64, is_null: bool) -> Version {
         let latest = self.versions.first();
         let clock = latest.map_or(0, |latest| (latest.serial >> 64) + 1).max(u128::from(now_ms) << 16);
-        let modified_ms = latest.map_or(0, |latest| latest.modified_ms).max(now_ms);
+        // Dates keep their order despite a small skew between coordinators, but a wrong date is not inherited.
+        let inherited_ms = latest.map(|latest| latest.modified_ms).filter(|ms| !is_future(*ms, now_ms));
+        let modified_ms = inherited_ms.unwrap_or(0).max(now_ms);
         Version {
             serial: clock << 64 | u128::from(nonce),
             is_null,

@@ -64,7 +64,8 @@ impl Courier {
     }
 
     fn are_old(&self, events: &[Event]) -> bool {
-        let now_ms = self.store.0.cluster.time().map_or(0, |time| time.earliest_ms);
-        events.iter().all(|event| now_ms.saturating_sub(event.time_ms) > ORPHAN_AGE_MAX_MS)
+        let earliest_ms = self.store.0.cluster.time().map_or(0, |time| time.earliest_ms);
+        let passed_ms = earliest_ms.min(self.store.env().passed_ms());
+        events.iter().all(|event| passed_ms.saturating_sub(event.time_ms) > ORPHAN_AGE_MAX_MS)
     }
 }

@@ -89,6 +89,8 @@ impl StartingNode {
             Cluster::builder(env.clone(), node_config(&config, read_text)?).recorder(recorder.clone());
         let builder = builder.seed_hosts(config.seeds.clone());
         let builder = services::add_vnodes(builder.store_options(config.store_options), status.clone());
+        // Only the node's own environment shows cluster time.
+        let env = &builder.env().clone();
         let audit = Audit::new(env, config.audit_file.clone(), &*recorder).map_err(NodeError::Audit)?;
         let admin = AdminServer::start(
             env,

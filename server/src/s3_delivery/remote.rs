@@ -126,7 +126,7 @@ impl Remote {
             let target = protocol::request_target(bucket, mode, &source.record);
             let request = self
                 .credentials
-                .post(endpoint.authority(), &target, env.unix_ms())
+                .post(endpoint.authority(), &target, env.wall_ms())
                 .header(header::CONTENT_TYPE, "application/octet-stream")
                 .header(header::CONTENT_LENGTH, source.record.len() as u64 + data_bytes)
                 .body(())

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The pure modules (I1): they take time and randomness as arguments, and do no I/O.
-const PURE: [&str; 12] = [
+const PURE: [&str; 13] = [
     "core/src/caspaxos",
     "core/src/ring",
     "core/src/causal",
+    "core/src/cluster_time",
     "core/src/quorum",
     "core/src/consensus",
     "core/src/staleness",

@@ -137,8 +137,8 @@ async fn has_nothing_older(
             let is_same = digest.is_some() && digest == notes.digest.map(Digest) && !Row::is_partial(row);
             let n = if due.n == 0 { Row::decode_sound(row).map_or(0, |row| row.n_val) } else { due.n };
             let is_mine = topology.is_mine(partition, n);
-            // After a long downtime this node assumes an earlier time than the others, and collection waits for it.
-            let is_over = is_over(of, due, row, shared.gc.uptime.cautious_unix_ms());
+            // After an outage this node may assume an earlier time than the others, and collection waits for it.
+            let is_over = is_over(of, due, row, shared.env.passed_ms());
             let may_go = is_mine && is_old && is_same && is_over;
             if !may_go {
                 let key = &due.at.key;
@@ -165,10 +165,10 @@ async fn has_nothing_older(
     Ok(answers)
 }
 
-/// Whether any part of an item can be collected at `unix_ms`.
-fn is_over(of: &ErasedService, due: &Due, row: &Bytes, unix_ms: u64) -> bool {
+/// Whether any part of an item can be collected at `passed_ms`.
+fn is_over(of: &ErasedService, due: &Due, row: &Bytes, passed_ms: u64) -> bool {
     match of.row(&due.at, row, false) {
-        Ok(Row { body: Body::Item(item), .. }) => !matches!((of.settled)(&item, unix_ms), Settled::Same),
+        Ok(Row { body: Body::Item(item), .. }) => !matches!((of.settled)(&item, passed_ms), Settled::Same),
         _ => false,
     }
 }
@@ -179,7 +179,7 @@ fn digest_to_go(shared: &Shared, of: &ErasedService, due: &Due, row: &Bytes) -> 
         return Some(due.digest);
     }
     let Ok(Row { body: Body::Item(item), .. }) = of.row(&due.at, row, false) else { return None };
-    let long_ago_ms = shared.env.unix_ms().saturating_sub(millis(shared.gc.grace_period));
+    let long_ago_ms = shared.env.passed_ms().saturating_sub(millis(shared.gc.grace_period));
     let is_over = matches!((of.settled)(&item, long_ago_ms), Settled::Nothing);
     Notes::of(row).digest.filter(|_| is_over).map(Digest)
 }

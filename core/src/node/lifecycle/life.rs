@@ -329,7 +329,7 @@ impl Node {
     ///
     /// Waits for a majority of the members, so that this node does not acknowledge writes alone merely because it has
     /// not heard from the others. Also waits until it knows which nodes hold hints for it, so that a rolling restart
-    /// can move on to the next node without failed reads.
+    /// can move on to the next node without failed reads, and for the voters' time, since its own clock may be wrong.
     async fn meet(&self, topology: &Topology, needed: usize) {
         let (until, mut are_enough) = (self.shared.env.now() + MEETING_MAX, false);
         while self.shared.env.now() < until {
@@ -339,7 +339,8 @@ impl Node {
             };
             let present = topology.members.keys().filter(|node| serves(node)).count();
             are_enough = present >= needed;
-            if are_enough && !self.shared.handoff.missed_writes.is_unsure() {
+            if are_enough && self.time.has_heard_majority() && !self.shared.handoff.missed_writes.is_unsure()
+            {
                 return;
             }
             self.enter(NodeState::Meeting { present, needed });

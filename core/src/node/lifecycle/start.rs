@@ -149,7 +149,7 @@ impl Cluster {
     pub fn builder(env: Env, config: NodeConfig) -> Builder {
         let recorder = Arc::new(metrics::NoopRecorder);
         Builder {
-            env,
+            env: env.with_own_clock(),
             config,
             recorder,
             services: Vec::new(),
@@ -245,6 +245,12 @@ impl Builder {
         self
     }
 
+    /// Returns the node's environment, as [`Cluster::env`] will. It shows cluster time once the node has started.
+    #[must_use]
+    pub fn env(&self) -> &Env {
+        &self.env
+    }
+
     /// Subscribes to the progress of [`Builder::start`].
     #[must_use]
     pub fn phase(&self) -> watch::Receiver<StartPhase> {
@@ -295,11 +301,11 @@ impl Builder {
         };
         let durable = open_store(&env, &config, &data, set_up, store_options).await?;
         tie_store(&env, &data, &durable).await?;
-        let uptime = Arc::new(uptime::open(&env, &durable, config.reap_after).await?);
+        let (uptime, time) = uptime::open(&env, &durable, config.reap_after).await?;
         let lead = rollback::lead_of(&*durable).await?;
         former::number(&mut services, |_| Vec::new());
         let memory: Arc<dyn Store> = Arc::new(MemoryStore::new(config.store.memory_bytes_max));
-        let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open())));
+        let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open()), env.unix_ms()));
         let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services));
         let transport = listen(&env, &config, &data, &hello, &door, false)?;
         let bulk = listen(&env.bulk(), &config, &data, &hello, &door, true)?;
@@ -375,6 +381,7 @@ impl Builder {
             shared: Arc::new(Shared::new(parts)),
             life: Life::default(),
             reluctance: Reluctance::new(&env, data.started_often()),
+            time,
             peer_times: PeerTimes::default(),
             health: Health::new(liveness, gossip, env.rng()),
             consensus: Consensus {
@@ -410,6 +417,7 @@ impl Builder {
         node.keep(env.spawn("leaving", node.clone().run_leaving()));
         node.keep(env.spawn("upgrades", node.clone().run_upgrades(upgrade_after)));
         node.keep(env.spawn("alive", node.clone().run_alive()));
+        node.keep(env.spawn("time-polls", node.clone().run_time_polls()));
         node.keep(env.spawn("clock", node.clone().run_clock()));
         node.keep(env.spawn("store-watch", node.clone().run_store_watch()));
         node.keep(env.spawn("liveness", node.clone().run_liveness()));

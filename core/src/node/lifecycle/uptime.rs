@@ -1,14 +1,18 @@
-//! Persistent store metadata: total uptime, the wall-clock times seen during it, and garbage collection counts. Every
+//! Persistent store metadata: total uptime, steady time, and garbage collection counts. Every
 //! data file has a copy, so the metadata survives the loss of some files.
 
 use super::rollback;
 use crate::{
+    cluster_time::TimeRecord,
     dispatch::{Counts, Shared},
     env::Env,
     gc::tombstones,
     membership::DataDir,
     mutant::HealMutant,
-    node::peers::control::control_code,
+    node::{
+        Node,
+        peers::{control::control_code, time_polls::NodeTime},
+    },
     store::{Lsn, RowKey, Store, StoreError, Write},
     vnode::{Uptime, service::facts_table},
 };
@@ -19,14 +23,17 @@ fn places(store: &dyn Store) -> Vec<RowKey> {
     DataDir::in_each_file(store, facts_table(control_code()), b"uptime")
 }
 
-/// Loads the store's uptime, and resumes counting.
+/// Loads the store's uptime and steady time, and resumes both.
 pub(crate) async fn open(
     env: &Env,
     store: &Arc<dyn Store>,
     reap_after: Duration,
-) -> Result<Uptime, StoreError> {
+) -> Result<(Arc<Uptime>, NodeTime), StoreError> {
     let kept = store.read(places(&**store)).await?;
-    Ok(Uptime::resume(env, reap_after, kept.iter().flatten().map(|kept| &**kept)))
+    let records = kept.iter().flatten().filter_map(|bytes| TimeRecord::from_bytes(bytes));
+    let latest = records.max_by_key(|record| record.uptime_ms).unwrap_or(TimeRecord::OF_NEW_STORE);
+
+    Ok((Arc::new(Uptime::resume(env, latest.uptime_ms)), NodeTime::resume(env, latest, reap_after)))
 }
 
 /// Loads the collection counts. Every store has rows for them, so if they are all missing in a lost range, they were
@@ -57,10 +64,11 @@ pub(crate) async fn take_up_reaping(shared: &Shared, me: StoreId) -> Result<(), 
     Ok(())
 }
 
-/// Persists the uptime, the clock history and the members' batch counts. It uses a single batch, because peers count
+/// Persists the uptime, steady time and the members' batch counts. It uses a single batch, because peers count
 /// each batch and persist that count in turn.
-pub(crate) fn keep(shared: &Shared) {
-    let value = shared.gc.uptime.to_bytes();
+pub(crate) fn keep(node: &Node) {
+    let shared = &*node.shared;
+    let value = node.time.to_record(shared.gc.uptime.now_ms()).to_bytes();
     let uptime = places(&*shared.durable).into_iter().map(|at| Write { at, value: Some(value.clone()) });
     // A failed store is reported by `run_store_watch`.
     let _ = shared.durable.apply_lazily(uptime.chain(rollback::reached_to_keep(shared)).collect());

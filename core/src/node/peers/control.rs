@@ -195,7 +195,7 @@ impl Node {
 
     /// Runs a gossip exchange that ends after one round trip if both nodes have the same facts.
     async fn compare_summaries(self: &Arc<Self>, partner: NodeId) {
-        let sent = (self.shared.env.now(), self.shared.env.unix_ms());
+        let sent = (self.shared.env.now(), self.shared.env.wall_ms());
         let reply = match self.ask(partner, &self.health.summary()).await {
             Ok(reply) => reply,
             Err(failure) if failure.code == FailureCode::Unsupported => {
@@ -214,7 +214,7 @@ impl Node {
 
     /// Runs a gossip exchange that begins with the whole digest.
     pub(crate) async fn gossip_with(self: &Arc<Self>, partner: NodeId, digest: Digest) {
-        let sent = (self.shared.env.now(), self.shared.env.unix_ms());
+        let sent = (self.shared.env.now(), self.shared.env.wall_ms());
         let Ok(answer) = self.ask(partner, &digest).await else { return };
         self.note_gossip_reply(partner, sent, answer.clock_ms);
         self.merge_gossip(partner, answer);
@@ -225,7 +225,7 @@ impl Node {
     fn note_gossip_reply(self: &Arc<Self>, partner: NodeId, (sent, sent_ms): (Instant, u64), clock_ms: u64) {
         self.peer_times.record(partner, clock_ms, self.shared.env.now());
         if self.shared.env.now() - sent < CLOCK_READ_MAX {
-            let then_ms = u64::midpoint(sent_ms, self.shared.env.unix_ms());
+            let then_ms = u64::midpoint(sent_ms, self.shared.env.wall_ms());
             let ahead_ms = clock_ms.wrapping_sub(then_ms).cast_signed();
             self.reluctance.peer_clock(partner, ahead_ms, self.shared.env.now());
         }

@@ -7,7 +7,7 @@ mod table;
 
 pub(crate) use table::{Port, ServiceRequest};
 
-use super::control::owned;
+use super::{control::owned, time_polls::AskTime};
 use crate::{
     anti_entropy::{compare, exchange, roots::CompareRoots},
     consensus::{Accept, Decided, Prepare, StatePull},
@@ -135,6 +135,7 @@ fn reports(table: &mut ControlTable) {
         "aside-serve",
         |node, _, body| async move { node.on_aside(owned(body)?).await },
     );
+    table.inline::<AskTime>(|node, _, _| Ok(node.time.report().encode()));
     table.inline::<AskPast>(|node, _, _| Ok(node.past().encode()));
     table.spawned::<AskStaleness, _>("staleness-serve", |node, _, body| async move {
         Ok(node.replay_writes(&owned(body)?).map_err(RequestError::into_failure)?.encode())

@@ -149,7 +149,7 @@ impl Health {
         if machines.gossip.has_version(from, summary.own) {
             machines.heard(shared, from, shared.env.now());
         }
-        machines.gossip.handle_summary(summary, shared.env.unix_ms())
+        machines.gossip.handle_summary(summary, shared.env.wall_ms())
     }
 
     pub(crate) fn on_summary_reply(
@@ -172,7 +172,7 @@ impl Health {
         digest: &PartialDigest,
     ) -> (Answer, HealthEffects) {
         let mut machines = self.lock();
-        let answer = machines.gossip.handle_partial_digest(digest, shared.env.unix_ms());
+        let answer = machines.gossip.handle_partial_digest(digest, shared.env.wall_ms());
         (answer, machines.drain(shared, shared.env.now()))
     }
 
@@ -203,7 +203,7 @@ impl Health {
         from: NodeId,
         digest: &Digest,
     ) -> (Answer, HealthEffects) {
-        let (mut answer, clock_ms) = (None, shared.env.unix_ms());
+        let (mut answer, clock_ms) = (None, shared.env.wall_ms());
         let wanted = self.with(shared, |machines, now| {
             answer = Some(machines.gossip.handle_digest(digest, clock_ms));
             if machines.gossip.is_up_to_date(from, digest) {

@@ -129,7 +129,7 @@ impl Node {
                 let item = Bytes::copy_from_slice(request.body.get(1..)?);
                 let digest = (service.digest)(&request.key, &item).ok()?;
                 let acknowledgement = Bytes::copy_from_slice(&digest.0.to_le_bytes());
-                service.is_tombstone(&item, self.shared.env.unix_ms()).then_some(Ok(acknowledgement))
+                service.is_tombstone(&item, self.shared.env.passed_ms()).then_some(Ok(acknowledgement))
             }
             _ => None,
         }

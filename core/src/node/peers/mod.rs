@@ -6,3 +6,4 @@ pub(super) mod health;
 pub(super) mod inbound;
 pub(super) mod reluctance;
 pub(super) mod time;
+pub(super) mod time_polls;

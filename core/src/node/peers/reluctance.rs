@@ -1,8 +1,8 @@
 //! Avoiding coordination: when a node leaves writes to another owner (docs/internals/protocols.md §1, §6).
 //!
 //! Each restart adds an actor to the version vector of every key that the node coordinates, so a node that restarts
-//! often waits until it has been up for a while. A node with clock skew would give its writes wrong timestamps. Neither
-//! condition refuses a write: the node coordinates if no other owner can.
+//! often waits until it has been up for a while. A node with clock skew stamps wrongly if it restarts without a
+//! majority. Neither condition refuses a write: the node coordinates if no other owner can.
 
 use crate::{Cluster, env::Env};
 use rondel_proto::id::NodeId;

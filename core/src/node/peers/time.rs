@@ -1,4 +1,4 @@
-//! The wall clocks of the members, for decisions that one wrong clock must not make.
+//! The wall clocks of the members, for decisions that must wait for the slowest of them.
 //!
 //! Every gossip reply has the peer's time. The node advances that reading by its monotonic clock, so a jump of its own wall
 //! clock does not change it.
@@ -44,7 +44,7 @@ impl Cluster {
         let topology = self.shared().topology()?;
         let now = self.env().now();
 
-        let mut times = vec![self.env().unix_ms()];
+        let mut times = vec![self.env().wall_ms()];
         for (peer, (unix_ms, read)) in &*self.0.peer_times.0.lock().unwrap_or_else(PoisonError::into_inner) {
             let age_ms = u64::try_from(now.saturating_duration_since(*read).as_millis()).unwrap_or(0);
             times.extend(topology.members.contains_key(peer).then_some(unix_ms.saturating_add(age_ms)));

@@ -269,6 +269,10 @@ impl Node {
         let peers = self.shared.peers();
         let connected = self.shared.transport.peer_stats().iter().filter(|peer| peer.connected).count();
         metrics.peers_up.set(peers.values().filter(|peer| peer.up).count() as f64);
+        let future_lead_ms = self.clock.future_lead_ms(self.shared.env.unix_ms());
+        metrics.time.future_timestamp_seconds.set(future_lead_ms as f64 / 1000.0);
+        metrics.time.jump_seconds.set(self.time.jump_ms() as f64 / 1000.0);
+        metrics.time.unconfirmed_seconds.set(self.time.unconfirmed_ms() as f64 / 1000.0);
         metrics.clock_behind_seconds.set(self.reluctance.clock_behind_ms() as f64 / 1000.0);
         metrics.peers_connected.set(connected as f64);
         metrics.link_lag_seconds.set(self.link_lag().as_secs_f64());

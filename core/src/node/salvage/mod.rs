@@ -160,7 +160,7 @@ impl Salvage {
             for (at, bytes) in &slice.rows {
                 match directory.decode(index, service, at, bytes) {
                     None => self.report.unreadable += 1,
-                    Some(copy) if service.is_tombstone(&copy.item, shared.env.unix_ms()) => {}
+                    Some(copy) if service.is_tombstone(&copy.item, shared.env.passed_ms()) => {}
                     Some(copy)
                         if service.holds_registers() && self.is_outranked(number, index, &copy).await? => {}
                     Some(copy) => copies.push(copy),

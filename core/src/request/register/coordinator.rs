@@ -305,7 +305,7 @@ impl Batch<'_> {
         let evaluator = Evaluator {
             functions: self.shared.master.services[self.target.service].registers.as_ref(),
             key: &self.target.at.key,
-            unix_ms: self.shared.env.unix_ms(),
+            time: self.shared.env.read_clock(),
             mutants: self.shared.mutants,
         };
         self.operations.iter().map(|operation| evaluator.evaluate(operation, proposal)).collect()

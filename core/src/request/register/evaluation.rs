@@ -7,6 +7,7 @@ use crate::{
         message::{EXPIRE, GET, PREPARE, RELEASE},
     },
     dispatch::Operation,
+    env::ClockReading,
     mutant::{Mutants, TransactionMutant},
     reply::{Failure, FailureCode, Outcome},
     request::{ITEM_BYTES_MAX, RequestError},
@@ -28,7 +29,7 @@ pub(super) enum Verdict {
 pub(super) struct Evaluator<'a> {
     pub(super) functions: Option<&'a FxHashMap<u16, OperationFn>>,
     pub(super) key: &'a [u8],
-    pub(super) unix_ms: u64,
+    pub(super) time: ClockReading,
     pub(super) mutants: Mutants,
 }
 
@@ -83,7 +84,7 @@ impl Evaluator<'_> {
     fn alter(&self, message: u16, body: &Bytes, proposal: &Proposal) -> Result<Alteration, String> {
         let altered = match self.functions.and_then(|functions| functions.get(&message)) {
             Some(function) => {
-                catch_unwind(AssertUnwindSafe(|| function(body, proposal.snapshot(self.key, self.unix_ms))))
+                catch_unwind(AssertUnwindSafe(|| function(body, proposal.snapshot(self.key, self.time))))
                     .unwrap_or_else(|_| Err("the operation panicked; nothing was changed".into()))
             }
             None => proposal.built_in(message, body),

@@ -13,8 +13,6 @@ use std::{
 
 /// The offset from a node's number to the machine number of its clone.
 const COPIES: u32 = 1 << 16;
-/// The initial offset of a machine's wall clock from virtual time, as in [`Control`](crate::testing::Control).
-const CALENDAR: Duration = Duration::from_secs(1_800_000_000);
 const ROOM: u64 = 1 << 40;
 
 impl Schedule {
@@ -189,7 +187,7 @@ impl Play<'_> {
 
     fn set_clock(&self, node: u32, skew_ms: i64) {
         let control = self.cluster.control();
-        let right = CALENDAR + control.elapsed();
+        let right = control.true_time();
         let skew = Duration::from_millis(skew_ms.unsigned_abs());
         let time = if skew_ms < 0 { right.saturating_sub(skew) } else { right + skew };
         control.set_unix_time(node, time);

@@ -273,7 +273,7 @@ impl Lane {
             partition,
             node: context.node,
             request_id,
-            unix_ms: context.env.unix_ms(),
+            time: context.env.read_clock(),
             n,
             write: false,
             all_upgraded: true,

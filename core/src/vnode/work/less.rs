@@ -31,7 +31,7 @@ impl Lane {
         let settled = match family.held.item() {
             _ if self.context.mutants.breaks(HealMutant::RemoveUncompared) => Settled::Nothing,
             Some((item, _)) if is_old && !family.is_retained && !family.held.is_partial() => {
-                (service.settled)(item, self.context.uptime.cautious_unix_ms())
+                (service.settled)(item, self.context.env.passed_ms())
             }
             _ => Settled::Same,
         };

@@ -285,6 +285,8 @@ fn clocks_that_are_ahead_for_a_while_delete_nothing_for_good() {
         lead(true);
         nodes.control().sleep(REAP_AFTER - Duration::from_secs(5)).await;
         lead(false);
+        // The nodes must notice the correction, and poll each other.
+        nodes.control().sleep(Duration::from_secs(1)).await;
         texts(&nodes, ["k".to_owned()]).await
     };
     assert_eq!(found(3, None, schedule), ["a"]);

@@ -5,6 +5,7 @@
 mod backup;
 mod bulk;
 mod causality;
+mod clocks;
 mod consistent;
 mod fallbacks;
 mod families;

@@ -82,7 +82,7 @@ fn a_put_that_sleeps_for_a_day_cannot_commit() {
             .unwrap();
         cluster.control().sleep(COLLECTED).await;
         assert_eq!(clients[0].chunks().await, 2);
-        advance_clocks(cluster, DAY);
+        cluster.control().skip_time(DAY);
         cluster.control().sleep(COLLECTED).await;
         assert_eq!(clients[0].chunks().await, 0);
         assert!(matches!(store.commit(staged, Attributes::default()).await, Err(Error::Unavailable(_))));
@@ -212,7 +212,7 @@ fn lifecycle_rules_expire_what_they_select() {
             client.begin(key).await.unwrap();
         }
         let after = async |days| {
-            advance_clocks(cluster, DAY * days);
+            cluster.control().skip_time(DAY * days);
             store.apply_lifecycle().await.unwrap();
             let mut counts = Vec::new();
             for key in ["logs/a", "other", "tagged"] {

@@ -53,7 +53,7 @@ fn only_a_bypass_ends_governance_and_nothing_ends_compliance_or_a_hold() {
 }
 
 #[test]
-fn a_retention_ends_only_when_all_clocks_have_passed_it() {
+fn a_retention_ends_only_when_its_time_has_truly_passed() {
     let is_deleted_early = |mutant| {
         simulate_versioned(2, mutant, retain(RetentionMode::Compliance), async |cluster, clients| {
             let control = cluster.control();
@@ -71,12 +71,17 @@ fn a_retention_ends_only_when_all_clocks_have_passed_it() {
 
             control.set_unix_time(2, now + DAY * 3);
             control.sleep(GOSSIPED).await;
+            let with_all_ahead = clients[2].delete_version(id).await;
+
+            control.skip_time(DAY * 3);
+            (0..3).for_each(|node| control.set_unix_time(node, control.true_time()));
+            control.sleep(GOSSIPED).await;
             clients[0].delete_version(id).await.unwrap();
-            [at_once, later].map(|outcome| !outcome.is_err_and(|error| error.is_locked()))
+            [at_once, later, with_all_ahead].map(|outcome| !outcome.is_err_and(|error| error.is_locked()))
         })
     };
-    assert_eq!(is_deleted_early(None), [false; 2]);
-    assert_eq!(is_deleted_early(Some(Mutant::TrustOwnClock)), [true; 2]);
+    assert_eq!(is_deleted_early(None), [false; 3]);
+    assert_eq!(is_deleted_early(Some(Mutant::TrustOwnClock)), [true; 3]);
 }
 
 #[test]
@@ -200,7 +205,7 @@ fn a_replica_obeys_both_a_longer_and_a_stricter_retention() {
             assert!(store.update_replica(bucket, KEY, &record, source).await.unwrap());
             assert!(bypassing.delete_version(version.id()).await.unwrap_err().is_locked());
 
-            advance_clocks(cluster, DAY);
+            cluster.control().skip_time(DAY);
             cluster.control().sleep(Duration::from_mins(3)).await;
             assert!(client.delete_version(version.id()).await.unwrap_err().is_locked());
             bypassing.delete_version(version.id()).await.unwrap();

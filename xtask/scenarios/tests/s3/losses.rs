@@ -167,7 +167,7 @@ fn lifecycle_rules_and_the_abort_of_old_puts_wait_for_a_forced_sweep() {
         let size = old().len() as u64;
         let open =
             client.store.stage(&client.bucket, "d", size, &mut body(&old()), WriteOptions::default()).await;
-        advance_clocks(cluster, DAY * 3);
+        cluster.control().skip_time(DAY * 3);
 
         assert_eq!(client.store.apply_lifecycle().await.unwrap(), 0);
         client.store.collect_garbage(true).await.unwrap();

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 mod buckets;
+mod clocks;
 mod encryption;
 mod fixture;
 mod gc;
@@ -153,12 +154,6 @@ fn if_absent() -> WriteOptions {
 
 fn owner() -> Owner {
     Owner { name: "ada".into(), id: 1 }
-}
-
-/// Sets every node's wall clock ahead of the first node's.
-fn advance_clocks(cluster: &TestCluster, by: Duration) {
-    let then = cluster.control().node_env(0).unix_time() + by;
-    cluster.nodes().into_iter().for_each(|node| cluster.control().set_unix_time(node, then));
 }
 
 /// Runs a scenario on a cluster with one bucket, and a client on each node.

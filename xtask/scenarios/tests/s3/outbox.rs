@@ -119,7 +119,7 @@ fn a_hot_key_loses_nothing_to_an_outage_lifecycle_rules_or_deleted_feeds() {
         let latest = store.version(bucket, KEY, None).await.unwrap();
         let status = async || store.replication_status(bucket, KEY, &latest).await.unwrap();
 
-        advance_clocks(cluster, DAY * 3);
+        cluster.control().skip_time(DAY * 3);
         assert_eq!(store.apply_lifecycle().await.unwrap(), 0);
         cluster.control().sleep(DELIVERED).await;
         store.sweep(true).await.unwrap();

@@ -182,7 +182,7 @@ fn one_lifecycle_pass_removes_exactly_the_expired_versions_of_all_pages() {
                 client.configure(|bucket| bucket.lifecycle = vec![rule.clone()]).await;
                 let old = client.put_versions(40, 1).await;
                 client.store.set_legal_hold(&client.bucket, KEY, Some(old[30]), true).await.unwrap();
-                advance_clocks(cluster, DAY * 3);
+                cluster.control().skip_time(DAY * 3);
                 let new = client.put_versions(9, 1).await;
                 cluster.control().sleep(SPILLED).await;
 

@@ -96,7 +96,7 @@ impl ArchiveState {
 
     /// Returns the true Unix time.
     fn now(&self) -> Duration {
-        self.remote.cluster.env().unix_time()
+        self.control.true_time()
     }
 
     fn rng(&self) -> Rng {

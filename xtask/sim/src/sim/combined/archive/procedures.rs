@@ -265,18 +265,25 @@ impl Archive<'_> {
         Ok(())
     }
 
-    /// Steps the true time and all clocks, and waits until each member has heard the new time of all others.
+    /// Skips time, corrects all clocks, and waits until each member has heard the new time of all others.
     async fn advance_clocks(self, step: Duration) -> CheckResult {
-        let later = self.state.now() + step;
-        for number in self.site.cluster.nodes().into_iter().chain([REMOTE_NODE]) {
+        self.state.control.skip_time(step);
+        let later = self.state.now();
+        for number in self.site.cluster.nodes() {
             self.state.control.set_unix_time(number, later);
         }
 
         for number in self.site.cluster.nodes() {
-            eventually(&self.state.control, async || match self.site.node(number).await?.cluster.time() {
+            eventually(&self.state.control, async || {
+                let cluster = self.site.node(number).await?.cluster.clone();
+                let now = Duration::from_millis(cluster.env().unix_ms());
+                let earliest = Duration::from_millis(cluster.time().map_or(0, |time| time.earliest_ms));
+
                 // A reading is behind by the latency of its reply.
-                Some(time) if Duration::from_millis(time.earliest_ms) + DETECTION >= later => Ok(()),
-                time => Err(format!("node {number} does not learn the new time: {time:?}")),
+                let has_learnt = earliest + DETECTION >= later && now <= self.state.now();
+                has_learnt
+                    .then_some(())
+                    .ok_or_else(|| format!("node {number} keeps the times {earliest:?} to {now:?}"))
             })
             .await?;
         }

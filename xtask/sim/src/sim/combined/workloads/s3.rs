@@ -138,8 +138,7 @@ impl Workload for S3Objects {
 
             let control = &site.run.control;
             let node = site.first_node().await?;
-            let later = node.cluster.env().unix_time() + ABANDONED_AFTER;
-            site.cluster.nodes().into_iter().for_each(|number| control.set_unix_time(number, later));
+            control.skip_time(ABANDONED_AFTER);
 
             eventually(control, async || {
                 collect_all(&node.s3, BUCKET).await.map_err(failed("garbage collection"))

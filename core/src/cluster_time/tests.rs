@@ -1,0 +1,184 @@
+//! Scripted and random histories of polls. All boot clocks show the true time, so an offset is a clock's error.
+
+use super::*;
+use crate::env::Rng;
+
+const POLL_MS: u64 = 10_000;
+const POLLS_PER_PERIOD: u64 = 12;
+const YEAR_MS: i64 = 365 * 86_400_000;
+const RIGHT: ClockOffsets = ClockOffsets { now_ms: 0, passed_ms: Some(0) };
+
+fn start(wall: i64, steady: SteadyTime) -> Timekeeper {
+    Timekeeper::new(wall, steady, POLLS_PER_PERIOD * POLL_MS)
+}
+
+fn sample(wall: i64, steady: Option<i64>) -> ClockSample {
+    ClockSample { wall: OffsetRange { low: wall, high: wall }, steady }
+}
+
+fn founder(wall: i64) -> Timekeeper {
+    let mut keeper = start(wall, SteadyTime::Unknown);
+    keeper.finish_poll(&[sample(wall, None)], 1, 0);
+    keeper
+}
+
+#[test]
+fn a_new_store_destroys_nothing_until_a_majority_replies() {
+    let mut keeper = start(YEAR_MS, SteadyTime::Unknown);
+    keeper.finish_poll(&[sample(YEAR_MS, None)], 3, POLL_MS);
+    assert_eq!(keeper.offsets().passed_ms, None);
+
+    keeper.finish_poll(&[sample(YEAR_MS, None), sample(0, None)], 3, POLL_MS);
+    assert_eq!(keeper.offsets().passed_ms, Some(0));
+}
+
+#[test]
+fn an_upgraded_store_takes_the_earlier_of_its_estimate_and_the_majority() {
+    for (estimate, walls) in [(0, YEAR_MS), (YEAR_MS, 0)] {
+        let mut keeper = start(walls, SteadyTime::AtMost(estimate));
+        keeper.finish_poll(&[sample(walls, None); 3], 3, POLL_MS);
+        assert_eq!(keeper.steady().offset(), Some(0));
+    }
+}
+
+#[test]
+fn slow_replies_do_not_move_a_right_clock() {
+    let mut keeper = founder(0);
+    let slow = ClockSample { wall: OffsetRange { low: -60_000, high: 5 }, steady: Some(-60_000) };
+    keeper.finish_poll(&[slow; 3], 3, POLL_MS);
+    assert_eq!(keeper.offsets(), RIGHT);
+}
+
+#[test]
+fn a_lasting_correction_is_believed_before_the_peers_believe_it() {
+    for error in [YEAR_MS, -YEAR_MS] {
+        let mut keeper = founder(error);
+        for _ in 0..=2 * POLLS_PER_PERIOD {
+            keeper.finish_poll(&[sample(0, Some(error)); 3], 3, POLL_MS);
+        }
+        assert_eq!(keeper.offsets(), RIGHT);
+    }
+}
+
+#[test]
+fn random_faults_never_destroy_early_and_leave_no_error() {
+    for seed in 0..1_000 {
+        let mut history = History::new(seed);
+        for _ in 0..8 * POLLS_PER_PERIOD {
+            history.set_clocks();
+            history.stop_and_start(0.08, 0.3);
+            history.poll(0.75);
+        }
+
+        history.machines.iter_mut().for_each(|machine| machine.wall = 0);
+        history.stop_and_start(0.0, 1.0);
+        for _ in 0..=2 * POLLS_PER_PERIOD {
+            history.poll(1.0);
+        }
+        assert!(history.machines.iter().all(|machine| machine.keeper.offsets() == RIGHT), "seed {seed}");
+    }
+}
+
+struct Machine {
+    keeper: Timekeeper,
+    wall: i64,
+    is_up: bool,
+    /// It has heard a majority of right clocks, and has neither restarted nor heard a wrong majority since.
+    is_synced: bool,
+}
+
+struct History {
+    seed: u64,
+    rng: Rng,
+    /// The voters, and then one other member.
+    machines: Vec<Machine>,
+    voters: usize,
+    /// The number of rounds in which most voters have been wrong.
+    wrong_rounds: u64,
+    /// For how long any machine has been down.
+    downtime_ms: i64,
+}
+
+impl History {
+    fn new(seed: u64) -> Self {
+        let mut rng = Rng::from_seed(seed);
+        let voters = 1 + rng.index(5);
+        let machine = |_| Machine { keeper: founder(0), wall: 0, is_up: true, is_synced: true };
+        Self {
+            seed,
+            rng,
+            machines: (0..=voters).map(machine).collect(),
+            voters,
+            wrong_rounds: 0,
+            downtime_ms: 0,
+        }
+    }
+
+    fn set_clocks(&mut self) {
+        if self.rng.chance(0.15) {
+            let wall = [0, YEAR_MS, -YEAR_MS, 5_000][self.rng.index(4)];
+            for machine in self.machines.iter_mut().filter(|_| self.rng.chance(0.5)) {
+                machine.wall = wall;
+            }
+        }
+
+        let voters = &mut self.machines[..self.voters];
+        if voters.iter().filter(|voter| voter.wall != 0).count() > self.voters / 2 {
+            self.wrong_rounds += 1;
+            if self.wrong_rounds > POLLS_PER_PERIOD {
+                voters[self.voters / 2..].iter_mut().for_each(|voter| voter.wall = 0);
+            }
+        }
+    }
+
+    fn stop_and_start(&mut self, stop_chance: f64, start_chance: f64) {
+        let mut may_replace =
+            self.voters > 1 && self.machines.iter().all(|it| it.keeper.steady().offset().is_some());
+        if self.machines.iter().any(|machine| !machine.is_up) {
+            self.downtime_ms += POLL_MS.cast_signed();
+        }
+
+        for machine in &mut self.machines {
+            if machine.is_up {
+                machine.is_up = !self.rng.chance(stop_chance);
+                continue;
+            }
+
+            let mut steady = machine.keeper.steady().rebased(-POLL_MS.cast_signed());
+            if may_replace && self.rng.chance(0.1) {
+                steady = SteadyTime::Unknown;
+                may_replace = false;
+            }
+            machine.keeper = start(machine.wall, steady);
+            machine.is_synced = false;
+            machine.is_up = self.rng.chance(start_chance);
+        }
+    }
+
+    fn poll(&mut self, reply_chance: f64) {
+        let seed = self.seed;
+        for index in 0..self.machines.len() {
+            let heard =
+                self.machines[..self.voters].iter().filter(|it| it.is_up && self.rng.chance(reply_chance));
+            let samples: Vec<_> = heard.map(|it| sample(it.wall, it.keeper.steady().offset())).collect();
+            let machine = &mut self.machines[index];
+            if !machine.is_up {
+                continue;
+            }
+
+            for count in 0..samples.len() {
+                machine.keeper.observe(&samples[..count], self.voters);
+            }
+            machine.keeper.finish_poll(&samples, self.voters, POLL_MS);
+
+            let right = samples.iter().filter(|sample| sample.wall.low == 0).count();
+            machine.is_synced |= right > self.voters / 2;
+            machine.is_synced &= samples.len() - right <= self.voters / 2;
+
+            let ClockOffsets { now_ms, passed_ms } = machine.keeper.offsets();
+            assert!(passed_ms <= Some(0), "seed {seed}: a node destroys early");
+            assert!(!machine.is_synced || now_ms == 0, "seed {seed}: a synced node is wrong");
+            assert!(passed_ms.is_none() || now_ms >= -self.downtime_ms, "seed {seed}: a node stamps early");
+        }
+    }
+}
