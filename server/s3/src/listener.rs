@@ -268,6 +268,15 @@ impl Service {
     async fn call(&self, state: &Arc<RequestState>, request: Request<Incoming>) -> S3Result<Response<Body>> {
         let (mut parts, body) = request.into_parts();
         let query = Query::parse(parts.uri.query().unwrap_or_default());
+        if (parts.headers.contains_key(header::AUTHORIZATION) || query.is_presigned())
+            && self.has_wrong_clock()
+        {
+            return Err(s3_error!(
+                ServiceUnavailable,
+                "this node's clock is wrong, so it can't check signatures"
+            ));
+        }
+
         let encoding = headers::check(&mut parts, &query, self.signature_2, self.env.unix_time())?;
         let route = Route::of(&parts, self.domain.target_of(&parts), &query)?;
         state.route.get_or_init(|| route);

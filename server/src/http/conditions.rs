@@ -2,6 +2,7 @@
 //! `If-Unmodified-Since`.
 
 use axum::http::{HeaderMap, HeaderName, header};
+use rondel_core::causal::is_future;
 use rondel_kv::{Preconditions, VtagMatch};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -60,6 +61,15 @@ impl Conditions {
         self.matches.is_some() || self.none_matches.is_some() || self.unmodified_since.is_some()
     }
 
+    /// Evaluates the preconditions of a read. A future date does not advance with writes, so it can't show that a copy
+    /// is current.
+    pub(super) fn judge_read(mut self, validators: &Validators, now_ms: u64) -> Verdict {
+        if validators.is_future(now_ms) {
+            self.modified_since = None;
+        }
+        self.judge(Some(validators), true)
+    }
+
     /// Evaluates the preconditions. `validators` is `None` if the resource does not exist.
     pub(super) fn judge(&self, validators: Option<&Validators>, is_read: bool) -> Verdict {
         let tag = validators.map(|validators| &*validators.tag);
@@ -101,6 +111,19 @@ impl From<Conditions> for Preconditions {
 }
 
 impl Validators {
+    /// Returns the time for `Last-Modified`, which must not be in the future (RFC 9110, 8.8.2.1).
+    pub(super) fn last_modified(&self, now_ms: u64) -> Duration {
+        if self.is_future(now_ms) {
+            Duration::from_millis(now_ms)
+        } else {
+            Duration::from_micros(self.modified_us)
+        }
+    }
+
+    fn is_future(&self, now_ms: u64) -> bool {
+        is_future(self.modified_us / 1_000, now_ms)
+    }
+
     /// The modification time, truncated to seconds as in `Last-Modified`.
     pub(super) fn modified(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.modified_us / 1_000_000)

@@ -54,10 +54,11 @@ async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result
     let (fetched, meter) = fetch(asked, path, get).await?;
     let mut fetched = fetched.ok_or_else(Refusal::not_found)?;
     let validators = siblings::validators(&fetched);
+    let now_ms = asked.http.env.unix_ms();
     if let Some(vtag) = asked.query.get("vtag") {
         let place = fetched.siblings.iter().position(|sibling| sibling.vtag() == vtag);
         let sibling = fetched.siblings.swap_remove(place.ok_or_else(Refusal::not_found)?);
-        return siblings::one(sibling, &fetched.context, path, meter);
+        return siblings::one(sibling, &fetched.context, path, meter, now_ms);
     }
     if fetched.is_deleted() {
         let vclock = siblings::vclock(&fetched.context);
@@ -65,12 +66,12 @@ async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result
             .with(DELETED, HeaderValue::from_static("true"))
             .with(VCLOCK, vclock));
     }
-    match Conditions::read(&asked.headers).judge(Some(&validators), true) {
+    match Conditions::read(&asked.headers).judge_read(&validators, now_ms) {
         Verdict::Holds => siblings::all(asked, fetched, path, Several::Tags, meter),
         Verdict::Fails => Err(Refusal::condition_failed()),
         Verdict::NotModified => {
             let mut response = StatusCode::NOT_MODIFIED.into_response();
-            siblings::describe(response.headers_mut(), &validators, &fetched.context);
+            siblings::describe(response.headers_mut(), &validators, &fetched.context, now_ms);
             Ok(response)
         }
     }

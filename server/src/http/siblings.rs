@@ -16,7 +16,6 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use rondel_kv::{Context, Fetched, Sibling};
 use rondel_proto::riak::http::BucketPath;
-use std::time::Duration;
 
 /// The format of siblings for a client without a preference.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -50,9 +49,10 @@ pub(super) fn one(
     context: &Context,
     path: &BucketPath,
     meter: RequestContext,
+    now_ms: u64,
 ) -> Result<Response, Refusal> {
     let mut headers = content::write(&sibling.content, path)?;
-    describe(&mut headers, &content::validators(&sibling), context);
+    describe(&mut headers, &content::validators(&sibling), context, now_ms);
     let value = sibling.metered(meter).content.value;
     let mut response = Response::new(Body::from(value));
     *response.extensions_mut() = spelling::extensions(headers.iter().map(|(name, _)| name));
@@ -68,9 +68,10 @@ pub(super) fn all(
     several: Several,
     meter: RequestContext,
 ) -> Result<Response, Refusal> {
+    let now_ms = asked.http.env.unix_ms();
     if fetched.siblings.len() == 1 {
         let sibling = fetched.siblings.remove(0);
-        return one(sibling, &fetched.context, path, meter);
+        return one(sibling, &fetched.context, path, meter, now_ms);
     }
     let validators = validators(&fetched);
     let in_parts = match several {
@@ -79,7 +80,7 @@ pub(super) fn all(
     };
     let (media_type, body) = if in_parts {
         let boundary = boundary(asked.http.env.random_u128());
-        let parts = fetched.siblings.metered(meter).into_iter().map(|sibling| part(sibling, path));
+        let parts = fetched.siblings.metered(meter).into_iter().map(|sibling| part(sibling, path, now_ms));
         let parts = parts.collect::<Result<Vec<_>, _>>()?;
         let pieces = multipart(&boundary, parts);
         (format!("multipart/mixed; boundary={boundary}"), Pieces::body(pieces))
@@ -91,14 +92,14 @@ pub(super) fn all(
     *response.status_mut() = StatusCode::MULTIPLE_CHOICES;
     response.headers_mut().insert(header::CONTENT_TYPE, content::value(media_type.as_bytes()));
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
-    describe(response.headers_mut(), &validators, &fetched.context);
+    describe(response.headers_mut(), &validators, &fetched.context, now_ms);
     Ok(response)
 }
 
 /// Adds the headers that every response with an object has.
-pub(super) fn describe(headers: &mut HeaderMap, validators: &Validators, context: &Context) {
+pub(super) fn describe(headers: &mut HeaderMap, validators: &Validators, context: &Context, now_ms: u64) {
     headers.insert(header::ETAG, content::value(format!("\"{}\"", validators.tag).as_bytes()));
-    headers.insert(header::LAST_MODIFIED, content::date(Duration::from_micros(validators.modified_us)));
+    headers.insert(header::LAST_MODIFIED, content::date(validators.last_modified(now_ms)));
     headers.insert(content::VCLOCK, vclock(context));
     if let Some(token) = context.token() {
         headers.insert(content::TOKEN, token.into());
@@ -109,11 +110,11 @@ pub(super) fn describe(headers: &mut HeaderMap, validators: &Validators, context
 pub(super) type Part = (HeaderMap, Vec<u8>);
 
 /// Converts a sibling to a multipart part.
-pub(super) fn part(sibling: Sibling, path: &BucketPath) -> Result<Part, Refusal> {
+pub(super) fn part(sibling: Sibling, path: &BucketPath, now_ms: u64) -> Result<Part, Refusal> {
     let mut headers = content::write(&sibling.content, path)?;
     let validators = content::validators(&sibling);
     headers.insert(header::ETAG, content::value(validators.tag.as_bytes()));
-    headers.insert(header::LAST_MODIFIED, content::date(Duration::from_micros(validators.modified_us)));
+    headers.insert(header::LAST_MODIFIED, content::date(validators.last_modified(now_ms)));
     Ok((headers, sibling.content.value))
 }
 

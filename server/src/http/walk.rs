@@ -70,7 +70,7 @@ pub(super) async fn get(
             let Some((path, key, found, meter)) = found? else { continue };
             targets.add(&found, steps.get(index + 1))?;
             if step.keep {
-                let part = part(found, &path, &key)?;
+                let part = part(found, &path, &key, http.env.unix_ms())?;
                 let header_bytes: usize =
                     part.0.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
                 let left = bytes_left.checked_sub(header_bytes + part.1.len());
@@ -143,14 +143,14 @@ async fn read(
 }
 
 /// Converts an object to a part: its newest value, and the vtags of its siblings.
-fn part(mut found: Fetched, path: &BucketPath, key: &[u8]) -> Result<Part, Refusal> {
+fn part(mut found: Fetched, path: &BucketPath, key: &[u8], now_ms: u64) -> Result<Part, Refusal> {
     let newest = found.siblings.iter().position(|sibling| !sibling.is_deleted()).unwrap_or(0);
     let newest = found.siblings.remove(newest);
     let mut location = path.of_key(key);
     if !found.siblings.is_empty() {
         location.extend(["?vtag=", &newest.vtag()]);
     }
-    let (mut headers, value) = siblings::part(newest, path)?;
+    let (mut headers, value) = siblings::part(newest, path, now_ms)?;
     headers.insert(content::VCLOCK, siblings::vclock(&found.context));
     headers.insert(header::LOCATION, content::value(location.as_bytes()));
     if !found.siblings.is_empty() {

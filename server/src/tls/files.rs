@@ -115,7 +115,10 @@ impl Identity {
         current: Option<&Self>,
     ) -> Result<Self, TlsError> {
         let digest = digest([authority_pem(authority)]);
-        let lasts = |current: &Self| current.leaf.not_after_s > (now + RENEW_BEFORE).as_secs();
+        // A certificate that was issued while the clock was ahead is not valid yet.
+        let lasts = |Self { leaf, .. }: &Self| {
+            leaf.not_before_s <= now.as_secs() && leaf.not_after_s > (now + RENEW_BEFORE).as_secs()
+        };
         if let Some(current) = current.filter(|current| current.digest == digest && lasts(current)) {
             return Ok(current.clone());
         }
@@ -251,4 +254,20 @@ fn digest<const N: usize>(inputs: [&[u8]; N]) -> blake3::Hash {
 fn date(unix_s: u64) -> String {
     let at = i64::try_from(unix_s).ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
     at.map_or_else(String::new, |at| format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_from_a_clock_that_was_ahead_is_replaced() {
+        let now = Duration::from_secs(1_800_000_000);
+        let issued =
+            |now, current| Identity::issued(&["node".into()], None, now, &tls_crypto(), current).unwrap();
+
+        let early = issued(now + Duration::from_hours(370 * 24), None);
+        assert!(early.check_valid(Path::new(""), now).is_err());
+        assert!(issued(now, Some(&early)).check_valid(Path::new(""), now).is_ok());
+    }
 }

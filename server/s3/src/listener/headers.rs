@@ -12,7 +12,7 @@ use std::time::Duration;
 /// S3's limit for the lifetime of a presigned URL.
 const PRESIGNED_LIFETIME_MAX_S: u64 = 7 * 24 * 3_600;
 /// How far a client's clock may be from the node's.
-const CLOCK_SKEW_MAX_S: u64 = 15 * 60;
+pub(super) const CLOCK_SKEW_MAX_S: u64 = 15 * 60;
 /// The most `x-amz-` parameters in a query.
 const HOISTED_MAX: usize = 256;
 const CONTENT_SHA256: &str = "x-amz-content-sha256";

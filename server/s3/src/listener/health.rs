@@ -37,7 +37,19 @@ impl Service {
     }
 
     fn is_ready(&self) -> bool {
-        self.store.is_enabled() && self.cluster.state().borrow().reason().is_none()
+        self.store.is_enabled() && self.cluster.state().borrow().reason().is_none() && !self.has_wrong_clock()
+    }
+
+    /// Whether this node's wall clock is so wrong that it would reject the signatures of clients with right clocks.
+    pub(super) fn has_wrong_clock(&self) -> bool {
+        let env = self.cluster.env();
+        let wall_ms = env.wall_ms();
+        let is_far = |unix_ms: u64| unix_ms.abs_diff(wall_ms) / 1_000 > super::headers::CLOCK_SKEW_MAX_S;
+
+        // After most clocks have jumped, any one of these three may be the right time.
+        is_far(env.unix_ms())
+            && is_far(env.passed_ms())
+            && self.cluster.time().is_some_and(|time| is_far(time.median_ms))
     }
 
     fn has_majorities(&self) -> bool {

@@ -11,7 +11,11 @@ use crate::{
     error::{to_s3, with_headers},
     gate::Action,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header::CONTENT_RANGE};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, StatusCode,
+    header::{CONTENT_RANGE, LAST_MODIFIED},
+};
+use rondel_core::causal::is_future;
 use rondel_s3::{Checksum, Error, ObjectPart, ReplicationStatus};
 use s3s::{
     S3Error, S3Request, S3Response, S3Result,
@@ -121,6 +125,15 @@ async fn select<T: Sync>(
         return Err(s3_error!(InvalidRequest, "anonymous requests can't override response headers"));
     }
     let (mut headers, metadata) = describe(scope, &query, &found)?;
+
+    // A cache that kept a future date would get 304 for every later version [RFC 9110 §8.8.2.1].
+    let now_ms = operations.env.unix_ms();
+    if is_future(found.version().modified_ms, now_ms)
+        && let Ok(date) = HeaderValue::try_from(metadata::http_date(&dto::timestamp(now_ms))?)
+    {
+        headers.insert(LAST_MODIFIED, date);
+    }
+
     match query.conditions.evaluate(&found) {
         Verdict::Proceed => {}
         Verdict::Failed => return Err(to_s3(Error::PreconditionFailed)),
