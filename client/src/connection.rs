@@ -121,6 +121,16 @@ impl Connection {
         Ok(pbc::decode(payload)?)
     }
 
+    /// Returns a Unix time in milliseconds that has certainly passed, by the cluster's clocks. Use it to delete by age.
+    /// Riak and earlier releases report none.
+    ///
+    /// # Errors
+    /// [`ConnectionError`].
+    pub async fn passed_ms(&mut self) -> Result<Option<u64>, ConnectionError> {
+        let payload = self.call_empty(Code::RpbGetServerInfoReq, Code::RpbGetServerInfoResp).await?;
+        Ok(pbc::decode_passed_ms(&payload))
+    }
+
     /// Reads an object. If it is not found, the response has neither content nor `vclock`.
     ///
     /// # Errors

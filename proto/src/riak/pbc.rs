@@ -116,6 +116,25 @@ pub fn put_empty(out: &mut BytesMut, code: Code) {
     out.put_u8(code.number());
 }
 
+/// Rondel's extension of `RpbGetServerInfoResp` for the cluster's time.
+#[derive(prost::Message)]
+struct ServerTimeExtension {
+    #[prost(uint64, optional, tag = "101")]
+    passed_ms: Option<u64>,
+}
+
+/// Encodes the field of `RpbGetServerInfoResp` that holds a Unix time that has certainly passed.
+#[must_use]
+pub fn encode_passed_ms(passed_ms: u64) -> Vec<u8> {
+    prost::Message::encode_to_vec(&ServerTimeExtension { passed_ms: Some(passed_ms) })
+}
+
+/// Reads that time from the payload of an `RpbGetServerInfoResp`. Riak and earlier releases send none.
+#[must_use]
+pub fn decode_passed_ms(payload: &[u8]) -> Option<u64> {
+    <ServerTimeExtension as prost::Message>::decode(payload).ok()?.passed_ms
+}
+
 /// Rondel's extension of [`RpbErrorResp`], which is released and can't get the field.
 #[derive(prost::Message)]
 struct ErrorExtension {

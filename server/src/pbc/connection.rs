@@ -277,7 +277,12 @@ impl<'a, S: PbService> Connection<'a, S> {
         match code {
             Code::RpbPingReq => self.put_empty(Code::RpbPingResp),
             Code::RpbGetServerInfoReq => {
-                super::server_info::put(&mut self.out, &service.server_info(), self.shared.guard.listeners());
+                super::server_info::put(
+                    &mut self.out,
+                    &service.server_info(),
+                    self.shared.guard.listeners(),
+                    self.shared.env.passed_ms(),
+                );
             }
             Code::RpbGetClientIdReq => self.put(&RpbGetClientIdResp { client_id: self.client_id.clone() })?,
             Code::RpbSetClientIdReq => self.set_client_id(&pbc::decode(payload)?)?,

@@ -1,10 +1,11 @@
-//! The response to `RpbGetServerInfoReq`, with Rondel's extension for listener discovery. Riak's clients skip the field.
+//! The response to `RpbGetServerInfoReq`, with Rondel's extensions for listeners and time. Riak's clients skip them.
 
 use bytes::{BufMut as _, BytesMut};
 use prost::Message;
 use rondel_proto::riak::{
     Code,
     messages::{RpbGetServerInfoResp, RpbPair},
+    pbc,
 };
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -32,13 +33,15 @@ pub(super) fn put(
     out: &mut BytesMut,
     response: &RpbGetServerInfoResp,
     listeners: BTreeMap<String, SocketAddr>,
+    passed_ms: u64,
 ) {
     let pair = |(name, address): (String, SocketAddr)| RpbPair {
         key: name.into(),
         value: Some(address.to_string().into()),
     };
     let extension = ServerInfoExtension { listeners: listeners.into_iter().map(pair).collect() };
-    let payload = [response.encode_to_vec(), extension.encode_to_vec()].concat();
+    let payload =
+        [response.encode_to_vec(), extension.encode_to_vec(), pbc::encode_passed_ms(passed_ms)].concat();
 
     out.put_u32(u32::try_from(1 + payload.len()).expect("a node has only a few listeners"));
     out.put_u8(Code::RpbGetServerInfoResp.number());
@@ -48,18 +51,18 @@ pub(super) fn put(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondel_proto::riak::pbc;
 
     #[test]
     fn listeners_follow_riaks_fields_and_do_not_disturb_its_decoder() {
         let response = RpbGetServerInfoResp { node: Some("n".into()), server_version: None };
         let listeners = BTreeMap::from([("pb".to_owned(), "0.0.0.0:1".parse().unwrap())]);
         let mut out = BytesMut::new();
-        put(&mut out, &response, listeners.clone());
+        put(&mut out, &response, listeners.clone(), 7);
 
         let frame = pbc::take_frame(&mut out, 100).unwrap().unwrap();
         assert!(out.is_empty());
-        assert_eq!(&frame.payload[..], b"\x0a\x01n\xa2\x06\x0f\x0a\x02pb\x12\x090.0.0.0:1");
+        assert_eq!(&frame.payload[..], b"\x0a\x01n\xa2\x06\x0f\x0a\x02pb\x12\x090.0.0.0:1\xa8\x06\x07");
+        assert_eq!(pbc::decode_passed_ms(&frame.payload), Some(7));
         assert_eq!(decode_listeners(&frame.payload), Some(listeners));
         assert_eq!(decode_listeners(&frame.payload[..3]), Some(BTreeMap::new()));
         assert_eq!(decode_listeners(&frame.payload[..9]), None);

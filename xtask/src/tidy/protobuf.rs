@@ -20,11 +20,16 @@ const SOURCES: [&str; 2] = ["proto/src/riak", "server/src/pbc"];
 /// Riak's codes of time series, replication and anti-entropy. Rondel knows only their names.
 const FOREIGN_CODES: Range<u8> = 90..240;
 /// Declarations that Rust has in another form with the same encoding, and their form in the `.proto` files.
-const EQUIVALENTS: [(&str, &str); 6] = [
+const EQUIVALENTS: [(&str, &str); 8] = [
     ("message ServerInfoExtension", "message RpbGetServerInfoResp"),
     (
         "ServerInfoExtension: repeated RpbPair listeners = 100",
         "RpbGetServerInfoResp: repeated RpbPair listeners = 100",
+    ),
+    ("message ServerTimeExtension", "message RpbGetServerInfoResp"),
+    (
+        "ServerTimeExtension: optional uint64 passed_ms = 101",
+        "RpbGetServerInfoResp: optional uint64 passed_ms = 101",
     ),
     ("RondelBatchReq: repeated bytes gets = 1", "RondelBatchReq: repeated RpbGetReq gets = 1"),
     ("RondelBatchReq: repeated bytes puts = 2", "RondelBatchReq: repeated RpbPutReq puts = 2"),

@@ -7,7 +7,7 @@ use super::{
     counter::untyped_counter,
     gave_up,
     names::{BucketArgs, ObjectNames, name},
-    prefix, query,
+    passed_ms, prefix, query,
     stall::report_stalls,
 };
 use crate::{
@@ -121,13 +121,18 @@ impl Options {
         erased: &Cell<EraseReport>,
         output: Output,
     ) -> anyhow::Result<()> {
+        let cutoff_s = match self.older_than {
+            Some(age_s) => Some((passed_ms(client).await.map_err(gave_up)? / 1000).saturating_sub(age_s)),
+            None => None,
+        };
+
         let (mut continuation, mut noted) = (None, rt::now());
         loop {
             let begun = rt::now();
             let page = self.page(client, prefix, continuation).await?;
             let keys = page.keys.chunk_by(|one, next| one == next).filter(|same| same[0].starts_with(prefix));
             let looked_at = u32::try_from(page.keys.len()).unwrap_or(u32::MAX);
-            let deletes = stream::iter(keys).map(|same| self.erase_each(client, same, erased));
+            let deletes = stream::iter(keys).map(|same| self.erase_each(client, same, cutoff_s, erased));
             deletes.buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
             continuation = page.continuation;
             if continuation.is_none() {
@@ -165,17 +170,18 @@ impl Options {
         &self,
         client: &Client,
         same: &[Bytes],
+        cutoff_s: Option<u64>,
         erased: &Cell<EraseReport>,
     ) -> anyhow::Result<()> {
         for key in same {
-            let outcome = self.erase(client, key).await?;
+            let outcome = self.erase(client, key, cutoff_s).await?;
             erased.set(erased.get().with(outcome));
         }
         Ok(())
     }
 
     /// Deletes a key's current values, if they are selected.
-    async fn erase(&self, client: &Client, key: &Bytes) -> anyhow::Result<Outcome> {
+    async fn erase(&self, client: &Client, key: &Bytes, cutoff_s: Option<u64>) -> anyhow::Result<Outcome> {
         let (bucket, kind) = (self.bucket.name()?, bucket_type(self.bucket_type.as_ref()));
         let read = RpbGetReq {
             bucket: bucket.clone(),
@@ -187,8 +193,8 @@ impl Options {
         };
         let seen: RpbGetResp = client.call(&read).await.map_err(gave_up)?;
         let found = match seen.content.is_empty() {
-            false => self.judge(&seen.content),
-            true if self.is_counter(client, key).await? => self.judge(&[RpbContent::default()]),
+            false => Self::judge(cutoff_s, &seen.content),
+            true if self.is_counter(client, key).await? => Self::judge(cutoff_s, &[RpbContent::default()]),
             true => Outcome::Kept,
         };
         let delete = RpbDelReq {
@@ -216,13 +222,12 @@ impl Options {
     }
 
     /// Decides a key's outcome. With `--older-than`, it is deleted only if all its siblings are old enough.
-    fn judge(&self, siblings: &[RpbContent]) -> Outcome {
-        let Some(age) = self.older_than else { return Outcome::Erased };
-        let now = rt::unix_ms() / 1000;
+    fn judge(cutoff_s: Option<u64>, siblings: &[RpbContent]) -> Outcome {
+        let Some(cutoff_s) = cutoff_s else { return Outcome::Erased };
         let times: Option<Vec<u32>> = siblings.iter().map(|content| content.last_mod).collect();
         match times {
             None => Outcome::Undated,
-            Some(times) if times.iter().all(|at| u64::from(*at) + age <= now) => Outcome::Erased,
+            Some(times) if times.iter().all(|at| u64::from(*at) <= cutoff_s) => Outcome::Erased,
             Some(_) => Outcome::Kept,
         }
     }

@@ -175,6 +175,12 @@ fn bucket_type(name: Option<&String>) -> Option<Bytes> {
     name.map(|name| Bytes::copy_from_slice(name.as_bytes()))
 }
 
+/// Returns the Unix time by which to judge ages. This machine's clock counts only if the server reports no time.
+async fn passed_ms(client: &Client) -> Result<u64, Error> {
+    let reported = client.converse(async |connection, _| connection.passed_ms().await).await?;
+    Ok(reported.unwrap_or_else(crate::rt::unix_ms))
+}
+
 /// Parses the value of a quorum flag, in any letter case.
 pub(super) fn quorum(text: &str) -> Result<QuorumArg, String> {
     text.to_ascii_lowercase().parse::<QuorumArg>().map_err(|error| error.to_string())

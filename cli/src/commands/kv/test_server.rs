@@ -178,6 +178,7 @@ async fn converse(mut stream: TcpStream, contents: &Mutex<Contents>) {
 fn answer(frame: &pbc::Frame, contents: &mut Contents, out: &mut BytesMut) -> ControlFlow<()> {
     match Code::from_number(frame.code) {
         Some(Code::RpbPingReq) => pbc::put_empty(out, Code::RpbPingResp),
+        Some(Code::RpbGetServerInfoReq) => pbc::put_empty(out, Code::RpbGetServerInfoResp),
         Some(Code::RpbGetReq) if contents.refuses_gets => {
             pbc::put(out, &RpbErrorResp { errmsg: "{r_val_unsatisfied,2,1}".into(), errcode: 0 }).unwrap();
         }

@@ -17,7 +17,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 /// The overlap with the base. The clocks of two nodes may differ by 10 minutes, and a write that arrives within one minute
 /// is not reported as late.
-const OVERLAP_MS: u64 = 11 * 60 * 1000;
+pub(super) const OVERLAP_MS: u64 = 11 * 60 * 1000;
 /// The age at which a chain ends and a full backup begins, so that old backups can be removed.
 const CHAIN_AGE_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 

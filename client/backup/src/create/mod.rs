@@ -17,7 +17,7 @@ use crate::{
 };
 use download::Downloaded;
 use hyper::StatusCode;
-use rondel_admin::api::backup::{BackupHistory, CompletedBackup, Members, Origin, Tokens};
+use rondel_admin::api::backup::{BackupHistory, CompletedBackup, Members, OwnOrigin, Tokens};
 use rondel_server::backup::{Gap, Setting, Settings};
 use std::time::Duration;
 
@@ -108,7 +108,9 @@ pub async fn create(
 
     let started = runtime::now();
     let (name, settings) = begin(directory, cluster).await?;
-    let synced_ms = synced_ms(cluster).await?.filter(|synced_ms| *synced_ms < settings.now_ms);
+    let own = own_origin(cluster).await?;
+    let passed_ms = own.as_ref().and_then(|own| own.passed_ms).unwrap_or(u64::MAX).min(settings.now_ms);
+    let synced_ms = own.map(|own| own.origin.began_ms).filter(|synced_ms| *synced_ms < settings.now_ms);
     let base =
         if options.full { None } else { base::find(directory, cluster, &settings, &mut on_event).await? };
     let token_bound = token_bound(cluster, &settings).await?;
@@ -135,6 +137,8 @@ pub async fn create(
         |_| <_>::default(),
         |Members { members, away }| (members, Some(&away | &away_before.unwrap_or_default())),
     );
+    // If the clocks are ahead, later writes get earlier timestamps. The next backup must then reach further back too.
+    let away = away.filter(|_| settings.now_ms - passed_ms < base::OVERLAP_MS / 2);
     let manifest = Manifest {
         format,
         cluster: settings.cluster.clone(),
@@ -160,7 +164,7 @@ pub async fn create(
     }
 
     let keep_ms = options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()).unwrap_or(u64::MAX);
-    let removed = directory.remove_before(settings.now_ms.saturating_sub(keep_ms));
+    let removed = directory.remove_before(passed_ms.saturating_sub(keep_ms));
     Ok(CreateReport { name, summary, removed })
 }
 
@@ -183,11 +187,11 @@ async fn report(cluster: &Cluster<'_>, summary: &Summary, began_ms: u64) -> Resu
     }
 }
 
-/// The time up to which the cluster has the writes of linked clusters; `None` if it runs an earlier release.
-async fn synced_ms(cluster: &Cluster<'_>) -> Result<Option<u64>, ClusterError> {
-    match cluster.get::<Origin>(ORIGIN_PATH).await {
+/// Asks for the origin of a backup that begins now. Early releases report none.
+async fn own_origin(cluster: &Cluster<'_>) -> Result<Option<OwnOrigin>, ClusterError> {
+    match cluster.get::<OwnOrigin>(ORIGIN_PATH).await {
         Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
-        origin => Ok(Some(origin?.began_ms)),
+        origin => origin.map(Some),
     }
 }
 

@@ -252,6 +252,17 @@ impl AddAssign for Tally {
     }
 }
 
+/// The response to `GET /v1/backup/origin`.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OwnOrigin {
+    /// The origin of a backup that begins now.
+    #[serde(flatten)]
+    pub origin: Origin,
+    /// A Unix time that has passed even if the cluster's clocks have jumped ahead. Earlier releases report none.
+    pub passed_ms: Option<u64>,
+}
+
 /// The response to `POST /v1/backup/settings`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Adopted {

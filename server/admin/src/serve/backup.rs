@@ -7,7 +7,8 @@ use super::{
     node::NodeAdmin,
 };
 use crate::api::backup::{
-    Adopted, Belated, Members, Notice, Origin, RowsQuery, Since, SkipQuery, Taken, Tokens, Trial, Within,
+    Adopted, Belated, Members, Notice, Origin, OwnOrigin, RowsQuery, Since, SkipQuery, Taken, Tokens, Trial,
+    Within,
 };
 use axum::{
     Json, Router,
@@ -78,9 +79,10 @@ async fn adopt(
     Ok(Json(Adopted { new: backups.adopt(&sets).await? }))
 }
 
-async fn own_origin(State(node): State<Arc<NodeAdmin>>) -> Answer<Origin> {
+async fn own_origin(State(node): State<Arc<NodeAdmin>>) -> Answer<OwnOrigin> {
     let backups = backups(&node)?;
-    Ok(Json(Origin { lineage: backups.settings().lineage, began_ms: backups.synced_ms().await }))
+    let origin = Origin { lineage: backups.settings().lineage, began_ms: backups.synced_ms().await };
+    Ok(Json(OwnOrigin { origin, passed_ms: Some(running(&node)?.env().passed_ms()) }))
 }
 
 async fn origin(

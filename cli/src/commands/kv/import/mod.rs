@@ -43,7 +43,7 @@ use std::{
     hash::{BuildHasher, RandomState},
     path::PathBuf,
     pin::pin,
-    time::Duration,
+    time::{Duration, Instant},
 };
 use taken::RecordProgress;
 use tokio::sync::{Mutex, Notify, mpsc};
@@ -127,11 +127,11 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 
     // Later outages are retried, but a server must be reachable at the start.
     let first = options.connection.client()?;
-    let asked = first.converse(async |connection, _| connection.ping().await);
-    asked.await.map_err(|error| match error.is_refusal() {
+    let passed_ms = super::passed_ms(&first).await.map_err(|error| match error.is_refusal() {
         true => gave_up(error),
         false => gave_up(error).context("no server can be reached"),
     })?;
+    let started = rt::now();
     let connections = usize::from(options.concurrency).min(CONNECTIONS_MAX);
     let writer =
         Writer::new(&options.connection.busy_client(options.attempts, connections)?, options.attempts);
@@ -140,6 +140,8 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     let import = Import {
         options,
         output,
+        passed_ms,
+        started,
         rows: Mutex::new(reading::start(file, options, output)?),
         places: (0..PLACES).map(|_| Mutex::default()).collect(),
         hasher: RandomState::new(),
@@ -159,7 +161,6 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         failures: Failures::default(),
         bytes: Cell::new(0),
     };
-    let began = rt::now();
     let workers = async {
         tokio::select! {
             biased;
@@ -190,12 +191,15 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
             () = rt::sleep(FINISHED_WITHIN) => {}
         }
     }
-    import.end(rt::now().saturating_duration_since(began))
+    import.end(rt::now().saturating_duration_since(started))
 }
 
 struct Import<'a> {
     options: &'a Options,
     output: Output,
+    /// The cluster's time at `started`.
+    passed_ms: u64,
+    started: Instant,
     rows: Mutex<mpsc::Receiver<anyhow::Result<QueuedRecord>>>,
     /// Striped locks by key hash, held while a record is written.
     places: Vec<Mutex<()>>,
@@ -299,11 +303,13 @@ impl Import<'_> {
 
     /// Leaves out a record that has expired, and returns whether it did. Writing it would only delete the stored value.
     fn skip_if_expired(&self, line: u64, item: &Item) -> bool {
+        let passed =
+            Duration::from_millis(self.passed_ms) + rt::now().saturating_duration_since(self.started);
         match item.content.expires_at_ms.filter(|_| self.options.ttl.is_none()) {
             Some(..PLAUSIBLE_MS_MIN) => {
                 self.fail(line, "it expired before 1974: `expires_at_ms` takes milliseconds, not seconds");
             }
-            Some(at_ms) if at_ms <= rt::unix_ms() => self.expired.update(|count| count + 1),
+            Some(at_ms) if Duration::from_millis(at_ms) <= passed => self.expired.update(|count| count + 1),
             _ => return false,
         }
         true
