@@ -346,6 +346,15 @@ tests:
         eval_time: 6m
         exp_samples: [{ labels: '{alertname="RondelClocksApart"}', value: 1 }]
 
+  - name: most clocks jump back by an hour
+    interval: 15s
+    input_series:
+      - { series: 'rondel_core_clock_jump_seconds{job="rondel", instance="a"}', values: -3600x40 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{alertname="RondelClocksJumped"}', value: 1 }]
+
   - name: a linked cluster can't be reached
     interval: 15s
     input_series:

@@ -279,9 +279,18 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: One node forwards its writes to another coordinator, and items may expire too early or too late.
+          summary: One node forwards its writes to another coordinator, and may refuse certificates and S3 signatures.
           description: "The clock of {{ $labels.instance }} differs from the other nodes by {{ $value | humanizeDuration }}."
-          runbook: docs/operating/operations.md#clock-skew
+          runbook: docs/operating/clocks.md#one-clock-is-wrong
+
+      - alert: RondelClocksJumped
+        expr: abs(rondel_core_clock_jump_seconds) > 60
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Most clocks have jumped. If the new time lasts for a day, the cluster deletes data by it.
+          description: "{{ $labels.instance }} has seen most clocks jump by {{ $value | humanizeDuration }}."
+          runbook: docs/operating/clocks.md#most-clocks-are-wrong
 
       - alert: RondelLinkLags
         expr: |

@@ -12,6 +12,7 @@ mod backup_s3;
 mod bad_start;
 mod batches;
 mod builds;
+mod clocks;
 mod cluster;
 mod command_line;
 mod consistent_commands;

@@ -36,6 +36,12 @@ pub struct Vitals {
     pub files_max: u64,
     /// The wall clock's skew against the peers: positive if it is behind.
     pub clock_behind_ms: i64,
+    /// How far most voters' clocks are ahead of the time by which the node destroys data, after a jump or an outage.
+    pub clock_unconfirmed_ms: i64,
+    /// How far most voters' clocks have jumped, until the node believes it: positive if ahead.
+    pub clock_jump_ms: i64,
+    /// How far the latest timestamp that the node has met since its start is in the future.
+    pub future_timestamp_ms: i64,
     /// The remaining validity of the certificate for clients: 0 if it has expired, none without one.
     pub certificate_ends_s: Option<u64>,
     /// Whether a TLS file can't be used, so that its previous content stays in effect.

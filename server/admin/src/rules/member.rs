@@ -3,16 +3,13 @@
 use super::{
     Finding,
     Severity::{Critical, Note, Warning},
-    network, sentence,
+    clocks, network, sentence,
 };
 use crate::{
     api::status::{DOWN, MemberStatus, NodeStatus},
     escape::shell_word,
 };
 use rondel_core::node::is_disk_failure;
-
-/// The clock skew beyond which a node avoids coordinating updates.
-const CLOCK_OFF_MS: u64 = 1_000;
 
 /// `own` is the member's own report, if it has answered. `speaking` holds the reports of all nodes that have.
 pub(super) fn findings(
@@ -169,18 +166,8 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus], speaking: &[&Node
 /// Detects why a member avoids coordinating updates, or soon will.
 fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding> {
     let (name, vitals) = (&member.name, own.and_then(|own| own.vitals.as_ref()));
-    let behind_ms = vitals.map_or(0, |vitals| vitals.clock_behind_ms);
-    if behind_ms.unsigned_abs() > CLOCK_OFF_MS {
-        let (off, side) =
-            (behind_ms.unsigned_abs() as f64 / 1e3, if behind_ms > 0 { "behind" } else { "ahead of" });
-        return Some(Finding::new(
-            (Warning, "clock-off"),
-            format!("the clock of {name} is {off:.1} s {side} the others"),
-            "Until the clock skew is fixed, other nodes coordinate its writes, and items may expire too early or \
-             too late.",
-            "synchronize the clock with NTP (`timedatectl` shows the status); the node detects the correction \
-             automatically",
-        ));
+    if let Some(skew) = vitals.and_then(|vitals| clocks::skew(name, vitals)) {
+        return Some(skew);
     }
     let started_often = vitals.is_some_and(|vitals| vitals.started_often);
     if !member.reluctant && !started_often {

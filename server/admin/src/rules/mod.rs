@@ -2,6 +2,7 @@
 //!
 //! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operating/operations.md` lists every rule.
 
+mod clocks;
 mod cluster;
 mod feeds;
 mod load;
@@ -132,6 +133,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(speaking.iter().filter_map(|node| spool::finding(node)));
     found.extend(load::findings(status, &speaking));
     found.extend(status.cluster.large_groups.iter().map(placement::finding));
+    found.extend(clocks::findings(&speaking));
     found.extend(search::findings(&speaking));
     found.extend(s3::findings(&speaking));
     found.extend(s3::backlog_findings(&status.cluster.s3_backlogs));

@@ -1,0 +1,116 @@
+//! Diagnostic rules for wrong clocks, and for what they leave behind.
+
+use super::{
+    Finding,
+    Severity::{Note, Warning},
+};
+use crate::api::{status::NodeStatus, vitals::Vitals};
+use indicatif::HumanDuration;
+use std::time::Duration;
+
+/// The clock skew beyond which a node avoids coordinating updates.
+const SKEW_MAX_MS: u64 = 1_000;
+/// Drift and ordinary steps of NTP stay below this.
+const JUMP_MAX_MS: u64 = 60_000;
+/// A restart of the whole cluster stays below this.
+const OUTAGE_MAX_MS: u64 = 3_600_000;
+
+/// Detects a clock that differs from those of the other members.
+pub(super) fn skew(name: &str, vitals: &Vitals) -> Option<Finding> {
+    let behind_ms = vitals.clock_behind_ms;
+    let side = if behind_ms > 0 { "behind" } else { "ahead of" };
+    (behind_ms.unsigned_abs() > SKEW_MAX_MS).then(|| {
+        Finding::new(
+            (Warning, "clock-off"),
+            format!("the clock of {name} is {} {side} the others", length(behind_ms)),
+            "It uses the time of the majority for data, and other nodes coordinate its writes. It checks \
+             certificates and S3 signatures by its own clock, so it may refuse clients.",
+            "synchronize the clock with NTP (`timedatectl` shows the status); the node detects the correction \
+             automatically",
+        )
+    })
+}
+
+/// Detects the problems that concern the whole cluster.
+pub(super) fn findings(speaking: &[&NodeStatus]) -> Vec<Finding> {
+    let greatest_above = |limit_ms, field: fn(&Vitals) -> i64| {
+        let values = speaking.iter().filter_map(|node| node.vitals.as_ref()).map(field);
+        values.max_by_key(|ms| ms.unsigned_abs()).filter(|ms| ms.unsigned_abs() > limit_ms)
+    };
+
+    let jump = greatest_above(JUMP_MAX_MS, |vitals| vitals.clock_jump_ms).map(jump);
+    let lag = greatest_above(OUTAGE_MAX_MS, |vitals| vitals.clock_unconfirmed_ms).map(unconfirmed);
+    let future = greatest_above(JUMP_MAX_MS, |vitals| vitals.future_timestamp_ms).map(future_timestamps);
+    jump.or(lag).into_iter().chain(future).collect()
+}
+
+fn jump(ahead_ms: i64) -> Finding {
+    let (direction, effect) = match ahead_ms {
+        1.. => (
+            "ahead",
+            "Values read as expired and timers fire by the new time, but nothing is deleted by it yet.",
+        ),
+        _ => ("back", "The cluster ignores the jump for now."),
+    };
+    Finding::new(
+        (Warning, "clocks-jumped"),
+        format!("most clocks have jumped {direction} by {}", length(ahead_ms)),
+        format!("{effect} A time that lasts for `store.reap_after_s` (a day by default) is believed."),
+        "check `date` on the nodes; if it is wrong, correct their time server before then, and otherwise wait",
+    )
+}
+
+fn unconfirmed(lag_ms: i64) -> Finding {
+    Finding::new(
+        (Note, "time-unconfirmed"),
+        format!("the clocks advanced by {} while most nodes were down", length(lag_ms)),
+        "Garbage collection, lifecycle rules and the end of retentions are late by that much, until the cluster has run \
+         for up to twice `store.reap_after_s` (a day by default).",
+        "if the outage was not that long, correct the clocks now; otherwise wait",
+    )
+}
+
+fn future_timestamps(ahead_ms: i64) -> Finding {
+    Finding::new(
+        (Note, "future-timestamps"),
+        format!("some keys may have timestamps up to {} in the future", length(ahead_ms)),
+        "They were written while clocks were ahead. Under last-write-wins they can beat a concurrent newer write. \
+         Other keys are not affected.",
+        "update such keys with the context of a read, which always replaces the value that was read",
+    )
+}
+
+/// Formats the size of an offset.
+fn length(offset_ms: i64) -> String {
+    let length = Duration::from_millis(offset_ms.unsigned_abs());
+    match length.as_secs() {
+        ..120 => format!("{:.1} s", length.as_secs_f64()),
+        // `HumanDuration` would count a year in weeks.
+        seconds @ 172_800.. => format!("{} days", (seconds + 43_200) / 86_400),
+        _ => HumanDuration(length).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::tests::sample;
+
+    const YEAR_MS: i64 = 365 * 86_400_000;
+
+    fn found(clock_unconfirmed_ms: i64, clock_jump_ms: i64, future_timestamp_ms: i64) -> Vec<String> {
+        let mut node = sample().node;
+        node.vitals =
+            Some(Vitals { clock_unconfirmed_ms, clock_jump_ms, future_timestamp_ms, ..Vitals::default() });
+        findings(&[&node, &node]).into_iter().map(|finding| finding.what).collect()
+    }
+
+    #[test]
+    fn a_jump_an_outage_and_future_timestamps_are_each_reported_once() {
+        assert!(found(90_000, 2_000, 4_000).is_empty());
+        assert_eq!(found(YEAR_MS, YEAR_MS, 0), ["most clocks have jumped ahead by 365 days"]);
+        assert_eq!(found(-7_200_000, -7_200_000, 0), ["most clocks have jumped back by 2 hours"]);
+        assert_eq!(found(7_200_000, 0, 0), ["the clocks advanced by 2 hours while most nodes were down"]);
+        assert_eq!(found(0, 0, YEAR_MS - 9), ["some keys may have timestamps up to 365 days in the future"]);
+    }
+}
