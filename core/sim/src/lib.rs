@@ -38,6 +38,7 @@ mod control;
 mod disk;
 mod dns;
 mod executor;
+mod nat;
 mod net;
 mod process;
 mod quic;

@@ -8,6 +8,7 @@ use super::{
     Control, World,
     clock::{Due, Nanos, nanos},
     lock,
+    nat::FlowTable,
     process::Process,
     trace::Event,
 };
@@ -115,7 +116,7 @@ pub(super) enum Fate {
     Doubled,
     /// Dropped by chance.
     Lost,
-    /// Dropped by a network partition.
+    /// Dropped by a cut or a stale NAT entry.
     Cut,
     /// Bigger than the link carries.
     TooBig,
@@ -164,6 +165,11 @@ pub(super) struct Network {
     link: Link,
     links: BTreeMap<(u32, u32), Link>,
     cut: BTreeSet<(u32, u32)>,
+    /// The ports that a node can't reach, by that node.
+    cut_ports: BTreeSet<(u32, End)>,
+    flows: FlowTable,
+    /// When a fault last began or ended.
+    changed_at: Nanos,
     flapping: BTreeMap<(u32, u32), Flapping>,
     busy_until: BTreeMap<(u32, u32), Nanos>,
     /// The time of the latest delivery, by sender and receiver.
@@ -181,6 +187,9 @@ impl Network {
             link: Link::default(),
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
+            cut_ports: BTreeSet::new(),
+            flows: FlowTable::default(),
+            changed_at: 0,
             flapping: BTreeMap::new(),
             busy_until: BTreeMap::new(),
             arrived: BTreeMap::new(),
@@ -250,6 +259,10 @@ impl Network {
         self.cut.contains(&way) || self.flapping.get(&way).is_some_and(down)
     }
 
+    fn reaches(&self, from: u32, to: End, now: Nanos) -> bool {
+        !self.is_cut(from, to.0, now) && !self.cut_ports.contains(&(from, to))
+    }
+
     /// Decides a datagram's fate, and returns the arrival times of it and any duplicate.
     fn fate(&mut self, from: u32, to: u32, bytes: usize, now: Nanos) -> (Fate, Vec<Nanos>) {
         let sent = self.sent.entry(from).or_default();
@@ -298,7 +311,7 @@ impl Network {
     }
 
     fn deliver(&mut self, packet: Packet, now: Nanos) -> (Fate, Option<Waker>) {
-        if self.is_cut(packet.from.0, packet.to.0, now) {
+        if !self.reaches(packet.from.0, packet.to, now) || !self.flows.track(packet.from, packet.to, now) {
             return (Fate::Cut, None);
         }
         let Some(inbox) = self.inboxes.get_mut(&packet.to) else { return (Fate::Nobody, None) };
@@ -398,10 +411,25 @@ impl Net {
         self.changed("cut", from, to);
     }
 
-    /// Undoes [`Net::cut`].
+    /// Drops the datagrams from every socket of `from` to one port of `to`, as a stateless firewall does.
+    pub fn cut_port(&self, from: u32, to: u32, port: u16) {
+        lock(&self.0.world().network).cut_ports.insert((from, (to, port)));
+        self.changed("cut port", from, to);
+    }
+
+    /// Drops the datagrams of all existing flows between two nodes, as a NAT gateway with stale entries does.
+    ///
+    /// A flow is a pair of ports, and recovers after 30 s of silence in both directions. New source ports work.
+    pub fn make_flows_stale(&self, one: u32, other: u32) {
+        lock(&self.0.world().network).flows.make_stale(one, other);
+        self.changed("stale flows", one, other);
+    }
+
+    /// Undoes [`Net::cut`] and [`Net::cut_port`].
     pub fn mend(&self, from: u32, to: u32) {
         let mut network = lock(&self.0.world().network);
         network.cut.remove(&(from, to));
+        network.cut_ports.retain(|(sender, (receiver, _))| (*sender, *receiver) != (from, to));
         network.flapping.remove(&(from, to));
         drop(network);
         self.changed("mend", from, to);
@@ -438,10 +466,12 @@ impl Net {
         self.changed("flap", from, to);
     }
 
-    /// Removes all cuts and flapping. Link properties are unchanged.
+    /// Removes all cuts, flapping and stale flows. Link properties are unchanged.
     pub fn heal(&self) {
         let mut network = lock(&self.0.world().network);
         network.cut.clear();
+        network.cut_ports.clear();
+        network.flows.remove_stale();
         network.flapping.clear();
         drop(network);
         self.changed("heal", u32::MAX, u32::MAX);
@@ -451,6 +481,28 @@ impl Net {
     #[must_use]
     pub fn is_cut(&self, from: u32, to: u32) -> bool {
         lock(&self.0.world().network).is_cut(from, to, self.0.world().clock.nanos())
+    }
+
+    /// Returns whether a new socket of `from` can currently reach a port of `to`.
+    #[must_use]
+    pub fn reaches_port(&self, from: u32, to: u32, port: u16) -> bool {
+        lock(&self.0.world().network).reaches(from, (to, port), self.0.world().clock.nanos())
+    }
+
+    /// Returns whether any link or port is cut, any link flaps, or any flow is stale.
+    #[must_use]
+    pub fn has_faults(&self) -> bool {
+        let network = lock(&self.0.world().network);
+        !network.cut.is_empty()
+            || !network.cut_ports.is_empty()
+            || !network.flapping.is_empty()
+            || network.flows.has_stale()
+    }
+
+    /// Returns the virtual time at which such a fault was last injected or removed.
+    #[must_use]
+    pub fn changed_at(&self) -> Duration {
+        Duration::from_nanos(lock(&self.0.world().network).changed_at)
     }
 
     /// Returns `node` and the nodes that may have exchanged information with it since `since`: datagrams have passed
@@ -467,6 +519,7 @@ impl Net {
     }
 
     fn changed(&self, change: &str, from: u32, to: u32) {
+        lock(&self.0.world().network).changed_at = self.0.world().clock.nanos();
         self.0.world().record(&Event::Link { change, from, to });
     }
 }

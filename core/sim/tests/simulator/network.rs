@@ -275,3 +275,46 @@ fn nobody_answers_from_an_address_that_no_node_has() {
     });
     assert!(pending);
 }
+
+#[test]
+fn a_cut_port_is_closed_to_all_sockets_of_one_node_only() {
+    let sim = Sim::new(1);
+    sim.net().set_links(Link::perfect());
+    let (socket, at_cut_port) = pair(&sim);
+    let at_other_port = listen(&sim.node_env(2), 10);
+    let fresh = sim.node_env(1).bind(to(1, 0)).unwrap();
+    let third = sim.node_env(3).bind(to(3, 8)).unwrap();
+
+    sim.net().cut_port(1, 2, 9);
+    for sender in [&socket, &fresh, &third] {
+        send(&**sender, to(2, 9), b"hello");
+        send(&**sender, to(2, 10), b"hello");
+    }
+    sim.run_for(Duration::from_secs(1));
+    assert_eq!(*at_cut_port.lock().unwrap(), [(b"hello".to_vec(), to(3, 8))]);
+    assert_eq!(count(&at_other_port), 3);
+
+    sim.net().mend(1, 2);
+    assert!(sim.net().reaches_port(1, 2, 9));
+}
+
+#[test]
+fn a_stale_flow_is_dropped_until_it_falls_silent_while_a_fresh_port_works() {
+    let sim = Sim::new(1);
+    sim.net().set_links(Link::perfect());
+    let (socket, received) = pair(&sim);
+    let arrives = |sender: &dyn AsyncUdpSocket| {
+        let before = count(&received);
+        send(sender, to(2, 9), b"hello");
+        sim.run_for(Duration::from_secs(20));
+        count(&received) > before
+    };
+    assert!(arrives(&*socket));
+
+    sim.net().make_flows_stale(2, 1);
+    for _ in 0..5 {
+        assert!(!arrives(&*socket));
+    }
+    assert!(arrives(&*sim.node_env(1).bind(to(1, 0)).unwrap()));
+    assert!(arrives(&*socket), "the entry has been idle for 40 s");
+}

@@ -196,6 +196,9 @@ fn one(options: &Options, seed: u64, mutants: Mutants) -> anyhow::Result<()> {
     if options.strong {
         println!("{}", timed.report.course.register_outcomes);
     }
+    if options.combined {
+        println!("{}", timed.report.course.judged);
+    }
     for [one, other] in &timed.report.course.met {
         println!("{one} and {other} have overlapped");
     }
@@ -228,6 +231,9 @@ fn many(options: &Options, mutants: Mutants) -> anyhow::Result<()> {
     println!("{swept}");
     if options.strong {
         println!("{}", swept.register_outcomes);
+    }
+    if options.combined {
+        println!("{}", swept.judged);
     }
     swept.costs().for_each(|cost| println!("{cost}"));
     if !swept.met.is_empty() {

@@ -1,6 +1,7 @@
 //! Runs many seeds, on one thread per CPU.
 
 use super::{
+    combined::JudgedCounts,
     pairs::Table,
     plan::Plan,
     run::{Report, fails_without_mutant, run},
@@ -61,6 +62,7 @@ pub(super) struct SweepReport {
     /// The pairs of faults that were covered.
     pub(super) met: Table,
     pub(super) register_outcomes: Counts,
+    pub(super) judged: JudgedCounts,
     operations: usize,
     done: usize,
     cost: Cost,
@@ -173,6 +175,7 @@ impl SweepReport {
     fn add(&mut self, plan: Plan, TimedRun { report, cpu }: TimedRun, counts: bool) {
         self.runs += 1;
         self.met.add(report.course.met.iter().copied());
+        self.judged.merge(&report.course.judged);
         self.register_outcomes += report.course.register_outcomes;
         let (asked, done) = report.answers();
         (self.operations, self.done) = (self.operations + asked, self.done + done);

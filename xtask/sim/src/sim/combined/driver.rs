@@ -1,7 +1,7 @@
 //! Performs the episodes of a run in order, runs clients during them, and checks the cluster after each.
 
 use super::{
-    Episode, Scenario,
+    Episode, JudgedCounts, Scenario,
     archive::{Archive, form_remote},
     backup::Backup,
     bank::Bank,
@@ -54,6 +54,7 @@ pub(super) struct Driver {
     /// The number of the next node that joins.
     pub(super) next_node: u32,
     pub(super) probes: Probes,
+    pub(super) judged: JudgedCounts,
 }
 
 /// Performs a run, and returns its first violation, if any.
@@ -74,9 +75,11 @@ pub(in crate::sim) async fn play(
         backup: None,
         next_node: scenario.shape.nodes,
         probes: Probes::new(sim.rng("tasks")),
+        judged: JudgedCounts::default(),
     };
     let outcome = driver.play(scenario).await;
     lock(course).answers = *lock(&run.answers);
+    lock(course).judged = driver.judged.clone();
     outcome.err().map(Violation).into_iter().collect()
 }
 
@@ -115,6 +118,8 @@ impl Driver {
                 self.site.with_archive(Archive::rotate).await.map_err(context("after"))?;
             }
         }
+
+        Box::pin(self.check_availability()).await?;
         self.audit().await.map_err(|violation| format!("at the end: {violation}"))
     }
 

@@ -2,10 +2,11 @@
 //!
 //! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
 //! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
-//! every key. A [`bank`] does the same for transactions, and an [`archive`] for S3 versions. The first violation ends
-//! the run.
+//! every key. A [`bank`] does the same for transactions, and an [`archive`] for S3 versions. A check of
+//! [`availability`] follows the last episode. The first violation ends the run.
 
 mod archive;
+mod availability;
 mod backup;
 mod bank;
 mod client;
@@ -19,6 +20,7 @@ mod site;
 mod tasks;
 mod workloads;
 
+pub(super) use availability::JudgedCounts;
 pub(super) use driver::play;
 pub(super) use episodes::Episode;
 pub(super) use mutants::{ServiceMutant, all_mutants};

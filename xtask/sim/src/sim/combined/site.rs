@@ -33,6 +33,9 @@ const SUPERVISE_EVERY: Duration = Duration::from_millis(100);
 /// Must stay below the grace period of tombstones.
 const DEADLINE_MAX: Duration = Duration::from_secs(10);
 
+/// The ports for requests and for bulk transfers, before any change of address.
+const PORTS: [u16; 2] = [7000, 7001];
+
 /// The first violation of an episode.
 pub(super) type CheckResult<T = ()> = Result<T, String>;
 
@@ -99,6 +102,12 @@ impl Run {
     }
 }
 
+impl Overrides {
+    fn ports(self) -> [u16; 2] {
+        PORTS.map(|port| port + self.port_offset)
+    }
+}
+
 impl Site {
     /// Forms an empty cluster whose nodes are numbered from `first`. Four or more are in two racks, by parity.
     pub(super) async fn form(run: &Arc<Run>, shape: Shape, first: u32) -> Arc<Self> {
@@ -124,8 +133,9 @@ impl Site {
                 }
 
                 let overrides = lock(&shared.overrides).get(&node).copied().unwrap_or_default();
-                config.listen = (ip(node), config.listen.port() + overrides.port_offset).into();
-                config.bulk_listen = (ip(node), config.bulk_listen.port() + overrides.port_offset).into();
+                let [request_port, bulk_port] = overrides.ports();
+                config.listen = (ip(node), request_port).into();
+                config.bulk_listen = (ip(node), bulk_port).into();
                 config.advertise = Some(config.listen);
                 config.bulk_advertise = Some(config.bulk_listen);
                 if let Some(limit) = overrides.refill_bytes_per_s {
@@ -196,6 +206,11 @@ impl Site {
 
     pub(super) async fn first_node(&self) -> CheckResult<Arc<Node>> {
         self.node(self.cluster.nodes()[0]).await
+    }
+
+    /// Returns a node's ports for requests and for bulk transfers.
+    pub(super) fn ports(&self, node: u32) -> [u16; 2] {
+        lock(&self.run.overrides).get(&node).copied().unwrap_or_default().ports()
     }
 
     pub(super) fn kill(&self, nodes: &[u32]) {

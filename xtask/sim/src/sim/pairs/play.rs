@@ -8,6 +8,7 @@ use super::{
 };
 use crate::sim::{
     check::Violation,
+    combined::JudgedCounts,
     operator::{self, Change},
     run::Run,
 };
@@ -65,6 +66,8 @@ pub(crate) struct Course {
     /// The faults that overlapped.
     pub(crate) met: BTreeSet<[Trouble; 2]>,
     pub(crate) answers: Answers,
+    /// The requests of a combined run that had to succeed.
+    pub(crate) judged: JudgedCounts,
     /// The outcomes of a run on registers, and each key's operations.
     pub(crate) register_outcomes: Counts,
     pub(crate) register_histories: BTreeMap<u32, Vec<Operation>>,

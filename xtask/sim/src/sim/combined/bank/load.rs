@@ -145,7 +145,7 @@ impl Bank<'_> {
         Ok(())
     }
 
-    async fn transfer(&self) -> Checked {
+    pub(in crate::sim::combined) async fn transfer(&self) -> Checked {
         match self.read_all().await? {
             Ok(statement) => {
                 self.transact(&statement, &self.draw_transfer(&statement)[..2], Delivery::Once).await

@@ -120,14 +120,14 @@ impl Driver {
     }
 
     /// Joins a new node, which gets its slots with the next commit.
-    pub(super) async fn join(&mut self) -> CheckResult {
+    pub(in crate::sim::combined) async fn join(&mut self) -> CheckResult {
         let number = self.new_node();
         eventually(&self.control, async || self.site.cluster.admit(number).await.map_err(failed("a join")))
             .await?;
         self.site.node(number).await.map(drop)
     }
 
-    pub(super) async fn commit(&self) -> CheckResult {
+    pub(in crate::sim::combined) async fn commit(&self) -> CheckResult {
         eventually(&self.control, async || {
             self.site.cluster.commit().await.map(drop).map_err(failed("a commit"))
         })

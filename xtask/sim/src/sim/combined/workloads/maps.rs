@@ -20,7 +20,7 @@ use rondel_core::{
 };
 use rondel_dt::{Context, DtVnode, Fetched, Kind, UpdateOptions, Value};
 
-const BUCKET: &str = "maps";
+pub(in crate::sim::combined) const BUCKET: &str = "maps";
 
 pub(super) struct Maps;
 

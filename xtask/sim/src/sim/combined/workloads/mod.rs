@@ -8,6 +8,7 @@ mod objects;
 pub(super) mod s3;
 mod search;
 
+pub(super) use maps::BUCKET as MAPS;
 pub(super) use objects::{Objects, VERSION_INDEX};
 
 use super::{
@@ -27,6 +28,10 @@ use std::sync::Arc;
 pub(super) const KEYS: u32 = 6;
 /// The bucket of ordinary objects, which has no properties of its own at first.
 pub(super) const PLAIN: &str = "plain";
+/// The bucket of consistent keys.
+pub(super) const CONSISTENT: &str = "consistent";
+/// The bucket with a search index.
+pub(super) const DOCUMENTS: &str = "documents";
 /// The bucket of the bank's accounts.
 pub(super) const BANK: &str = "bank";
 
@@ -132,7 +137,7 @@ pub(super) fn all(has_registers: bool) -> Vec<Arc<dyn Workload>> {
         Arc::new(search::Documents::new()),
     ];
     if has_registers {
-        all.push(Arc::new(Objects::new("consistent", Semantics::Linearizable, 3)));
+        all.push(Arc::new(Objects::new(CONSISTENT, Semantics::Linearizable, 3)));
         all.push(Arc::new(s3::S3Objects::default()));
     } else {
         all.push(Arc::new(Objects::new("two", Semantics::Siblings, 2)));

@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-const BUCKET: &str = "photos";
+pub(in crate::sim::combined) const BUCKET: &str = "photos";
 const PART_BYTES: usize = 100;
 /// The size of an object and whether it is uploaded in parts, by its version. The last has so many parts that its head
 /// does not list them.

@@ -1,6 +1,6 @@
 //! The search workload: objects in an indexed bucket, which are listed by full-text queries.
 
-use super::{Failure, Objects, Profile, Quorum, Reading, Update, Workload, parse_key};
+use super::{DOCUMENTS, Failure, Objects, Profile, Quorum, Reading, Update, Workload, parse_key};
 use crate::sim::combined::{
     backup::Backup,
     ledger::{Key, Semantics, Versions},
@@ -24,7 +24,7 @@ pub(super) struct Documents(Objects);
 
 impl Documents {
     pub(super) fn new() -> Self {
-        Self(Objects::new("documents", Semantics::Siblings, 3))
+        Self(Objects::new(DOCUMENTS, Semantics::Siblings, 3))
     }
 
     /// Checks that each index has exactly its node's rows, and answers as a rebuilt one does.
