@@ -48,7 +48,8 @@ impl Default for CoverageOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Covered<T> {
-    /// Each node's reply, with the partitions that it is for.
+    /// Each node's reply, with the partitions that it is for. While slots move, a node may reply several times, for
+    /// different partitions.
     pub replies: Vec<(Scope, T)>,
     /// The partitions in several scopes, in ascending order. Their owners only together have every acknowledged write, and
     /// each may have outdated items.
@@ -140,13 +141,12 @@ impl<V: Vnode, Q: Message> CoverageHandle<V, Q> {
         let gathered = scatter.gather(topology, |node, parts, until| {
             ask_node(shared, service, node, Question { message, shape, body: body.to_vec(), parts }, until)
         });
-        let Gathered { topology, plan, answers } = gathered.await?;
-        let replies = plan.parts.values().zip(answers).map(|(parts, reply)| {
-            let partitions = parts.iter().map(|part| part.partition).collect();
+        let Gathered { topology, answers, contested, missing } = gathered.await?;
+        let replies = answers.into_iter().map(|(partitions, reply)| {
             Ok((Scope { bits: topology.placement().bits, partitions }, decode::<Q::Reply>(reply)?.to_owned()))
         });
         let replies = replies.collect::<Result<_, RequestError>>()?;
-        Ok(Covered { replies, contested: plan.contested.into_keys().collect(), missing: plan.missing })
+        Ok(Covered { replies, contested: contested.into_keys().collect(), missing })
     }
 }
 

@@ -19,7 +19,7 @@ use super::{
     cover::PATIENCE,
     read::{self, ReadSpec},
     register::{self, Target},
-    scatter::{Asked, Gathered, Mismatch, Part, Plan, Scatter},
+    scatter::{Asked, Gathered, Mismatch, Part, Scatter},
 };
 use crate::{
     dispatch::Shared,
@@ -295,8 +295,9 @@ impl Asking<'_> {
                 Err(failure) => Asked::Failed(failure),
             }
         });
-        let Gathered { topology, plan, answers } = gathered.await?;
-        self.merge(&topology, &plan, answers, now_ms, n / 2 + 1).await
+        let Gathered { topology, answers, contested, .. } = gathered.await?;
+        let pages = answers.into_iter().map(|(_, page)| page).collect();
+        self.merge(&topology, &contested, pages, now_ms, n / 2 + 1).await
     }
 
     /// Asks a node for a page. With `if_current`, the node refuses if it may have missed writes.
@@ -342,7 +343,7 @@ impl Asking<'_> {
     async fn merge(
         &self,
         topology: &Arc<Topology>,
-        plan: &Plan,
+        contested: &BTreeMap<u16, usize>,
         pages: Vec<(Vec<Entry>, bool)>,
         now_ms: u64,
         need: u8,
@@ -367,7 +368,7 @@ impl Asking<'_> {
                 more = true;
                 break;
             }
-            let all_have_it = plan.contested.get(&partition).is_none_or(|asked| times >= *asked);
+            let all_have_it = contested.get(&partition).is_none_or(|asked| times >= *asked);
             let (term, key) = (Bytes::from(term), Bytes::from(key));
             let is_disputed = !all_have_it && !self.verifies;
             if all_have_it || is_disputed || self.stands(topology, &term, &key, now_ms, need).await? {

@@ -1,5 +1,9 @@
 //! The scatter-gather loop of coverage queries: plans, asks each node once for all of its partitions, and plans again
 //! if a node can't answer.
+//!
+//! Partitions are asked for in batches, at first in one. A batch's answers are kept or discarded together, so that all
+//! answers for a partition are of one version: a slot that has moved can't count twice. A batch that a slot move has
+//! overtaken is halved, so a query ends even if some slot moves during each attempt.
 
 use super::{
     RequestError,
@@ -20,6 +24,7 @@ use rondel_proto::{
 };
 use std::{
     collections::BTreeMap,
+    mem,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -68,22 +73,15 @@ pub(super) enum Asked<T> {
     Fatal(RequestError),
 }
 
-/// The coverage plan.
-#[derive(Default)]
-pub(super) struct Plan {
-    /// The partitions of each node.
-    pub(super) parts: BTreeMap<NodeId, Vec<Part>>,
-    /// The number of nodes for each partition that needs several.
+/// The answers for the batches that are finished.
+pub(super) struct Gathered<T> {
+    pub(super) topology: Arc<Topology>,
+    /// Each answer with the partitions that it is for. A node answers once for each batch.
+    pub(super) answers: Vec<(Vec<u16>, T)>,
+    /// The number of answers for each partition that needs several.
     pub(super) contested: BTreeMap<u16, usize>,
     /// The partitions that a tolerant query leaves out.
     pub(super) missing: Vec<u16>,
-}
-
-/// The answers of all nodes of a plan, in its order.
-pub(super) struct Gathered<T> {
-    pub(super) topology: Arc<Topology>,
-    pub(super) plan: Plan,
-    pub(super) answers: Vec<T>,
 }
 
 /// One coverage query.
@@ -100,121 +98,216 @@ pub(super) struct Scatter<'a> {
     pub(super) within: Option<Position>,
 }
 
+/// The coverage plan of one batch.
+#[derive(Default)]
+struct BatchPlan {
+    /// The partitions of each node.
+    parts: BTreeMap<NodeId, Vec<Part>>,
+    /// The number of nodes for each partition that needs several.
+    contested: BTreeMap<u16, usize>,
+    /// The partitions that too few owners can answer for.
+    uncovered: Vec<(u16, Failure)>,
+}
+
+/// What a query has left to do, and what it has learnt from failed attempts.
+struct ScatterState {
+    batches: Vec<Vec<Partition>>,
+    unfit: Unfit,
+    /// Why an owner could not answer, by partition.
+    reasons: BTreeMap<u16, String>,
+    /// The current timeout for a node's answer.
+    patience: Duration,
+    /// Until when a transient lack of owners is retried.
+    passes_by: Instant,
+}
+
 impl Scatter<'_> {
-    /// Calls `ask` with each node of the plan, its partitions and a deadline, until all nodes of one plan have answered.
+    /// Calls `ask` with a node, its partitions of one batch and a deadline, until all batches are finished.
     pub(super) async fn gather<T, F: Future<Output = Asked<T>>>(
         &self,
-        mut topology: Arc<Topology>,
+        topology: Arc<Topology>,
         ask: impl Fn(NodeId, Vec<Part>, Instant) -> F,
     ) -> Result<Gathered<T>, RequestError> {
-        let (mut unfit, env) = (Unfit::new(), &self.shared.env);
-        let (mut passes_by, mut patience) = (env.now() + PASSING_MAX, self.patience);
-        let mut reasons = BTreeMap::<u16, String>::new();
+        let env = &self.shared.env;
+        let mut state = self.begin(&topology);
+        let mut gathered = Gathered::new(topology);
+
         loop {
-            let (mut plan, uncovered) = self.plan(&topology, &unfit).await;
-            if let Some((partition, failure)) = uncovered.first() {
-                if failure.code == FailureCode::NotReady && env.now() < passes_by {
-                    unfit.clear();
+            let plans = self.plan(&gathered.topology, &state).await;
+            match plans.iter().find_map(|plan| plan.uncovered.first()) {
+                Some((_, failure))
+                    if failure.code == FailureCode::NotReady && env.now() < state.passes_by =>
+                {
+                    state.unfit.clear();
                     env.sleep(LOOK_AGAIN).await;
-                    // A member may have refused its report because the fallback lists have changed.
-                    topology = self.shared.topology().unwrap_or(topology);
-                    continue;
                 }
-                if !self.is_tolerant {
-                    let reason = reasons.get(partition).map(|why| Failure::because(failure.code, why));
+                Some((partition, failure)) if !self.is_tolerant => {
+                    let reason = state.reasons.get(partition).map(|why| Failure::because(failure.code, why));
                     let failure = reason.unwrap_or_else(|| failure.clone());
                     return Err(RequestError::Uncovered { partition: *partition, failure });
                 }
+                _ => {
+                    let until = self.until.min(env.now() + state.patience);
+                    let mut requests = Vec::new();
+                    for plan in &plans {
+                        requests.push(join_all(
+                            plan.parts.iter().map(|(node, parts)| ask(*node, parts.clone(), until)),
+                        ));
+                    }
+                    self.collect(plans, join_all(requests).await, &mut state, &mut gathered).await?;
+
+                    if state.batches.is_empty() {
+                        gathered.missing.sort_unstable();
+                        return Ok(gathered);
+                    }
+                    if env.now() >= self.until {
+                        return Err(RequestError::Timeout { need: 1, have: 0 });
+                    }
+                }
             }
-            plan.missing = uncovered.into_iter().map(|(partition, _)| partition).collect();
-            let until = self.until.min(env.now() + patience);
-            let outcomes =
-                join_all(plan.parts.iter().map(|(node, parts)| ask(*node, parts.clone(), until))).await;
-            let (mut answers, bits) = (Vec::new(), topology.placement().bits);
+            self.follow_topology(&mut state, &mut gathered);
+        }
+    }
+
+    fn begin(&self, topology: &Topology) -> ScatterState {
+        let partitions = match self.within {
+            Some(position) => vec![topology.partition(position)],
+            None => topology.placement().iter().map(|(at, _)| at).collect(),
+        };
+        ScatterState {
+            batches: vec![partitions],
+            unfit: Unfit::new(),
+            reasons: BTreeMap::new(),
+            patience: self.patience,
+            passes_by: self.shared.env.now() + PASSING_MAX,
+        }
+    }
+
+    /// Returns a plan for each batch.
+    #[boxed]
+    async fn plan(&self, topology: &Topology, state: &ScatterState) -> Vec<BatchPlan> {
+        let of = (self.service, self.n);
+        let partitions = state.batches.concat();
+        let batches = state.batches.iter();
+
+        if self.shared.master.services[self.service].holds_registers() {
+            let covers = MajorityCovers::look(self.shared, topology, of, &partitions, &state.unfit).await;
+            return batches.map(|batch| BatchPlan::new(topology, batch, |at| covers.of(at))).collect();
+        }
+        let covers = Covers::look(self.shared, topology, of, &partitions, &state.unfit).await;
+        batches.map(|batch| BatchPlan::new(topology, batch, |at| covers.of(at))).collect()
+    }
+
+    /// Finishes the batches for which all nodes have answered, and notes what stood in the way of the others.
+    async fn collect<T>(
+        &self,
+        plans: Vec<BatchPlan>,
+        outcomes: Vec<Vec<Asked<T>>>,
+        state: &mut ScatterState,
+        gathered: &mut Gathered<T>,
+    ) -> Result<(), RequestError> {
+        let env = &self.shared.env;
+        let bits = gathered.topology.placement().bits;
+        let more_patience = self.until.saturating_duration_since(env.now()).min(state.patience * 2);
+
+        for ((batch, plan), outcomes) in mem::take(&mut state.batches).into_iter().zip(plans).zip(outcomes) {
+            let mut answers = Vec::new();
             for ((node, parts), outcome) in plan.parts.iter().zip(outcomes) {
                 match outcome {
-                    Asked::Answered(answer) => answers.push(answer),
+                    Asked::Answered(answer) => {
+                        answers.push((parts.iter().map(|part| part.partition).collect(), answer))
+                    }
                     Asked::Overtaken(partition, ver) => {
                         let newer = match Partition::at(partition, bits) {
                             Some(at) => self.shared.newer(at, ver, *node, self.until).await,
                             None => None,
                         };
-                        topology = newer.ok_or(RequestError::Timeout { need: 1, have: 0 })?;
+                        newer.ok_or(RequestError::Timeout { need: 1, have: 0 })?;
+                        state.passes_by = env.now() + PASSING_MAX;
                     }
                     Asked::Lacking(partitions, why) => {
                         for partition in partitions {
-                            unfit.insert((*node, partition));
-                            reasons.extend(why.clone().map(|why| (partition, why)));
+                            state.unfit.insert((*node, partition));
+                            state.reasons.extend(why.clone().map(|why| (partition, why)));
                         }
                     }
                     Asked::Failed(failure) => {
                         tracing::debug!(%node, %failure, "a node does not answer a query");
                         if failure.code == FailureCode::Expired {
                             // It may be the only complete owner, so allow more time.
-                            patience = self.until.saturating_duration_since(env.now()).min(patience * 2);
-                            passes_by = passes_by.max(env.now() + PASSING_MAX);
+                            state.patience = more_patience;
+                            state.passes_by = env.now() + PASSING_MAX;
                         }
-                        unfit.extend(parts.iter().map(|part| (*node, part.partition)));
+                        state.unfit.extend(parts.iter().map(|part| (*node, part.partition)));
                     }
                     Asked::Fatal(error) => return Err(error),
                 }
             }
+
             if answers.len() == plan.parts.len() {
-                return Ok(Gathered { topology, plan, answers });
-            }
-            if topology.placement().bits != bits {
-                // The indexes name other partitions after a split.
-                unfit.clear();
-                reasons.clear();
-            }
-            if env.now() >= self.until {
-                return Err(RequestError::Timeout { need: 1, have: 0 });
+                gathered.answers.extend(answers);
+                gathered.contested.extend(plan.contested);
+                gathered.missing.extend(plan.uncovered.into_iter().map(|(partition, _)| partition));
+            } else {
+                state.batches.push(batch);
             }
         }
+        Ok(())
     }
 
-    /// Returns the plan, and the partitions that too few owners can answer for.
-    #[boxed]
-    async fn plan(&self, topology: &Topology, unfit: &Unfit) -> (Plan, Vec<(u16, Failure)>) {
-        let of = (self.service, self.n);
-        let partitions: Vec<Partition> = match self.within {
-            Some(position) => vec![topology.partition(position)],
-            None => topology.placement().iter().map(|(at, _)| at).collect(),
-        };
-        if self.shared.master.services[self.service].holds_registers() {
-            let covers = MajorityCovers::look(self.shared, topology, of, &partitions, unfit).await;
-            return plan_with(topology, &partitions, |partition| covers.of(partition));
+    /// Adopts this node's latest topology, and halves the batches in which a partition has changed.
+    fn follow_topology<T>(&self, state: &mut ScatterState, gathered: &mut Gathered<T>) {
+        let Some(latest) = self.shared.topology() else { return };
+        let planned = mem::replace(&mut gathered.topology, latest.clone());
+        if latest.placement().bits != planned.placement().bits {
+            // The indexes name other partitions after a split.
+            *state = self.begin(&latest);
+            *gathered = Gathered::new(latest);
+            return;
         }
-        let covers = Covers::look(self.shared, topology, of, &partitions, unfit).await;
-        plan_with(topology, &partitions, |partition| covers.of(partition))
+
+        for mut batch in mem::take(&mut state.batches) {
+            if batch.len() > 1 && batch.iter().any(|at| latest.ver(*at) != planned.ver(*at)) {
+                state.batches.push(batch.split_off(batch.len() / 2));
+            }
+            state.batches.push(batch);
+        }
     }
 }
 
-fn plan_with(
-    topology: &Topology,
-    partitions: &[Partition],
-    cover: impl Fn(Partition) -> Result<Cover, Failure>,
-) -> (Plan, Vec<(u16, Failure)>) {
-    let (mut plan, mut uncovered) = (Plan::default(), Vec::new());
-    for &partition in partitions {
-        let index = partition.index();
-        let Cover { mut owners, one_is_enough } = match cover(partition) {
-            Ok(cover) => cover,
-            Err(failure) => {
-                uncovered.push((index, failure));
-                continue;
-            }
-        };
-        if one_is_enough {
-            owners.truncate(1);
-        }
-        if owners.len() > 1 {
-            plan.contested.insert(index, owners.len());
-        }
-        for (node, slots) in owners {
-            let part = Part { partition: index, ver: topology.ver(partition), slots };
-            plan.parts.entry(node).or_default().push(part);
-        }
+impl<T> Gathered<T> {
+    fn new(topology: Arc<Topology>) -> Self {
+        Self { topology, answers: Vec::new(), contested: BTreeMap::new(), missing: Vec::new() }
     }
-    (plan, uncovered)
+}
+
+impl BatchPlan {
+    fn new(
+        topology: &Topology,
+        batch: &[Partition],
+        cover: impl Fn(Partition) -> Result<Cover, Failure>,
+    ) -> Self {
+        let mut plan = Self::default();
+        for &partition in batch {
+            let index = partition.index();
+            let Cover { mut owners, one_is_enough } = match cover(partition) {
+                Ok(cover) => cover,
+                Err(failure) => {
+                    plan.uncovered.push((index, failure));
+                    continue;
+                }
+            };
+            if one_is_enough {
+                owners.truncate(1);
+            }
+            if owners.len() > 1 {
+                plan.contested.insert(index, owners.len());
+            }
+            for (node, slots) in owners {
+                let part = Part { partition: index, ver: topology.ver(partition), slots };
+                plan.parts.entry(node).or_default().push(part);
+            }
+        }
+        plan
+    }
 }

@@ -8,8 +8,7 @@
 //! members for their hints (docs/internals/protocols.md §2).
 
 use super::{
-    Answer, AskSince, Asking, CandidatePage, IndexEntry, IndexPage, IndexQuery, PATIENCE, Part, Plan,
-    serve_since,
+    Answer, AskSince, Asking, CandidatePage, IndexEntry, IndexPage, IndexQuery, PATIENCE, Part, serve_since,
 };
 use crate::{
     dispatch::Shared,
@@ -64,9 +63,9 @@ impl Asking<'_> {
             Ok(Answer::Overtaken { .. } | Answer::Lacking { .. }) | Err(_) => None,
         });
         let pages = pages.collect::<Option<_>>()?;
-        let plan = Plan { contested: [(partition.index(), owners.len())].into(), ..Plan::default() };
+        let contested = [(partition.index(), owners.len())].into();
         // A majority could miss a write with W=1, which the coverage planner finds by asking the writer.
-        self.merge(topology, &plan, pages, now_ms, self.n).await.ok()
+        self.merge(topology, &contested, pages, now_ms, self.n).await.ok()
     }
 
     /// Returns the owners with their slots if all are up, unless hints may exist for every one of them.
