@@ -8,7 +8,7 @@ use crate::{transport::Transport, vnode::master::core_message};
 use rondel_proto::id::NodeId;
 use std::time::Duration;
 
-/// How often a stopping node checks for large requests in flight.
+/// How often a drain checks for requests in flight.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Shared {
@@ -20,8 +20,18 @@ impl Shared {
     /// Waits up to `timeout` for the replies to this node's large requests. The bulk transport can't drain by itself,
     /// because it also carries long polls.
     pub(crate) async fn drain_large_requests(&self, timeout: Duration) {
-        let until = self.env.now() + timeout;
         let is_drained = || self.peers().keys().all(|node| self.score_of(*node, SizeClass::Large).is_idle());
+        self.drain(timeout, is_drained).await;
+    }
+
+    /// Waits up to `timeout` for the replies to this node's requests of both sizes to one peer.
+    pub(crate) async fn drain_requests_to(&self, peer: NodeId, timeout: Duration) {
+        let is_idle = |class| self.score_of(peer, class).is_idle();
+        self.drain(timeout, || is_idle(SizeClass::Small) && is_idle(SizeClass::Large)).await;
+    }
+
+    async fn drain(&self, timeout: Duration, is_drained: impl Fn() -> bool) {
+        let until = self.env.now() + timeout;
         while !is_drained() && self.env.now() < until {
             self.env.sleep(DRAIN_INTERVAL).await;
         }

@@ -5,6 +5,7 @@
 
 mod arrivals;
 mod comparisons;
+mod coordination;
 mod current;
 mod expired;
 mod fallback_writes;

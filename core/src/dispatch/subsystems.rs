@@ -5,6 +5,7 @@
 use super::{
     Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, Indexed, LateWrites, Live,
     MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples,
+    coordination::Coordination,
     pacing::Pacing,
     score::{HedgeBudget, Score},
     write_batches::WriteBatch,
@@ -42,6 +43,7 @@ pub(crate) struct LifecycleState {
     pub(crate) is_handing_over: AtomicBool,
     /// The node has taken itself out of service.
     pub(super) has_withdrawn: AtomicBool,
+    pub(crate) coordination: Coordination,
 }
 
 impl Default for LifecycleState {
@@ -52,6 +54,7 @@ impl Default for LifecycleState {
             is_closed: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             has_withdrawn: AtomicBool::new(false),
+            coordination: Coordination::default(),
         }
     }
 }

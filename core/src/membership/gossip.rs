@@ -272,6 +272,11 @@ impl Gossip {
         self.absorb(delta.entries);
     }
 
+    /// Returns a third message with only this node's facts, which a peer merges without an exchange.
+    pub(crate) fn own_delta(&mut self) -> Delta {
+        Delta { entries: self.entries(BTreeSet::from([self.me]), GOSSIP_BYTES_MAX) }
+    }
+
     fn own(&self) -> &NodeRecord {
         self.known.get(&self.me).expect("a node knows itself from the start")
     }

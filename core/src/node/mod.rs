@@ -331,7 +331,7 @@ impl Cluster {
     }
 
     /// Shuts the node down gracefully: stops accepting requests, finishes those in flight, syncs and closes the store,
-    /// and releases the data directory.
+    /// and releases the data directory. It first tells the other members, so that their requests go elsewhere.
     ///
     /// A node that has [left](Cluster::left) first waits up to 30 s for the voters to remove it. Running
     /// [tasks](crate::task) get 5 s to finish, and singletons release their leases.
@@ -412,7 +412,7 @@ impl Node {
 
     /// Whether this node avoids coordination. Also publishes the result to local request routing.
     fn is_reluctant(&self) -> bool {
-        let reluctant = self.reluctance.is_reluctant(self.shared.env.now());
+        let reluctant = self.life.stops() || self.reluctance.is_reluctant(self.shared.env.now());
         self.shared.routing.is_reluctant.store(reluctant, Ordering::Relaxed);
         reluctant
     }

@@ -41,15 +41,16 @@ type TransactionResult = Result<Committed, TransactionError>;
 /// Runs a valid transaction in a task of its own, so that a caller that goes away leaves no key locked.
 pub(super) async fn run(transaction: Transaction) -> TransactionResult {
     let shared = transaction.cluster.shared().clone();
-    let env = shared.env.clone();
     let (sender, receiver) = oneshot::channel();
 
-    env.spawn("transaction", async move {
+    let node = shared.clone();
+    let work = async move {
         let started = shared.env.now();
         let outcome = async { Coordinator::new(transaction).await?.run().await }.await;
         count(&shared, &outcome, started);
         _ = sender.send(outcome);
-    });
+    };
+    node.env.spawn("transaction", node.lifecycle.coordination.track(work));
     receiver.await.unwrap_or(Err(TransactionError::Unknown))
 }
 
@@ -312,7 +313,7 @@ impl Coordinator {
     /// Spawns work that goes on after the caller's deadline, and returns whether it has signalled before that.
     async fn outlive_deadline(&self, work: impl FnOnce(oneshot::Sender<()>) -> BoxFuture<()>) -> bool {
         let (sender, receiver) = oneshot::channel();
-        self.shared.env.spawn("transaction-release", work(sender));
+        self.shared.env.spawn("transaction-release", self.shared.lifecycle.coordination.track(work(sender)));
         matches!(self.shared.env.timeout_at(self.deadline, receiver).await, Ok(Ok(())))
     }
 

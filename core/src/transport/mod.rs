@@ -362,6 +362,12 @@ impl Transport {
         peers.iter().filter(|remote| remote.is_unreachable(now)).map(|remote| remote.node).collect()
     }
 
+    /// Whether connections to one peer fail repeatedly.
+    pub(crate) fn is_unreachable(&self, peer: NodeId) -> bool {
+        let shared = &self.0.shared;
+        shared.peers.get(peer).is_some_and(|remote| remote.is_unreachable(shared.env.now()))
+    }
+
     /// Returns the peers at whose address another node answers, or that belong to another cluster.
     pub(crate) fn mismatched_members(&self) -> Vec<NodeId> {
         let peers = self.0.shared.peers.all();

@@ -207,7 +207,10 @@ impl Node {
         if !node.life.delays.is_closed() {
             let _ = node.shared.env.timeout(SHUTDOWN_DELAY_MAX, node.life.delays.closed()).await;
         }
+
+        let peers = node.stop_coordinating().await;
         node.enter(NodeState::Stopped);
+        node.drain_peers(peers).await;
         node.close().await;
     }
 

@@ -6,4 +6,5 @@ pub(super) mod rollback;
 pub(super) mod schema_check;
 pub(super) mod stale_check;
 pub(super) mod start;
+pub(super) mod stopping;
 pub(super) mod uptime;

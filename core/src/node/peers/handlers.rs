@@ -29,6 +29,7 @@ use crate::{
         lifecycle::{
             rollback::AskPast,
             stale_check::{AskAside, AskReaped},
+            stopping::DrainRequests,
         },
         links::{AskLinkNotes, AskLinks},
         registers::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing},
@@ -91,6 +92,9 @@ fn failure_detection_and_gossip(table: &mut ControlTable) {
     table.inline::<Delta>(|node, _, body| {
         node.carry_out(node.health.on_delta(&node.shared, owned::<Delta>(body)?));
         Ok(Bytes::new())
+    });
+    table.spawned::<DrainRequests, _>("drain-serve", |node, from, _| async move {
+        node.on_drain_requests(from.node).await
     });
 }
 

@@ -139,6 +139,10 @@ impl Health {
         self.lock().gossip.summary()
     }
 
+    pub(crate) fn own_delta(&self) -> Delta {
+        self.lock().gossip.own_delta()
+    }
+
     pub(crate) fn digest(&self) -> Digest {
         self.lock().gossip.begin()
     }

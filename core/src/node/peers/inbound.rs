@@ -210,6 +210,11 @@ impl Node {
             request.reply.send(Err(Failure::because(FailureCode::NotServing, why)));
             return;
         }
+        let coordination = &self.shared.lifecycle.coordination;
+        // A retry only asks for the outcome of an update, which no other node knows.
+        if coordinate && coordination.is_finishing() && head.flags & flags::RETRY == 0 {
+            return request.reply.send(Err(Failure::because(FailureCode::NotServing, "it is stopping")));
+        }
         let write = coordinate
             || core_message::is_replica_write(head.message)
             || matches!(head.message, core_message::ABSORB_BATCH | caspaxos::message::ACCEPT);
@@ -220,9 +225,8 @@ impl Node {
         if coordinate && self.shared.master.services[service].holds_registers() {
             register::serve(&self.shared, &topology, service, request);
         } else if coordinate {
-            self.shared
-                .env
-                .spawn("coordinate", routing::serve(self.shared.clone(), topology, service, request));
+            let update = routing::serve(self.shared.clone(), topology, service, request);
+            self.shared.env.spawn("coordinate", coordination.track(update));
         } else if let Some(serve) = handlers::SERVICE.get(head.message) {
             let RowRequest { head, key, body, deadline, reply } = request;
             let shared = self.shared.clone();

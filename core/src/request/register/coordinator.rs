@@ -58,7 +58,10 @@ pub(super) fn submit(shared: &Arc<Shared>, service: usize, at: RowKey, queued: Q
         return queued.reply.fail(code);
     }
     match shared.registers.enqueue(at.clone(), queued) {
-        Ok(true) => drop(shared.env.spawn("register", run_rounds(shared.clone(), service, at))),
+        Ok(true) => {
+            let rounds = run_rounds(shared.clone(), service, at);
+            shared.env.spawn("register", shared.lifecycle.coordination.track(rounds));
+        }
         Ok(false) => {}
         Err(reply) => reply.fail(FailureCode::Overloaded),
     }

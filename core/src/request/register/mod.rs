@@ -1,6 +1,7 @@
 //! Register requests (docs/internals/consensus.md): reads, and the routing of operations to a key's coordinator.
 //!
-//! The coordinator is the first owner that is up. Two coordinators for one key cost time, but never correctness.
+//! The coordinator is the first owner that is up, reachable and not avoiding coordination. Two coordinators for one key
+//! cost time, but never correctness.
 
 mod coordinator;
 mod error;
@@ -173,10 +174,14 @@ pub(crate) fn coordinators(shared: &Shared, topology: &Topology, target: &Target
     let (reach, now) = (shared.reach(shared.master.services[target.service].code), shared.env.now());
     let owners = target.quorums(topology).promisers().into_iter().map(|(node, _)| node);
     let mut nodes: Vec<NodeId> = owners.filter(|node| reach.up(*node)).collect();
+    nodes.sort_by_key(|node| reach.reluctant(*node));
     if !nodes.contains(&shared.me) {
         nodes.push(shared.me);
     }
-    nodes.sort_by_key(|node| *node != shared.me && shared.registers.is_silent(*node, now));
+
+    let is_out_of_reach =
+        |node| shared.registers.is_silent(node, now) || shared.transport.is_unreachable(node);
+    nodes.sort_by_cached_key(|node| *node != shared.me && is_out_of_reach(*node));
     nodes
 }
 

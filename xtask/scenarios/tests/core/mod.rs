@@ -19,6 +19,7 @@ mod leases;
 mod messages;
 mod moves;
 mod pipes;
+mod planned_changes;
 mod properties;
 mod registers;
 mod ring_growth;

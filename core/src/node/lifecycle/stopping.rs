@@ -1,0 +1,62 @@
+//! The steps of a graceful stop that keep other nodes' requests from failing (docs/internals/protocols.md §2).
+//!
+//! A node that simply closed its connections would leave the outcome of forwarded writes unknown, and its peers would
+//! wait for it until their failure detectors had marked it down. Each step has a timeout, so no peer can prevent a stop.
+
+use crate::{node::Node, reply::Outcome};
+use futures_util::future::join_all;
+use rondel_proto::{Wire as _, id::NodeId, message};
+use std::time::Duration;
+
+/// How long a stopping node waits at each step.
+const STEP_MAX: Duration = Duration::from_secs(2);
+
+/// Asks a peer to reply once it has no request in flight to the sender.
+#[message(id = 140, crate = rondel_proto, released = none)]
+pub(crate) struct DrainRequests {}
+
+impl Node {
+    /// Leaves coordination to the other owners, and finishes what this node has accepted. Returns the peers that have
+    /// acknowledged the announcement.
+    pub(super) async fn stop_coordinating(&self) -> Vec<NodeId> {
+        if !self.answers_members() || *self.shared.lifecycle.left.borrow() {
+            return Vec::new();
+        }
+
+        let informed = self.announce(self.shared.peers().keys().copied().collect()).await;
+        let _ = self.shared.env.timeout(STEP_MAX, self.shared.lifecycle.coordination.finish()).await;
+        informed
+    }
+
+    /// Makes `peers` mark this stopped node down, and waits until their last requests to it have been answered.
+    pub(super) async fn drain_peers(&self, peers: Vec<NodeId>) {
+        let drained = async {
+            let informed = self.announce(peers).await;
+            // A peer of an earlier release refuses, and only the transport's own drain covers its requests.
+            join_all(informed.into_iter().map(|peer| self.ask_within(peer, &DrainRequests {}, STEP_MAX)))
+                .await;
+        };
+        let _ = self.shared.env.timeout(STEP_MAX, drained).await;
+    }
+
+    pub(crate) async fn on_drain_requests(&self, from: NodeId) -> Outcome {
+        self.shared.drain_requests_to(from, STEP_MAX).await;
+        Ok(().encode())
+    }
+
+    /// Pushes this node's facts to those of `peers` that are up, and returns the ones that have acknowledged them.
+    async fn announce(&self, mut peers: Vec<NodeId>) -> Vec<NodeId> {
+        let statuses = self.shared.peers();
+        peers.retain(|peer| statuses.get(peer).is_some_and(|status| status.up));
+        if peers.is_empty() {
+            return peers;
+        }
+
+        self.health.set_own(self.own_facts(), self.batches());
+        let delta = &self.health.own_delta();
+        let pushes = peers
+            .into_iter()
+            .map(|peer| async move { self.ask_within(peer, delta, STEP_MAX).await.is_ok().then_some(peer) });
+        join_all(pushes).await.into_iter().flatten().collect()
+    }
+}
