@@ -12,7 +12,11 @@ fn set_clock(dev: &Dev, clocks: &Clocks, is_ahead: bool) {
 
 fn has_finding(dev: &Dev, rule: &str) -> bool {
     let report = rondel(["doctor", "--format", "json", "--admin", &dev.admins()[0]]).out;
-    json(report.lines().next().unwrap())["findings"].as_array().unwrap().iter().any(|finding| finding["rule"] == rule)
+    json(report.lines().next().unwrap())["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .any(|finding| finding["rule"] == rule)
 }
 
 #[test]

@@ -198,6 +198,7 @@ fn one(options: &Options, seed: u64, mutants: Mutants) -> anyhow::Result<()> {
     }
     if options.combined {
         println!("{}", timed.report.course.judged);
+        println!("{}", timed.report.course.time_counts);
     }
     for [one, other] in &timed.report.course.met {
         println!("{one} and {other} have overlapped");
@@ -234,6 +235,7 @@ fn many(options: &Options, mutants: Mutants) -> anyhow::Result<()> {
     }
     if options.combined {
         println!("{}", swept.judged);
+        println!("{}", swept.time_counts);
     }
     swept.costs().for_each(|cost| println!("{cost}"));
     if !swept.met.is_empty() {

@@ -1,7 +1,7 @@
 //! Runs many seeds, on one thread per CPU.
 
 use super::{
-    combined::JudgedCounts,
+    combined::{JudgedCounts, TimeCounts},
     pairs::Table,
     plan::Plan,
     run::{Report, fails_without_mutant, run},
@@ -63,6 +63,7 @@ pub(super) struct SweepReport {
     pub(super) met: Table,
     pub(super) register_outcomes: Counts,
     pub(super) judged: JudgedCounts,
+    pub(super) time_counts: TimeCounts,
     operations: usize,
     done: usize,
     cost: Cost,
@@ -176,6 +177,7 @@ impl SweepReport {
         self.runs += 1;
         self.met.add(report.course.met.iter().copied());
         self.judged.merge(&report.course.judged);
+        self.time_counts.merge(&report.course.time_counts);
         self.register_outcomes += report.course.register_outcomes;
         let (asked, done) = report.answers();
         (self.operations, self.done) = (self.operations + asked, self.done + done);

@@ -11,6 +11,7 @@ use super::{
     node::Node,
     site::{CheckResult, Run, Site, eventually, failed, lock},
     tasks::Probes,
+    time::TimeCounts,
     workloads::{KEYS, PLAIN, Workload},
 };
 use crate::sim::{check::Violation, pairs::Course, plan::small};
@@ -55,6 +56,7 @@ pub(super) struct Driver {
     pub(super) next_node: u32,
     pub(super) probes: Probes,
     pub(super) judged: JudgedCounts,
+    pub(super) time_counts: TimeCounts,
 }
 
 /// Performs a run, and returns its first violation, if any.
@@ -76,10 +78,12 @@ pub(in crate::sim) async fn play(
         next_node: scenario.shape.nodes,
         probes: Probes::new(sim.rng("tasks")),
         judged: JudgedCounts::default(),
+        time_counts: TimeCounts::default(),
     };
     let outcome = driver.play(scenario).await;
     lock(course).answers = *lock(&run.answers);
     lock(course).judged = driver.judged.clone();
+    lock(course).time_counts = driver.time_counts.clone();
     outcome.err().map(Violation).into_iter().collect()
 }
 
@@ -119,8 +123,9 @@ impl Driver {
             }
         }
 
-        Box::pin(self.check_availability()).await?;
-        self.audit().await.map_err(|violation| format!("at the end: {violation}"))
+        Box::pin(self.with_wrong_clock(Self::check_availability)).await?;
+        self.audit().await.map_err(|violation| format!("at the end: {violation}"))?;
+        Box::pin(self.check_wrong_clocks()).await
     }
 
     async fn perform_with_consumers(&mut self, episode: Episode, mirrors: &mut [Mirror]) -> CheckResult {

@@ -3,7 +3,7 @@
 //! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
 //! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
 //! every key. A [`bank`] does the same for transactions, and an [`archive`] for S3 versions. A check of
-//! [`availability`] follows the last episode. The first violation ends the run.
+//! [`availability`] and [`time`] follows the last episode. The first violation ends the run.
 
 mod archive;
 mod availability;
@@ -18,12 +18,14 @@ mod mutants;
 mod node;
 mod site;
 mod tasks;
+mod time;
 mod workloads;
 
 pub(super) use availability::JudgedCounts;
 pub(super) use driver::play;
 pub(super) use episodes::Episode;
 pub(super) use mutants::{ServiceMutant, all_mutants};
+pub(super) use time::TimeCounts;
 
 use super::plan::Plan;
 use clap::ValueEnum as _;

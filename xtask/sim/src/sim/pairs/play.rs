@@ -8,7 +8,7 @@ use super::{
 };
 use crate::sim::{
     check::Violation,
-    combined::JudgedCounts,
+    combined::{JudgedCounts, TimeCounts},
     operator::{self, Change},
     run::Run,
 };
@@ -68,6 +68,7 @@ pub(crate) struct Course {
     pub(crate) answers: Answers,
     /// The requests of a combined run that had to succeed.
     pub(crate) judged: JudgedCounts,
+    pub(crate) time_counts: TimeCounts,
     /// The outcomes of a run on registers, and each key's operations.
     pub(crate) register_outcomes: Counts,
     pub(crate) register_histories: BTreeMap<u32, Vec<Operation>>,
