@@ -167,6 +167,7 @@ pub(super) struct Network {
     cut: BTreeSet<(u32, u32)>,
     /// The ports that a node can't reach, by that node.
     cut_ports: BTreeSet<(u32, End)>,
+    blocks_ephemeral_ports: bool,
     flows: FlowTable,
     /// When a fault last began or ended.
     changed_at: Nanos,
@@ -188,6 +189,7 @@ impl Network {
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
             cut_ports: BTreeSet::new(),
+            blocks_ephemeral_ports: false,
             flows: FlowTable::default(),
             changed_at: 0,
             flapping: BTreeMap::new(),
@@ -260,7 +262,8 @@ impl Network {
     }
 
     fn reaches(&self, from: u32, to: End, now: Nanos) -> bool {
-        !self.is_cut(from, to.0, now) && !self.cut_ports.contains(&(from, to))
+        let is_blocked = self.blocks_ephemeral_ports && to.1 >= ANY_PORT_FIRST;
+        !is_blocked && !self.is_cut(from, to.0, now) && !self.cut_ports.contains(&(from, to))
     }
 
     /// Decides a datagram's fate, and returns the arrival times of it and any duplicate.
@@ -415,6 +418,13 @@ impl Net {
     pub fn cut_port(&self, from: u32, to: u32, port: u16) {
         lock(&self.0.world().network).cut_ports.insert((from, (to, port)));
         self.changed("cut port", from, to);
+    }
+
+    /// Drops all datagrams to ephemeral ports for the rest of the run, as a strict firewall does. No member can then relay,
+    /// so a [cut](Net::cut) separates two nodes even if a third reaches both.
+    pub fn block_ephemeral_ports(&self) {
+        lock(&self.0.world().network).blocks_ephemeral_ports = true;
+        self.changed("block ephemeral ports", u32::MAX, u32::MAX);
     }
 
     /// Drops the datagrams of all existing flows between two nodes, as a NAT gateway with stale entries does.

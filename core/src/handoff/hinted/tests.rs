@@ -151,6 +151,7 @@ fn both_sides_know_that_hints_go_first() {
         };
         assert_eq!(between().await, [false, false]);
         let from = (spare, owners[usize::from(SLOT)]);
+        cluster.control().net().block_ephemeral_ports();
         cluster.control().net().cut(from.0, from.1);
         stand_in.take(8).await;
         // With the direct path cut, gossip needs a random number of rounds.

@@ -110,6 +110,20 @@ fn a_cut_link_is_bypassed_before_the_idle_timeout_and_used_again_without_a_failu
 }
 
 #[test]
+fn a_fresh_port_escapes_a_stale_nat_entry() {
+    let sim = Sim::new(1);
+    let nodes = cluster(&sim, 2);
+    sim.run_until(async {
+        echo(&nodes[0], &nodes[1]).await.unwrap();
+        sim.net().make_flows_stale(0, 1);
+
+        assert_eq!(code(echo(&nodes[0], &nodes[1]).await), FailureCode::Disconnected);
+        echo(&nodes[0], &nodes[1]).await.unwrap();
+        assert_eq!(path(&nodes[0], &nodes[1]).route, Some(Route::FreshPort));
+    });
+}
+
+#[test]
 fn a_peer_that_returns_during_a_dial_is_reached_directly() {
     for tenths in 1..12 {
         let sim = Sim::new(tenths.into());

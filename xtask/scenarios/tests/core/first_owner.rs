@@ -206,6 +206,7 @@ fn given_out_after_an_absence(mutants: Mutants) -> Vec<u32> {
         for queue in &queues {
             assert!(jobs.take(queue).by_first_owner().await.unwrap().is_some());
         }
+        cluster.control().net().block_ephemeral_ports();
         cluster.control().net().cut(first, keeper);
         cluster.control().net().cut(keeper, first);
         cluster.start(first);
@@ -249,6 +250,7 @@ fn given_out_twice_by_two_owners(mutants: Mutants) -> usize {
             given.extend(jobs.take("jobs").by_first_owner().await.unwrap());
         };
         take(first).await;
+        cluster.control().net().block_ephemeral_ports();
         cluster.control().net().cut(first, second);
         cluster.control().net().cut(second, first);
         sim.sleep(SEEN_DOWN).await;
@@ -319,6 +321,7 @@ fn what_came_of_an_update_is_asked_where_it_was_passed_on_to() {
             net.cut(one, other);
             net.cut(other, one);
         };
+        net.block_ephemeral_ports();
         cut(outsider, owners[0]);
         let late = Duration::from_millis(400);
         let slow = Link { latency_min: late, latency_max: late, ..Link::perfect() };

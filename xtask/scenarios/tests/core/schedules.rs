@@ -99,6 +99,7 @@ fn an_answer_is_lost(restart: bool, broken: Option<Mutant>) -> (Result<u64, Requ
             let position = position_of(&[KEY.as_bytes()]);
             let (coordinator, outsider) = (cluster.owners_of(position)[0], cluster.outsiders_of(position)[0]);
             let (control, counts) = (cluster.control(), cluster.node(outsider).await.table::<Count>());
+            control.net().block_ephemeral_ports();
             control.net().cut(coordinator, outsider);
             let loss = async {
                 control.sleep(Duration::from_secs(1)).await;

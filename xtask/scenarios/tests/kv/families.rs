@@ -229,6 +229,7 @@ async fn a_stray_copy_is_over_there(clusters: [Nodes; 2]) -> Vec<String> {
     west.control().sleep(MISSED).await;
     let holders = holders(std::slice::from_ref(west)).await;
     let keeper = *holders.iter().find(|node| !owners.contains(node)).expect("somebody stands in");
+    west.control().net().block_ephemeral_ports();
     for (from, to) in [(keeper, away), (away, keeper)] {
         west.control().net().cut(from, to);
     }

@@ -137,6 +137,7 @@ async fn a_stand_in_is_cut_off(nodes: Nodes, from_all: bool) -> Vec<String> {
         nodes.isolate(keeper);
     } else {
         let net = nodes.control().net();
+        net.block_ephemeral_ports();
         net.cut(keeper, away);
         net.cut(away, keeper);
     }

@@ -112,6 +112,7 @@ async fn read_by_the_first_who_sees_it(nodes: &Nodes, before: Option<&str>) -> V
     nodes.control().sleep(GIVEN_UP).await;
     put(&nodes.client(back).await, "new", seen.as_ref()).await.unwrap();
     nodes.heal();
+    nodes.control().net().block_ephemeral_ports();
     for owner in nodes.owners_of(position()) {
         nodes.control().net().cut(owner, back);
         nodes.control().net().cut(back, owner);

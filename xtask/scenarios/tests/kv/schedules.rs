@@ -264,6 +264,7 @@ async fn reads_after_a_mend(nodes: Nodes, waited: &Cell<u32>) {
     let (name, owners) = (nodes.node(stand_in).await.node(), nodes.owners_of(position()));
     a_stand_in_owes_the_owners(&nodes, stand_in, 0).await;
     let net = nodes.control().net();
+    net.block_ephemeral_ports();
     owners.iter().for_each(|owner| net.cut(stand_in, *owner));
     for owner in &owners {
         until_it_answers(&nodes, *owner).await;
@@ -310,6 +311,7 @@ fn owners_do_not_deny_what_a_stand_in_took_with_it() {
         // Their writes are complete, and need no further fallback.
         nodes.control().sleep(GIVEN_UP).await;
         nodes.heal();
+        net.block_ephemeral_ports();
         for owner in &owners {
             net.cut(gone, *owner);
             net.cut(other, *owner);
@@ -380,6 +382,7 @@ fn what_two_dead_nodes_had_is_not_denied_by_an_owner_that_it_was_on_its_way_to()
         nodes.isolate(away);
         nodes.control().sleep(GIVEN_UP).await;
         let client = nodes.client(first).await;
+        nodes.control().net().block_ephemeral_ports();
         nodes.control().net().cut(first, late);
         put(&client, &"a".repeat(3_000_000), None).await.unwrap();
         nodes.kill(first);

@@ -29,6 +29,7 @@ fn a_write_during_a_move_reaches_the_new_owner() {
         net.set_link(a, NEWCOMER, delayed(SHORT * 5));
         net.set_link(NEWCOMER, c, delayed(SHORT / 4));
         replace(cluster, c).await;
+        net.block_ephemeral_ports();
         net.cut(a, b);
         let (numbers, mut acknowledged) = (numbers(cluster, a).await.timeout(SHORT), 0);
         while cluster.owners_of(Number::position(KEY.as_bytes())).contains(&c) {
