@@ -136,6 +136,20 @@ impl Shared {
         }
     }
 
+    /// Wakes hinted handoff if this node holds hints for a peer that is up, and returns whether it does. Hedged writes
+    /// leave such hints, which otherwise wait for the next periodic walk.
+    pub(crate) fn expedite_hints(&self, topology: &Topology) -> bool {
+        let peers = self.peers();
+        let hints = self.handoff.hints.by_node(topology);
+        let has_any =
+            hints.iter().any(|(node, count)| *count > 0 && peers.get(node).is_some_and(|peer| peer.up));
+
+        if has_any {
+            self.handoff.hints_due.notify_one();
+        }
+        has_any
+    }
+
     /// Returns the peers that came up recently and hold hints for this node, or for which this node holds hints. Hinted
     /// handoff delivers what either side has missed.
     pub(crate) fn exchanging_hints(&self, topology: &Topology) -> BTreeSet<NodeId> {

@@ -142,6 +142,11 @@ pub(crate) fn serve(shared: &Shared, topology: &Topology, from: NodeId, versions
 
 fn kept_here(shared: &Shared, topology: &Topology) -> KeptForOthers {
     let peers = shared.peers();
+    // With an owner down, a coverage query needs all the others, and waits until their hints have arrived.
+    if peers.values().any(|peer| !peer.up) {
+        shared.expedite_hints(topology);
+    }
+
     let lacks = shared.handoff.missed_writes.lacks_of(|node| !peers.get(&node).is_some_and(|peer| peer.up));
     let mut others_lack = Arcs::NONE;
     for owed in lacks.iter().flat_map(BTreeMap::values) {

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// How long a stopping node waits at each step.
 const STEP_MAX: Duration = Duration::from_secs(2);
+/// How often a stopping node checks whether it has delivered its hints.
+const HINTS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Asks a peer to reply once it has no request in flight to the sender.
 #[message(id = 140, crate = rondel_proto, released = none)]
@@ -24,7 +26,14 @@ impl Node {
         }
 
         let informed = self.announce(self.shared.peers().keys().copied().collect()).await;
-        let _ = self.shared.env.timeout(STEP_MAX, self.shared.lifecycle.coordination.finish()).await;
+        let finished = async {
+            self.shared.lifecycle.coordination.finish().await;
+            // Hints that stay on a stopped node can make listings fail until it returns.
+            while self.shared.topology().is_some_and(|topology| self.shared.expedite_hints(&topology)) {
+                self.shared.env.sleep(HINTS_INTERVAL).await;
+            }
+        };
+        let _ = self.shared.env.timeout(STEP_MAX, finished).await;
         informed
     }
 

@@ -1,7 +1,5 @@
 //! Planned changes fail no request: a graceful stop, and slots that move.
 
-#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
-
 use bytes::Bytes;
 use futures_util::future::{join, join_all, join3};
 use rondel_core::{
@@ -132,8 +130,11 @@ fn a_graceful_stop_fails_no_request_of_another_node() {
 
             let ((), writes, query) =
                 join3(stop, join_all(writers), slowest(&sim, || !is_over.get(), query)).await;
-            let longest = writes.into_iter().fold(query, Duration::max);
-            assert!(longest < Duration::from_secs(1), "seed {seed}: a request takes {longest:?}");
+            let write = writes.into_iter().max().unwrap();
+            assert!(
+                write.max(query) < Duration::from_secs(1),
+                "seed {seed}: a write takes {write:?}, and a query {query:?}"
+            );
         });
     }
 }
