@@ -2,6 +2,7 @@
 //!
 //! *Agreed time* follows the majority of the voters' wall clocks at once. *Steady time* follows it only after a whole
 //! confirmation period, so it does not pass the true time unless most clocks are ahead for that long.
+//! Steady time lags after an outage, so a *floor* keeps stamps from falling back to it when clocks are reset.
 //!
 //! This is a pure state machine. Every time in it is an offset in milliseconds from the node's boot clock, so it changes
 //! only with a poll. `node::peers::time_polls` supplies the samples, and publishes the result.
@@ -13,6 +14,9 @@ mod tests;
 pub(crate) use record::TimeRecord;
 
 use crate::env::ClockOffsets;
+
+/// A majority that is further behind steady time has jumped back. Drift and ordinary steps of NTP stay below this.
+const BEHIND_STEADY_MAX_MS: i64 = 60_000;
 
 /// A range of offsets, with both ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +60,8 @@ pub(crate) struct ConfirmationPeriod {
 pub(crate) struct Timekeeper {
     agreed: i64,
     steady: SteadyTime,
+    /// The time of the last majority that had not jumped back. It survives a restart.
+    floor: Option<i64>,
     confirmed_after_ms: u64,
     /// Whether a majority has reported its steady time since the node started.
     has_caught_up: bool,
@@ -63,8 +69,8 @@ pub(crate) struct Timekeeper {
 
 impl Timekeeper {
     /// Starts with the node's wall clock in place of agreed time.
-    pub(crate) fn new(wall: i64, steady: SteadyTime, confirmed_after_ms: u64) -> Self {
-        Self { agreed: wall, steady, confirmed_after_ms, has_caught_up: false }
+    pub(crate) fn new(wall: i64, steady: SteadyTime, floor: Option<i64>, confirmed_after_ms: u64) -> Self {
+        Self { agreed: wall, steady, floor, confirmed_after_ms, has_caught_up: false }
     }
 
     pub(crate) fn agreed(&self) -> i64 {
@@ -75,10 +81,14 @@ impl Timekeeper {
         self.steady
     }
 
+    pub(crate) fn floor(&self) -> Option<i64> {
+        self.floor
+    }
+
     pub(crate) fn offsets(&self) -> ClockOffsets {
         let steady = self.steady.offset();
         ClockOffsets {
-            now_ms: steady.map_or(self.agreed, |steady| steady.max(self.agreed)),
+            now_ms: steady.into_iter().chain(self.floor).fold(self.agreed, i64::max),
             passed_ms: steady.map(|steady| steady.min(self.agreed)),
         }
     }
@@ -91,6 +101,9 @@ impl Timekeeper {
         let high = nth_highest(samples.iter().map(|sample| sample.wall.high), samples.len() + 1 - majority)?;
         let range = OffsetRange { low, high };
         self.agreed = range.nearest_to(self.agreed);
+        if self.steady.offset() <= Some(high.saturating_add(BEHIND_STEADY_MAX_MS)) {
+            self.floor = Some(range.nearest_to(self.floor.unwrap_or(low)));
+        }
 
         // Steady time stands still while the node is down, so the node catches up with its peers.
         let of_majority = nth_highest(samples.iter().filter_map(|sample| sample.steady), majority);

@@ -1,8 +1,8 @@
 //! The stored form of a store's uptime and steady time.
 //!
-//! The record has one, four or seven little-endian 64-bit words. Earlier releases read the first four: the uptime, the
+//! The record has one, four, seven or eight little-endian 64-bit words. Earlier releases read the first four: the uptime, the
 //! start of their own period, and two leads over the uptime, of which they use the lower. A downgraded node thus collects
-//! by steady time. The last three words are the confirmation period.
+//! by steady time. The next three words are the confirmation period, and the last is the floor.
 
 use super::{ConfirmationPeriod, OffsetRange, SteadyTime};
 use bytes::Bytes;
@@ -13,10 +13,12 @@ pub(crate) struct TimeRecord {
     pub(crate) uptime_ms: u64,
     /// Its offsets are from the uptime.
     pub(crate) steady: SteadyTime,
+    /// The lower bound of stamps, as an offset from the uptime.
+    pub(crate) floor: Option<i64>,
 }
 
 impl TimeRecord {
-    pub(crate) const OF_NEW_STORE: Self = Self { uptime_ms: 0, steady: SteadyTime::Unknown };
+    pub(crate) const OF_NEW_STORE: Self = Self { uptime_ms: 0, steady: SteadyTime::Unknown, floor: None };
 
     pub(crate) fn to_bytes(self) -> Bytes {
         let uptime = self.uptime_ms.cast_signed();
@@ -27,6 +29,7 @@ impl TimeRecord {
         }
         if let SteadyTime::Known { period, .. } = self.steady {
             words.extend([period.polled_ms.cast_signed(), period.seen.low, period.seen.high]);
+            words.extend(self.floor);
         }
         words.into_iter().flat_map(i64::to_le_bytes).collect()
     }
@@ -46,7 +49,7 @@ impl TimeRecord {
             }
             _ => SteadyTime::Unknown,
         };
-        Some(Self { uptime_ms: *words.first()?, steady })
+        Some(Self { uptime_ms: *words.first()?, steady, floor: words.get(7).map(|word| word.cast_signed()) })
     }
 }
 
@@ -63,7 +66,7 @@ mod tests {
         for (words, steady) in
             [(&[7][..], SteadyTime::Unknown), (&[7, 2, 90, u64::MAX], SteadyTime::AtMost(90))]
         {
-            let record = TimeRecord { uptime_ms: 7, steady };
+            let record = TimeRecord { uptime_ms: 7, steady, floor: None };
             assert_eq!(TimeRecord::from_bytes(&bytes_of(words)), Some(record));
             assert_eq!(TimeRecord::from_bytes(&record.to_bytes()), Some(record));
         }
@@ -72,9 +75,10 @@ mod tests {
     #[test]
     fn a_record_begins_with_what_earlier_releases_read() {
         let period = ConfirmationPeriod { polled_ms: 3, seen: OffsetRange { low: -1, high: 95 } };
-        let record = TimeRecord { uptime_ms: 7, steady: SteadyTime::Known { offset: 90, period } };
+        let record =
+            TimeRecord { uptime_ms: 7, steady: SteadyTime::Known { offset: 90, period }, floor: Some(94) };
 
-        assert_eq!(record.to_bytes(), bytes_of(&[7, 7, 90, 90, 3, u64::MAX, 95]));
+        assert_eq!(record.to_bytes(), bytes_of(&[7, 7, 90, 90, 3, u64::MAX, 95, 94]));
         assert_eq!(TimeRecord::from_bytes(&record.to_bytes()), Some(record));
     }
 }

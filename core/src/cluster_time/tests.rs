@@ -9,7 +9,12 @@ const YEAR_MS: i64 = 365 * 86_400_000;
 const RIGHT: ClockOffsets = ClockOffsets { now_ms: 0, passed_ms: Some(0) };
 
 fn start(wall: i64, steady: SteadyTime) -> Timekeeper {
-    Timekeeper::new(wall, steady, POLLS_PER_PERIOD * POLL_MS)
+    Timekeeper::new(wall, steady, None, POLLS_PER_PERIOD * POLL_MS)
+}
+
+fn restart(keeper: &Timekeeper, wall: i64, downtime_ms: i64) -> Timekeeper {
+    let floor = keeper.floor().map(|floor| floor - downtime_ms);
+    Timekeeper::new(wall, keeper.steady().rebased(-downtime_ms), floor, POLLS_PER_PERIOD * POLL_MS)
 }
 
 fn sample(wall: i64, steady: Option<i64>) -> ClockSample {
@@ -39,6 +44,18 @@ fn an_upgraded_store_takes_the_earlier_of_its_estimate_and_the_majority() {
         keeper.finish_poll(&[sample(walls, None); 3], 3, POLL_MS);
         assert_eq!(keeper.steady().offset(), Some(0));
     }
+}
+
+#[test]
+fn clocks_that_are_reset_do_not_take_stamps_back_by_an_earlier_outage() {
+    const OUTAGE_MS: i64 = 36_000_000;
+    let mut keeper = restart(&founder(0), 0, OUTAGE_MS);
+    keeper.finish_poll(&[sample(0, Some(-OUTAGE_MS)); 3], 3, POLL_MS);
+
+    let mut keeper = restart(&keeper, -YEAR_MS, 5);
+    assert_eq!(keeper.offsets().now_ms, -5);
+    keeper.finish_poll(&[sample(-YEAR_MS, Some(-OUTAGE_MS)); 3], 3, POLL_MS);
+    assert_eq!(keeper.offsets().now_ms, -5);
 }
 
 #[test]
@@ -144,12 +161,11 @@ impl History {
                 continue;
             }
 
-            let mut steady = machine.keeper.steady().rebased(-POLL_MS.cast_signed());
+            machine.keeper = restart(&machine.keeper, machine.wall, POLL_MS.cast_signed());
             if may_replace && self.rng.chance(0.1) {
-                steady = SteadyTime::Unknown;
+                machine.keeper = start(machine.wall, SteadyTime::Unknown);
                 may_replace = false;
             }
-            machine.keeper = start(machine.wall, steady);
             machine.is_synced = false;
             machine.is_up = self.rng.chance(start_chance);
         }

@@ -56,8 +56,10 @@ impl NodeTime {
     /// Resumes from a store's record, and makes `env` show cluster time.
     pub(crate) fn resume(env: &Env, record: TimeRecord, confirmed_after: Duration) -> Self {
         let confirmed_after_ms = u64::try_from(confirmed_after.as_millis()).unwrap_or(u64::MAX);
-        let steady = record.steady.rebased(offset_of(record.uptime_ms, env.boot_ms()));
-        let keeper = Timekeeper::new(wall_offset(env), steady, confirmed_after_ms);
+        let shift = offset_of(record.uptime_ms, env.boot_ms());
+        let floor = record.floor.map(|floor| floor.saturating_add(shift));
+        let keeper =
+            Timekeeper::new(wall_offset(env), record.steady.rebased(shift), floor, confirmed_after_ms);
         env.set_clock_offsets(keeper.offsets());
 
         Self {
@@ -70,8 +72,10 @@ impl NodeTime {
     }
 
     pub(crate) fn to_record(&self, uptime_ms: u64) -> TimeRecord {
-        let steady = self.keeper().steady().rebased(-offset_of(uptime_ms, self.env.boot_ms()));
-        TimeRecord { uptime_ms, steady }
+        let shift = -offset_of(uptime_ms, self.env.boot_ms());
+        let keeper = self.keeper();
+        let floor = keeper.floor().map(|floor| floor.saturating_add(shift));
+        TimeRecord { uptime_ms, steady: keeper.steady().rebased(shift), floor }
     }
 
     pub(crate) fn report(&self) -> TimeReport {
