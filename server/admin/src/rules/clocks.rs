@@ -14,6 +14,8 @@ const SKEW_MAX_MS: u64 = 1_000;
 const JUMP_MAX_MS: u64 = 60_000;
 /// A restart of the whole cluster stays below this.
 const OUTAGE_MAX_MS: u64 = 3_600_000;
+/// Wrong clocks are likelier than an outage of more than a week.
+const LIKELY_OUTAGE_MAX_MS: u64 = 7 * 86_400_000;
 
 /// Detects a clock that differs from those of the other members.
 pub(super) fn skew(name: &str, vitals: &Vitals) -> Option<Finding> {
@@ -44,6 +46,13 @@ pub(super) fn findings(speaking: &[&NodeStatus]) -> Vec<Finding> {
     jump.or(lag).into_iter().chain(future).collect()
 }
 
+/// Drops the advice to make a backup while the clocks have jumped. The backup would get a wrong date.
+pub(super) fn drop_ages(found: &mut Vec<Finding>) {
+    if found.iter().any(|finding| finding.rule == "clocks-jumped") {
+        found.retain(|finding| finding.rule != "backup-old");
+    }
+}
+
 fn jump(ahead_ms: i64) -> Finding {
     let (direction, effect) = match ahead_ms {
         1.. => (
@@ -61,11 +70,13 @@ fn jump(ahead_ms: i64) -> Finding {
 }
 
 fn unconfirmed(lag_ms: i64) -> Finding {
+    let is_likely = lag_ms.unsigned_abs() <= LIKELY_OUTAGE_MAX_MS;
     Finding::new(
-        (Note, "time-unconfirmed"),
+        if is_likely { (Note, "time-unconfirmed") } else { (Warning, "time-unconfirmed") },
         format!("the clocks advanced by {} while most nodes were down", length(lag_ms)),
         "Garbage collection, lifecycle rules and the end of retentions are late by that much, until the cluster has run \
-         for up to twice `store.reap_after_s` (a day by default).",
+         for up to twice `store.reap_after_s` (a day by default). Values already read as expired by the new time, and \
+         are then deleted by it.",
         "if the outage was not that long, correct the clocks now; otherwise wait",
     )
 }

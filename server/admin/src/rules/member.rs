@@ -173,7 +173,7 @@ fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding
     if !member.reluctant && !started_often {
         return None;
     }
-    if vitals.is_some() {
+    if started_often {
         return Some(Finding::new(
             (Warning, "restarts"),
             format!("{name} was started more than three times within an hour"),
@@ -184,7 +184,7 @@ fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding
     Some(Finding::new(
         (Warning, "reluctant"),
         format!("{name} is avoiding coordination of writes"),
-        "It was started more than three times within an hour, or its clock is skewed.",
+        "It is stopping, its clock is skewed, or it was started more than three times within an hour.",
         "wait a minute; if this persists, synchronize its clock (`timedatectl` shows the NTP status)",
     ))
 }

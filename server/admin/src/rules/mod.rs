@@ -139,6 +139,9 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(s3::backlog_findings(&status.cluster.s3_backlogs));
     found.extend(master_keys::findings(&speaking));
     found.extend(feeds::findings(status));
+
+    clocks::drop_ages(&mut found);
+    network::defer_removals(&mut found);
     found.sort_by_key(|finding| finding.severity);
     found
 }
@@ -325,7 +328,7 @@ mod tests {
         status.members[0].reluctant = true;
         assert_eq!(rules(&status), ["reluctant"], "an older node does not tell");
         status.node.vitals = Some(Vitals::default());
-        assert_eq!(rules(&status), ["restarts"]);
+        assert_eq!(rules(&status), ["reluctant"], "its vitals may not show a skew yet");
         status.members[0].reluctant = false;
         assert_eq!(rules(&status), Vec::<String>::new());
         status.node.vitals = Some(Vitals { started_often: true, ..Vitals::default() });

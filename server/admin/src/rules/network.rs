@@ -2,8 +2,9 @@
 //! cause.
 
 use super::{
-    Finding,
+    Finding, MAJORITY_DOWN,
     Severity::{Critical, Warning},
+    VOTES_UNCONFIRMED,
 };
 use crate::api::{
     network::{NetworkPath, PathState},
@@ -46,6 +47,23 @@ pub(super) fn findings(status: &Status) -> Vec<Finding> {
     found.sort_by_key(|finding| finding.severity);
     found.truncate(PAIRS_MAX);
     found
+}
+
+/// Replaces the advice to remove members by force while the network explains why they seem to be down.
+pub(super) fn defer_removals(found: &mut [Finding]) {
+    let explains = |finding: &&Finding| {
+        finding.severity == Critical
+            && matches!(&*finding.rule, "seed-needed" | "port-blocked" | "mtu-too-small")
+    };
+    let Some(cause) = found.iter().find(explains).map(|cause| cause.what.clone()) else { return };
+
+    for finding in found {
+        if matches!(&*finding.rule, "node-down" | MAJORITY_DOWN | VOTES_UNCONFIRMED | "registers-unavailable")
+        {
+            finding.remedy =
+                format!("start any node that is not running, and first resolve this finding: {cause}");
+        }
+    }
 }
 
 /// Returns the round-trip time to a member, if it is long from every node that has reported.
@@ -165,10 +183,12 @@ fn link_cut(pair: &MemberPair<'_>) -> Option<Finding> {
 
 fn link_relayed(pair: &MemberPair<'_>) -> Option<Finding> {
     let relays: BTreeSet<&str> = pair.paths().filter_map(|(_, path)| path.relay.as_deref()).collect();
+    let affects_requests = pair.request_paths().any(|path| path.relay.is_some());
+    let verb = if affects_requests { "reach each other" } else { "transfer bulk data" };
     (!relays.is_empty()).then(|| {
         Finding::new(
             (Warning, "link-relayed"),
-            format!("{} reach each other only through {}", pair.names, Vec::from_iter(relays).join(" and ")),
+            format!("{} {verb} only through {}", pair.names, Vec::from_iter(relays).join(" and ")),
             "Requests succeed, but a relay adds latency and has limited bandwidth. The nodes connect directly again \
              about 30 s after a repair.",
             pair.advice(PathState::Relayed),
@@ -181,7 +201,7 @@ fn link_flaps(pair: &MemberPair<'_>) -> Option<Finding> {
     (reconnects >= RECONNECTS_MIN).then(|| {
         Finding::new(
             (Warning, "link-flaps"),
-            format!("the connection between {} was lost {reconnects} times in the last minute", pair.names),
+            format!("the connection between {} was replaced {reconnects} times in the last minute", pair.names),
             "Neither node has restarted. Each interruption delays requests by seconds.",
             "check the interfaces and switches between the two hosts, and whether one of them freezes or swaps",
         )
@@ -257,7 +277,7 @@ mod tests {
         let relayed = json!({"state": "relayed", "relay": "node3", "address": "192.0.2.2:8100"});
         let found = findings(&with_paths(json!({"state": "direct"}), relayed));
 
-        assert_eq!(found[0].what, "node1 and node2 reach each other only through node3");
+        assert_eq!(found[0].what, "node1 and node2 transfer bulk data only through node3");
         assert!(found[0].remedy.ends_with("allow UDP to 192.0.2.2:8100 (`listen.bulk`)"), "{found:?}");
     }
 
@@ -269,5 +289,6 @@ mod tests {
 
         status.node.uncommitted_address = Some("192.0.2.9:8099".into());
         assert_eq!(rules(&status), "seed-needed");
+        assert!(crate::rules::findings(&status).iter().all(|finding| !finding.remedy.contains("--force")));
     }
 }
