@@ -12,7 +12,7 @@ pub struct TransportConfig {
     pub bind: SocketAddr,
     /// Shared streams per connection, 1 to 8 (1). More streams reduce head-of-line blocking; fewer give larger writes.
     pub request_streams: usize,
-    /// Timeout for connecting, including the exchange of hellos (2 s).
+    /// Timeout for the TLS handshake, and again for the exchange of hellos (2 s).
     pub connect_timeout: Duration,
     /// Silence after which a connection that is in use counts as lost (5 s).
     pub idle_timeout: Duration,

@@ -84,7 +84,7 @@ impl DialError {
     }
 }
 
-/// Connects on the best route that works. The caller applies the connect timeout.
+/// Connects on the best route that answers within the connect timeout.
 pub(super) async fn connect(
     shared: &Arc<Shared>,
     target: Target,
@@ -102,6 +102,7 @@ pub(super) async fn connect(
             dialled => dialled,
         },
         detour = first_detour(shared, target, detours) => detour,
+        () = shared.env.sleep(shared.config.connect_timeout) => return Err(DialError::Slow(target.addr)),
     };
 
     // A peer that has just started answers whichever attempt resends next, so the race alone does not show a fault.

@@ -358,10 +358,9 @@ pub(super) async fn run(
     target: Target,
     detours: Detours,
 ) -> Disconnect {
-    let dialled =
-        shared.env.timeout(shared.config.connect_timeout, open(shared, link, target, detours)).await;
+    let dialled = open(shared, link, target, detours).await;
     let (mut distrust, mut is_other_lineage) = (false, false);
-    let why = match dialled.unwrap_or(Err(DialError::Slow(target.addr))) {
+    let why = match dialled {
         Ok((Dialled { connection, .. }, _)) if link.ended() => {
             connection.close(close::NORMAL.into(), b"no longer wanted");
             "no longer wanted".to_owned()
@@ -402,6 +401,19 @@ async fn open(
 ) -> Result<(Dialled, Vec<Stream>), DialError> {
     // Boxed, so that the link's task does not keep the memory of the attempts.
     let dialled = Box::pin(dial::connect(shared, target, detours)).await?;
+
+    // The hellos get a timeout of their own, because a slow tunnel may have used up most of the first.
+    let streams =
+        shared.env.timeout(shared.config.connect_timeout, bring_up(shared, link, target, &dialled)).await;
+    Ok((dialled, streams.map_err(|_| DialError::Slow(target.addr))??))
+}
+
+async fn bring_up(
+    shared: &Shared,
+    link: &Arc<Link>,
+    target: Target,
+    dialled: &Dialled,
+) -> Result<Vec<Stream>, DialError> {
     let connection = dialled.connection.clone();
     let greeted = greet(shared, &connection, target).await;
     let (control, common, theirs) = match greeted {
@@ -434,7 +446,7 @@ async fn open(
     let _ = link.up.set(up);
     progress.note_use();
     link.changed.notify_waiters();
-    Ok((dialled, streams))
+    Ok(streams)
 }
 
 async fn greet(

@@ -69,7 +69,7 @@ async fn direct_path_restored(shared: &Arc<Shared>, remote: &Arc<Remote>) {
     let mut successes_needed = 1;
     loop {
         let probe = Box::pin(dial::connect(shared, remote.target(), Detours::FreshPort));
-        if let Ok(Ok(_)) = shared.env.timeout(shared.config.connect_timeout, probe).await {
+        if probe.await.is_ok() {
             successes_needed -= 1;
         } else {
             successes_needed = PROBE_SUCCESSES;

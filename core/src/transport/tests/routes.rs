@@ -110,6 +110,21 @@ fn a_cut_link_is_bypassed_before_the_idle_timeout_and_used_again_without_a_failu
 }
 
 #[test]
+fn a_tunnel_connects_across_continents() {
+    let sim = Sim::new(1);
+    let one_way = Duration::from_millis(150);
+    sim.net().set_links(Link { latency_min: one_way, latency_max: one_way, ..Link::perfect() });
+    let nodes = cluster(&sim, 3);
+    sim.run_until(async {
+        echo(&nodes[0], &nodes[1]).await.unwrap();
+        assert_eq!(path(&nodes[0], &nodes[1]).route, Some(Route::Direct));
+
+        sim.net().isolate(0, [2]);
+        echo(&nodes[0], &nodes[2]).await.unwrap();
+    });
+}
+
+#[test]
 fn a_fresh_port_escapes_a_stale_nat_entry() {
     let sim = Sim::new(1);
     let nodes = cluster(&sim, 2);
