@@ -126,7 +126,9 @@ async fn first_detour(shared: &Arc<Shared>, target: Target, detours: Detours) ->
     };
     if detours == Detours::AnyRelay && !shared.closing() {
         for relay in &relays {
-            drop(relay.link_with(shared, Detours::ConnectedRelays));
+            if relay.link_with(shared, Detours::ConnectedRelays).is_ok_and(|link| link.is_relayed()) {
+                relay.needed_as_relay.notify_one();
+            }
         }
     }
 

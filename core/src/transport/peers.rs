@@ -29,6 +29,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use tokio::sync::Notify;
 
 /// A member of the cluster, as the transport needs it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,6 +195,8 @@ pub(super) struct Remote {
     callers: Mutex<Vec<Arc<Progress>>>,
     state: Mutex<RemoteState>,
     history: Mutex<PathHistory>,
+    /// Notified when a dial would use this peer as a relay, but the link to it is a tunnel itself.
+    pub(super) needed_as_relay: Notify,
 }
 
 /// A guard that lists an inbound connection with its peer while it is open.
@@ -260,6 +263,7 @@ impl Remote {
             callers: Mutex::default(),
             state: Mutex::new(state),
             history: Mutex::default(),
+            needed_as_relay: Notify::new(),
         }
     }
 

@@ -79,7 +79,11 @@ async fn direct_path_restored(shared: &Arc<Shared>, remote: &Arc<Remote>) {
         if successes_needed == 0 {
             return;
         }
-        shared.env.sleep(PROBE_INTERVAL).await;
+
+        // A cut may have moved to another link, whose only way round is this path.
+        if shared.env.timeout(PROBE_INTERVAL, remote.needed_as_relay.notified()).await.is_ok() {
+            successes_needed = 1;
+        }
     }
 }
 
