@@ -405,7 +405,7 @@ impl Remote {
         });
     }
 
-    /// Records that a link has come up.
+    /// Records that a link is up and has become the current one.
     pub(super) fn connected(&self, shared: &Shared, link: &Link) {
         self.history().connected(link, shared.env.now());
 

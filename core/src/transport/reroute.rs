@@ -24,9 +24,12 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Watches a link until it has been replaced and closed. The caller drops this future if the link ends first.
 pub(super) async fn supervise(shared: &Arc<Shared>, remote: &Arc<Remote>, link: &Arc<Link>) {
+    let is_successor = !remote.uses(link);
     link.dialled().await;
     let Some(progress) = link.progress() else { return };
-    remote.connected(shared, link);
+    if !is_successor {
+        remote.connected(shared, link);
+    }
 
     let successor = loop {
         let detours = tokio::select! {
@@ -42,6 +45,7 @@ pub(super) async fn supervise(shared: &Arc<Shared>, remote: &Arc<Remote>, link: 
         successor.link.dialled().await;
         let is_better = progress.is_stalled() || (link.is_relayed() && !successor.link.is_relayed());
         if is_better && remote.replace(link, &successor.link) {
+            remote.connected(shared, &successor.link);
             break successor.link.clone();
         }
 

@@ -223,7 +223,16 @@ impl Progress {
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        lock(&self.state).fruitless_samples >= STALLED_AFTER_SAMPLES
+        let sampled = {
+            let state = lock(&self.state);
+            (state.fruitless_samples >= STALLED_AFTER_SAMPLES).then_some(state.counts)
+        };
+
+        // A peer that was merely busy answers the old connection along with a new one, before the next sample.
+        sampled.is_some_and(|before| {
+            let counts = self.counts();
+            counts.acks == before.acks || counts.is_mostly_lost_since(before)
+        })
     }
 
     /// Completes when the connection has stalled. Only one task may wait.

@@ -125,6 +125,28 @@ fn a_tunnel_connects_across_continents() {
 }
 
 #[test]
+fn a_peer_that_pauses_keeps_its_connection() {
+    let sim = Sim::new(1);
+    sim.net().set_links(Link::perfect());
+    let nodes = cluster(&sim, 3);
+    sim.run_until(async {
+        echo(&nodes[0], &nodes[2]).await.unwrap();
+        let remote = nodes[0].transport.0.shared.peers.get(nodes[2].at.node).unwrap();
+        let link = remote.connected_link().unwrap();
+
+        sim.pause(2);
+        let outcome = nodes[0].send(nodes[2].at.node, head(ECHO), "");
+        sim.sleep(SECOND * 31 / 10).await;
+        sim.resume(2);
+
+        outcome.await.unwrap();
+        sim.sleep(SECOND).await;
+        assert!(remote.uses(&link));
+        assert_eq!(path(&nodes[0], &nodes[2]).reconnects, 0);
+    });
+}
+
+#[test]
 fn a_fresh_port_escapes_a_stale_nat_entry() {
     let sim = Sim::new(1);
     let nodes = cluster(&sim, 2);
