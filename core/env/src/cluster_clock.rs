@@ -5,7 +5,10 @@
 
 use crate::Env;
 use std::{
-    sync::atomic::{AtomicI64, Ordering::Relaxed},
+    sync::{
+        OnceLock,
+        atomic::{AtomicI64, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -37,15 +40,16 @@ pub struct ClockReading {
 
 /// The published offsets. Each is valid by itself, so a reader may see them from different updates.
 pub(crate) struct ClusterClock {
-    /// The origin of the boot clock, for a backend that has none.
-    created: Instant,
+    /// The origin of the boot clock, for a backend that has none. It is set at the first reading, because a backend that
+    /// only provides a disk has no clock at all.
+    origin: OnceLock<Instant>,
     now_offset_ms: AtomicI64,
     passed_offset_ms: AtomicI64,
 }
 
 impl ClusterClock {
-    pub(crate) fn new(created: Instant) -> Self {
-        Self { created, now_offset_ms: UNKNOWN.into(), passed_offset_ms: UNKNOWN.into() }
+    pub(crate) fn new() -> Self {
+        Self { origin: OnceLock::new(), now_offset_ms: UNKNOWN.into(), passed_offset_ms: UNKNOWN.into() }
     }
 }
 
@@ -60,8 +64,9 @@ impl Env {
     /// Reads the boot clock, whose origin is arbitrary.
     #[must_use]
     pub fn boot_ms(&self) -> i64 {
-        let since_creation = || self.now().saturating_duration_since(self.0.clock.created);
-        let elapsed = self.0.backend.boot_time().unwrap_or_else(since_creation);
+        let since_origin =
+            || self.now().saturating_duration_since(*self.0.clock.origin.get_or_init(|| self.now()));
+        let elapsed = self.0.backend.boot_time().unwrap_or_else(since_origin);
         i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
     }
 

@@ -133,7 +133,7 @@ impl Env {
     /// Creates an environment with the given backend.
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        let clock = Arc::new(ClusterClock::new(backend.now()));
+        let clock = Arc::new(ClusterClock::new());
         Self(Arc::new(EnvParts { backend, clock }))
     }
 
