@@ -119,6 +119,8 @@ fn a_tunnel_connects_across_continents() {
         echo(&nodes[0], &nodes[1]).await.unwrap();
         assert_eq!(path(&nodes[0], &nodes[1]).route, Some(Route::Direct));
 
+        // That slow dial has also connected to node 2, as a possible relay.
+        nodes[0].transport.give_up(nodes[2].at.node);
         sim.net().isolate(0, [2]);
         echo(&nodes[0], &nodes[2]).await.unwrap();
     });
