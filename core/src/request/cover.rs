@@ -163,7 +163,7 @@ impl<'a> Covers<'a> {
         slots_of(&without.map(|entry| (entry.node, entry.owned)).collect::<Vec<_>>())
     }
 
-    /// Returns the available owners, up-to-date ones first, and otherwise in slot order.
+    /// Returns the available owners, up-to-date ones first, then those that keep their slots, and otherwise in slot order.
     fn owners(&self, partition: Partition) -> Vec<(NodeId, u16)> {
         let Self { reach, unfit, topology, n, .. } = self;
         let list = topology.preference_list(partition).strict(*n, Use::Read, |node| reach.up(node));
@@ -171,7 +171,11 @@ impl<'a> Covers<'a> {
         let mut owners: Vec<_> =
             owners.filter(|(node, _)| !unfit.contains(&(*node, partition.index()))).collect();
         let behind = |node: NodeId| reach.behind(node) || reach.lacking(node);
-        owners.sort_by_key(|(node, _)| (self.lacks(*node, partition), behind(*node), reach.demoted(*node)));
+        let slots = &topology.slots(partition).slots;
+        let is_leaving = |node: NodeId| !slots.iter().any(|slot| slot.destined().node == node);
+        owners.sort_by_key(|&(node, _)| {
+            (self.lacks(node, partition), behind(node), reach.demoted(node), is_leaving(node))
+        });
         owners
     }
 

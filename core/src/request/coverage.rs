@@ -48,8 +48,8 @@ impl Default for CoverageOptions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Covered<T> {
-    /// Each node's reply, with the partitions that it is for. While slots move, a node may reply several times, for
-    /// different partitions.
+    /// Each node's reply, with the partitions that it is for. While slots move or nodes fail, a node may reply several
+    /// times, for different partitions.
     pub replies: Vec<(Scope, T)>,
     /// The partitions in several scopes, in ascending order. Their owners only together have every acknowledged write, and
     /// each may have outdated items.
@@ -186,18 +186,25 @@ async fn answer(
     question: Question,
     until: Instant,
 ) -> Result<Reply, Failure> {
-    let Question { message, shape, body, parts } = question;
+    let Question { message, shape, body, mut parts } = question;
     let id = StageId { service: shared.master.services[service].code, message, shape };
     let respond = shared.stages.responder(id).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
     let scope = match check(shared, service, &parts) {
         Ok(scope) => scope,
         Err(reply) => return Ok(reply),
     };
+    let bits = scope.bits;
+
     let answered = shared.env.timeout_at(until, async {
         let _admitted = shared.stages.questions.acquire().await;
         shared.stages.threads.run(respond(body.into(), scope)).await
     });
     let answered = answered.await.map_err(|_| Failure::new(FailureCode::Expired))?;
+
+    // A responder is slow, so its answer must survive the moves of other nodes' slots.
+    if let Some(latest) = shared.topology().filter(|latest| latest.placement().bits == bits) {
+        parts.iter_mut().for_each(|part| part.follow(&latest));
+    }
     Ok(match answered.map_err(|lost| Failure::because(FailureCode::NotReady, lost))?? {
         // Rows may have been lost or handed off in the meantime.
         Answer::Ready(reply) => check(shared, service, &parts).err().unwrap_or(Reply::Ready(reply.into())),

@@ -1,9 +1,9 @@
 //! The scatter-gather loop of coverage queries: plans, asks each node once for all of its partitions, and plans again
 //! if a node can't answer.
 //!
-//! Partitions are asked for in batches, at first in one. A batch's answers are kept or discarded together, so that all
-//! answers for a partition are of one version: a slot that has moved can't count twice. A batch that a slot move has
-//! overtaken is halved, so a query ends even if some slot moves during each attempt.
+//! Partitions are asked for in batches, at first in one. The answers of a batch that share partitions are kept or
+//! discarded together, so that all answers for a partition are of one version: a slot that has moved can't count twice.
+//! A batch that a slot move has overtaken is halved, so a query ends even if some slot moves during each attempt.
 
 use super::{
     RequestError,
@@ -12,7 +12,7 @@ use super::{
 use crate::{
     dispatch::Shared,
     reply::{Failure, FailureCode},
-    ring::Partition,
+    ring::{Partition, REPLICAS_MAX},
     store::Gap,
     topology::Topology,
 };
@@ -23,11 +23,14 @@ use rondel_proto::{
     wire,
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem,
     sync::Arc,
     time::{Duration, Instant},
 };
+
+/// The fewest versions in which a node can lose a slot and serve it again: it leaves, is filled, and takes over.
+const VERSIONS_TO_REGAIN_A_SLOT: u32 = 3;
 
 /// A partition to query, with the version and the slots that the node must have.
 #[wire(crate = rondel_proto, released = none)]
@@ -58,6 +61,19 @@ impl Part {
         let owns = self.slots & !topology.my_slots(at) == 0 && !topology.is_arriving(at);
         if self.ver > ver || !owns || gaps.iter().any(overlaps) { Err(Mismatch::Lacking) } else { Ok(at) }
     }
+
+    /// Advances a part that has passed [`Self::check`] to the version of `latest`, if this node has kept its slots
+    /// throughout. The moves of other slots take no rows from this node.
+    pub(super) fn follow(&mut self, latest: &Topology) {
+        let Some(at) = Partition::at(self.partition, latest.placement().bits) else { return };
+        let slots = latest.slots(at);
+
+        let is_serving = self.slots & !slots.read_slots(latest.me(), REPLICAS_MAX) == 0;
+        let changes = slots.ver.0.checked_sub(self.ver.0);
+        if is_serving && changes.is_some_and(|changes| changes < VERSIONS_TO_REGAIN_A_SLOT) {
+            self.ver = slots.ver;
+        }
+    }
 }
 
 /// The outcome of asking one node.
@@ -73,10 +89,10 @@ pub(super) enum Asked<T> {
     Fatal(RequestError),
 }
 
-/// The answers for the batches that are finished.
+/// The answers for the partitions that are finished.
 pub(super) struct Gathered<T> {
     pub(super) topology: Arc<Topology>,
-    /// Each answer with the partitions that it is for. A node answers once for each batch.
+    /// Each answer with the partitions that it is for. A node may answer several times, for different partitions.
     pub(super) answers: Vec<(Vec<u16>, T)>,
     /// The number of answers for each partition that needs several.
     pub(super) contested: BTreeMap<u16, usize>,
@@ -210,8 +226,10 @@ impl Scatter<'_> {
         let bits = gathered.topology.placement().bits;
         let more_patience = self.until.saturating_duration_since(env.now()).min(state.patience * 2);
 
-        for ((batch, plan), outcomes) in mem::take(&mut state.batches).into_iter().zip(plans).zip(outcomes) {
-            let mut answers = Vec::new();
+        for ((mut batch, plan), outcomes) in
+            mem::take(&mut state.batches).into_iter().zip(plans).zip(outcomes)
+        {
+            let mut answers: Vec<(Vec<u16>, T)> = Vec::new();
             for ((node, parts), outcome) in plan.parts.iter().zip(outcomes) {
                 match outcome {
                     Asked::Answered(answer) => {
@@ -249,6 +267,14 @@ impl Scatter<'_> {
                 gathered.contested.extend(plan.contested);
                 gathered.missing.extend(plan.uncovered.into_iter().map(|(partition, _)| partition));
             } else {
+                // An answer that no other node has to complete stands on its own.
+                answers
+                    .retain(|(partitions, _)| !partitions.iter().any(|at| plan.contested.contains_key(at)));
+                let finished: BTreeSet<u16> =
+                    answers.iter().flat_map(|(partitions, _)| partitions).copied().collect();
+                batch.retain(|at| !finished.contains(&at.index()));
+
+                gathered.answers.extend(answers);
                 state.batches.push(batch);
             }
         }

@@ -189,3 +189,34 @@ fn coverage_queries_end_although_slots_move_faster_than_they_run() {
         assert!(query.max(question) < handoff / 3, "queries take {query:?} and {question:?} of {handoff:?}");
     });
 }
+
+#[test]
+fn an_answer_survives_a_new_partition_version_that_takes_no_slot_from_its_node() {
+    let sim = Sim::new(1);
+    let cluster = TestCluster::new(&sim, Shape::of(3), |node| {
+        node.table::<Mark>(Storage::Durable).register::<Setting>()
+    });
+    sim.run_until(async {
+        cluster.form().await;
+        let entry = cluster.node(0).await;
+        entry.registers::<Setting>().set("first", &Setting { value: 0 }).await.unwrap();
+        let mut handles = Vec::new();
+        for number in cluster.nodes() {
+            let node = cluster.node(number).await;
+            handles.push(node.service::<Keyed<Mark>>().coverage(SlowResponder(node.env().clone())));
+        }
+        sim.sleep(QUIET).await;
+
+        // A new floor for fencing tokens raises the version of every partition.
+        let raise_versions = async {
+            sim.sleep(RESPONDER_TIME / 4).await;
+            entry.raise_register_tokens(1 << 40).await.unwrap();
+        };
+        let began = sim.elapsed();
+        let (covered, ()) =
+            join(handles[0].ask(&SlowQuestion {}, &CoverageOptions::default()), raise_versions).await;
+
+        assert!(covered.unwrap().missing.is_empty());
+        assert!(sim.elapsed() - began < RESPONDER_TIME * 2, "the responders have run twice");
+    });
+}
