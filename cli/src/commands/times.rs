@@ -27,7 +27,9 @@ pub(super) fn retention(text: &str) -> Result<u64, String> {
 /// Parses an ISO 8601 date, with or without a time, into the form of a [backup's name](name_at). Such a name is accepted
 /// too. A time without an offset is in UTC, and fractions of a second are dropped.
 pub(super) fn moment(text: &str) -> Result<String, String> {
-    let at = parse_moment(&text.trim().to_ascii_uppercase());
+    // A backup's name may have that of another backup as a prefix.
+    let date = text.rsplit_once("Z_").map_or(text, |(_, date)| date);
+    let at = parse_moment(&date.trim().to_ascii_uppercase());
     let seconds = at.and_then(|at| u64::try_from(at.unix_timestamp()).ok());
     seconds.map(|seconds| name_at(seconds * 1000)).ok_or_else(|| {
         "give a date and time as in ISO 8601, such as 2026-12-01T10:00 (UTC) or 2026-12-01T12:00+02:00"

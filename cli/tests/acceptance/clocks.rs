@@ -51,3 +51,36 @@ fn a_jump_ahead_deletes_nothing_by_age_and_leaves_no_stale_cache() {
     assert_ne!(revalidated.header("last-modified"), cached.header("last-modified"));
     eventually("a note on future timestamps", || has_finding(&dev, "future-timestamps").then_some(()));
 }
+
+#[test]
+fn a_backup_from_the_future_neither_prevents_nor_hides_later_ones() {
+    let clocks = Clocks::new();
+    let dev = Dev::in_environment(1, &[], clocks.environment());
+    let http = || Http::connect(&dev.address("node1", "http"));
+    let directory = dev.scratch("backups");
+    let backup = |words: &[&str]| {
+        let rest = [directory.to_str().unwrap(), "--format", "json", "--admin", &dev.admins()[0]];
+        json(&rondel(["backup"].iter().chain(words).chain(&rest).copied()).ok())
+    };
+    let back_up_with = |key: &str| {
+        http().put(&format!("/buckets/b/keys/{key}"), &[], "1");
+        backup(&["create"])
+    };
+
+    set_clock(&dev, &clocks, true);
+    let future = back_up_with("ahead");
+    set_clock(&dev, &clocks, false);
+    let full = back_up_with("corrected");
+    let incremental = back_up_with("latest");
+    assert_eq!((&full["after"], &incremental["after"]), (&serde_json::Value::Null, &full["name"]));
+
+    let restored_keys = |words: &[&str]| {
+        let empty = Dev::start(1);
+        let rest = [directory.to_str().unwrap(), "--admin", &empty.admins()[0]];
+        rondel(["backup", "restore"].iter().chain(words).chain(&rest).copied()).ok();
+        empty.kv(&["list", "b"]).ok().lines().count()
+    };
+    assert_eq!(restored_keys(&["--at", future["name"].as_str().unwrap()]), 1);
+    assert_eq!(restored_keys(&["--at", full["name"].as_str().unwrap()]), 2);
+    assert_eq!(restored_keys(&[]), 3);
+}

@@ -129,6 +129,11 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
         CreateEvent::CorruptBase { name, error } => {
             output.note(format!("creating a full backup, as {name} is corrupt: {}", message(&error.into())));
         }
+        CreateEvent::FutureBase(name) => {
+            output.warn(format!(
+                "creating a full backup, as {name} is dated in the future; check that the nodes' clocks are right now"
+            ));
+        }
         CreateEvent::DownloadStarted => progress = Some(Progress::new("rows", None, output.is_json())),
         CreateEvent::Downloaded(rows) => progress.iter().for_each(|progress| progress.set(rows, rows)),
         CreateEvent::DownloadEnded => progress.iter().for_each(Progress::finish),

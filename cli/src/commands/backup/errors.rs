@@ -25,7 +25,6 @@ pub(super) fn create_failure(error: CreateError) -> anyhow::Error {
     match error {
         CreateError::Directory(error) => directory_failure(error),
         CreateError::Cluster(error) => cluster_failure(error, "see `rondel status`, and try again"),
-        CreateError::ClockBehind(_) => failure(error, "check the nodes' clocks, or choose another directory"),
         _ => error.into(),
     }
 }

@@ -71,6 +71,11 @@ pub(super) async fn find(
             return Ok(None);
         }
     };
+    // Writes since that backup have earlier timestamps than the backup itself.
+    if chain[0].began_ms >= settings.now_ms {
+        on_event(CreateEvent::FutureBase(name));
+        return Ok(None);
+    }
     // A chain has one key, so that an old key is no longer needed once its backups have expired.
     if directory.has_older_key(&name)? {
         return Ok(None);
@@ -91,11 +96,18 @@ fn last_covered(
     settings: &Settings,
     away: &BTreeSet<String>,
 ) -> Result<Option<u64>, DirectoryError> {
+    let mut later_ms = settings.now_ms;
     for name in directory.names()?.iter().rev() {
         let Ok(manifest) = directory.manifest(name) else { continue };
         if manifest.lineage != settings.lineage || !has_tombstones_since(settings, manifest.began_ms) {
             break;
         }
+        // Across a jump back of the clocks, the dates of backups say nothing of the timestamps of writes.
+        if manifest.began_ms > later_ms {
+            break;
+        }
+        later_ms = manifest.began_ms;
+
         if manifest.can_be_base() && manifest.away.is_some_and(|then| then.is_subset(away)) {
             return Ok(Some(manifest.began_ms));
         }

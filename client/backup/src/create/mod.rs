@@ -11,7 +11,8 @@ use crate::{
     Cluster, ClusterError, Summary,
     cluster::{BACKUPS_PATH, ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
     directory::{
-        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, Manifest, SettingsFile, name_at,
+        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, Manifest, SettingsFile,
+        date_of, name_after, name_at,
     },
     runtime,
 };
@@ -60,6 +61,8 @@ pub enum CreateEvent {
     Unreported(ClusterError),
     /// The directory has no keys, so the backup holds the plain text of this many encrypted S3 versions.
     PlainText(u64),
+    /// The newest backup, which has this name, is dated in the future. The new one will be full.
+    FutureBase(String),
 }
 
 /// The result of [`create`].
@@ -87,7 +90,7 @@ pub enum CreateError {
     /// A downloaded row cannot be written, typically because the disk is full.
     #[error("cannot save the cluster's data")]
     WriteRow(#[source] DirectoryError),
-    /// The named backup is newer than the cluster's clock, so a new backup would sort before it.
+    /// No longer returned: a backup that is dated in the future does not prevent later ones.
     #[error("the backup {0} is dated in the future")]
     ClockBehind(String),
 }
@@ -246,12 +249,12 @@ fn mark_known_rows(directory: &Directory, gaps: &mut [Gap]) -> Result<(), Direct
 async fn begin(directory: &Directory, cluster: &Cluster<'_>) -> Result<(String, Settings), CreateError> {
     loop {
         let settings: Settings = cluster.get(SETTINGS_PATH).await?;
-        let name = name_at(settings.now_ms);
+        let date = name_at(settings.now_ms);
         match directory.names()?.pop() {
             // Names have a resolution of one second.
-            Some(newest) if newest == name => runtime::sleep(Duration::from_secs(1)).await,
-            Some(newest) if newest > name => return Err(CreateError::ClockBehind(newest)),
-            _ => return Ok((name, settings)),
+            Some(newest) if date_of(&newest) == date => runtime::sleep(Duration::from_secs(1)).await,
+            Some(newest) => return Ok((name_after(&newest, &date), settings)),
+            None => return Ok((date, settings)),
         }
     }
 }

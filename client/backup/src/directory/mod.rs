@@ -17,6 +17,7 @@ mod encryption;
 mod error;
 mod foreign;
 mod manifest;
+mod names;
 mod reader;
 mod restores;
 mod retention;
@@ -33,6 +34,8 @@ pub(crate) use manifest::{
     DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_EXTENDED, FORMAT_SKIPPED, Manifest,
     SettingsFile,
 };
+pub use names::name_at;
+pub(crate) use names::{date_of, name_after};
 pub(crate) use s3::{Entry, Extent, Pack, Packs, S3Files, S3Writer};
 pub(crate) use writer::RowWriter;
 
@@ -43,7 +46,6 @@ use std::{
     panic::AssertUnwindSafe,
     path::{Path, PathBuf},
 };
-use time::OffsetDateTime;
 
 const MANIFESTS: &str = "copies";
 const FILES: &str = "files";
@@ -118,7 +120,7 @@ impl Directory {
         })
     }
 
-    /// The names of all backups, oldest first.
+    /// The names of all backups, in the order of their creation.
     pub(crate) fn names(&self) -> Result<Vec<String>, DirectoryError> {
         let mut names = Vec::new();
         for name in self.entries(MANIFESTS)? {
@@ -211,17 +213,6 @@ fn is_backup_directory(path: &Path) -> bool {
     let manifests = path.join(MANIFESTS);
     let is_empty = || fs::read_dir(&manifests).is_ok_and(|mut entries| entries.next().is_none());
     manifests.is_dir() && (path.join(FILES).is_dir() || path.join(WRITER_LOCK).is_file() || is_empty())
-}
-
-/// Returns the name of a backup that begins at `unix_ms`, such as `2026-12-01T10-00-00Z`. Names sort by time, and are valid
-/// file names on every platform.
-#[must_use]
-pub fn name_at(unix_ms: u64) -> String {
-    let seconds = i64::try_from(unix_ms / 1000).unwrap_or(i64::MAX);
-    let at = OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    let (hour, minute, second) = at.to_hms();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}Z")
 }
 
 /// Fails for `s3://bucket/path` and its like, which the file system would take for a directory named `s3:`.

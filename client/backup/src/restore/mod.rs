@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, time::Duration};
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// Restores the newest backup whose name is not greater than this one. [`name_at`](crate::name_at) turns a time into a
+    /// Restores the newest backup whose date is not later than that of this name. [`name_at`](crate::name_at) turns a time into a
     /// name.
     pub at: Option<String>,
     /// Restores only the rows and settings of this bucket type. The type `s3` has all S3 buckets.

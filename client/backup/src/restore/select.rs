@@ -1,7 +1,7 @@
 //! Chooses the backup to restore.
 
 use super::RestoreError;
-use crate::directory::{Directory, Manifest};
+use crate::directory::{Directory, Manifest, date_of};
 
 /// Returns the name of the newest backup that began by `at`.
 ///
@@ -9,7 +9,14 @@ use crate::directory::{Directory, Manifest};
 /// empty replacement, so the newest backup may be the wrong one.
 pub(super) fn backup(directory: &Directory, at: Option<&str>) -> Result<String, RestoreError> {
     let mut names = directory.names()?;
-    let Some(newest) = names.iter().rposition(|name| at.is_none_or(|at| name.as_str() <= at)) else {
+    let newest = match at.map(date_of) {
+        Some(at) => {
+            let old_enough = (0..names.len()).filter(|index| date_of(&names[*index]) <= at);
+            old_enough.max_by_key(|index| date_of(&names[*index]))
+        }
+        None => names.len().checked_sub(1),
+    };
+    let Some(newest) = newest else {
         let oldest = names.into_iter().next();
         return Err(oldest.map_or(RestoreError::NoBackup, |oldest| RestoreError::NoBackupThatOld { oldest }));
     };
