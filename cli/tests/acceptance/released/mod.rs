@@ -7,7 +7,8 @@
 //! types are listed by HTTP path. `cfab08f.tar.zst` has the same kinds of data, and also a user, a quota, the cluster's
 //! CA (`ca.pem`), and a backup directory (`backup/`) whose restore must give `expect-backup.json`. Its two files list
 //! equal siblings once. `1249768.tar.zst` is like it, but compressed and with 128 partitions. It adds consistent and placed
-//! keys, a search index, a commit hook and a versioned S3 bucket.
+//! keys, a search index, a commit hook and a versioned S3 bucket. `e978518.tar.zst` adds patches, keys that transactions
+//! wrote, a feed with a backlog, and an encrypted S3 bucket with locked versions.
 
 use crate::{
     harness::{Client, Dev, Http, eventually, json, rondel},
@@ -30,6 +31,7 @@ const C30BBFF: &[u8] = include_bytes!("c30bbff.tar.zst");
 const F49355A: &[u8] = include_bytes!("f49355a.tar.zst");
 const CFAB08F: &[u8] = include_bytes!("cfab08f.tar.zst");
 const R1249768: &[u8] = include_bytes!("1249768.tar.zst");
+const E978518: &[u8] = include_bytes!("e978518.tar.zst");
 
 /// The clusters of four nodes have the same ports, so their tests take turns. A poisoned lock is held all the same.
 static SHARED_PORTS: Mutex<()> = Mutex::new(());
@@ -55,6 +57,25 @@ struct Expected {
     #[serde(default)]
     refused: BTreeMap<String, String>,
     s3: Option<S3Bucket>,
+    vault: Option<LockedBucket>,
+    feed: Option<FeedBacklog>,
+}
+
+/// An encrypted bucket with object lock, which the access key of [`S3Bucket`] owns.
+#[derive(Deserialize)]
+struct LockedBucket {
+    bucket: String,
+    /// Each version's key, id and SHA-256.
+    versions: Vec<(String, String, String)>,
+    /// The key and id of each version that can't be deleted.
+    locked: Vec<(String, String)>,
+}
+
+/// A feed, and the keys that it has yet to deliver.
+#[derive(Deserialize)]
+struct FeedBacklog {
+    name: String,
+    pending: BTreeSet<String>,
 }
 
 /// A versioned bucket, and an access key that may read it.
@@ -147,6 +168,27 @@ fn a_cluster_of_1249768_opens_with_the_data_of_every_service() {
 }
 
 #[test]
+fn a_cluster_of_e978518_opens_with_its_locks_and_the_backlog_of_its_feed() {
+    let _ports = SHARED_PORTS.lock();
+    let mut expected = Expected::default();
+    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(E978518, dir)).unwrap());
+    assert_eq!((expected.plain.len(), expected.vault.as_ref().unwrap().versions.len()), (344, 202));
+
+    dev.settle();
+    assert_contents(&dev, "node4", &expected, Vec::dedup);
+    assert_has_quota(&dev);
+
+    let FeedBacklog { name, pending } = expected.feed.unwrap();
+    let mut delivered = BTreeSet::new();
+    eventually("the feed's backlog", || {
+        let lines = run(&dev, &["feed", "read", &name, "--idle", "1s"]);
+        delivered.extend(lines.lines().map(|line| line.split('\t').nth(1).unwrap().to_owned()));
+        delivered.is_superset(&pending).then_some(())
+    });
+    assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
+}
+
+#[test]
 fn a_backup_of_cfab08f_verifies_and_restores() {
     assert_restores(&Dev::start(3), CFAB08F);
 }
@@ -154,6 +196,11 @@ fn a_backup_of_cfab08f_verifies_and_restores() {
 #[test]
 fn a_backup_of_1249768_verifies_and_restores() {
     assert_restores(&Dev::with_s3(3, &[]), R1249768);
+}
+
+#[test]
+fn a_backup_of_e978518_verifies_and_restores() {
+    assert_restores(&Dev::with_s3(3, &[]), E978518);
 }
 
 /// Restores the backup in an archive into a new cluster, and checks the cluster's contents.
@@ -224,7 +271,10 @@ fn assert_contents(dev: &Dev, name: &str, expected: &Expected, normalize: fn(&mu
         eventually(path, || (search(&mut http, path)? == *keys).then_some(()));
     }
     if let Some(bucket) = &expected.s3 {
-        assert_s3_bucket(&dev.address(name, "s3"), bucket);
+        let client =
+            S3::new(&dev.address(name, "s3"), (bucket.access_key.clone(), bucket.secret_key.clone()));
+        assert_s3_bucket(&client, bucket);
+        expected.vault.iter().for_each(|vault| assert_locked_bucket(&client, vault));
     }
 }
 
@@ -239,16 +289,29 @@ fn search(http: &mut Http, path: &str) -> Option<BTreeSet<String>> {
 }
 
 #[track_caller]
-fn assert_s3_bucket(address: &str, expected: &S3Bucket) {
-    let S3Bucket { access_key, secret_key, bucket, versions, listing } = expected;
-    let client = S3::new(address, (access_key.clone(), secret_key.clone()));
+fn assert_s3_bucket(client: &S3, expected: &S3Bucket) {
+    let S3Bucket { bucket, versions, listing, .. } = expected;
+    assert_versions(client, bucket, versions);
+    assert_eq!(elements(&client.get(&format!("/{bucket}?list-type=2")), "Key"), *listing);
+}
+
+#[track_caller]
+fn assert_locked_bucket(client: &S3, expected: &LockedBucket) {
+    let LockedBucket { bucket, versions, locked } = expected;
+    for (key, id) in locked {
+        let refusal = client.send("DELETE", &format!("/{bucket}/{key}?versionId={id}"), &[], b"");
+        assert_eq!(refusal.status, 403, "{key}: {}", refusal.text());
+    }
+    assert_versions(client, bucket, versions);
+}
+
+#[track_caller]
+fn assert_versions(client: &S3, bucket: &str, versions: &[(String, String, String)]) {
     for (key, id, sha256) in versions {
         let path = utf8_percent_encode(key, NON_ALPHANUMERIC).to_string().replace("%2F", "/");
         let version = client.get(&format!("/{bucket}/{path}?versionId={id}"));
         assert_eq!((version.status, &hash(&version.body)), (200, sha256), "{key}, version {id}");
     }
-
-    assert_eq!(elements(&client.get(&format!("/{bucket}?list-type=2")), "Key"), *listing);
     assert_eq!(elements(&client.get(&format!("/{bucket}?versions")), "Version").len(), versions.len());
 }
 
