@@ -487,8 +487,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A node will have no S3 master keys after its next restart.
-          description: "{{ $labels.instance }} can't load its s3.key_file."
+          summary: A node will lack an S3 master key after its next restart.
+          description: "{{ $labels.instance }} can't load its s3.key_file, or has a key only in memory."
           runbook: docs/operating/monitoring.md#an-s3-master-key-is-missing
 
       - alert: RondelS3ReplicationLags

@@ -1,10 +1,11 @@
 //! Passes over all keys of a bucket, in pages that each fit into one request of an operator.
 
 use crate::{
-    Error, ListRequest, Store,
+    Error, Fingerprint, ListRequest, Store,
     head::{Field, HeadKey},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use std::collections::BTreeMap;
 
 const KEYS_PER_PAGE: usize = 256;
 const KEYS_AT_ONCE: usize = 8;
@@ -19,6 +20,8 @@ pub struct PassPage {
     pub changed: u64,
     /// The key after which the next page begins, if there is one.
     pub next: Option<String>,
+    /// In a [rewrap](Store::rewrap), the number of versions and uploads that need each lost master key.
+    pub unreadable: BTreeMap<Fingerprint, u64>,
 }
 
 impl Store {
@@ -35,7 +38,7 @@ impl Store {
         let keys =
             listing.items.iter().map(|key| HeadKey::new(bucket, key)).collect::<Result<Vec<_>, _>>()?;
 
-        let mut page = PassPage { keys: keys.len() as u64, changed: 0, next: listing.next };
+        let mut page = PassPage { keys: keys.len() as u64, next: listing.next, ..PassPage::default() };
         let mut visits = stream::iter(keys).map(visit).buffer_unordered(KEYS_AT_ONCE).boxed();
         while let Some(is_changed) = visits.try_next().await? {
             page.changed += u64::from(is_changed);

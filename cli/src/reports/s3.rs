@@ -198,8 +198,13 @@ fn key_state(keys: &NodeKeys) -> String {
     match &keys.file_error {
         Some(error) => one_line(error),
         None if keys.held.is_empty() => "s3.key_file is not set".into(),
-        None if lacking.is_empty() => "ok".into(),
-        None => format!("lacks {}", lacking.join(", ")),
+        None if !lacking.is_empty() => format!("lacks {}", lacking.join(", ")),
+        None if !keys.unsaved.is_empty() => format!("has {} only in memory", keys.unsaved.join(", ")),
+        None if !keys.returned().is_empty() => {
+            format!("has the lost key {} again; a rotation is due", keys.returned().join(", "))
+        }
+        None if !keys.lost.is_empty() => format!("versions need the lost key {}", keys.lost.join(", ")),
+        None => "ok".into(),
     }
 }
 
@@ -207,15 +212,19 @@ impl Report for Rotation {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
-            "the only master key in use is {}; rewrapped {}",
+            "the only master key in use is {}; rewrapped the versions of {}",
             self.current,
             counted(self.rewrapped, "object")
         )?;
+        for (key, count) in &self.unreadable {
+            let versions = counted(*count, "version");
+            writeln!(out, "the lost key {key} leaves {versions} unreadable; `rondel s3 check` lists them")?;
+        }
         if self.removable.is_empty() {
             return Ok(());
         }
 
         writeln!(out, "You may now remove from the nodes' key files: {}", self.removable.join(", "))?;
-        writeln!(out, "Keep an offline copy: older disks and encrypted backups may need them.")
+        writeln!(out, "Keep an offline copy: older disks and their snapshots may need them.")
     }
 }

@@ -37,6 +37,39 @@ fn encrypted_objects_stay_off_the_disk_and_survive_a_missing_key_and_a_rotation(
 }
 
 #[test]
+fn a_replaced_key_file_loses_nothing_while_the_node_runs_and_a_lost_key_is_reported() {
+    let dev = Dev::with_s3(1, &[]);
+    let encrypted = upload(&dev, "encrypted", ENCRYPT);
+    let file = dev.dir().join("s3.keys");
+    let admin = ["--admin", &dev.address("node1", "admin")];
+    let replace_file = || {
+        let new = dev.scratch("new.keys");
+        assert!(rondel(["s3", "key", "generate", new.to_str().unwrap()]).ok().contains("new key file"));
+        fs::rename(new, &file).unwrap();
+    };
+
+    replace_file();
+    finds(&admin, "s3-key-unsaved", &["node1", "only in memory"]);
+    assert_eq!(json(&key_command(&dev, "rotate").ok())["rewrapped"], encrypted.len());
+    dev.steer("stop", "node1").ok();
+    let lost_line = fs::read_to_string(&file).unwrap();
+    replace_file();
+    dev.steer("start", "node1").ok();
+    dev.settle();
+
+    key_command(&dev, "rotate").fails(1, &["--accept-loss"]);
+    let report = rondel(["s3", "key", "rotate", "--accept-loss"].into_iter().chain(admin)).ok();
+    assert!(report.contains("leaves 3 versions unreadable"), "{report}");
+    finds(&admin, "s3-key-lost", &["unreadable"]);
+
+    fs::write(&file, lost_line + &fs::read_to_string(&file).unwrap()).unwrap();
+    finds(&admin, "s3-key-returned", &["node1"]);
+    key_command(&dev, "rotate").ok();
+    assert!(json(&key_command(&dev, "status").ok())["nodes"]["node1"]["lost"].is_null());
+    assert_readable(&dev, "node1", &encrypted);
+}
+
+#[test]
 fn a_key_file_must_be_well_formed_and_outside_the_data_directory() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();

@@ -56,6 +56,17 @@ impl Keyring {
         self.0.iter().map(|(fingerprint, _)| *fingerprint).collect()
     }
 
+    /// Adds the keys of `earlier` that are `needed` and missing, as the oldest, and returns their fingerprints.
+    pub(super) fn retain_from(&mut self, earlier: &Self, needed: &[Fingerprint]) -> Vec<Fingerprint> {
+        let own = self.fingerprints();
+        let retained = earlier.0.iter().filter(|(key, _)| needed.contains(key) && !own.contains(key));
+        let retained = Self(retained.copied().collect());
+
+        let fingerprints = retained.fingerprints();
+        self.0.splice(..0, retained.0);
+        fingerprints
+    }
+
     /// Derives a subkey: the HMAC-SHA-256 of `purpose`, a zero and `salt`. `None` means that the master key is missing.
     #[must_use]
     pub fn derive(&self, master: Fingerprint, purpose: &str, salt: &[u8]) -> Option<[u8; 32]> {

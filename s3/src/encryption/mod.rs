@@ -18,6 +18,8 @@ use std::sync::{PoisonError, RwLockReadGuard};
 const MASTER_KEYS: &str = "master-keys";
 /// The property set with the fingerprints of the master keys whose loss the operator has accepted.
 const LOST_KEYS: &str = "lost-master-keys";
+/// The property set with the lost keys that the last complete rotation has found in no version or upload.
+const UNNEEDED_KEYS: &str = "unneeded-master-keys";
 
 /// The master keys that the cluster uses, and those that one node has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,19 +31,38 @@ pub struct KeyStatus {
     pub in_use: Vec<Fingerprint>,
     /// The keys in this node's keyring, the newest last.
     pub held: Vec<Fingerprint>,
+    /// The keys whose loss was accepted, and that stored objects may still need. One that is also held has returned.
+    pub lost: Vec<Fingerprint>,
 }
 
 impl Store {
-    /// Replaces this node's master keys.
+    /// Replaces this node's master keys, also those that objects need. [`Store::reload_keyring`] keeps such keys.
     pub fn set_keyring(&self, keyring: Keyring) {
         *self.0.keyring.write().unwrap_or_else(PoisonError::into_inner) = keyring;
+    }
+
+    /// Replaces this node's master keys, but keeps those that stored objects may need. Returns the kept keys that
+    /// `keyring` lacks. They last only as long as the process.
+    pub fn reload_keyring(&self, mut keyring: Keyring) -> Vec<Fingerprint> {
+        // The lock comes first, so that no write can begin to use a key after this has found it unused.
+        let mut held = self.0.keyring.write().unwrap_or_else(PoisonError::into_inner);
+        let needed = [self.keys_in(MASTER_KEYS), self.needed_lost_keys()].concat();
+
+        let retained = keyring.retain_from(&held, &needed);
+        *held = keyring;
+        retained
     }
 
     /// Returns the state of the master keys, as this node knows it.
     #[must_use]
     pub fn key_status(&self) -> KeyStatus {
-        let in_use = fingerprints(self.0.properties.current().get(MASTER_KEYS));
-        KeyStatus { current: in_use.last().copied(), in_use, held: self.keyring().fingerprints() }
+        let in_use = self.keys_in(MASTER_KEYS);
+        KeyStatus {
+            current: in_use.last().copied(),
+            in_use,
+            held: self.keyring().fingerprints(),
+            lost: self.needed_lost_keys(),
+        }
     }
 
     /// Checks that this node has the current master key. The first call in a cluster makes the node's newest key current.
@@ -97,13 +118,21 @@ impl Store {
 
     /// Whether the operator has accepted the loss of a master key, and has not given it back to this node.
     fn is_lost(&self, master: Fingerprint) -> bool {
-        fingerprints(self.0.properties.current().get(LOST_KEYS)).contains(&master)
-            && !self.keyring().fingerprints().contains(&master)
+        self.keys_in(LOST_KEYS).contains(&master) && !self.keyring().fingerprints().contains(&master)
+    }
+
+    fn needed_lost_keys(&self) -> Vec<Fingerprint> {
+        let unneeded = self.keys_in(UNNEEDED_KEYS);
+        self.keys_in(LOST_KEYS).into_iter().filter(|key| !unneeded.contains(key)).collect()
+    }
+
+    fn keys_in(&self, set: &str) -> Vec<Fingerprint> {
+        fingerprints(self.0.properties.current().get(set))
     }
 
     fn current_master_key(&self) -> Result<Fingerprint, Error> {
-        self.key_status()
-            .current
+        self.keys_in(MASTER_KEYS)
+            .pop()
             .ok_or_else(|| Error::Unavailable("this node knows no current master key yet".into()))
     }
 

@@ -1,12 +1,32 @@
 //! Rotation of the master key: wraps the data keys in heads and pages again, and rewrites no data.
 
-use super::{Fingerprint, LOST_KEYS, MASTER_KEYS, WrappedKey};
+use super::{Fingerprint, LOST_KEYS, MASTER_KEYS, UNNEEDED_KEYS, WrappedKey};
 use crate::{
     Bucket, Error, PassPage, Store, Version,
     head::{ATTEMPTS_MAX, Command, Context, Field, Head, HeadKey, Page},
+    object::Extension,
 };
 use rondel_core::{node::ChangeError, proto::boxed};
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
+
+/// The result of rewrapping one key.
+struct RewrappedHead {
+    is_changed: bool,
+    /// The master key of each version that needs a lost one.
+    lost_versions: Vec<Fingerprint>,
+    /// The same for each open upload.
+    lost_uploads: Vec<Fingerprint>,
+}
+
+/// The result of rewrapping one page.
+enum RewrappedPage {
+    Replaced,
+    /// Each version has the current master key, or one of these lost ones.
+    Clean(Vec<Fingerprint>),
+}
 
 impl Store {
     /// Makes a master key the one for new objects. All members must have it.
@@ -28,7 +48,28 @@ impl Store {
     /// [`Error::Unavailable`].
     #[boxed]
     pub async fn accept_master_key_loss(&self, key: Fingerprint) -> Result<(), Error> {
+        // The key may have been lost, found and used again.
+        if self.keys_in(UNNEEDED_KEYS).contains(&key) {
+            self.change_keys(UNNEEDED_KEYS, &|keys| Ok(keys.into_iter().filter(|it| *it != key).collect()))
+                .await?;
+        }
         self.change_keys(LOST_KEYS, &|keys| Ok(with_last(keys, key))).await
+    }
+
+    /// Records which lost keys a pass over all buckets has [found](PassPage::unreadable). The others no longer count as
+    /// [lost](super::KeyStatus::lost).
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    #[boxed]
+    pub async fn record_needed_lost_keys(&self, needed: &[Fingerprint]) -> Result<(), Error> {
+        let mut unneeded = self.keys_in(LOST_KEYS);
+        unneeded.retain(|key| !needed.contains(key));
+
+        if unneeded == self.keys_in(UNNEEDED_KEYS) {
+            return Ok(());
+        }
+        self.change_keys(UNNEEDED_KEYS, &|_| Ok(unneeded.clone())).await
     }
 
     /// Wraps the data keys of some keys after `after` with the current master key. A pass covers all acknowledged writes
@@ -38,28 +79,31 @@ impl Store {
     /// [`Error::is_missing_key`], [`Error::MissingData`] for a lost page, or [`Error::Unavailable`].
     #[boxed]
     pub async fn rewrap(&self, bucket: &Bucket, after: &str) -> Result<PassPage, Error> {
-        let rewrap = |key: HeadKey| async move {
-            self.rewrap_head(&key).await.map_err(|error| match error.is_missing_key() {
-                true => Error::Unavailable(format!(
-                    "{error}. A version or upload of {:?} in the bucket {} needs it",
-                    key.key(),
-                    bucket.name
-                )),
-                false => error,
-            })
+        let unreadable = &Mutex::new(BTreeMap::new());
+        let rewrap = move |field: Field| {
+            move |key: HeadKey| async move {
+                let head = self.rewrap_head(&key).await.map_err(|error| naming_key(error, bucket, &key))?;
+
+                let mut counts = unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+                let lost = if field == Field::Uploads { head.lost_uploads } else { head.lost_versions };
+                lost.into_iter().for_each(|master| *counts.entry(master).or_default() += 1);
+                Ok(head.is_changed)
+            }
         };
 
         // Uploads come first, because a completion moves their keys to versions.
         let mut changed = 0;
         let mut next = after.is_empty().then(String::new);
         while let Some(after) = next {
-            let uploads = self.visit_heads(bucket.id, Field::Uploads, &after, &rewrap).await?;
+            let uploads =
+                self.visit_heads(bucket.id, Field::Uploads, &after, &rewrap(Field::Uploads)).await?;
             changed += uploads.changed;
             next = uploads.next;
         }
 
-        let page = self.visit_heads(bucket.id, Field::Objects, after, &rewrap).await?;
-        Ok(PassPage { changed: page.changed + changed, ..page })
+        let page = self.visit_heads(bucket.id, Field::Objects, after, &rewrap(Field::Objects)).await?;
+        let unreadable = unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Ok(PassPage { changed: page.changed + changed, unreadable, ..page })
     }
 
     /// Records that all buckets have been [rewrapped](Store::rewrap) with `current`, so that no other key is in use.
@@ -87,29 +131,40 @@ impl Store {
         Ok(())
     }
 
-    /// Rewraps until one state of the head and its pages has no earlier master key, and returns whether it had to.
+    /// Rewraps until one state of the head and its pages has no earlier master key, except for lost ones.
     #[boxed]
-    async fn rewrap_head(&self, key: &HeadKey) -> Result<bool, Error> {
-        let mut clean_pages = BTreeSet::new();
+    async fn rewrap_head(&self, key: &HeadKey) -> Result<RewrappedHead, Error> {
+        let mut clean_pages = BTreeMap::new();
         for attempt in 0..ATTEMPTS_MAX {
             let head = self.read_head(key).await?;
             let mut is_clean = !self.rewrap_inline(key, &head).await?;
 
             for page in &head.pages {
-                if clean_pages.contains(&page.blob.upload) {
+                if clean_pages.contains_key(&page.blob.upload) {
                     continue;
                 }
                 match self.rewrap_page(key, page).await {
-                    Ok(false) => _ = clean_pages.insert(page.blob.upload),
-                    Ok(true) | Err(Error::Replaced) => is_clean = false,
+                    Ok(RewrappedPage::Clean(lost)) => _ = clean_pages.insert(page.blob.upload, lost),
+                    Ok(RewrappedPage::Replaced) | Err(Error::Replaced) => is_clean = false,
                     Err(error) => return Err(error),
                 }
             }
-            if is_clean {
-                return Ok(attempt > 0);
+            if !is_clean {
+                continue;
             }
+
+            let mut lost_versions = self.lost_keys_of(head.versions.iter().map(|version| &version.extension));
+            lost_versions
+                .extend(head.pages.iter().filter_map(|page| clean_pages.get(&page.blob.upload)).flatten());
+            let lost_uploads = self.lost_keys_of(head.uploads.iter().map(|upload| &upload.extension));
+            return Ok(RewrappedHead { is_changed: attempt > 0, lost_versions, lost_uploads });
         }
         Err(Error::Overloaded)
+    }
+
+    fn lost_keys_of<'a>(&self, extensions: impl Iterator<Item = &'a Extension>) -> Vec<Fingerprint> {
+        let masters = extensions.filter_map(|extension| extension.data_key.as_ref()).map(WrappedKey::master);
+        masters.filter(|master| self.is_lost(*master)).collect()
     }
 
     async fn rewrap_inline(&self, key: &HeadKey, head: &Head) -> Result<bool, Error> {
@@ -126,7 +181,7 @@ impl Store {
         self.execute(key, Command::Rewrap(replacements), Context::default()).await.map(|_| true)
     }
 
-    async fn rewrap_page(&self, key: &HeadKey, page: &Page) -> Result<bool, Error> {
+    async fn rewrap_page(&self, key: &HeadKey, page: &Page) -> Result<RewrappedPage, Error> {
         let mut versions: Vec<Version> = self.live_versions(key, page).await?;
         let mut is_changed = false;
         for wrapped in versions.iter_mut().filter_map(|version| version.extension.data_key.as_mut()) {
@@ -136,10 +191,13 @@ impl Store {
             }
         }
 
-        if is_changed {
-            self.replace_pages(key, vec![page.clone()], versions, Vec::new()).await?;
+        if !is_changed {
+            return Ok(RewrappedPage::Clean(
+                self.lost_keys_of(versions.iter().map(|version| &version.extension)),
+            ));
         }
-        Ok(is_changed)
+        self.replace_pages(key, vec![page.clone()], versions, Vec::new()).await?;
+        Ok(RewrappedPage::Replaced)
     }
 
     /// Returns a data key under the current master key, or `None` if it has that key already, or a lost one.
@@ -149,6 +207,18 @@ impl Store {
         }
         self.wrap_key(self.unwrap_key(Some(wrapped))?)
     }
+}
+
+/// Says which object needs a missing master key.
+fn naming_key(error: Error, bucket: &Bucket, key: &HeadKey) -> Error {
+    if !error.is_missing_key() {
+        return error;
+    }
+    Error::Unavailable(format!(
+        "{error}. A version or upload of {:?} in the bucket {} needs it",
+        key.key(),
+        bucket.name
+    ))
 }
 
 fn with_last(keys: Vec<Fingerprint>, last: Fingerprint) -> Vec<Fingerprint> {

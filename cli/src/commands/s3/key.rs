@@ -50,13 +50,20 @@ pub(crate) struct GeneratedKey {
 
 impl Report for GeneratedKey {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let next = if self.keys == 1 { "set s3.key_file" } else { "run `rondel s3 key rotate`" };
-        writeln!(out, "added the key {} to {}", self.fingerprint, self.file)?;
-        writeln!(
-            out,
-            "Keep a safe copy of the file. For S3 objects, copy it to all nodes and {next}.\n\
-             For backups, name it with --key-file instead."
-        )
+        let Self { file, fingerprint, keys } = self;
+        if *keys == 1 {
+            writeln!(out, "started the new key file {file}, with the key {fingerprint}")?;
+            writeln!(
+                out,
+                "It has no earlier key. To rotate a key, run this command on the existing file instead."
+            )?;
+        } else {
+            writeln!(out, "added the key {fingerprint} to {file}, which now has {keys} keys")?;
+        }
+
+        let next = if *keys == 1 { "set s3.key_file" } else { "run `rondel s3 key rotate`" };
+        writeln!(out, "Keep a safe copy of the file. If it is for backups, name it with --key-file.")?;
+        writeln!(out, "If it is for S3 objects, copy it to all nodes and {next}.")
     }
 }
 

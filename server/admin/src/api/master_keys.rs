@@ -30,12 +30,23 @@ pub struct NodeKeys {
     pub held: Vec<String>,
     /// Why the node can't reload its key file.
     pub file_error: Option<String>,
+    /// The held keys that objects need, and that the key file no longer has. The node loses them when it stops.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<String>,
+    /// The keys whose loss was accepted, and that objects may still need.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
 }
 
 impl NodeKeys {
     /// Returns the keys that are in use, but that the node does not hold.
     pub fn lacking(&self) -> Vec<&str> {
         self.in_use.iter().filter(|key| !self.held.contains(key)).map(String::as_str).collect()
+    }
+
+    /// Returns the lost keys that the node holds again.
+    pub fn returned(&self) -> Vec<&str> {
+        self.lost.iter().filter(|key| self.held.contains(key)).map(String::as_str).collect()
     }
 }
 
@@ -58,4 +69,7 @@ pub struct Rotation {
     pub rewrapped: u64,
     /// The master keys that may now be removed from the key files.
     pub removable: Vec<String>,
+    /// The number of versions and uploads that need each lost master key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unreadable: BTreeMap<String, u64>,
 }

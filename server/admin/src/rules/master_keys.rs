@@ -16,13 +16,19 @@ pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
     let mut found: Vec<Finding> = reports
         .iter()
         .filter_map(|(node, keys)| {
-            Some(key_missing(node, keys).or_else(|| file_fails(node, keys))?.about(node))
+            Some(
+                key_missing(node, keys)
+                    .or_else(|| key_unsaved(node, keys))
+                    .or_else(|| file_fails(node, keys))?
+                    .about(node),
+            )
         })
         .collect();
     if found.is_empty() {
         found.extend(files_differ(&reports));
     }
     found.extend(reports.first().and_then(|(_, keys)| rotation_unfinished(keys)));
+    found.extend(key_returned(&reports).or_else(|| key_lost(&reports)));
     found
 }
 
@@ -46,6 +52,17 @@ fn key_missing(node: &str, keys: &NodeKeys) -> Option<Finding> {
         format!("{cause} Requests for encrypted objects fail on this node."),
         format!("{remedy}; `rondel s3 key status` shows which nodes have the key"),
     ))
+}
+
+fn key_unsaved(node: &str, keys: &NodeKeys) -> Option<Finding> {
+    (!keys.unsaved.is_empty()).then(|| {
+        Finding::new(
+            (Critical, "s3-key-unsaved"),
+            format!("{node} has the S3 master key {} only in memory", keys.unsaved.join(" and ")),
+            "Objects need this key, but the key file no longer has it. The node loses it when it stops.",
+            "do not restart the node; put the key back into the file, or give all nodes the same file and run `rondel s3 key rotate`",
+        )
+    })
 }
 
 fn file_fails(node: &str, keys: &NodeKeys) -> Option<Finding> {
@@ -82,6 +99,27 @@ fn rotation_unfinished(keys: &NodeKeys) -> Option<Finding> {
     })
 }
 
+fn key_returned(reports: &[(&str, &NodeKeys)]) -> Option<Finding> {
+    let (node, keys) = reports.iter().find(|(_, keys)| !keys.returned().is_empty())?;
+    Some(Finding::new(
+        (Warning, "s3-key-returned"),
+        format!("{node} has the lost S3 master key {} again", keys.returned().join(" and ")),
+        "Versions still need this key, and can be read only through nodes that have it.",
+        "put it above the last line of all key files, and run `rondel s3 key rotate`",
+    ))
+}
+
+fn key_lost(reports: &[(&str, &NodeKeys)]) -> Option<Finding> {
+    let (_, keys) = reports.iter().find(|(_, keys)| !keys.lost.is_empty())?;
+    Some(Finding::new(
+        (Critical, "s3-key-lost"),
+        format!("S3 versions are unreadable, because the master key {} is lost", keys.lost.join(" and ")),
+        "Reads of these versions fail, and backups skip them.",
+        "list them with `rondel s3 check`; restore them from a backup, resync them from another cluster, or delete them; \
+         then run `rondel s3 key rotate`, which counts them again",
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,6 +141,9 @@ mod tests {
             (json!({ "in_use": ["a"], "held": ["a"], "file_error": "gone" }), Some("s3-key-file-fails")),
             (json!({ "in_use": ["a"], "held": ["a"] }), Some("s3-key-files-differ")),
             (json!({ "in_use": ["a", "b"], "held": ["a", "b"] }), Some("s3-rotation-unfinished")),
+            (json!({ "in_use": ["a"], "held": ["a", "b"], "unsaved": ["a"] }), Some("s3-key-unsaved")),
+            (json!({ "in_use": ["a"], "held": ["a", "b"], "lost": ["c"] }), Some("s3-key-lost")),
+            (json!({ "in_use": ["a"], "held": ["a", "b"], "lost": ["b"] }), Some("s3-key-returned")),
         ] {
             let found = findings(&[&node(&keys), &node(&healthy)]);
             let rules = Vec::from_iter(found.iter().map(|finding| &*finding.rule));

@@ -26,7 +26,10 @@ impl Gauges {
         describe_gauge!(DISK_SIZE, "The size of the file system with the data directory");
         describe_gauge!(QUOTA_USED, "The used share of the fullest storage quota, by scope");
         describe_gauge!(STOPPED_INDEXES, "Search indexes that this node has stopped updating after an error");
-        describe_gauge!(KEY_FILE_FAILING, "1 while the file of S3 master keys can't be loaded");
+        describe_gauge!(
+            KEY_FILE_FAILING,
+            "1 while the file of S3 master keys can't be loaded, or lacks a key that the node uses"
+        );
         describe_gauge!(BACKUP_AGE, "Time since the last complete backup has finished");
     }
 
@@ -42,7 +45,9 @@ impl Gauges {
             gauge!(BACKUP_AGE).set(age);
         }
         if let Some(file) = node.key_file.get() {
-            gauge!(KEY_FILE_FAILING).set(u8::from(file.error().is_some()));
+            let last_load = file.last_load();
+            gauge!(KEY_FILE_FAILING)
+                .set(u8::from(last_load.error.is_some() || !last_load.unsaved.is_empty()));
         }
 
         let Some(guard) = node.guard() else { return };

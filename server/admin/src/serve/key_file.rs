@@ -1,9 +1,10 @@
 //! The file of S3 master keys, which a running node reloads.
 //!
 //! A missing or malformed file never stops the node. The store keeps the keys that it has, and the status reports the error.
+//! The same holds for a key that objects need, and that a new file lacks.
 
 use rondel_core::env::Env;
-use rondel_s3::{Keyring, KeyringError, Store};
+use rondel_s3::{Fingerprint, Keyring, KeyringError, Store};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -18,7 +19,16 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 pub struct KeyFile {
     path: PathBuf,
     read_text: fn(&Path) -> io::Result<String>,
-    error: Arc<Mutex<Option<String>>>,
+    last_load: Arc<Mutex<LoadOutcome>>,
+}
+
+/// What the last load has found wrong with a key file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct LoadOutcome {
+    /// Why the file can't be used.
+    pub(super) error: Option<String>,
+    /// The keys that objects need, and that the node has only in memory.
+    pub(super) unsaved: Vec<Fingerprint>,
 }
 
 /// A key file can't be used.
@@ -36,7 +46,7 @@ pub enum KeyFileError {
 impl KeyFile {
     /// Returns a handle on the file at `path`, without reading it. `read_text` decides which encodings are accepted.
     pub fn new(path: PathBuf, read_text: fn(&Path) -> io::Result<String>) -> Self {
-        Self { path, read_text, error: Arc::default() }
+        Self { path, read_text, last_load: Arc::default() }
     }
 
     /// Reads the keys, blocking the thread.
@@ -67,17 +77,25 @@ impl KeyFile {
     pub(super) async fn load(&self, env: &Env, store: &Store) {
         let file = self.clone();
         let Ok(keyring) = env.block(move || file.read()).await else { return };
-        let error = keyring.map(|keyring| store.set_keyring(keyring)).err().map(|error| error.to_string());
+        let outcome = match keyring {
+            Ok(keyring) => LoadOutcome { error: None, unsaved: store.reload_keyring(keyring) },
+            Err(error) => LoadOutcome { error: Some(error.to_string()), unsaved: Vec::new() },
+        };
 
-        let mut recorded = self.error.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(error) = error.as_ref().filter(|_| error != *recorded) {
+        let mut recorded = self.last_load.lock().unwrap_or_else(PoisonError::into_inner);
+        if outcome == *recorded {
+            return;
+        }
+        if let Some(error) = &outcome.error {
             tracing::error!(%error, "s3.key_file can't be used; any keys loaded earlier stay in effect");
         }
-        *recorded = error;
+        for key in &outcome.unsaved {
+            tracing::error!(%key, "s3.key_file lacks a master key that objects need; do not stop this node");
+        }
+        *recorded = outcome;
     }
 
-    /// Returns the error of the last load, if it has failed.
-    pub(super) fn error(&self) -> Option<String> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn last_load(&self) -> LoadOutcome {
+        self.last_load.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -13,10 +13,13 @@ use super::{
 use crate::api::master_keys::{MasterKeys, NodeKeys, RotateRequest, Rotation};
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use rondel_core::env::Env;
-use rondel_s3::{Error, Store};
+use rondel_s3::{Error, Fingerprint, Store};
 use rondel_server::Principal;
 use serde_json::json;
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// How long members may take to reload their key files and to refresh their cached reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -24,14 +27,28 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The most consecutive failures of a page. Retries keep a node's restart from ending a long rotation.
 const PAGE_RETRIES_MAX: u32 = 60;
 
+/// What a rotation has found in the buckets so far.
+#[derive(Default)]
+struct RewrapTotals {
+    /// The number of S3 keys that have changed.
+    rewrapped: u64,
+    /// The number of versions and uploads that need each lost master key.
+    unreadable: BTreeMap<Fingerprint, u64>,
+}
+
 /// Returns this node's report.
 pub(super) fn report(node: &NodeAdmin, store: &Store) -> NodeKeys {
     let status = store.key_status();
+    let last_load = node.key_file.get().map(KeyFile::last_load).unwrap_or_default();
+    let texts = |keys: &[Fingerprint]| keys.iter().map(ToString::to_string).collect();
+
     NodeKeys {
         current: status.current.map(|key| key.to_string()),
-        in_use: status.in_use.iter().map(ToString::to_string).collect(),
-        held: status.held.iter().map(ToString::to_string).collect(),
-        file_error: node.key_file.get().and_then(KeyFile::error),
+        in_use: texts(&status.in_use),
+        held: texts(&status.held),
+        file_error: last_load.error,
+        unsaved: texts(&last_load.unsaved),
+        lost: texts(&status.lost),
     }
 }
 
@@ -74,19 +91,21 @@ pub(super) async fn rotate(
     }
 
     // This node skips the versions of a lost key that only other members have got back, so that key is not removable.
-    let own_keys = report(&node.node, store).held;
-    let mut rewrapped = 0;
+    let own = report(&node.node, store);
+    let mut pass = RewrapTotals::default();
     for bucket in store.list_buckets(None).await? {
-        match rewrap_bucket(cluster.env(), store, &bucket.name).await {
-            Ok(keys) => rewrapped += keys,
-            Err(Error::NoSuchBucket) => {}
+        match rewrap_bucket(cluster.env(), store, &bucket.name, &mut pass).await {
+            Ok(()) | Err(Error::NoSuchBucket) => {}
             Err(error) => return Err(interruption(&bucket.name, &error)),
         }
     }
     store.retire_master_keys(newest).await?;
+    store.record_needed_lost_keys(&Vec::from_iter(pass.unreadable.keys().copied())).await?;
 
-    let removable = held.into_iter().filter(|key| *key != current && own_keys.contains(key)).collect();
-    let rotation = Rotation { current, rewrapped, removable };
+    let is_removable = |key: &String| *key != current && own.held.contains(key) && !own.unsaved.contains(key);
+    let removable = held.into_iter().filter(is_removable).collect();
+    let unreadable = pass.unreadable.iter().map(|(key, count)| (key.to_string(), *count)).collect();
+    let rotation = Rotation { current, rewrapped: pass.rewrapped, removable, unreadable };
     node.audit(&who, "s3-key-rotate", "s3".into(), json!(rotation));
     Ok(Json(rotation))
 }
@@ -139,19 +158,22 @@ fn obstacle(keys: &NodeKeys, newest: &str, accept_loss: bool) -> Option<String> 
     }
 
     let lacking = keys.lacking().into_iter().next().filter(|_| !accept_loss)?;
-    Some(format!("lacks the key {lacking}, which is in use"))
+    Some(format!("lacks the key {lacking}, which is in use (if no copy of it exists, use --accept-loss)"))
 }
 
-/// Rewraps all data keys of a bucket, and returns the number of S3 keys that have changed.
-async fn rewrap_bucket(env: &Env, store: &Store, name: &str) -> Result<u64, Error> {
-    let mut rewrapped = 0;
+/// Rewraps all data keys of a bucket, and adds to `totals`.
+async fn rewrap_bucket(env: &Env, store: &Store, name: &str, totals: &mut RewrapTotals) -> Result<(), Error> {
+    let rewrapped_before = totals.rewrapped;
     let mut retries = 0;
     let mut next = Some(String::new());
     while let Some(after) = &next {
         let page = async { store.rewrap(&*store.bucket(name).await?, after).await }.await;
         match page {
             Ok(page) => {
-                rewrapped += page.changed;
+                totals.rewrapped += page.changed;
+                for (key, count) in page.unreadable {
+                    *totals.unreadable.entry(key).or_default() += count;
+                }
                 retries = 0;
                 next = page.next;
             }
@@ -165,15 +187,16 @@ async fn rewrap_bucket(env: &Env, store: &Store, name: &str) -> Result<u64, Erro
         }
     }
 
+    let rewrapped = totals.rewrapped - rewrapped_before;
     tracing::info!(bucket = name, rewrapped, "rewrapped the data keys of an S3 bucket");
-    Ok(rewrapped)
+    Ok(())
 }
 
 fn refusal(problems: &str) -> ErrorResponse {
     ErrorResponse {
         status: StatusCode::CONFLICT,
         message: format!("cannot rotate the master key: {problems}"),
-        advice: "run all members on this release with the same keys in s3.key_file; `rondel s3 key status` shows them",
+        advice: "all members must be up, run this release, and have the same keys in s3.key_file; `rondel s3 key status` shows them",
     }
 }
 

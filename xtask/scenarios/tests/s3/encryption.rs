@@ -88,14 +88,43 @@ fn an_accepted_loss_of_a_master_key_lists_its_versions_and_deletes_nothing() {
         assert!(store.rewrap(bucket, "").await.unwrap_err().is_missing_key());
 
         store.accept_master_key_loss(lost).await.unwrap();
-        assert_eq!(store.rewrap(bucket, "").await.unwrap().changed, 0);
+        let pass = store.rewrap(bucket, "").await.unwrap();
+        assert_eq!((pass.changed, pass.unreadable), (0, [(lost, 10)].into()));
+        store.retire_master_keys(new).await.unwrap();
+        store.record_needed_lost_keys(&[lost]).await.unwrap();
+        assert_eq!(store.key_status().lost, [lost]);
         let defects = store.check(bucket, "").await.unwrap().defects;
         assert_eq!(Vec::from_iter(defects.iter().map(|defect| defect.version)), ids);
         store.sweep(true).await.unwrap();
 
         store.set_keyring(keyring(&[1, 2]));
-        assert_eq!(store.rewrap(bucket, "").await.unwrap().changed, 1);
-        store.set_keyring(keyring(&[2]));
+        assert_eq!(store.reload_keyring(keyring(&[2])), [lost], "a key that has returned is kept");
+        let pass = store.rewrap(bucket, "").await.unwrap();
+        assert_eq!((pass.changed, pass.unreadable.len()), (1, 0));
+        store.record_needed_lost_keys(&[]).await.unwrap();
+        assert_eq!((store.reload_keyring(keyring(&[2])), store.key_status().lost), (vec![], vec![]));
         assert_eq!(store.check(bucket, "").await.unwrap().defects, []);
+    });
+}
+
+#[test]
+fn a_reload_keeps_a_master_key_until_a_rotation_has_retired_it() {
+    let encrypt = |settings: &mut rondel_s3::Settings| settings.encrypts = true;
+    simulate_versioned(4, None, encrypt, async |_, clients| {
+        let client @ Client { store, bucket } = &clients[0];
+        client.put(KEY, b"the only copy").await.unwrap();
+        let [old, new] = keyring(&[1, 2]).fingerprints()[..] else { unreachable!() };
+
+        store.reload_keyring(keyring(&[9]));
+        assert_eq!(store.reload_keyring(keyring(&[2])), [old]);
+        assert_eq!(store.key_status().held, [old, new]);
+
+        store.use_master_key(new).await.unwrap();
+        assert_eq!(store.reload_keyring(keyring(&[2])), [old]);
+        store.rewrap(bucket, "").await.unwrap();
+        store.retire_master_keys(new).await.unwrap();
+
+        assert_eq!(store.reload_keyring(keyring(&[2])), []);
+        assert_eq!(client.get(KEY).await.unwrap(), b"the only copy");
     });
 }
