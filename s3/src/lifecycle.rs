@@ -85,7 +85,7 @@ pub(crate) fn apply(head: &mut Head, rules: &[LifecycleRule], versioning: Versio
         let has_expired = is_due(rule.expires_ms(key, latest.object.as_ref(), latest.modified_ms));
         if latest.object.is_some() {
             if has_expired {
-                head.delete(None, versioning, now_ms, nonce);
+                head.expire_latest(versioning, now_ms, nonce);
             }
         } else if head.versions.len() == 1
             && head.pages.is_empty()

@@ -68,7 +68,8 @@ pub struct Version {
     /// Orders the versions of a key: a hybrid logical clock in the upper half, and random bits in the lower.
     pub(crate) serial: u128,
     pub(crate) is_null: bool,
-    /// See [`WriteOptions::request`](crate::WriteOptions::request).
+    /// See [`WriteOptions::request`](crate::WriteOptions::request), and for a restored version
+    /// [`RequestOptions::backup_id`](crate::RequestOptions::backup_id).
     pub(crate) request: Option<u64>,
     /// The time of the write, in Unix milliseconds.
     pub modified_ms: u64,
@@ -134,7 +135,17 @@ pub struct VersionState {
     pub tags_revision: u64,
 }
 
+/// The lower half of the serial of a lifecycle rule's delete marker. The upper half is that of the expired object, so the
+/// marker hides no later version that has yet to arrive from another cluster.
+pub(crate) const EXPIRY_NONCE: u128 = u64::MAX as u128;
+
 impl Version {
+    /// Whether this is a delete marker that a lifecycle rule has added.
+    #[must_use]
+    pub fn is_expiry_marker(&self) -> bool {
+        self.object.is_none() && self.serial & EXPIRY_NONCE == EXPIRY_NONCE
+    }
+
     /// Returns the version's id.
     #[must_use]
     pub fn id(&self) -> VersionId {

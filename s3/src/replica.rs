@@ -1,5 +1,9 @@
 //! The destination's side of replication. Deliveries may repeat, and arrive in any order.
 
+mod verification;
+
+pub(crate) use verification::VerifiedPrefixes;
+
 use crate::{
     Body, Bucket, Error, Store, VersionId, VersionRecord, VersionState, Versioning,
     head::{Command, HeadKey, StateUpdate},
@@ -10,6 +14,9 @@ use rondel_core::proto::boxed;
 
 impl Store {
     /// Adds a version of another bucket, with its id, time, ETag and lock. Without a retention it gets this bucket's default.
+    ///
+    /// If the key has the version with damaged data, this repairs it. A delete marker that is a replica in the other bucket too
+    /// is ignored if it would hide the current object: this bucket has probably sent it, and has removed it since.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the bucket lacks versioning, or lacks object lock for a locked version. Those of
@@ -26,11 +33,22 @@ impl Store {
         require_versioning(bucket)?;
         let head = HeadKey::new(bucket.id, key)?;
 
+        let before = self.read_head(&head).await?;
+        if state.is_replica && before.version(None).is_some_and(|latest| record.hides(latest)) {
+            return Ok(());
+        }
+
+        let held = self.find_by_serial(&head, &before, record.serial).await?;
+        let is_repair = match &held {
+            Some(held) => self.is_damaged(bucket, key, held, &record).await?,
+            None => false,
+        };
+
         // The destination keeps a null version of its own, and the source's gets its serial as an id.
-        record.is_null =
-            record.is_null && self.read_head(&head).await?.version(Some(VersionId::Null)).is_none();
+        record.is_null = record.is_null && before.version(Some(VersionId::Null)).is_none();
         record.attributes.is_public = false;
         let mut initial = VersionState { is_replica: true, ..state };
+        initial.is_encrypted |= held.is_some_and(|held| held.state().is_encrypted);
         if record.etag.is_some() {
             initial.lock = self.initial_lock(&bucket.settings(), state.lock).await?;
         }
@@ -41,14 +59,16 @@ impl Store {
             has_legal_hold: state.lock.has_legal_hold,
             second_retention: None,
         };
-        let mode = RestoreMode { replaces: false, is_repair: false, remote_lock };
-        let is_stored = self.write_record(bucket, &head, record.clone(), initial, body, mode).await?
-            || self.update_replica(bucket, key, &record, state).await?;
+        let mode = RestoreMode { replaces: false, is_repair, remote_lock, request: None };
+        let is_written = self.write_record(bucket, &head, record.clone(), initial, body, mode).await?;
+        let is_stored = is_written && !is_repair || self.update_state(bucket, key, &record, state).await?;
         if is_stored { Ok(()) } else { Err(Error::Replaced) }
     }
 
-    /// Gives a replica the tags and lock of its source, unless it has later ones. Returns `false` if the key
-    /// lacks the version. It weakens neither a retention in compliance mode, nor a lock that this cluster has placed.
+    /// Gives a replica the tags and lock of its source, unless it has later ones. It weakens neither a retention in
+    /// compliance mode, nor a lock that this cluster has placed.
+    ///
+    /// Returns `false` if the key lacks the version, or has it with damaged data. The data is not read if `state` is new.
     ///
     /// # Errors
     /// As [`Store::put_replica`].
@@ -61,6 +81,26 @@ impl Store {
         state: VersionState,
     ) -> Result<bool, Error> {
         require_versioning(bucket)?;
+        // The source learns of a refusal before it sends the data.
+        state.lock.admitted(&bucket.settings())?;
+
+        let Some(held) = self.version_by_serial(bucket, key, record.serial).await? else { return Ok(false) };
+        if !self.update_state(bucket, key, record, state).await? {
+            return Ok(false);
+        }
+
+        let is_new_state = state.revision > held.extension.remote_lock.revision;
+        Ok(is_new_state || !self.is_damaged(bucket, key, &held, record).await?)
+    }
+
+    /// Returns whether the key has the version.
+    async fn update_state(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        record: &VersionRecord,
+        state: VersionState,
+    ) -> Result<bool, Error> {
         let settings = bucket.settings();
         let update = StateUpdate {
             serial: record.serial,

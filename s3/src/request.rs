@@ -22,6 +22,9 @@ pub struct RequestOptions {
     pub principal: String,
     /// The client's address, for events.
     pub source_ip: String,
+    /// Identifies the backup that [`Store::restore`] reads from. With it, a restore hides no current object unless it may
+    /// replace. Every attempt to restore one backup must give the same id.
+    pub backup_id: Option<u64>,
 }
 
 impl Store {

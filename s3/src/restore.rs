@@ -4,7 +4,7 @@ use crate::{
     Attributes, Body, Bucket, Error, Lock, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version,
     VersionId, VersionState,
     encryption::{DataKey, WrappedKey},
-    head::{Change, Command, HeadKey, SavedLock, v1},
+    head::{Change, Command, Head, HeadKey, SavedLock, v1},
     multipart::multipart_etag,
     mutant::Mutant,
     object::{Content, Extension, RemoteLock},
@@ -25,6 +25,8 @@ pub(crate) struct RestoreMode {
     /// Whether the key has the version with damaged data.
     pub(crate) is_repair: bool,
     pub(crate) remote_lock: RemoteLock,
+    /// See [`Version::request`].
+    pub(crate) request: Option<u64>,
 }
 
 /// Everything about a version except its key, its data and its [state](VersionState).
@@ -45,6 +47,13 @@ pub struct VersionRecord {
     pub attributes: Attributes,
     /// The parts, if a multipart upload has created the object.
     pub parts: Vec<ObjectPart>,
+}
+
+impl VersionRecord {
+    /// Whether this is a delete marker that would hide the object `latest`.
+    pub(crate) fn hides(&self, latest: &Version) -> bool {
+        self.etag.is_none() && latest.object.is_some() && latest.serial < self.serial
+    }
 }
 
 impl Store {
@@ -95,8 +104,23 @@ impl Store {
         Ok(replaces && !self.context(&bucket.settings(), key).await?.protects(null))
     }
 
+    /// Returns whether a restore without `replaces` would now skip this delete marker, because it hides a live object.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`].
+    pub async fn would_hide(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        record: &VersionRecord,
+    ) -> Result<bool, Error> {
+        let head = self.read_head(&HeadKey::new(bucket.id, key)?).await?;
+        Ok(self.live_object(&head).is_some_and(|live| record.hides(live)))
+    }
+
     /// Writes a version of a backup into new chunks, with its id, time and ETag. Returns `false` if the key has the version
-    /// with intact data, or has another null version and `replaces` is not set. A retry is harmless.
+    /// with intact data. Unless `replaces` is set, it also skips a null version if the key has another, and a delete marker that
+    /// [would hide](Store::would_hide) an object. A retry is harmless.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the body does not match the ETag, or those of [`Store::stage`].
@@ -127,8 +151,18 @@ impl Store {
         replaces: bool,
     ) -> Result<bool, Error> {
         let head = HeadKey::new(bucket.id, key)?;
-        let mut mode = RestoreMode { replaces, is_repair: false, remote_lock: RemoteLock::default() };
-        match self.version_by_serial(bucket, key, record.serial).await {
+        let before = self.read_head(&head).await?;
+        let live = self.live_object(&before);
+        if !replaces && live.is_some_and(|live| record.hides(live)) {
+            return Ok(false);
+        }
+
+        // A restore writes a key's newest object before the markers above it. The backup's id tells that object from a live
+        // one, also after an interruption. An object that covers a live one must stay visible in its place.
+        let request = self.options().backup_id.filter(|_| live.is_none() || replaces);
+        let mut mode =
+            RestoreMode { replaces, is_repair: false, remote_lock: RemoteLock::default(), request };
+        match self.find_by_serial(&head, &before, record.serial).await {
             Ok(Some(held)) => {
                 self.restore_lock(bucket, key, &held, state, replaces).await?;
                 mode.is_repair = self.needs_repair(bucket, key, &held, replaces).await;
@@ -226,18 +260,24 @@ impl Store {
         }
         body.finish().await?;
 
-        let RestoreMode { replaces, is_repair, .. } = mode;
+        let RestoreMode { replaces, is_repair, request, .. } = mode;
         let master_key = extension.data_key.as_ref().map(WrappedKey::master);
         let command = match object {
             Some(object) if is_repair => {
                 Command::Repair { serial, object, replaces, data_key: extension.data_key }
             }
             object => {
-                let version = v1::Version { serial, is_null, request: None, modified_ms, object };
+                let version = v1::Version { serial, is_null, request, modified_ms, object };
                 Command::Change(Change::Restore { version, replaces }, extension)
             }
         };
-        let added = self.execute(head, command, self.context(&settings, head.key()).await?).await?.version();
+        let mut context = self.context(&settings, head.key()).await?;
+        if is_repair && state.is_replica {
+            // The other cluster has the data, and needs no delivery in return.
+            context.replication.clear();
+        }
+
+        let added = self.execute(head, command, context).await?.version();
         guard.iter_mut().for_each(PutGuard::disarm);
 
         match &added {
@@ -246,6 +286,12 @@ impl Store {
         }
         self.confirm_master_key(head, master_key).await?;
         Ok(is_repair || added.is_some())
+    }
+
+    /// Returns the current object, unless the restore of this backup has written it.
+    fn live_object<'a>(&self, head: &'a Head) -> Option<&'a Version> {
+        let backup_id = self.options().backup_id?;
+        head.version(None).filter(|latest| latest.object.is_some() && latest.request != Some(backup_id))
     }
 
     /// Whether a version's data can't be verified. Rewriting intact data is harmless, so any failed read counts.

@@ -53,6 +53,9 @@ pub struct Replication {
     pub bucket: String,
     /// The enabled rules. The first that matches a version decides.
     pub rules: Vec<ReplicationRule>,
+    /// The disabled rules. They queue nothing, but what they have queued waits for them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disabled_rules: Vec<ReplicationRule>,
 }
 
 /// Selects versions for replication.
@@ -70,8 +73,24 @@ pub struct ReplicationRule {
     pub replicates_delete_markers: bool,
 }
 
-/// Whether replication rules select a version.
+impl Replication {
+    /// Whether a pending version must wait, because the rule that has queued it is disabled now.
+    pub(crate) fn holds_back(&self, key: &str, version: &Version) -> bool {
+        // A resync queues all versions of a key, also those that only a disabled rule selects.
+        let may_be_bystander =
+            !version.extension.is_replicated && self.rules.iter().any(|rule| key.starts_with(&rule.prefix));
+        !may_be_bystander
+            && !replicates(&self.rules, key, version)
+            && replicates(&self.disabled_rules, key, version)
+    }
+}
+
+/// Whether replication rules select a version. Each cluster expires its own objects, so none selects an expiry's marker.
 pub(crate) fn replicates(rules: &[ReplicationRule], key: &str, version: &Version) -> bool {
+    if version.is_expiry_marker() {
+        return false;
+    }
+
     let tags = version.object.as_ref().map_or(&[][..], |object| &object.attributes.tags);
     let matches = |rule: &&ReplicationRule| {
         key.starts_with(&rule.prefix) && rule.tags.iter().all(|tag| tags.contains(tag))

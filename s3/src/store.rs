@@ -2,7 +2,7 @@
 
 use crate::{
     Bucket, Error, Keyring, RequestOptions, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head,
-    metrics::Metrics, mutant::Mutant, pages,
+    metrics::Metrics, mutant::Mutant, pages, replica::VerifiedPrefixes,
 };
 use metrics::{NoopRecorder, Recorder};
 use rondel_core::{
@@ -99,6 +99,7 @@ pub(crate) struct Shared {
     pub(crate) memory: Budget,
     pub(crate) keyring: RwLock<Keyring>,
     pub(crate) pages: pages::State,
+    pub(crate) verified: VerifiedPrefixes,
 }
 
 impl fmt::Debug for Store {
@@ -140,6 +141,7 @@ impl Store {
             memory: Budget::new(config.memory_bytes, spool),
             keyring: RwLock::default(),
             pages: pages::State::default(),
+            verified: VerifiedPrefixes::default(),
             config,
         };
         Self(Arc::new(shared), None)

@@ -155,7 +155,13 @@ impl Store {
 
         let rules =
             current.lifecycle.iter().filter(|rule| key.key().starts_with(&rule.prefix)).cloned().collect();
-        let context = self.context(&current.settings(), key.key()).await?;
+        let mut settings = current.settings();
+        // The backlog of a disabled replication rule is exempt too.
+        if let Some(replication) = &mut settings.replication {
+            replication.rules.append(&mut replication.disabled_rules);
+        }
+
+        let context = self.context(&settings, key.key()).await?;
         Ok((rules, current.versioning, Context { authority: Authority::None, ..context }))
     }
 

@@ -5,7 +5,7 @@
 use super::{Conditions, Garbage, Head, Outcome, Scope, UPLOADS_MAX, VERSIONS_MAX, v1};
 use crate::{
     Attributes, LifecycleRule, Object, Upload, UploadId, Version, VersionId, Versioning, lifecycle,
-    object::Extension,
+    object::{EXPIRY_NONCE, Extension},
 };
 use rondel_core::wire;
 
@@ -253,6 +253,14 @@ impl Head {
             self.abort_uploads(|open| Some(open.id) == version.upload());
             return Ok(Outcome::Done);
         }
+
+        // The object that this restore has written now has its marker. If a client undoes that delete, it is live.
+        if version.object.is_none()
+            && let Some(latest) = self.versions.first_mut()
+            && latest.serial < version.serial
+        {
+            latest.request.take_if(|request| Some(*request) == version.request);
+        }
         self.add(version, now_ms)
     }
 
@@ -278,6 +286,19 @@ impl Head {
             )));
         }
         Ok(outcome)
+    }
+
+    /// Deletes the latest object for a lifecycle rule.
+    pub(crate) fn expire_latest(&mut self, versioning: Versioning, now_ms: u64, nonce: u64) {
+        let serial = self.version(None).map(|latest| latest.serial | EXPIRY_NONCE);
+        match serial
+            .filter(|serial| versioning == Versioning::Enabled && self.version_by_serial(*serial).is_none())
+        {
+            Some(serial) => {
+                self.insert_version(Version { serial, ..self.next_version(now_ms, nonce, false) }, now_ms)
+            }
+            None => _ = self.delete(None, versioning, now_ms, nonce),
+        }
     }
 
     /// Deletes a version or the key, and returns the removed version or the new delete marker.

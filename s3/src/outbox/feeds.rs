@@ -1,7 +1,7 @@
 //! The feeds that drain outboxes: their creation, repair and removal, and their backlogs.
 
 use crate::{
-    Bucket, Error, Store,
+    Bucket, Error, Replication, Store,
     bucket::WITH_DESTINATIONS,
     head::{Field, Head, outbox_prefix},
     listing::successor,
@@ -57,6 +57,15 @@ pub(super) struct Destination {
     pub(super) owner_id: u64,
     /// `None` stands for the bucket's replication.
     pub(super) webhook: Option<String>,
+    /// Identifies the disabled replication rules, whose backlog this feed passes over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) disabled_rules: Option<String>,
+}
+
+pub(super) fn disabled_rules_digest(replication: &Replication) -> Option<String> {
+    // An enabled rule can take over the backlog of a disabled one.
+    let rules = serde_json::json!([replication.disabled_rules, replication.rules]).to_string();
+    (!replication.disabled_rules.is_empty()).then(|| hex::encode(Md5::digest(rules)))
 }
 
 impl Destination {
@@ -69,6 +78,11 @@ impl Destination {
             owner: bucket.owner.name.clone(),
             owner_id: bucket.owner.id,
             webhook: webhook.map(str::to_owned),
+            disabled_rules: settings
+                .replication
+                .as_ref()
+                .filter(|_| webhook.is_none())
+                .and_then(disabled_rules_digest),
         };
         settings.webhooks().into_iter().map(Some).chain(replication).map(destination).collect()
     }
@@ -178,9 +192,21 @@ impl Store {
         let mut outcome = Ok(());
         for entry in self.bucket_entries(WITH_DESTINATIONS.to_vec()).await? {
             let name = String::from_utf8_lossy(&entry.key);
-            outcome = outcome.and(async { self.create_feeds(&*self.bucket(&name).await?).await }.await);
+            outcome = outcome.and(async { self.renew_feeds(&*self.bucket(&name).await?).await }.await);
         }
         outcome
+    }
+
+    /// Creates a bucket's missing feeds, and replaces one that may have passed over versions that are due now.
+    async fn renew_feeds(&self, bucket: &Bucket) -> Result<(), Error> {
+        for wanted in Destination::all_of(bucket) {
+            let Ok(feed) = self.0.cluster.feeds().get(&wanted.feed_name()) else { continue };
+            let existing = serde_json::from_slice::<Destination>(&feed.definition().metadata);
+            if existing.is_ok_and(|existing| existing.disabled_rules != wanted.disabled_rules) {
+                feed.delete().await.map_err(of_feed)?;
+            }
+        }
+        self.create_feeds(bucket).await
     }
 
     /// Publishes the lag, and deletes the feeds that have been unused for long enough.

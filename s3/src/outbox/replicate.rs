@@ -1,8 +1,8 @@
 //! The source's side of replication: sends the versions in a head's pending ranges, newest first.
 
-use super::Courier;
+use super::{Courier, feeds::disabled_rules_digest};
 use crate::{
-    Bucket, Error, PassPage, Store, Version,
+    Bucket, Error, PassPage, Replication, Store, Version,
     head::{Command, Field, Head, HeadKey, OutboxChange, PendingRange, RANGES_MAX},
     settings::replicates,
 };
@@ -44,9 +44,8 @@ impl Store {
         if version.extension.is_replica {
             return Ok(Some(ReplicationStatus::Replica));
         }
-        if !version.extension.is_replicated
-            || !bucket.settings().replication.is_some_and(|to| replicates(&to.rules, key, version))
-        {
+        let selects = |to: Replication| replicates(&to.rules, key, version) || to.holds_back(key, version);
+        if !version.extension.is_replicated || !bucket.settings().replication.is_some_and(selects) {
             return Ok(None);
         }
 
@@ -78,6 +77,15 @@ impl Store {
         };
         self.visit_heads(bucket.id, Field::Objects, after, &resync).await
     }
+}
+
+/// What has become of a pending version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SendOutcome {
+    /// The destination has acknowledged it, or no rule selects it.
+    Done,
+    /// It waits for a disabled rule. The feed starts again with all heads when the disabled rules change.
+    HeldBack,
 }
 
 /// The results of one pass over a head's pending ranges.
@@ -168,8 +176,11 @@ impl Courier {
                 if round.is_over() || sent_count == VERSIONS_PER_ROUND && rest == range {
                     return Ok(());
                 }
-                if let Err(error) = self.send_version(key, version).await {
-                    round.record_failure(error);
+                let outcome = self.send_version(key, head, version, range).await;
+                if !matches!(outcome, Ok(SendOutcome::Done)) {
+                    if let Err(error) = outcome {
+                        round.record_failure(error);
+                    }
                     let Some(older) = version.serial.checked_sub(1) else { return Ok(()) };
                     rest.newest = older;
                     continue;
@@ -200,21 +211,45 @@ impl Courier {
         Ok(())
     }
 
-    async fn send_version(&self, key: &HeadKey, version: &Version) -> Result<(), Error> {
+    async fn send_version(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        version: &Version,
+        range: PendingRange,
+    ) -> Result<SendOutcome, Error> {
         let is_large = version.object.as_ref().is_some_and(|object| object.size > SMALL_BYTES_MAX);
         let _request = if is_large { &self.large_requests } else { &self.small_requests }.acquire().await;
 
-        let Some(bucket) = self.store.bucket_of(&self.destination).await? else { return Ok(()) };
+        let Some(bucket) = self.store.bucket_of(&self.destination).await? else {
+            return Ok(SendOutcome::Done);
+        };
         // The version stays pending, and is sent if replication is turned on again.
         let to =
             bucket.settings().replication.filter(|to| !to.rules.is_empty()).ok_or_else(not_replicated)?;
 
-        if replicates(&to.rules, key.key(), version) {
+        if to.holds_back(key.key(), version) {
+            // An outdated feed may never be replaced, if the rule is enabled again first. And in a crowded head,
+            // acknowledgements merge ranges and so ask for the next round. Both cases need the backoff of a failure.
+            let is_feed_current = self.destination.disabled_rules == disabled_rules_digest(&to);
+            return match is_feed_current && head.outbox.ranges.len() < RANGES_MAX / 2 {
+                true => Ok(SendOutcome::HeldBack),
+                false => Err(Error::Invalid(format!("the rule for version {} is disabled", version.id()))),
+            };
+        }
+        if !replicates(&to.rules, key.key(), version) {
+            return Ok(SendOutcome::Done);
+        }
+
+        // The destination does not verify its chunks when it gets new tags or locks, so a resync then asks twice.
+        let may_be_resync = range.newest != range.oldest;
+        let may_skip_verification = version.extension.revision > 0 && version.upload().is_some();
+        for _ in 0..=u8::from(may_be_resync && may_skip_verification) {
             let sent = self.transport.replicate(&bucket, &to, key.key(), version).await;
             self.checked(sent.map_err(|why| format!("version {}: {why}", version.id())))?;
-            self.store.0.metrics.versions_replicated.increment(1);
         }
-        Ok(())
+        self.store.0.metrics.versions_replicated.increment(1);
+        Ok(SendOutcome::Done)
     }
 }
 

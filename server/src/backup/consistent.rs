@@ -83,6 +83,15 @@ impl Backups {
         self.raise_token_floor(types, restorable(highest_token)? + IN_PLACE_MARGIN, dry_run).await
     }
 
+    /// As [`Backups::raise_tokens`], for the sequencers of S3 events, which are made of tokens. S3 must be enabled.
+    ///
+    /// # Errors
+    /// As [`Backups::raise_tokens`].
+    pub async fn raise_s3_sequencers(&self, highest_token: u64) -> Result<(), ChangeError> {
+        let cluster = self.registry.cluster();
+        cluster.raise_register_tokens(token_floor(highest_token, cluster.env().unix_ms())?).await
+    }
+
     async fn raise_token_floor(
         &self,
         types: &[Setting],

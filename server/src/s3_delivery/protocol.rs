@@ -31,7 +31,7 @@ pub const RECORD_BYTES_MAX: usize = 2 << 20;
 pub const OUTCOME_HEADER: &str = "x-rondel-replica";
 /// The bucket has the version.
 pub const STORED: &str = "stored";
-/// An update has not found the version.
+/// An update has not found the version, or has found its data damaged.
 pub const MISSING: &str = "missing";
 
 /// Returns the key, metadata and state of a version.

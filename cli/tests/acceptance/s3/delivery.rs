@@ -5,7 +5,7 @@ use crate::{
     harness::{Dev, Receiver, eventually, finds, free_ports, json, rondel},
     s3_client::{S3, elements},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use std::{fs, net::TcpListener};
 
 const ODD_KEY: &str = "/docs/a//../%01%20%2B%C3%A9";
@@ -38,6 +38,7 @@ fn events_and_replicas_reach_only_targets_that_the_user_may_use() {
 
     fails(source.put("/docs?replication", &replication("east")), 400, "InvalidArgument");
     fails(source.put("/docs?replication", &replication("foreign")), 403, "AccessDenied");
+    accepts_settings_that_ask_for_nothing(&source);
     ok(source.put("/docs?replication", &replication("west")));
     assert_eq!(elements(&ok(source.get("/docs?replication")), "Role"), ["west"]);
 
@@ -45,6 +46,7 @@ fn events_and_replicas_reach_only_targets_that_the_user_may_use() {
     replicates_versions(&source, &target);
     does_not_trust_a_foreign_server(&dev);
     refuses_altered_replicas(&replica, &target, &receiver);
+    recovers_with_later_sequencers_and_repeats_no_undone_delete(&dev, &settings, &receiver);
 
     ok(source.send("DELETE", "/docs?replication", &[], b""));
     fails(source.get("/docs?replication"), 404, "ReplicationConfigurationNotFoundError");
@@ -68,6 +70,32 @@ fn config_check_validates_remotes_without_showing_secrets() {
     check("http://localhost/hunter2", key).fails(1, &["without a path"]);
     check("http://localhost,http://id:hunter2@localhost", key).fails(1, &["password"]);
     check("http://localhost", "id:hunter2").fails(1, &["AWS_ACCESS_KEY_ID=VALUE"]);
+}
+
+/// Terraform's modules send these.
+fn accepts_settings_that_ask_for_nothing(source: &S3) {
+    let with = |metrics: &str, modifications: &str| {
+        let metrics = format!("<Metrics><Status>{metrics}</Status></Metrics></Destination>");
+        let criteria = format!(
+            "<SourceSelectionCriteria><ReplicaModifications><Status>{modifications}</Status></ReplicaModifications></SourceSelectionCriteria>"
+        );
+        let document =
+            String::from_utf8(replication("west")).unwrap().replace("</Destination>", &(metrics + &criteria));
+        source.put("/docs?replication", document.as_bytes())
+    };
+    fails(with("Enabled", "Enabled"), 400, "MalformedXML");
+    fails(with("Disabled", "Disabled"), 400, "MalformedXML");
+    ok(with("Disabled", "Enabled"));
+
+    let skips = [("x-amz-skip-destination-validation", "true")];
+    ok(source.send("PUT", "/docs?notification", &skips, b"<NotificationConfiguration/>"));
+
+    let encryption = "<ServerSideEncryptionConfiguration><Rule><BlockedEncryptionTypes><EncryptionType>SSE-C</EncryptionType>\
+        </BlockedEncryptionTypes><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>\
+        </ApplyServerSideEncryptionByDefault><BucketKeyEnabled>true</BucketKeyEnabled></Rule></ServerSideEncryptionConfiguration>";
+    ok(source.put("/docs?encryption", encryption.as_bytes()));
+    assert_eq!(elements(&ok(source.get("/docs?encryption")), "BucketKeyEnabled"), ["true"]);
+    ok(source.send("DELETE", "/docs?encryption", &[], b""));
 }
 
 fn posts_events(source: &S3, receiver: &Receiver) {
@@ -113,6 +141,8 @@ fn replicates_versions(source: &S3, target: &S3) {
         ["Key", "VersionId", "ETag", "LastModified"].map(|name| elements(&listing, name))
     };
     eventually("equal versions", || (versions(source) == versions(target)).then_some(()));
+    let [.., times] = versions(target);
+    assert!(times.iter().any(|time| !time.ends_with(".000Z")), "{times:?}");
     let read = ok(target.get("/docs/large"));
     assert!(read.body == data);
     headers.iter().for_each(|(name, value)| assert_eq!(read.header(name), *value));
@@ -122,6 +152,40 @@ fn replicates_versions(source: &S3, target: &S3) {
         ok(source.put(path, tagging));
         eventually("the new tag", || (elements(&target.get(path), "Value") == ["v"]).then_some(()));
     }
+}
+
+fn recovers_with_later_sequencers_and_repeats_no_undone_delete(
+    dev: &Dev,
+    settings: &[String],
+    receiver: &Receiver,
+) {
+    let backups = dev.scratch("backups");
+    let backup = |dev: &Dev, words: &[&str]| {
+        let rest = [backups.to_str().unwrap(), "--admin", &dev.address("node1", "admin")];
+        rondel(["backup"].iter().chain(words).chain(&rest).copied()).ok()
+    };
+    let sequencers = |kind: &str| -> Vec<String> {
+        let bodies =
+            receiver.posts().into_iter().filter_map(|post| serde_json::from_str::<Value>(&post.body).ok());
+        let records = bodies.flat_map(|body| body["Records"].as_array().cloned().unwrap_or_default());
+        let of_kind = records.filter(|record| record["eventName"] == kind);
+        of_kind.map(|record| record["s3"]["object"]["sequencer"].as_str().unwrap().to_owned()).collect()
+    };
+    let last_before = sequencers("ObjectRemoved:DeleteMarkerCreated").pop().unwrap();
+    backup(dev, &["create"]);
+
+    let recovered = Dev::with_s3(1, &Vec::from_iter(settings.iter().map(String::as_str)));
+    backup(&recovered, &["restore", "--bucket", "s3/docs", "--s3-targets", "--replace"]);
+    admin(&recovered, "s3 set-owner docs dev");
+    let client = S3::new(&recovered.address("node1", "s3"), recovered.s3_key());
+    let marker = client.get(ODD_KEY).header("x-amz-version-id").to_owned();
+    ok(client.send("DELETE", &format!("{ODD_KEY}?versionId={marker}"), &[], b""));
+    let first_after = eventually("the event of the undo", || sequencers("ObjectRemoved:Delete").pop());
+    assert!(first_after > last_before, "{first_after} follows {last_before}");
+
+    let report = backup(&recovered, &["restore", "--bucket", "s3/docs"]);
+    assert!(report.contains("would hide current S3 objects"), "{report}");
+    assert_eq!(ok(client.get(ODD_KEY)).body, b"text");
 }
 
 /// The remote `foreign` answers every request with 200.

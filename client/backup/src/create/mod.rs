@@ -123,7 +123,12 @@ pub async fn create(
     let no_base = s3::S3Base::default();
     let s3_base = base.as_ref().map_or(&no_base, |base| &base.s3);
     let s3 = s3::buckets(directory, cluster, s3_base, &mut skipped, &mut on_event).await?;
-    let highest_token = highest_token.max(token_bound);
+    // The sequencers of S3 events are made of fencing tokens.
+    let s3_token_bound = match &s3 {
+        Some(_) => Some(cluster.get::<Tokens>(TOKENS_PATH).await?.highest_token),
+        None => None,
+    };
+    let highest_token = highest_token.max(token_bound).max(s3_token_bound);
     let format = if highest_token.is_some() { FORMAT_CONSISTENT } else { FORMAT };
     // A node of an earlier release scans as it does for its own format, on which no incremental backup builds.
     let (format, mut gaps) = gaps.map_or((1, Vec::new()), |gaps| (format, gaps));

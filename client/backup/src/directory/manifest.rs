@@ -6,7 +6,7 @@
 //! From format 2 on, the last field is `checksum`: the BLAKE3 hash of all bytes before that field. A manifest of format 1
 //! has no checksum. It is accepted only if it has no unknown field.
 //!
-//! Format 3 adds `highest_token`. Only backups with a strongly consistent bucket type have it, so that earlier releases refuse
+//! Format 3 adds `highest_token`. Only backups with a strongly consistent bucket type have this format, so that earlier releases refuse
 //! these and still read the others. Likewise, format 4 adds `s3`, and only backups with an S3 bucket have it.
 //! Format 5 adds `skipped`, and only backups that have skipped a damaged key have it. Format 6 adds fields to the
 //! S3 catalog. Format 7 is the [envelope](super::encryption) of an encrypted manifest, which has one of the other formats.
@@ -62,7 +62,8 @@ pub(crate) struct Manifest {
     /// The buckets that the backup has only in part. No backup builds on one that has gaps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) gaps: Vec<Gap>,
-    /// An upper bound on the fencing tokens of the backup's consistent keys, and of those that were deleted before it began.
+    /// An upper bound on the fencing tokens of the backup's consistent keys, of those that were deleted before it began,
+    /// and of its S3 keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) highest_token: Option<u64>,
     /// The files of the S3 buckets, if the cluster had any.

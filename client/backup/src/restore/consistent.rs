@@ -14,12 +14,14 @@ use rondel_server::backup::{Setting, TOKEN_MARGIN};
 
 impl Restore<'_> {
     /// Raises the cluster's tokens above those of its predecessors, if the restore may write to a consistent type.
-    pub(super) async fn raise_tokens(&self, report: &mut RestoreReport) -> Result<(), RestoreError> {
+    /// Returns whether it has.
+    pub(super) async fn raise_tokens(&self, report: &mut RestoreReport) -> Result<bool, RestoreError> {
         let types = consistent_types(self.options, self.sets, &self.current.sets)?;
         if types.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
-        let Some(highest_token) = self.highest_token()? else { return Ok(()) };
+        let has_type = self.sets.iter().any(Setting::is_consistent_type);
+        let Some(highest_token) = self.highest_token(has_type)? else { return Ok(false) };
 
         let mut tokens = Tokens::default();
         tokens.highest_token = highest_token;
@@ -33,6 +35,27 @@ impl Restore<'_> {
             raised => raised?,
         };
 
+        self.record_restore(report);
+        Ok(true)
+    }
+
+    /// Raises the tokens of another cluster for the S3 buckets of the backup, because event sequencers are made of them.
+    /// S3 must be enabled.
+    pub(super) async fn raise_sequencers(&self, report: &mut RestoreReport) -> Result<(), RestoreError> {
+        if self.is_in_place || self.options.dry_run {
+            return Ok(());
+        }
+
+        let mut tokens = Tokens::default();
+        tokens.highest_token = self.highest_token(true)?.unwrap_or(0);
+        tokens.for_s3 = true;
+        self.cluster.post::<serde_json::Value>(TOKENS_PATH, &tokens).await?;
+
+        self.record_restore(report);
+        Ok(())
+    }
+
+    fn record_restore(&self, report: &mut RestoreReport) {
         if !self.is_in_place
             && !self.options.dry_run
             && let Err(error) = self.directory.record_restore(&self.current.lineage)
@@ -42,7 +65,6 @@ impl Restore<'_> {
                  restore into another cluster may lower fencing tokens"
             ));
         }
-        Ok(())
     }
 
     /// Adds a warning for each reason why the restored keys may reflect only part of a transaction.
@@ -73,8 +95,8 @@ impl Restore<'_> {
     }
 
     /// Returns a bound on the tokens that the directory knows of, also from backups after the restored one. `None` if no
-    /// backup has a consistent type.
-    fn highest_token(&self) -> Result<Option<u64>, DirectoryError> {
+    /// backup records one, unless the restored backup `has_tokens`.
+    fn highest_token(&self, has_tokens: bool) -> Result<Option<u64>, DirectoryError> {
         let lineage = &self.current.lineage;
         let is_predecessor = |manifest: &Manifest| match self.is_in_place {
             true => manifest.is_of_same_cluster(&self.chain[0]),
@@ -82,11 +104,7 @@ impl Restore<'_> {
         };
         let manifests = self.directory.readable_manifests()?.map(|(_, manifest)| manifest);
         let highest = manifests.filter(is_predecessor).filter_map(|manifest| manifest.highest_token).max();
-        let highest = highest.max(self.chain[0].highest_token).or(self
-            .sets
-            .iter()
-            .any(Setting::is_consistent_type)
-            .then_some(0));
+        let highest = highest.max(self.chain[0].highest_token).or(has_tokens.then_some(0));
 
         let restores = if self.is_in_place { 0 } else { self.directory.restores_into_others(lineage)? };
         Ok(highest.map(|token| token.saturating_add(restores.saturating_mul(TOKEN_MARGIN))))

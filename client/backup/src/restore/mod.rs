@@ -186,13 +186,12 @@ pub async fn restore(
     let current: Settings = cluster.get(SETTINGS_PATH).await?;
     let Members { members, .. } = cluster.members(Duration::ZERO).await?;
     let is_in_place = chain[0].lineage == current.lineage || !chain[0].members.is_disjoint(&members);
+    let restore = Restore { directory, cluster, options, chain: &chain, sets: &sets, current, is_in_place };
+    let mut has_raised_tokens = false;
     if is_s3_only {
         on_event(RestoreEvent::UploadStarted);
     } else {
-        let restore =
-            Restore { directory, cluster, options, chain: &chain, sets: &sets, current, is_in_place };
-
-        restore.raise_tokens(&mut report).await?;
+        has_raised_tokens = restore.raise_tokens(&mut report).await?;
         let added = restore.restore_settings(&mut report).await?;
         on_event(RestoreEvent::UploadStarted);
         restore.restore_rows(&added, &mut report, &mut on_event).await?;
@@ -202,6 +201,9 @@ pub async fn restore(
     }
     if let Some(needs) = s3_needs {
         s3::enable(cluster, needs, options.dry_run).await?;
+        if !has_raised_tokens {
+            restore.raise_sequencers(&mut report).await?;
+        }
         s3::restore(directory, cluster, options, &chain, is_in_place, &mut report, &mut on_event).await?;
     }
     Ok(report)

@@ -118,8 +118,10 @@ pub(super) async fn restore(
     report: &mut RestoreReport,
     on_event: &mut dyn FnMut(RestoreEvent),
 ) -> Result<(), RestoreError> {
-    let requests = Requests { cluster, options, bucket: String::new(), listener: 0 };
-    let mut upload = Upload { requests, packs: Packs::new(directory, chain), report, on_event };
+    let requests =
+        Requests { cluster, options, backup_id: chain[0].began_ms, bucket: String::new(), listener: 0 };
+    let packs = Packs::new(directory, chain);
+    let mut upload = Upload { requests, packs, report, on_event, skipped_markers: None };
     let (mut batch, mut batch_bytes, mut outcome) = (Vec::new(), 0_u64, BucketOutcome::Equal);
     for entry in selected(directory, options, &chain[0]) {
         match (entry?, &outcome) {
@@ -145,7 +147,15 @@ pub(super) async fn restore(
             }
         }
     }
-    upload.batch(batch).await
+    upload.batch(batch).await?;
+
+    if let Some((count, example)) = upload.skipped_markers {
+        upload.report.warnings.push(format!(
+            "delete markers that would hide current S3 objects are left out: {count}, such as that of {example}; \
+             --replace restores them"
+        ));
+    }
+    Ok(())
 }
 
 struct Upload<'a> {
@@ -153,6 +163,8 @@ struct Upload<'a> {
     packs: Packs<'a>,
     report: &'a mut RestoreReport,
     on_event: &'a mut dyn FnMut(RestoreEvent),
+    /// The number of missing delete markers that the cluster has not taken, and the first one's object.
+    skipped_markers: Option<(u64, String)>,
 }
 
 impl Upload<'_> {
@@ -231,7 +243,14 @@ impl Upload<'_> {
             body.extend_from_slice(&S3Frame::Data(bytes).encode());
         }
         let outcomes: Vec<VersionOutcome> = self.requests.post("versions", body.freeze()).await?;
-        versions.iter().zip(outcomes).for_each(|((record, _), outcome)| self.note_version(record, outcome));
+        for ((record, _), outcome) in versions.iter().zip(outcomes) {
+            if record.is_delete_marker() && outcome == VersionOutcome::Stays && !self.requests.options.replace
+            {
+                let object = || format!("{S3_TYPE}/{}/{}", self.requests.bucket, record.key.escape_debug());
+                self.skipped_markers.get_or_insert_with(|| (0, object())).0 += 1;
+            }
+            self.note_version(record, outcome);
+        }
         Ok(())
     }
 
@@ -259,6 +278,8 @@ fn read_up_to(from: &mut impl Read, bytes: u64) -> io::Result<Bytes> {
 struct Requests<'a> {
     cluster: &'a Cluster<'a>,
     options: &'a RestoreOptions,
+    /// Lets the cluster recognize the objects that an earlier attempt of this restore has written.
+    backup_id: u64,
     bucket: String,
     /// Selects the admin listener, and advances with each failure.
     listener: usize,
@@ -288,7 +309,8 @@ impl Requests<'_> {
         let bucket = query_value(&self.bucket);
         let RestoreOptions { replace, dry_run, s3_targets, .. } = self.options;
         let path = format!(
-            "{S3_PATH}/{resource}?bucket={bucket}&replace={replace}&dry_run={dry_run}&targets={s3_targets}"
+            "{S3_PATH}/{resource}?bucket={bucket}&replace={replace}&dry_run={dry_run}&targets={s3_targets}&backup_id={}",
+            self.backup_id
         );
         let mut attempts = 0;
         loop {

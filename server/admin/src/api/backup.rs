@@ -197,6 +197,9 @@ pub struct Tokens {
     /// Whether the backup was made of the cluster that it is restored into.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_place: bool,
+    /// Whether to raise the tokens for S3 buckets instead of `types`. S3 must be enabled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub for_s3: bool,
     /// From `GET`: whether the cluster uses transactions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub uses_transactions: bool,

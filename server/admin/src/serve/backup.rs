@@ -107,8 +107,10 @@ async fn raise_tokens(
     State(node): State<Arc<NodeAdmin>>,
     tokens: Result<Json<Tokens>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
-    let (backups, Json(Tokens { highest_token, types, in_place, dry_run, .. })) = (backups(&node)?, tokens?);
+    let backups = backups(&node)?;
+    let Json(Tokens { highest_token, types, in_place, for_s3, dry_run, .. }) = tokens?;
     match in_place {
+        _ if for_s3 && !dry_run => backups.raise_s3_sequencers(highest_token).await?,
         true => backups.raise_tokens_in_place(&types, highest_token, dry_run).await?,
         false => backups.raise_tokens(&types, highest_token, dry_run).await?,
     }

@@ -45,6 +45,21 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .with_state(node)
 }
 
+/// The part of a restore's query that identifies its backup. Clients of earlier releases send none.
+#[derive(serde::Deserialize)]
+struct BackupIdQuery {
+    backup_id: Option<u64>,
+}
+
+impl BackupIdQuery {
+    fn apply_to(&self, s3: S3Backups) -> S3Backups {
+        match self.backup_id {
+            Some(id) => s3.restoring(id),
+            None => s3,
+        }
+    }
+}
+
 impl From<S3BackupError> for ErrorResponse {
     fn from(error: S3BackupError) -> Self {
         match error {
@@ -164,9 +179,11 @@ async fn restore_bucket(
 async fn match_versions(
     State(node): State<Arc<NodeAdmin>>,
     Query(S3RestoreQuery { bucket, replace, dry_run, .. }): Query<S3RestoreQuery>,
+    Query(backup): Query<BackupIdQuery>,
     body: Body,
 ) -> Answer<Vec<VersionOutcome>> {
-    let (s3, records): (_, Vec<VersionRecord>) = (s3(&node)?, json(body).await?);
+    let s3 = backup.apply_to(s3(&node)?);
+    let records: Vec<VersionRecord> = json(body).await?;
     Ok(Json(s3.match_versions(&bucket, &records, replace, dry_run).await?))
 }
 
@@ -174,9 +191,10 @@ async fn match_versions(
 async fn restore_versions(
     State(node): State<Arc<NodeAdmin>>,
     Query(query): Query<S3RestoreQuery>,
+    Query(backup): Query<BackupIdQuery>,
     body: Body,
 ) -> Answer<Vec<VersionOutcome>> {
-    let s3 = writer(&node, &query)?;
+    let s3 = backup.apply_to(writer(&node, &query)?);
     let mut body = BytesMut::from(to_bytes(body, REQUEST_BYTES_MAX).await.map_err(bad_request)?);
     let mut versions = Vec::new();
     while !body.is_empty() {
@@ -194,9 +212,11 @@ async fn restore_versions(
 async fn restore_version(
     State(node): State<Arc<NodeAdmin>>,
     Query(query): Query<S3RestoreQuery>,
+    Query(backup): Query<BackupIdQuery>,
     body: Body,
 ) -> Answer<VersionOutcome> {
-    let (s3, env) = (writer(&node, &query)?, running(&node)?.env().clone());
+    let s3 = backup.apply_to(writer(&node, &query)?);
+    let env = running(&node)?.env().clone();
     let (mut chunks, mut buffer) =
         (Box::pin(stream::unfold((env, body.into_data_stream()), next_chunk)), BytesMut::new());
     let record = loop {

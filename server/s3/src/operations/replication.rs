@@ -1,6 +1,6 @@
 //! Replication configurations.
 //!
-//! A bucket keeps the configuration twice: as S3's XML for clients, and as the enabled rules for the store.
+//! A bucket keeps the configuration twice: as S3's XML for clients, and as rules for the store.
 
 use super::{Operations, Reply, delivery, dto, metadata, tags};
 use crate::gate::Action;
@@ -37,7 +37,7 @@ pub(super) async fn put_bucket_replication(
     let prepare = |bucket: &Bucket| {
         let mut configuration = request.input.replication_configuration.clone();
         let mut replication = parse_destination(&configuration)?;
-        replication.rules = enabled_rules(operations, &mut configuration)?;
+        add_rules(operations, &mut configuration, &mut replication)?;
         operations.check_target(&request, bucket, |guard, user| {
             guard.s3_remote(&replication.target, user).map(drop)
         })?;
@@ -99,24 +99,26 @@ fn parse_destination(configuration: &ReplicationConfiguration) -> S3Result<Repli
     Ok(replication)
 }
 
-/// Validates all rules, gives them the ids that they lack, and returns the enabled ones, highest priority first.
-fn enabled_rules(
+/// Validates all rules, gives them the ids that they lack, and adds them to `replication`, highest priority first.
+fn add_rules(
     operations: &Operations,
     configuration: &mut ReplicationConfiguration,
-) -> S3Result<Vec<ReplicationRule>> {
+    replication: &mut Replication,
+) -> S3Result<()> {
     let mut by_priority: Vec<_> = configuration.rules.iter_mut().collect();
     by_priority.sort_by_key(|given| Reverse(given.priority.unwrap_or(0)));
 
     let mut ids = delivery::RuleIds::default();
-    let mut enabled = Vec::new();
     for given in by_priority {
         let mut rule = parse_rule(given)?;
         rule.id = ids.assign(&operations.env, &mut given.id)?;
         if is_enabled(given.status.as_str())? {
-            enabled.push(rule);
+            replication.rules.push(rule);
+        } else {
+            replication.disabled_rules.push(rule);
         }
     }
-    Ok(enabled)
+    Ok(())
 }
 
 fn parse_rule(given: &s3s::dto::ReplicationRule) -> S3Result<ReplicationRule> {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use rondel_access::S3_TYPE;
 use rondel_core::node::ChangeError;
-use rondel_s3::{Body, Bucket, Error, Lock, Owner, Versioning};
+use rondel_s3::{Body, Bucket, Error, Lock, Owner, RequestOptions, Versioning};
 use serde::{Deserialize, Serialize};
 
 /// The document that marks a bucket between its creation and the change that gives it the backup's settings. A repeated
@@ -42,13 +42,21 @@ pub enum VersionOutcome {
     Missing,
     /// The version was written, or its tags, ACL and lock were.
     Restored,
-    /// The key has the version intact, or keeps another null version.
+    /// The key has the version intact, keeps another null version, or keeps the object that this delete marker would hide.
     Stays,
     /// The version can't be restored, for this reason.
     Refused(String),
 }
 
 impl S3Backups {
+    /// Returns a handle that restores the backup with this id: see [`RequestOptions::backup_id`].
+    #[must_use]
+    pub fn restoring(&self, backup_id: u64) -> Self {
+        let mut options = RequestOptions::default();
+        options.backup_id = Some(backup_id);
+        Self { cluster: self.cluster.clone(), store: self.store.with(options) }
+    }
+
     /// Enables S3 in the cluster, unless it is enabled or this is a dry run.
     ///
     /// # Errors
@@ -220,8 +228,20 @@ impl S3Backups {
         dry_run: bool,
     ) -> Result<Vec<VersionOutcome>, S3BackupError> {
         let mut outcomes = Vec::new();
+        let mut newest_missing_object = None;
         for record in records {
-            outcomes.push(refusal_as_outcome(self.match_version(bucket, record, replace, dry_run).await)?);
+            let mut outcome = refusal_as_outcome(self.match_version(bucket, record, replace, dry_run).await)?;
+            let serial = Some(record.serial);
+
+            // A real restore decides on a marker when it writes it, after the objects that precede it.
+            if outcome == VersionOutcome::Missing && dry_run && !replace && serial > newest_missing_object {
+                if !record.is_delete_marker() {
+                    newest_missing_object = serial;
+                } else if self.store.would_hide(bucket, &record.key, &record.to_stored()).await? {
+                    outcome = VersionOutcome::Stays;
+                }
+            }
+            outcomes.push(outcome);
         }
         Ok(outcomes)
     }

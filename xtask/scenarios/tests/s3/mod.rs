@@ -13,6 +13,9 @@ mod lock;
 mod losses;
 mod objects;
 mod outbox;
+mod receiver;
+mod replication;
+mod restore;
 mod split;
 mod versions;
 

@@ -1,107 +1,15 @@
 //! Events and replication through outages, the loss of their feeds, and the deletion of their bucket.
 
-use super::{fixture::*, *};
-use futures_util::future::BoxFuture;
+use super::{fixture::*, receiver::*, *};
 use rondel_s3::{
-    EventBatch, EventKind, LifecycleRule, NotificationRule, Replication, ReplicationRule, ReplicationStatus,
-    Settings, Transport, Versioning,
+    EventKind, LifecycleRule, NotificationRule, Replication, ReplicationStatus, Settings, Transport as _,
 };
-use std::sync::{
-    Mutex,
-    atomic::{AtomicBool, Ordering},
-};
-
-/// Long enough for the repair of a feed, a retry and the delivery of a backlog.
-const DELIVERED: Duration = Duration::from_secs(45);
-
-/// A webhook, and a second bucket of the same cluster as the destination of replication.
-struct Receiver {
-    replica: Client,
-    is_down: AtomicBool,
-    /// The versions that the destination refuses.
-    refused: Mutex<Vec<VersionId>>,
-    events: Mutex<BTreeMap<u128, (EventKind, VersionId)>>,
-}
-
-impl Receiver {
-    /// Starts the deliveries of all nodes to a receiver that is down.
-    async fn start(cluster: &TestCluster, clients: &[Client]) -> Arc<Self> {
-        let bucket = clients[0].store.create_bucket("replica", owner(), BTreeMap::new()).await.unwrap();
-        let mut replica = Client { bucket, ..clients[0].clone() };
-        replica.configure(|bucket| bucket.versioning = Versioning::Enabled).await;
-
-        let receiver = Arc::new(Self {
-            replica,
-            is_down: true.into(),
-            refused: Mutex::default(),
-            events: Mutex::default(),
-        });
-        for client in clients {
-            cluster.control().spawn("outbox", client.store.clone().run_outbox(receiver.clone()));
-        }
-        receiver
-    }
-
-    async fn recover(&self, cluster: &TestCluster) {
-        self.is_down.store(false, Ordering::Relaxed);
-        cluster.control().sleep(DELIVERED).await;
-    }
-
-    fn connect(&self) -> Result<(), String> {
-        if self.is_down.load(Ordering::Relaxed) { Err("connection refused".into()) } else { Ok(()) }
-    }
-
-    fn events(&self) -> Vec<(EventKind, VersionId)> {
-        self.events.lock().unwrap().values().copied().collect()
-    }
-}
-
-impl Transport for Receiver {
-    fn notify<'a>(&'a self, batch: &'a EventBatch) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move {
-            self.connect()?;
-            self.events
-                .lock()
-                .unwrap()
-                .extend(batch.events.iter().map(|event| (event.sequencer, (event.kind, event.version))));
-            Ok(())
-        })
-    }
-
-    fn replicate<'a>(
-        &'a self,
-        bucket: &'a Bucket,
-        _: &'a Replication,
-        key: &'a str,
-        version: &'a Version,
-    ) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move {
-            self.connect()?;
-            if self.refused.lock().unwrap().contains(&version.id()) {
-                return Err("the version is refused".into());
-            }
-
-            let store = &self.replica.store;
-            let record = store.record(bucket, key, version).await.unwrap();
-            let mut data =
-                store.read_unmetered(bucket, key, version, 0..record.size).await.unwrap().err_into();
-            store
-                .put_replica(&self.replica.bucket, key, record, version.state(), &mut data)
-                .await
-                .map_err(|error| error.to_string())
-        })
-    }
-}
 
 fn notify(settings: &mut Settings) {
     let mut rule = NotificationRule::default();
     rule.target = "hook".into();
     rule.events = vec!["s3:ObjectCreated:*".into(), "s3:ObjectRemoved:Delete".into()];
     settings.notifications = vec![rule.clone(), rule];
-}
-
-fn replicate(settings: &mut Settings) {
-    settings.replication.insert(Replication::default()).rules.push(ReplicationRule::default());
 }
 
 #[test]

@@ -162,8 +162,8 @@ impl Backup {
             None => rows.await?,
         }
         for bucket in &self.s3_buckets {
-            let restore =
-                eventually(&site.run.control, async || bucket.restore(&s3_backups(node), replace).await);
+            let s3 = s3_backups(node).restoring(self.settings.now_ms);
+            let restore = eventually(&site.run.control, async || bucket.restore(&s3, replace).await);
             if bucket.record.name == archive::BUCKET {
                 site.with_archive(async |it| it.check_restore(&self.archived, replace, restore).await)
                     .await?;

@@ -66,6 +66,8 @@ pub(super) struct ArchiveState {
     outage_end: Mutex<Option<Duration>>,
     /// The versions whose tags or lock a restore may have taken back. The replica may keep its newer ones.
     reverted: Mutex<BTreeSet<Id>>,
+    /// The delete markers that events attribute to the lifecycle rule.
+    expiry_markers: Mutex<BTreeSet<Id>>,
 }
 
 impl ArchiveState {
@@ -82,6 +84,7 @@ impl ArchiveState {
             master_keys: Mutex::new(&[OLD_KEY]),
             outage_end: Mutex::default(),
             reverted: Mutex::default(),
+            expiry_markers: Mutex::default(),
         }))
     }
 
@@ -197,7 +200,14 @@ impl<'a> Archive<'a> {
         let replica = call(remote, requests::read_all(remote.s3.clone(), self.state.replica.clone())).await;
         let replica = replica.map_err(|failure| format!("reading the replica fails: {failure:?}"))?;
 
-        for (id, state) in contents {
+        let expiry_markers = lock(&self.state.expiry_markers).clone();
+        if let Some(id) = expiry_markers.iter().find(|id| replica.contains_key(id)) {
+            return Err(format!("the replica has the lifecycle rule's delete marker {id:?}"));
+        }
+
+        // The serial tells such markers, also if they were restored and so have no event in this cluster.
+        let is_replicated = |id: &Id| id.1 & u128::from(u64::MAX) != u128::from(u64::MAX);
+        for (id, state) in contents.iter().filter(|(id, _)| is_replicated(id)) {
             let is_reverted = lock(&self.state.reverted).contains(id);
             match replica.get(id) {
                 Some(copy) if copy == state || is_reverted && copy.payload == state.payload => {}

@@ -136,6 +136,7 @@ impl Archive<'_> {
     }
 
     /// Runs the `restore` of the versions `saved`. It must add the missing ones as they were, and weaken no lock.
+    /// Without `replace` it must leave out exactly the delete markers that would hide a live key.
     pub(in crate::sim::combined) async fn check_restore(
         self,
         saved: &Contents,
@@ -169,6 +170,7 @@ impl Archive<'_> {
                         && !lacks_hold
                         && found.protects_like(held, self.state.now())
                 }
+                [None, Some(_), found] if !replace && hides_live_key(*id, &held, saved) => found.is_none(),
                 [held, saved, found] => found == held.or(saved),
             };
             if !is_right {
@@ -297,6 +299,15 @@ impl Archive<'_> {
             node.s3.set_keyring(keyring(keys));
         }
     }
+}
+
+/// Whether `id` is a delete marker in `saved` above all objects of its key, whose latest version in `held` is an object.
+fn hides_live_key(id: Id, held: &Contents, saved: &Contents) -> bool {
+    let (key, _) = id;
+    let is_live =
+        held.range((key, 0)..=(key, u128::MAX)).next_back().is_some_and(|(_, it)| it.payload.is_some());
+    let mut from_marker = held.range(id..=(key, u128::MAX)).chain(saved.range(id..=(key, u128::MAX)));
+    is_live && from_marker.all(|(_, state)| state.payload.is_none())
 }
 
 /// Makes a bucket expire temporary objects, report all events, and replicate everything.

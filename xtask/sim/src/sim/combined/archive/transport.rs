@@ -1,13 +1,16 @@
 //! The outbox's transport: events go to the journal, and versions to a cluster of one node. It has outages, delays
 //! requests, and loses some requests and replies.
 
-use super::{ArchiveState, bucket_documents, call, owner, requests::download};
+use super::{
+    ArchiveState, bucket_documents, call, owner,
+    requests::{download, serial_of},
+};
 use crate::sim::combined::{
     site::lock,
     workloads::{Failure, s3::body},
 };
 use futures_util::future::BoxFuture;
-use rondel_s3::{Bucket, Error, EventBatch, Replication, Store, Transport, Version};
+use rondel_s3::{Bucket, Error, EventBatch, EventKind, Replication, Store, Transport, Version};
 use std::{sync::Arc, time::Duration};
 
 const DELAY_MAX: Duration = Duration::from_millis(200);
@@ -23,6 +26,10 @@ impl Transport for LossyTransport {
     fn notify<'a>(&'a self, batch: &'a EventBatch) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(self.deliver(async {
             let key = batch.key.parse().map_err(Failure::wrong)?;
+            let expiries =
+                batch.events.iter().filter(|it| it.kind == EventKind::LifecycleDeleteMarkerCreated);
+            lock(&self.state.expiry_markers).extend(expiries.map(|event| (key, serial_of(event.version))));
+
             let mut journal = lock(&self.state.journal);
             batch.events.iter().try_for_each(|event| journal.receive(key, event)).map_err(Failure::Wrong)
         }))
