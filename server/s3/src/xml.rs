@@ -50,7 +50,7 @@ pub(crate) fn canonicalize(document: &[u8], root: &Element) -> S3Result<String> 
         event = parser.next_markup()?;
     }
     match event {
-        Event::Start(start) if root.is_named(start.name().as_ref()) => parser.element(&start, root)?,
+        Event::Start(start) if root.is_named(start.name().as_ref()) => parser.element(&start, root, "")?,
         _ => return Err(malformed(format_args!("the document must begin with <{}>", root.name))),
     }
 
@@ -70,19 +70,33 @@ struct Canonicalizer<'a> {
 
 impl<'a> Canonicalizer<'a> {
     /// Copies the element that `start` begins, including its end tag.
-    fn element(&mut self, start: &BytesStart<'_>, element: &Element) -> S3Result<()> {
+    fn element(&mut self, start: &BytesStart<'_>, element: &Element, parent: &str) -> S3Result<()> {
         let name = element.name;
         self.elements += 1;
         if self.elements > ELEMENTS_MAX || self.output.len() > CANONICAL_BYTES_MAX {
             return Err(malformed("the document is too large"));
         }
 
+        let output_start = self.output.len();
         self.output.extend(["<", name]);
         self.attributes(start, name)?;
         self.output.push('>');
 
         match element.content {
             Content::Children(allowed) => self.children(name, allowed)?,
+            Content::Omitted(allowed) => {
+                self.children(name, allowed)?;
+                self.output.truncate(output_start);
+                return Ok(());
+            }
+            Content::OneOf(words) => {
+                let text = self.value(name)?;
+                if !words.contains(&text.as_str()) {
+                    let words = words.join(" or ");
+                    return Err(malformed(format_args!("<{name}> can only be {words} in <{parent}>")));
+                }
+                self.output.push_str(&text);
+            }
             Content::Text => {
                 let text = self.value(name)?;
                 self.output.push_str(&minimal_escape(text));
@@ -136,7 +150,7 @@ impl<'a> Canonicalizer<'a> {
             let Some(child) = allowed.iter().find(|child| child.is_named(name)) else {
                 return Err(malformed(format_args!("<{}> is not supported in <{parent}>", utf8(name)?)));
             };
-            self.element(&start, child)?;
+            self.element(&start, child, parent)?;
         }
         Err(malformed(format_args!("<{parent}> has more than {CHILDREN_MAX} elements")))
     }

@@ -43,6 +43,7 @@ const SUPPORTED: &[&str] = &[
     "part-number-marker",
     "request-payer",
     "sdk-checksum-algorithm",
+    "skip-destination-validation",
     "source-expected-bucket-owner",
     "storage-class",
     "tagging",

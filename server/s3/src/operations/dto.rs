@@ -34,6 +34,12 @@ pub(super) fn timestamp(ms: u64) -> Timestamp {
     OffsetDateTime::from_unix_timestamp(long(ms / 1_000)).map(Timestamp::from).unwrap_or_default()
 }
 
+/// Converts Unix milliseconds exactly.
+pub(super) fn precise_timestamp(ms: u64) -> S3Result<Timestamp> {
+    let nanos = i128::from(ms) * 1_000_000;
+    OffsetDateTime::from_unix_timestamp_nanos(nanos).map(Timestamp::from).map_err(S3Error::internal_error)
+}
+
 pub(super) fn format_time(time: &Timestamp, format: TimestampFormat) -> S3Result<String> {
     let mut text = Vec::new();
     time.format(format, &mut text).map_err(S3Error::internal_error)?;

@@ -2,7 +2,7 @@
 //!
 //! A valid request for SSE-KMS or SSE-C gets `NotImplemented`. One that Amazon would refuse too gets `InvalidArgument`.
 
-use super::{Operations, Reply, dto};
+use super::{Operations, Reply, dto, scope::replace_document};
 use crate::{error::custom, gate::Action};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::StatusCode;
@@ -24,6 +24,8 @@ const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 const KMS_CONTEXT: &str = "x-amz-server-side-encryption-context";
 /// Bucket keys only save calls to a KMS, so this header has no effect on SSE-S3.
 const BUCKET_KEY: &str = "x-amz-server-side-encryption-bucket-key-enabled";
+/// The document of a bucket whose configuration enables bucket keys. Tools expect to read that setting back.
+const BUCKET_KEY_DOCUMENT: &str = "bucket-key";
 const CUSTOMER_ALGORITHM: &str = "x-amz-server-side-encryption-customer-algorithm";
 const CUSTOMER_KEY: &str = "x-amz-server-side-encryption-customer-key";
 const CUSTOMER_KEY_MD5: &str = "x-amz-server-side-encryption-customer-key-md5";
@@ -74,7 +76,7 @@ pub(super) async fn get_bucket_encryption(
     let default = ServerSideEncryptionByDefault { sse_algorithm, kms_master_key_id: None };
     let rules = vec![ServerSideEncryptionRule {
         apply_server_side_encryption_by_default: Some(default),
-        bucket_key_enabled: Some(false),
+        bucket_key_enabled: Some(scope.bucket.documents.contains_key(BUCKET_KEY_DOCUMENT)),
     }];
     let server_side_encryption_configuration = Some(ServerSideEncryptionConfiguration { rules });
     Ok(S3Response::new(GetBucketEncryptionOutput { server_side_encryption_configuration }))
@@ -86,13 +88,18 @@ pub(super) async fn put_bucket_encryption(
 ) -> Reply<PutBucketEncryptionOutput> {
     let input = &request.input;
     let prepare = |_: &Bucket| {
-        let [ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), .. }] =
-            input.server_side_encryption_configuration.rules.as_slice()
+        let [
+            ServerSideEncryptionRule {
+                apply_server_side_encryption_by_default: Some(default),
+                bucket_key_enabled,
+            },
+        ] = input.server_side_encryption_configuration.rules.as_slice()
         else {
             return Err(s3_error!(MalformedXML, "the configuration needs one rule, with an algorithm"));
         };
         let has_kms_key = default.kms_master_key_id.as_ref().is_some_and(|id| !id.is_empty());
-        parse(Some(default.sse_algorithm.as_str()), has_kms_key).map(set_default)
+        let encrypts = parse(Some(default.sse_algorithm.as_str()), has_kms_key)?;
+        Ok(set_default(encrypts, *bucket_key_enabled == Some(true)))
     };
 
     operations.change_bucket(&request, &input.bucket, Action::PutEncryptionConfiguration, prepare).await?;
@@ -104,12 +111,18 @@ pub(super) async fn delete_bucket_encryption(
     request: S3Request<DeleteBucketEncryptionInput>,
 ) -> Reply<DeleteBucketEncryptionOutput> {
     let action = Action::PutEncryptionConfiguration;
-    operations.change_bucket(&request, &request.input.bucket, action, |_| Ok(set_default(false))).await?;
+    operations
+        .change_bucket(&request, &request.input.bucket, action, |_| Ok(set_default(false, false)))
+        .await?;
     Ok(S3Response::new(DeleteBucketEncryptionOutput {}))
 }
 
-fn set_default(encrypts: bool) -> impl Fn(&mut Bucket) {
-    move |bucket| bucket.change_settings(|settings| settings.encrypts = encrypts)
+fn set_default(encrypts: bool, has_bucket_key: bool) -> impl Fn(&mut Bucket) {
+    let store_document = replace_document(BUCKET_KEY_DOCUMENT, has_bucket_key.then(String::new));
+    move |bucket| {
+        bucket.change_settings(|settings| settings.encrypts = encrypts);
+        store_document(bucket);
+    }
 }
 
 fn parse(algorithm: Option<&str>, has_kms_options: bool) -> S3Result<bool> {

@@ -154,8 +154,9 @@ pub(super) async fn list_object_versions(
     let mut entries = Vec::new();
     for VersionSummary { key, id, is_latest, modified_ms, object } in &listing.items {
         let (key, version_id, is_latest) = (Some(query.encode(key)), Some(id.to_string()), Some(*is_latest));
-        let (last_modified, owner) =
-            (Some(dto::timestamp(*modified_ms)), Some(dto::owner(&scope.bucket.owner)));
+        // Tools tell the versions of a key apart by their times.
+        let last_modified = Some(dto::precise_timestamp(*modified_ms)?);
+        let owner = Some(dto::owner(&scope.bucket.owner));
         entries.push(match object {
             None => VersionEntry::DeleteMarker(DeleteMarkerEntry {
                 is_latest,

@@ -115,6 +115,9 @@ pub(super) async fn put_object_retention(
     let ObjectLockRetention { mode, retain_until_date } = retention.clone().unwrap_or_default();
     let mode = mode.as_ref().map(|mode| mode.as_str());
     let retention = parse_retention(operations, scope.context(), mode, retain_until_date, malformed)?;
+    if retention.is_some_and(|retention| has_ended(operations, retention)) {
+        return Err(invalid("the retention's date must be in the future"));
+    }
 
     let id = scope.authorize_change([Action::PutObjectRetention; 2], key, version_id.as_deref()).await?;
     require_object_lock(&scope.bucket)?;
@@ -173,6 +176,8 @@ pub(super) fn requested<T>(
     let until = dto::field(request, UNTIL)?.map(|text| Timestamp::parse(TimestampFormat::DateTime, text));
     let until = until.transpose().map_err(|_| invalid("the retention's date must follow RFC 3339"))?;
     let retention = parse_retention(operations, context, dto::field(request, MODE)?, until, invalid)?;
+    // Tools that copy a bucket send each object's retention. One that has ended protects nothing, and counts as none.
+    let retention = retention.filter(|retention| !has_ended(operations, *retention));
 
     let status = dto::field(request, LEGAL_HOLD)?;
     context.add(Key::LegalHold, status);
@@ -238,13 +243,17 @@ fn parse_retention(
 
     let now_ms = operations.env.unix_ms();
     let until_ms = u64::try_from(until.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
-    if until_ms <= now_ms || until_ms > UNTIL_MS_MAX {
-        return Err(invalid("the retention's date must be in the future, and before the year 10000"));
+    if until_ms > UNTIL_MS_MAX {
+        return Err(invalid("the retention's date must be before the year 10000"));
     }
 
     context.add(Key::LockMode, Some(mode_name(mode)));
-    context.add(Key::RetentionDays, Some((until_ms - now_ms).div_ceil(DAY_MS)));
+    context.add(Key::RetentionDays, Some(until_ms.saturating_sub(now_ms).div_ceil(DAY_MS)));
     Ok(Some(Retention { mode, until_ms }))
+}
+
+fn has_ended(operations: &Operations, retention: Retention) -> bool {
+    retention.until_ms <= operations.env.unix_ms()
 }
 
 fn parse_mode(name: &str) -> Result<RetentionMode, &'static str> {
@@ -265,8 +274,7 @@ fn parse_legal_hold(status: &str) -> Result<bool, &'static str> {
 
 /// Keeps the milliseconds, so that a client that sends the date back does not shorten the retention.
 fn end_of(retention: Retention) -> S3Result<Timestamp> {
-    let nanos = i128::from(retention.until_ms.min(UNTIL_MS_MAX)) * 1_000_000;
-    OffsetDateTime::from_unix_timestamp_nanos(nanos).map(Timestamp::from).map_err(S3Error::internal_error)
+    dto::precise_timestamp(retention.until_ms.min(UNTIL_MS_MAX))
 }
 
 fn malformed(reason: &str) -> S3Error {

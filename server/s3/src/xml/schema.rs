@@ -12,6 +12,10 @@ pub(crate) struct Element {
 pub(super) enum Content {
     Text,
     Integer,
+    /// One of these words, which describe what the store does in any case.
+    OneOf(&'static [&'static str]),
+    /// As `Children`, for an element that `s3s` does not know. It is checked, and then left out.
+    Omitted(&'static [Element]),
     /// Any of these elements, in any order.
     Children(&'static [Element]),
 }
@@ -79,8 +83,11 @@ const ENCRYPTION_RULE: Element = parent(
     &[
         parent("ApplyServerSideEncryptionByDefault", &[text("SSEAlgorithm"), text("KMSMasterKeyID")]),
         text("BucketKeyEnabled"),
+        Element { name: "BlockedEncryptionTypes", content: Content::Omitted(&[BLOCKED_TYPE]) },
     ],
 );
+/// SSE-C is always refused.
+const BLOCKED_TYPE: Element = one_of("EncryptionType", &["SSE-C", "NONE"]);
 
 pub(crate) const LIFECYCLE: Element = parent("LifecycleConfiguration", &[LIFECYCLE_RULE]);
 const LIFECYCLE_RULE: Element = parent(
@@ -140,11 +147,20 @@ const REPLICATION_RULE: Element = parent(
         integer("Priority"),
         text("Prefix"),
         parent("Filter", &[text("Prefix"), TAG, parent("And", &[text("Prefix"), TAG])]),
-        parent("Destination", &[text("Bucket"), text("StorageClass")]),
+        parent("Destination", &[text("Bucket"), text("StorageClass"), METRICS, REPLICATION_TIME]),
+        parent(
+            "SourceSelectionCriteria",
+            &[REPLICA_MODIFICATIONS, parent("SseKmsEncryptedObjects", &[DISABLED])],
+        ),
         parent("DeleteMarkerReplication", &[text("Status")]),
         parent("ExistingObjectReplication", &[text("Status")]),
     ],
 );
+const METRICS: Element = parent("Metrics", &[DISABLED, parent("EventThreshold", &[integer("Minutes")])]);
+const REPLICATION_TIME: Element =
+    parent("ReplicationTime", &[DISABLED, parent("Time", &[integer("Minutes")])]);
+const REPLICA_MODIFICATIONS: Element = parent("ReplicaModifications", &[one_of("Status", &["Enabled"])]);
+const DISABLED: Element = one_of("Status", &["Disabled"]);
 
 pub(crate) const TAGGING: Element = parent("Tagging", &[parent("TagSet", &[TAG])]);
 const TAG: Element = parent("Tag", &[text("Key"), text("Value")]);
@@ -162,4 +178,8 @@ const fn text(name: &'static str) -> Element {
 
 const fn integer(name: &'static str) -> Element {
     Element { name, content: Content::Integer }
+}
+
+const fn one_of(name: &'static str, words: &'static [&'static str]) -> Element {
+    Element { name, content: Content::OneOf(words) }
 }
