@@ -43,8 +43,8 @@ class DevCluster:
 
 
 @contextlib.contextmanager
-def dev_cluster(home: Path, nodes: int) -> Iterator[DevCluster]:
-    command = [str(RONDEL), "dev", "--nodes", str(nodes), "--base-port", str(_free_base_port())]
+def dev_cluster(home: Path, nodes: int, *flags: str) -> Iterator[DevCluster]:
+    command = [str(RONDEL), "dev", "--nodes", str(nodes), "--base-port", str(_free_base_port()), *flags]
     log = home / "dev.log"
     with (
         log.open("w") as output,
