@@ -20,7 +20,12 @@ pub(crate) async fn catch_failure<T>(
             format!("panicked: {}", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("no message"))
         }
     };
-    Err(error.chars().take(ERROR_CHARS_MAX).collect())
+    Err(shortened(&error))
+}
+
+/// Cuts the text of a failure to its limit.
+pub(crate) fn shortened(error: &str) -> String {
+    error.chars().take(ERROR_CHARS_MAX).collect()
 }
 
 /// Returns the pause after consecutive `failures`. It doubles from 1 s to `max`, and jitter takes off up to half.

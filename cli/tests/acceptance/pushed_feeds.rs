@@ -6,7 +6,7 @@ use crate::harness::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ring::hmac;
 use serde_json::Value;
-use std::{fs, net::TcpListener, process::Command};
+use std::{collections::BTreeSet, fs, net::TcpListener, process::Command};
 use tempfile::TempDir;
 
 const KEYS: usize = 30;
@@ -121,6 +121,32 @@ fn an_https_webhook_needs_a_trusted_certificate_and_its_owner_s_rights() {
         let mut lines = usage["lines"].as_array().unwrap().iter();
         lines.any(|line| line["user"] == "ann" && line["requests"].as_u64() > Some(KEYS as u64)).then_some(())
     });
+}
+
+#[test]
+fn a_throttled_webhook_gets_the_same_batches_again_and_each_change_has_an_id() {
+    let files = secrets();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut settings = target(&files, "shop", &format!("http://{}", listener.local_addr().unwrap())).to_vec();
+    settings.push("webhooks.shop.batch_max=10".into());
+    let dev = start(1, &settings);
+    let receiver = Receiver::start(listener, None, |_| Some(429));
+    dev.load("orders", KEYS);
+    run(&dev, "feed create posts orders --webhook shop").ok();
+
+    fails_with(&dev, "posts", "responded with 429 Too Many Requests; the node waits");
+    receiver.respond(|_| Some(200));
+    eventually("all keys", || (receiver.accepted().len() == KEYS).then_some(()));
+
+    let ids = |status| -> BTreeSet<String> {
+        let posts = receiver.posts().into_iter().filter(|post| post.status == Some(status));
+        posts.map(|post| post.headers["webhook-id"].clone()).collect()
+    };
+    assert!(ids(429).is_subset(&ids(200)));
+    assert!(receiver.posts().iter().all(|post| json(&post.body)["changes"].as_array().unwrap().len() <= 10));
+    let change_ids =
+        receiver.accepted().into_values().map(|change| change["id"].as_str().unwrap().to_owned());
+    assert_eq!(change_ids.collect::<BTreeSet<_>>().len(), KEYS);
 }
 
 #[test]

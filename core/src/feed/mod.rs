@@ -46,7 +46,7 @@ mod reader;
 pub use crate::request::feed::{
     CHANGES_MAX, Cursor, FeedError, FeedStatus, Page, Poll, RECEIPTS_MAX, RawChange, Receipt, WAIT_MAX,
 };
-pub use consumer::Consumer;
+pub use consumer::{Consumer, DeliveryCause, DeliveryError};
 pub use definition::{FeedDefinition, FeedState, RETENTION_DEFAULT, Start};
 pub use handle::Feed;
 pub use handler::ChangeHandler;

@@ -3,12 +3,18 @@
 //! Core shards, batches and retries the deliveries. This module authorizes and bills each as a request of the owner.
 
 use super::{BucketFeed, Change, ChangedValue, FeedTarget, bill};
-use crate::{Guard, admission::RequestContext, interfaces::Node, rates::Limits};
+use crate::{
+    Guard,
+    admission::RequestContext,
+    interfaces::Node,
+    rates::Limits,
+    webhooks::{PostError, TargetHealth, Webhook},
+};
 use futures_util::future::BoxFuture;
 use rondel_core::{
     Cluster,
     env::TaskHandle,
-    feed::{Consumer, FeedState, Poll, RawChange},
+    feed::{Consumer, DeliveryCause, DeliveryError, FeedState, Poll, RawChange},
 };
 use rondel_kv::{Bucket, Client, Content};
 use rondel_mapreduce::{DurableHook, Scripts};
@@ -16,8 +22,6 @@ use serde_json::{Value, json};
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 use tokio::sync::watch;
 
-/// The most changes in one request to a webhook.
-const WEBHOOK_CHANGES_MAX: usize = 100;
 /// The most stored bytes in a page with several changes. Many web servers refuse a body of over 1 MiB by default.
 const WEBHOOK_PAGE_BYTES_MAX: usize = 512 << 10;
 /// A request takes at most this part of its owner's limits per second, which all nodes share.
@@ -105,23 +109,35 @@ enum Sink {
 
 impl Consumer for PushConsumer<'_> {
     fn batch_max(&self) -> usize {
-        match self.sink {
-            Sink::Webhook(_) => within(self.rate_limits().requests, WEBHOOK_CHANGES_MAX),
+        match &self.sink {
+            Sink::Webhook(name) => {
+                let batch_max = self.node.guard.webhook(name).map_or(1, Webhook::batch_max);
+                within(self.rate_limits().requests, batch_max)
+            }
             Sink::Hook(_) => 1,
         }
     }
 
     fn prepare(&self, poll: &mut Poll) -> Result<(), String> {
         self.authorize()?;
-        if let Sink::Webhook(_) = self.sink {
+        if let Sink::Webhook(name) = &self.sink {
+            let webhook = self.node.guard.webhook(name).map_err(|error| error.to_string())?;
+            webhook
+                .check_paused(self.node.cluster.env())
+                .map_err(|error| format!("the webhook `{name}` {error}"))?;
             poll.bytes_max = within(self.rate_limits().bytes, WEBHOOK_PAGE_BYTES_MAX);
         }
         self.feed.prepare(self.node.client.buckets(), poll).map_err(|error| error.to_string())
     }
 
     fn deliver<'a>(&'a self, changes: &'a [RawChange]) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { self.try_deliver(changes).await.map_err(|error| error.message) })
+    }
+
+    fn try_deliver<'a>(&'a self, changes: &'a [RawChange]) -> BoxFuture<'a, Result<(), DeliveryError>> {
         Box::pin(async move {
-            let request = self.admit().await?;
+            let request =
+                self.admit().await.map_err(|why| DeliveryError::new(DeliveryCause::Unavailable, why))?;
             let now_ms = self.node.cluster.env().unix_ms();
             let changes = self
                 .feed
@@ -132,7 +148,7 @@ impl Consumer for PushConsumer<'_> {
 
             match &self.sink {
                 Sink::Webhook(name) => self.post(name, changes).await,
-                Sink::Hook(hook) => self.call(hook, changes).await,
+                Sink::Hook(hook) => Ok(self.call(hook, changes).await?),
             }
         })
     }
@@ -176,16 +192,19 @@ impl PushConsumer<'_> {
         }
     }
 
-    async fn post(&self, name: &str, changes: Vec<Change>) -> Result<(), String> {
+    async fn post(&self, name: &str, changes: Vec<Change>) -> Result<(), DeliveryError> {
         let webhook = self.node.guard.webhook(name).map_err(|error| error.to_string())?;
         let subject = match &changes[..] {
             [change] => about(&change.key),
             _ => String::new(),
         };
         let id = self.message_id(&changes);
+        let is_batch = changes.len() > 1;
 
         let to_json = |change: Change| {
+            let change_id = self.message_id(std::slice::from_ref(&change));
             let mut json = change.into_json(&self.feed.spec.bucket);
+            json["id"] = change_id.into();
             json.as_object_mut().and_then(|fields| fields.shift_remove("receipt"));
             json
         };
@@ -193,8 +212,13 @@ impl PushConsumer<'_> {
         let body = json!({ "feed": self.feed.feed.name(), "changes": changes }).to_string();
         drop(changes);
 
-        let posted = webhook.post(self.node.cluster.env(), &id, body.into()).await;
-        posted.map_err(|error| format!("{subject}the webhook `{name}` {error}"))
+        let posted = webhook.post(self.node.cluster.env(), &id, body.into(), is_batch).await;
+        posted.map_err(|error| match cause_of(&error) {
+            cause @ DeliveryCause::Unavailable => {
+                DeliveryError::new(cause, format!("the webhook `{name}` {error}"))
+            }
+            cause => DeliveryError::new(cause, format!("{subject}the webhook `{name}` {error}")),
+        })
     }
 
     /// Returns an id that is the same whenever this feed sends these versions of these keys.
@@ -214,6 +238,15 @@ impl PushConsumer<'_> {
             outcome.map_err(|why| format!("{}the hook has failed: {why}", about(&key)))?;
         }
         Ok(())
+    }
+}
+
+fn cause_of(error: &PostError) -> DeliveryCause {
+    match error.target_health() {
+        TargetHealth::Up => DeliveryCause::Rejected,
+        TargetHealth::Down(_) => DeliveryCause::Unavailable,
+        TargetHealth::Suspect if matches!(error, PostError::Timeout(_)) => DeliveryCause::TimedOut,
+        TargetHealth::Suspect => DeliveryCause::Unknown,
     }
 }
 

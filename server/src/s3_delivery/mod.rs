@@ -45,7 +45,7 @@ impl Transport for HttpTransport {
 
             let body = events::message(batch, &self.region);
             let id = format!("msg_{:.32}", blake3::hash(body.as_bytes()).to_hex());
-            let posted = webhook.post(&self.env, &id, body.into()).await;
+            let posted = webhook.post(&self.env, &id, body.into(), false).await;
             posted.map_err(|error| format!("the webhook `{name}` {error}"))
         })
     }

@@ -105,7 +105,7 @@ impl Connections {
         }
 
         let connected = env.timeout(TIMEOUT, self.connect(env)).await;
-        let mut sender = connected.map_err(|_| PostError::Timeout(TIMEOUT))??;
+        let mut sender = connected.map_err(|_| PostError::Connect(io::ErrorKind::TimedOut.into()))??;
         let response = sender.send_request(request()).await?;
         Ok((sender, response))
     }

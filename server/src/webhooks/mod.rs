@@ -5,25 +5,31 @@
 
 mod connections;
 mod signature;
+mod throttle;
 mod url;
 
 pub(crate) use connections::Connections;
+pub(crate) use throttle::TargetHealth;
 pub use url::WebhookUrl;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use hyper::{Request, StatusCode, header};
+use hyper::{Request, Response, StatusCode, header};
 use rondel_core::env::Env;
 use signature::SigningKeys;
 use std::{
     error::Error as _,
     io,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
+use throttle::Throttle;
 
-/// How long a target has to accept a connection, and a webhook to send its status.
+/// How long a target has to accept a connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Standard Webhooks recommends 15 to 30 seconds.
+const RESPONSE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
+const BATCH_MAX_DEFAULT: usize = 100;
 
 /// The section `webhooks.NAME` of a node's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,13 +45,25 @@ pub struct WebhookConfig {
     pub ca_file: Option<PathBuf>,
     /// The users who may use the target, besides administrators. `*` matches every client.
     pub users: Vec<String>,
+    /// How long the target has to send its status.
+    pub timeout: Duration,
+    /// The most changes of a feed in one request.
+    pub batch_max: usize,
 }
 
 impl WebhookConfig {
     /// Returns the configuration of a target that only administrators may use.
     #[must_use]
     pub fn new(name: &str, url: WebhookUrl, secret_file: PathBuf) -> Self {
-        Self { name: name.to_owned(), url, secret_file, ca_file: None, users: Vec::new() }
+        Self {
+            name: name.to_owned(),
+            url,
+            secret_file,
+            ca_file: None,
+            users: Vec::new(),
+            timeout: RESPONSE_TIMEOUT_DEFAULT,
+            batch_max: BATCH_MAX_DEFAULT,
+        }
     }
 }
 
@@ -63,6 +81,7 @@ pub struct Webhook {
     config: WebhookConfig,
     keys: SigningKeys,
     connections: Connections,
+    throttle: Throttle,
 }
 
 impl Webhook {
@@ -84,7 +103,7 @@ impl Webhook {
         let connections = authorities.and_then(|pem| Connections::new(&config.url, pem.as_deref()));
         let connections = connections.map_err(|why| unusable("ca_file", why))?;
 
-        Ok(Self { config: config.clone(), keys, connections })
+        Ok(Self { config: config.clone(), keys, connections, throttle: Throttle::default() })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -100,8 +119,31 @@ impl Webhook {
         self.config.users.iter().any(|listed| listed == "*" || Some(listed.as_str()) == user)
     }
 
-    /// Posts a JSON body. A repeated message should have the same `id`, which must be ASCII without dots.
-    pub(crate) async fn post(&self, env: &Env, id: &str, body: Bytes) -> Result<(), PostError> {
+    pub(crate) fn batch_max(&self) -> usize {
+        self.config.batch_max
+    }
+
+    /// Fails while this node sends the target no requests.
+    pub(crate) fn check_paused(&self, env: &Env) -> Result<(), PostError> {
+        self.throttle.check(env.now())
+    }
+
+    /// Posts a JSON body. A repeated message should have the same `id`, which must be ASCII without dots. `is_batch` says
+    /// whether the body concerns several keys.
+    pub(crate) async fn post(
+        &self,
+        env: &Env,
+        id: &str,
+        body: Bytes,
+        is_batch: bool,
+    ) -> Result<(), PostError> {
+        let permit = self.throttle.admit(env).await?;
+        let outcome = self.send(env, id, body).await;
+        permit.finish(&outcome, is_batch, env.now());
+        outcome
+    }
+
+    async fn send(&self, env: &Env, id: &str, body: Bytes) -> Result<(), PostError> {
         let timestamp_s = env.unix_time().as_secs();
         let request = Request::post(&self.config.url.path)
             .header(header::HOST, &self.config.url.authority)
@@ -115,12 +157,25 @@ impl Webhook {
             .expect("the URL has been parsed, and the other headers are ASCII");
 
         let body = || stream::iter([Ok(body.clone())]).boxed();
-        match self.connections.send(env, TIMEOUT, request, &body).await?.status() {
+        let response = self.connections.send(env, self.config.timeout, request, &body).await?;
+        match response.status() {
             status if status.is_success() => Ok(()),
+            status @ (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) => {
+                Err(PostError::Throttled(status, retry_after(&response, env.unix_time())))
+            }
             status if status.is_redirection() => Err(PostError::Redirect(status)),
             status => Err(PostError::Status(status)),
         }
     }
+}
+
+/// Parses the header `Retry-After`, which has seconds or a date [RFC 9110 §10.2.3].
+fn retry_after<B>(response: &Response<B>, unix_time: Duration) -> Option<Duration> {
+    let text = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim();
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH + unix_time).ok()
 }
 
 /// A target has not acknowledged a message, though it may have received it. The text follows the target's name.
@@ -141,6 +196,12 @@ pub(crate) enum PostError {
     Redirect(StatusCode),
     #[error("responded with {0}")]
     Status(StatusCode),
+    /// The target asks for fewer requests, perhaps with a time to wait.
+    #[error("responded with {0}")]
+    Throttled(StatusCode, Option<Duration>),
+    /// No request was sent, because of an earlier error with this text.
+    #[error("{0}; the node waits before it tries again")]
+    Paused(String),
 }
 
 impl From<hyper::Error> for PostError {
@@ -149,5 +210,21 @@ impl From<hyper::Error> for PostError {
             Some(cause) => Self::Read(cause.to_string()),
             None => Self::Http(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_has_seconds_or_a_date() {
+        let wait_s = |text: &str| {
+            let response = Response::builder().header(header::RETRY_AFTER, text).body(()).unwrap();
+            retry_after(&response, Duration::from_secs(10)).map(|wait| wait.as_secs())
+        };
+
+        assert_eq!([" 60", "Thu, 01 Jan 1970 00:01:00 GMT"].map(wait_s), [Some(60), Some(50)]);
+        assert_eq!(["-1", "soon", "Thu, 01 Jan 1970 00:00:01 GMT"].map(wait_s), [None; 3]);
     }
 }

@@ -14,7 +14,7 @@ mod token;
 
 pub(crate) use coordinator::Coordinator;
 pub use error::FeedError;
-pub(crate) use poll::{Selection, next, read, shard_range};
+pub(crate) use poll::{Selection, next, read, read_keys, shard_range};
 pub use token::{Cursor, Receipt};
 
 use bytes::Bytes;

@@ -10,6 +10,7 @@ use crate::{
     caspaxos::Quorums, consensus::FeedRecord, dispatch::Shared, request::N_DEFAULT, topology::Topology,
     vnode::marks::Place,
 };
+use bytes::Bytes;
 use rondel_proto::{boxed, id::NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -113,6 +114,42 @@ pub(crate) async fn read(
             pass = Pass::after(Place::START);
         }
     }
+}
+
+/// Reads the pending changes of those `keys` whose positions are in `ranges`, without waiting. It may return only some of
+/// them: if they exceed the poll's bytes, or if their owners are slow.
+#[boxed]
+pub(crate) async fn read_keys(
+    shared: &Arc<Shared>,
+    feed: &FeedRecord,
+    poll: &Poll,
+    keys: &[Bytes],
+    ranges: &[(u64, u64)],
+) -> Result<Vec<RawChange>, FeedError> {
+    let position = Coordinator::new(shared, feed)?.of().position;
+    let positions = || keys.iter().map(|key| position(key).0);
+    let first = positions().min().unwrap_or(u64::MAX);
+    let last = positions().max().unwrap_or(0);
+    let ranges = ranges.iter().map(|range| (range.0.max(first), range.1.min(last)));
+    let ranges: Vec<_> = ranges.filter(|range| range.0 <= range.1).collect();
+
+    let mut poll = Poll { cursor: None, limit: CHANGES_MAX, wait: Duration::ZERO, ..poll.clone() };
+    let mut missing: BTreeSet<Bytes> = keys.iter().cloned().collect();
+    let mut changes = Vec::new();
+    while !missing.is_empty() && poll.bytes_max > 0 {
+        let selection = Selection { ranges: ranges.clone(), is_deferred: &|key| !missing.contains(key) };
+        let page = read(shared, feed, &poll, &selection).await?;
+        if page.changes.is_empty() {
+            break;
+        }
+
+        for change in page.changes {
+            poll.bytes_max = poll.bytes_max.saturating_sub(change.bytes());
+            missing.remove(&change.key);
+            changes.push(change);
+        }
+    }
+    Ok(changes)
 }
 
 /// A walk over the marks, up to the end of the ring.

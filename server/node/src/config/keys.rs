@@ -462,6 +462,18 @@ pub const KEYS: &[Key] = &[
             may, as does every client while security is off. For S3 events, the list applies even then.",
     },
     Key {
+        name: "webhooks.NAME.timeout_s",
+        kind: Kind::Count { min: 1, max: 300 },
+        default: "",
+        about: "How long the target has to answer a request, in seconds. Defaults to 15.",
+    },
+    Key {
+        name: "webhooks.NAME.batch_max",
+        kind: Kind::Count { min: 1, max: 100 },
+        default: "",
+        about: "The most changes of a feed in one request to the target. Defaults to 100.",
+    },
+    Key {
         name: "s3.domain",
         kind: Kind::Domain,
         default: "",
