@@ -8,7 +8,7 @@ use rondel_proto::riak::{
     Code,
     feed::{
         self, FeedAction, FeedMessage, RondelChange, RondelFeedDefinition, RondelFeedReq, RondelFeedResp,
-        RondelPollReq, RondelPollResp,
+        RondelFeedUpdate, RondelPollReq, RondelPollResp,
     },
     messages::DataType,
 };
@@ -48,6 +48,20 @@ pub struct FeedOptions {
     /// The name of a webhook in the nodes' configuration, to which they push the changes.
     pub webhook: Option<String>,
     /// The name of a post-commit script, which the nodes run for each change.
+    pub hook: Option<String>,
+}
+
+/// New settings of a feed. Absent ones stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FeedUpdate {
+    /// See [`FeedOptions::retention`].
+    pub retention: Option<Duration>,
+    /// The user who gets the feed. Only an administrator may name another user.
+    pub owner: Option<String>,
+    /// See [`FeedOptions::webhook`]. It replaces the feed's webhook or hook.
+    pub webhook: Option<String>,
+    /// See [`FeedOptions::hook`]. It replaces the feed's webhook or hook.
     pub hook: Option<String>,
 }
 
@@ -191,6 +205,23 @@ impl Feed {
     pub async fn status(&self) -> Result<FeedStatus, Error> {
         let only = |mut response: RondelFeedResp| response.feeds.pop();
         exchange(self.client.attempts(), &self.request(FeedAction::Status), Duration::ZERO, only).await
+    }
+
+    /// Changes the feed's settings, keeps its backlog, and returns its status.
+    ///
+    /// # Errors
+    /// [`Error`], also if there is no such feed, or it has [expired](Error::is_feed_expired).
+    pub async fn update(&self, settings: FeedUpdate) -> Result<FeedStatus, Error> {
+        let mut update = RondelFeedUpdate::default();
+        update.retention_s = settings.retention.map(|retention| retention.as_secs());
+        update.owner = settings.owner;
+        update.webhook = settings.webhook;
+        update.hook = settings.hook;
+
+        let mut request = self.request(FeedAction::Update);
+        request.update = Some(update);
+        let only = |mut response: RondelFeedResp| response.feeds.pop();
+        exchange(self.client.attempts(), &request, Duration::ZERO, only).await
     }
 
     /// Acknowledges a key's current state without delivering it, and returns whether it was pending.

@@ -150,6 +150,54 @@ fn a_throttled_webhook_gets_the_same_batches_again_and_each_change_has_an_id() {
 }
 
 #[test]
+fn a_feed_keeps_its_backlog_through_a_new_target_and_owner_and_the_steps_of_security() {
+    let files = secrets();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut settings = target(&files, "shop", &format!("http://{}", listener.local_addr().unwrap())).to_vec();
+    settings.extend(target(&files, "down", &format!("http://127.0.0.1:{}", free_ports(1))));
+    settings.push("webhooks.shop.users=ann,bob".into());
+    let dev = start(1, &settings);
+    let receiver = Receiver::start(listener, None, |_| Some(200));
+    run(&dev, "feed create posts orders --from now --webhook down").ok();
+    dev.load("orders", KEYS);
+    fails_with(&dev, "posts", "can't be reached");
+
+    refused(&dev, "feed update posts --webhook shopp", "no webhook `shopp`");
+    refused(&dev, "feed update posts --retention 30d", "feeds.retention_max");
+    assert!(run(&dev, "feed update posts --webhook shop --retention 7d").ok().contains("7d"));
+    eventually("the backlog", || (receiver.accepted().len() == KEYS).then_some(()));
+
+    let grants = "riak_core.set_bucket,riak_kv.get,riak_kv.list_keys,riak_kv.put on default orders";
+    for user in ["ann", "bob"] {
+        run(&dev, &format!("security add-user {user} password=rosebud")).ok();
+        run(&dev, &format!("security grant {grants} to {user}")).ok();
+    }
+    let login = format!("Authorization: Basic {}", BASE64_STANDARD.encode("ann:rosebud"));
+    let ask = |method, path, body: &str| {
+        let headers = [&login, "Content-Type: application/json"];
+        Http::connect(&dev.address("node1", "http")).ask(method, path, &headers, body.as_bytes())
+    };
+    run(&dev, "security enable").ok();
+    assert_eq!(ask("PUT", "/buckets/orders/keys/permissive", "1").status, 204);
+    eventually("a delivery in permissive mode", || receiver.accepted().remove("permissive"));
+
+    run(&dev, "security close --anyway").warns(&["the feed posts is paused", "--owner"]);
+    assert_eq!(ask("PUT", "/buckets/orders/keys/closed", "1").status, 204);
+    let again = ask(
+        "PUT",
+        "/feeds/posts",
+        r#"{"bucket":"orders","from":"now","retention_s":604800,"webhook":"shop"}"#,
+    );
+    assert!(again.status == 400 && again.text().contains("--owner"), "{}", again.text());
+    for (body, status) in
+        [(r#"{"owner":"bob"}"#, 403), (r#"{"webhook":"down"}"#, 403), (r#"{"owner":"ann"}"#, 200)]
+    {
+        assert_eq!(ask("POST", "/feeds/posts/update", body).status, status, "{body}");
+    }
+    eventually("the change from the pause", || receiver.accepted().remove("closed"));
+}
+
+#[test]
 fn a_backlog_leaves_room_in_the_rate_limit_for_its_owner() {
     let files = secrets();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -43,6 +43,7 @@ def test_a_feed_is_created_listed_and_deleted(client: rondel.Client, feed: ronde
     assert (status.bucket, status.prefix, status.retention) == (b"\xfe", b"\xff", timedelta(hours=1))
     assert (status.state, status.start, status.pending) == ("active", "start", 0)
     assert status in client.feeds()
+    assert feed.update(retention=7200).retention == timedelta(hours=2)
 
     feed.delete()
     with pytest.raises(rondel.RondelError) as raised:

@@ -23,6 +23,12 @@ export interface FeedDefinition {
   hook?: string;
 }
 
+/** New settings of a feed. Absent ones stay as they are. */
+export interface FeedUpdate extends Pick<FeedDefinition, "retentionSeconds" | "webhook" | "hook"> {
+  /** The user who gets the feed. Only an administrator may name another user. */
+  owner?: string;
+}
+
 /** A feed's definition and backlog. */
 export interface FeedStatus extends FeedDefinition {
   name: string;
@@ -83,7 +89,7 @@ export class Feed<T = unknown> {
       bucket: toWire(isName ? bucket : bucket.name),
       prefix: toWire(prefix),
       from,
-      retention_s: retentionSeconds === undefined ? undefined : positiveInteger("retentionSeconds", retentionSeconds),
+      retention_s: retentionToWire(retentionSeconds),
       webhook,
       hook,
     });
@@ -96,6 +102,17 @@ export class Feed<T = unknown> {
   async status(options: CallOptions = {}): Promise<FeedStatus> {
     const request: HttpRequest = { method: "GET", path: this.#path };
     const { json } = await this.#transport.request("read", request, this.#transport.deadline(options));
+    return decodeStatus(json as WireFeed);
+  }
+
+  /** Changes the given settings, and keeps the backlog. */
+  async update(options: FeedUpdate & CallOptions): Promise<FeedStatus> {
+    checkOptions(options, ["retentionSeconds", "owner", "webhook", "hook", ...CALL_OPTIONS]);
+
+    const { retentionSeconds, owner, webhook, hook } = options;
+    const body = JSON.stringify({ retention_s: retentionToWire(retentionSeconds), owner, webhook, hook });
+    const request: HttpRequest = { method: "POST", path: `${this.#path}/update`, body, isLongRunning: true };
+    const { json } = await this.#transport.request("idempotent", request, this.#transport.deadline(options));
     return decodeStatus(json as WireFeed);
   }
 
@@ -152,4 +169,8 @@ function decodeStatus(wire: WireFeed): FeedStatus {
     ...rest
   } = wire;
   return { ...rest, bucket: fromWire(bucket), prefix: fromWire(prefix), retentionSeconds, oldestSeconds, lastError };
+}
+
+function retentionToWire(seconds: number | undefined): number | undefined {
+  return seconds === undefined ? undefined : positiveInteger("retentionSeconds", seconds);
 }

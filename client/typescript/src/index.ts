@@ -39,7 +39,7 @@ export {
   type FailedCondition,
 } from "./errors.js";
 export type { FeedReadOptions, Page } from "./feed-reader.js";
-export type { Feed, FeedDefinition, FeedStatus } from "./feed.js";
+export type { Feed, FeedDefinition, FeedStatus, FeedUpdate } from "./feed.js";
 export { parseJson, stringifyJson } from "./json.js";
 export type { IndexMatch, KeysOptions, PageOptions, QueryOptions, TermRange } from "./listing.js";
 export type { Lock, LockOptions } from "./lock.js";

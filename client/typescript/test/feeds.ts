@@ -36,6 +36,7 @@ describe("feeds", () => {
     const status = await feed.status();
     assert.deepEqual([status.bucket, status.prefix, status.retentionSeconds], [NOT_UTF8, NOT_UTF8, 3600]);
     assert.deepEqual(await client.feeds(), [status]);
+    assert.deepEqual(await feed.update({ retentionSeconds: 7200 }), { ...status, retentionSeconds: 7200 });
 
     await feed.delete();
     await feed.delete();

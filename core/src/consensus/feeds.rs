@@ -7,7 +7,7 @@ use rondel_proto::{Msg, Wire, id::Lineage, wire};
 /// The service whose property sets are the feeds.
 pub(crate) const FEEDS: &str = "rondel-feeds";
 
-/// A committed feed. Only its phase ever changes.
+/// A committed feed. Its phase can change, and from format 11 on its retention, owner and metadata.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct FeedRecord {
     pub(crate) name: String,

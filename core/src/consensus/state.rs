@@ -5,8 +5,9 @@
 //! Some fields are not used yet, because adding one later would change every hash.
 
 use super::change::{
-    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS,
-    FORMAT_OF_REGISTER_SCHEMAS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, FORMAT_OF_TRANSACTIONS,
+    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FEED_UPDATES, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS,
+    FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTER_SCHEMAS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE,
+    FORMAT_OF_TRANSACTIONS,
 };
 use crate::ring::{Bits, Occupant, Placement};
 use rondel_proto::{
@@ -261,7 +262,8 @@ impl DecidedState {
             FORMAT_OF_SCALE..FORMAT_OF_FEEDS => "rondel 7: decided state",
             FORMAT_OF_FEEDS..FORMAT_OF_TRANSACTIONS => "rondel 8: decided state",
             FORMAT_OF_TRANSACTIONS..FORMAT_OF_REGISTER_SCHEMAS => "rondel 9: decided state",
-            _ => "rondel 10: decided state",
+            FORMAT_OF_REGISTER_SCHEMAS..FORMAT_OF_FEED_UPDATES => "rondel 10: decided state",
+            _ => "rondel 11: decided state",
         });
         hasher.update(&self.lineage.0.to_le_bytes()).update(&self.epoch.0.to_le_bytes());
         hasher.update(&self.parent.0).update(&self.change.0.to_le_bytes()).update(&self.format.to_le_bytes());

@@ -3,7 +3,7 @@
 use super::{FeedDefinition, FeedError, FeedState, FeedStatus, Page, Poll, Receipt};
 use crate::{
     Cluster,
-    consensus::{FEEDS, FeedPhase, FeedRecord, PropertySet},
+    consensus::{FEEDS, FORMAT_OF_FEED_UPDATES, FeedPhase, FeedRecord, PropertySet},
     node::ChangeError,
     request::feed::{self, Coordinator},
 };
@@ -94,6 +94,45 @@ impl Feed {
         }
     }
 
+    /// Changes the feed's retention, owner or metadata, and keeps its backlog. Returns a handle with the new definition.
+    ///
+    /// The first change permanently excludes earlier releases from the cluster.
+    ///
+    /// # Errors
+    /// [`FeedError::Invalid`] if another part of the definition differs, and [`FeedError::Expired`] or
+    /// [`FeedError::NotFound`] if the feed has ended. [`FeedError::Unavailable`], also if another change has come
+    /// since this handle was obtained. The call may then be repeated with a new handle.
+    #[boxed]
+    pub async fn update(&self, definition: &FeedDefinition) -> Result<Self, FeedError> {
+        let own = &self.record;
+        let wanted =
+            definition.to_record(self.cluster.shared(), &own.name, own.lineage, FeedPhase::Active)?;
+        if (&wanted.service, &wanted.prefix, wanted.starts_now) != (&own.service, &own.prefix, own.starts_now)
+        {
+            return Err(FeedError::Invalid("the keys of a feed and its start can't be changed".into()));
+        }
+        self.coordinator()?;
+        if definition.rounded() == self.definition {
+            return Ok(self.clone());
+        }
+        self.cluster.require_format(FORMAT_OF_FEED_UPDATES).await?;
+
+        let updated = FeedRecord { id: own.id, ..wanted };
+        let change = |held: Option<&PropertySet>| {
+            let held = held.and_then(FeedRecord::of_set).filter(|held| held.id == own.id);
+            let held = held.ok_or_else(|| FeedError::NotFound(own.name.clone()))?;
+            if let FeedPhase::Expired(reason) = held.phase {
+                return Err(FeedError::Expired { name: held.name, reason });
+            }
+            if ![&self.definition, &definition.rounded()].contains(&&FeedDefinition::of(&held)) {
+                return Err(FeedError::Unavailable("another request has changed the feed meanwhile".into()));
+            }
+            Ok(Some(updated.to_set()))
+        };
+        self.cluster.properties_of(FEEDS).change(self.name(), change).await?;
+        Ok(Self::new(&self.cluster, &Arc::new(updated)))
+    }
+
     /// Deletes the feed. The members free its space in the background.
     ///
     /// # Errors
@@ -104,16 +143,24 @@ impl Feed {
     }
 
     pub(crate) async fn expire(&self, reason: &str) -> Result<(), FeedError> {
-        self.change_phase(&|phase| match phase {
-            FeedPhase::Expired(_) => Some(phase),
-            FeedPhase::Creating | FeedPhase::Active => Some(FeedPhase::Expired(reason.to_owned())),
+        self.change_phase(&|held| Some(expired(held, reason))).await
+    }
+
+    /// Expires the feed for a change that is older than the retention, unless an operator has extended that meanwhile.
+    pub(crate) async fn expire_overdue(&self) -> Result<(), FeedError> {
+        let retention_s = self.record.retention_s;
+        let reason = format!("a change was not acknowledged within the retention of {retention_s} s");
+        self.change_phase(&|held| match held.retention_s <= retention_s {
+            true => Some(expired(held, &reason)),
+            false => Some(held.phase.clone()),
         })
         .await
     }
 
     /// Deletes the feed if it is still being created.
     pub(crate) async fn abandon(&self) -> Result<(), FeedError> {
-        self.change_phase(&|phase| (phase != FeedPhase::Creating).then_some(phase)).await
+        self.change_phase(&|held| Some(held.phase.clone()).filter(|phase| *phase != FeedPhase::Creating))
+            .await
     }
 
     /// Has all members record a feed that starts now, and commits it as active.
@@ -124,7 +171,10 @@ impl Feed {
             return enlisted;
         }
 
-        let activate = |phase| Some(if phase == FeedPhase::Creating { FeedPhase::Active } else { phase });
+        let activate = |held: &FeedRecord| match &held.phase {
+            FeedPhase::Creating => Some(FeedPhase::Active),
+            phase => Some(phase.clone()),
+        };
         self.change_phase(&activate).await?;
         self.coordinator().map(drop)
     }
@@ -136,16 +186,24 @@ impl Feed {
     /// Commits another phase, or with `None` the deletion. Does nothing if the name belongs to another feed by now.
     async fn change_phase(
         &self,
-        to: &(dyn Fn(FeedPhase) -> Option<FeedPhase> + Sync),
+        to: &(dyn Fn(&FeedRecord) -> Option<FeedPhase> + Sync),
     ) -> Result<(), FeedError> {
         let change = |held: Option<&PropertySet>| {
             let Some(record) = held.and_then(FeedRecord::of_set).filter(|record| record.id == self.id())
             else {
                 return Ok(held.cloned());
             };
-            Ok(to(record.phase.clone()).map(|phase| FeedRecord { phase, ..record }.to_set()))
+            Ok(to(&record).map(|phase| FeedRecord { phase, ..record }.to_set()))
         };
         self.cluster.properties_of(FEEDS).change(self.name(), change).await
+    }
+}
+
+/// Returns the phase of a feed that expires now, or has expired before.
+fn expired(record: &FeedRecord, reason: &str) -> FeedPhase {
+    match &record.phase {
+        FeedPhase::Expired(earlier) => FeedPhase::Expired(earlier.clone()),
+        FeedPhase::Creating | FeedPhase::Active => FeedPhase::Expired(reason.to_owned()),
     }
 }
 

@@ -176,10 +176,8 @@ impl Cluster {
 
         let change = feed.coordinator()?.pending_change(&place.key()).await?;
         if change.is_some_and(|change| change.version == mark.version) {
-            let retention_s = feed.record.retention_s;
-            feed.expire(&format!("a change was not acknowledged within the retention of {retention_s} s"))
-                .await?;
-            tracing::warn!(feed = feed.name(), retention_s, "a feed has expired");
+            feed.expire_overdue().await?;
+            tracing::warn!(feed = feed.name(), retention_s = feed.record.retention_s, "a feed has expired");
         }
         Ok(())
     }

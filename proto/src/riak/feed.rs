@@ -64,6 +64,8 @@ pub enum FeedAction {
     Delete = 3,
     /// Acknowledge a key's current state without delivering it.
     Skip = 4,
+    /// Change a feed's settings, and keep its backlog.
+    Update = 5,
 }
 
 /// A request to manage feeds.
@@ -82,6 +84,27 @@ pub struct RondelFeedReq {
     /// The key whose change to skip.
     #[prost(bytes = "bytes", tag = "4")]
     pub key: Bytes,
+    /// The settings to change.
+    #[prost(message, optional, tag = "5")]
+    pub update: Option<RondelFeedUpdate>,
+}
+
+/// New settings of a feed. Absent ones stay as they are.
+#[derive(Clone, PartialEq, Message)]
+#[non_exhaustive]
+pub struct RondelFeedUpdate {
+    /// The feed expires once a change has been unacknowledged for this many seconds.
+    #[prost(uint64, optional, tag = "1")]
+    pub retention_s: Option<u64>,
+    /// The user who gets the feed. Only an administrator may name another user.
+    #[prost(string, optional, tag = "2")]
+    pub owner: Option<String>,
+    /// The webhook that gets the changes from now on.
+    #[prost(string, optional, tag = "3")]
+    pub webhook: Option<String>,
+    /// The post-commit script that gets the changes from now on.
+    #[prost(string, optional, tag = "4")]
+    pub hook: Option<String>,
 }
 
 /// The response to a request that manages feeds.

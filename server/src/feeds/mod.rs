@@ -12,6 +12,7 @@ mod target;
 pub(crate) use change::{Change, ChangedValue};
 pub(crate) use permissions::bill;
 pub use push::Pusher;
+pub(crate) use spec::FeedUpdate;
 pub use spec::{FeedOwner, FeedSpec, FeedTarget};
 
 use crate::{operations::Error, riak_json::batch::text};

@@ -2,7 +2,7 @@
 //!
 //! Core shards, batches and retries the deliveries. This module authorizes and bills each as a request of the owner.
 
-use super::{BucketFeed, Change, ChangedValue, FeedTarget, bill};
+use super::{BucketFeed, Change, ChangedValue, FeedSpec, FeedTarget, bill};
 use crate::{
     Guard,
     admission::RequestContext,
@@ -53,14 +53,19 @@ impl Pusher {
     /// Keeps a task running for each active feed with a target, until `stop` turns true or its sender is dropped.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
         let mut feeds = self.cluster.feeds();
-        let mut tasks = BTreeMap::new();
+        let mut tasks = BTreeMap::<u64, (FeedSpec, TaskHandle)>::new();
         loop {
             let mut ended = std::mem::take(&mut tasks);
             for feed in self.pushed_feeds() {
                 let id = feed.feed.id();
-                tasks.insert(id, ended.remove(&id).unwrap_or_else(|| self.spawn(feed)));
+                // A new retention concerns only the feed's expiry, and must not interrupt a delivery.
+                let is_current = |(spec, _): &(FeedSpec, TaskHandle)| {
+                    spec.owner == feed.spec.owner && spec.target == feed.spec.target
+                };
+                let running = if ended.get(&id).is_some_and(is_current) { ended.remove(&id) } else { None };
+                tasks.insert(id, running.unwrap_or_else(|| (feed.spec.clone(), self.spawn(feed))));
             }
-            ended.values().for_each(TaskHandle::abort);
+            ended.values().for_each(|(_, task)| task.abort());
 
             tokio::select! {
                 biased;
@@ -68,7 +73,7 @@ impl Pusher {
                 () = feeds.changed() => {}
             }
         }
-        tasks.values().for_each(TaskHandle::abort);
+        tasks.values().for_each(|(_, task)| task.abort());
     }
 
     fn pushed_feeds(&self) -> impl Iterator<Item = BucketFeed> {
@@ -157,17 +162,10 @@ impl Consumer for PushConsumer<'_> {
 impl PushConsumer<'_> {
     /// Returns the reason to pause the feed, if there is one.
     fn authorize(&self) -> Result<(), String> {
-        let guard = &self.node.guard;
-        let who = self.feed.principal();
-        if !self.feed.belongs_to(guard, &who) {
-            return Err(
-                "paused: the feed's owner was removed, or it has none; delete it, and create it as a user"
-                    .into(),
-            );
+        match self.feed.pause_reason(&self.node.guard) {
+            Some(why) => Err(format!("paused on {}: {why}", self.node.cluster.name())),
+            None => Ok(()),
         }
-
-        let checked = self.feed.spec.check_target(guard, &who);
-        checked.map_err(|error| format!("paused on {}: {error}", self.node.cluster.name()))
     }
 
     fn rate_limits(&self) -> Limits {

@@ -131,3 +131,12 @@ impl FeedTarget {
         Ok(webhook.map(Self::Webhook).or(hook.map(Self::Hook)))
     }
 }
+
+/// New settings of a feed. Absent ones stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct FeedUpdate {
+    pub(crate) retention: Option<Duration>,
+    /// The name of a user.
+    pub(crate) owner: Option<String>,
+    pub(crate) target: Option<FeedTarget>,
+}

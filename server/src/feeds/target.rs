@@ -1,14 +1,40 @@
 //! Who may push a feed to a webhook or a durable hook.
 
-use super::{FeedOwner, FeedSpec, FeedTarget, permissions::PAGE_PERMISSIONS};
+use super::{BucketFeed, FeedOwner, FeedSpec, FeedTarget, permissions::PAGE_PERMISSIONS};
 use crate::{Guard, operations::Error, webhooks::Webhook};
 use rondel_access::{
     Denied, On,
     Permission::{self, Administer, Delete, MapReduce, Put},
-    Principal,
+    Principal, Security,
 };
 use rondel_kv::Client;
 use rondel_mapreduce::ScriptName;
+
+impl BucketFeed {
+    /// Returns why this node may not push the feed's changes now. `None` also for a feed that a client polls.
+    #[must_use]
+    pub fn pause_reason(&self, guard: &Guard) -> Option<String> {
+        self.spec.target.as_ref()?;
+        let advice = || format!("run `rondel feed update {} --owner USER`", self.feed.name());
+
+        // Guests keep their access in permissive mode, and so does a feed from before security was enabled.
+        if self.spec.owner.is_none() && guard.security() == Security::Open {
+            return Some(guard.webhook(self.spec.webhook()?).err()?.to_string());
+        }
+
+        let who = self.principal();
+        if !self.belongs_to(guard, &who) {
+            return Some(format!("the feed's owner was removed, or it has none; {}", advice()));
+        }
+        let error = self.spec.check_target(guard, &who).err()?;
+        Some(match (&self.spec.owner, &error) {
+            (None, Error::Denied(_)) => {
+                format!("the feed has no owner, and a guest may not push it; {}", advice())
+            }
+            _ => error.to_string(),
+        })
+    }
+}
 
 impl FeedSpec {
     /// Checks that a client may have the bucket's changes pushed to the target, if there is one. A paused feed repeats

@@ -1,4 +1,4 @@
-//! Change feeds over HTTP: `/feeds`, `/feeds/NAME`, and its `next` and `skip`. Not in Riak.
+//! Change feeds over HTTP: `/feeds`, `/feeds/NAME`, and its `next`, `skip` and `update`. Not in Riak.
 
 use super::{
     asked::{ParsedRequest, done, json},
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     admission::RequestMemory,
-    feeds::{FeedSpec, FeedTarget},
+    feeds::{FeedSpec, FeedTarget, FeedUpdate},
     operations::{Error, FeedPage},
     riak,
     riak_json::Fields,
@@ -29,6 +29,7 @@ pub(super) enum FeedResource {
     Feed(String),
     Next(String),
     Skip(String),
+    Update(String),
 }
 
 impl FeedResource {
@@ -41,6 +42,7 @@ impl FeedResource {
             ["feeds", feed] => Some(Self::Feed(name(feed))),
             ["feeds", feed, "next"] => Some(Self::Next(name(feed))),
             ["feeds", feed, "skip"] => Some(Self::Skip(name(feed))),
+            ["feeds", feed, "update"] => Some(Self::Update(name(feed))),
             _ => None,
         }
     }
@@ -81,6 +83,10 @@ impl FeedResource {
                 let skipped = server.skip_change(&asked.who, &name, &key).await?;
                 Ok(json(&json!({ "skipped": skipped })))
             }
+            Self::Update(name) => {
+                let body = upload.receive_up_to(asked, RequestMemory::SMALL_BYTES).await?;
+                Ok(update(asked, &name, &body).await?)
+            }
         }
     }
 
@@ -88,7 +94,7 @@ impl FeedResource {
         match self {
             Self::List => "GET",
             Self::Feed(_) => "GET, PUT, DELETE",
-            Self::Next(_) | Self::Skip(_) => "POST",
+            Self::Next(_) | Self::Skip(_) | Self::Update(_) => "POST",
         }
     }
 }
@@ -130,6 +136,19 @@ async fn create(asked: &ParsedRequest<'_>, name: &str, body: &[u8]) -> Result<Re
     let (feed, status) = feed.with_status().await;
     let code = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok((code, json(&feed.to_json(&status))).into_response())
+}
+
+async fn update(asked: &ParsedRequest<'_>, name: &str, body: &[u8]) -> Result<Response, Error> {
+    let mut fields = Fields::parse(body, &["retention_s", "owner", "webhook", "hook"])?;
+    let update = FeedUpdate {
+        retention: fields.number("retention_s", 1..=u64::from(u32::MAX))?.map(Duration::from_secs),
+        owner: fields.text("owner")?,
+        target: FeedTarget::of(fields.text("webhook")?, fields.text("hook")?)?,
+    };
+
+    let feed = asked.http.server.update_feed(&asked.who, name, update).await?;
+    let (feed, status) = feed.with_status().await;
+    Ok(json(&feed.to_json(&status)))
 }
 
 async fn next(asked: &ParsedRequest<'_>, name: &str, body: &[u8]) -> Result<Response, Error> {

@@ -4,7 +4,7 @@ use super::{Error, On, Permission, Principal, Server};
 use crate::{
     admission::AdmissionError,
     audit::Event,
-    feeds::{self, BucketFeed, Change, FeedOwner, FeedSpec},
+    feeds::{self, BucketFeed, Change, FeedOwner, FeedSpec, FeedUpdate},
 };
 use rondel_access::Security;
 use rondel_core::{
@@ -87,6 +87,23 @@ impl Server {
 
         let _turn = request.turn().await;
         Ok(feed.with_status().await)
+    }
+
+    /// Changes a feed's settings, and keeps its backlog.
+    pub(crate) async fn update_feed(
+        &self,
+        who: &Principal,
+        name: &str,
+        update: FeedUpdate,
+    ) -> Result<BucketFeed, Error> {
+        let feed = self.own_feed(who, name, None).await?;
+        let request = self.guard.admit(who, &[Permission::SetBucket], On::Bucket(&feed.spec.bucket))?;
+
+        request.pace().await;
+        let verb = update.owner.as_ref().map_or("update".to_owned(), |owner| format!("give {owner:.64}"));
+        let updated = self.change_feed(who, &feed, update).await;
+        self.audit_feed(who, &verb, name, &feed.spec.bucket, updated.is_ok());
+        updated
     }
 
     pub(crate) async fn delete_feed(&self, who: &Principal, name: &str) -> Result<(), Error> {
@@ -172,7 +189,13 @@ impl Server {
     ) -> Result<(BucketFeed, bool), Error> {
         let cluster = self.feed_cluster();
         match BucketFeed::find(cluster, name, None).await {
-            Ok(held) if held.belongs_to(&self.guard, who) => spec.owner = held.spec.owner,
+            Ok(held) if held.belongs_to(&self.guard, who) => {
+                // A user who creates a feed again, in order to become its owner, must learn that this has no effect.
+                if let Some(why) = held.pause_reason(&self.guard).filter(|_| held.spec.owner.is_none()) {
+                    return Err(Error::Bad(format!("the feed `{name}` exists, and is paused: {why}")));
+                }
+                spec.owner = held.spec.owner;
+            }
             Ok(_) => return Err(FeedError::Conflict(name.to_owned()).into()),
             Err(error @ FeedError::Unavailable(_)) => return Err(error.into()),
             Err(_) => {
@@ -193,6 +216,56 @@ impl Server {
             return Err(exceeded);
         }
         Ok((feed, is_new))
+    }
+
+    async fn change_feed(
+        &self,
+        who: &Principal,
+        feed: &BucketFeed,
+        update: FeedUpdate,
+    ) -> Result<BucketFeed, Error> {
+        if update == FeedUpdate::default() {
+            return Err(Error::Bad("name a setting to change: the retention, owner, webhook or hook".into()));
+        }
+
+        let mut wanted = feed.clone();
+        wanted.spec.retention = update.retention.unwrap_or(feed.spec.retention);
+        wanted.spec.target = update.target.clone().or_else(|| feed.spec.target.clone());
+        if let Some(owner) = &update.owner {
+            wanted.spec.owner = Some(self.new_owner(who, owner)?);
+        }
+
+        if update.retention.is_some() || update.owner.is_some() {
+            self.check_feed_limits(feed.feed.name(), &wanted.spec)?;
+        }
+        if update.target.is_some() || update.owner.is_some() {
+            // The client must be allowed to create this feed, and its owner to receive it.
+            wanted.spec.check_target(&self.guard, who)?;
+            if let Some(why) = wanted.pause_reason(&self.guard) {
+                return Err(Error::Bad(format!("the change would pause the feed: {why}")));
+            }
+        }
+        if update.target.is_some() {
+            wanted.spec.verify_hook(&self.services.kv).await?;
+        }
+
+        let definition = wanted.spec.to_definition(self.services.kv.buckets())?;
+        wanted.feed = feed.feed.update(&definition).await?;
+        Ok(wanted)
+    }
+
+    /// Looks up the user to whom a client gives a feed. The nodes act in that user's name, so only an administrator may
+    /// name another.
+    fn new_owner(&self, who: &Principal, name: &str) -> Result<FeedOwner, Error> {
+        if who.user() != Some(name) {
+            self.guard.may(who, Permission::Administer)?;
+        }
+
+        let id = self.guard.access().and_then(|access| access.user_id(name));
+        let id = id.ok_or_else(|| {
+            Error::Bad(format!("there is no user `{:.64}`", name.escape_debug().to_string()))
+        })?;
+        Ok(FeedOwner { name: name.to_owned(), id })
     }
 
     fn check_feed_limits(&self, name: &str, spec: &FeedSpec) -> Result<(), Error> {

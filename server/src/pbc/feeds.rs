@@ -3,7 +3,7 @@
 use super::contents::contents;
 use crate::{
     data_types,
-    feeds::{BucketFeed, Change, ChangedValue, FeedSpec, FeedTarget},
+    feeds::{BucketFeed, Change, ChangedValue, FeedSpec, FeedTarget, FeedUpdate},
     operations::{Error, Principal, Server},
     riak::bucket,
     services::kind_of,
@@ -28,6 +28,13 @@ pub(super) async fn manage(
         Ok(FeedAction::Create) => {
             let spec = spec(server, request.definition.unwrap_or_default())?;
             (_, response.created) = server.create_feed(who, name, spec).await?;
+        }
+        Ok(FeedAction::Update) => {
+            let RondelFeedUpdate { retention_s, owner, webhook, hook, .. } =
+                request.update.unwrap_or_default();
+            let retention = retention_s.map(Duration::from_secs);
+            let update = FeedUpdate { retention, owner, target: FeedTarget::of(webhook, hook)? };
+            response.feeds.push(status(server.update_feed(who, name, update).await?.with_status().await));
         }
         Ok(FeedAction::Delete) => server.delete_feed(who, name).await?,
         Ok(FeedAction::Skip) => response.skipped = server.skip_change(who, name, &request.key).await?,

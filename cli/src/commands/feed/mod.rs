@@ -12,9 +12,9 @@ use crate::{
     output::{Output, visible},
     rt,
 };
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use reports::{Description, Listing, Outcome};
-use rondel_client::{Error, ErrorCode, Feed, FeedOptions};
+use rondel_client::{Error, ErrorCode, Feed, FeedOptions, FeedUpdate};
 use std::{ffi::OsString, time::Duration};
 
 /// What to do with change feeds.
@@ -30,6 +30,9 @@ pub(crate) enum Command {
     List(ListOptions),
     /// Show a feed's definition, state and backlog
     Status(FeedArgs),
+    /// Change a feed's retention, owner, webhook or hook, and keep its pending changes
+    #[command(after_help = "The first change rules out a downgrade to release e978518 or older.")]
+    Update(Box<UpdateOptions>),
     /// Delete a feed and its pending changes
     Delete(FeedArgs),
     /// Acknowledge a key's pending change without delivering it
@@ -68,6 +71,26 @@ pub(crate) struct CreateOptions {
     webhook: Option<String>,
     /// Run this stored post-commit script for each change
     #[arg(long, value_name = "SCRIPT")]
+    hook: Option<String>,
+}
+
+/// Arguments of `rondel feed update`.
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("settings").required(true).multiple(true))]
+pub(crate) struct UpdateOptions {
+    #[command(flatten)]
+    feed: FeedArgs,
+    /// The feed expires once a change has been unacknowledged for this long
+    #[arg(long, value_name = "TIME", value_parser = retention, group = "settings")]
+    retention: Option<u64>,
+    /// Give the feed to this user; only an administrator may name another user
+    #[arg(long, value_name = "USER", group = "settings")]
+    owner: Option<String>,
+    /// Push the changes to this webhook from now on
+    #[arg(long, value_name = "TARGET", conflicts_with = "hook", group = "settings")]
+    webhook: Option<String>,
+    /// Run this stored post-commit script for each change from now on
+    #[arg(long, value_name = "SCRIPT", group = "settings")]
     hook: Option<String>,
 }
 
@@ -111,6 +134,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Status(feed) => {
                 output.report(&Description(feed.open()?.status().await.map_err(explain)?))?
             }
+            Command::Update(options) => update(*options, output).await?,
             Command::Delete(feed) => {
                 feed.open()?.delete().await.map_err(explain)?;
                 output.report(&Outcome::Delete { name: feed.name, deleted: true })?;
@@ -153,6 +177,17 @@ async fn create(options: CreateOptions, output: Output) -> anyhow::Result<()> {
         ));
     }
     Ok(output.report(&Outcome::Create { name, created })?)
+}
+
+async fn update(options: UpdateOptions, output: Output) -> anyhow::Result<()> {
+    let mut settings = FeedUpdate::default();
+    settings.retention = options.retention.map(Duration::from_secs);
+    settings.owner = options.owner;
+    settings.webhook = options.webhook;
+    settings.hook = options.hook;
+
+    let status = options.feed.open()?.update(settings).await.map_err(explain)?;
+    Ok(output.report(&Description(status))?)
 }
 
 fn explain(error: Error) -> anyhow::Error {

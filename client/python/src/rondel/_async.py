@@ -206,6 +206,7 @@ class AsyncFeed(AsyncHandle[FeedOperations]):
 
     create = awaitable(FeedOperations.create)
     status = awaitable(FeedOperations.status)
+    update = awaitable(FeedOperations.update)
     delete = awaitable(FeedOperations.delete)
     skip = awaitable(FeedOperations.skip)
 

@@ -140,16 +140,12 @@ class FeedOperations:
 
         Raises `FeedExpiredError` if the feed exists and has expired.
         """
-        retention_s = retention.total_seconds() if isinstance(retention, timedelta) else retention
-        if retention_s is not None and not 0 < retention_s < math.inf:
-            raise ValueError(f"retention must be positive and finite, not {retention!r}")
-
         definition = {
             "type": type,
             "bucket": pack(bucket),
             "prefix": pack(prefix),
             "from": start,
-            "retention_s": retention_s and math.ceil(retention_s),
+            "retention_s": _retention_s(retention),
             "webhook": webhook,
             "hook": hook,
         }
@@ -159,6 +155,21 @@ class FeedOperations:
     def status(self) -> Steps[FeedStatus]:
         """Returns the feed's definition and backlog. Raises with the code `not_found` if it is missing."""
         return decode_status((yield from self.cluster.call_json(Request("GET", self.path, Effect.READ))))
+
+    def update(
+        self,
+        *,
+        retention: float | timedelta | None = None,
+        owner: str | None = None,
+        webhook: str | None = None,
+        hook: str | None = None,
+    ) -> Steps[FeedStatus]:
+        """Changes the given settings, and keeps the backlog. Only an administrator may name another owner."""
+        settings = {"retention_s": _retention_s(retention), "owner": owner, "webhook": webhook, "hook": hook}
+        request = Request(
+            "POST", f"{self.path}/update", Effect.IDEMPOTENT_WRITE, body=_body(settings), is_long=True
+        )
+        return decode_status((yield from self.cluster.call_json(request)))
 
     def delete(self) -> Steps[None]:
         """Deletes the feed with its pending changes, if it exists."""
@@ -290,6 +301,16 @@ def decode_status(fields: Fields) -> FeedStatus:
         oldest=timedelta(seconds=fields["oldest_s"]),
         last_error=fields.get("last_error"),
     )
+
+
+def _retention_s(retention: float | timedelta | None) -> int | None:
+    if retention is None:
+        return None
+
+    seconds = retention.total_seconds() if isinstance(retention, timedelta) else retention
+    if not 0 < seconds < math.inf:
+        raise ValueError(f"retention must be positive and finite, not {retention!r}")
+    return math.ceil(seconds)
 
 
 def _body(fields: Fields) -> bytes:

@@ -205,6 +205,7 @@ class Feed(Handle[FeedOperations]):
 
     create = blocking(FeedOperations.create)
     status = blocking(FeedOperations.status)
+    update = blocking(FeedOperations.update)
     delete = blocking(FeedOperations.delete)
     skip = blocking(FeedOperations.skip)
 

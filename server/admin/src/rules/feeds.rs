@@ -38,7 +38,8 @@ fn finding(name: &str, problem: &FeedProblem) -> Option<Finding> {
                 time(retention_s.saturating_sub(*oldest_s))
             ),
             format!(
-                "start or repair its consumer; if nobody needs the feed, run `rondel feed delete {name}`"
+                "start or repair its consumer, and buy time with `rondel feed update {name} --retention TIME`; if nobody needs \
+                 the feed, run `rondel feed delete {name}`"
             ),
         ),
         FeedProblem::Failing => Finding::new(

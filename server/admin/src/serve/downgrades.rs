@@ -12,7 +12,8 @@ use rondel_core::Cluster;
 use std::sync::Arc;
 
 /// The released commits that lack a format, newest first, each with the newest format of the cluster state that it reads.
-const RELEASES: [(&str, u32); 4] = [("1249768", 7), ("cfab08f", 5), ("f49355a", 2), ("c30bbff", 1)];
+const RELEASES: [(&str, u32); 5] =
+    [("e978518", 10), ("1249768", 7), ("cfab08f", 5), ("f49355a", 2), ("c30bbff", 1)];
 
 /// Serves a request. A failed request gets the warning too, because the format is raised before the change that needs it.
 pub(super) async fn warn(State(node): State<Arc<NodeAdmin>>, request: Request, next: Next) -> Response {

@@ -19,6 +19,8 @@ use axum::{
     routing::{get, post},
 };
 use rondel_access::{Access, AccessError, Change, Permission::Administer, Proof, Security as Is, Target};
+use rondel_core::feed::FeedState;
+use rondel_server::feeds::BucketFeed;
 use rondel_server::{Principal, audit::Event};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -278,9 +280,20 @@ async fn switch(State(node): State<Node>, wanted: JsonBody<Switch>) -> Answer<Va
         ("closed", _) => access.close(anyway).await?,
         _ => return Err(bad(format!("security can't be `{to}`"), "give off, open or closed")),
     }
-    let outcome =
+    let mut outcome =
         if to == "closed" { node.with_members_down(Outcome::default()) } else { Outcome::default() };
+    outcome.warnings.extend(paused_feeds(&node));
     Ok(Json(json!({ "security": word(access.security()), "warnings": outcome.warnings })))
+}
+
+/// Returns a warning for each active feed that the nodes may not push in the present mode.
+fn paused_feeds(node: &Node) -> Vec<String> {
+    let Some((cluster, guard)) = node.node.cluster().zip(node.node.guard()) else { return Vec::new() };
+    let active = BucketFeed::list(cluster).into_iter().filter(|feed| feed.feed.state() == FeedState::Active);
+    let warning = |feed: BucketFeed| {
+        Some(format!("the feed {} is paused: {}", feed.feed.name(), feed.pause_reason(guard)?))
+    };
+    active.filter_map(warning).collect()
 }
 
 fn has_administrator(access: &Access) -> bool {

@@ -222,3 +222,28 @@ fn the_scan_of_a_new_feed_does_not_undo_a_skip() {
         assert!(rig.drain(0).await.is_empty());
     });
 }
+
+#[test]
+fn a_longer_retention_keeps_the_backlog_although_an_owner_has_not_heard_of_it() {
+    run(3, Mutants::default(), async |rig| {
+        let mut definition = of_bits();
+        definition.retention = DETECTED * 3;
+        rig.create(definition.clone()).await;
+        rig.add(0, 1).await;
+        let original = rig.feed(0).await;
+
+        rig.cut_off(Some(2)).await;
+        definition.retention = DETECTED * 100;
+        assert_eq!(original.update(&definition).await.unwrap().id(), original.id());
+        rig.wait(DETECTED * 4).await;
+        rig.cut_off(None).await;
+
+        assert_eq!(rig.feed(2).await.definition(), &definition);
+        assert_eq!(bits(&rig.drain(2).await), [1]);
+
+        definition.owner = "ann".into();
+        assert!(matches!(original.update(&definition).await, Err(FeedError::Unavailable(_))));
+        definition.prefix = b"other".to_vec();
+        assert!(matches!(rig.feed(0).await.update(&definition).await, Err(FeedError::Invalid(_))));
+    });
+}
