@@ -167,3 +167,12 @@ def test_the_mirror_rebuilds_after_any_gap(cluster: DevCluster, client: rondel.C
     mirror.database.unlink()
     mirror.catch_up()
     assert mirror.rows() == {("c", b"3")}
+
+
+def test_expired_values_leave_the_mirror(cluster: DevCluster, bucket: rondel.Bucket, name: str) -> None:
+    mirror = Mirror(cluster, name)
+    bucket.set("stays", b"1")
+    bucket.set("expires", b"2", ttl=4)
+    mirror.catch_up()
+
+    eventually(lambda: not mirror.catch_up() and mirror.rows() == {("stays", b"1")})

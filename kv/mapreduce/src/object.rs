@@ -4,7 +4,7 @@ use crate::json::{self, Text};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rondel_kv::{Content, Link, Sibling};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::{
     collections::BTreeMap,
     time::{Duration, UNIX_EPOCH},
@@ -91,6 +91,9 @@ impl Serialize for Metadata<'_> {
         if content.tombstone {
             map.serialize_entry("X-Riak-Deleted", "true")?;
         }
+        if let Some(expires_at_ms) = content.expires_at_ms {
+            map.serialize_entry("expires_at_ms", &expires_at_ms)?;
+        }
         let pairs = content.user_metadata.iter().map(|(name, value)| {
             (
                 format!("{USER_METADATA_PREFIX}{}", String::from_utf8_lossy(name)),
@@ -122,6 +125,21 @@ fn index_json(content: &Content) -> BTreeMap<String, Value> {
     fields.into_iter().map(|(field, terms)| (field, single(terms))).collect()
 }
 
+/// An index field and one of its terms, as [`Content`] has them.
+type IndexEntry = (Vec<u8>, Option<Vec<u8>>);
+
+/// Reverses [`index_json`].
+pub(crate) fn index_entries(fields: &Map<String, Value>) -> Result<Vec<IndexEntry>, String> {
+    let mut entries = Vec::new();
+    for (field, terms) in fields {
+        for term in terms.as_array().map_or(std::slice::from_ref(terms), Vec::as_slice) {
+            let term = if term.is_number() { term.to_string().into() } else { json::bytes(term)?.into() };
+            entries.push((field.clone().into(), Some(term)));
+        }
+    }
+    Ok(entries)
+}
+
 /// Applies a hook's changes to a write. The parts that it has not changed keep their exact bytes.
 pub(crate) fn apply_changes(content: &mut Content, before: &Value, after: &Value) -> Result<(), String> {
     let changed = |path: &str| {
@@ -151,13 +169,12 @@ pub(crate) fn apply_changes(content: &mut Content, before: &Value, after: &Value
         }
     }
     if let Some(fields) = changed("metadata/index") {
-        content.indexes.clear();
-        for (field, terms) in entries(fields) {
-            for term in terms.as_array().map_or(std::slice::from_ref(&terms), Vec::as_slice) {
-                let term = if term.is_number() { term.to_string().into() } else { bytes(term)? };
-                content.indexes.push((field.clone().into(), Some(term)));
-            }
-        }
+        content.indexes = index_entries(&entries(fields))?;
+    }
+    // A hook that builds the metadata anew may not know this field, and must not remove the expiry.
+    if let Some(expiry) = changed("metadata/expires_at_ms").filter(|expiry| !expiry.is_null()) {
+        content.expires_at_ms =
+            Some(expiry.as_u64().ok_or("`expires_at_ms` must be milliseconds since 1970")?);
     }
     if let Some(links) = changed("metadata/Links") {
         content.links.clear();

@@ -1,7 +1,8 @@
 """Mirrors a bucket of objects into SQLite through a change feed. It may be killed at any time.
 
 Start `rondel dev`, and run `python mirror.py orders orders.db --feed orders-sqlite` in the same directory.
-The table `objects` has a row for each value, so a key with siblings has several.
+The table `objects` has a row for each value, so a key with siblings has several. Values expire without a
+change, so the mirror removes them itself: with each page, and when it ends. In between, filter on `expires_at`.
 """
 
 import argparse
@@ -9,6 +10,7 @@ import contextlib
 import math
 import sqlite3
 import sys
+import time
 
 import rondel
 
@@ -16,8 +18,9 @@ SCHEMA = """
     PRAGMA journal_mode = WAL;
     -- A commit must be on disk before its page is acknowledged.
     PRAGMA synchronous = FULL;
-    CREATE TABLE IF NOT EXISTS objects (key NOT NULL, content_type TEXT, value BLOB NOT NULL);
+    CREATE TABLE IF NOT EXISTS objects (key NOT NULL, content_type TEXT, value BLOB NOT NULL, expires_at REAL);
     CREATE INDEX IF NOT EXISTS objects_by_key ON objects (key);
+    CREATE INDEX IF NOT EXISTS objects_by_expiry ON objects (expires_at);
     -- The cursor ties the objects to one feed, so that a later feed with the same name can't continue them.
     CREATE TABLE IF NOT EXISTS feed (cursor TEXT NOT NULL);
 """
@@ -39,18 +42,35 @@ def follow(feed: rondel.Feed, database: sqlite3.Connection, arguments: argparse.
         for page in reader.pages():
             commit(database, page)
 
+    with database:
+        remove_expired(database)
+
 
 def commit(database: sqlite3.Connection, page: rondel.Page) -> None:
     """Stores a page in one transaction. Storing it twice does no harm."""
     with database:
         for change in page.changes:
             rows = [
-                (entry.key, entry.content_type, entry.raw) for entry in change.siblings if not entry.deleted
+                (entry.key, entry.content_type, entry.raw, entry.expires_at and entry.expires_at.timestamp())
+                for entry in change.siblings
+                if not entry.deleted
             ]
             database.execute("DELETE FROM objects WHERE key = ?", [change.key])
-            database.executemany("INSERT INTO objects VALUES (?, ?, ?)", rows)
+            database.executemany("INSERT INTO objects VALUES (?, ?, ?, ?)", rows)
 
+        remove_expired(database)
         database.execute("REPLACE INTO feed (rowid, cursor) VALUES (1, ?)", [page.cursor])
+
+
+def remove_expired(database: sqlite3.Connection) -> None:
+    database.execute("DELETE FROM objects WHERE expires_at <= ?", [time.time()])
+
+
+def create_tables(database: sqlite3.Connection) -> None:
+    columns = [name for _, name, *_ in database.execute("PRAGMA table_info(objects)")]
+    if columns and "expires_at" not in columns:
+        database.execute("ALTER TABLE objects ADD COLUMN expires_at REAL")
+    database.executescript(SCHEMA)
 
 
 def clear(database: sqlite3.Connection) -> None:
@@ -75,7 +95,7 @@ def main() -> None:
     with rondel.connect() as client, contextlib.closing(sqlite3.connect(arguments.database)) as database:
         if client.bucket(arguments.bucket, type=arguments.type).properties().get("datatype"):
             parser.error("this example mirrors objects, and the bucket holds CRDTs")
-        database.executescript(SCHEMA)
+        create_tables(database)
 
         while True:
             try:
