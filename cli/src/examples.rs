@@ -79,6 +79,7 @@ rondel feed read mail
 rondel feed read mail --idle 2s --shard 0/4 --format json
 rondel feed list
 rondel feed status mail
+rondel feed update mail --retention 7d
 rondel feed skip mail order-17
 rondel feed delete mail
 rondel lock nightly-report -- ./report.sh --all
