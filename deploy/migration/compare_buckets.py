@@ -71,7 +71,10 @@ class Bucket:
 
         now = datetime.now(UTC)
         is_retained = retention.get("RetainUntilDate", now) > now
-        return {"retention": retention if is_retained else None, "legal hold": legal_hold.get("Status", "OFF")}
+        return {
+            "retention": retention if is_retained else None,
+            "legal hold": legal_hold.get("Status", "OFF"),
+        }
 
     def _lock_part(self, request: Any, key: str) -> Any:
         try:

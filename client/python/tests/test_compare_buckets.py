@@ -20,12 +20,17 @@ ORIGINALS: dict[str, dict[str, Any]] = {
     "encrypted": {"ServerSideEncryption": "AES256"},
     "held": {"ObjectLockLegalHoldStatus": "ON"},
     "metadata": {"Metadata": {"author": "ann"}},
-    "retained": {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": datetime.now(UTC) + timedelta(1)},
+    "retained": {
+        "ObjectLockMode": "COMPLIANCE",
+        "ObjectLockRetainUntilDate": datetime.now(UTC) + timedelta(1),
+    },
     "tagged": {"Tagging": "state=final"},
 }
 
 
-def test_each_difference_is_found_and_locks_are_repaired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_difference_is_found_and_locks_are_repaired(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     # Only the environment of the slow tests has it.
     import boto3
 

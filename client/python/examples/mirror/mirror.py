@@ -2,7 +2,8 @@
 
 Start `rondel dev`, and run `python mirror.py orders orders.db --feed orders-sqlite` in the same directory.
 The table `objects` has a row for each value, so a key with siblings has several. Values expire without a
-change, so the mirror removes them itself: with each page, and when it ends. In between, filter on `expires_at`.
+change, so the mirror removes them itself: with each page, and when it ends. In between, filter on
+`expires_at`.
 """
 
 import argparse
@@ -18,7 +19,9 @@ SCHEMA = """
     PRAGMA journal_mode = WAL;
     -- A commit must be on disk before its page is acknowledged.
     PRAGMA synchronous = FULL;
-    CREATE TABLE IF NOT EXISTS objects (key NOT NULL, content_type TEXT, value BLOB NOT NULL, expires_at REAL);
+    CREATE TABLE IF NOT EXISTS objects (
+        key NOT NULL, content_type TEXT, value BLOB NOT NULL, expires_at REAL
+    );
     CREATE INDEX IF NOT EXISTS objects_by_key ON objects (key);
     CREATE INDEX IF NOT EXISTS objects_by_expiry ON objects (expires_at);
     -- The cursor ties the objects to one feed, so that a later feed with the same name can't continue them.
