@@ -32,6 +32,8 @@ pub(crate) struct ClockSample {
     pub(crate) wall: OffsetRange,
     /// A lower bound of the voter's steady time, if it has any.
     pub(crate) steady: Option<i64>,
+    /// A lower bound of the voter's floor, if it has any.
+    pub(crate) floor: Option<i64>,
 }
 
 /// The part of a node's time that survives a restart.
@@ -65,12 +67,21 @@ pub(crate) struct Timekeeper {
     confirmed_after_ms: u64,
     /// Whether a majority has reported its steady time since the node started.
     has_caught_up: bool,
+    /// Whether a majority has agreed on the time since the node started.
+    has_heard_agreement: bool,
 }
 
 impl Timekeeper {
     /// Starts with the node's wall clock in place of agreed time.
     pub(crate) fn new(wall: i64, steady: SteadyTime, floor: Option<i64>, confirmed_after_ms: u64) -> Self {
-        Self { agreed: wall, steady, floor, confirmed_after_ms, has_caught_up: false }
+        Self {
+            agreed: wall,
+            steady,
+            floor,
+            confirmed_after_ms,
+            has_caught_up: false,
+            has_heard_agreement: false,
+        }
     }
 
     pub(crate) fn agreed(&self) -> i64 {
@@ -100,8 +111,21 @@ impl Timekeeper {
         let low = nth_highest(samples.iter().map(|sample| sample.wall.low), majority)?;
         let high = nth_highest(samples.iter().map(|sample| sample.wall.high), samples.len() + 1 - majority)?;
         let range = OffsetRange { low, high };
+
+        // Agreed time began at the node's own wall clock, which must not win against another by default.
+        self.has_heard_agreement |= range.is_narrow();
+        if !self.has_heard_agreement
+            && let Some(chosen) = self.earliest_plausible(samples)
+        {
+            self.agreed = chosen;
+            self.floor.get_or_insert(chosen);
+        }
         self.agreed = range.nearest_to(self.agreed);
-        if self.steady.offset() <= Some(high.saturating_add(BEHIND_STEADY_MAX_MS)) {
+
+        // A floor settles later disputes, so it must not begin with an unsettled one.
+        let is_disputed = high.saturating_sub(low) > BEHIND_STEADY_MAX_MS;
+        let has_jumped_back = self.steady.offset() > Some(high.saturating_add(BEHIND_STEADY_MAX_MS));
+        if !has_jumped_back && (self.floor.is_some() || !is_disputed) {
             self.floor = Some(range.nearest_to(self.floor.unwrap_or(low)));
         }
 
@@ -113,6 +137,17 @@ impl Timekeeper {
             *offset = of_majority.min(cap).max(*offset);
         }
         Some(range)
+    }
+
+    /// Chooses among wall clocks that disagree: the earliest one that has not fallen behind the highest floor. Its error
+    /// is at most the downtime of the nodes, whereas a later clock may be ahead by any amount.
+    fn earliest_plausible(&self, samples: &[ClockSample]) -> Option<i64> {
+        let floor = samples.iter().filter_map(|sample| sample.floor).chain(self.floor).max()?;
+        let walls = samples.iter().map(|sample| sample.wall);
+        let plausible = walls.filter(|wall| wall.high.saturating_add(BEHIND_STEADY_MAX_MS) >= floor);
+
+        let earliest = plausible.min_by_key(|wall| wall.high)?;
+        Some(earliest.nearest_to(self.agreed).max(floor))
     }
 
     /// Like [`Self::observe`], with all replies of a poll. If it has succeeded, it counts as `interval_ms` of the

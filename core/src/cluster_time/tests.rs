@@ -18,7 +18,11 @@ fn restart(keeper: &Timekeeper, wall: i64, downtime_ms: i64) -> Timekeeper {
 }
 
 fn sample(wall: i64, steady: Option<i64>) -> ClockSample {
-    ClockSample { wall: OffsetRange { low: wall, high: wall }, steady }
+    ClockSample { wall: OffsetRange { low: wall, high: wall }, steady, floor: None }
+}
+
+fn reply(keeper: &Timekeeper, wall: i64) -> ClockSample {
+    ClockSample { floor: keeper.floor(), ..sample(wall, keeper.steady().offset()) }
 }
 
 fn founder(wall: i64) -> Timekeeper {
@@ -59,9 +63,62 @@ fn clocks_that_are_reset_do_not_take_stamps_back_by_an_earlier_outage() {
 }
 
 #[test]
+fn a_node_that_restarts_beside_one_other_voter_follows_the_right_clock() {
+    const DOWNTIME_MS: i64 = 600_000;
+    for (own_wall, peer_wall) in [(YEAR_MS, 0), (-YEAR_MS, 0), (0, YEAR_MS), (0, -YEAR_MS)] {
+        for peer in [founder(0), restart(&founder(0), peer_wall, DOWNTIME_MS)] {
+            let mut keeper = restart(&founder(0), own_wall, DOWNTIME_MS);
+            keeper.finish_poll(&[reply(&keeper, own_wall), reply(&peer, peer_wall)], 3, POLL_MS);
+            assert_eq!(keeper.offsets().now_ms, 0, "{own_wall} beside {peer_wall} of {peer:?}");
+        }
+    }
+}
+
+#[test]
+fn a_slow_clock_passes_for_a_shorter_outage_only_if_both_nodes_were_down() {
+    const DOWNTIME_MS: i64 = 600_000;
+    const SLOW_MS: i64 = -300_000;
+    for (peer, expected) in [(founder(0), 0), (restart(&founder(0), SLOW_MS, DOWNTIME_MS), SLOW_MS)] {
+        let mut keeper = restart(&founder(0), 0, DOWNTIME_MS);
+        keeper.finish_poll(&[reply(&keeper, 0), reply(&peer, SLOW_MS)], 3, POLL_MS);
+        assert_eq!(keeper.offsets().now_ms, expected);
+    }
+}
+
+#[test]
+fn a_store_without_a_floor_keeps_its_clock_in_a_dispute() {
+    let mut keeper = start(0, SteadyTime::AtMost(0));
+    for _ in 0..2 {
+        keeper.finish_poll(&[reply(&keeper, 0), sample(-YEAR_MS, None)], 3, POLL_MS);
+    }
+    assert_eq!(keeper.offsets().now_ms, 0);
+}
+
+#[test]
+fn one_wrong_clock_never_puts_a_node_ahead_that_has_heard_a_majority() {
+    for seed in 0..1_000 {
+        let mut history = History::new(seed);
+        if history.voters == 1 {
+            continue;
+        }
+
+        history.has_one_wrong_clock = true;
+        let wrong = history.rng.index(history.machines.len());
+        for _ in 0..4 * POLLS_PER_PERIOD {
+            if history.rng.chance(0.15) {
+                history.machines[wrong].wall = [0, YEAR_MS, -YEAR_MS, 5_000][history.rng.index(4)];
+            }
+            history.stop_and_start(0.2, 0.3);
+            history.poll(0.75);
+        }
+    }
+}
+
+#[test]
 fn slow_replies_do_not_move_a_right_clock() {
     let mut keeper = founder(0);
-    let slow = ClockSample { wall: OffsetRange { low: -60_000, high: 5 }, steady: Some(-60_000) };
+    let slow =
+        ClockSample { wall: OffsetRange { low: -60_000, high: 5 }, steady: Some(-60_000), floor: None };
     keeper.finish_poll(&[slow; 3], 3, POLL_MS);
     assert_eq!(keeper.offsets(), RIGHT);
 }
@@ -114,6 +171,8 @@ struct History {
     wrong_rounds: u64,
     /// For how long any machine has been down.
     downtime_ms: i64,
+    /// All clocks but one are always right.
+    has_one_wrong_clock: bool,
 }
 
 impl History {
@@ -128,6 +187,7 @@ impl History {
             voters,
             wrong_rounds: 0,
             downtime_ms: 0,
+            has_one_wrong_clock: false,
         }
     }
 
@@ -176,7 +236,7 @@ impl History {
         for index in 0..self.machines.len() {
             let heard =
                 self.machines[..self.voters].iter().filter(|it| it.is_up && self.rng.chance(reply_chance));
-            let samples: Vec<_> = heard.map(|it| sample(it.wall, it.keeper.steady().offset())).collect();
+            let samples: Vec<_> = heard.map(|it| reply(&it.keeper, it.wall)).collect();
             let machine = &mut self.machines[index];
             if !machine.is_up {
                 continue;
@@ -185,7 +245,7 @@ impl History {
             for count in 0..samples.len() {
                 machine.keeper.observe(&samples[..count], self.voters);
             }
-            machine.keeper.finish_poll(&samples, self.voters, POLL_MS);
+            let range = machine.keeper.finish_poll(&samples, self.voters, POLL_MS);
 
             let right = samples.iter().filter(|sample| sample.wall.low == 0).count();
             machine.is_synced |= right > self.voters / 2;
@@ -194,6 +254,9 @@ impl History {
             let ClockOffsets { now_ms, passed_ms } = machine.keeper.offsets();
             assert!(passed_ms <= Some(0), "seed {seed}: a node destroys early");
             assert!(!machine.is_synced || now_ms == 0, "seed {seed}: a synced node is wrong");
+            if self.has_one_wrong_clock && range.is_some() && machine.keeper.floor().is_some() {
+                assert!(now_ms <= 0, "seed {seed}: one clock puts a node ahead");
+            }
             assert!(passed_ms.is_none() || now_ms >= -self.downtime_ms, "seed {seed}: a node stamps early");
         }
     }

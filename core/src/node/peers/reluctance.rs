@@ -52,8 +52,14 @@ impl Reluctance {
         if off && !clocks.off {
             tracing::error!(
                 behind_ms = behind,
+                members_heard = clocks.ahead.len(),
                 "this node's clock differs from those of the other members: synchronize it (NTP). Until then this node \
                  avoids coordinating"
+            );
+        } else if clocks.off && !off {
+            tracing::info!(
+                members_heard = clocks.ahead.len(),
+                "this node's clock agrees with those of the other members"
             );
         }
         clocks.off = off;

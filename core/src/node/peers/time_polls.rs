@@ -40,6 +40,7 @@ pub(crate) struct AskTime {}
 pub(crate) struct TimeReport {
     wall_ms: u64,
     steady_ms: Option<u64>,
+    floor_ms: Option<u64>,
 }
 
 /// The node's part in cluster time.
@@ -80,7 +81,12 @@ impl NodeTime {
 
     pub(crate) fn report(&self) -> TimeReport {
         let unix_ms = |offset: i64| u64::try_from(offset.saturating_add(self.env.boot_ms())).unwrap_or(0);
-        TimeReport { wall_ms: self.env.wall_ms(), steady_ms: self.steady_offset().map(unix_ms) }
+        let keeper = self.keeper();
+        TimeReport {
+            wall_ms: self.env.wall_ms(),
+            steady_ms: keeper.steady().offset().map(unix_ms),
+            floor_ms: keeper.floor().map(unix_ms),
+        }
     }
 
     /// Whether a poll has succeeded since the node started.
@@ -215,6 +221,7 @@ impl Node {
                 high: offset_of(report.wall_ms, sent),
             },
             steady: report.steady_ms.map(|steady_ms| offset_of(steady_ms, received)),
+            floor: report.floor_ms.map(|floor_ms| offset_of(floor_ms, received)),
         })
     }
 
@@ -227,7 +234,7 @@ impl Node {
             // Earlier releases show their wall clock only in gossip.
             Err(failure) if failure.code == FailureCode::Unsupported => {
                 let answer = self.ask(source, &self.health.digest()).await.ok()?;
-                Some(TimeReport { wall_ms: answer.clock_ms, steady_ms: None })
+                Some(TimeReport { wall_ms: answer.clock_ms, steady_ms: None, floor_ms: None })
             }
             reply => reply.ok(),
         }

@@ -48,6 +48,31 @@ fn one_wrong_clock_stamps_nothing_at_once_or_after_a_restart() {
 }
 
 #[test]
+fn a_fast_clock_hides_and_replaces_nothing_while_a_voter_is_down() {
+    for restarted in [&[1][..], &[0, 1]] {
+        with_nodes(7, 3, move |nodes| async move {
+            nodes.control().sleep(POLLED).await;
+            let options = PutOptions { ttl: Some(HOUR), ..PutOptions::default() };
+            let client = nodes.client(0).await;
+            client.put(&bucket(), Some(b"k"), Content::text("expiring"), options).await.unwrap();
+            drop(client);
+
+            for number in restarted.iter().chain(&[2]) {
+                nodes.node(*number).await.shutdown().await;
+            }
+            set_clocks(&nodes, &[1], |now| now + 2 * HOUR);
+            restarted.iter().for_each(|number| nodes.restart(*number));
+            nodes.control().sleep(POLLED).await;
+            assert!(stamps_rightly(&nodes, 1, "other").await);
+
+            let client = nodes.client(1).await;
+            put(&client, "sibling", None).await.unwrap();
+            assert_eq!(texts(get(&client).await.as_ref()), ["expiring", "sibling"]);
+        });
+    }
+}
+
+#[test]
 fn the_only_voter_of_two_nodes_does_not_decide_the_time() {
     with_nodes(2, 2, |nodes| async move {
         set_clocks(&nodes, &[0], |now| now + YEAR);
