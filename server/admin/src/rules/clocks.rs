@@ -18,19 +18,37 @@ const OUTAGE_MAX_MS: u64 = 3_600_000;
 const LIKELY_OUTAGE_MAX_MS: u64 = 7 * 86_400_000;
 
 /// Detects a clock that differs from those of the other members.
-pub(super) fn skew(name: &str, vitals: &Vitals) -> Option<Finding> {
+pub(super) fn skew(name: &str, vitals: &Vitals, speaking: &[&NodeStatus]) -> Option<Finding> {
     let behind_ms = vitals.clock_behind_ms;
+    if behind_ms.unsigned_abs() <= SKEW_MAX_MS {
+        return None;
+    }
+
     let side = if behind_ms > 0 { "behind" } else { "ahead of" };
-    (behind_ms.unsigned_abs() > SKEW_MAX_MS).then(|| {
-        Finding::new(
+    let offset = format!("the clock of {name} is {} {side}", length(behind_ms));
+    if let Some(rival) = only_rival(name, speaking) {
+        return Some(Finding::new(
             (Warning, "clock-off"),
-            format!("the clock of {name} is {} {side} the others", length(behind_ms)),
-            "It uses the time of the majority for data, and other nodes coordinate its writes. It checks \
-             certificates and S3 signatures by its own clock, so it may refuse clients.",
-            "synchronize the clock with NTP (`timedatectl` shows the status); the node detects the correction \
-             automatically",
-        )
-    })
+            format!("{offset} that of {rival}"),
+            "No third node answers, so either clock may be the wrong one. For data, both nodes use the clock that \
+             fits the time on which a majority last agreed.",
+            "check `date` and `timedatectl` on both hosts, and synchronize the wrong clock with NTP",
+        ));
+    }
+    Some(Finding::new(
+        (Warning, "clock-off"),
+        format!("{offset} the others"),
+        "It uses the time of the majority for data, and other nodes coordinate its writes. It checks certificates and \
+         S3 signatures by its own clock, so it may refuse clients.",
+        "synchronize the clock with NTP (`timedatectl` shows the status); the node detects the correction automatically",
+    ))
+}
+
+/// Returns the only other node that answers, if it finds its own clock off too.
+fn only_rival<'a>(name: &str, speaking: &[&'a NodeStatus]) -> Option<&'a str> {
+    let &[first, second] = speaking else { return None };
+    let other = if first.name == name { second } else { first };
+    (other.vitals.as_ref()?.clock_behind_ms.unsigned_abs() > SKEW_MAX_MS).then_some(&other.name)
 }
 
 /// Detects the problems that concern the whole cluster.
@@ -114,6 +132,21 @@ mod tests {
         node.vitals =
             Some(Vitals { clock_unconfirmed_ms, clock_jump_ms, future_timestamp_ms, ..Vitals::default() });
         findings(&[&node, &node]).into_iter().map(|finding| finding.what).collect()
+    }
+
+    #[test]
+    fn of_two_clocks_that_disagree_neither_is_called_the_wrong_one() {
+        let node = |name: &str, clock_behind_ms| NodeStatus {
+            name: name.to_owned(),
+            vitals: Some(Vitals { clock_behind_ms, ..Vitals::default() }),
+            ..sample().node
+        };
+        let [first, second, third] = [node("n1", YEAR_MS), node("n2", -YEAR_MS), node("n3", 0)];
+        let what =
+            |speaking: &[&NodeStatus]| skew("n1", first.vitals.as_ref().unwrap(), speaking).unwrap().what;
+
+        assert_eq!(what(&[&first, &second]), "the clock of n1 is 365 days behind that of n2");
+        assert_eq!(what(&[&first, &second, &third]), "the clock of n1 is 365 days behind the others");
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(super) fn findings(
         let conditions = conditions(member, members, speaking)
             .into_iter()
             .filter(|found| !waits_in_vain || found.rule != "behind");
-        conditions.chain(reluctance(member, own)).chain(transfers_blocked(name, speaking)).collect()
+        conditions.chain(reluctance(member, own, speaking)).chain(transfers_blocked(name, speaking)).collect()
     };
     found.into_iter().map(|finding| finding.about(name)).collect()
 }
@@ -131,6 +131,10 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus], speaking: &[&Node
         Some(ms) => {
             format!("a round trip to it takes {ms} ms: check the network first, then its disk and its load")
         }
+        None if network::is_relayed(name, speaking) => {
+            "a node reaches it only through a relay: repair that link first, then check its disk and its load"
+                .to_owned()
+        }
         None => "check its disk and its load".to_owned(),
     };
     let conditions = [
@@ -164,9 +168,9 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus], speaking: &[&Node
 }
 
 /// Detects why a member avoids coordinating updates, or soon will.
-fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>) -> Option<Finding> {
+fn reluctance(member: &MemberStatus, own: Option<&NodeStatus>, speaking: &[&NodeStatus]) -> Option<Finding> {
     let (name, vitals) = (&member.name, own.and_then(|own| own.vitals.as_ref()));
-    if let Some(skew) = vitals.and_then(|vitals| clocks::skew(name, vitals)) {
+    if let Some(skew) = vitals.and_then(|vitals| clocks::skew(name, vitals, speaking)) {
         return Some(skew);
     }
     let started_often = vitals.is_some_and(|vitals| vitals.started_often);

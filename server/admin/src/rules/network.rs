@@ -73,6 +73,12 @@ pub(super) fn distance_ms(member: &str, speaking: &[&NodeStatus]) -> Option<u64>
     (rtt_us >= DISTANT_US).then_some(rtt_us / 1000)
 }
 
+/// Whether some node sends its requests to a member through a relay.
+pub(super) fn is_relayed(member: &str, speaking: &[&NodeStatus]) -> bool {
+    let connections = speaking.iter().flat_map(|node| &node.connections).filter(|to| to.member == member);
+    connections.filter_map(|to| to.cluster.as_ref()).any(|path| path.relay.is_some())
+}
+
 fn pairs(status: &Status) -> Vec<MemberPair<'_>> {
     let is_up: BTreeMap<&str, bool> = status.members.iter().map(|it| (&*it.name, it.state != DOWN)).collect();
     let is_new = |node: &&NodeStatus| node.vitals.as_ref().is_none_or(|it| it.running_s < JUST_STARTED_S);
