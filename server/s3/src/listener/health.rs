@@ -46,10 +46,14 @@ impl Service {
         let wall_ms = env.wall_ms();
         let is_far = |unix_ms: u64| unix_ms.abs_diff(wall_ms) / 1_000 > super::headers::CLOCK_SKEW_MAX_S;
 
-        // After most clocks have jumped, any one of these three may be the right time.
-        is_far(env.unix_ms())
-            && is_far(env.passed_ms())
-            && self.cluster.time().is_some_and(|time| is_far(time.median_ms))
+        // After most clocks have jumped, either of these may be the right time.
+        let now_ms = env.unix_ms();
+        if !is_far(now_ms) || !is_far(env.passed_ms()) {
+            return false;
+        }
+
+        // So may the median, if most clocks have jumped back to a time between the two.
+        wall_ms > now_ms || self.cluster.time().is_some_and(|time| is_far(time.median_ms))
     }
 
     fn has_majorities(&self) -> bool {
