@@ -67,6 +67,7 @@ struct CutPlan {
 impl Driver {
     /// Cuts the network of a settled cluster, judges requests, and lets the cluster settle again.
     pub(in crate::sim::combined) async fn check_availability(&mut self) -> CheckResult {
+        enable_transactions(&self.site).await?;
         let plan = self.draw_cut().await?;
         self.control.note(&format!("{plan:?}"));
 
@@ -247,6 +248,20 @@ impl Cut {
             }
         }
     }
+}
+
+/// Sends a restored cluster's first transaction, which needs all members and so can't be judged during a fault.
+async fn enable_transactions(site: &Site) -> CheckResult {
+    let Some(bank) = site.bank() else { return Ok(()) };
+    let node = site.first_node().await?;
+    if node.cluster.uses_transactions() {
+        return Ok(());
+    }
+
+    let entry = [node.number];
+    let bank = bank.through(&entry);
+    let outcome = Box::pin(bank.transfer()).await?;
+    outcome.map(drop).map_err(|failure| format!("the first transaction gives {failure:?}"))
 }
 
 /// Writes into a cut that no node has noticed yet, which leaves hints and unfinished rounds behind.
