@@ -7,11 +7,13 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from dev_cluster import DevCluster
+from dev_cluster import DevCluster, eventually
 
 import rondel
 
 KEYS = set("abcdef")
+#: A deferral that outlasts any test.
+HOUR = timedelta(hours=1)
 
 
 @pytest.fixture
@@ -31,6 +33,10 @@ def filled(client: rondel.Client, feed: rondel.Feed, name: str) -> rondel.Feed:
 def drain(feed: rondel.Feed, **options: Any) -> dict[rondel.Key, rondel.Change]:
     with feed.read(idle=0, **options) as reader:
         return {change.key: change for change in reader}
+
+
+def failing(feed: rondel.Feed) -> dict[rondel.Key, tuple[int, str]]:
+    return {failure.key: (failure.attempts, failure.error) for failure in feed.status().failing}
 
 
 def test_a_feed_is_created_listed_and_deleted(client: rondel.Client, feed: rondel.Feed, name: str) -> None:
@@ -160,6 +166,152 @@ def test_the_cursor_of_an_earlier_feed_has_expired(filled: rondel.Feed, name: st
 
     with pytest.raises(rondel.FeedExpiredError):
         drain(filled, cursor=cursor)
+
+
+def test_a_worker_that_defers_failing_jobs_finishes_the_others(filled: rondel.Feed) -> None:
+    finished: set[rondel.Key] = set()
+    with filled.read(idle=0, page_size=2) as reader:
+        for change in reader:
+            if change.key in ("a", "b"):
+                reader.defer(change, HOUR, KeyError(change.key))
+            else:
+                finished.add(change.key)
+
+    assert finished == KEYS - {"a", "b"}
+    assert not drain(filled)
+    assert failing(filled) == {"a": (1, "KeyError: 'a'"), "b": (1, "KeyError: 'b'")}
+    assert all(failure.due_in > timedelta(0) for failure in filled.status().failing)
+
+    assert filled.retry("a") == 1
+    assert drain(filled).keys() == {"a"}
+    assert failing(filled).keys() == {"b"}
+
+
+def test_a_deferred_change_comes_again_with_its_attempts(
+    feed: rondel.Feed, bucket: rondel.Bucket, name: str
+) -> None:
+    feed.create(name, start="now")
+    bucket.set(b"\xff", 1)
+
+    with feed.read(idle=60) as reader:
+        changes = iter(reader)
+        for attempts, seconds in enumerate([None, 0, HOUR]):
+            change = next(changes)
+            assert change.attempts == attempts
+            reader.defer(change, seconds)
+    assert failing(feed)[b"\xff"][0] == 3
+
+    bucket.set(b"\xff", 2)
+    change = drain(feed)[b"\xff"]
+    assert (change.value, change.attempts) == (2, 0)
+
+
+def test_a_deferral_is_sent_when_the_block_raises(filled: rondel.Feed) -> None:
+    with contextlib.suppress(KeyError), filled.read() as reader:
+        change = next(iter(reader))
+        reader.defer(change, HOUR, "\ud800" + "x" * 100_000)
+        raise KeyError
+
+    assert failing(filled) == {change.key: (1, "?" + "x" * 499)}
+    assert drain(filled).keys() == KEYS - {change.key}
+
+
+def test_the_last_call_for_a_change_of_a_page_wins(
+    cluster: DevCluster, client: rondel.Client, filled: rondel.Feed, name: str
+) -> None:
+    filled.update(dead_letters=f"{name}-dead")
+
+    async def consume() -> None:
+        async with rondel.connect_async(cluster.urls) as client, client.feed(name).read(idle=0) as reader:
+            async for page in reader.pages():
+                for change in page.changes:
+                    if change.key == "a":
+                        reader.reject(change, "first")
+                        reader.defer(change, HOUR, "last")
+                    elif change.key == "b":
+                        reader.defer(change, HOUR)
+                        reader.reject(change)
+
+    asyncio.run(consume())
+    assert failing(filled) == {"a": (1, "last")}
+    assert [key for key in KEYS if client.bucket(f"{name}-dead").get(f"{name}/{key}")] == ["b"]
+    assert not drain(filled)
+
+
+def test_rejected_changes_are_dead_letters_until_they_are_retried(
+    client: rondel.Client, filled: rondel.Feed, name: str
+) -> None:
+    letters = client.bucket(f"{name}-dead")
+    status = filled.update(dead_letters=f"{name}-dead")
+    assert (status.dead_letters, status.attempts_max) == (f"{name}-dead", 10)
+
+    with filled.read(idle=0) as reader:
+        for change in reader:
+            reader.reject(change, ValueError("no address"))
+    letter = letters.get(f"{name}/a")
+    assert letter
+    assert "ValueError: no address" in letter.value.values()
+    assert not drain(filled)
+
+    assert (filled.retry("a"), filled.retry("missing")) == (1, 0)
+    assert drain(filled).keys() == {"a"}
+    assert filled.retry() == len(KEYS) - 1
+    assert drain(filled).keys() == KEYS - {"a"}
+    assert not any(letters.get(f"{name}/{key}") for key in KEYS)
+
+
+def test_a_change_becomes_a_dead_letter_after_attempts_max(
+    client: rondel.Client, feed: rondel.Feed, bucket: rondel.Bucket, name: str
+) -> None:
+    feed.create(name, start="now", dead_letters=f"{name}-dead", attempts_max=5)
+    assert feed.status().attempts_max == 5
+    assert feed.update(attempts_max=2).attempts_max == 2
+    bucket.set("k", 1)
+
+    with feed.read(idle=60) as reader:
+        changes = iter(reader)
+        for _ in range(2):
+            reader.defer(next(changes), 0)
+
+    assert not drain(feed)
+    assert client.bucket(f"{name}-dead").get(f"{name}/k")
+    assert not failing(feed)
+
+
+def test_a_feed_without_dead_letters_refuses_rejections(filled: rondel.Feed, name: str) -> None:
+    filled.update(dead_letters=f"{name}-dead")
+    status = filled.update(dead_letters="")
+    assert (status.dead_letters, status.attempts_max) == (None, None)
+
+    with pytest.raises(rondel.RondelError, match="dead"), filled.read() as reader:
+        reader.reject(next(iter(reader)))
+    with pytest.raises(rondel.RondelError, match="dead"):
+        filled.retry()
+    assert drain(filled).keys() == KEYS
+
+
+@pytest.mark.slow
+def test_an_expiry_arrives_as_a_delete(feed: rondel.Feed, bucket: rondel.Bucket, name: str) -> None:
+    feed.create(name, start="now", expiries=True)
+    assert feed.status().expiries
+    bucket.set("k", 1, ttl=2)
+
+    eventually(lambda: any(change.deleted for change in drain(feed).values()))
+
+
+def test_only_a_change_in_progress_can_be_deferred(filled: rondel.Feed) -> None:
+    with filled.read() as reader:
+        changes = iter(reader)
+        acknowledged = next(changes)
+        current = next(changes)
+        with pytest.raises(RuntimeError, match="not in progress"):
+            reader.defer(acknowledged)
+        with pytest.raises(ValueError, match="7 days"):
+            reader.defer(current, timedelta(days=8))
+
+    with pytest.raises(RuntimeError, match="not in progress"):
+        reader.reject(current)
+    assert drain(filled).keys() == KEYS - {acknowledged.key}
 
 
 @pytest.mark.slow

@@ -259,6 +259,33 @@ def test_a_slow_loop_acknowledges_within_a_page(
     ]
 
 
+def test_a_feed_repeats_its_deferrals_and_sends_only_the_fields_in_use(node: MockNode) -> None:
+    node.script = [feed_page("a"), HANG_UP, feed_page("b"), feed_page(caught_up=True)]
+
+    with rondel.connect(node.url) as client, client.feed("f").read(idle=0) as reader:
+        for change in reader:
+            if change.key == "a":
+                reader.defer(change, error="x" * 2000)
+
+    polls = [json.loads(body) for body in node.bodies]
+    deferral = {"ack": [], "defer": [{"receipt": "a", "error": "x" * 1000}]}
+    assert [{name: poll[name] for name in poll.keys() & {"ack", "defer", "reject"}} for poll in polls] == [
+        {"ack": []},
+        deferral,
+        deferral,
+        {"ack": ["b"]},
+    ]
+
+
+def test_retrying_dead_letters_follows_all_pages(node: MockNode, run: Run) -> None:
+    after = {"base64": "/w=="}
+    pong: Any = (200, {})
+    node.script = [pong, {"retried": 2, "gone": 1, "next": after}, pong, {"retried": 3, "gone": 0}]
+
+    assert run([node.url], lambda client: client.feed("f").retry()) == 5
+    assert [json.loads(body) for body in node.bodies if body] == [{}, {"after": after}]
+
+
 READ = {"repeated": False, **FOUND}
 ABSENT = {"repeated": False, "results": [{"status": 404}]}
 COMMITTED = {"repeated": False, **WRITTEN}

@@ -35,7 +35,7 @@ from ._errors import (
     TransactionCancelledError,
     UnavailableError,
 )
-from ._feeds import Change, FeedStatus, Page
+from ._feeds import Change, FailingKey, FeedStatus, Page
 from ._objects import Quorums, Resolver
 from ._search import Hit, SearchResult, quote
 from ._sync import (
@@ -85,6 +85,7 @@ __all__ = [
     "Delete",
     "Entry",
     "FailedCondition",
+    "FailingKey",
     "Feed",
     "FeedExpiredError",
     "FeedReader",

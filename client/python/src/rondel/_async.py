@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from datetime import timedelta
 from typing import Self, TypeVar, Unpack
 
 from ._client import ClientOperations
@@ -209,6 +210,7 @@ class AsyncFeed(AsyncHandle[FeedOperations]):
     update = awaitable(FeedOperations.update)
     delete = awaitable(FeedOperations.delete)
     skip = awaitable(FeedOperations.skip)
+    retry = awaitable(FeedOperations.retry)
 
     def read(self, **options: Unpack[ReadOptions]) -> "AsyncFeedReader":
         """Returns a reader of the unacknowledged changes, for use in `async with`."""
@@ -228,6 +230,27 @@ class AsyncFeedReader(AsyncHandle[ReaderOperations]):
     def pages(self) -> AsyncIterator[Page]:
         """Iterates over pages, and acknowledges each as a whole when the loop asks for the next."""
         return self._pages(self._operations.page_size)
+
+    def defer(
+        self,
+        change: Change,
+        seconds: float | timedelta | None = None,
+        error: BaseException | str | None = None,
+    ) -> None:
+        """Counts a failed attempt instead of acknowledging `change`, which comes again after `seconds`.
+
+        The delay is at most 7 days. By default it grows with the attempts, from 1 second to 10 minutes. The
+        last `defer` or `reject` of a change wins, and goes with the next request. Raises `RuntimeError` once
+        the loop has moved on from the change, or the block has ended.
+        """
+        self._operations.defer(change, seconds, error)
+
+    def reject(self, change: Change, error: BaseException | str | None = None) -> None:
+        """Moves `change` to the feed's dead letters. It is queued, and raises, like `defer`.
+
+        If the feed has no `dead_letters`, the next request fails, and acknowledges nothing.
+        """
+        self._operations.reject(change, error)
 
     async def __aenter__(self) -> Self:
         self._operations.is_open = True

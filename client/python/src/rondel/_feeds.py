@@ -1,17 +1,19 @@
 """The operations of change feeds, and the state of their readers.
 
 A reader queues a change's receipt only when the application's loop asks for more, so a change whose loop body
-did not finish is delivered again.
+did not finish is delivered again. A deferral or rejection is queued at once, and takes the receipt's place.
 """
 
 import functools
 import math
 import time
+import traceback
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Literal, TypedDict
+from weakref import WeakSet
 
 from ._batches import Fields
 from ._cluster import BACKOFF_MAX_S, FIRST_ATTEMPT_SHARE, Cluster, Deadline, Effect, Request
@@ -31,6 +33,10 @@ WAIT_MAX_S = 5.0
 WAIT_MIN_S = 0.2
 #: A slow loop sends its receipts this often within a page, because nodes ignore old receipts.
 ACKNOWLEDGE_INTERVAL_S = 5.0
+#: Nodes refuse a longer deferral, and with it the whole poll.
+DEFERRAL_MAX_S = 7 * 24 * 60 * 60
+#: Keeps the errors of a whole page within the size limit of a request.
+ERROR_CHARACTERS_MAX = 1000
 
 
 class ReadOptions(TypedDict, total=False):
@@ -48,6 +54,19 @@ class ReadOptions(TypedDict, total=False):
     cursor: str | None
     #: Merges siblings for `Change.value` and `Change.entry`.
     resolver: Resolver | None
+
+
+@dataclass(frozen=True, slots=True)
+class FailingKey:
+    """A key whose pending change has been deferred."""
+
+    key: Key
+    #: The failed attempts at the key's current version.
+    attempts: int
+    #: The first 500 bytes of the last attempt's error.
+    error: str
+    #: The time until the change is delivered again.
+    due_in: timedelta
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +89,13 @@ class FeedStatus:
     oldest: timedelta
     #: Why the feed has expired, or why its webhook or hook is failing.
     last_error: str | None
+    #: Whether the expiry of a value with a TTL is delivered as a delete.
+    expiries: bool = False
+    #: The bucket for changes that were rejected, or have failed `attempts_max` times.
+    dead_letters: Key | None = None
+    attempts_max: int | None = None
+    #: Up to 1000 keys with deferred changes. Only `Feed.status` fills it.
+    failing: tuple[FailingKey, ...] = ()
 
 
 class Change:
@@ -82,8 +108,11 @@ class Change:
         #: Identifies this state of the key, for deduplication. Versions have no order.
         self.version: str = fields["version"]
         self.deleted: bool = fields["status"] == 404
+        #: The failed attempts at this version before this delivery.
+        self.attempts: int = fields.get("attempts", 0)
         self._fields = fields
         self._resolver = resolver
+        self._has_failed = False
 
     def __repr__(self) -> str:
         return f"Change(key={self.key!r}, version={self.version!r}, deleted={self.deleted})"
@@ -135,8 +164,15 @@ class FeedOperations:
         retention: float | timedelta | None = None,
         webhook: str | None = None,
         hook: str | None = None,
+        expiries: bool = False,
+        dead_letters: Key | None = None,
+        attempts_max: int | None = None,
     ) -> Steps[None]:
         """Creates the feed, unless it exists with this definition. `retention` is in seconds, rounded up.
+
+        With `expiries`, the expiry of a value with a TTL is delivered as a delete. `dead_letters` names
+        another bucket, of the default type, for changes that are rejected or fail `attempts_max` times
+        (1 to 1000, by default 10).
 
         Raises `FeedExpiredError` if the feed exists and has expired.
         """
@@ -148,6 +184,10 @@ class FeedOperations:
             "retention_s": _retention_s(retention),
             "webhook": webhook,
             "hook": hook,
+            # Older nodes refuse the field even if it is false.
+            "expiries": expiries or None,
+            "dead_letters": None if dead_letters is None else pack(dead_letters),
+            "attempts_max": attempts_max,
         }
         request = Request("PUT", self.path, Effect.IDEMPOTENT_WRITE, body=_body(definition), is_long=True)
         yield from self.cluster.call(request)
@@ -163,9 +203,21 @@ class FeedOperations:
         owner: str | None = None,
         webhook: str | None = None,
         hook: str | None = None,
+        dead_letters: Key | None = None,
+        attempts_max: int | None = None,
     ) -> Steps[FeedStatus]:
-        """Changes the given settings, and keeps the backlog. Only an administrator may name another owner."""
-        settings = {"retention_s": _retention_s(retention), "owner": owner, "webhook": webhook, "hook": hook}
+        """Changes the given settings, and keeps the backlog. Only an administrator may name another owner.
+
+        An empty `dead_letters` turns dead letters off.
+        """
+        settings = {
+            "retention_s": _retention_s(retention),
+            "owner": owner,
+            "webhook": webhook,
+            "hook": hook,
+            "dead_letters": None if dead_letters is None else pack(dead_letters),
+            "attempts_max": attempts_max,
+        }
         request = Request(
             "POST", f"{self.path}/update", Effect.IDEMPOTENT_WRITE, body=_body(settings), is_long=True
         )
@@ -184,6 +236,27 @@ class FeedOperations:
         # A repeated request could skip a later write too.
         request = Request("POST", f"{self.path}/skip", Effect.WRITE, body=_body({"key": pack(key)}))
         return bool((yield from self.cluster.call_json(request))["skipped"])
+
+    def retry(self, key: Key | None = None) -> Steps[int]:
+        """Makes the current state of `key`, or of each dead letter's key, due now, and removes its letter.
+
+        Returns the number of keys. A key of which the cluster has no trace is not counted, and keeps its
+        letter. Each page of letters has its own timeout.
+        """
+        selection: Fields = {} if key is None else {"key": pack(key)}
+        retried = 0
+
+        while True:
+            # A repeated request at worst delivers a change once more, which consumers must tolerate anyway.
+            request = Request(
+                "POST", f"{self.path}/retry", Effect.IDEMPOTENT_WRITE, body=_body(selection), is_long=True
+            )
+            page = yield from self.cluster.call_json(request)
+
+            retried += int(page["retried"])
+            if "next" not in page:
+                return retried
+            selection = {"after": page["next"]}
 
 
 class ReaderOperations:
@@ -209,7 +282,12 @@ class ReaderOperations:
         self._resolver = options.get("resolver")
         self._cursor = options.get("cursor") or ""
         self._unread: deque[Change] = deque()
+        #: The changes that the application has been given, and may still defer or reject.
+        self._in_progress: WeakSet[Change] = WeakSet()
         self._receipts: list[str] = []
+        #: Queued items of the poll's `defer` and `reject`, by receipt. A receipt is in at most one.
+        self._deferrals: dict[str, Fields] = {}
+        self._rejections: dict[str, Fields] = {}
         self._polled_at = 0.0
 
     def take(self, count: int) -> Steps[Page | None]:
@@ -223,23 +301,51 @@ class ReaderOperations:
             yield from self._poll_through_outages(limit=0, wait_s=0)
 
         changes = tuple(self._unread.popleft() for _ in range(min(count, len(self._unread))))
+        self._in_progress.update(changes)
         return Page(changes, self._cursor) if changes else None
 
     def acknowledge(self, changes: Iterable[Change]) -> None:
-        """Queues the receipts of processed changes for the next request."""
-        self._receipts += [change._fields["receipt"] for change in changes]
+        """Queues the receipts of processed changes for the next request, unless deferred or rejected."""
+        for change in changes:
+            self._in_progress.discard(change)
+            if not change._has_failed:
+                self._receipts.append(change._fields["receipt"])
+
+    def defer(
+        self, change: Change, seconds: float | timedelta | None, error: BaseException | str | None
+    ) -> None:
+        """Queues a deferral for the next request."""
+        self._queue_failure(self._deferrals, change, {"ms": _deferral_ms(seconds), "error": _describe(error)})
+
+    def reject(self, change: Change, error: BaseException | str | None) -> None:
+        """Queues a rejection for the next request."""
+        self._queue_failure(self._rejections, change, {"error": _describe(error)})
 
     def close(self, *, is_unwinding: bool) -> Steps[None]:
-        """Sends the queued receipts. With `is_unwinding`, a failure does not hide the block's exception."""
+        """Sends all that is queued. With `is_unwinding`, a failure does not hide the block's exception."""
         self.is_open = False
         self._unread.clear()
+        self._in_progress.clear()
 
         try:
-            if self._receipts:
+            if self._receipts or self._deferrals or self._rejections:
                 yield from self._poll(limit=0, wait_s=0)
         except RondelError:
             if not is_unwinding:
                 raise
+
+    def _queue_failure(self, queue: dict[str, Fields], change: Change, details: Fields) -> None:
+        if change not in self._in_progress:
+            raise RuntimeError(
+                f"{change!r} is not in progress in this reader: defer or reject a change within the `with` "
+                "block, before the loop asks for more"
+            )
+
+        receipt = change._fields["receipt"]
+        self._deferrals.pop(receipt, None)
+        self._rejections.pop(receipt, None)
+        queue[receipt] = _without_none({"receipt": receipt, **details})
+        change._has_failed = True
 
     def _fetch(self) -> Steps[None]:
         """Polls until there are unread changes, or the feed is idle."""
@@ -269,6 +375,9 @@ class ReaderOperations:
         poll = {
             "cursor": self._cursor or None,
             "ack": self._receipts,
+            # Older nodes refuse these two fields even if they are empty.
+            "defer": list(self._deferrals.values()) or None,
+            "reject": list(self._rejections.values()) or None,
             "limit": limit,
             "wait_ms": math.ceil(wait_s * 1000),
             "shard": self._shard,
@@ -281,6 +390,8 @@ class ReaderOperations:
 
         self._cursor = page["cursor"]
         self._receipts = []
+        self._deferrals = {}
+        self._rejections = {}
         self._polled_at = time.monotonic()
         return page
 
@@ -300,6 +411,19 @@ def decode_status(fields: Fields) -> FeedStatus:
         pending=fields["pending"],
         oldest=timedelta(seconds=fields["oldest_s"]),
         last_error=fields.get("last_error"),
+        expiries=fields.get("expiries", False),
+        dead_letters=unpack(fields["dead_letters"]) if "dead_letters" in fields else None,
+        attempts_max=fields.get("attempts_max"),
+        failing=tuple(map(_decode_failing_key, fields.get("failing", ()))),
+    )
+
+
+def _decode_failing_key(fields: Fields) -> FailingKey:
+    return FailingKey(
+        key=unpack(fields["key"]),
+        attempts=fields["attempts"],
+        error=fields["error"],
+        due_in=timedelta(seconds=fields["due_in_s"]),
     )
 
 
@@ -313,5 +437,29 @@ def _retention_s(retention: float | timedelta | None) -> int | None:
     return math.ceil(seconds)
 
 
+def _deferral_ms(delay: float | timedelta | None) -> int | None:
+    if delay is None:
+        return None
+
+    seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+    if not 0 <= seconds <= DEFERRAL_MAX_S:
+        raise ValueError(f"seconds must be from 0 to {DEFERRAL_MAX_S} (7 days), not {delay!r}")
+    return math.ceil(seconds * 1000)
+
+
+def _describe(error: BaseException | str | None) -> str | None:
+    """Returns an error's text, shortened, and with `?` for each lone surrogate, which UTF-8 cannot hold."""
+    if error is None:
+        return None
+
+    if isinstance(error, BaseException):
+        error = "".join(traceback.format_exception_only(error)).strip()
+    return str(error)[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
+
+
 def _body(fields: Fields) -> bytes:
-    return dump_json({name: value for name, value in fields.items() if value is not None})
+    return dump_json(_without_none(fields))
+
+
+def _without_none(fields: Fields) -> Fields:
+    return {name: value for name, value in fields.items() if value is not None}

@@ -4,6 +4,7 @@ import contextlib
 import inspect
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta
 from typing import Self, TypeVar, Unpack
 
 from ._client import ClientOperations
@@ -208,6 +209,7 @@ class Feed(Handle[FeedOperations]):
     update = blocking(FeedOperations.update)
     delete = blocking(FeedOperations.delete)
     skip = blocking(FeedOperations.skip)
+    retry = blocking(FeedOperations.retry)
 
     def read(self, **options: Unpack[ReadOptions]) -> "FeedReader":
         """Returns a reader of the unacknowledged changes, for use in `with`."""
@@ -227,6 +229,27 @@ class FeedReader(Handle[ReaderOperations]):
     def pages(self) -> Iterator[Page]:
         """Iterates over pages, and acknowledges each as a whole when the loop asks for the next."""
         return self._pages(self._operations.page_size)
+
+    def defer(
+        self,
+        change: Change,
+        seconds: float | timedelta | None = None,
+        error: BaseException | str | None = None,
+    ) -> None:
+        """Counts a failed attempt instead of acknowledging `change`, which comes again after `seconds`.
+
+        The delay is at most 7 days. By default it grows with the attempts, from 1 second to 10 minutes. The
+        last `defer` or `reject` of a change wins, and goes with the next request. Raises `RuntimeError` once
+        the loop has moved on from the change, or the block has ended.
+        """
+        self._operations.defer(change, seconds, error)
+
+    def reject(self, change: Change, error: BaseException | str | None = None) -> None:
+        """Moves `change` to the feed's dead letters. It is queued, and raises, like `defer`.
+
+        If the feed has no `dead_letters`, the next request fails, and acknowledges nothing.
+        """
+        self._operations.reject(change, error)
 
     def __enter__(self) -> Self:
         self._operations.is_open = True
