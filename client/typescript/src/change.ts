@@ -4,6 +4,7 @@ import { resolveObject, type BucketOptions, type Entry } from "./bucket.js";
 import { fromWire, type ByteString, type WireBytes } from "./bytes.js";
 import { decodeContent, type Content } from "./content.js";
 import { decodeDataType } from "./data-types.js";
+import type { DeferOptions, Delivery, RejectOptions } from "./delivery.js";
 import type { WireObject } from "./objects.js";
 import type { Sibling } from "./siblings.js";
 
@@ -16,6 +17,7 @@ export interface WireChange extends WireObject {
   key: WireBytes;
   version: string;
   receipt: string;
+  attempts?: number;
   /** The value of a CRDT. */
   value?: unknown;
 }
@@ -28,18 +30,23 @@ export class Change<T = unknown> {
   /** Identifies this state of the key, for deduplication. Versions have no order. */
   readonly version: string;
   readonly deleted: boolean;
+  /** The failed attempts at this version before this delivery. */
+  readonly attempts: number;
   readonly #wire: WireChange;
+  readonly #delivery: Delivery;
   readonly #options: FeedOptions<T>;
   #entry: Entry<T> | null = null;
 
   /** @internal */
-  constructor(wire: WireChange, options: FeedOptions<T>) {
+  constructor(wire: WireChange, delivery: Delivery, options: FeedOptions<T>) {
     this.type = wire.type;
     this.bucket = fromWire(wire.bucket);
     this.key = fromWire(wire.key);
     this.version = wire.version;
     this.deleted = wire.status === 404;
+    this.attempts = wire.attempts ?? 0;
     this.#wire = wire;
+    this.#delivery = delivery;
     this.#options = options;
   }
 
@@ -64,5 +71,23 @@ export class Change<T = unknown> {
         ? { ...(decodeContent(sibling, true, this.key) as Content<Uint8Array>), deleted: false }
         : { deleted: true },
     );
+  }
+
+  /**
+   * Counts a failed attempt instead of acknowledging the change, which comes again after a delay. The last `defer` or
+   * `reject` of a change wins, and goes with the loop's next request.
+   *
+   * @throws TypeError once the loop has moved on from the change, or has ended.
+   */
+  defer(options: DeferOptions = {}): void {
+    this.#delivery.defer(options);
+  }
+
+  /**
+   * Moves the change to the feed's dead letters. It is queued, and throws, like `defer`. If the feed has no
+   * `deadLetters`, the loop's next request fails, and acknowledges nothing.
+   */
+  reject(options: RejectOptions = {}): void {
+    this.#delivery.reject(options);
   }
 }

@@ -2,11 +2,12 @@
  * Polls a change feed, and keeps its cursor and receipts.
  *
  * Invariant: a receipt is queued only when the application's loop asks for more, so a change whose loop body did not
- * finish is delivered again.
+ * finish is delivered again. A deferral or rejection takes the receipt's place, and is sent however the body ends.
  */
 
 import { Change, type FeedOptions, type WireChange } from "./change.js";
 import { pause, type CallOptions } from "./deadline.js";
+import { Delivery, type WireFailure } from "./delivery.js";
 import type { HttpRequest } from "./endpoint.js";
 import { positiveInteger, RondelError } from "./errors.js";
 import { CALL_OPTIONS, checkOptions } from "./options.js";
@@ -59,6 +60,8 @@ export class FeedReader {
   #cursor: string;
   #unread: WireChange[] = [];
   #receipts: string[] = [];
+  /** The next poll's `defer` and `reject`. Each is absent while empty, since older nodes refuse these fields. */
+  #failures: { defer?: WireFailure[]; reject?: WireFailure[] } = {};
   #polledAtMs = 0;
 
   constructor(transport: Transport, path: string, options: FeedReadOptions) {
@@ -74,7 +77,7 @@ export class FeedReader {
     if (!(this.#idleMs >= 0 && this.#retryForMs >= 0)) throw new RangeError("idleMs and retryForMs must be 0 or more");
   }
 
-  /** Yields up to `count` changes at a time, and sends the queued receipts however the loop ends. */
+  /** Yields up to `count` changes at a time, and sends all that is queued however the loop ends. */
   async *read<T>(count: number, decoding: FeedOptions<T>): AsyncGenerator<Page<T>> {
     let hasFailed = false;
     try {
@@ -82,14 +85,35 @@ export class FeedReader {
         const taken = await this.#take(count);
         if (taken.length === 0) return;
 
-        yield { changes: taken.map((wire) => new Change(wire, decoding)), cursor: this.#cursor };
-        this.#receipts.push(...taken.map((wire) => wire.receipt));
+        yield* this.#deliver(taken, decoding);
       }
     } catch (error) {
       hasFailed = true;
       throw error;
     } finally {
       await this.#close(hasFailed);
+    }
+  }
+
+  /** Yields one page, and queues the outcome of each change when the loop asks for more or ends. */
+  *#deliver<T>(taken: WireChange[], decoding: FeedOptions<T>): Generator<Page<T>> {
+    const deliveries: Delivery[] = [];
+    const changes = taken.map((wire) => {
+      const delivery = new Delivery(wire.receipt);
+      deliveries.push(delivery);
+      return new Change(wire, delivery, decoding);
+    });
+
+    let isFinished = false;
+    try {
+      yield { changes, cursor: this.#cursor };
+      isFinished = true;
+    } finally {
+      for (const delivery of deliveries) {
+        const failure = delivery.end();
+        if (failure) (this.#failures[failure.action] ??= []).push(failure.wire);
+        else if (isFinished) this.#receipts.push(delivery.receipt);
+      }
     }
   }
 
@@ -103,10 +127,12 @@ export class FeedReader {
     return this.#unread.splice(0, count);
   }
 
-  /** Sends the queued receipts, even after an abort. With `hasFailed`, a failure does not hide the earlier one. */
+  /** Sends all that is queued, even after an abort. With `hasFailed`, a failure does not hide the earlier one. */
   async #close(hasFailed: boolean): Promise<void> {
+    if (this.#receipts.length === 0 && !this.#failures.defer && !this.#failures.reject) return;
+
     try {
-      if (this.#receipts.length > 0) await this.#poll(0, 0, { timeoutMs: this.#options.timeoutMs });
+      await this.#poll(0, 0, { timeoutMs: this.#options.timeoutMs });
     } catch (error) {
       if (!hasFailed) throw error;
     }
@@ -141,7 +167,14 @@ export class FeedReader {
 
   async #poll(limit: number, waitMs: number, call: CallOptions): Promise<WirePage> {
     const cursor = this.#cursor || undefined;
-    const body = JSON.stringify({ cursor, ack: this.#receipts, limit, wait_ms: waitMs, shard: this.#options.shard });
+    const body = JSON.stringify({
+      cursor,
+      ack: this.#receipts,
+      ...this.#failures,
+      limit,
+      wait_ms: waitMs,
+      shard: this.#options.shard,
+    });
     const request: HttpRequest = { method: "POST", path: this.#path, body, isLongRunning: waitMs > 0 };
 
     // A receipt covers only its own version, so a poll is as safe to repeat as a read.
@@ -150,6 +183,7 @@ export class FeedReader {
 
     this.#cursor = page.cursor;
     this.#receipts = [];
+    this.#failures = {};
     this.#polledAtMs = performance.now();
     return page;
   }

@@ -21,10 +21,18 @@ export interface FeedDefinition {
   webhook?: string;
   /** A script that the nodes run for each change. */
   hook?: string;
+  /** Delivers the expiry of a value with a TTL as a delete. Default: false. */
+  expiries?: boolean;
+  /** Another bucket, of the default type, for changes that are rejected or fail `attemptsMax` times. */
+  deadLetters?: ByteString;
+  /** From 1 to 1000, and only with `deadLetters`. Default: 10. */
+  attemptsMax?: number;
 }
 
 /** New settings of a feed. Absent ones stay as they are. */
-export interface FeedUpdate extends Pick<FeedDefinition, "retentionSeconds" | "webhook" | "hook"> {
+export interface FeedUpdate extends Pick<FeedDefinition, "retentionSeconds" | "webhook" | "hook" | "attemptsMax"> {
+  /** The bucket for dead letters. The empty string turns them off. */
+  deadLetters?: ByteString;
   /** The user who gets the feed. Only an administrator may name another user. */
   owner?: string;
 }
@@ -45,15 +53,48 @@ export interface FeedStatus extends FeedDefinition {
   oldestSeconds: number;
   /** Why the feed has expired, or why its webhook or hook is failing. */
   lastError?: string;
+  /** Up to 1000 keys with deferred changes, if there are any. Only `Feed.status` fills it. */
+  failing?: FailingKey[];
 }
 
-interface WireFeed extends Omit<FeedStatus, "bucket" | "prefix" | "retentionSeconds" | "oldestSeconds" | "lastError"> {
+/** A key whose pending change has been deferred. */
+export interface FailingKey {
+  key: ByteString;
+  /** The failed attempts at the key's current version. */
+  attempts: number;
+  /** The first 500 bytes of the last attempt's error. */
+  error: string;
+  /** The time until the change is delivered again. */
+  dueInSeconds: number;
+}
+
+interface WireFeed extends Pick<
+  FeedStatus,
+  "name" | "type" | "from" | "webhook" | "hook" | "expiries" | "owner" | "state" | "pending"
+> {
   bucket: WireBytes;
   prefix: WireBytes;
   retention_s: number;
   oldest_s: number;
   last_error?: string;
+  dead_letters?: WireBytes;
+  attempts_max?: number;
+  failing?: WireFailingKey[];
 }
+
+interface WireFailingKey extends Pick<FailingKey, "attempts" | "error"> {
+  key: WireBytes;
+  due_in_s: number;
+}
+
+interface WireRetried {
+  retried: number;
+  next?: WireBytes;
+}
+
+/** The options that both `create` and `update` take. */
+const SETTINGS = ["retentionSeconds", "webhook", "hook", "deadLetters", "attemptsMax"];
+const ATTEMPTS_MAX = 1000;
 
 export class Feed<T = unknown> {
   readonly name: string;
@@ -80,18 +121,18 @@ export class Feed<T = unknown> {
     bucket: ByteString | Pick<Bucket, "type" | "name">,
     options: FeedDefinition & CallOptions = {},
   ): Promise<void> {
-    checkOptions(options, ["prefix", "from", "retentionSeconds", "webhook", "hook", ...CALL_OPTIONS]);
+    checkOptions(options, ["prefix", "from", "expiries", ...SETTINGS, ...CALL_OPTIONS]);
 
     const isName = typeof bucket === "string" || bucket instanceof Uint8Array;
-    const { prefix = "", from, retentionSeconds, webhook, hook } = options;
+    const { prefix = "", from, expiries } = options;
     const body = JSON.stringify({
       type: isName ? "default" : bucket.type,
       bucket: toWire(isName ? bucket : bucket.name),
       prefix: toWire(prefix),
       from,
-      retention_s: retentionToWire(retentionSeconds),
-      webhook,
-      hook,
+      // Older nodes refuse the field even if it is false.
+      expiries: expiries === false ? undefined : expiries,
+      ...settingsToWire(options),
     });
 
     const request: HttpRequest = { method: "PUT", path: this.#path, body, isLongRunning: true };
@@ -107,10 +148,9 @@ export class Feed<T = unknown> {
 
   /** Changes the given settings, and keeps the backlog. */
   async update(options: FeedUpdate & CallOptions): Promise<FeedStatus> {
-    checkOptions(options, ["retentionSeconds", "owner", "webhook", "hook", ...CALL_OPTIONS]);
+    checkOptions(options, ["owner", ...SETTINGS, ...CALL_OPTIONS]);
 
-    const { retentionSeconds, owner, webhook, hook } = options;
-    const body = JSON.stringify({ retention_s: retentionToWire(retentionSeconds), owner, webhook, hook });
+    const body = JSON.stringify({ owner: options.owner, ...settingsToWire(options) });
     const request: HttpRequest = { method: "POST", path: `${this.#path}/update`, body, isLongRunning: true };
     const { json } = await this.#transport.request("idempotent", request, this.#transport.deadline(options));
     return decodeStatus(json as WireFeed);
@@ -140,8 +180,31 @@ export class Feed<T = unknown> {
   }
 
   /**
+   * Makes the current state of `key`, or of each dead letter's key, due now, and removes its letter. Returns the number
+   * of keys. A key of which the cluster has no trace is not counted, and keeps its letter. Each page of letters has its
+   * own timeout.
+   */
+  async retry(key?: ByteString, options: CallOptions = {}): Promise<number> {
+    checkOptions(options, CALL_OPTIONS);
+
+    let body = JSON.stringify(key === undefined ? {} : { key: toWire(key) });
+    let retried = 0;
+
+    for (;;) {
+      const request: HttpRequest = { method: "POST", path: `${this.#path}/retry`, body, isLongRunning: true };
+      // A repeated request at worst delivers a change once more, which consumers must tolerate anyway.
+      const { json } = await this.#transport.request("idempotent", request, this.#transport.deadline(options));
+      const page = json as WireRetried;
+
+      retried += page.retried;
+      if (page.next === undefined) return retried;
+      body = JSON.stringify({ after: page.next });
+    }
+  }
+
+  /**
    * Iterates over the unacknowledged changes, and acknowledges each when the loop asks for the next. A change at which
-   * the loop throws, breaks or returns stays pending.
+   * the loop throws, breaks or returns stays pending. `Change.defer` and `Change.reject` replace the acknowledgement.
    */
   async *changes(options: FeedReadOptions = {}): AsyncGenerator<Change<T>> {
     const reader = new FeedReader(this.#transport, this.#path, options);
@@ -166,11 +229,34 @@ function decodeStatus(wire: WireFeed): FeedStatus {
     retention_s: retentionSeconds,
     oldest_s: oldestSeconds,
     last_error: lastError,
+    dead_letters: deadLetters,
+    attempts_max: attemptsMax,
+    failing,
     ...rest
   } = wire;
-  return { ...rest, bucket: fromWire(bucket), prefix: fromWire(prefix), retentionSeconds, oldestSeconds, lastError };
+
+  return {
+    ...rest,
+    bucket: fromWire(bucket),
+    prefix: fromWire(prefix),
+    retentionSeconds,
+    oldestSeconds,
+    lastError,
+    ...(deadLetters !== undefined && { deadLetters: fromWire(deadLetters), attemptsMax }),
+    ...(failing && { failing: failing.map(decodeFailingKey) }),
+  };
 }
 
-function retentionToWire(seconds: number | undefined): number | undefined {
-  return seconds === undefined ? undefined : positiveInteger("retentionSeconds", seconds);
+function decodeFailingKey({ key, attempts, error, due_in_s: dueInSeconds }: WireFailingKey): FailingKey {
+  return { key: fromWire(key), attempts, error, dueInSeconds };
+}
+
+function settingsToWire({ retentionSeconds, webhook, hook, deadLetters, attemptsMax }: FeedUpdate): object {
+  return {
+    retention_s: retentionSeconds === undefined ? undefined : positiveInteger("retentionSeconds", retentionSeconds),
+    webhook,
+    hook,
+    dead_letters: deadLetters === undefined ? undefined : toWire(deadLetters),
+    attempts_max: attemptsMax === undefined ? undefined : positiveInteger("attemptsMax", attemptsMax, ATTEMPTS_MAX),
+  };
 }

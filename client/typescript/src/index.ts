@@ -30,6 +30,7 @@ export type {
   Snapshot,
 } from "./data-types.js";
 export type { CallOptions } from "./deadline.js";
+export type { DeferOptions, RejectOptions } from "./delivery.js";
 export {
   ConflictError,
   FeedExpiredError,
@@ -39,7 +40,7 @@ export {
   type FailedCondition,
 } from "./errors.js";
 export type { FeedReadOptions, Page } from "./feed-reader.js";
-export type { Feed, FeedDefinition, FeedStatus, FeedUpdate } from "./feed.js";
+export type { FailingKey, Feed, FeedDefinition, FeedStatus, FeedUpdate } from "./feed.js";
 export { parseJson, stringifyJson } from "./json.js";
 export type { IndexMatch, KeysOptions, PageOptions, QueryOptions, TermRange } from "./listing.js";
 export type { Lock, LockOptions } from "./lock.js";

@@ -85,6 +85,35 @@ describe("retries", () => {
     await assert.rejects(feed.changes({ retryForMs: 0 }).next(), { code: "connection_lost" });
   });
 
+  it("repeats a feed's deferrals, and sends only the fields in use", async (test) => {
+    const node = await mock(test, feedPage(["a"]), hangUp, feedPage(["b"]), feedPage([], true));
+
+    for await (const change of connect(node.url).feed("f").changes({ idleMs: 0 })) {
+      if (change.key === "a") change.defer({ error: "x".repeat(2000) });
+    }
+
+    const polls = node.requests.map(({ body }) => JSON.parse(body) as Record<string, unknown>);
+    const deferral = [[], [{ receipt: "a", error: "x".repeat(1000) }], undefined];
+    assert.deepEqual(
+      polls.map(({ ack, defer, reject }) => [ack, defer, reject]),
+      [[[], undefined, undefined], deferral, deferral, [["b"], undefined, undefined]],
+    );
+  });
+
+  it("follows all pages when it retries dead letters", async (test) => {
+    const node = await mock(
+      test,
+      (response) => response.end('{"retried":2,"gone":1,"next":{"base64":"/w=="}}'),
+      (response) => response.end('{"retried":3,"gone":0}'),
+    );
+
+    assert.equal(await connect(node.url).feed("f").retry(), 5);
+    assert.deepEqual(
+      node.requests.map(({ body }) => body),
+      ["{}", '{"after":{"base64":"/w=="}}'],
+    );
+  });
+
   it("repeats a put with the same request id and context", async (test) => {
     const node = await mock(test, found, hangUp, refusal("timeout", true, true), written);
     await connect(node.url).bucket("b").set("k", 2);
