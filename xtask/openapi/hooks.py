@@ -39,6 +39,8 @@ def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
         case.path_parameters["type"] = choices.choice(["counters", "sets", "maps"])
     if case.path.endswith("/next"):
         case.body = {}
+    if case.path.endswith("/retry"):
+        case.body = choices.choice([{}, {"key": choices.choice(NAMES["key"])}, case.body])
     if case.path == "/feeds/{feed}" and case.method.upper() == "PUT":
         case.body = {"type": choices.choice(NAMES["type"]), "bucket": "books"}
     if case.path == "/mapred" and isinstance(case.body, dict):

@@ -95,7 +95,7 @@ def store_samples(url: str) -> None:
 
     for method, path, body in [
         ("PUT", "/search/index/books", {}),
-        ("PUT", "/feeds/books", {"bucket": "books"}),
+        ("PUT", "/feeds/books", {"bucket": "books", "expiries": True, "dead_letters": "letters"}),
         ("PUT", "/buckets/books/props", {"props": {"search_index": "books"}}),
         ("PUT", "/buckets/books/keys/emma", book),
         ("PUT", "/buckets/books/keys/twins", book),
