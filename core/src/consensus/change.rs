@@ -34,8 +34,8 @@ pub const FORMAT_OF_TRANSACTIONS: u32 = 9;
 /// The first format that allows register values without a [downgrade](crate::register::Register::downgrade), such as the
 /// heads of encrypted or locked S3 objects.
 pub const FORMAT_OF_REGISTER_SCHEMAS: u32 = 10;
-/// The first format in which the definition of a feed can change.
-pub const FORMAT_OF_FEED_UPDATES: u32 = 11;
+/// The first format that allows changed feed definitions, deferred changes, call logs and the current records of S3 keys.
+pub const FORMAT_OF_DELIVERY: u32 = 11;
 
 /// A membership change that an operator stages. It takes effect when a plan that includes it is committed.
 #[doc(alias = "staged change")]

@@ -5,7 +5,7 @@
 //! Some fields are not used yet, because adding one later would change every hash.
 
 use super::change::{
-    FORMAT_OF_CHANGES, FORMAT_OF_EXCLUSION, FORMAT_OF_FEED_UPDATES, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS,
+    FORMAT_OF_CHANGES, FORMAT_OF_DELIVERY, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS,
     FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTER_SCHEMAS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE,
     FORMAT_OF_TRANSACTIONS,
 };
@@ -262,7 +262,7 @@ impl DecidedState {
             FORMAT_OF_SCALE..FORMAT_OF_FEEDS => "rondel 7: decided state",
             FORMAT_OF_FEEDS..FORMAT_OF_TRANSACTIONS => "rondel 8: decided state",
             FORMAT_OF_TRANSACTIONS..FORMAT_OF_REGISTER_SCHEMAS => "rondel 9: decided state",
-            FORMAT_OF_REGISTER_SCHEMAS..FORMAT_OF_FEED_UPDATES => "rondel 10: decided state",
+            FORMAT_OF_REGISTER_SCHEMAS..FORMAT_OF_DELIVERY => "rondel 10: decided state",
             _ => "rondel 11: decided state",
         });
         hasher.update(&self.lineage.0.to_le_bytes()).update(&self.epoch.0.to_le_bytes());

@@ -1,9 +1,11 @@
 //! The handle to one feed: its requests, and the changes of its state.
 
-use super::{FeedDefinition, FeedError, FeedState, FeedStatus, Page, Poll, Receipt};
+use super::{
+    Deferral, FailingKey, FeedDefinition, FeedError, FeedState, FeedStatus, Page, Poll, RawChange, Receipt,
+};
 use crate::{
     Cluster,
-    consensus::{FEEDS, FORMAT_OF_FEED_UPDATES, FeedPhase, FeedRecord, PropertySet},
+    consensus::{FEEDS, FORMAT_OF_DELIVERY, FeedPhase, FeedRecord, PropertySet},
     node::ChangeError,
     request::feed::{self, Coordinator},
 };
@@ -70,6 +72,16 @@ impl Feed {
         self.coordinator()?.acknowledge(receipts).await
     }
 
+    /// Acknowledges a change that the consumer has failed to handle, and counts it as a dead letter.
+    ///
+    /// # Errors
+    /// As [`Feed::acknowledge`].
+    #[boxed]
+    pub async fn give_up(&self, receipt: &Receipt) -> Result<(), FeedError> {
+        self.cluster.shared().metrics.feeds.dead_letters.increment(1);
+        self.acknowledge(std::slice::from_ref(receipt)).await
+    }
+
     /// Acknowledges a key's current state without delivering it, and returns whether it was pending.
     ///
     /// # Errors
@@ -77,11 +89,60 @@ impl Feed {
     #[boxed]
     pub async fn skip(&self, key: &[u8]) -> Result<bool, FeedError> {
         let coordinator = self.coordinator()?;
-        let Some(change) = coordinator.pending_change(key).await? else { return Ok(false) };
+        let had_repair = self.cancel_repairs(key).await?;
+        let Some(change) = coordinator.pending_change(key).await? else { return Ok(had_repair) };
 
         coordinator.await_scan(change.key).await?;
         coordinator.acknowledge(&[change.receipt]).await?;
         Ok(true)
+    }
+
+    /// Puts changes back, so that they come again later and hold up no others. They count towards the retention
+    /// meanwhile. A write of the key makes it due at once.
+    ///
+    /// The first deferral permanently excludes earlier releases from the cluster.
+    ///
+    /// # Errors
+    /// [`FeedError::Unavailable`] if a deferral has reached no owner. Its change then comes early.
+    #[boxed]
+    pub async fn defer(&self, deferrals: &[Deferral]) -> Result<(), FeedError> {
+        if deferrals.is_empty() {
+            return Ok(());
+        }
+        self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+        self.coordinator()?.defer(deferrals).await
+    }
+
+    /// Delivers a key's current state now, also if it is deferred or acknowledged. Returns false if the cluster has no
+    /// trace of the key. Like [`Feed::defer`], it excludes earlier releases.
+    ///
+    /// # Errors
+    /// [`FeedError::Unavailable`]. The call may be repeated.
+    #[boxed]
+    pub async fn retry(&self, key: &[u8]) -> Result<bool, FeedError> {
+        self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+        self.coordinator()?.requeue(key).await
+    }
+
+    /// Returns the change of a receipt, unless that is acknowledged or its key has been written since.
+    ///
+    /// # Errors
+    /// [`FeedError::Unavailable`] if the key lacks a majority of its owners.
+    #[boxed]
+    pub async fn pending_change(&self, receipt: &Receipt) -> Result<Option<RawChange>, FeedError> {
+        self.coordinator()?.change_of(receipt).await
+    }
+
+    /// Asks the members that are up for the keys whose changes have been deferred: at most
+    /// [`FAILING_KEYS_MAX`](super::FAILING_KEYS_MAX).
+    #[boxed]
+    pub async fn failing_keys(&self) -> Vec<FailingKey> {
+        match self.coordinator() {
+            Ok(coordinator) if self.cluster.has_format(FORMAT_OF_DELIVERY) => {
+                coordinator.failing_keys().await
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Asks the members that are up for the feed's backlog. A feed that is not active has none.
@@ -115,7 +176,7 @@ impl Feed {
         if definition.rounded() == self.definition {
             return Ok(self.clone());
         }
-        self.cluster.require_format(FORMAT_OF_FEED_UPDATES).await?;
+        self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
 
         let updated = FeedRecord { id: own.id, ..wanted };
         let change = |held: Option<&PropertySet>| {
@@ -139,7 +200,9 @@ impl Feed {
     /// [`FeedError::Unavailable`]. The call may be repeated.
     #[boxed]
     pub async fn delete(&self) -> Result<(), FeedError> {
-        self.change_phase(&|_| None).await
+        self.change_phase(&|_| None).await?;
+        self.remove_call_logs().await;
+        Ok(())
     }
 
     pub(crate) async fn expire(&self, reason: &str) -> Result<(), FeedError> {

@@ -33,7 +33,9 @@ impl Builder {
     /// Calls `handler` on some node for every existing entry of a durable table, and after every change, until it
     /// returns `Ok`. A key that fails backs off from a second to ten minutes, and delays no other.
     ///
-    /// The handler **must** be idempotent: around a failover, calls for one key can repeat and overlap.
+    /// The handler **must** be idempotent: around a failover, calls for one key can repeat and overlap. After a call that
+    /// may have come late, the cluster calls the handler again with the current state. So a handler that overwrites a
+    /// copy converges. That needs [call logs](Cluster::enable_call_logs), which the creation of the feed enables.
     ///
     /// The cluster creates the feed `name` unless it exists. If that feed [expires](FeedError::Expired), the nodes log
     /// an error and call the handler no more. Once it is [deleted](super::Feed::delete), they start again with all
@@ -65,7 +67,7 @@ impl Builder {
         if let Err(error) = check_name(name) {
             panic!("`{name}` can't name a change handler: {error}");
         }
-        self.background_as(Role::ChangeHandler { service }, name, move |node| {
+        self.call_logs().background_as(Role::ChangeHandler { service }, name, move |node| {
             Handler { node, name, service, call }.run()
         })
     }
@@ -100,7 +102,7 @@ impl Handler {
                     }
                     error
                 }
-                _ => match feeds.create(self.name, &FeedDefinition::new(self.service)).await {
+                _ => match self.create_feed().await {
                     Ok(_) => continue,
                     Err(error) => error,
                 },
@@ -117,6 +119,14 @@ impl Handler {
             let _ = self.node.env().timeout(pause, feeds.changed()).await;
             pause = (pause * 2).min(CREATE_PAUSE_MAX);
         }
+    }
+
+    async fn create_feed(&self) -> Result<bool, FeedError> {
+        // A feed without call logs still delivers every change.
+        if let Err(error) = self.node.enable_call_logs().await {
+            tracing::debug!(feed = self.name, %error, "cannot enable call logs yet");
+        }
+        self.node.feeds().create(self.name, &FeedDefinition::new(self.service)).await
     }
 }
 

@@ -37,6 +37,7 @@
 //! | read the changes in a loop of your own | [`Cluster::feed`], [`Cluster::register_feed`] |
 //! | manage feeds, or serve them to clients | [`Cluster::feeds`] |
 
+mod call_log;
 mod consumer;
 mod definition;
 mod handle;
@@ -44,8 +45,10 @@ mod handler;
 mod reader;
 
 pub use crate::request::feed::{
-    CHANGES_MAX, Cursor, FeedError, FeedStatus, Page, Poll, RECEIPTS_MAX, RawChange, Receipt, WAIT_MAX,
+    CHANGES_MAX, Cursor, DEFERRAL_MAX, Deferral, FAILING_KEYS_MAX, FailingKey, FeedError, FeedStatus, Page,
+    Poll, RECEIPTS_MAX, RawChange, Receipt, WAIT_MAX,
 };
+pub(crate) use call_log::{CALL_LOGS, CallLog};
 pub use consumer::{Consumer, DeliveryCause, DeliveryError};
 pub use definition::{FeedDefinition, FeedState, RETENTION_DEFAULT, Start};
 pub use handle::Feed;

@@ -1,9 +1,12 @@
 //! Typed changes, and the reader that keeps a consumer's cursor and receipts.
 
-use super::{Feed, FeedDefinition, FeedError, Poll, RECEIPTS_MAX, RawChange, Receipt, Start, WAIT_MAX};
+use super::{
+    Deferral, Feed, FeedDefinition, FeedError, Poll, RECEIPTS_MAX, RawChange, Receipt, Start, WAIT_MAX,
+};
 use crate::{
     Cluster,
     caspaxos::Item,
+    consensus::FORMAT_OF_DELIVERY,
     register::{self, Register, Versioned},
     table::Entry,
 };
@@ -24,6 +27,10 @@ pub struct Change<T> {
     pub value: Option<T>,
     /// Identifies this state of the key, for deduplication. Versions have no order.
     pub version: u64,
+    /// See [`RawChange::attempts`].
+    pub attempts: u32,
+    /// See [`RawChange::sequence`].
+    pub sequence: Option<u64>,
     receipt: Receipt,
 }
 
@@ -98,11 +105,20 @@ impl<T> FeedBuilder<T> {
         self
     }
 
+    /// Delivers a value again as a delete once it has expired. This permanently excludes earlier releases from the cluster.
+    pub fn expiries(mut self) -> Self {
+        self.poll.expiries = true;
+        self
+    }
+
     /// Creates the feed unless it exists, and returns a reader of its unacknowledged changes.
     ///
     /// # Errors
     /// As [`Feeds::create`](super::Feeds::create).
     pub async fn open(self) -> Result<FeedReader<T>, FeedError> {
+        if self.poll.expiries {
+            self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+        }
         let feeds = self.cluster.feeds();
         feeds.create(&self.name, &self.definition).await?;
 
@@ -134,6 +150,20 @@ impl<T> FeedReader<T> {
     /// Acknowledges a change with the next call of [`next`](Self::next) or [`close`](Self::close).
     pub fn ack(&mut self, change: &Change<T>) {
         self.raw.poll.receipts.push(change.receipt.clone());
+    }
+
+    /// Puts a change back after a failed attempt. Without a `delay` it backs off from a second to ten minutes.
+    ///
+    /// # Errors
+    /// As [`Feed::defer`].
+    pub async fn defer(
+        &self,
+        change: &Change<T>,
+        delay: Option<Duration>,
+        error: &str,
+    ) -> Result<(), FeedError> {
+        let deferral = Deferral { receipt: change.receipt.clone(), delay, error: error.to_owned() };
+        self.raw.feed.defer(&[deferral]).await
     }
 
     /// Sends the remaining acknowledgements. The feed continues to collect changes.
@@ -211,7 +241,15 @@ impl RawChange {
 
     pub(super) fn decoded<T>(&self, decode: Decode<T>) -> Result<Change<T>, FeedError> {
         let value = decode(self)?;
-        Ok(Change { key: self.key.clone(), value, version: self.version, receipt: self.receipt.clone() })
+        let Self { version, attempts, sequence, .. } = *self;
+        Ok(Change {
+            key: self.key.clone(),
+            value,
+            version,
+            attempts,
+            sequence,
+            receipt: self.receipt.clone(),
+        })
     }
 
     fn undecodable(&self, reason: &dyn std::error::Error) -> FeedError {

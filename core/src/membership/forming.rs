@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     consensus::{
-        ChangeId, DecidedState, Delta, FORMAT_OF_FEED_UPDATES, MEMBERS_MAX, Member, MemberStatus, Presence,
+        ChangeId, DecidedState, Delta, FORMAT_OF_DELIVERY, MEMBERS_MAX, Member, MemberStatus, Presence,
         Proposal, Record, TakePlace, Topology,
     },
     ring::{Bits, ClaimError, Claimant, Occupant, REPLICAS_MAX, claim},
@@ -27,7 +27,7 @@ use rondel_proto::id::Lineage;
 /// The format of a new cluster's state. The cluster moves to a newer format once all members can read it.
 pub const FORMAT: u32 = 1;
 /// The newest format that this release reads.
-pub const FORMAT_READ: u32 = FORMAT_OF_FEED_UPDATES;
+pub const FORMAT_READ: u32 = FORMAT_OF_DELIVERY;
 /// The maximum number of initial members.
 pub const FOUNDERS_MAX: u16 = 1_024;
 /// The longest name of a node, a zone or a cluster.

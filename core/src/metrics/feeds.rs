@@ -6,6 +6,9 @@ use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, g
 pub(crate) struct FeedMetrics {
     pub(crate) changes: Counter,
     pub(crate) delivery_failures: Counter,
+    pub(crate) deferrals: Counter,
+    pub(crate) dead_letters: Counter,
+    pub(crate) repairs: Counter,
     pub(crate) pending_changes: Gauge,
     pub(crate) lag_seconds: Gauge,
     pub(crate) retention_used_ratio: Gauge,
@@ -24,6 +27,21 @@ impl FeedMetrics {
             "rondel_core_feed_delivery_failures_total",
             Unit::Count,
             "failed calls of webhooks, durable hooks and change handlers"
+        );
+        describe_counter!(
+            "rondel_core_feed_deferrals_total",
+            Unit::Count,
+            "changes that this node has put back after a failed attempt"
+        );
+        describe_counter!(
+            "rondel_core_feed_dead_letters_total",
+            Unit::Count,
+            "changes that this node has given up on, after too many attempts or a rejection"
+        );
+        describe_counter!(
+            "rondel_core_feed_repairs_total",
+            Unit::Count,
+            "deliveries that this node has repeated, because a late call may have undone them"
         );
         describe_gauge!(
             "rondel_core_feed_pending_changes",
@@ -48,6 +66,9 @@ impl FeedMetrics {
         Self {
             changes: counter!("rondel_core_feed_changes_total"),
             delivery_failures: counter!("rondel_core_feed_delivery_failures_total"),
+            deferrals: counter!("rondel_core_feed_deferrals_total"),
+            dead_letters: counter!("rondel_core_feed_dead_letters_total"),
+            repairs: counter!("rondel_core_feed_repairs_total"),
             pending_changes: gauge!("rondel_core_feed_pending_changes"),
             lag_seconds: gauge!("rondel_core_feed_lag_seconds"),
             retention_used_ratio: gauge!("rondel_core_feed_retention_used_ratio"),

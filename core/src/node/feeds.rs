@@ -150,9 +150,10 @@ impl Cluster {
             return Ok(feed.abandon().await?);
         }
 
-        if owner.feed.needs_survey(self.env().now() - times.surveyed) {
+        let now_ms = self.env().unix_ms();
+        if owner.feed.needs_survey(self.env().now() - times.surveyed, now_ms) {
             let reach = self.shared().reach(feed.record.code);
-            owner.feed.survey(&owner.topology, &|node| reach.up(node)).await?;
+            owner.feed.survey(&owner.topology, &|node| reach.up(node), now_ms).await?;
             times.surveyed = self.env().now();
         }
 

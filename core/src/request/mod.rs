@@ -170,6 +170,17 @@ impl<V: Vnode> Service<V> {
         Self { shared, index, of: PhantomData }
     }
 
+    /// Returns the configuration with which the service was added to this node. Through it, the node's other work can
+    /// share state with the vnodes.
+    ///
+    /// # Panics
+    /// If another vnode type with the same name was added.
+    #[must_use]
+    pub fn config(&self) -> &V::Config {
+        let config = self.shared.master.services[self.index].config.downcast_ref();
+        config.expect("the service was added with this vnode type")
+    }
+
     /// Sends a message to the best replica of a key, and returns its reply.
     pub fn one<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Request<V, One<M>>
     where

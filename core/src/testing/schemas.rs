@@ -5,6 +5,7 @@
 
 use crate::{
     consensus::{FeedRecord, Record, file::DecidedUpdate},
+    feed::CallLog,
     lease::holder::Holder,
     membership::data_dir,
     node::peers::control,
@@ -54,8 +55,10 @@ pub fn schemas_of_core() -> String {
     record("DecidedUpdate", [DecidedUpdate::SHAPE, DecidedUpdate::HASH]);
     record("LayoutBook", [LayoutBook::SHAPE, LayoutBook::HASH]);
     record("FeedRecord", [FeedRecord::SHAPE, FeedRecord::HASH]);
+    record("CallLog", [CallLog::SHAPE, CallLog::HASH]);
     record("LeaseHolder", [Holder::SHAPE, Holder::HASH]);
     record("TaskRecord", [TaskRecord::SHAPE, TaskRecord::HASH]);
+    out += &operations::<CallLog>();
     out + &operations::<Holder>() + &operations::<TaskRecord>() + &operations::<TransactionRecord>()
 }
 

@@ -32,6 +32,7 @@ pub(crate) fn behind(service: u32, place: (Position, Bytes), rows_max: usize) ->
 #[derive(Debug, Default)]
 pub struct Index {
     made: Vec<(Vec<u8>, u64)>,
+    pub(crate) is_uncounted: bool,
 }
 
 impl Index {
@@ -46,6 +47,12 @@ impl Index {
         put_part(&mut at, field);
         put_part(&mut at, term);
         self.made.push((at, until.unwrap_or(u64::MAX)));
+    }
+
+    /// Leaves the item out of the totals of its key prefix, like a tombstone. It is meant for a register that only
+    /// remembers something deleted.
+    pub fn exclude_from_totals(&mut self) {
+        self.is_uncounted = true;
     }
 
     /// Adds the entries of a part of the item that expires at `until`.

@@ -119,6 +119,8 @@ pub(crate) struct ErasedService {
     /// The index of the instance whose schema version all rows had at startup, or `None` if they had several.
     pub(crate) written: Option<usize>,
     pub(crate) storage: Storage,
+    /// The [`Vnode::Config`] that the builder was given.
+    pub(crate) config: Arc<dyn std::any::Any + Send + Sync>,
     /// See [`Vnode::SHORT_HANDLERS`].
     pub(super) has_short_handlers: bool,
     /// See [`Vnode::LARGE_ITEMS`].
@@ -195,6 +197,7 @@ impl ErasedService {
             former: None,
             written: None,
             storage,
+            config: Arc::new(config.clone()),
             has_short_handlers: V::SHORT_HANDLERS,
             has_large_items: V::LARGE_ITEMS,
             by_first_owner: false,
@@ -266,9 +269,14 @@ impl ErasedService {
         self.name == crate::consensus::TRANSACTIONS
     }
 
+    /// Whether the cluster state lists this register type only once its feature is used.
+    pub(crate) fn is_listed_on_first_use(&self) -> bool {
+        self.holds_transaction_records() || self.name == crate::feed::CALL_LOGS
+    }
+
     /// Whether the service can't have rows yet, so that other members need not have it.
     pub(crate) fn is_dormant(&self, topology: &crate::topology::Topology) -> bool {
-        self.holds_transaction_records() && !topology.register_services().contains(&self.code)
+        self.is_listed_on_first_use() && !topology.register_services().contains(&self.code)
     }
 
     /// Returns the index version.
@@ -283,6 +291,22 @@ impl ErasedService {
     /// Whether nothing of an item is left at `now_ms`, because it was deleted or has expired.
     pub(crate) fn is_tombstone(&self, item: &Bytes, now_ms: u64) -> bool {
         matches!((self.settled)(item, now_ms), Settled::Nothing)
+    }
+
+    /// Returns the time in Unix milliseconds from which nothing of an item is left, if it expires. A deleted item has none.
+    pub(crate) fn expiry_ms(&self, item: &Bytes) -> Option<u64> {
+        let mut live_ms = 0;
+        let mut gone_ms = u64::MAX / 4;
+        if !self.is_tombstone(item, gone_ms) || self.is_tombstone(item, live_ms) {
+            return None;
+        }
+
+        // A service only says what is left at a given time.
+        while gone_ms - live_ms > 1 {
+            let middle_ms = live_ms.midpoint(gone_ms);
+            *if self.is_tombstone(item, middle_ms) { &mut gone_ms } else { &mut live_ms } = middle_ms;
+        }
+        Some(gone_ms)
     }
 
     /// Whether an acknowledged write is on disk.

@@ -236,6 +236,9 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::FEED, "feed-serve", |request| async move {
         feed::owner::serve(&request.shared, request.service, request.body).await
     });
+    table.spawned(core_message::FEED_DEFERRAL, "feed-defer", |request| async move {
+        feed::deferral::serve(&request.shared, request.service, request.body).await
+    });
     table.inline(core_message::LATE, |request| late::serve(&request.shared, &request.topology, request.body));
     table.inline(core_message::KEPT, |request| {
         missed::serve(&request.shared, &request.topology, request.from, request.body)

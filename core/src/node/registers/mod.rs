@@ -1,5 +1,6 @@
 //! Cluster-wide administration of [registers](crate::register): enabling them, their token floor, and their status.
 
+mod call_logs;
 mod loss;
 mod rebuild;
 mod transactions;
@@ -119,11 +120,11 @@ impl Node {
         })
     }
 
-    /// Returns the codes of this node's register types, except for the records, which the first transaction adds.
+    /// Returns the codes of this node's register types, except for those that their first use adds.
     fn register_codes(&self) -> impl Iterator<Item = u32> {
         let services =
             self.shared.master.register_services().map(|service| &self.shared.master.services[service]);
-        services.filter(|service| !service.holds_transaction_records()).map(|service| service.code)
+        services.filter(|service| !service.is_listed_on_first_use()).map(|service| service.code)
     }
 
     /// Commits two entries. The first makes restarted voters confirm themselves, and the second permits writes. Every

@@ -38,7 +38,7 @@ impl Cluster {
         let state = node.consensus.driver.state().await;
         let n = state.topology.replicas;
         node.all_have_persisted(state.epoch, OCCASION).await?;
-        self.check_members_have_transactions().await?;
+        self.check_members_have(TRANSACTIONS, "transactions").await?;
         self.enable_registers(n).await?;
 
         let _one_at_a_time = node.enabling_registers.lock().await;
@@ -75,9 +75,9 @@ impl Cluster {
         self.properties_of(TRANSACTIONS).change(TransactionSettings::NAME, raise).await
     }
 
-    async fn check_members_have_transactions(&self) -> Result<(), ChangeError> {
+    pub(super) async fn check_members_have(&self, service: &str, feature: &str) -> Result<(), ChangeError> {
         let state = self.0.consensus.driver.state().await;
-        let reach = self.shared().reach(service_code(TRANSACTIONS));
+        let reach = self.shared().reach(service_code(service));
         let lacking = state.topology.members.iter().filter(|member| reach.knows_nothing_of_it(member.node));
         let names: Vec<&str> = lacking.map(|member| member.name.as_str()).collect();
 
@@ -85,7 +85,7 @@ impl Cluster {
             return Ok(());
         }
         Err(ChangeError::Refused(format!(
-            "these members run a program without transactions, and must be upgraded first: {}",
+            "these members run a program without {feature}, and must be upgraded first: {}",
             names.join(", ")
         )))
     }

@@ -1,8 +1,8 @@
 //! The coordinator's requests to the members: listing and clearing marks, waiting for new ones, status and creation.
 
 use super::{
-    FeedError, FeedStatus, RECEIPTS_MAX, REPORT_LIFETIME, Receipt,
-    message::{Action, Listing, MemberBacklog, Request},
+    FeedError, FeedStatus, RECEIPTS_MAX, REPORT_LIFETIME, Receipt, deferral,
+    message::{Action, AnyAction, DeferralRequest, KeyDeferral, Listing, MemberBacklog, Request},
     owner::{self, NOTICE_WAIT},
 };
 use crate::{
@@ -71,33 +71,48 @@ impl<'a> Coordinator<'a> {
         Ok(Self { shared, topology, feed: current, service, reach: shared.reach(feed.code) })
     }
 
-    /// Clears the marks that these receipts cover.
+    /// Clears the marks that these receipts cover. The mark of a value whose expiry is to be delivered stays until then.
     pub(crate) async fn acknowledge(&self, receipts: &[Receipt]) -> Result<(), FeedError> {
+        self.check_receipts(receipts.iter())?;
+
+        let mut versions = Vec::with_capacity(receipts.len());
+        let mut expiring = Vec::new();
+        for receipt in receipts.iter().filter(|receipt| self.is_valid(receipt)) {
+            let item = self.item(receipt.key.clone())?;
+            match KeyDeferral::until_expiry(receipt) {
+                Some(deferral) => expiring.push(deferral),
+                None => versions.push((item, receipt.version)),
+            }
+        }
+
+        match self.clear(&versions).await & self.defer_marks(expiring).await {
+            true => Ok(()),
+            false => Err(FeedError::Unavailable("no owner of an acknowledged key has responded".into())),
+        }
+    }
+
+    pub(super) fn check_receipts<'r>(
+        &self,
+        mut receipts: impl ExactSizeIterator<Item = &'r Receipt>,
+    ) -> Result<(), FeedError> {
         if receipts.len() > RECEIPTS_MAX {
             return Err(FeedError::Invalid(format!("a request has at most {RECEIPTS_MAX} receipts")));
         }
-        if receipts.iter().any(|receipt| receipt.feed != self.feed.id) {
+        if receipts.any(|receipt| receipt.feed != self.feed.id) {
             return Err(FeedError::Invalid("a receipt belongs to another feed".into()));
         }
+        Ok(())
+    }
 
+    /// Whether a receipt is recent enough to count.
+    pub(super) fn is_valid(&self, receipt: &Receipt) -> bool {
         // A version can recur once its key's tombstone is collected. That takes the grace period and two deadlines.
         let lifetime = (self.shared.gc.grace_period / 2)
             .min(RECEIPT_LIFETIME_MAX)
             .max(self.shared.requests.deadline_max);
-        let now_ms = self.shared.env.unix_ms();
-        let is_valid = |receipt: &&Receipt| {
-            Duration::from_millis(now_ms.abs_diff(receipt.issued_ms)) <= lifetime
-                || self.shared.mutants.breaks(FeedMutant::ReceiptNeverExpires)
-        };
 
-        let mut versions = Vec::with_capacity(receipts.len());
-        for receipt in receipts.iter().filter(is_valid) {
-            versions.push((self.item(receipt.key.clone())?, receipt.version));
-        }
-        match self.clear(&versions).await {
-            true => Ok(()),
-            false => Err(FeedError::Unavailable("no owner of an acknowledged key has responded".into())),
-        }
+        Duration::from_millis(self.shared.env.unix_ms().abs_diff(receipt.issued_ms)) <= lifetime
+            || self.shared.mutants.breaks(FeedMutant::ReceiptNeverExpires)
     }
 
     pub(crate) async fn status(&self) -> FeedStatus {
@@ -115,7 +130,8 @@ impl<'a> Coordinator<'a> {
     pub(crate) async fn enlist_all(&self) -> Result<(), FeedError> {
         let deadline = self.shared.env.now() + REPORT_LIFETIME;
         let enlisted = self.topology.members.iter().map(|(node, member)| async move {
-            let is_enlisted = self.reach.up(*node) && self.ask(*node, Action::Enlist, deadline).await.is_ok();
+            let is_enlisted =
+                self.reach.up(*node) && self.ask(*node, Action::Enlist.into(), deadline).await.is_ok();
             (!is_enlisted).then_some(member.name.as_str())
         });
 
@@ -180,7 +196,7 @@ impl<'a> Coordinator<'a> {
 
         let mut notices = FuturesUnordered::new();
         for (node, sequence) in sequences {
-            notices.push(self.ask(*node, Action::Wait { sequence: *sequence }, deadline));
+            notices.push(self.ask(*node, Action::Wait { sequence: *sequence }.into(), deadline));
         }
         while let Ok(Some(notice)) = env.timeout_at(until, notices.next()).await {
             if notice.is_ok() {
@@ -214,13 +230,17 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Sends the requests, and returns the replies that arrive in time.
-    pub(super) async fn gather<T: Wire>(&self, requests: Vec<(NodeId, Action)>) -> BTreeMap<NodeId, T> {
+    pub(super) async fn gather<T: Wire>(
+        &self,
+        requests: Vec<(NodeId, impl Into<AnyAction>)>,
+    ) -> BTreeMap<NodeId, T> {
+        let requests = requests.into_iter().map(|(node, action)| (node, action.into())).collect();
         let replies = self.gather_encoded(requests).await.into_iter();
         replies.filter_map(|(node, body)| Some((node, Msg::<T>::from_bytes(body).ok()?.to_owned()))).collect()
     }
 
     #[boxed]
-    async fn gather_encoded(&self, requests: Vec<(NodeId, Action)>) -> Vec<(NodeId, Bytes)> {
+    async fn gather_encoded(&self, requests: Vec<(NodeId, AnyAction)>) -> Vec<(NodeId, Bytes)> {
         let env = &self.shared.env;
         let majority = requests.len() / 2 + 1;
         let deadline = env.now() + REPORT_LIFETIME;
@@ -238,22 +258,31 @@ impl<'a> Coordinator<'a> {
         replies
     }
 
-    fn live_owners(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn live_owners(&self) -> impl Iterator<Item = NodeId> {
         let members = self.topology.members.values().map(|member| member.occupant);
         let owners = members.filter(|member| self.topology.slots_owned_by(*member) > 0);
         owners.map(|owner| owner.node).filter(|node| self.reach.up(*node))
     }
 
     #[boxed]
-    async fn ask(&self, node: NodeId, action: Action, deadline: Instant) -> Outcome {
-        let waits = matches!(action, Action::Wait { .. });
-        let body = Request { feed: self.feed.id, action }.encode();
+    async fn ask(&self, node: NodeId, action: AnyAction, deadline: Instant) -> Outcome {
+        let feed = self.feed.id;
+        let waits = matches!(action, AnyAction::Marks(Action::Wait { .. }));
+        let (id, body) = match action {
+            AnyAction::Marks(action) => (core_message::FEED, Request { feed, action }.encode()),
+            AnyAction::Deferrals(action) => {
+                (core_message::FEED_DEFERRAL, DeferralRequest { feed, action }.encode())
+            }
+        };
         if node == self.shared.me {
-            return owner::serve(self.shared, self.service, body).await;
+            return match id {
+                core_message::FEED => owner::serve(self.shared, self.service, body).await,
+                _ => deferral::serve(self.shared, self.service, body).await,
+            };
         }
 
         // The flag keeps the latency of a batch out of the member's score.
-        let head = Head { flags: flags::LAZY, ..self.shared.head(self.service, core_message::FEED) };
+        let head = Head { flags: flags::LAZY, ..self.shared.head(self.service, id) };
         let message = Outgoing { head, key: Bytes::new(), body, deadline };
         match waits {
             // A node that shuts down waits for the requests on its other connections.

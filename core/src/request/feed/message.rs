@@ -1,16 +1,19 @@
 //! The messages between a feed's coordinator and the members. All are idempotent.
 
+use crate::vnode::marks::MarkDeferral;
 use rondel_proto::wire;
 
 /// Returns the names and schema hashes of the messages.
 #[cfg(feature = "testing")]
-pub(crate) fn schemas() -> [(&'static str, [u64; 2]); 3] {
+pub(crate) fn schemas() -> [(&'static str, [u64; 2]); 5] {
     use rondel_proto::Schema as _;
 
     [
         ("FeedRequest", [Request::SHAPE, Request::HASH]),
         ("FeedListing", [Listing::SHAPE, Listing::HASH]),
         ("FeedBacklog", [MemberBacklog::SHAPE, MemberBacklog::HASH]),
+        ("FeedDeferralRequest", [DeferralRequest::SHAPE, DeferralRequest::HASH]),
+        ("FeedFailingMark", [FailingMark::SHAPE, FailingMark::HASH]),
     ]
 }
 
@@ -63,4 +66,54 @@ pub(super) struct MemberBacklog {
     pub(super) pending_ppm: u64,
     pub(super) lag_ms: u64,
     pub(super) last_error: Option<String>,
+}
+
+/// A request that only members of cluster format 11 get.
+#[wire(crate = rondel_proto, released = none)]
+pub(super) struct DeferralRequest {
+    pub(super) feed: u64,
+    pub(super) action: DeferralAction,
+}
+
+#[wire(crate = rondel_proto, released = none)]
+pub(super) enum DeferralAction {
+    /// Defer the mark of each key if it has that version.
+    Defer(Vec<KeyDeferral>),
+    /// Mark the key's row, whatever its version, and reply once that is durable.
+    Requeue(Vec<u8>, MarkDeferral),
+    /// Reply with a [`FailingMark`] for the first owned keys that have failed attempts.
+    ListFailing,
+}
+
+#[wire(crate = rondel_proto, released = none)]
+pub(super) struct KeyDeferral {
+    pub(super) key: Vec<u8>,
+    pub(super) version: u64,
+    pub(super) deferral: MarkDeferral,
+    pub(super) error: String,
+}
+
+#[wire(crate = rondel_proto, released = none)]
+pub(super) struct FailingMark {
+    pub(super) place: Vec<u8>,
+    pub(super) deferral: MarkDeferral,
+    pub(super) error: String,
+}
+
+/// The action of either request.
+pub(super) enum AnyAction {
+    Marks(Action),
+    Deferrals(DeferralAction),
+}
+
+impl From<Action> for AnyAction {
+    fn from(action: Action) -> Self {
+        Self::Marks(action)
+    }
+}
+
+impl From<DeferralAction> for AnyAction {
+    fn from(action: DeferralAction) -> Self {
+        Self::Deferrals(action)
+    }
 }

@@ -4,6 +4,7 @@
 //! listed key with its owners. It keeps no state between polls.
 
 mod coordinator;
+pub(crate) mod deferral;
 mod error;
 pub(crate) mod message;
 pub(crate) mod owner;
@@ -13,8 +14,10 @@ mod tally;
 mod token;
 
 pub(crate) use coordinator::Coordinator;
+pub use deferral::{DEFERRAL_MAX, Deferral, FAILING_KEYS_MAX, FailingKey};
 pub use error::FeedError;
 pub(crate) use poll::{Selection, next, read, read_keys, shard_range};
+pub(crate) use tally::Wanted;
 pub use token::{Cursor, Receipt};
 
 use bytes::Bytes;
@@ -50,6 +53,9 @@ pub struct Poll {
     /// The replication factors that the keys may have. While there are several, a key needs all its owners. By default
     /// only the replicas that respond can reveal a change of the factor.
     pub n_vals: Option<RangeInclusive<u8>>,
+    /// Whether a value that this poll returns comes again as a delete once it has expired. It has an effect from cluster
+    /// format 11 on. Default: false.
+    pub expiries: bool,
 }
 
 impl Default for Poll {
@@ -62,6 +68,7 @@ impl Default for Poll {
             wait: Duration::ZERO,
             shard: (0, 1),
             n_vals: None,
+            expiries: false,
         }
     }
 }
@@ -74,7 +81,7 @@ pub struct Page {
     pub changes: Vec<RawChange>,
     /// The cursor for the next poll.
     pub cursor: Cursor,
-    /// The page is empty because a majority of every key's owners has nothing pending, rather than because they are
+    /// The page is empty because a majority of every key's owners has nothing due, rather than because they are
     /// down or still scanning their rows.
     pub is_caught_up: bool,
 }
@@ -88,6 +95,11 @@ pub struct RawChange {
     pub version: u64,
     /// Acknowledges this state.
     pub receipt: Receipt,
+    /// The number of failed attempts at this state.
+    pub attempts: u32,
+    /// Orders the pushed deliveries of one key: a higher number never has an earlier state. `None` in a poll, and unless
+    /// the cluster [uses call logs](crate::Cluster::uses_call_logs).
+    pub sequence: Option<u64>,
     pub(crate) item: Option<Bytes>,
 }
 
@@ -107,7 +119,7 @@ pub struct FeedStatus {
     pub pending: u64,
     /// How long the oldest of these changes has waited.
     pub oldest: Duration,
-    /// Why the feed is not active, or why its pushed deliveries are failing.
+    /// Why the feed is not active, or why its deliveries are failing.
     pub last_error: Option<String>,
 }
 

@@ -35,9 +35,7 @@ pub(crate) async fn serve(shared: &Shared, service: usize, body: bytes::Bytes) -
     let request =
         Msg::<Request>::from_bytes(body).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
     let Request { feed, action } = request.to_owned();
-    let owner = Owner::new(shared, feed).filter(|owner| owner.service == service);
-    let owner =
-        owner.ok_or_else(|| Failure::because(FailureCode::NotReady, "the feed is not active here"))?;
+    let owner = Owner::for_request(shared, service, feed)?;
 
     match action {
         Action::List { after, ranges, limit } => {
@@ -54,9 +52,13 @@ pub(crate) async fn serve(shared: &Shared, service: usize, body: bytes::Bytes) -
         Action::Clear(versions) => owner.clear(versions).await.map(|()| ().encode()),
         Action::Enlist => owner.enlist().await.map(|()| ().encode()),
         Action::Status => {
-            let (BacklogSummary { pending_ppm, .. }, lag) = owner.summary();
+            let (BacklogSummary { pending_ppm, failing, .. }, lag) = owner.summary();
             let lag_ms = u64::try_from(lag.as_millis()).unwrap_or(u64::MAX);
-            Ok(MemberBacklog { pending_ppm, lag_ms, last_error: owner.feed.last_error() }.encode())
+            let last_error = match (owner.feed.last_error(), failing) {
+                (None, Some(place)) => owner.read_failing(&[place]).await?.pop().map(|mark| mark.error),
+                (error, _) => error,
+            };
+            Ok(MemberBacklog { pending_ppm, lag_ms, last_error }.encode())
         }
     }
 }
@@ -78,7 +80,7 @@ pub(crate) fn store_failed(error: StoreError) -> Failure {
 
 /// This node's marks of a feed, under one topology.
 pub(crate) struct Owner<'a> {
-    shared: &'a Shared,
+    pub(super) shared: &'a Shared,
     pub(crate) topology: Arc<Topology>,
     pub(crate) feed: Arc<LocalFeed>,
     pub(crate) is_active: bool,
@@ -95,6 +97,11 @@ impl<'a> Owner<'a> {
         Some(Self { shared, topology, feed, is_active, service })
     }
 
+    pub(super) fn for_request(shared: &'a Shared, service: usize, feed: u64) -> Result<Self, Failure> {
+        let owner = Self::new(shared, feed).filter(|owner| owner.service == service);
+        owner.ok_or_else(|| Failure::because(FailureCode::NotReady, "the feed is not active here"))
+    }
+
     /// Returns this node's backlog, and the consumer's lag.
     pub(crate) fn summary(&self) -> (BacklogSummary, Duration) {
         let reach = self.shared.reach(self.feed.record.code);
@@ -104,7 +111,7 @@ impl<'a> Owner<'a> {
     /// Marks a row if it still exists, and completes once that is durable.
     pub(crate) fn mark(&self, item: RowKey) -> PendingReply {
         let mark = self.feed.key(&Place::of(&item));
-        self.submit(item, Op::Mark { mark }, Fence::default())
+        self.submit(item, Op::Mark { mark, deferral: None }, Fence::default())
     }
 
     /// Removes a key's mark if it has this version.
@@ -115,6 +122,7 @@ impl<'a> Owner<'a> {
     async fn list(&self, after: Place, ranges: &[(u64, u64)], limit: usize) -> Result<Listing, StoreError> {
         let sequence = *self.feed.sequence.borrow();
         let is_ready = self.feed.is_ready_everywhere();
+        let now_ms = self.shared.env.unix_ms();
 
         let mut marks = Vec::new();
         let mut until = self.seek(Some(after), ranges);
@@ -126,6 +134,7 @@ impl<'a> Owner<'a> {
             for (place, mark) in page.marks {
                 let position = place.position();
                 let is_listed = ranges.iter().any(|(first, last)| (*first..=*last).contains(&position.0))
+                    && mark.is_due(now_ms)
                     && self.topology.is_mine(self.topology.partition(position), mark.n)
                     && (is_ready || self.feed.is_ready_at(position));
                 if is_listed {
@@ -170,7 +179,7 @@ impl<'a> Owner<'a> {
             reports.push(reply.await.ok().map(|mut report| {
                 // Items may have grown since they were listed. Those that don't fit wait for the next page.
                 if item_bytes > PAGE_BYTES_MAX {
-                    report.truncate(ReplicaReport::HEADER_BYTES);
+                    ReplicaReport::strip_item(&mut report);
                 }
                 item_bytes += report.len();
                 report.into()
@@ -206,12 +215,12 @@ impl<'a> Owner<'a> {
         until_durable(&*self.shared.durable, written).await.map_err(store_failed)
     }
 
-    fn item(&self, key: Vec<u8>) -> RowKey {
+    pub(super) fn item(&self, key: Vec<u8>) -> RowKey {
         let position = (self.shared.master.services[self.service].position)(&key);
         self.shared.master.row(self.service, position, key.into())
     }
 
-    fn submit(&self, at: RowKey, op: Op, fence: Fence) -> PendingReply {
+    pub(super) fn submit(&self, at: RowKey, op: Op, fence: Fence) -> PendingReply {
         let (reply, answer) = ReplyTo::channel();
         self.shared.master.submit(Job {
             service: self.service,

@@ -1,7 +1,7 @@
 //! A poll: passes around the ring until it finds changes, and waits for new marks between passes.
 
 use super::{
-    CHANGES_MAX, Coordinator, Cursor, FeedError, PAGE_BYTES_MAX, Page, Poll, RawChange, WAIT_MAX,
+    CHANGES_MAX, Coordinator, Cursor, FeedError, PAGE_BYTES_MAX, Page, Poll, RawChange, WAIT_MAX, Wanted,
     coordinator::check_id,
     message::Listing,
     resolve::{Resolution, no_majority},
@@ -197,13 +197,13 @@ impl Pass {
             coordinator.shared.master.row(coordinator.service, place.position(), place.key())
         };
         let items: Vec<_> = listed.iter().map(row).collect();
-        let resolutions = coordinator.resolve(&items, poll.n_vals.as_ref()).await;
+        let resolutions = coordinator.resolve(&items, poll, Wanted::Due).await;
 
         let mut changes = Vec::new();
         for ((place, _), resolution) in listed.into_iter().zip(resolutions) {
             match resolution {
                 Resolution::Changed(change) => changes.push((place, change)),
-                Resolution::Acknowledged => {}
+                Resolution::Withheld => {}
                 Resolution::Postponed => self.has_pending = true,
                 Resolution::Unavailable => self.has_unavailable = true,
             }

@@ -4,11 +4,13 @@
 //! them and writes the result back, so a key that changes faster than it can be read is still delivered.
 
 use super::{
-    Coordinator, FeedError, REPORT_LIFETIME, RawChange, Receipt,
-    message::{Action, KeyQuery},
-    tally::Tally,
+    Coordinator, FeedError, Poll, REPORT_LIFETIME, RawChange, Receipt,
+    message::{Action, KeyDeferral, KeyQuery},
+    tally::{Tally, Wanted},
+    token::ReceiptExtension,
 };
 use crate::{
+    consensus::FORMAT_OF_DELIVERY,
     dispatch::Outgoing,
     mutant::FeedMutant,
     request::register::{self, Target},
@@ -26,20 +28,43 @@ use rondel_proto::{
     frame::{Head, flags},
     id::NodeId,
 };
-use std::{collections::BTreeMap, ops::RangeInclusive, time::Instant};
+use std::{collections::BTreeMap, time::Instant};
 
 /// An item that expires within this time is delivered as expired. A table deletes an entry by making it expire at once,
 /// on a node whose clock may be ahead, and no later change would report that.
 const CLOCK_SKEW_MS: u64 = 1_000;
+/// The version of a key that has no row, because it was never written or its tombstone was collected.
+pub(super) const ABSENT_VERSION: u64 = u64::MAX;
 
 /// The outcome for one key.
 pub(super) enum Resolution {
     Changed(RawChange),
-    Acknowledged,
+    /// The state is acknowledged, or not yet due.
+    Withheld,
     /// The key needs another read.
     Postponed,
     /// Too few of the key's owners have responded.
     Unavailable,
+}
+
+/// A key's version and item, or why the read has none to return.
+type KeyState = Result<(u64, Option<Bytes>), NoState>;
+
+/// See [`Resolution`].
+enum NoState {
+    Withheld,
+    Postponed,
+    Unavailable,
+}
+
+impl From<NoState> for Resolution {
+    fn from(reason: NoState) -> Self {
+        match reason {
+            NoState::Withheld => Self::Withheld,
+            NoState::Postponed => Self::Postponed,
+            NoState::Unavailable => Self::Unavailable,
+        }
+    }
 }
 
 pub(super) fn no_majority() -> FeedError {
@@ -49,57 +74,78 @@ pub(super) fn no_majority() -> FeedError {
 impl Coordinator<'_> {
     /// Returns a key's unacknowledged state, if it has one.
     pub(crate) async fn pending_change(&self, key: &[u8]) -> Result<Option<RawChange>, FeedError> {
+        self.read_key(key, Wanted::Pending).await
+    }
+
+    /// Returns the unacknowledged state that a receipt is for, if the key still has it.
+    pub(crate) async fn change_of(&self, receipt: &Receipt) -> Result<Option<RawChange>, FeedError> {
+        self.check_receipts(std::iter::once(receipt))?;
+        let change = self.pending_change(&receipt.key).await?;
+        Ok(change.filter(|change| change.receipt.version == receipt.version))
+    }
+
+    pub(super) async fn read_key(&self, key: &[u8], wanted: Wanted) -> Result<Option<RawChange>, FeedError> {
         let item = self.item(Bytes::copy_from_slice(key))?;
-        match self.resolve(&[item], None).await.pop() {
+        match self.resolve(&[item], &Poll::default(), wanted).await.pop() {
             Some(Resolution::Changed(change)) => Ok(Some(change)),
-            Some(Resolution::Acknowledged) => Ok(None),
+            Some(Resolution::Withheld) => Ok(None),
             _ => Err(no_majority()),
         }
     }
 
+    /// Returns the `wanted` states of keys, without a listing. It leaves out those that it can't read now.
+    pub(crate) async fn read_states(&self, keys: &[Bytes], poll: &Poll, wanted: Wanted) -> Vec<RawChange> {
+        let items: Vec<RowKey> = keys.iter().filter_map(|key| self.item(key.clone()).ok()).collect();
+        let change =
+            |resolution| if let Resolution::Changed(change) = resolution { Some(change) } else { None };
+        self.resolve(&items, poll, wanted).await.into_iter().filter_map(change).collect()
+    }
+
     /// Resolves keys with the item of one replica, and those that this does not settle with the items of all.
-    pub(super) async fn resolve(
-        &self,
-        items: &[RowKey],
-        n_vals: Option<&RangeInclusive<u8>>,
-    ) -> Vec<Resolution> {
-        let mut resolutions = self.round(items, n_vals, false).await;
+    pub(super) async fn resolve(&self, items: &[RowKey], poll: &Poll, wanted: Wanted) -> Vec<Resolution> {
+        let mut resolutions = self.round(items, poll, wanted, false).await;
 
         let is_postponed = |index: &usize| matches!(resolutions[*index], Resolution::Postponed);
         let postponed: Vec<usize> = (0..items.len()).filter(is_postponed).collect();
         let again: Vec<RowKey> = postponed.iter().map(|index| items[*index].clone()).collect();
-        for (index, resolution) in postponed.into_iter().zip(self.round(&again, n_vals, true).await) {
+        for (index, resolution) in postponed.into_iter().zip(self.round(&again, poll, wanted, true).await) {
             resolutions[index] = resolution;
         }
         resolutions
     }
 
     #[boxed]
-    async fn round(
-        &self,
-        items: &[RowKey],
-        n_vals: Option<&RangeInclusive<u8>>,
-        all_items: bool,
-    ) -> Vec<Resolution> {
+    async fn round(&self, items: &[RowKey], poll: &Poll, wanted: Wanted, all_items: bool) -> Vec<Resolution> {
         if items.is_empty() {
             return Vec::new();
         }
 
         let deadline = self.shared.env.now() + REPORT_LIFETIME;
         let reports = self.reports(items, all_items).await;
+        let now_ms = self.shared.env.unix_ms();
 
         let mut acknowledged = Vec::new();
+        let mut missed = Vec::new();
         let mut decisions = Vec::with_capacity(items.len());
         for (item, reports) in items.iter().zip(reports) {
-            let tally = Tally::new(self.slots(item), reports, n_vals, self.shared.mutants);
-            let (done, pending): (Vec<u64>, Vec<u64>) =
-                tally.marked_versions().into_iter().partition(|version| tally.is_acknowledged(*version));
-            acknowledged.extend(done.into_iter().map(|version| (item.clone(), version)));
-            decisions.push(self.decide(item, tally, !pending.is_empty(), deadline));
+            let tally = Tally::new(self.slots(item), reports, poll.n_vals.as_ref(), self.shared.mutants);
+            let tally = tally.wanting(wanted, now_ms);
+
+            let mut is_wanted = wanted == Wanted::Current;
+            for version in tally.marked_versions() {
+                is_wanted |= !tally.is_withheld(version);
+                if tally.is_acknowledged(version) {
+                    acknowledged.push((item.clone(), version));
+                } else if let Some(deferral) = tally.missed_deferral(version) {
+                    missed.push(KeyDeferral::without_error(item, version, deferral));
+                }
+            }
+            decisions.push(self.decide(item, tally, is_wanted, poll.expiries, deadline));
         }
 
         let resolutions = join_all(decisions).await;
         self.clear(&acknowledged).await;
+        self.defer_marks(missed).await;
         resolutions
     }
 
@@ -134,34 +180,40 @@ impl Coordinator<'_> {
         &self,
         item: &RowKey,
         tally: Tally<'_>,
-        is_pending: bool,
+        is_wanted: bool,
+        expiries: bool,
         deadline: Instant,
     ) -> Resolution {
         if !tally.has_quorum() {
             return Resolution::Unavailable;
         }
-        if !is_pending {
-            return Resolution::Acknowledged;
-        }
-        if self.of().holds_registers() {
-            return self.read_register(item, &tally, deadline).await;
+        if !is_wanted {
+            return Resolution::Withheld;
         }
 
-        let agreed = tally.agreed_version().filter(|version| !tally.is_acknowledged(*version));
+        let agreed = tally.agreed_version().filter(|version| !tally.is_withheld(*version));
         let mut holders = tally.reports.iter().filter(|(_, report)| report.version == agreed);
-        let resolution = match agreed.zip(holders.find_map(|(_, report)| report.item.clone())) {
-            Some((version, state)) => self.changed(item, version, state),
+        let state = match agreed.zip(holders.find_map(|(_, report)| report.item.clone())) {
+            _ if tally.reports_absence() => Ok((ABSENT_VERSION, None)),
+            _ if self.of().holds_registers() => self.read_register(item, &tally, deadline).await,
+            Some((version, state)) => Ok((version, Some(state))),
             None => self.write_back(item, &tally, deadline).await,
         };
-        if self.shared.env.now() <= deadline { resolution } else { Resolution::Unavailable }
+
+        match state {
+            // The read of a register is linearizable, and so does not rest on the reports.
+            _ if self.shared.env.now() > deadline && !self.of().holds_registers() => Resolution::Unavailable,
+            Ok((version, state)) => Resolution::Changed(self.change(item, &tally, version, state, expiries)),
+            Err(unresolved) => unresolved.into(),
+        }
     }
 
     /// Merges the reported items, and sends the result to the owners that lack it.
     #[boxed]
-    async fn write_back(&self, item: &RowKey, tally: &Tally<'_>, deadline: Instant) -> Resolution {
-        let Some((version, state)) = self.merge(item, tally) else { return Resolution::Postponed };
-        if self.shared.mutants.breaks(FeedMutant::MergeWithoutRepair) && !tally.is_acknowledged(version) {
-            return self.changed(item, version, state);
+    async fn write_back(&self, item: &RowKey, tally: &Tally<'_>, deadline: Instant) -> KeyState {
+        let (version, state) = self.merge(item, tally).ok_or(NoState::Postponed)?;
+        if self.shared.mutants.breaks(FeedMutant::MergeWithoutRepair) && !tally.is_withheld(version) {
+            return Ok((version, Some(state)));
         }
 
         let body = absorb_body(tally.n, &state, None);
@@ -179,17 +231,16 @@ impl Coordinator<'_> {
             writes.push(async move { written.await.ok().map(|_| node) });
         }
 
-        // The repaired replicas get marks of this version, which the next pass clears.
-        if tally.is_acknowledged(version) {
-            return Resolution::Acknowledged;
+        // The repaired replicas get marks of this version, which the next pass clears or defers.
+        if tally.is_withheld(version) {
+            return Err(NoState::Withheld);
         }
 
         let mut repaired = Vec::new();
         while !tally.is_quorum(&|node| tally.holds(node, version) || repaired.contains(&node)) {
-            let Some(written) = writes.next().await else { return Resolution::Unavailable };
-            repaired.extend(written);
+            repaired.extend(writes.next().await.ok_or(NoState::Unavailable)?);
         }
-        self.changed(item, version, state)
+        Ok((version, Some(state)))
     }
 
     /// Returns the merge of all reported rows with its version, or `None` if a report lacks its item.
@@ -207,28 +258,56 @@ impl Coordinator<'_> {
 
     /// Reads a register like any client, since a replica's value may never have been chosen.
     #[boxed]
-    async fn read_register(&self, item: &RowKey, tally: &Tally<'_>, deadline: Instant) -> Resolution {
+    async fn read_register(&self, item: &RowKey, tally: &Tally<'_>, deadline: Instant) -> KeyState {
         let target = Target { service: self.service, at: item.clone(), n: tally.n, deadline };
-        let Ok(found) = register::read(self.shared, &target).await else { return Resolution::Unavailable };
+        let found = register::read(self.shared, &target).await.map_err(|_| NoState::Unavailable)?;
 
         let state = found.map(|found| found.encode());
         let version = state.as_ref().and_then(|state| register_version(state, self.shared.mutants));
-        if let Some((version, state)) = version.filter(|version| !tally.is_acknowledged(*version)).zip(state)
-        {
-            return self.changed(item, version, state);
+        if let Some(version) = version.filter(|version| !tally.is_withheld(*version)) {
+            return Ok((version, state));
         }
 
         // A marked replica has a value that is outdated or was not chosen. A round replaces it or chooses it.
         match register::expire(self.shared, &target, None).await {
-            Ok(()) => Resolution::Postponed,
-            Err(_) => Resolution::Unavailable,
+            Ok(()) => Err(NoState::Postponed),
+            Err(_) => Err(NoState::Unavailable),
         }
     }
 
-    fn changed(&self, item: &RowKey, version: u64, state: Bytes) -> Resolution {
+    fn change(
+        &self,
+        item: &RowKey,
+        tally: &Tally<'_>,
+        version: u64,
+        state: Option<Bytes>,
+        expiries: bool,
+    ) -> RawChange {
         let issued_ms = self.shared.env.unix_ms();
-        let receipt = Receipt { feed: self.feed.id, version, issued_ms, key: item.key.clone() };
-        let shown = self.of().shown(state, issued_ms + CLOCK_SKEW_MS);
-        Resolution::Changed(RawChange { key: item.key.clone(), version, receipt, item: shown })
+        let deferral = tally.deferral_of(version).unwrap_or_default();
+        let mut extension =
+            ReceiptExtension { round: deferral.round, attempts: deferral.attempts, expiry_ms: 0 };
+        let mut shown_version = version;
+        let mut shown = state.clone().and_then(|state| self.of().shown(state, issued_ms + CLOCK_SKEW_MS));
+
+        let reports_expiry = expiries && self.topology.format() >= FORMAT_OF_DELIVERY;
+        match state.filter(|_| reports_expiry).and_then(|state| self.of().expiry_ms(&state)) {
+            Some(expiry_ms) if expiry_ms > issued_ms => extension.expiry_ms = expiry_ms,
+            // The row has not changed, but a consumer that skips known versions must see the delete.
+            Some(_) => {
+                shown_version = !version;
+                shown = None;
+            }
+            None => {}
+        }
+
+        RawChange {
+            key: item.key.clone(),
+            version: shown_version,
+            receipt: Receipt { feed: self.feed.id, version, issued_ms, key: item.key.clone(), extension },
+            attempts: deferral.attempts,
+            sequence: None,
+            item: shown,
+        }
     }
 }

@@ -4,10 +4,21 @@ use crate::{
     caspaxos::Quorums,
     mutant::{FeedMutant, Mutants},
     ring::PartitionSlots,
-    vnode::ReplicaReport,
+    vnode::{ReplicaReport, marks::MarkDeferral},
 };
 use rondel_proto::id::NodeId;
 use std::ops::RangeInclusive;
+
+/// The states that a read returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wanted {
+    /// Unacknowledged states that are due.
+    Due,
+    /// Unacknowledged states, also if they are deferred after a failure.
+    Pending,
+    /// Every state, also if it is acknowledged.
+    Current,
+}
 
 /// The reports of a key's owners, all from one partition version.
 pub(super) struct Tally<'a> {
@@ -19,6 +30,9 @@ pub(super) struct Tally<'a> {
     /// report, and all owners of the first `n` must agree.
     unanimous_n: Option<u8>,
     mutants: Mutants,
+    wanted: Wanted,
+    /// The coordinator's time, in Unix milliseconds.
+    now_ms: u64,
 }
 
 impl<'a> Tally<'a> {
@@ -38,7 +52,46 @@ impl<'a> Tally<'a> {
         let observed = stored().any(|other| other < n).then_some(n);
         let unanimous_n =
             declared.or(observed).filter(|_| !mutants.breaks(FeedMutant::MajorityWhileNChanges));
-        Self { slots, reports, n, unanimous_n, mutants }
+        Self { slots, reports, n, unanimous_n, mutants, wanted: Wanted::Due, now_ms: 0 }
+    }
+
+    pub(super) fn wanting(self, wanted: Wanted, now_ms: u64) -> Self {
+        Self { wanted, now_ms, ..self }
+    }
+
+    /// Whether the read must not return this version.
+    pub(super) fn is_withheld(&self, version: u64) -> bool {
+        let waiting = self.deferral_of(version).filter(|deferral| deferral.due_ms > self.now_ms);
+        match self.wanted {
+            Wanted::Due => self.is_acknowledged(version) || waiting.is_some(),
+            Wanted::Pending => {
+                self.is_acknowledged(version) || waiting.is_some_and(|deferral| deferral.awaits_expiry)
+            }
+            Wanted::Current => false,
+        }
+    }
+
+    /// Whether the read must return the key as deleted, because no owner has a row.
+    pub(super) fn reports_absence(&self) -> bool {
+        self.wanted == Wanted::Current && self.reports.iter().all(|(_, report)| report.version.is_none())
+    }
+
+    /// Returns the latest deferral of this version.
+    pub(super) fn deferral_of(&self, version: u64) -> Option<MarkDeferral> {
+        self.marks_of(version).flatten().max_by_key(|deferral| (deferral.round, deferral.is_requeued))
+    }
+
+    /// Returns the latest deferral of this version if a marked replica lacks it, and so lists the key too early.
+    pub(super) fn missed_deferral(&self, version: u64) -> Option<MarkDeferral> {
+        let latest = self.deferral_of(version)?;
+        self.marks_of(version).any(|held| held.is_none_or(|held| held.round < latest.round)).then_some(latest)
+    }
+
+    fn marks_of(&self, version: u64) -> impl Iterator<Item = Option<MarkDeferral>> {
+        let reports = self.reports.iter().map(|(_, report)| report);
+        reports
+            .filter(move |report| report.is_marked && report.version == Some(version))
+            .map(|it| it.deferral)
     }
 
     /// Whether a replica proves that the consumer has acknowledged this version.
@@ -47,6 +100,7 @@ impl<'a> Tally<'a> {
             report.version == Some(version) || self.mutants.breaks(FeedMutant::WitnessOfOtherVersion)
         };
         !self.mutants.breaks(FeedMutant::NoWitness)
+            && !self.deferral_of(version).is_some_and(|deferral| deferral.is_requeued)
             && self.reports.iter().any(|(_, report)| report.is_witness && has_version(report))
     }
 

@@ -10,6 +10,8 @@ use twox_hash::xxhash3_64;
 
 const CURSOR_TAG: u8 = 1;
 const RECEIPT_TAG: u8 = 2;
+/// A receipt with a [`ReceiptExtension`], which earlier releases can't parse.
+const EXTENDED_RECEIPT_TAG: u8 = 3;
 const TEXT_BYTES_MAX: usize = 2 * KEY_BYTES_MAX;
 
 /// A consumer's position in its pass around the ring. It ensures fairness, and records no progress.
@@ -27,6 +29,25 @@ pub struct Receipt {
     /// The time of the delivery, in Unix milliseconds.
     pub(super) issued_ms: u64,
     pub(super) key: Bytes,
+    pub(super) extension: ReceiptExtension,
+}
+
+/// What a receipt needs to defer its mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct ReceiptExtension {
+    /// The round of the mark's last deferral.
+    pub(super) round: u32,
+    pub(super) attempts: u32,
+    /// When the delivered value expires, in Unix milliseconds; 0 unless the consumer must learn of that.
+    pub(super) expiry_ms: u64,
+}
+
+impl Receipt {
+    /// Returns the number of failed attempts before the delivery that this receipt is for.
+    #[must_use]
+    pub fn attempts(&self) -> u32 {
+        self.extension.attempts
+    }
 }
 
 impl fmt::Display for Cursor {
@@ -49,7 +70,14 @@ impl FromStr for Cursor {
 
 impl fmt::Display for Receipt {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&encode(RECEIPT_TAG, &[self.feed, self.version, self.issued_ms], &self.key))
+        let Self { feed, version, issued_ms, extension, .. } = *self;
+        if extension == ReceiptExtension::default() {
+            return out.write_str(&encode(RECEIPT_TAG, &[feed, version, issued_ms], &self.key));
+        }
+
+        let ReceiptExtension { round, attempts, expiry_ms } = extension;
+        let numbers = [feed, version, issued_ms, round.into(), attempts.into(), expiry_ms];
+        out.write_str(&encode(EXTENDED_RECEIPT_TAG, &numbers, &self.key))
     }
 }
 
@@ -59,8 +87,15 @@ impl FromStr for Receipt {
     fn from_str(text: &str) -> Result<Self, FeedError> {
         let malformed =
             || FeedError::Invalid("a receipt is malformed: pass that of a change unchanged".into());
-        let ([feed, version, issued_ms], key) = decode(RECEIPT_TAG, text).ok_or_else(malformed)?;
-        Ok(Self { feed, version, issued_ms, key })
+        if let Some(([feed, version, issued_ms], key)) = decode(RECEIPT_TAG, text) {
+            return Ok(Self { feed, version, issued_ms, key, extension: ReceiptExtension::default() });
+        }
+
+        let ([feed, version, issued_ms, round, attempts, expiry_ms], key) =
+            decode(EXTENDED_RECEIPT_TAG, text).ok_or_else(malformed)?;
+        let count = |number| u32::try_from(number).map_err(|_| malformed());
+        let extension = ReceiptExtension { round: count(round)?, attempts: count(attempts)?, expiry_ms };
+        Ok(Self { feed, version, issued_ms, key, extension })
     }
 }
 
@@ -96,7 +131,12 @@ mod tests {
 
     #[test]
     fn a_token_parses_only_whole_and_as_its_own_kind() {
-        let receipt = Receipt { feed: 1, version: 2, issued_ms: 3, key: Bytes::from_static(b"\xff key") };
+        let key = Bytes::from_static(b"\xff key");
+        let receipt = Receipt { feed: 1, version: 2, issued_ms: 3, key, extension: <_>::default() };
+        let extension = ReceiptExtension { round: 4, attempts: 5, expiry_ms: 6 };
+        let extended = Receipt { extension, ..receipt.clone() };
+        assert_eq!(extended.to_string().parse(), Ok(extended));
+
         let cursor = Cursor { feed: 1, after: Place::START };
         let text = receipt.to_string();
         assert_eq!(text.parse(), Ok(receipt));

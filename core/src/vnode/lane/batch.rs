@@ -152,6 +152,14 @@ pub(crate) struct RowForm {
     pub(crate) keeps_entries: bool,
 }
 
+/// What an item's index entries say about it.
+#[derive(Default)]
+pub(crate) struct IndexedItem {
+    /// It has a garbage collection entry.
+    settles: bool,
+    is_uncounted: bool,
+}
+
 impl Side {
     pub(crate) fn new(store: &Arc<dyn Store>, context: &LaneContext) -> Self {
         Self {
@@ -248,16 +256,18 @@ impl Side {
         form: RowForm,
         entries_may_be_lost: bool,
     ) {
-        let settles = !form.keeps_entries
-            && self.write_entries(service, &at, before, Some((&item, n_val)), entries_may_be_lost);
+        let IndexedItem { settles, is_uncounted } = match form.keeps_entries {
+            true => IndexedItem::default(),
+            false => self.write_entries(service, &at, before, Some((&item, n_val)), entries_may_be_lost),
+        };
         if settles {
             self.histories.note(service, &at, &item);
         }
         let digest = Some(digest.0);
         let since = digest.and_then(|digest| self.since(digest));
-        let since_ms = settles.then(|| {
+        let since_ms = (settles || is_uncounted).then(|| {
             // Evaluate at time 0, so that an expiring item does not count as deleted.
-            let is_gone = matches!((service.settled)(&item, 0), Settled::Nothing);
+            let is_gone = is_uncounted || matches!((service.settled)(&item, 0), Settled::Nothing);
             since.unwrap_or_else(|| self.uptime.now_ms()) | if is_gone { GONE } else { 0 }
         });
         let row = Row { tag: service.layouts.tag(), n_val, mine, body: Body::Item(item) };
@@ -271,8 +281,7 @@ impl Side {
         self.stage(at, Some(value));
     }
 
-    /// Updates an item's index entries from `before` to `after`, rewriting all of them if some `may_be_lost`. Returns
-    /// whether the new item has a garbage collection entry.
+    /// Updates an item's index entries from `before` to `after`, rewriting all of them if some `may_be_lost`.
     pub(crate) fn write_entries(
         &mut self,
         service: &ErasedService,
@@ -280,19 +289,21 @@ impl Side {
         before: Option<(&Bytes, u8)>,
         after: Option<(&Bytes, u8)>,
         may_be_lost: bool,
-    ) -> bool {
-        let Some((entries_of, _)) = &service.entries else { return false };
+    ) -> IndexedItem {
+        let Some((entries_of, _)) = &service.entries else { return IndexedItem::default() };
         // This shortcut never skips a garbage collection entry, which changes with every write.
         if let (Some((held, n)), Some((new, new_n)), false) = (before, after, may_be_lost)
             && n == new_n
             && (service.has_same_entries)(held, new)
         {
-            return false;
+            return IndexedItem::default();
         }
-        let rows = |of: Option<(&Bytes, u8)>| {
-            of.map(|(item, n)| entries_of(&at.key, item).into_rows(at, n)).unwrap_or_default()
-        };
-        let (before, after) = (rows(before), rows(after));
+
+        let index = |of: Option<(&Bytes, u8)>| of.map(|(item, n)| (entries_of(&at.key, item), n));
+        let after = index(after);
+        let is_uncounted = after.as_ref().is_some_and(|(index, _)| index.is_uncounted);
+        let [before, after] =
+            [index(before), after].map(|of| of.map(|(index, n)| index.into_rows(at, n)).unwrap_or_default());
         let stays = |place: &Bytes| after.binary_search_by(|(other, _)| other.cmp(place)).is_ok();
         let gone = before.iter().filter(|(place, _)| !stays(place)).map(|(place, _)| (place.clone(), None));
         let new = after.iter().filter(|row| may_be_lost || before.binary_search(row).is_err());
@@ -305,7 +316,7 @@ impl Side {
             let at = row_key(entries_table(service.code), self.shards, at.position, place);
             self.batch.push(Write { at, value });
         }
-        after.iter().any(|(place, _)| is_due_entry(place))
+        IndexedItem { settles: after.iter().any(|(place, _)| is_due_entry(place)), is_uncounted }
     }
 
     /// Removes the index entry `place` unless the item has it.
@@ -345,7 +356,13 @@ impl Side {
     /// Writes or removes a feed mark.
     pub(crate) fn stage_mark(&mut self, at: RowKey, mark: Option<Mark>) {
         self.marked.push((at.key.clone(), mark));
-        self.stage(at, mark.map(Mark::encode));
+        self.stage(at, mark.map(|mark| mark.encode("")));
+    }
+
+    /// As `stage_mark`, with the cause of the mark's deferral.
+    pub(crate) fn stage_failed_mark(&mut self, at: RowKey, mark: Mark, error: &str) {
+        self.marked.push((at.key.clone(), Some(mark)));
+        self.stage(at, Some(mark.encode(error)));
     }
 
     pub(crate) fn stage(&mut self, at: RowKey, value: Option<Bytes>) {

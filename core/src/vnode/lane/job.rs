@@ -4,6 +4,7 @@ use crate::{
     reply::{Failure, ReplyTo},
     ring::Partition,
     store::RowKey,
+    vnode::marks::MarkDeferral,
     vnode::{
         RegisterOp, delta::interval::Interval, fence::Fence, fetch::FetchOptions, service::ErasedService,
         state::Digest,
@@ -90,11 +91,13 @@ pub(crate) enum Op {
     /// Remove a stray replica if it still has this digest and the key has no hint. Reply whether it was removed.
     RemoveStray { digest: Digest, hints: Vec<RowKey> },
     /// Write this feed mark if the row exists, and reply once that is durable.
-    Mark { mark: RowKey },
+    Mark { mark: RowKey, deferral: Option<MarkDeferral> },
     /// Report the row and whether it has this feed mark, once both are durable.
     ReportMark { mark: RowKey, with_item: bool },
     /// Remove a feed mark if it has this version. The job's row is the mark, and runs on the lane of the `item`.
     ClearMark { item: Position, version: u64 },
+    /// As `ClearMark`, but the mark stays, and is due later.
+    DeferMark { item: Position, version: u64, deferral: MarkDeferral, error: String },
 }
 
 impl Op {
@@ -135,6 +138,7 @@ impl Op {
                 | Self::Mark { .. }
                 | Self::ReportMark { .. }
                 | Self::ClearMark { .. }
+                | Self::DeferMark { .. }
                 | Self::Rewrite { .. }
                 | Self::Sum
                 | Self::Index { .. }
@@ -147,7 +151,7 @@ impl Job {
     /// Returns the position that selects the job's lane.
     pub(crate) fn position(&self) -> Position {
         match self.op {
-            Op::ClearMark { item, .. } => item,
+            Op::ClearMark { item, .. } | Op::DeferMark { item, .. } => item,
             _ => self.at.position,
         }
     }

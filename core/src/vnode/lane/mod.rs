@@ -260,6 +260,16 @@ impl Lane {
             // Don't wait for a sync: a mark that reappears after a crash at worst repeats a delivery.
             return job.reply.send(Ok(Bytes::new()));
         }
+        if let Op::DeferMark { version, deferral, error, .. } = &job.op {
+            let held = row.map(|mark| Mark::decode(&mark)).filter(|mark| mark.version == *version);
+            let deferred =
+                |mark: Mark| mark.deferred(*deferral, context.env.unix_ms(), context.uptime.now_ms());
+            if let Some(mark) = held.and_then(deferred) {
+                self.durable.stage_failed_mark(job.at, mark, error);
+            }
+            // Don't wait for a sync: without its deferral, a change only comes early.
+            return job.reply.send(Ok(Bytes::new()));
+        }
         let Some(mut family) = self.family(&job, row, trusted) else {
             return job
                 .fail(Failure::because(FailureCode::Corrupt, "a newer release wrote the row: run that one"));
@@ -307,11 +317,11 @@ impl Lane {
             Op::Rewrite { asked_all } => Ok(copies::rewrite(&mut family, asked_all)),
             Op::Sum => Ok(copies::sum(&mut family, &target)),
             Op::Index { stray } => Ok(copies::index(&mut family, stray)),
-            Op::Mark { mark } => Ok(self.marks(&family, &target).mark(mark)),
+            Op::Mark { mark, deferral } => Ok(self.marks(&family, &target).mark(mark, deferral)),
             Op::ReportMark { mark, with_item } => {
                 self.marks(&family, &target).report(mark, other.as_deref().map(Mark::decode), with_item)
             }
-            Op::RemoveHint { .. } | Op::ClearMark { .. } | Op::Pass => {
+            Op::RemoveHint { .. } | Op::ClearMark { .. } | Op::DeferMark { .. } | Op::Pass => {
                 unreachable!("answered before the row is decoded")
             }
         };

@@ -1,6 +1,7 @@
 //! The in-memory copy of a feed's marks, while they are few.
 //!
-//! A consumer that keeps up leaves the store full of removed marks, which every range scan would have to skip.
+//! A consumer that keeps up leaves the store full of removed marks, which every range scan would have to skip. Marks that
+//! wait for an expiry stay on disk, and a survey loads them once they are due.
 
 use super::{Mark, Place};
 use crate::topology::Topology;
@@ -18,6 +19,8 @@ pub(super) struct Backlog {
     /// While loading, `None` stands for a removal that the loader may not have seen.
     marks: BTreeMap<Place, Option<Mark>>,
     bytes: usize,
+    /// The earliest expiry among the marks that are left out, in Unix milliseconds.
+    next_expiry_ms: Option<u64>,
 }
 
 #[derive(Default, PartialEq, Eq)]
@@ -35,8 +38,24 @@ impl Backlog {
         (self.phase == Phase::Complete).then(|| marks.filter_map(|(place, mark)| Some((place, (*mark)?))))
     }
 
+    /// Whether the store may have a mark that is due, and that only a survey can load.
+    pub(super) fn is_incomplete(&self, now_ms: u64) -> bool {
+        self.phase != Phase::Complete || self.next_expiry_ms.is_some_and(|due_ms| due_ms <= now_ms)
+    }
+
     /// Records a lane's write or removal of a mark.
     pub(super) fn set(&mut self, place: Place, mark: Option<Mark>) {
+        let expiry_ms = mark.and_then(Mark::expiry_ms);
+        self.leave_out(expiry_ms);
+        self.insert(place, mark.filter(|_| expiry_ms.is_none()));
+    }
+
+    /// Notes when a mark that stays on disk is due.
+    pub(super) fn leave_out(&mut self, expiry_ms: Option<u64>) {
+        self.next_expiry_ms = self.next_expiry_ms.into_iter().chain(expiry_ms).min();
+    }
+
+    fn insert(&mut self, place: Place, mark: Option<Mark>) {
         let bytes = weight(&place);
         match self.phase {
             Phase::OnDisk => {}
@@ -62,7 +81,7 @@ impl Backlog {
             // The key is copied, since a slice would pin the store's buffer.
             && let Some(place) = Place::from_bytes(place.as_bytes().to_vec())
         {
-            self.set(place, Some(mark));
+            self.insert(place, Some(mark));
         }
     }
 
@@ -88,6 +107,8 @@ pub(crate) struct BacklogSummary {
     pub(crate) pending_ppm: u64,
     /// The time and place of the oldest mark of a key that this node owns.
     pub(crate) oldest: Option<(u64, Place)>,
+    /// The place of an owned key whose mark has an error.
+    pub(crate) failing: Option<Place>,
 }
 
 impl BacklogSummary {
@@ -111,6 +132,9 @@ impl BacklogSummary {
         self.pending_ppm += 1_000_000 * own / live.max(own);
         if self.oldest.as_ref().is_none_or(|(since_ms, _)| mark.since_ms < *since_ms) {
             self.oldest = Some((mark.since_ms, place.clone()));
+        }
+        if mark.deferral.is_some_and(|deferral| deferral.has_error) {
+            self.failing.get_or_insert_with(|| place.clone());
         }
     }
 }

@@ -133,7 +133,7 @@ impl LocalFeed {
     pub(super) fn applied(&self, writes: &[(Bytes, Option<Mark>)]) {
         let mut state = self.lock();
         for (key, mark) in writes {
-            state.removed += u64::from(mark.is_none());
+            state.removed += u64::from(mark.is_none_or(|mark| mark.expiry_ms().is_some()));
             if let Some(place) = Place::of_mark(key) {
                 state.backlog.set(place, *mark);
             }
@@ -186,13 +186,12 @@ impl LocalFeed {
         Some(Place::before(Position(last.0.checked_add(1)?)))
     }
 
-    /// Whether the backlog is on disk and its last survey, `age` ago, is out of date. The pauses grow with the backlog,
-    /// so that an abandoned feed costs a fixed small share of the CPU.
-    pub(crate) fn needs_survey(&self, age: Duration) -> bool {
+    /// Whether the store has marks that are not in memory, and its last survey, `age` ago, is out of date. The pauses grow
+    /// with the backlog, so that an abandoned feed costs a fixed small share of the CPU.
+    pub(crate) fn needs_survey(&self, age: Duration, now_ms: u64) -> bool {
         let state = self.lock();
         let pause = Duration::from_micros(200 * state.surveyed.marks);
-        state.backlog.after(&Place::START).is_none()
-            && (age >= pause || 2 * state.removed >= state.surveyed.marks)
+        state.backlog.is_incomplete(now_ms) && (age >= pause || 2 * state.removed >= state.surveyed.marks)
     }
 
     /// Reads all marks from the store, and keeps them in memory if they are few.
@@ -200,6 +199,7 @@ impl LocalFeed {
         &self,
         topology: &Topology,
         is_up: &(dyn Fn(NodeId) -> bool + Sync),
+        now_ms: u64,
     ) -> Result<(), StoreError> {
         self.lock().backlog.begin_loading();
         self.lock().removed = 0;
@@ -209,8 +209,13 @@ impl LocalFeed {
         while let Some(after) = next {
             let page = self.page(&after).await?;
             for (place, mark) in &page.marks {
-                summary.add(topology, is_up, place, *mark);
-                self.lock().backlog.load(place, *mark);
+                if mark.expiry_ms().is_some() && !mark.is_due(now_ms) {
+                    summary.marks += 1;
+                    self.lock().backlog.leave_out(mark.expiry_ms());
+                } else {
+                    summary.add(topology, is_up, place, *mark);
+                    self.lock().backlog.load(place, *mark);
+                }
             }
             next = page.next;
         }

@@ -10,11 +10,13 @@ use crate::{
     vnode::{entries::Shards, service::marks_table},
 };
 use bytes::{Buf, Bytes};
-use rondel_proto::{Msg, id::Position};
+use rondel_proto::{Msg, id::Position, wire};
 use twox_hash::xxhash3_64;
 
 const FEED_BYTES: usize = 8;
 const POSITION_BYTES: usize = 8;
+/// The size of a mark's fields, without a deferral and its error.
+const FIELDS_BYTES: usize = 21;
 
 /// The value of a mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,32 +29,114 @@ pub(crate) struct Mark {
     pub(crate) bytes: u32,
     /// The item's replication factor.
     pub(crate) n: u8,
+    pub(crate) deferral: Option<MarkDeferral>,
+}
+
+/// When a marked version is due. A write of the key replaces the mark, and so drops this.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(Copy, PartialEq, Eq, Default)]
+pub(crate) struct MarkDeferral {
+    /// Counts the deferrals of the version. Of two replicas, the one with the higher round is right.
+    pub(crate) round: u32,
+    /// The failed attempts to process the version.
+    pub(crate) attempts: u32,
+    /// In Unix milliseconds.
+    pub(crate) due_ms: u64,
+    /// The consumer has acknowledged the value, and must still learn of its expiry.
+    pub(crate) awaits_expiry: bool,
+    /// An operator has asked for another delivery, so no witness counts.
+    pub(crate) is_requeued: bool,
+    /// The consumer has named a cause, which the mark's row stores.
+    pub(crate) has_error: bool,
+}
+
+impl MarkDeferral {
+    pub(crate) const BYTES: usize = 17;
+
+    pub(crate) fn encode_into(self, out: &mut Vec<u8>) {
+        out.extend(self.round.to_le_bytes());
+        out.extend(self.attempts.to_le_bytes());
+        out.extend(self.due_ms.to_le_bytes());
+        out.push(
+            u8::from(self.awaits_expiry) | u8::from(self.is_requeued) << 1 | u8::from(self.has_error) << 2,
+        );
+    }
+
+    pub(crate) fn take_from(bytes: &mut impl Buf) -> Option<Self> {
+        let round = bytes.try_get_u32_le().ok()?;
+        let attempts = bytes.try_get_u32_le().ok()?;
+        let due_ms = bytes.try_get_u64_le().ok()?;
+        let flags = bytes.try_get_u8().ok()?;
+
+        let [awaits_expiry, is_requeued, has_error] = [1, 2, 4].map(|bit| flags & bit != 0);
+        Some(Self { round, attempts, due_ms, awaits_expiry, is_requeued, has_error })
+    }
 }
 
 impl Mark {
     /// A corrupt mark is still a mark. It is listed, is never overdue, and is rewritten when its key is read.
-    pub(crate) const CORRUPT: Self = Self { version: 0, since_ms: u64::MAX, bytes: 0, n: u8::MAX };
+    pub(crate) const CORRUPT: Self =
+        Self { version: 0, since_ms: u64::MAX, bytes: 0, n: u8::MAX, deferral: None };
 
-    pub(crate) fn encode(self) -> Bytes {
+    /// Returns the value of the mark's row. Only a deferred mark keeps the `error`.
+    pub(crate) fn encode(self, error: &str) -> Bytes {
         let mut out = Vec::with_capacity(25);
         out.extend(self.version.to_le_bytes());
         out.extend(self.since_ms.to_le_bytes());
         out.extend(self.bytes.to_le_bytes());
         out.push(self.n);
+        if let Some(deferral) = self.deferral {
+            deferral.encode_into(&mut out);
+            out.extend(error.as_bytes());
+        }
+
         out.extend(checksum(&out));
         out.into()
     }
 
     pub(crate) fn decode(value: &[u8]) -> Self {
+        Self::decode_with_error(value).0
+    }
+
+    pub(crate) fn decode_with_error(value: &[u8]) -> (Self, &[u8]) {
         match value.split_last_chunk() {
-            Some((mut fields, sum)) if fields.len() == 21 && *sum == checksum(fields) => Self {
-                version: fields.get_u64_le(),
-                since_ms: fields.get_u64_le(),
-                bytes: fields.get_u32_le(),
-                n: fields.get_u8(),
-            },
-            _ => Self::CORRUPT,
+            Some((mut fields, sum)) if fields.len() >= FIELDS_BYTES && *sum == checksum(fields) => {
+                let mark = Self {
+                    version: fields.get_u64_le(),
+                    since_ms: fields.get_u64_le(),
+                    bytes: fields.get_u32_le(),
+                    n: fields.get_u8(),
+                    deferral: MarkDeferral::take_from(&mut fields),
+                };
+                (mark, fields)
+            }
+            _ => (Self::CORRUPT, &[]),
         }
+    }
+
+    pub(crate) fn is_due(self, now_ms: u64) -> bool {
+        self.deferral.is_none_or(|deferral| deferral.due_ms <= now_ms)
+    }
+
+    /// Returns when the acknowledged value of this mark expires, if the mark waits for that.
+    pub(crate) fn expiry_ms(self) -> Option<u64> {
+        self.deferral.filter(|deferral| deferral.awaits_expiry).map(|deferral| deferral.due_ms)
+    }
+
+    /// Returns the mark with a new deferral, or `None` if it has a later one.
+    pub(crate) fn deferred(self, mut new: MarkDeferral, now_ms: u64, uptime_ms: u64) -> Option<Self> {
+        let held = self.deferral.unwrap_or_default();
+        if held.round >= new.round {
+            return None;
+        }
+
+        // The retention of an expiry counts from when it is due.
+        let since_ms = match new.awaits_expiry {
+            true => uptime_ms.saturating_add(new.due_ms.saturating_sub(now_ms)),
+            false => self.since_ms.min(uptime_ms),
+        };
+        new.is_requeued |= held.is_requeued && !new.awaits_expiry;
+        Some(Self { since_ms, deferral: Some(new), ..self })
     }
 }
 
@@ -125,8 +209,8 @@ mod tests {
 
     #[test]
     fn a_mark_keeps_its_stored_form_and_any_flipped_bit_makes_it_corrupt() {
-        let mark = Mark { version: 1, since_ms: 2, bytes: 3, n: 4 };
-        let stored = mark.encode();
+        let mark = Mark { version: 1, since_ms: 2, bytes: 3, n: 4, deferral: None };
+        let stored = mark.encode("");
         assert_eq!(stored[..21], [1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 4]);
         assert_eq!(Mark::decode(&stored), mark);
 
@@ -136,5 +220,18 @@ mod tests {
             assert_eq!(Mark::decode(&flipped), Mark::CORRUPT);
             assert_eq!(Mark::decode(&stored[..bit / 8]), Mark::CORRUPT);
         }
+    }
+
+    #[test]
+    fn a_deferral_is_stored_with_its_error_and_yields_only_to_a_later_round() {
+        let plain = Mark { version: 1, since_ms: 2, bytes: 3, n: 4, deferral: None };
+        let failed = MarkDeferral { round: 2, attempts: 1, due_ms: 9, has_error: true, ..<_>::default() };
+        let mark = plain.deferred(failed, 5, 50).unwrap();
+        assert_eq!(Mark::decode_with_error(&mark.encode("no")), (mark, &b"no"[..]));
+        assert_eq!((mark.since_ms, mark.is_due(8), mark.is_due(9)), (2, false, true));
+
+        let expiry = MarkDeferral { round: 1, due_ms: 1_005, awaits_expiry: true, ..<_>::default() };
+        assert_eq!(mark.deferred(expiry, 5, 50), None);
+        assert_eq!(plain.deferred(expiry, 5, 50).unwrap().since_ms, 1_050);
     }
 }

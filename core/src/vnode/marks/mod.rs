@@ -9,7 +9,7 @@ mod mark;
 
 pub(crate) use backlog::BacklogSummary;
 pub(crate) use local::LocalFeed;
-pub(crate) use mark::{Mark, Place, feed_of, mark_key, register_version};
+pub(crate) use mark::{Mark, MarkDeferral, Place, feed_of, mark_key, register_version};
 
 use super::entries::Shards;
 use crate::{

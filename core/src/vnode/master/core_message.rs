@@ -53,11 +53,13 @@ pub(crate) const COVER: u16 = 0xFF61;
 
 /// A request about the marks of a change feed. See `request::feed`.
 pub(crate) const FEED: u16 = 0xFF70;
+/// A request about deferred marks. See `request::feed`.
+pub(crate) const FEED_DEFERRAL: u16 = 0xFF71;
 
 /// A replica write as deltas, with the reply of `ABSORB`. Only services with deltas have it. See `vnode::delta`.
 pub(crate) const DELTAS: u16 = 0xFF80;
 
-pub(crate) const ALL: [(u16, &str); 22] = [
+pub(crate) const ALL: [(u16, &str); 23] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -80,6 +82,7 @@ pub(crate) const ALL: [(u16, &str); 22] = [
     (PIPE, "pipe"),
     (COVER, "cover"),
     (FEED, "feed"),
+    (FEED_DEFERRAL, "feed-deferral"),
 ];
 
 /// Returns whether a message writes one key's item to a replica.
@@ -91,6 +94,16 @@ pub(crate) fn is_replica_write(message: u16) -> bool {
 pub(crate) fn concerns_items(message: u16) -> bool {
     matches!(
         message,
-        ABSORB | ABSORB_BATCH | FETCH | RANGE | COMPARE | EXCHANGE | SETTLE | HAND_OVER | LOWER | FEED
+        ABSORB
+            | ABSORB_BATCH
+            | FETCH
+            | RANGE
+            | COMPARE
+            | EXCHANGE
+            | SETTLE
+            | HAND_OVER
+            | LOWER
+            | FEED
+            | FEED_DEFERRAL
     )
 }

@@ -48,6 +48,7 @@ impl ErasedService {
             former: None,
             written: None,
             storage: today.storage,
+            config: today.config.clone(),
             has_short_handlers: today.has_short_handlers,
             has_large_items: today.has_large_items,
             by_first_owner: today.by_first_owner,

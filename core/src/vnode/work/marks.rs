@@ -13,7 +13,7 @@ use crate::{
             context::LaneContext,
             key_rows::{After, KeyRows, Reply, Target, When},
         },
-        marks::{Mark, Place, feed_of, mark_key, register_version},
+        marks::{Mark, MarkDeferral, Place, feed_of, mark_key, register_version},
     },
 };
 use bytes::{Buf, Bytes};
@@ -28,33 +28,52 @@ pub(crate) struct ReplicaReport {
     /// The replica proves that the consumer has acknowledged this version.
     pub(crate) is_witness: bool,
     pub(crate) is_marked: bool,
+    pub(crate) deferral: Option<MarkDeferral>,
     pub(crate) item: Option<Bytes>,
 }
 
 impl ReplicaReport {
-    /// The size of an encoded report without its item.
-    pub(crate) const HEADER_BYTES: usize = 11;
+    /// The size of an encoded report without its deferral and item.
+    const HEADER_BYTES: usize = 11;
+    /// The last byte of the header of a report that has a deferral. Earlier releases store none, and so never get this.
+    const DEFERRED: u8 = 2;
+
+    /// Removes the item from an encoded report.
+    pub(crate) fn strip_item(encoded: &mut Bytes) {
+        let is_deferred = encoded.get(Self::HEADER_BYTES - 1) == Some(&Self::DEFERRED);
+        encoded.truncate(Self::HEADER_BYTES + if is_deferred { MarkDeferral::BYTES } else { 0 });
+    }
 
     fn encode(&self) -> Bytes {
         let Some(version) = self.version else { return Bytes::new() };
-        let flags = [self.n, self.is_witness.into(), self.is_marked.into()];
-        match &self.item {
-            Some(item) => [&version.to_le_bytes()[..], &flags, &[1], item].concat().into(),
-            None => [&version.to_le_bytes()[..], &flags].concat().into(),
+        let marked = if self.deferral.is_some() { Self::DEFERRED } else { self.is_marked.into() };
+        let mut out = [&version.to_le_bytes()[..], &[self.n, self.is_witness.into(), marked]].concat();
+
+        if let Some(deferral) = self.deferral {
+            deferral.encode_into(&mut out);
         }
+        if let Some(item) = &self.item {
+            out.reserve_exact(1 + item.len());
+            out.push(1);
+            out.extend_from_slice(item);
+        }
+        out.into()
     }
 
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Self> {
         if bytes.is_empty() {
             return Some(Self::default());
         }
-        Some(Self {
-            version: Some(bytes.try_get_u64_le().ok()?),
-            n: bytes.try_get_u8().ok()?,
-            is_witness: bytes.try_get_u8().ok()? == 1,
-            is_marked: bytes.try_get_u8().ok()? == 1,
-            item: bytes.try_get_u8().is_ok().then_some(bytes),
-        })
+
+        let version = bytes.try_get_u64_le().ok()?;
+        let n = bytes.try_get_u8().ok()?;
+        let is_witness = bytes.try_get_u8().ok()? == 1;
+        let marked = bytes.try_get_u8().ok()?;
+        let deferral =
+            if marked == Self::DEFERRED { Some(MarkDeferral::take_from(&mut bytes)?) } else { None };
+
+        let item = bytes.try_get_u8().is_ok().then_some(bytes);
+        Some(Self { version: Some(version), n, is_witness, is_marked: marked != 0, deferral, item })
     }
 }
 
@@ -103,9 +122,9 @@ impl KeyMarks<'_> {
     }
 
     /// Marks an existing row for one feed. A corrupt row is marked when it is replaced.
-    pub(in crate::vnode) fn mark(self, at: RowKey) -> Reply {
+    pub(in crate::vnode) fn mark(self, at: RowKey, deferral: Option<MarkDeferral>) -> Reply {
         if let Some(mark) = self.current_mark() {
-            self.side.stage_mark(at, Some(mark));
+            self.side.stage_mark(at, Some(Mark { deferral, ..mark }));
         }
         Reply::written(Bytes::new(), false)
     }
@@ -133,7 +152,8 @@ impl KeyMarks<'_> {
 
         // The mark is corrupt, has lost its row, or is from before a change of schema or replication factor.
         let identity = |mark: Mark| (mark.version, mark.n);
-        if stored.is_some() && stored.map(identity) != current.map(identity) {
+        let is_outdated = stored.is_some() && stored.map(identity) != current.map(identity);
+        if is_outdated {
             self.side.stage_mark(at, current);
         }
 
@@ -142,6 +162,7 @@ impl KeyMarks<'_> {
             n: current.map_or(0, |mark| mark.n),
             is_witness: stored.is_none() && feed.is_ready_at(item.position),
             is_marked: stored.is_some(),
+            deferral: stored.filter(|_| !is_outdated).and_then(|mark| mark.deferral),
             item: self.rows.held.item().filter(|_| with_item).map(|(item, _)| item.clone()),
         };
         let when = if self.breaks(FeedMutant::AnswerFromMemory) { When::Now } else { When::Durable };
@@ -161,7 +182,8 @@ impl KeyMarks<'_> {
 
     fn mark_of(&self, item: &Bytes, n: u8, digest: Digest) -> Mark {
         let bytes = u32::try_from(item.len()).unwrap_or(u32::MAX);
-        Mark { version: self.version(item, digest), since_ms: self.context.uptime.now_ms(), bytes, n }
+        let since_ms = self.context.uptime.now_ms();
+        Mark { version: self.version(item, digest), since_ms, bytes, n, deferral: None }
     }
 
     fn version(&self, item: &Bytes, digest: Digest) -> u64 {

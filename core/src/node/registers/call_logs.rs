@@ -1,0 +1,55 @@
+//! Enabling the call logs of pushed feeds in a cluster.
+
+use crate::{
+    consensus::{Change, FORMAT_OF_DELIVERY, UseRegisters},
+    feed::CALL_LOGS,
+    node::{ChangeError, Cluster},
+    request::N_DEFAULT,
+    vnode::handle::service_code,
+};
+use rondel_proto::boxed;
+
+impl Cluster {
+    /// Whether the nodes log the calls of pushed feeds, and repeat a delivery that a late call may have undone.
+    #[must_use]
+    pub fn uses_call_logs(&self) -> bool {
+        let code = service_code(CALL_LOGS);
+        self.shared().topology().is_some_and(|topology| topology.register_services().contains(&code))
+    }
+
+    /// Enables call logs, as the creation of a change handler's feed does by itself. This
+    /// [enables registers](Self::enable_registers), excludes earlier releases, and can't be undone.
+    ///
+    /// # Errors
+    /// [`ChangeError::Refused`] names the members that are down or lack [call logs](crate::node::Builder::call_logs).
+    /// Unless a member runs an earlier release, the consumers of feeds keep trying.
+    #[boxed]
+    pub async fn enable_call_logs(&self) -> Result<(), ChangeError> {
+        let node = &self.0;
+        if !self.has_service(CALL_LOGS) {
+            return Err(ChangeError::Refused(
+                "this node has no call logs: add `.call_logs()` to the builder".into(),
+            ));
+        }
+        if self.uses_call_logs() {
+            return Ok(());
+        }
+        node.raise_format(FORMAT_OF_DELIVERY).await?;
+
+        // Nothing shows whether a member that is down has the service.
+        let state = node.consensus.driver.state().await;
+        let peers = self.shared().peers();
+        let is_up = |member| member == self.node() || peers.get(&member).is_some_and(|peer| peer.up);
+        if let Some(down) = state.topology.members.iter().find(|member| !is_up(member.node)) {
+            let why = format!("all members must be up to enable call logs, and {} is down", down.name);
+            return Err(ChangeError::Refused(why));
+        }
+        self.check_members_have(CALL_LOGS, "call logs").await?;
+        self.enable_registers(N_DEFAULT.min(state.topology.replicas)).await?;
+
+        let services = vec![service_code(CALL_LOGS)];
+        node.commit_here(Change::UseRegisters(UseRegisters { services, ..UseRegisters::default() })).await?;
+        node.until_known(state.epoch).await;
+        Ok(())
+    }
+}
