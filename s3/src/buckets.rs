@@ -97,6 +97,9 @@ impl Store {
             }
             let (number, started) = (slot.reads_begun.fetch_add(1, Ordering::SeqCst) + 1, self.env().now());
             let bucket = registers.get(name).await?.map(|found| Arc::new(found.value));
+            if let Some(bucket) = bucket.as_ref().filter(|it| it.documents.contains_key(Settings::DOCUMENT)) {
+                self.0.outbox.remember_name(bucket.id, name);
+            }
             let reading = Reading { number, started, bucket: bucket.clone() };
             *slot.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(reading);
             Ok(bucket)
@@ -188,6 +191,7 @@ impl Store {
             if let Err(error) = prepare().await {
                 return Ok(Err(error));
             }
+            self.record_origin(bucket).await?;
 
             match self.bucket_registers()?.remove(&bucket.name, token).await {
                 Ok(()) => {}
@@ -219,7 +223,7 @@ impl Store {
         Ok(buckets.into_values().collect())
     }
 
-    /// Returns the id of every bucket that exists throughout the call.
+    /// Returns the id of every bucket that exists throughout the call, in ascending order.
     pub(crate) async fn bucket_ids(&self) -> Result<Vec<u64>, Error> {
         let id = |entry: IndexEntry| {
             entry.term.first_chunk().map(|id| u64::from_be_bytes(*id)).ok_or_else(malformed_entry)
@@ -277,7 +281,13 @@ impl Store {
                 return Ok(token);
             }
             check_size(&changed)?;
-            self.admit_settings(&held.settings(), &changed).await?;
+            let before = held.settings();
+            self.admit_settings(&before, &changed).await?;
+
+            let epoch = before.next_destination_epoch(&changed.settings());
+            if changed.settings().destination_epoch < epoch {
+                changed.change_settings(|settings| settings.destination_epoch = epoch);
+            }
             if let Some(token) = registers.alter(&bucket.name, &Replace { token, bucket: changed }).await? {
                 return Ok(token);
             }

@@ -9,6 +9,7 @@
 //! | `s3-buckets` | name | a [`Bucket`] | register |
 //! | `s3-heads` | bucket id, object key | the key's *head*: its versions, open uploads, outbox and garbage | register |
 //! | `s3-chunks` | bucket id, upload, piece, index | up to 1 MiB of data or of a page of old versions, a part's description, or a tombstone | the tombstone wins |
+//! | `s3-couriers` | a shard of the keys | none; its messages name the keys that have something to deliver | |
 //!
 //! A *piece* is the data of one request. An upload has one piece, or one per part. Only the head decides whether a piece
 //! is needed, and a piece that is not needed is never needed again (docs/internals/s3-internals.md).
@@ -17,6 +18,7 @@ mod bucket;
 mod buckets;
 mod check;
 mod chunk;
+mod current;
 mod encryption;
 mod error;
 mod gc;
@@ -44,6 +46,7 @@ mod write;
 
 pub use bucket::{Bucket, BucketSummary, Owner, Versioning};
 pub use check::{CheckPage, Defect};
+pub use current::{CurrentRecord, ParseRecordError};
 pub use encryption::{Fingerprint, KeyStatus, Keyring, KeyringError};
 pub use error::Error;
 pub use gc::{Collected, LostFound, Status, SweepReport};
@@ -87,12 +90,14 @@ mod tests {
             schemas_of_register::<Bucket>(),
             schemas_of_register::<head::Head>(),
             schemas_of::<chunk::ChunkVnode>(()),
+            schemas_of::<outbox::CourierVnode>(<_>::default()),
         ];
         let stored = [
             ("Bucket", Bucket::SHAPE),
             ("BucketSummary", BucketSummary::SHAPE),
             ("Head", head::v1::Head::SHAPE),
-            ("Head2", head::Head::SHAPE),
+            ("Head2", head::v2::Head::SHAPE),
+            ("Head3", head::Head::SHAPE),
             ("Chunk", chunk::Chunk::SHAPE),
             ("Part", Part::SHAPE),
         ];

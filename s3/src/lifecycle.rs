@@ -101,22 +101,27 @@ pub(crate) fn apply(head: &mut Head, rules: &[LifecycleRule], versioning: Versio
 ///
 /// Versions in pages can make one in the head older than it seems here, but never younger.
 pub(crate) fn remove_noncurrent(head: &mut Head, rules: &[LifecycleRule], through: u128, scope: &Scope<'_>) {
+    // Versions above the current one are set aside, and the other cluster may have deleted them by mistake.
+    let record = head.current_record();
+    let current = head.version(None);
+    let current_serial = current.map_or(record.serial, Version::serial);
+    let mut successor_ms = current.map_or(record.modified_ms, |current| current.modified_ms);
+
     let mut expired = Vec::new();
-    for (newer_noncurrent, (successor, version)) in
-        head.versions.iter().zip(head.versions.iter().skip(1)).enumerate()
-    {
+    let noncurrent = head.versions.iter().filter(|version| version.serial < current_serial);
+    for (newer_noncurrent, version) in noncurrent.enumerate() {
         let newer_pages = head.pages.iter().take_while(|page| page.oldest > version.serial);
-        let rank = newer_noncurrent + newer_pages.map(Page::live_count).sum::<usize>();
+        let noncurrent_pages = newer_pages.filter(|page| page.newest < current_serial);
+        let rank = newer_noncurrent + noncurrent_pages.map(Page::live_count).sum::<usize>();
         let expires = |rule: &LifecycleRule| {
             rank >= rule.noncurrent_kept as usize
                 && rule.selects(scope.key, version.object.as_ref())
-                && rule
-                    .noncurrent_days
-                    .is_some_and(|days| days_after(successor.modified_ms, days) <= scope.passed_ms)
+                && rule.noncurrent_days.is_some_and(|days| days_after(successor_ms, days) <= scope.passed_ms)
         };
         if version.serial <= through && rules.iter().any(expires) && !is_exempt(head, version, scope) {
             expired.push(version.serial);
         }
+        successor_ms = version.modified_ms;
     }
     head.remove_versions(scope.now_ms, |version| expired.contains(&version.serial));
 }

@@ -187,7 +187,7 @@ impl Store {
         self.list_heads(bucket.id, Field::Objects, request).await
     }
 
-    /// Lists the keys that have an entry in [`Field::Objects`] or [`Field::Uploads`].
+    /// Lists the keys that have an entry in [`Field::Objects`], [`Field::Uploads`] or [`Field::Records`].
     #[boxed]
     pub(crate) async fn list_heads(
         &self,
@@ -199,7 +199,8 @@ impl Store {
             Field::Uploads => {
                 |key, head| Vec::from_iter(multipart_uploads(key, head).pop().map(|(key, _)| key))
             }
-            _ => |key, head| Vec::from_iter(head.version(None).map(|_| key.to_owned())),
+            Field::Records => |key, head| Vec::from_iter(head.record.map(|_| key.to_owned())),
+            _ => |key, head| Vec::from_iter(head.versions.first().map(|_| key.to_owned())),
         };
         self.list(
             bucket,

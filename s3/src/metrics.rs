@@ -11,6 +11,7 @@ const GC_LAG_SECONDS: &str = "rondel_s3_gc_lag_seconds";
 const SWEEP_STOPPED: &str = "rondel_s3_sweep_stopped";
 const EVENTS_DELIVERED: &str = "rondel_s3_events_delivered_total";
 const EVENTS_DROPPED: &str = "rondel_s3_events_dropped_total";
+const DELIVERY_FAILURES: &str = "rondel_s3_delivery_failures_total";
 const VERSIONS_REPLICATED: &str = "rondel_s3_replicated_versions_total";
 const LOCK_REFUSALS: &str = "rondel_s3_lock_refusals_total";
 const PAGES_WRITTEN: &str = "rondel_s3_version_pages_written_total";
@@ -27,6 +28,7 @@ pub(crate) struct Metrics {
     pub(crate) sweep_stopped: Gauge,
     pub(crate) events_delivered: Counter,
     pub(crate) events_dropped: Counter,
+    pub(crate) delivery_failures: Counter,
     pub(crate) versions_replicated: Counter,
     pub(crate) lock_refusals: Counter,
     pub(crate) pages_written: Counter,
@@ -55,6 +57,10 @@ impl Metrics {
             describe_counter!(EVENTS_DELIVERED, "S3 events that webhooks have acknowledged to this node");
             describe_counter!(EVENTS_DROPPED, "S3 events that were given up without a delivery");
             describe_counter!(
+                DELIVERY_FAILURES,
+                "Failed attempts to deliver the events or versions of an S3 key"
+            );
+            describe_counter!(
                 VERSIONS_REPLICATED,
                 "S3 versions that remote clusters have acknowledged to this node"
             );
@@ -79,6 +85,7 @@ impl Metrics {
                 sweep_stopped: gauge!(SWEEP_STOPPED),
                 events_delivered: counter!(EVENTS_DELIVERED),
                 events_dropped: counter!(EVENTS_DROPPED),
+                delivery_failures: counter!(DELIVERY_FAILURES),
                 versions_replicated: counter!(VERSIONS_REPLICATED),
                 lock_refusals: counter!(LOCK_REFUSALS),
                 pages_written: counter!(PAGES_WRITTEN),

@@ -1,6 +1,6 @@
 //! The stored forms of versions, objects and uploads.
 
-use crate::{Lock, Retention, encryption::WrappedKey};
+use crate::{CurrentRecord, Lock, Retention, encryption::WrappedKey};
 use rondel_core::wire;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
@@ -133,6 +133,9 @@ pub struct VersionState {
     pub revision: u64,
     /// The revision at which the tags last changed.
     pub tags_revision: u64,
+    /// The current record of the version's key, where a backup or another cluster gives one. [`Version::state`] has none.
+    #[serde(skip)]
+    pub current: Option<CurrentRecord>,
 }
 
 /// The lower half of the serial of a lifecycle rule's delete marker. The upper half is that of the expired object, so the
@@ -169,6 +172,7 @@ impl Version {
             is_replica,
             revision,
             tags_revision,
+            current: None,
         }
     }
 

@@ -246,7 +246,7 @@ impl Store {
             Some(VersionId::Unique(serial)) => {
                 self.find_by_serial(&key, &head, serial).await?.filter(|version| !version.is_null)
             }
-            _ => head.versions.into_iter().find(|version| id.is_none() || version.is_null),
+            _ => head.version(id).cloned(),
         };
         found.ok_or(if id.is_some() { Error::NoSuchVersion } else { Error::NoSuchKey })
     }

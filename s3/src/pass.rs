@@ -5,7 +5,7 @@ use crate::{
     head::{Field, HeadKey},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const KEYS_PER_PAGE: usize = 256;
 const KEYS_AT_ONCE: usize = 8;
@@ -33,12 +33,32 @@ impl Store {
         after: &str,
         visit: &(impl Fn(HeadKey) -> F + Sync),
     ) -> Result<PassPage, Error> {
-        let request = ListRequest { after: after.to_owned(), limit: KEYS_PER_PAGE, ..ListRequest::default() };
-        let listing = self.list_heads(bucket, field, &request).await?;
-        let keys =
-            listing.items.iter().map(|key| HeadKey::new(bucket, key)).collect::<Result<Vec<_>, _>>()?;
+        let request = ListRequest { after: after.to_owned(), ..ListRequest::default() };
+        self.visit_heads_in(bucket, &[field], &request, visit).await
+    }
 
-        let mut page = PassPage { keys: keys.len() as u64, next: listing.next, ..PassPage::default() };
+    /// As [`Store::visit_heads`], for the keys with an entry in any of `fields` that have the prefix of `keys` and follow it.
+    pub(crate) async fn visit_heads_in<F: Future<Output = Result<bool, Error>> + Send>(
+        &self,
+        bucket: u64,
+        fields: &[Field],
+        keys: &ListRequest,
+        visit: &(impl Fn(HeadKey) -> F + Sync),
+    ) -> Result<PassPage, Error> {
+        let request = ListRequest { delimiter: String::new(), limit: KEYS_PER_PAGE, ..keys.clone() };
+        let mut names = BTreeSet::new();
+        let mut next: Option<String> = None;
+        for field in fields {
+            let listing = self.list_heads(bucket, *field, &request).await?;
+            names.extend(listing.items);
+            next = next.into_iter().chain(listing.next).min();
+        }
+
+        // Beyond the earliest end, some listing is incomplete.
+        names.retain(|name| next.as_ref().is_none_or(|next| name <= next));
+        let keys = names.iter().map(|key| HeadKey::new(bucket, key)).collect::<Result<Vec<_>, _>>()?;
+
+        let mut page = PassPage { keys: keys.len() as u64, next, ..PassPage::default() };
         let mut visits = stream::iter(keys).map(visit).buffer_unordered(KEYS_AT_ONCE).boxed();
         while let Some(is_changed) = visits.try_next().await? {
             page.changed += u64::from(is_changed);

@@ -5,8 +5,8 @@ mod verification;
 pub(crate) use verification::VerifiedPrefixes;
 
 use crate::{
-    Body, Bucket, Error, Store, VersionId, VersionRecord, VersionState, Versioning,
-    head::{Command, HeadKey, StateUpdate},
+    Body, Bucket, CurrentRecord, Error, Store, VersionId, VersionRecord, VersionState, Versioning,
+    head::{Command, Context, Head, HeadKey, ReplicationStep, StateUpdate},
     object::RemoteLock,
     restore::RestoreMode,
 };
@@ -15,8 +15,9 @@ use rondel_core::proto::boxed;
 impl Store {
     /// Adds a version of another bucket, with its id, time, ETag and lock. Without a retention it gets this bucket's default.
     ///
-    /// If the key has the version with damaged data, this repairs it. A delete marker that is a replica in the other bucket too
-    /// is ignored if it would hide the current object: this bucket has probably sent it, and has removed it since.
+    /// If the key has the version with damaged data, this repairs it. The key adopts the [record](VersionState::current) if that
+    /// is later than its own. Without a record, a delete marker that is a replica in the other bucket too is ignored if it would
+    /// hide the current object: this bucket has probably sent it, and has removed it since.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the bucket lacks versioning, or lacks object lock for a locked version. Those of
@@ -27,14 +28,16 @@ impl Store {
         bucket: &Bucket,
         key: &str,
         mut record: VersionRecord,
-        state: VersionState,
+        mut state: VersionState,
         body: &mut dyn Body,
     ) -> Result<(), Error> {
         require_versioning(bucket)?;
         let head = HeadKey::new(bucket.id, key)?;
 
         let before = self.read_head(&head).await?;
-        if state.is_replica && before.version(None).is_some_and(|latest| record.hides(latest)) {
+        state.current = self.admit_record(bucket, &before, state.current).await?;
+        let is_returning = state.is_replica && state.current.is_none();
+        if is_returning && before.version(None).is_some_and(|latest| record.hides(latest)) {
             return Ok(());
         }
 
@@ -59,7 +62,8 @@ impl Store {
             has_legal_hold: state.lock.has_legal_hold,
             second_retention: None,
         };
-        let mode = RestoreMode { replaces: false, is_repair, remote_lock, request: None };
+        let step = ReplicationStep::Receive(state.current);
+        let mode = RestoreMode { replaces: false, is_repair, remote_lock, request: None, step };
         let is_written = self.write_record(bucket, &head, record.clone(), initial, body, mode).await?;
         let is_stored = is_written && !is_repair || self.update_state(bucket, key, &record, state).await?;
         if is_stored { Ok(()) } else { Err(Error::Replaced) }
@@ -78,19 +82,69 @@ impl Store {
         bucket: &Bucket,
         key: &str,
         record: &VersionRecord,
-        state: VersionState,
+        mut state: VersionState,
     ) -> Result<bool, Error> {
         require_versioning(bucket)?;
         // The source learns of a refusal before it sends the data.
         state.lock.admitted(&bucket.settings())?;
 
-        let Some(held) = self.version_by_serial(bucket, key, record.serial).await? else { return Ok(false) };
+        let head = HeadKey::new(bucket.id, key)?;
+        let before = self.read_head(&head).await?;
+        let Some(held) = self.find_by_serial(&head, &before, record.serial).await? else { return Ok(false) };
+        state.current = self.admit_record(bucket, &before, state.current).await?;
         if !self.update_state(bucket, key, record, state).await? {
             return Ok(false);
         }
 
         let is_new_state = state.revision > held.extension.remote_lock.revision;
         Ok(is_new_state || !self.is_damaged(bucket, key, &held, record).await?)
+    }
+
+    /// Gives a key the current record of another bucket, unless it has a later one.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the bucket lacks versioning, or a member runs an earlier release. [`Error::Unavailable`].
+    #[boxed]
+    pub async fn mirror_record(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        record: CurrentRecord,
+    ) -> Result<(), Error> {
+        require_versioning(bucket)?;
+        let head = HeadKey::new(bucket.id, key)?;
+        let record = self.admit_record(bucket, &self.read_head(&head).await?, Some(record)).await?;
+
+        let context = self.context(&bucket.settings(), key).await?;
+        let step = ReplicationStep::Receive(record);
+        self.execute(&head, Command::nothing(), Context { step, ..context }).await.map(drop)
+    }
+
+    /// Prepares the cluster for a replica, and returns the record that the key may adopt.
+    async fn admit_record(
+        &self,
+        bucket: &Bucket,
+        head: &Head,
+        offered: Option<CurrentRecord>,
+    ) -> Result<Option<CurrentRecord>, Error> {
+        let Some(offered) = offered else {
+            // The first replica rules out a downgrade anyway.
+            if !self.has_excluded_earlier_releases() {
+                self.prefer_records().await;
+            }
+            return Ok(None);
+        };
+        self.require_records().await?;
+
+        // This bucket has sent the marker. If that was before it mirrored deletes, it may have undone it without a record.
+        let since_ms = bucket.settings().mirrors_deletes_since_ms.unwrap_or(u64::MAX);
+        let may_be_undone = !offered.is_object
+            && offered.is_replica
+            && !offered.is_revised()
+            && offered.modified_ms < since_ms
+            && head.record.is_none()
+            && head.version(None).is_some_and(|live| live.object.is_some() && live.serial < offered.serial);
+        Ok((!may_be_undone).then_some(CurrentRecord { is_replica: !offered.is_replica, ..offered }))
     }
 
     /// Returns whether the key has the version.
@@ -111,7 +165,8 @@ impl Store {
             is_replicated: true,
         };
 
-        let context = self.context(&settings, key).await?;
+        let context =
+            Context { step: ReplicationStep::Receive(state.current), ..self.context(&settings, key).await? };
         match self.execute(&HeadKey::new(bucket.id, key)?, Command::Update(update), context).await {
             Err(Error::NoSuchVersion) => Ok(false),
             updated => updated.map(|_| true),

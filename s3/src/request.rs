@@ -55,6 +55,7 @@ impl Store {
 
         let rules = settings.replication.iter().flat_map(|replication| &replication.rules);
         context.replication = rules.filter(|rule| key.starts_with(&rule.prefix)).cloned().collect();
+        context.mirrors_deletes = settings.mirrors_deletes_of(key);
 
         let rules = settings.notifications.iter();
         let rules = rules.filter(|rule| key.starts_with(&rule.prefix) && key.ends_with(&rule.suffix));

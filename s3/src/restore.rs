@@ -4,7 +4,7 @@ use crate::{
     Attributes, Body, Bucket, Error, Lock, Object, ObjectPart, PARTS_MAX, PUT_BYTES_MAX, Store, Version,
     VersionId, VersionState,
     encryption::{DataKey, WrappedKey},
-    head::{Change, Command, Head, HeadKey, SavedLock, v1},
+    head::{Change, Command, Head, HeadKey, ReplicationStep, SavedLock, v1},
     multipart::multipart_etag,
     mutant::Mutant,
     object::{Content, Extension, RemoteLock},
@@ -16,9 +16,9 @@ use rondel_core::proto::boxed;
 /// version if it may replace, and otherwise leaves it.
 const VERIFIED_BYTES_MAX: u64 = 4 << 30;
 /// The end of the year 9000. Later times could overflow the serials and dates of the versions that follow.
-const TIME_MAX_MS: u64 = 221_876_928_000_000;
+pub(crate) const TIME_MAX_MS: u64 = 221_876_928_000_000;
 
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(crate) struct RestoreMode {
     /// Whether the version replaces another null version, or in a repair the held attributes.
     pub(crate) replaces: bool,
@@ -27,6 +27,7 @@ pub(crate) struct RestoreMode {
     pub(crate) remote_lock: RemoteLock,
     /// See [`Version::request`].
     pub(crate) request: Option<u64>,
+    pub(crate) step: ReplicationStep,
 }
 
 /// Everything about a version except its key, its data and its [state](VersionState).
@@ -159,9 +160,18 @@ impl Store {
 
         // A restore writes a key's newest object before the markers above it. The backup's id tells that object from a live
         // one, also after an interruption. An object that covers a live one must stay visible in its place.
-        let request = self.options().backup_id.filter(|_| live.is_none() || replaces);
-        let mut mode =
-            RestoreMode { replaces, is_repair: false, remote_lock: RemoteLock::default(), request };
+        let may_hide = live.is_none() || replaces;
+        let mut mode = RestoreMode {
+            replaces,
+            is_repair: false,
+            remote_lock: RemoteLock::default(),
+            request: self.options().backup_id.filter(|_| may_hide),
+            step: ReplicationStep::Restore { saved: state.current, replaces, may_hide },
+        };
+        if state.current.is_some() {
+            self.require_records().await?;
+        }
+
         match self.find_by_serial(&head, &before, record.serial).await {
             Ok(Some(held)) => {
                 self.restore_lock(bucket, key, &held, state, replaces).await?;
@@ -260,7 +270,7 @@ impl Store {
         }
         body.finish().await?;
 
-        let RestoreMode { replaces, is_repair, request, .. } = mode;
+        let RestoreMode { replaces, is_repair, request, step, .. } = mode;
         let master_key = extension.data_key.as_ref().map(WrappedKey::master);
         let command = match object {
             Some(object) if is_repair => {
@@ -272,6 +282,7 @@ impl Store {
             }
         };
         let mut context = self.context(&settings, head.key()).await?;
+        context.step = step;
         if is_repair && state.is_replica {
             // The other cluster has the data, and needs no delivery in return.
             context.replication.clear();

@@ -1,12 +1,12 @@
 //! A bucket's settings for encryption, object lock, notifications and replication.
 
 use crate::{Bucket, DefaultRetention, Error, Store, Version, Versioning};
-use rondel_core::{feed::FEEDS_PER_KEY_MAX, wire};
+use rondel_core::wire;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Each webhook of a bucket needs a feed, and so does its replication.
-const WEBHOOKS_MAX: usize = FEEDS_PER_KEY_MAX - 1;
+/// Each webhook of a bucket has its own queue in every changed head.
+const WEBHOOKS_MAX: usize = 7;
 
 /// The settings that this crate keeps among a bucket's [documents](Bucket::documents).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +23,16 @@ pub struct Settings {
     pub notifications: Vec<NotificationRule>,
     /// Where new versions are replicated to.
     pub replication: Option<Replication>,
+    /// Since when the destination learns of deletes by version id, in Unix milliseconds: see [`Store::set_mirror_deletes`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mirrors_deletes_since_ms: Option<u64>,
+    /// The number of times that the bucket has changed or given up its destination. The store maintains it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub destination_epoch: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Selects the events that a webhook gets. It gets each event once, under the first rule that matches.
@@ -85,6 +95,12 @@ impl Replication {
     }
 }
 
+/// Whether replication rules select the delete markers of a key, and so all its versions.
+pub(crate) fn replicates_markers(rules: &[ReplicationRule], key: &str) -> bool {
+    let deciding = rules.iter().find(|rule| key.starts_with(&rule.prefix) && rule.tags.is_empty());
+    deciding.is_some_and(|rule| rule.replicates_delete_markers)
+}
+
 /// Whether replication rules select a version. Each cluster expires its own objects, so none selects an expiry's marker.
 pub(crate) fn replicates(rules: &[ReplicationRule], key: &str, version: &Version) -> bool {
     if version.is_expiry_marker() {
@@ -116,6 +132,19 @@ impl Settings {
         } else {
             documents.insert(Self::DOCUMENT.to_owned(), serde_json::json!(self).to_string());
         }
+    }
+
+    /// Whether the destination gets the current record of a key.
+    pub(crate) fn mirrors_deletes_of(&self, key: &str) -> bool {
+        self.mirrors_deletes_since_ms.is_some()
+            && self.replication.as_ref().is_some_and(|to| replicates_markers(&to.rules, key))
+    }
+
+    /// Returns the least epoch that the settings `after` these may have.
+    pub(crate) fn next_destination_epoch(&self, after: &Self) -> u64 {
+        let destination = |settings: &Self| settings.replication.clone().map(|to| (to.target, to.bucket));
+        let is_given_up = self.replication.is_some() && destination(self) != destination(after);
+        self.destination_epoch.saturating_add(is_given_up.into())
     }
 
     pub(crate) fn needs_versioning(&self) -> bool {
@@ -166,6 +195,20 @@ impl Bucket {
 }
 
 impl Store {
+    /// Sets whether a bucket's destination learns of deletes by version id, for the rules that replicate delete markers. The
+    /// two buckets then agree on what is current. The destination keeps the deleted objects, but sets them aside.
+    ///
+    /// # Errors
+    /// As [`Store::update_bucket`]. [`Error::Invalid`] if a member runs an earlier release.
+    pub async fn set_mirror_deletes(&self, bucket: &Bucket, is_on: bool) -> Result<(), Error> {
+        let now_ms = self.env().unix_ms();
+        let change = |settings: &mut Settings| {
+            settings.mirrors_deletes_since_ms =
+                is_on.then(|| settings.mirrors_deletes_since_ms.unwrap_or(now_ms));
+        };
+        self.update_bucket(bucket, |bucket| bucket.change_settings(change)).await
+    }
+
     /// Validates the settings of a bucket that is about to be stored, and prepares the cluster for them.
     #[rondel_core::proto::boxed]
     pub(crate) async fn admit_settings(&self, before: &Settings, bucket: &Bucket) -> Result<(), Error> {
@@ -178,7 +221,13 @@ impl Store {
         if settings.encrypts && !before.encrypts {
             self.prepare_encryption().await?;
         }
-        self.exclude_earlier_releases().await?;
-        self.create_feeds(bucket).await
+        if settings.mirrors_deletes_since_ms.is_some() {
+            self.require_records().await?;
+        } else if (&settings.replication, &settings.notifications)
+            != (&before.replication, &before.notifications)
+        {
+            self.prefer_records().await;
+        }
+        self.exclude_earlier_releases().await
     }
 }

@@ -1,13 +1,21 @@
 //! The handle to a cluster's object storage, and its configuration.
 
 use crate::{
-    Bucket, Error, Keyring, RequestOptions, buckets::BucketCache, chunk::ChunkVnode, gc, head::Head,
-    metrics::Metrics, mutant::Mutant, pages, replica::VerifiedPrefixes,
+    Bucket, Error, Keyring, RequestOptions,
+    buckets::BucketCache,
+    chunk::ChunkVnode,
+    gc,
+    head::Head,
+    metrics::Metrics,
+    mutant::Mutant,
+    outbox::{self, CourierVnode},
+    pages,
+    replica::VerifiedPrefixes,
 };
 use metrics::{NoopRecorder, Recorder};
 use rondel_core::{
     Cluster,
-    consensus::{FORMAT_OF_REGISTER_SCHEMAS, PropertySet},
+    consensus::{FORMAT_OF_DELIVERY, FORMAT_OF_REGISTER_SCHEMAS, PropertySet},
     env::Env,
     node::{Builder, ChangeError, Properties},
     proto::boxed,
@@ -40,7 +48,11 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Adds the services of object storage to a node. They are idle until [`Store::enable`] is called.
 #[must_use]
 pub fn add_services(builder: Builder) -> Builder {
-    builder.register::<Bucket>().register::<Head>().service::<ChunkVnode>(())
+    builder
+        .register::<Bucket>()
+        .register::<Head>()
+        .service::<ChunkVnode>(())
+        .service::<CourierVnode>(<_>::default())
 }
 
 /// The settings of one node. Nodes of a cluster may differ in all of them.
@@ -99,6 +111,7 @@ pub(crate) struct Shared {
     pub(crate) memory: Budget,
     pub(crate) keyring: RwLock<Keyring>,
     pub(crate) pages: pages::State,
+    pub(crate) outbox: outbox::State,
     pub(crate) verified: VerifiedPrefixes,
 }
 
@@ -141,6 +154,7 @@ impl Store {
             memory: Budget::new(config.memory_bytes, spool),
             keyring: RwLock::default(),
             pages: pages::State::default(),
+            outbox: outbox::State::new(cluster),
             verified: VerifiedPrefixes::default(),
             config,
         };
@@ -199,14 +213,33 @@ impl Store {
     /// [`Error::Invalid`] names the members that run such a release. [`Error::Unavailable`].
     #[boxed]
     pub async fn exclude_earlier_releases(&self) -> Result<(), Error> {
-        self.0.cluster.require_format(FORMAT_OF_REGISTER_SCHEMAS).await.map_err(
-            |error| match Error::of_change(error) {
-                Error::Invalid(why) => {
-                    Error::Invalid(format!("the request needs a feature that not all members have: {why}"))
-                }
-                other => other,
-            },
-        )
+        self.require_format(FORMAT_OF_REGISTER_SCHEMAS).await
+    }
+
+    /// Permanently excludes the releases that know no current records.
+    pub(crate) async fn require_records(&self) -> Result<(), Error> {
+        if self.keeps_records() { Ok(()) } else { self.require_format(FORMAT_OF_DELIVERY).await }
+    }
+
+    /// As [`Store::require_records`], for work that also runs beside such releases, with their guarantees.
+    pub(crate) async fn prefer_records(&self) {
+        if let Err(error) = self.require_records().await {
+            tracing::debug!(%error, "S3 keys get no current records yet");
+        }
+    }
+
+    pub(crate) fn keeps_records(&self) -> bool {
+        self.0.cluster.has_format(FORMAT_OF_DELIVERY)
+    }
+
+    #[boxed]
+    async fn require_format(&self, format: u32) -> Result<(), Error> {
+        self.0.cluster.require_format(format).await.map_err(|error| match Error::of_change(error) {
+            Error::Invalid(why) => {
+                Error::Invalid(format!("the request needs a feature that not all members have: {why}"))
+            }
+            other => other,
+        })
     }
 
     pub(crate) fn has_excluded_earlier_releases(&self) -> bool {

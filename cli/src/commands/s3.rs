@@ -1,6 +1,7 @@
 //! `rondel s3`: enables, inspects and maintains S3 object storage through the admin API. S3 clients handle the objects.
 
 pub(super) mod key;
+mod replication;
 
 use super::cluster::{change, first, get};
 use crate::{
@@ -11,12 +12,12 @@ use crate::{
     targets::AdminHosts,
 };
 use clap::Subcommand;
-use indicatif::{HumanBytes, HumanCount};
+use indicatif::HumanBytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rondel_admin::api::{
     s3::{
         BucketNames, CheckPage, Enabled, ForgetLostReport, GcReport, GcRequest, LostFoundReport,
-        LostFoundRequest, Overview, ResyncPage, SetOwner,
+        LostFoundRequest, Overview, SetOwner,
     },
     status::Status,
 };
@@ -80,6 +81,13 @@ pub(crate) enum Command {
         #[command(flatten)]
         hosts: AdminHosts,
     },
+    /// Set whether a bucket's replica follows deletes by version id, such as the removal of a delete marker
+    #[command(
+        after_help = "Turning it on rules out a downgrade to release e978518 or older, here and at the destination."
+    )]
+    MirrorDeletes(replication::MirrorOptions),
+    /// Make the objects current again that mirrored deletes have set aside
+    Reinstate(replication::ReinstateOptions),
     /// Permanently drop the versions of a key that `rondel s3 check` reports as lost, so that listings work again
     ForgetLost {
         /// The bucket
@@ -92,25 +100,6 @@ pub(crate) enum Command {
     /// Manage the master keys of server-side encryption
     #[command(subcommand)]
     Key(key::Command),
-}
-
-/// The result of queuing a bucket for replication.
-#[derive(Serialize)]
-struct ResyncSummary {
-    bucket: String,
-    keys: u64,
-    queued: u64,
-}
-
-impl Report for ResyncSummary {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let queued = HumanCount(self.queued);
-        writeln!(
-            out,
-            "queued {queued} of {}; `rondel s3 status` shows the backlog",
-            counted(self.keys, "key")
-        )
-    }
 }
 
 /// The result of checking one bucket.
@@ -144,7 +133,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 let done: SetOwner = change(&hosts, "/v1/s3/set-owner", &SetOwner::new(bucket, user)).await?;
                 Ok(output.report(&done)?)
             }
-            Command::Resync { bucket, hosts } => resync(&hosts, bucket, output).await,
+            Command::Resync { bucket, hosts } => replication::resync(&hosts, bucket, output).await,
+            Command::MirrorDeletes(options) => replication::mirror_deletes(options, output).await,
+            Command::Reinstate(options) => replication::reinstate(options, output).await,
             Command::ForgetLost { bucket, key, hosts } => {
                 let request = json!({ "bucket": bucket, "key": key });
                 let report: ForgetLostReport = post_long(&hosts, "/v1/s3/forget-lost", &request).await?;
@@ -247,19 +238,6 @@ pub(super) async fn post_long<T: DeserializeOwned>(
         client.post(host, path, request).await.map_err(admin_client::explain)
     };
     first(hosts, path, post).await
-}
-
-async fn resync(hosts: &AdminHosts, bucket: String, output: Output) -> anyhow::Result<()> {
-    let mut summary = ResyncSummary { bucket, keys: 0, queued: 0 };
-    let mut next = Some(String::new());
-    while let Some(after) = next {
-        let request = json!({ "bucket": summary.bucket, "after": after });
-        let page: ResyncPage = post_long(hosts, "/v1/s3/resync", &request).await?;
-        summary.keys += page.keys;
-        summary.queued += page.queued;
-        next = page.next;
-    }
-    Ok(output.report(&summary)?)
 }
 
 async fn copy_unreferenced(hosts: &AdminHosts, bucket: String, output: Output) -> anyhow::Result<()> {

@@ -29,9 +29,14 @@ pub(super) fn retention(text: &str) -> Result<u64, String> {
 pub(super) fn moment(text: &str) -> Result<String, String> {
     // A backup's name may have that of another backup as a prefix.
     let date = text.rsplit_once("Z_").map_or(text, |(_, date)| date);
+    unix_ms(date).map(name_at)
+}
+
+/// Parses an ISO 8601 date as [`moment`] does, into Unix milliseconds.
+pub(super) fn unix_ms(date: &str) -> Result<u64, String> {
     let at = parse_moment(&date.trim().to_ascii_uppercase());
     let seconds = at.and_then(|at| u64::try_from(at.unix_timestamp()).ok());
-    seconds.map(|seconds| name_at(seconds * 1000)).ok_or_else(|| {
+    seconds.map(|seconds| seconds * 1000).ok_or_else(|| {
         "give a date and time as in ISO 8601, such as 2026-12-01T10:00 (UTC) or 2026-12-01T12:00+02:00"
             .to_owned()
     })

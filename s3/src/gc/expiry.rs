@@ -123,7 +123,7 @@ impl Store {
             recalls.push(successor);
         }
 
-        head.recall(recalls.clone(), None, 0).map_err(|_| Error::Replaced)?;
+        head.recall(recalls.clone(), &[], 0).map_err(|_| Error::Replaced)?;
         let count = head.versions.len();
         remove_noncurrent(&mut head, &rules, through, &self.dry_run(key, &context));
         if head.versions.len() == count || self.is_gc_paused() {
@@ -172,6 +172,7 @@ impl Store {
             now_ms: self.env().unix_ms(),
             passed_ms: self.env().passed_ms(),
             nonce: 0,
+            may_store_record: false,
         }
     }
 }

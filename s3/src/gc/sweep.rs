@@ -84,6 +84,7 @@ impl Store {
                 self.purge(bucket, Field::Objects, forced).await?;
                 self.purge_uploads(bucket).await?;
             }
+            self.prune_records().await?;
         }
         self.0.metrics.chunks_swept.increment(report.deleted_chunks);
         self.0.metrics.sweep_stopped.set(u8::from(report.is_stopped));

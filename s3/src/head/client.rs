@@ -4,9 +4,9 @@ use super::{
     Change, Command, Context, Failure, Head, HeadKey, Outcome, Recall,
     command::{Execute, Reply},
     operations::Rejection,
-    v1,
+    v1, v2,
 };
-use crate::{Error, Store, Versioning, error::LOCKED};
+use crate::{Error, Store, Versioning, error::LOCKED, pages::RecallNeeds};
 use rondel_core::{
     proto::boxed,
     register::{RegisterError, Registers},
@@ -69,10 +69,15 @@ impl Store {
                 self.spill_in_background(key);
             }
 
-            let Outcome::Failed(failure) = reply.outcome else { return Ok(reply.outcome) };
+            let Outcome::Failed(failure) = reply.outcome else {
+                self.hint_couriers(key, &message.context);
+                return Ok(reply.outcome);
+            };
             match failure {
                 Failure::NeedsRecall => {
-                    message.recalls = self.read_recalls(key, message.command.subject()).await?
+                    let is_delete = matches!(message.command, Command::Change(Change::Delete { .. }, _));
+                    let needs = RecallNeeds { subjects: message.subjects(), is_delete };
+                    message.recalls = self.read_recalls(key, needs).await?;
                 }
                 Failure::Rejected(Rejection::Limit(_)) if !has_spilled => {
                     self.spill(key).await?;
@@ -95,6 +100,11 @@ impl Store {
 
     async fn send(&self, key: &HeadKey, message: &Execute) -> Result<Reply, Error> {
         let heads = if message.command.frees_room() { self.heads()?.frees_room() } else { self.heads()? };
+        if self.keeps_records() {
+            return Ok(heads.alter(key.encode(), message).await?);
+        }
+
+        let message = &v2::Execute::from(message.clone());
         if !self.has_excluded_earlier_releases() {
             match self.send_in_first_schema(&heads, key, message).await {
                 Ok(Some(outcome)) => return Ok(outcome.into()),
@@ -112,9 +122,9 @@ impl Store {
         &self,
         heads: &Registers<Head>,
         key: &HeadKey,
-        message: &Execute,
+        message: &v2::Execute,
     ) -> Result<Option<Outcome>, RegisterError> {
-        if message.context != Context::default() || !message.recalls.is_empty() {
+        if message.context != v2::Context::default() || !message.recalls.is_empty() {
             return Ok(None);
         }
 

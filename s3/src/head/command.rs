@@ -1,17 +1,18 @@
 //! The message that changes a head, and the steps that all its commands share.
 //!
-//! The key's coordinator moves the versions that the sender has read from pages into the head, applies the command, checks
-//! that no locked version is gone, and records the difference in the outbox. A failure discards all of that.
+//! The key's coordinator moves the versions that the sender has read from pages into the head, applies the command, updates
+//! the current record, checks that no locked version is gone, and records the difference in the outbox. A failure discards all of that.
 
 use super::{
-    Change, HEAD_BYTES_MAX, Head, HeadKey, LockChange, OutboxChange, PageSwap, Recall, SavedLock, Source,
-    StateUpdate, Subscription, effects::Cause, lock::Authority, operations::Rejection,
+    Change, HEAD_BYTES_MAX, Head, HeadKey, LockChange, OutboxChange, PageSwap, Recall, ReplicationStep,
+    SavedLock, Source, StateUpdate, Subscription, current::CommandTraits, effects::Cause, lock::Authority,
+    operations::Rejection,
 };
 use crate::{
     Attributes, EventKind, LifecycleRule, Object, ReplicationRule, Upload, UploadId, Version, VersionId,
     encryption::WrappedKey,
     lifecycle,
-    object::{Content, Extension},
+    object::{Content, EXPIRY_NONCE, Extension},
 };
 use rondel_core::{
     message,
@@ -21,7 +22,7 @@ use rondel_core::{
     wire,
 };
 
-#[message(id = 3, reply = Reply, released = none)]
+#[message(id = 4, reply = Reply, released = none)]
 pub(super) struct Execute {
     pub(super) command: Command,
     pub(super) context: Context,
@@ -72,6 +73,9 @@ pub(crate) struct Context {
     pub(crate) created_by: EventKind,
     pub(crate) principal: String,
     pub(crate) source_ip: String,
+    /// Whether the key's destination gets its current record.
+    pub(crate) mirrors_deletes: bool,
+    pub(crate) step: ReplicationStep,
 }
 
 /// The inputs of one application of a command.
@@ -83,6 +87,8 @@ pub(crate) struct Scope<'a> {
     /// The time that has certainly passed, by which lifecycle rules apply.
     pub(crate) passed_ms: u64,
     pub(crate) nonce: u64,
+    /// Whether all members can read the third schema of heads.
+    pub(crate) may_store_record: bool,
 }
 
 #[wire(released = none)]
@@ -152,6 +158,11 @@ impl From<Change> for Command {
 }
 
 impl Command {
+    /// Returns a command without an effect of its own, for a [`ReplicationStep`].
+    pub(crate) fn nothing() -> Self {
+        Self::Outbox(OutboxChange::Replicated(Vec::new()))
+    }
+
     /// Whether the command is admitted on a full disk.
     pub(super) fn frees_room(&self) -> bool {
         match self {
@@ -190,36 +201,61 @@ impl Command {
 impl Alter<Head> for Execute {
     fn alter(message: &Msg<Self>, draft: &mut Draft<'_, Head>) -> Result<Reply, Refusal> {
         let head = draft.value().map(Msg::to_owned).unwrap_or_default();
-        message.to_owned().run(head, draft)
+        message.to_owned().run(head, draft, true)
     }
 }
 
 impl Execute {
-    pub(super) fn run(self, head: Head, draft: &mut Draft<'_, Head>) -> Result<Reply, Refusal> {
-        let key =
-            HeadKey::decode(draft.key()).ok_or_else(|| Refusal::Because("the key is malformed".into()))?;
-        Ok(self.try_run(key.key(), head, draft).unwrap_or_else(|failure| Outcome::Failed(failure).into()))
+    /// Returns the serials of the versions that must be in the head, if the key has them.
+    pub(super) fn subjects(&self) -> [Option<u128>; 3] {
+        let subject = self.command.subject();
+        let candidate = self.context.step.candidate(subject);
+        [subject, candidate, candidate.map(|serial| serial | EXPIRY_NONCE)]
     }
 
-    fn try_run(self, key: &str, mut head: Head, draft: &mut Draft<'_, Head>) -> Result<Reply, Failure> {
+    pub(super) fn run(
+        self,
+        head: Head,
+        draft: &mut Draft<'_, Head>,
+        may_store_record: bool,
+    ) -> Result<Reply, Refusal> {
+        let key =
+            HeadKey::decode(draft.key()).ok_or_else(|| Refusal::Because("the key is malformed".into()))?;
+        let reply = self.try_run(key.key(), head, draft, may_store_record);
+        Ok(reply.unwrap_or_else(|failure| Outcome::Failed(failure).into()))
+    }
+
+    fn try_run(
+        self,
+        key: &str,
+        mut head: Head,
+        draft: &mut Draft<'_, Head>,
+        may_store_record: bool,
+    ) -> Result<Reply, Failure> {
+        let subjects = self.subjects();
         let Self { command, context, recalls, nonce } = self;
+        let now_ms = draft.unix_ms();
         let scope =
-            Scope { key, context: &context, now_ms: draft.unix_ms(), passed_ms: draft.passed_ms(), nonce };
+            Scope { key, context: &context, now_ms, passed_ms: draft.passed_ms(), nonce, may_store_record };
         let may_grow = matches!(&command, Command::Change(change, _) if !change.frees_room());
         let only_moves = matches!(command, Command::SwapPages(_));
         let cause = Cause::of(&command, &context);
+        let traits = CommandTraits::of(&command);
 
-        head.recall(recalls, command.subject(), scope.now_ms)?;
+        head.recall(recalls, &subjects, now_ms)?;
         let before = head.clone();
-        let outcome = head.execute(command, &scope)?;
+        let mut outcome = head.execute(command, &scope)?;
+        let mut is_decided = false;
         if !only_moves {
+            is_decided = head.update_record(&before, &traits, &mut outcome, &scope)?;
             head.check_locks(&before, &context)?;
         }
         if !head.has_latest() {
             return Err(Failure::NeedsRecall);
         }
 
-        let dropped_events = head.record_effects(&before, cause, &outcome, &scope, draft.next_token());
+        let dropped_events =
+            head.record_effects(&before, cause, &outcome, is_decided, &scope, draft.next_token());
         if head == before {
             return Ok(outcome.into());
         }

@@ -1,6 +1,9 @@
 //! Derives a command's events, and the versions to replicate, from what it has done to the head.
 
-use super::{Change, Command, Context, Head, LockChange, OutboxChange, Outcome, PendingRange, Scope, Source};
+use super::{
+    Change, Command, Context, Head, LockChange, OutboxChange, Outcome, PendingRange, ReplicationStep, Scope,
+    Source,
+};
 use crate::{Event, EventKind, NotificationRule, Version, settings::replicates};
 use rondel_core::wire;
 
@@ -9,7 +12,7 @@ use rondel_core::wire;
 #[derive(PartialEq, Eq)]
 pub(crate) struct Subscription {
     rule: String,
-    target: String,
+    pub(crate) target: String,
     kinds: Vec<EventKind>,
 }
 
@@ -60,6 +63,15 @@ impl Cause {
             Command::RestoreLock(saved) => Self::Restore(saved.serial),
             Command::Repair { serial, .. } => Self::Restore(*serial),
             Command::Outbox(OutboxChange::Resync) => Self::Resync,
+            // Another record can remove a marker, or bring one back.
+            Command::Update(_) | Command::Outbox(_)
+                if matches!(
+                    context.step,
+                    ReplicationStep::Receive(_) | ReplicationStep::Reinstate { .. }
+                ) =>
+            {
+                Self::Write(EventKind::Put)
+            }
             _ => Self::Maintenance,
         }
     }
@@ -81,6 +93,7 @@ impl Head {
         before: &Self,
         cause: Cause,
         outcome: &Outcome,
+        is_decided: bool,
         scope: &Scope<'_>,
         token: u64,
     ) -> u64 {
@@ -88,6 +101,11 @@ impl Head {
         if !scope.context.subscriptions.is_empty() || !scope.context.replication.is_empty() {
             recorder.record(before, cause, outcome);
         }
+        if is_decided && scope.context.mirrors_deletes {
+            recorder.mirror();
+        }
+
+        self.trim_confirmations();
         self.trim_outbox()
     }
 }
@@ -114,7 +132,7 @@ impl Recorder<'_> {
                     self.replicate(&version);
                 }
             }
-            (Cause::Resync, _) => self.add_range(self.head.version(None).map_or(0, Version::serial), 0),
+            (Cause::Resync, _) => self.add_range(self.head.versions.first().map_or(0, Version::serial), 0),
             (Cause::Annotation(_) | Cause::Maintenance, _) => {}
         }
     }
@@ -169,6 +187,14 @@ impl Recorder<'_> {
         {
             held.extension.is_replicated = true;
             self.add_range(version.serial, version.serial);
+        }
+    }
+
+    /// Queues the version in force, which the destination may have expired. The serial 0 stands for the record alone.
+    fn mirror(&mut self) {
+        match self.head.version_by_serial(self.head.current_record().serial).cloned() {
+            Some(version) => self.replicate(&version),
+            None => self.add_range(0, 0),
         }
     }
 

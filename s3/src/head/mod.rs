@@ -3,6 +3,8 @@
 mod client;
 mod command;
 mod conditions;
+mod confirmations;
+mod current;
 mod effects;
 mod index;
 mod lock;
@@ -12,18 +14,27 @@ mod pages;
 mod repair;
 mod salvage;
 pub(crate) mod v1;
+pub(crate) mod v2;
 
 pub(crate) use client::ATTEMPTS_MAX;
 pub(crate) use command::{Command, Context, Failure, Outcome, Scope};
 pub use conditions::Conditions;
+pub(crate) use current::{ReplicationStep, StoredRecord};
 pub(crate) use effects::Subscription;
-pub(crate) use index::{Field, decode_summary, key_of_term, listing_prefix, outbox_prefix};
+pub(crate) use index::{
+    Field, decode_outbox_term, decode_summary, key_of_term, listing_prefix, outbox_prefix,
+};
 pub(crate) use lock::{Authority, LockChange, SavedLock, StateUpdate};
 pub(crate) use operations::{Change, NewVersion, Source};
 pub(crate) use outbox::{EventPage, EventQueue, Outbox, OutboxChange, PendingRange, RANGES_MAX};
 pub(crate) use pages::{Blob, Page, PageSwap, Recall};
 
-use crate::{Config, Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId, object::Extension};
+use crate::{
+    Config, Error, KEY_BYTES_MAX, Store, Upload, UploadId, Version, VersionId,
+    object::Extension,
+    outbox::{BucketOrigin, KeepOrigin},
+};
+use confirmations::Confirmations;
 use rondel_core::{
     Cluster,
     causal::is_future,
@@ -34,6 +45,7 @@ use rondel_core::{
     vnode::Index,
     wire,
 };
+use std::time::Duration;
 
 /// The maximum number of versions in a head. A delete may add one marker beyond it. Older versions move to pages, so this
 /// limits a key only while the cluster has members of a release without pages.
@@ -91,6 +103,11 @@ pub(crate) struct Head {
     /// The remaining versions, newest first.
     pub(crate) pages: Vec<Page>,
     pub(crate) outbox: Outbox,
+    /// The current record, unless the versions imply it.
+    pub(crate) record: Option<StoredRecord>,
+    pub(crate) confirmations: Confirmations,
+    /// Set only in the row under a bucket's id alone, which is no key's head.
+    pub(crate) deleted_bucket: Option<BucketOrigin>,
 }
 
 /// A reminder that an upload may have chunks that are not needed.
@@ -106,9 +123,17 @@ pub(crate) struct Garbage {
 }
 
 impl Head {
-    /// Returns the version with this id, or the latest.
+    /// Returns the version with this id, or the current one.
     pub(crate) fn version(&self, id: Option<VersionId>) -> Option<&Version> {
-        self.versions.iter().find(|version| id.is_none_or(|id| version.id() == id))
+        self.position(id).map(|at| &self.versions[at])
+    }
+
+    fn position(&self, id: Option<VersionId>) -> Option<usize> {
+        self.versions.iter().position(|version| match (id, &self.record) {
+            (Some(id), _) => version.id() == id,
+            (None, Some(stored)) => stored.record.shows(version),
+            (None, None) => true,
+        })
     }
 
     pub(crate) fn version_by_serial(&self, serial: u128) -> Option<&Version> {
@@ -164,7 +189,8 @@ impl Head {
     /// Returns a version without an object that is newer than all others. `nonce` must be random.
     pub(crate) fn next_version(&self, now_ms: u64, nonce: u64, is_null: bool) -> Version {
         let latest = self.versions.first();
-        let clock = latest.map_or(0, |latest| (latest.serial >> 64) + 1).max(u128::from(now_ms) << 16);
+        let highest = latest.map(Version::serial).max(self.record.map(|stored| stored.record.stamp));
+        let clock = highest.map_or(0, |serial| (serial >> 64) + 1).max(u128::from(now_ms) << 16);
         // Dates keep their order despite a small skew between coordinators, but a wrong date is not inherited.
         let inherited_ms = latest.map(|latest| latest.modified_ms).filter(|ms| !is_future(*ms, now_ms));
         let modified_ms = inherited_ms.unwrap_or(0).max(now_ms);
@@ -194,15 +220,24 @@ impl Register for Head {
     fn operations(on: &mut Operations<Self>) {
         on.add::<v1::Edit>();
         on.add::<v1::Repair>();
+        on.add::<v2::Execute>();
         on.add::<command::Execute>();
+        on.add::<KeepOrigin>();
     }
 
     fn migrate(earlier: &EarlierValue<'_>) -> Option<Self> {
-        earlier.decode::<v1::Head>().map(Self::from)
+        earlier.decode::<v1::Head>().map(Self::from).or_else(|| earlier.decode::<v2::Head>().map(Self::from))
     }
 
     fn downgrade(&self) -> Option<DowngradedValue> {
-        self.to_first_schema().as_ref().map(DowngradedValue::new)
+        match self.to_first_schema() {
+            Some(first) => Some(DowngradedValue::new(&first)),
+            None => self.to_second_schema().as_ref().map(DowngradedValue::new),
+        }
+    }
+
+    fn ttl(&self) -> Option<Duration> {
+        self.deleted_bucket.as_ref().map(|_| BucketOrigin::TTL)
     }
 
     fn prefix_len(key: &[u8]) -> usize {
@@ -210,8 +245,9 @@ impl Register for Head {
     }
 
     fn index(key: &[u8], head: &Msg<Self>, out: &mut Index) {
-        if let Some(key) = HeadKey::decode(key) {
-            index::add_entries(&key, &head.to_owned(), out);
+        match HeadKey::decode(key) {
+            Some(key) => index::add_entries(&key, &head.to_owned(), out),
+            None => out.exclude_from_totals(),
         }
     }
 

@@ -187,11 +187,11 @@ impl Head {
         Ok(Outcome::Done)
     }
 
-    /// Returns the version with this id, or the latest, unless it is a delete marker.
+    /// Returns the version with this id, or the current one, unless it is a delete marker.
     pub(super) fn object_version_mut(&mut self, id: Option<VersionId>) -> Result<&mut Version, Rejection> {
         let missing = if id.is_some() { Rejection::NoSuchVersion } else { Rejection::NoSuchKey };
-        let version =
-            self.versions.iter_mut().find(|version| id.is_none_or(|id| version.id() == id)).ok_or(missing)?;
+        let at = self.position(id).ok_or(missing)?;
+        let version = &mut self.versions[at];
         if version.object.is_some() { Ok(version) } else { Err(Rejection::NoSuchKey) }
     }
 
@@ -239,10 +239,10 @@ impl Head {
         }
         conditions.check_put(self.version(None))?;
         let is_null = versioning != Versioning::Enabled;
-        self.add(
-            Version { request, object: Some(object), extension, ..self.next_version(now_ms, nonce, is_null) },
-            now_ms,
-        )
+        let version =
+            Version { request, object: Some(object), extension, ..self.next_version(now_ms, nonce, is_null) };
+        self.record = None;
+        self.add(version, now_ms)
     }
 
     fn restore(&mut self, version: Version, replaces: bool, now_ms: u64) -> Result<Outcome, Rejection> {
@@ -256,7 +256,7 @@ impl Head {
 
         // The object that this restore has written now has its marker. If a client undoes that delete, it is live.
         if version.object.is_none()
-            && let Some(latest) = self.versions.first_mut()
+            && let Some(latest) = self.position(None).map(|at| &mut self.versions[at])
             && latest.serial < version.serial
         {
             latest.request.take_if(|request| Some(*request) == version.request);
@@ -322,6 +322,7 @@ impl Head {
         }
         let marker = self.next_version(now_ms, nonce, versioning == Versioning::Suspended);
         let outcome = Outcome::of(&marker);
+        self.record = None;
         self.insert_version(marker, now_ms);
         outcome
     }

@@ -166,7 +166,7 @@ impl Head {
     /// Removes empty entries, and drops the oldest events of full queues. Returns the number of dropped events.
     pub(super) fn trim_outbox(&mut self) -> u64 {
         self.outbox.queues.retain(|queue| queue.since_ms().is_some());
-        if self.versions.is_empty() {
+        if self.versions.is_empty() && self.record.is_none() {
             self.outbox.ranges.clear();
         }
 

@@ -1,7 +1,7 @@
 //! A head's list of pages: immutable runs of old versions, stored in chunks.
 //!
 //! A version is either in the head or live in one page. The ranges of pages do not overlap, but the head may have versions
-//! within them. The latest version and the null version are always in the head. Commands change only versions in the head, so
+//! within them. The newest, the current and the null version are always in the head. Commands change only versions in the head, so
 //! an old version is first *recalled*: the head takes it back, and marks its place in the page as dead.
 
 use super::{Failure, Garbage, Head};
@@ -32,7 +32,7 @@ pub(crate) struct Page {
     dead: Vec<u8>,
 }
 
-/// Versions of a page with their positions. If the page has the command's subject, that is among them.
+/// Versions of a page with their positions. If the page has subjects of the command, they are among them.
 #[wire(released = none)]
 pub(crate) struct Recall {
     pub(crate) page: UploadId,
@@ -134,16 +134,15 @@ impl Head {
         self.pages.is_empty() || self.newer_than_pages() > 0
     }
 
-    /// Moves versions from pages into the head. Afterwards the key has the version `subject` only if the head has it.
+    /// Moves versions from pages into the head. Afterwards the key has a version of `subjects` only if the head has it.
     pub(crate) fn recall(
         &mut self,
         recalls: Vec<Recall>,
-        subject: Option<u128>,
+        subjects: &[Option<u128>],
         now_ms: u64,
     ) -> Result<(), Failure> {
-        if let Some(page) = subject.and_then(|serial| self.page_of(serial))
-            && recalls.iter().all(|recall| recall.page != page.blob.upload)
-        {
+        let mut pages = subjects.iter().flatten().filter_map(|serial| self.page_of(*serial));
+        if pages.any(|page| recalls.iter().all(|recall| recall.page != page.blob.upload)) {
             return Err(Failure::NeedsRecall);
         }
 
@@ -170,6 +169,9 @@ impl Head {
         PageSwap { old, moved, new }: PageSwap,
         now_ms: u64,
     ) -> Result<(), Failure> {
+        if moved.iter().any(|version| self.is_pinned(version.serial)) {
+            return Err(Failure::Conflict);
+        }
         for version in moved {
             let at = self.versions.iter().position(|held| *held == version).ok_or(Failure::Conflict)?;
             self.versions.remove(at);

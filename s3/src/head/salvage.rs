@@ -1,12 +1,15 @@
 //! Adds the versions of a head that an accepted loss has dropped to the key's current head.
 
-use super::{Command, Context, Failure, Head, HeadKey, Scope, StateUpdate, VERSIONS_MAX};
-use crate::{Error, Store, Version, chunk::ChunkKey};
+use super::{Command, Context, Failure, Head, HeadKey, ReplicationStep, Scope, StateUpdate, VERSIONS_MAX};
+use crate::{CurrentRecord, Error, Store, Version, chunk::ChunkKey};
 use rondel_core::register::{LostWrite, RegisterError, SalvageOutcome};
 
 impl Store {
     /// Restores the lost versions whose chunks all exist, so that a readable object is never replaced by a damaged one.
     pub(super) async fn salvage_head(&self, lost: LostWrite<Head>) -> Result<SalvageOutcome, RegisterError> {
+        if lost.value.deleted_bucket.is_some() {
+            return Ok(SalvageOutcome::Superseded);
+        }
         let Some(key) = HeadKey::decode(&lost.key) else { return Ok(SalvageOutcome::Unreadable) };
         let current = lost.current.as_ref().map(|current| current.value.clone()).unwrap_or_default();
         if !current.fits_first_schema() || !lost.value.fits_first_schema() {
@@ -41,11 +44,12 @@ impl Store {
         // A head that has gone back may list pages that have been collected since.
         self.forget_lost_pages(key).await?;
 
-        let mut outcomes = self.salvage_versions(key, lost.versions.clone()).await?;
+        let record = lost.record.map(|stored| stored.record);
+        let mut outcomes = self.salvage_versions(key, lost.versions.clone(), record).await?;
         for page in &lost.pages {
             match self.live_versions(key, page).await {
                 Err(Error::Replaced | Error::MissingData(_)) => outcomes.push(SalvageOutcome::Unreadable),
-                versions => outcomes.extend(self.salvage_versions(key, versions?).await?),
+                versions => outcomes.extend(self.salvage_versions(key, versions?, record).await?),
             }
         }
 
@@ -57,6 +61,7 @@ impl Store {
         &self,
         key: &HeadKey,
         versions: Vec<Version>,
+        record: Option<CurrentRecord>,
     ) -> Result<Vec<SalvageOutcome>, Error> {
         let current = self.read_head(key).await?;
         let mut outcomes = Vec::new();
@@ -72,7 +77,8 @@ impl Store {
                 _ => {}
             }
 
-            match self.execute(key, Command::Salvage(version), Context::default()).await {
+            let context = Context { step: ReplicationStep::Receive(record), ..Context::default() };
+            match self.execute(key, Command::Salvage(version), context).await {
                 Ok(_) => outcomes.push(SalvageOutcome::Restored),
                 Err(error) if error.is_locked() => {}
                 Err(error) => return Err(error),

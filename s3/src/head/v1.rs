@@ -98,12 +98,13 @@ fn execute(
     }
 
     let message = Execute { command, context: Context::default(), recalls: Vec::new(), nonce };
-    Ok(message.run(head, draft)?.outcome)
+    Ok(message.run(head, draft, false)?.outcome)
 }
 
 impl super::Head {
     pub(super) fn fits_first_schema(&self) -> bool {
-        self.pages.is_empty()
+        self.fits_second_schema()
+            && self.pages.is_empty()
             && self.outbox.is_empty()
             && self.versions.iter().all(|version| version.extension.is_empty())
             && self.uploads.iter().all(|upload| upload.extension.is_empty())

@@ -1,39 +1,36 @@
 //! Delivery of events and replicated versions from the outboxes of heads (docs/internals/s3-internals.md).
 //!
-//! Each destination of a bucket has a change feed of the bucket's heads, so one that is down delays no other. The feed only
-//! says which heads to look at. A new feed starts with all of them, so the loss of a feed loses no delivery.
+//! Each key has one node as its *courier*. A write sends it a hint, and a scan of the heads' index finds the keys whose hints
+//! were lost. So only the heads are durable, and a destination without a backlog costs nothing.
 
+mod backlog;
+mod courier;
+mod destination;
+mod earlier_feeds;
 mod event;
-mod feeds;
+mod hints;
 mod notify;
+mod queue;
 mod replicate;
+mod scan;
+mod service;
 
+pub use backlog::Backlog;
+pub(crate) use destination::{BucketOrigin, KeepOrigin};
 pub use event::{Event, EventBatch, EventKind};
-pub use feeds::Backlog;
 pub use replicate::ReplicationStatus;
+pub(crate) use service::CourierVnode;
 
 use crate::{
-    Bucket, Error, Replication, Store, Version,
-    head::{Command, Context, Head, HeadKey, OutboxChange},
-    mutant::Mutant,
+    Bucket, CurrentRecord, Error, Replication, Store, Version,
+    head::{Command, Context, HeadKey, OutboxChange},
 };
-use feeds::Destination;
-use futures_util::future::{BoxFuture, join};
-use rondel_core::{
-    env::TaskHandle,
-    feed::{Consumer, Feed, FeedState, Poll, RawChange},
-    proto::boxed,
+use futures_util::future::{BoxFuture, join4};
+use rondel_core::{Cluster, proto::boxed, request::Service};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::sync::Semaphore;
-
-/// The most requests with events or small versions that a node has in flight to one destination.
-const SMALL_REQUESTS_MAX: usize = 16;
-/// The most large versions that a node sends to one destination at once.
-const LARGE_REQUESTS_MAX: usize = 4;
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// Long enough for the largest object on a slow link.
-const CALL_TIMEOUT: Duration = Duration::from_hours(30 * 24);
 
 /// Carries events and versions out of the cluster.
 ///
@@ -50,6 +47,35 @@ pub trait Transport: Send + Sync {
         key: &'a str,
         version: &'a Version,
     ) -> BoxFuture<'a, Result<(), String>>;
+
+    /// As [`Transport::replicate`], with `record` as the version's [`current`](crate::VersionState::current). Without a
+    /// version it gives the record to [`Store::mirror_record`]. Only buckets that
+    /// [mirror deletes](Store::set_mirror_deletes) need it, and by default it fails.
+    fn mirror<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        to: &'a Replication,
+        key: &'a str,
+        version: Option<&'a Version>,
+        record: CurrentRecord,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        let _ = (bucket, to, key, version, record);
+        Box::pin(std::future::ready(Err("this program's transport can't mirror deletes".into())))
+    }
+}
+
+/// What a node keeps in memory for the outbox.
+pub(crate) struct State {
+    couriers: Service<CourierVnode>,
+    hints: hints::PendingHints,
+    /// The names of buckets by their ids, which never change.
+    names: Mutex<BTreeMap<u64, String>>,
+}
+
+impl State {
+    pub(crate) fn new(cluster: &Cluster) -> Self {
+        Self { couriers: cluster.service(), hints: hints::PendingHints::default(), names: Mutex::default() }
+    }
 }
 
 impl Store {
@@ -60,108 +86,14 @@ impl Store {
         while !self.has_excluded_earlier_releases() {
             feeds.changed().await;
         }
-
-        let consume = async {
-            let mut tasks = BTreeMap::new();
-            loop {
-                let mut ended = std::mem::take(&mut tasks);
-                for (feed, destination) in self.outbox_feeds() {
-                    let id = feed.id();
-                    if feed.state() == FeedState::Active {
-                        tasks.insert(
-                            id,
-                            ended
-                                .remove(&id)
-                                .unwrap_or_else(|| self.spawn_courier(feed, destination, &transport)),
-                        );
-                    }
-                }
-                drop(ended);
-                feeds.changed().await;
-            }
-        };
-        join(consume, self.maintain_feeds()).await;
+        join4(self.run_courier(transport), self.send_hints(), self.run_scans(), self.retire_feeds()).await;
     }
 
     pub(crate) async fn change_outbox(&self, key: &HeadKey, change: OutboxChange) -> Result<(), Error> {
         self.execute(key, Command::Outbox(change), Context::default()).await.map(drop)
     }
-
-    fn spawn_courier(
-        &self,
-        feed: Feed,
-        destination: Destination,
-        transport: &Arc<dyn Transport>,
-    ) -> AbortOnDrop {
-        let courier = Courier {
-            store: self.clone(),
-            transport: transport.clone(),
-            destination,
-            small_requests: Semaphore::new(SMALL_REQUESTS_MAX),
-            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
-        };
-        AbortOnDrop(self.env().spawn("s3-outbox", async move {
-            feed.consume(&courier).await;
-        }))
-    }
 }
 
-struct AbortOnDrop(TaskHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-/// One node's consumer of one destination's feed.
-struct Courier {
-    store: Store,
-    transport: Arc<dyn Transport>,
-    destination: Destination,
-    small_requests: Semaphore,
-    large_requests: Semaphore,
-}
-
-impl Consumer for Courier {
-    fn call_timeout(&self) -> Duration {
-        CALL_TIMEOUT
-    }
-
-    fn backoff_max(&self) -> Duration {
-        BACKOFF_MAX
-    }
-
-    fn prepare(&self, poll: &mut Poll) -> Result<(), String> {
-        let replicas = self.store.replicas().map_err(|error| error.to_string())?;
-        poll.n_vals = Some(replicas..=replicas);
-        Ok(())
-    }
-
-    fn deliver<'a>(&'a self, changes: &'a [RawChange]) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move {
-            for change in changes {
-                let head = change.register::<Head>().map_err(|error| error.to_string())?;
-                let Some((key, head)) = HeadKey::decode(&change.key).zip(head) else { continue };
-
-                let drained = match &self.destination.webhook {
-                    Some(webhook) => self.drain_events(&key, &head.value, webhook).await,
-                    None => self.drain_ranges(&key, &head.value).await,
-                };
-                drained.map_err(|error| format!("key {:.200}: {error}", format!("{:?}", key.key())))?;
-            }
-            Ok(())
-        })
-    }
-}
-
-impl Courier {
-    /// Converts the result of a call of the transport.
-    fn checked(&self, sent: Result<(), String>) -> Result<(), Error> {
-        if self.store.breaks(Mutant::AcknowledgeFailedDelivery) {
-            Ok(())
-        } else {
-            sent.map_err(Error::Unavailable)
-        }
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

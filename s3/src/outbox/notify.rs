@@ -1,8 +1,8 @@
 //! Sends the events of one key to one webhook, in order.
 
-use super::{Courier, Event, EventBatch};
+use super::{BucketOrigin, Event, EventBatch, courier::Courier};
 use crate::{
-    Error, Owner,
+    Error,
     head::{Head, HeadKey, OutboxChange},
     lifecycle::DAY_MS,
 };
@@ -11,7 +11,7 @@ const BATCH_EVENTS_MAX: usize = 100;
 /// A failed event of a deleted bucket is dropped at this age, since no client can remove its notification rule.
 const ORPHAN_AGE_MAX_MS: u64 = DAY_MS;
 
-impl Courier {
+impl Courier<'_> {
     pub(super) async fn drain_events(&self, key: &HeadKey, head: &Head, webhook: &str) -> Result<(), Error> {
         let Some(queue) = head.outbox.queue(webhook) else { return Ok(()) };
         let acknowledge = |through| {
@@ -37,17 +37,21 @@ impl Courier {
     async fn send_events(&self, key: &HeadKey, webhook: &str, events: &[Event]) -> Result<(), Error> {
         let metrics = &self.store.0.metrics;
         for events in events.chunks(BATCH_EVENTS_MAX) {
-            let _request = self.small_requests.acquire().await;
-            let bucket = self.store.bucket_of(&self.destination).await?;
-            let owner = match &bucket {
+            let _request = self.limits.small_requests.acquire().await;
+            let bucket = self.store.bucket_by_id(key.bucket()).await?;
+            let origin = match &bucket {
                 Some(bucket) if !bucket.settings().webhooks().contains(webhook) => return Ok(()),
-                Some(bucket) => bucket.owner.clone(),
-                None => Owner { name: self.destination.owner.clone(), id: self.destination.owner_id },
+                Some(bucket) => Some(BucketOrigin::of(bucket)),
+                None => self.store.origin_of_deleted(key.bucket()).await?,
+            };
+            let Some(BucketOrigin { name, owner }) = origin else {
+                metrics.events_dropped.increment(events.len() as u64);
+                continue;
             };
 
             let batch = EventBatch {
                 target: webhook.to_owned(),
-                bucket: self.destination.bucket.clone(),
+                bucket: name,
                 owner,
                 key: key.key().to_owned(),
                 events: events.to_vec(),

@@ -1,10 +1,10 @@
 //! The source's side of replication: sends the versions in a head's pending ranges, newest first.
 
-use super::{Courier, feeds::disabled_rules_digest};
+use super::{courier::Courier, queue::DeliveryOutcome};
 use crate::{
-    Bucket, Error, PassPage, Replication, Store, Version,
-    head::{Command, Field, Head, HeadKey, OutboxChange, PendingRange, RANGES_MAX},
-    settings::replicates,
+    Bucket, Error, ListRequest, PassPage, Replication, Store, Version,
+    head::{Command, Context, Field, Head, HeadKey, OutboxChange, PendingRange, RANGES_MAX, ReplicationStep},
+    settings::{replicates, replicates_markers},
 };
 use rondel_core::{env::Env, proto::boxed};
 use std::time::{Duration, Instant};
@@ -30,7 +30,8 @@ pub enum ReplicationStatus {
 }
 
 impl Store {
-    /// Returns a version's replication status. It has none unless a rule selected it when it was written or changed.
+    /// Returns a version's replication status. It has none unless a rule selected it when it was written or changed,
+    /// and none if the present destination has yet to get it by a resync.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
@@ -44,20 +45,22 @@ impl Store {
         if version.extension.is_replica {
             return Ok(Some(ReplicationStatus::Replica));
         }
-        let selects = |to: Replication| replicates(&to.rules, key, version) || to.holds_back(key, version);
-        if !version.extension.is_replicated || !bucket.settings().replication.is_some_and(selects) {
+        let settings = bucket.settings();
+        let selects = |to: &Replication| replicates(&to.rules, key, version) || to.holds_back(key, version);
+        if !version.extension.is_replicated || !settings.replication.as_ref().is_some_and(selects) {
             return Ok(None);
         }
 
-        let outbox = self.read_head(&HeadKey::new(bucket.id, key)?).await?.outbox;
-        Ok(Some(if outbox.awaits_replication(version.serial) {
-            ReplicationStatus::Pending
-        } else {
-            ReplicationStatus::Completed
-        }))
+        let head = self.read_head(&HeadKey::new(bucket.id, key)?).await?;
+        if head.outbox.awaits_replication(version.serial) {
+            return Ok(Some(ReplicationStatus::Pending));
+        }
+        let is_acknowledged = head.confirmations.covers(version.serial, settings.destination_epoch);
+        Ok(is_acknowledged.then_some(ReplicationStatus::Completed))
     }
 
     /// Queues all versions of some keys after `after` for replication, including those that are replicas themselves.
+    /// Unless a member runs an earlier release, this permanently excludes such releases from the cluster.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the bucket has no enabled replication rule, or [`Error::Unavailable`].
@@ -67,6 +70,9 @@ impl Store {
         if settings.replication.as_ref().is_none_or(|to| to.rules.is_empty()) {
             return Err(not_replicated());
         }
+        if after.is_empty() {
+            self.prefer_records().await;
+        }
 
         let resync = |key: HeadKey| async move {
             let context = self.context(settings, key.key()).await?;
@@ -75,26 +81,38 @@ impl Store {
             }
             self.execute(&key, Command::Outbox(OutboxChange::Resync), context).await.map(|_| true)
         };
-        self.visit_heads(bucket.id, Field::Objects, after, &resync).await
+
+        let mirrors = settings.mirrors_deletes_since_ms.is_some();
+        let fields: &[_] = if mirrors { &[Field::Objects, Field::Records] } else { &[Field::Objects] };
+        let keys = ListRequest { after: after.to_owned(), ..ListRequest::default() };
+        self.visit_heads_in(bucket.id, fields, &keys, &resync).await
     }
 }
 
 /// What has become of a pending version.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SendOutcome {
-    /// The destination has acknowledged it, or no rule selects it.
-    Done,
-    /// It waits for a disabled rule. The feed starts again with all heads when the disabled rules change.
+    Acknowledged,
+    /// No rule selects it, so it leaves the outbox unsent.
+    Dropped,
+    /// It waits for a disabled rule.
     HeldBack,
 }
 
 /// The results of one pass over a head's pending ranges.
 struct Round<'a> {
     env: &'a Env,
+    /// The epoch of the destination that the round sends to.
+    epoch: u64,
     quick_until: Instant,
     range_count: u64,
     /// The parts of ranges whose versions the destination has acknowledged.
     sent: Vec<PendingRange>,
+    /// The versions in these parts that a write had queued, and that were not sent.
+    dropped: Vec<u128>,
+    /// Whether a version waits for a disabled rule, and whether one was left for the next round.
+    has_held_back: bool,
+    is_cut_short: bool,
     first_error: Option<Error>,
     consecutive_failures: u64,
     failures_max: u64,
@@ -103,13 +121,17 @@ struct Round<'a> {
 impl<'a> Round<'a> {
     /// The round's limit of consecutive failures is at least `n` with probability `2 / n`. So rounds are short during an
     /// outage, and yet some round gets past any number of versions that keep failing.
-    fn new(env: &'a Env, range_count: usize) -> Self {
+    fn new(env: &'a Env, epoch: u64, range_count: usize) -> Self {
         let failures_max = u64::MAX / (env.random_u64() / 2).max(1);
         Self {
             env,
+            epoch,
             quick_until: env.now() + QUICK_ROUND,
             range_count: range_count as u64,
             sent: Vec::new(),
+            dropped: Vec::new(),
+            has_held_back: false,
+            is_cut_short: false,
             first_error: None,
             consecutive_failures: 0,
             failures_max,
@@ -126,6 +148,16 @@ impl<'a> Round<'a> {
         self.first_error.get_or_insert(error);
     }
 
+    /// Returns whether a version may leave the outbox.
+    fn record_outcome(&mut self, outcome: Result<SendOutcome, Error>) -> bool {
+        match outcome {
+            Ok(SendOutcome::Acknowledged | SendOutcome::Dropped) => return true,
+            Ok(SendOutcome::HeldBack) => self.has_held_back = true,
+            Err(error) => self.record_failure(error),
+        }
+        false
+    }
+
     /// Records a part as sent. It replaces the previous one if it extends that to older versions.
     fn record_sent(&mut self, part: PendingRange) {
         self.sent.pop_if(|last| last.id == part.id && last.newest == part.newest);
@@ -135,11 +167,13 @@ impl<'a> Round<'a> {
     }
 }
 
-impl Courier {
-    /// Sends one round of versions. Its acknowledgement changes the head, so the feed asks for the next round.
-    pub(super) async fn drain_ranges(&self, key: &HeadKey, head: &Head) -> Result<(), Error> {
+impl Courier<'_> {
+    /// Sends one round of versions.
+    pub(super) async fn drain_ranges(&self, key: &HeadKey, head: &Head) -> Result<DeliveryOutcome, Error> {
         let ranges = &head.outbox.ranges;
-        let mut round = Round::new(self.store.env(), ranges.len());
+        let bucket = self.store.bucket_by_id(key.bucket()).await?;
+        let epoch = bucket.map_or(0, |bucket| bucket.settings().destination_epoch);
+        let mut round = Round::new(self.store.env(), epoch, ranges.len());
 
         // While the list is full, each write changes its last range, which then can't be acknowledged.
         for range in ranges.iter().take(RANGES_MAX - 1).rev() {
@@ -151,10 +185,19 @@ impl Courier {
             }
         }
 
-        if !round.sent.is_empty() || ranges.len() == RANGES_MAX {
-            self.store.change_outbox(key, OutboxChange::Replicated(round.sent)).await?;
+        let is_crowded = ranges.len() == RANGES_MAX;
+        if !round.sent.is_empty() || is_crowded {
+            let step = ReplicationStep::Confirm { epoch, dropped: round.dropped };
+            let acknowledgement = Command::Outbox(OutboxChange::Replicated(round.sent));
+            self.store.execute(key, acknowledgement, Context { step, ..Context::default() }).await?;
         }
-        round.first_error.map_or(Ok(()), Err)
+
+        match round.first_error {
+            Some(error) => Err(error),
+            None if round.has_held_back => Ok(DeliveryOutcome::HeldBack),
+            None if round.is_cut_short || is_crowded => Ok(DeliveryOutcome::Unfinished),
+            None => Ok(DeliveryOutcome::Drained),
+        }
     }
 
     /// Sends the newest versions of a range. Those that fail, and those of lost pages, stay pending.
@@ -174,13 +217,14 @@ impl Courier {
             let page = self.store.versions_below(key, head, below).await?;
             for version in page.versions.iter().take_while(|version| version.serial >= range.oldest) {
                 if round.is_over() || sent_count == VERSIONS_PER_ROUND && rest == range {
+                    round.is_cut_short = true;
                     return Ok(());
                 }
-                let outcome = self.send_version(key, head, version, range).await;
-                if !matches!(outcome, Ok(SendOutcome::Done)) {
-                    if let Err(error) = outcome {
-                        round.record_failure(error);
-                    }
+                let outcome = self.send(key, head, Some(version), range, round.epoch).await;
+                if matches!(outcome, Ok(SendOutcome::Dropped)) && version.extension.is_replicated {
+                    round.dropped.push(version.serial);
+                }
+                if !round.record_outcome(outcome) {
                     let Some(older) = version.serial.checked_sub(1) else { return Ok(()) };
                     rest.newest = older;
                     continue;
@@ -205,51 +249,73 @@ impl Courier {
             }
         }
 
+        // The serial 0 stands for the record, which a key without versions has too.
+        if range.oldest == 0 && head.record.is_some() {
+            let outcome = self.send(key, head, None, range, round.epoch).await;
+            if !round.record_outcome(outcome) {
+                return Ok(());
+            }
+        }
         if rest.newest >= rest.oldest {
             round.record_sent(rest);
         }
         Ok(())
     }
 
-    async fn send_version(
+    /// Sends a version to the destination of `epoch`, or without one only the key's current record.
+    async fn send(
         &self,
         key: &HeadKey,
         head: &Head,
-        version: &Version,
+        version: Option<&Version>,
         range: PendingRange,
+        epoch: u64,
     ) -> Result<SendOutcome, Error> {
-        let is_large = version.object.as_ref().is_some_and(|object| object.size > SMALL_BYTES_MAX);
-        let _request = if is_large { &self.large_requests } else { &self.small_requests }.acquire().await;
+        let object = version.and_then(|version| version.object.as_ref());
+        let is_large = object.is_some_and(|object| object.size > SMALL_BYTES_MAX);
+        let _request =
+            if is_large { &self.limits.large_requests } else { &self.limits.small_requests }.acquire().await;
 
-        let Some(bucket) = self.store.bucket_of(&self.destination).await? else {
-            return Ok(SendOutcome::Done);
+        let Some(bucket) = self.store.bucket_by_id(key.bucket()).await? else {
+            return Ok(SendOutcome::Dropped);
         };
+        let settings = bucket.settings();
         // The version stays pending, and is sent if replication is turned on again.
-        let to =
-            bucket.settings().replication.filter(|to| !to.rules.is_empty()).ok_or_else(not_replicated)?;
+        let to = settings.replication.as_ref().filter(|to| !to.rules.is_empty());
+        let Some(to) = to.filter(|_| settings.destination_epoch == epoch) else {
+            return Ok(SendOutcome::HeldBack);
+        };
 
-        if to.holds_back(key.key(), version) {
-            // An outdated feed may never be replaced, if the rule is enabled again first. And in a crowded head,
-            // acknowledgements merge ranges and so ask for the next round. Both cases need the backoff of a failure.
-            let is_feed_current = self.destination.disabled_rules == disabled_rules_digest(&to);
-            return match is_feed_current && head.outbox.ranges.len() < RANGES_MAX / 2 {
-                true => Ok(SendOutcome::HeldBack),
-                false => Err(Error::Invalid(format!("the rule for version {} is disabled", version.id()))),
-            };
-        }
-        if !replicates(&to.rules, key.key(), version) {
-            return Ok(SendOutcome::Done);
+        let key = key.key();
+        let record = settings.mirrors_deletes_of(key).then(|| head.current_record());
+        let (is_selected, is_held_back) = match version {
+            Some(version) => (replicates(&to.rules, key, version), to.holds_back(key, version)),
+            None => {
+                let may_mirror = settings.mirrors_deletes_since_ms.is_some();
+                (record.is_some(), may_mirror && replicates_markers(&to.disabled_rules, key))
+            }
+        };
+        if !is_selected {
+            return Ok(if is_held_back { SendOutcome::HeldBack } else { SendOutcome::Dropped });
         }
 
         // The destination does not verify its chunks when it gets new tags or locks, so a resync then asks twice.
         let may_be_resync = range.newest != range.oldest;
-        let may_skip_verification = version.extension.revision > 0 && version.upload().is_some();
+        let may_skip_verification =
+            version.is_some_and(|it| it.extension.revision > 0 && it.upload().is_some());
         for _ in 0..=u8::from(may_be_resync && may_skip_verification) {
-            let sent = self.transport.replicate(&bucket, &to, key.key(), version).await;
-            self.checked(sent.map_err(|why| format!("version {}: {why}", version.id())))?;
+            let sent = match (record, version) {
+                (Some(record), _) => self.transport.mirror(&bucket, to, key, version, record).await,
+                (None, Some(version)) => self.transport.replicate(&bucket, to, key, version).await,
+                (None, None) => Ok(()),
+            };
+            self.checked(sent.map_err(|why| match version {
+                Some(version) => format!("version {}: {why}", version.id()),
+                None => why,
+            }))?;
         }
-        self.store.0.metrics.versions_replicated.increment(1);
-        Ok(SendOutcome::Done)
+        self.store.0.metrics.versions_replicated.increment(version.is_some().into());
+        Ok(SendOutcome::Acknowledged)
     }
 }
 

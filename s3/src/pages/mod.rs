@@ -5,6 +5,7 @@
 mod read;
 mod write;
 
+pub(crate) use read::RecallNeeds;
 pub use read::VersionPage;
 
 use crate::{Store, UploadId, Version, head::HeadKey};

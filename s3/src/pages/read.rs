@@ -4,7 +4,7 @@
 
 use super::{StoredVersions, lock};
 use crate::{
-    Bucket, Error, Store, UploadId, Version,
+    Bucket, CurrentRecord, Error, Store, UploadId, Version,
     head::{ATTEMPTS_MAX, Head, HeadKey, Page, Recall},
 };
 use futures_util::future::BoxFuture;
@@ -25,6 +25,16 @@ pub struct VersionPage {
     pub next: Option<u128>,
     /// The number of versions in this range whose metadata is lost: see [`Store::forget_lost_versions`].
     pub lost: usize,
+    /// The key's current record, unless its newest version is simply the current one.
+    pub current: Option<CurrentRecord>,
+}
+
+/// What a command needs from pages.
+#[derive(Clone, Copy)]
+pub(crate) struct RecallNeeds {
+    /// The serials of versions that must be in the head. The first is that of the command's own version.
+    pub(crate) subjects: [Option<u128>; 3],
+    pub(crate) is_delete: bool,
 }
 
 impl VersionPage {
@@ -146,36 +156,56 @@ impl Store {
         }
     }
 
-    /// Returns what a command needs from pages: its subject, and the next versions if it may remove the head's last
-    /// one that is newer than all pages.
+    /// Returns what a command needs from pages: its subjects, the next versions if it may remove the head's last one that is
+    /// newer than all pages, and the predecessor if it may remove the version in force.
     #[boxed]
-    pub(crate) async fn read_recalls(
-        &self,
-        key: &HeadKey,
-        subject: Option<u128>,
-    ) -> Result<Vec<Recall>, Error> {
-        self.look_up(key, &self.read_head(key).await?, subject, |store, key, head, subject| {
-            Box::pin(async move {
-                let subject_page = subject.and_then(|serial| head.page_of(serial));
-                let refill_page = head.pages.first().filter(|_| head.newer_than_pages() <= 1);
-
-                let mut recalls = Vec::new();
-                for page in
-                    refill_page.into_iter().chain(subject_page.filter(|page| Some(*page) != refill_page))
-                {
-                    let stored = store.read_page(key, page).await?;
-                    let refill = if Some(page) == refill_page { store.page_sizes().kept } else { 0 };
-                    let ranked = page.live(&stored).enumerate();
-                    let wanted = ranked
-                        .filter(|(rank, (_, version))| *rank < refill || Some(version.serial) == subject);
-                    let versions =
-                        wanted.map(|(_, (position, version))| (position, version.clone())).collect();
-                    recalls.push(Recall { page: page.blob.upload, versions });
-                }
-                Ok(recalls)
-            })
+    pub(crate) async fn read_recalls(&self, key: &HeadKey, needs: RecallNeeds) -> Result<Vec<Recall>, Error> {
+        self.look_up(key, &self.read_head(key).await?, needs, |store, key, head, needs| {
+            Box::pin(store.select_recalls(key, head, needs))
         })
         .await
+    }
+
+    async fn select_recalls(
+        &self,
+        key: &HeadKey,
+        head: &Head,
+        needs: RecallNeeds,
+    ) -> Result<Vec<Recall>, Error> {
+        let in_force = head.current_record().serial;
+        let mut lacks_predecessor = needs.is_delete
+            && needs.subjects[0].is_none_or(|serial| serial == in_force)
+            && head.predecessor(in_force).is_err();
+
+        let mut recalls = Vec::new();
+        for (index, page) in head.pages.iter().enumerate() {
+            let is_refill = index == 0 && head.newer_than_pages() <= 1;
+            let is_searched = lacks_predecessor && page.oldest < in_force;
+            let has_subject =
+                needs.subjects.iter().flatten().any(|serial| head.page_of(*serial) == Some(page));
+            if !is_refill && !is_searched && !has_subject {
+                continue;
+            }
+
+            // Only a page's newest versions lower its range, and so prove that it has nothing above them.
+            let stored = self.read_page(key, page).await?;
+            let mut newest_count = if is_refill { self.page_sizes().kept } else { 0 };
+            if is_searched {
+                let is_predecessor =
+                    |(_, it): (u32, &Version)| it.serial < in_force && !it.is_expiry_marker();
+                let rank = page.live(&stored).position(is_predecessor);
+                lacks_predecessor = rank.is_none();
+                newest_count = rank.map_or(usize::MAX, |rank| rank + self.page_sizes().kept);
+            }
+
+            let ranked = page.live(&stored).enumerate();
+            let wanted = ranked.filter(|(rank, (_, version))| {
+                *rank < newest_count || needs.subjects.contains(&Some(version.serial))
+            });
+            let versions = wanted.map(|(_, (position, version))| (position, version.clone())).collect();
+            recalls.push(Recall { page: page.blob.upload, versions });
+        }
+        Ok(recalls)
     }
 
     /// Returns the recall of all live versions of a page.
@@ -196,6 +226,7 @@ impl Store {
         head: &Head,
         below: Option<u128>,
     ) -> Result<VersionPage, Error> {
+        let current = head.record.map(|stored| stored.record);
         let is_wanted = |serial: u128| below.is_none_or(|below| serial < below);
         let in_head = |from: u128| -> Vec<Version> {
             head.versions
@@ -205,15 +236,16 @@ impl Store {
                 .collect()
         };
         let Some(page) = head.pages.iter().find(|page| is_wanted(page.oldest)) else {
-            return Ok(VersionPage { versions: in_head(0), next: None, lost: 0 });
+            return Ok(VersionPage { versions: in_head(0), next: None, lost: 0, current });
         };
 
         let newer = in_head(page.newest + 1);
         if !newer.is_empty() {
-            return Ok(VersionPage { versions: newer, next: Some(page.newest + 1), lost: 0 });
+            return Ok(VersionPage { versions: newer, next: Some(page.newest + 1), lost: 0, current });
         }
 
-        let mut found = VersionPage { versions: in_head(page.oldest), next: Some(page.oldest), lost: 0 };
+        let mut found =
+            VersionPage { versions: in_head(page.oldest), next: Some(page.oldest), lost: 0, current };
         match self.live_versions(key, page).await {
             Err(Error::MissingData(_)) => found.lost = page.live_count(),
             versions => {

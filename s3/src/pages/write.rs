@@ -166,7 +166,7 @@ impl Store {
             .versions
             .iter()
             .skip(self.page_sizes().kept)
-            .filter(|version| !version.is_null)
+            .filter(|version| !version.is_null && !head.is_pinned(version.serial))
             .cloned()
             .collect();
         let Some(moved) = old.chunk_by(|a, b| place(a) == place(b)).max_by_key(|group| group.len()) else {

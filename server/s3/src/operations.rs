@@ -36,7 +36,7 @@ pub(crate) use document::{DocumentDigests, is_checksum_of_nothing};
 pub(crate) use encryption::is_encryption_header;
 pub(crate) use form::{form_credential, prepare_form};
 pub(crate) use metadata::{OriginalHeaders, USER_PREFIX, http_date, is_stored_header};
-pub(crate) use replica::{ReplicaInput, replicate_object};
+pub(crate) use replica::{RecordInput, ReplicaInput, mirror_record, replicate_object};
 
 use crate::gate::Gate;
 use rondel_core::env::Env;

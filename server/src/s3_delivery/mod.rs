@@ -15,9 +15,9 @@ pub use target::TargetError;
 
 use crate::Guard;
 use futures_util::future::BoxFuture;
-use remote::SourceVersion;
+use remote::{SendError, Shipment};
 use rondel_core::env::Env;
-use rondel_s3::{Bucket, EventBatch, Replication, Store, Transport, Version};
+use rondel_s3::{Bucket, CurrentRecord, EventBatch, Replication, Store, Transport, Version};
 use std::sync::Arc;
 use time::OffsetDateTime;
 
@@ -34,6 +34,68 @@ impl HttpTransport {
     #[must_use]
     pub fn new(env: &Env, guard: &Guard, store: &Store, region: &str) -> Self {
         Self { env: env.clone(), guard: guard.clone(), store: store.clone(), region: region.to_owned() }
+    }
+
+    /// Sends a version, a key's current record, or both.
+    async fn send(
+        &self,
+        bucket: &Bucket,
+        to: &Replication,
+        key: &str,
+        version: Option<&Version>,
+        current: Option<CurrentRecord>,
+    ) -> Result<(), String> {
+        let name = &to.target;
+        let remote = self.guard.s3_remote(name, &bucket.owner).map_err(|error| error.to_string())?;
+        let env = &self.env.bulk();
+        let ship = |current: Option<CurrentRecord>| async move {
+            match self.shipment(bucket, key, version, current).await? {
+                Some(shipment) => {
+                    Ok::<_, String>(remote.replicate(env, &to.bucket, &Arc::new(shipment)).await)
+                }
+                None => Ok(Ok(())),
+            }
+        };
+
+        let mut sent = ship(current).await?;
+        // The versions imply a record unless a user has revised it, so the previous release can do without.
+        if let Some(record) = current.filter(|_| sent.as_ref().is_err_and(SendError::is_unknown_mode)) {
+            sent = ship(None).await?;
+            if sent.is_ok() && record.is_revised() {
+                sent = Err(SendError::CannotMirror);
+            }
+        }
+        sent.map_err(|error| format!("for its bucket {}, the remote `{name}` {error}", to.bucket))
+    }
+
+    /// Returns `None` if there is nothing to send.
+    async fn shipment(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: Option<&Version>,
+        current: Option<CurrentRecord>,
+    ) -> Result<Option<Shipment>, String> {
+        let record = match (version, current) {
+            (Some(version), _) => {
+                let record =
+                    self.store.record(bucket, key, version).await.map_err(|error| error.to_string())?;
+                let mut state = version.state();
+                state.current = current;
+                protocol::encode_record(key, record, state)
+            }
+            (None, Some(current)) => protocol::encode_current(key, current),
+            (None, None) => return Ok(None),
+        };
+
+        Ok(Some(Shipment {
+            store: self.store.clone(),
+            bucket: bucket.clone(),
+            key: key.to_owned(),
+            version: version.cloned(),
+            has_current_record: current.is_some(),
+            record,
+        }))
     }
 }
 
@@ -57,23 +119,18 @@ impl Transport for HttpTransport {
         key: &'a str,
         version: &'a Version,
     ) -> BoxFuture<'a, Result<(), String>> {
-        Box::pin(async move {
-            let name = &to.target;
-            let remote = self.guard.s3_remote(name, &bucket.owner).map_err(|error| error.to_string())?;
+        Box::pin(self.send(bucket, to, key, Some(version), None))
+    }
 
-            let record = self.store.record(bucket, key, version).await.map_err(|error| error.to_string())?;
-            let source = Arc::new(SourceVersion {
-                store: self.store.clone(),
-                bucket: bucket.clone(),
-                key: key.to_owned(),
-                version: version.clone(),
-                size: record.size,
-                record: protocol::encode_record(key, record, version.state()),
-            });
-
-            let sent = remote.replicate(&self.env.bulk(), &to.bucket, &source).await;
-            sent.map_err(|error| format!("for its bucket {}, the remote `{name}` {error}", to.bucket))
-        })
+    fn mirror<'a>(
+        &'a self,
+        bucket: &'a Bucket,
+        to: &'a Replication,
+        key: &'a str,
+        version: Option<&'a Version>,
+        record: CurrentRecord,
+    ) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(self.send(bucket, to, key, version, Some(record)))
     }
 }
 

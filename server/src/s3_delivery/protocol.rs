@@ -1,25 +1,34 @@
 //! ReplicateObject, the request that carries a version to another cluster.
 //!
 //! ```text
-//! POST /BUCKET/replica?record-bytes=LENGTH&record-hash=BLAKE3&rondel-replica=put|update
+//! POST /BUCKET/replica?record-bytes=LENGTH&record-hash=BLAKE3&rondel-replica=MODE
 //! ```
 //!
 //! The body is the version's record in the JSON of backups, and for [`PUT`] then its data. The signature covers the
 //! record's hash, and the record has the data's ETag. The key is in the record, where no proxy normalizes it.
 //!
+//! The modes that begin with `mirror` also carry the key's current record. The previous release answers them with 501.
+//!
 //! A server that ignores the parameters sees a plain POST to an object, which is no operation of S3 and stores nothing.
 //! Whatever the status, only [`OUTCOME_HEADER`] acknowledges a request.
 
-use crate::backup::s3::VersionRecord as JsonRecord;
+use crate::backup::s3::{CurrentText, VersionRecord as JsonRecord};
 use bytes::Bytes;
-use rondel_s3::{VersionRecord, VersionState};
+use rondel_s3::{CurrentRecord, VersionRecord, VersionState};
+use serde::{Deserialize, Serialize};
 
-/// The parameter that selects the operation. Its value is [`PUT`] or [`UPDATE`].
+/// The parameter that selects the operation. Its value is one of the next five constants.
 pub const MODE: &str = "rondel-replica";
 /// Stores a version.
 pub const PUT: &str = "put";
 /// Updates the tags and lock of a version, if the bucket has it.
 pub const UPDATE: &str = "update";
+/// As [`PUT`], with the key's current record.
+pub const MIRROR_PUT: &str = "mirror-put";
+/// As [`UPDATE`], with the key's current record.
+pub const MIRROR_UPDATE: &str = "mirror-update";
+/// Carries only a key and its current record.
+pub const MIRROR: &str = "mirror";
 /// The parameter with the length of the record.
 pub const RECORD_BYTES: &str = "record-bytes";
 /// The parameter with the hash of the record.
@@ -33,6 +42,28 @@ pub const OUTCOME_HEADER: &str = "x-rondel-replica";
 pub const STORED: &str = "stored";
 /// An update has not found the version, or has found its data damaged.
 pub const MISSING: &str = "missing";
+
+/// The body of a [`MIRROR`] request.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeyRecord {
+    key: String,
+    current: CurrentText,
+}
+
+/// Returns the key and its current record from the body of a [`MIRROR`] request.
+///
+/// # Errors
+/// As [`decode_record`].
+pub fn decode_current(json: &[u8]) -> serde_json::Result<(String, CurrentRecord)> {
+    let KeyRecord { key, current: CurrentText(record) } = serde_json::from_slice(json)?;
+    Ok((key, record))
+}
+
+pub(super) fn encode_current(key: &str, record: CurrentRecord) -> Bytes {
+    let record = KeyRecord { key: key.to_owned(), current: CurrentText(record) };
+    serde_json::to_vec(&record).expect("a record has only text").into()
+}
 
 /// Returns the key, metadata and state of a version.
 ///

@@ -88,12 +88,12 @@ impl Remote {
         Ok(Self { config: config.clone(), credentials, endpoints, preferred: OnceLock::new() })
     }
 
-    /// Stores a version in a bucket of the remote, through the first endpoint that works.
+    /// Stores a version or a current record in a bucket of the remote, through the first endpoint that works.
     pub(super) async fn replicate(
         &self,
         env: &Env,
         bucket: &str,
-        source: &Arc<SourceVersion>,
+        source: &Arc<Shipment>,
     ) -> Result<(), SendError> {
         let preferred = self.preferred.get_or_init(|| usize::from(env.random_u64().to_le_bytes()[0]).into());
         let endpoints = self.endpoints.iter().enumerate().cycle().skip(preferred.load(Ordering::Relaxed));
@@ -119,10 +119,9 @@ impl Remote {
         env: &Env,
         endpoint: &Connections,
         bucket: &str,
-        source: &Arc<SourceVersion>,
+        source: &Arc<Shipment>,
     ) -> Result<(), SendError> {
-        let update = (source.size > EAGER_BYTES_MAX).then_some((protocol::UPDATE, 0));
-        for (mode, data_bytes) in update.into_iter().chain([(protocol::PUT, source.size)]) {
+        for (mode, data_bytes) in source.requests() {
             let target = protocol::request_target(bucket, mode, &source.record);
             let request = self
                 .credentials
@@ -141,26 +140,35 @@ impl Remote {
     }
 }
 
-/// A version, and the store that has its data.
-pub(super) struct SourceVersion {
+/// What one delivery carries, and the store that has its data.
+pub(super) struct Shipment {
     pub(super) store: Store,
     pub(super) bucket: Bucket,
     pub(super) key: String,
-    pub(super) version: Version,
-    pub(super) size: u64,
+    /// `None` if the delivery has only the key's current record.
+    pub(super) version: Option<Version>,
+    pub(super) has_current_record: bool,
     pub(super) record: Bytes,
 }
 
-impl SourceVersion {
+impl Shipment {
+    /// Returns the modes to try in turn, each with the number of data bytes that it sends.
+    fn requests(&self) -> Vec<(&'static str, u64)> {
+        let Some(version) = &self.version else { return vec![(protocol::MIRROR, 0)] };
+        let size = version.object.as_ref().map_or(0, |object| object.size);
+        let (update, put) = match self.has_current_record {
+            true => (protocol::MIRROR_UPDATE, protocol::MIRROR_PUT),
+            false => (protocol::UPDATE, protocol::PUT),
+        };
+        if size > EAGER_BYTES_MAX { vec![(update, 0), (put, size)] } else { vec![(put, size)] }
+    }
+
     fn body(self: Arc<Self>, data_bytes: u64) -> Download {
         let record = stream::iter([Ok(self.record.clone())]);
-        if data_bytes == 0 {
-            return record.boxed();
-        }
+        let Some(version) = self.version.clone().filter(|_| data_bytes > 0) else { return record.boxed() };
 
-        let data = async move {
-            self.store.read_unmetered(&self.bucket, &self.key, &self.version, 0..data_bytes).await
-        };
+        let data =
+            async move { self.store.read_unmetered(&self.bucket, &self.key, &version, 0..data_bytes).await };
         record.chain(stream::once(data).try_flatten()).boxed()
     }
 }
@@ -176,6 +184,15 @@ pub(super) enum SendError {
     Unsupported(StatusCode),
     #[error("can't have a bucket of that name")]
     BucketName,
+    #[error("can't mirror a delete by version id: upgrade it, or run `rondel s3 mirror-deletes BUCKET off`")]
+    CannotMirror,
+}
+
+impl SendError {
+    /// Whether the remote lacks the request's mode, as the previous release does for those with a current record.
+    pub(super) fn is_unknown_mode(&self) -> bool {
+        matches!(self, Self::Unsupported(StatusCode::NOT_IMPLEMENTED))
+    }
 }
 
 fn is_stored(response: &Response<Bytes>) -> Result<bool, SendError> {

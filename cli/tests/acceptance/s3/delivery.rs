@@ -2,7 +2,7 @@
 
 use super::{MIB, admin, fails, ok, random_bytes};
 use crate::{
-    harness::{Dev, Receiver, eventually, finds, free_ports, json, rondel},
+    harness::{Answer, Dev, Receiver, eventually, finds, free_ports, json, rondel},
     s3_client::{S3, elements},
 };
 use serde_json::{Value, json};
@@ -44,6 +44,7 @@ fn events_and_replicas_reach_only_targets_that_the_user_may_use() {
 
     posts_events(&source, &receiver);
     replicates_versions(&source, &target);
+    mirrors_deletes_by_id(&dev, &replica, &source, &target);
     does_not_trust_a_foreign_server(&dev);
     refuses_altered_replicas(&replica, &target, &receiver);
     recovers_with_later_sequencers_and_repeats_no_undone_delete(&dev, &settings, &receiver);
@@ -152,6 +153,36 @@ fn replicates_versions(source: &S3, target: &S3) {
         ok(source.put(path, tagging));
         eventually("the new tag", || (elements(&target.get(path), "Value") == ["v"]).then_some(()));
     }
+}
+
+fn mirrors_deletes_by_id(dev: &Dev, replica: &Dev, source: &S3, target: &S3) {
+    let has_status = |status| {
+        eventually("the replica's state", || (target.get("/docs/deed").status == status).then_some(()))
+    };
+    let by_id = |answer: &Answer| format!("/docs/deed?versionId={}", answer.header("x-amz-version-id"));
+    admin(dev, "s3 mirror-deletes docs on");
+    let object = by_id(&ok(source.put("/docs/deed", b"signed")));
+    has_status(200);
+
+    let marker = by_id(&ok(source.send("DELETE", "/docs/deed", &[], b"")));
+    has_status(404);
+    ok(source.send("DELETE", &marker, &[], b""));
+    has_status(200);
+
+    ok(source.send("DELETE", &object, &[], b""));
+    has_status(404);
+    assert_eq!(ok(target.get(&object)).body, b"signed");
+
+    // A restore leaves the object set aside.
+    let backups = replica.scratch("backups").display().to_string();
+    admin(replica, &format!("backup create {backups}"));
+    ok(target.send("DELETE", &object, &[], b""));
+    admin(replica, &format!("backup restore {backups} --bucket s3/docs"));
+    assert_eq!([&object, "/docs/deed"].map(|path| target.get(path).status), [200, 404]);
+
+    assert_eq!(admin(replica, "s3 reinstate docs --since 2999-01-01")["reinstated"], 0);
+    assert_eq!(admin(replica, "s3 reinstate docs --prefix de")["reinstated"], 1);
+    assert_eq!(ok(target.get("/docs/deed")).body, b"signed");
 }
 
 fn recovers_with_later_sequencers_and_repeats_no_undone_delete(

@@ -12,8 +12,8 @@ use crate::{
     Cluster, ClusterError,
     cluster::{S3_PATH, query_value},
     directory::{
-        DataFile, Directory, DirectoryError, Entry, Extent, FORMAT_S3, FORMAT_S3_EXTENDED, Manifest, Packs,
-        S3Files, S3Writer,
+        DataFile, Directory, DirectoryError, Entry, Extent, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED,
+        Manifest, Packs, S3Files, S3Writer,
     },
     runtime,
 };
@@ -144,7 +144,11 @@ pub(super) async fn buckets(
     if download.encrypted > 0 && !directory.is_encrypted() {
         (download.on_event)(CreateEvent::PlainText(download.encrypted));
     }
-    let format = if download.is_extended { FORMAT_S3_EXTENDED } else { FORMAT_S3 };
+    let format = match (download.has_current_records, download.is_extended) {
+        (true, _) => FORMAT_S3_CURRENT,
+        (false, true) => FORMAT_S3_EXTENDED,
+        (false, false) => FORMAT_S3,
+    };
     Ok(Some((download.writer.finish()?, format)))
 }
 
@@ -158,6 +162,8 @@ struct Download<'a> {
     encrypted: u64,
     /// Whether the catalog needs [`FORMAT_S3_EXTENDED`].
     is_extended: bool,
+    /// Whether the catalog needs [`FORMAT_S3_CURRENT`].
+    has_current_records: bool,
     /// The keys that wait for a request.
     queue: VecDeque<PendingKey<'a>>,
     /// Selects the admin listener, and advances with each failure.
@@ -203,6 +209,7 @@ impl<'a> Download<'a> {
             versions: 0,
             encrypted: 0,
             is_extended: false,
+            has_current_records: false,
             queue: VecDeque::new(),
             listener: 0,
             failures: 0,
@@ -295,7 +302,8 @@ impl<'a> Download<'a> {
         keys: &mut VecDeque<PendingKey<'a>>,
     ) -> Result<(), CreateError> {
         let (client, address) = cluster.endpoint(self.listener)?;
-        let mut path = format!("{S3_PATH}/versions?skip_damaged=true&extended=true&limit={PAGE_VERSIONS}");
+        let mut path =
+            format!("{S3_PATH}/versions?skip_damaged=true&extended=true&current=true&limit={PAGE_VERSIONS}");
         if let Some(below) = keys.front().and_then(|key| key.below) {
             path += &format!("&below={}", String::from(below));
         }
@@ -387,6 +395,7 @@ impl<'a> Download<'a> {
         self.is_extended |= versions.len() > BASIC_VERSIONS_MAX;
         for (record, _) in &versions {
             self.is_extended |= record.is_extended();
+            self.has_current_records |= record.has_current_record();
             self.encrypted += u64::from(record.is_encrypted());
             self.versions += 1;
             (self.on_event)(CreateEvent::Downloaded(self.versions));

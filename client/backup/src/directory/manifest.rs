@@ -28,8 +28,10 @@ pub(crate) const FORMAT_SKIPPED: u32 = 5;
 pub(crate) const FORMAT_S3_EXTENDED: u32 = 6;
 /// The format version of an encrypted backup.
 pub(super) const FORMAT_ENCRYPTED: u32 = 7;
+/// The format version of a backup with the current record of an S3 key.
+pub(crate) const FORMAT_S3_CURRENT: u32 = 8;
 /// The newest format of backups that this release reads.
-pub const FORMAT_MAX: u32 = FORMAT_ENCRYPTED;
+pub const FORMAT_MAX: u32 = FORMAT_S3_CURRENT;
 /// The length of what follows the checksummed bytes: see [`trailer`].
 const TRAILER_BYTES: usize = 84;
 

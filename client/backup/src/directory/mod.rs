@@ -31,8 +31,8 @@ pub use encryption::BackupKeys;
 pub use error::DirectoryError;
 pub use manifest::FORMAT_MAX;
 pub(crate) use manifest::{
-    DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_EXTENDED, FORMAT_SKIPPED, Manifest,
-    SettingsFile,
+    DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED, FORMAT_SKIPPED,
+    Manifest, SettingsFile,
 };
 pub use names::name_at;
 pub(crate) use names::{date_of, name_after};

@@ -72,6 +72,8 @@ pub(crate) struct S3BucketsQuery {
 pub(crate) struct S3VersionsQuery {
     /// Whether the client can store extended records.
     pub(crate) extended: bool,
+    /// Whether the client can store the current records of keys.
+    pub(crate) current: bool,
     /// The last version of the previous page.
     pub(crate) below: Option<Serial>,
     /// The most versions of each key.

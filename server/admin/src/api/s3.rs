@@ -107,6 +107,9 @@ pub struct NodeReport {
     pub is_gc_paused: bool,
     /// The node's master keys. None from a release without encryption.
     pub master_keys: Option<NodeKeys>,
+    /// Whether buckets replicate with the guarantees of the previous release, which the cluster has not excluded yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replicates_as_previous_release: bool,
 }
 
 /// The result of a sweep for unreferenced data.
@@ -256,6 +259,31 @@ pub struct ResyncPage {
     pub keys: u64,
     /// The number of keys whose versions were queued.
     pub queued: u64,
+    /// The value of `after` for the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// The body and the response of `POST /v1/s3/mirror-deletes`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MirrorDeletes {
+    /// The bucket's name.
+    pub bucket: String,
+    /// Whether the bucket's destination learns of deletes by version id.
+    pub enabled: bool,
+    /// In a response: why the setting has no effect yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+}
+
+/// The result of reinstating objects among some keys of a bucket: `POST /v1/s3/reinstate`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReinstatePage {
+    /// The number of keys that were visited.
+    pub keys: u64,
+    /// The number of keys whose newest object is current again.
+    pub reinstated: u64,
     /// The value of `after` for the next page, if there is one.
     pub next: Option<String>,
 }

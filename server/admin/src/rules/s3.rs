@@ -2,7 +2,7 @@
 
 use super::{
     Finding,
-    Severity::{Critical, Warning},
+    Severity::{Critical, Note, Warning},
     sentence,
 };
 use crate::api::{
@@ -30,7 +30,8 @@ pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
     };
     let reports = || nodes.iter().filter_map(|node| node.s3.as_ref());
     let paused = reports().any(|report| report.is_gc_paused).then(gc_paused);
-    reports().flat_map(of_report).flatten().chain(paused).collect()
+    let outdated = reports().any(|report| report.replicates_as_previous_release).then(replication_outdated);
+    reports().flat_map(of_report).flatten().chain(paused).chain(outdated).collect()
 }
 
 /// Returns one finding for each target that fails or lags, however many buckets use it.
@@ -68,6 +69,16 @@ fn delivery_behind(backlog: &Backlog) -> Option<Finding> {
     };
     let what = format!("{subject} to {} {verb} {} behind", backlog.target, HumanDuration(lag));
     Some(Finding::new(rule, what, why, remedy))
+}
+
+fn replication_outdated() -> Finding {
+    Finding::new(
+        (Note, "s3-replication-outdated"),
+        "S3 buckets still replicate and notify as the previous release did",
+        "COMPLETED may be reported for versions that were never sent, and a late delete marker can hide a newer object.",
+        "once all members are upgraded, run `rondel s3 resync BUCKET` for each replicated bucket, or put a notification \
+         configuration that differs; either rules out a downgrade",
+    )
 }
 
 fn gc_paused() -> Finding {

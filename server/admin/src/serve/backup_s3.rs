@@ -112,7 +112,7 @@ async fn keys(
 async fn read(
     State(node): State<Arc<NodeAdmin>>,
     Query(SkipQuery { skip_damaged }): Query<SkipQuery>,
-    Query(S3VersionsQuery { extended, below, limit }): Query<S3VersionsQuery>,
+    Query(S3VersionsQuery { extended, current, below, limit }): Query<S3VersionsQuery>,
     body: Body,
 ) -> Result<Response, ErrorResponse> {
     let s3 = s3(&node)?;
@@ -123,7 +123,12 @@ async fn read(
         false => s3.read(request).map(Ok).boxed(),
     };
     let encoded = frames.map(move |frame| match frame {
-        Ok(S3Frame::Version(record)) if !extended && record.is_extended() => {
+        Ok(S3Frame::Version(mut record)) => {
+            let is_storable =
+                (current || record.remove_current_record()) && (extended || !record.is_extended());
+            if is_storable {
+                return S3Frame::Version(record).encode();
+            }
             let reason = "this client can't back up locked, encrypted or replicated S3 objects";
             S3Frame::Failed(format!("{reason}: {UPGRADE_ADVICE}")).encode()
         }

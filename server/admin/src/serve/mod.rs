@@ -36,6 +36,7 @@ mod registers;
 mod repair;
 mod s3;
 mod s3_backlogs;
+mod s3_replication;
 mod search;
 mod security;
 mod server;

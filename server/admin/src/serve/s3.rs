@@ -6,14 +6,14 @@ use super::{
     master_keys,
     node::NodeAdmin,
     quotas::{kept, unable, usage_by_owner, usage_of},
-    s3_backlogs,
+    s3_backlogs, s3_replication,
     security::{JsonBody, Node, bad},
     status_rpc::{self, AskStatus, RepeatSweep},
 };
 use crate::api::{
     s3::{
         Bucket, BucketNames, CheckPage, Defect, Enabled, ForgetLostReport, GcReport, GcRequest,
-        LostFoundReport, LostFoundRequest, NodeReport, Overview, ResyncPage, SetOwner, Sweep, UserAccess,
+        LostFoundReport, LostFoundRequest, NodeReport, Overview, SetOwner, Sweep, UserAccess,
     },
     status::NodeStatus,
 };
@@ -48,7 +48,9 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Operate, "/v1/s3/gc", post(collect))
         .route(Administer, "/v1/s3/lost-found", post(copy_unreferenced))
         .route(Administer, "/v1/s3/set-owner", post(set_owner))
-        .route(Administer, "/v1/s3/resync", post(resync))
+        .route(Administer, "/v1/s3/resync", post(s3_replication::resync))
+        .route(Administer, "/v1/s3/mirror-deletes", post(s3_replication::mirror_deletes))
+        .route(Administer, "/v1/s3/reinstate", post(s3_replication::reinstate))
         .route(Administer, "/v1/s3/forget-lost", post(forget_lost))
         .route(View, "/v1/s3/keys", get(master_keys::status))
         .route(Administer, "/v1/s3/keys/rotate", post(master_keys::rotate))
@@ -67,6 +69,7 @@ pub(super) fn report(node: &NodeAdmin, cluster: &Cluster, store: &Store) -> Node
         missing_chunks: status.missing_chunks,
         is_gc_paused: store.is_gc_paused(),
         master_keys: Some(master_keys::report(node, store)),
+        replicates_as_previous_release: store.delivers_as_previous_release(),
     }
 }
 
@@ -199,10 +202,10 @@ async fn bucket_names(State(node): State<Node>) -> Answer<BucketNames> {
 
 /// The query of `GET /v1/s3/check`, and the body of `POST /v1/s3/resync`.
 #[derive(Deserialize)]
-struct PageRequest {
-    bucket: String,
+pub(super) struct PageRequest {
+    pub(super) bucket: String,
     #[serde(default)]
-    after: String,
+    pub(super) after: String,
 }
 
 async fn check(
@@ -270,26 +273,6 @@ async fn set_owner(
     let owners = json!({ "from": bucket.owner.name, "to": request.user });
     node.audit(&who, "s3-set-owner", format!("s3/{}", bucket.name), owners);
     Ok(Json(request))
-}
-
-async fn resync(
-    State(node): State<Node>,
-    Extension(who): Extension<Principal>,
-    request: JsonBody<PageRequest>,
-) -> Answer<ResyncPage> {
-    let store = store(&node)?;
-    let Json(PageRequest { bucket: name, after }) = request?;
-    let bucket = find_bucket(store, &name).await?;
-    if bucket.settings().replication.is_none() {
-        return Err(bad(
-            format!("the S3 bucket `{name}` is not replicated"),
-            "add a rule with `aws s3api put-bucket-replication`",
-        ));
-    }
-
-    let page = store.resync(&bucket, &after).await?;
-    node.audit(&who, "s3-resync", format!("s3/{name}"), json!({ "after": after, "queued": page.changed }));
-    Ok(Json(ResyncPage { keys: page.keys, queued: page.changed, next: page.next }))
 }
 
 /// The body of `POST /v1/s3/forget-lost`.

@@ -18,8 +18,8 @@ impl BacklogCache {
         let Some(store) = store.cloned() else { return Vec::new() };
 
         let query = |previous| async move {
-            let Ok(backlogs) = all(&store).await else { return previous };
-            let pending = backlogs.into_iter().filter(|backlog| backlog.keys > 0);
+            let Ok(backlogs) = store.pending_backlogs().await else { return previous };
+            let pending = backlogs.into_iter().map(describe);
             pending.map(|backlog| Backlog { bucket: None, last_error: None, ..backlog }).collect()
         };
         self.0.latest(env, |duration| duration * PAUSE_FACTOR, query).await
@@ -28,7 +28,11 @@ impl BacklogCache {
 
 /// Returns the backlog of each bucket and target.
 pub(super) async fn all(store: &Store) -> Result<Vec<Backlog>, Error> {
-    let describe = |backlog: rondel_s3::Backlog| Backlog {
+    Ok(store.backlogs().await?.into_iter().map(describe).collect())
+}
+
+fn describe(backlog: rondel_s3::Backlog) -> Backlog {
+    Backlog {
         bucket: Some(backlog.bucket),
         target: backlog.target,
         is_replication: backlog.is_replication,
@@ -36,6 +40,5 @@ pub(super) async fn all(store: &Store) -> Result<Vec<Backlog>, Error> {
         lag_s: backlog.lag.as_secs(),
         is_failing: backlog.last_error.is_some(),
         last_error: backlog.last_error,
-    };
-    Ok(store.backlogs().await?.into_iter().map(describe).collect())
+    }
 }

@@ -3,7 +3,7 @@
 use super::{Service, query::Query, state::RequestState};
 use crate::{
     error::{no_room, of_body},
-    operations::{ReplicaInput, replicate_object},
+    operations::{RecordInput, ReplicaInput, mirror_record, replicate_object},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -28,36 +28,49 @@ impl Service {
             ));
         }
         let query = Query::parse(request.uri.query().unwrap_or_default());
-        let has_data = match query.get(protocol::MODE) {
-            Some(protocol::PUT) => true,
-            Some(protocol::UPDATE) => false,
+        let mode = query.get(protocol::MODE);
+        let has_data = match mode {
+            Some(protocol::PUT | protocol::MIRROR_PUT) => true,
+            Some(protocol::UPDATE | protocol::MIRROR_UPDATE | protocol::MIRROR) => false,
             _ => return Err(s3_error!(NotImplemented, "this value of {} is not supported", protocol::MODE)),
         };
-
         let (json, first_data) = read_record(state, &query, &mut body).await?;
-        let (key, record, state) = protocol::decode_record(&json).map_err(|error| {
-            s3_error!(InvalidRequest, "the record can't be read: {:.200}", error.to_string())
-        })?;
-        drop(json);
 
-        let request = S3Request {
-            input: ReplicaInput { bucket, key, record, state },
-            method: request.method,
-            uri: request.uri,
-            headers: request.headers,
-            extensions: request.extensions,
-            credentials: None,
-            region: None,
-            service: None,
-            trailing_headers: None,
+        let is_stored = if mode == Some(protocol::MIRROR) {
+            let (key, record) = protocol::decode_current(&json).map_err(unreadable)?;
+            mirror_record(&self.operations, with_input(request, RecordInput { bucket, key, record })).await?;
+            true
+        } else {
+            let (key, record, state) = protocol::decode_record(&json).map_err(unreadable)?;
+            drop(json);
+
+            let request = with_input(request, ReplicaInput { bucket, key, record, state });
+            let data = has_data.then(|| stream::iter([Ok(first_data)]).chain(body).boxed());
+            replicate_object(&self.operations, request, data).await?
         };
-        let data = has_data.then(|| stream::iter([Ok(first_data)]).chain(body).boxed());
-        let is_stored = replicate_object(&self.operations, request, data).await?;
 
         let outcome = if is_stored { protocol::STORED } else { protocol::MISSING };
         let response = Response::builder().header(protocol::OUTCOME_HEADER, outcome);
         response.body(Body::empty()).map_err(S3Error::internal_error)
     }
+}
+
+fn with_input<T>(request: Parts, input: T) -> S3Request<T> {
+    S3Request {
+        input,
+        method: request.method,
+        uri: request.uri,
+        headers: request.headers,
+        extensions: request.extensions,
+        credentials: None,
+        region: None,
+        service: None,
+        trailing_headers: None,
+    }
+}
+
+fn unreadable(error: serde_json::Error) -> S3Error {
+    s3_error!(InvalidRequest, "the record can't be read: {:.200}", error.to_string())
 }
 
 /// Returns the record that the signed query describes, and the data that has arrived with its end.

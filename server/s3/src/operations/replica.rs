@@ -4,7 +4,7 @@ use super::{Operations, checksum::Algorithm, metadata, scope::Scope, tags};
 use crate::{error::to_s3, gate::Action};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use rondel_s3::{PARTS_MAX, VersionId, VersionRecord, VersionState};
+use rondel_s3::{CurrentRecord, PARTS_MAX, VersionId, VersionRecord, VersionState};
 use s3s::{S3Request, S3Result, StdError, s3_error};
 use serde_json::json;
 use std::mem::take;
@@ -21,6 +21,20 @@ pub(crate) struct ReplicaInput {
     pub(crate) key: String,
     pub(crate) record: VersionRecord,
     pub(crate) state: VersionState,
+}
+
+pub(crate) struct RecordInput {
+    pub(crate) bucket: String,
+    pub(crate) key: String,
+    pub(crate) record: CurrentRecord,
+}
+
+/// Gives a key the current record that it has in another cluster.
+pub(crate) async fn mirror_record(operations: &Operations, request: S3Request<RecordInput>) -> S3Result<()> {
+    let RecordInput { bucket, key, record } = &request.input;
+    let scope = operations.scope(&request, bucket).await?;
+    scope.authorize_key(Action::ReplicateObject, key)?;
+    scope.store().mirror_record(&scope.bucket, key, *record).await.map_err(to_s3)
 }
 
 /// Stores a version, or without `data` only updates its tags and lock. Returns whether the bucket now has it.

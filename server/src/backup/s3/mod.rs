@@ -14,6 +14,7 @@ mod restore;
 
 pub use frame::S3Frame;
 pub use read::{KeyPage, KeyRequest, ReadRequest};
+pub(crate) use record::CurrentText;
 pub use record::{BucketRecord, Serial, VersionRecord};
 pub use restore::{BucketOutcome, VersionOutcome};
 

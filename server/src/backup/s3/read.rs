@@ -10,7 +10,7 @@ use futures_util::{
     future::{join_all, ready},
     stream,
 };
-use rondel_s3::{Bucket, Error, ListRequest, Store, Version, VersionId, VersionPage};
+use rondel_s3::{Bucket, CurrentRecord, Error, ListRequest, Store, Version, VersionId, VersionPage};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::mpsc;
@@ -230,7 +230,7 @@ impl KeyReader<'_> {
                 if sent == self.limit {
                     return Ok(());
                 }
-                match self.send_version(version).await {
+                match self.send_version(version, page.current).await {
                     Ok(()) => sent += 1,
                     Err(Error::MissingData(_)) => self.skip(Some(version.id())).await,
                     Err(error) => return Err(error),
@@ -244,9 +244,12 @@ impl KeyReader<'_> {
         }
     }
 
-    async fn send_version(&mut self, version: &Version) -> Result<(), Error> {
+    async fn send_version(&mut self, version: &Version, current: Option<CurrentRecord>) -> Result<(), Error> {
         let stored = self.store.record(self.bucket, self.key, version).await?;
-        let record = VersionRecord::new(self.key, stored, version.state());
+        let mut state = version.state();
+        state.current = current;
+
+        let record = VersionRecord::new(self.key, stored, state);
         let VersionRecord { serial, size, .. } = record;
         send(self.frames, S3Frame::Version(Box::new(record))).await;
         if size == 0 || self.known.contains(&serial) {

@@ -4,8 +4,8 @@
 //! default. Unknown fields are refused, so that no release restores a record in part.
 
 use rondel_s3::{
-    Attributes, Bucket, Checksum, Expiry, LifecycleRule, Lock, ObjectPart, Retention, RetentionMode,
-    Settings, VersionState, Versioning,
+    Attributes, Bucket, Checksum, CurrentRecord, Expiry, LifecycleRule, Lock, ObjectPart, Retention,
+    RetentionMode, Settings, VersionState, Versioning,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -101,7 +101,14 @@ pub struct VersionRecord {
     revision: Option<NonZeroU64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tags_revision: Option<NonZeroU64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    current: Option<CurrentText>,
 }
+
+/// A key's current record, in its text form.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(crate) struct CurrentText(pub(crate) CurrentRecord);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -252,6 +259,20 @@ impl TryFrom<String> for Serial {
     }
 }
 
+impl From<CurrentText> for String {
+    fn from(CurrentText(record): CurrentText) -> Self {
+        record.to_string()
+    }
+}
+
+impl TryFrom<String> for CurrentText {
+    type Error = rondel_s3::ParseRecordError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse().map(Self)
+    }
+}
+
 impl VersionRecord {
     /// Whether the version is a delete marker.
     #[must_use]
@@ -263,6 +284,19 @@ impl VersionRecord {
     #[must_use]
     pub fn is_extended(&self) -> bool {
         self.state() != VersionState::default()
+    }
+
+    /// Whether the version comes with its key's current record, which earlier releases can't read.
+    #[must_use]
+    pub fn has_current_record(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Removes the key's current record. Returns false if a restore would then make an object current that is set aside.
+    #[must_use]
+    pub fn remove_current_record(&mut self) -> bool {
+        let current = self.current.take();
+        self.is_delete_marker() || current.is_none_or(|CurrentText(record)| !record.sets_aside(self.serial.0))
     }
 
     /// Whether the cluster stores the version encrypted. A backup receives its plain text.
@@ -303,6 +337,7 @@ impl VersionRecord {
             is_replica: state.is_replica,
             revision: NonZeroU64::new(state.revision),
             tags_revision: NonZeroU64::new(state.tags_revision),
+            current: state.current.map(CurrentText),
         }
     }
 
@@ -318,6 +353,7 @@ impl VersionRecord {
         state.is_replica = self.is_replica;
         state.revision = self.revision.map_or(0, NonZeroU64::get);
         state.tags_revision = self.tags_revision.map_or(0, NonZeroU64::get);
+        state.current = self.current.map(|CurrentText(record)| record);
         state
     }
 
@@ -372,6 +408,21 @@ mod tests {
             serde_json::to_string(&VersionRecord::new("k", record.to_stored(), record.state())).unwrap(),
             text
         );
+    }
+
+    #[test]
+    fn a_current_record_keeps_its_format_and_is_needed_only_for_an_object_that_it_sets_aside() {
+        let text = |serial: &str| {
+            let current = "000000000000000000000000000000ff:1:0000000000000000000000000000000a:7:object:own";
+            let version = r#""is_null":false,"modified_ms":7,"etag":"e","size":5"#;
+            format!(r#"{{"key":"k","serial":"{serial:0>32}",{version},"current":"{current}"}}"#)
+        };
+        for (serial, is_removable) in [("a", true), ("ff", false)] {
+            let mut record: VersionRecord = serde_json::from_str(&text(serial)).unwrap();
+            let rewritten = VersionRecord::new("k", record.to_stored(), record.state());
+            assert_eq!(serde_json::to_string(&rewritten).unwrap(), text(serial));
+            assert_eq!(record.remove_current_record(), is_removable);
+        }
     }
 
     #[test]

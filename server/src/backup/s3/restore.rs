@@ -9,8 +9,9 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream};
 use rondel_access::S3_TYPE;
 use rondel_core::node::ChangeError;
-use rondel_s3::{Body, Bucket, Error, Lock, Owner, RequestOptions, Versioning};
+use rondel_s3::{Body, Bucket, Error, Lock, Owner, RequestOptions, Settings, Versioning};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The document that marks a bucket between its creation and the change that gives it the backup's settings. A repeated
 /// restore that finds it finishes the bucket.
@@ -320,8 +321,18 @@ fn compare(bucket: &Bucket, record: &BucketRecord, replace: bool) -> BucketOutco
     }
     let has_settings = bucket.versioning == record.versioning()
         && bucket.lifecycle == record.lifecycle()
-        && bucket.documents == record.documents;
+        && without_epoch(&bucket.documents) == without_epoch(&record.documents);
     if has_owner && has_settings { BucketOutcome::Equal } else { BucketOutcome::Differs }
+}
+
+/// Returns a bucket's documents without the count of its former destinations, which is no setting of a user.
+fn without_epoch(documents: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut settings = Settings::of(documents);
+    settings.destination_epoch = 0;
+
+    let mut documents = documents.clone();
+    settings.store(&mut documents);
+    documents
 }
 
 /// Refuses a version that the bucket can't hold, because it lacks versioning or object lock.

@@ -4,6 +4,7 @@
 
 mod buckets;
 mod clocks;
+mod counterexamples;
 mod encryption;
 mod fixture;
 mod gc;
@@ -16,6 +17,7 @@ mod outbox;
 mod receiver;
 mod replication;
 mod restore;
+mod script;
 mod split;
 mod versions;
 

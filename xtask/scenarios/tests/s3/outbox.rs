@@ -1,4 +1,4 @@
-//! Events and replication through outages, the loss of their feeds, and the deletion of their bucket.
+//! Events and replication through outages and the deletion of their bucket.
 
 use super::{fixture::*, receiver::*, *};
 use rondel_s3::{
@@ -13,7 +13,7 @@ fn notify(settings: &mut Settings) {
 }
 
 #[test]
-fn a_hot_key_loses_nothing_to_an_outage_lifecycle_rules_or_deleted_feeds() {
+fn a_hot_key_loses_nothing_to_an_outage_or_to_lifecycle_rules() {
     let both = |settings: &mut Settings| {
         notify(settings);
         replicate(settings);
@@ -39,9 +39,6 @@ fn a_hot_key_loses_nothing_to_an_outage_lifecycle_rules_or_deleted_feeds() {
             assert!(backlog.last_error.unwrap().contains("connection refused"));
         }
 
-        for feed in cluster.node(0).await.feeds().list() {
-            feed.delete().await.unwrap();
-        }
         receiver.recover(cluster).await;
         assert_eq!(receiver.events(), Vec::from_iter(ids.iter().rev().map(|id| (EventKind::Put, *id))));
         assert_eq!(receiver.replica.listed_ids(1_000).await, ids);
@@ -113,7 +110,7 @@ fn a_resync_sends_existing_versions_and_a_late_delivery_undoes_no_tags() {
 }
 
 #[test]
-fn the_events_of_a_deleted_bucket_arrive_in_order_and_then_its_feed_goes() {
+fn the_events_of_a_deleted_bucket_arrive_in_order() {
     let kinds = |mutant| {
         simulate(3, 3, &config(mutant), async |cluster, mut clients| {
             let receiver = Receiver::start(cluster, &clients).await;
@@ -126,10 +123,29 @@ fn the_events_of_a_deleted_bucket_arrive_in_order_and_then_its_feed_goes() {
             cluster.control().sleep(DELIVERED * 4).await;
             receiver.recover(cluster).await;
             cluster.control().sleep(DELIVERED * 3).await;
-            assert!(cluster.node(0).await.feeds().list().is_empty());
+            assert_eq!(client.store.backlogs().await.unwrap(), []);
             Vec::from_iter(receiver.events().into_iter().map(|(kind, _)| kind))
         })
     };
     assert_eq!(kinds(None), [EventKind::Put, EventKind::Put, EventKind::Delete]);
     assert_eq!(kinds(Some(Mutant::AcknowledgeFailedDelivery)), []);
+}
+
+#[test]
+fn more_buckets_than_a_cluster_has_feeds_deliver_their_events() {
+    simulate(5, 1, &config(None), async |cluster, clients| {
+        let receiver = Receiver::start(cluster, &clients).await;
+        let count = rondel_core::feed::FEEDS_MAX + 4;
+        for number in 0..count {
+            let store = clients[0].store.clone();
+            let bucket = store.create_bucket(&format!("b-{number}"), owner(), BTreeMap::new()).await.unwrap();
+            let mut client = Client { store, bucket };
+            client.configure(|bucket| bucket.change_settings(notify)).await;
+            client.put(KEY, b"x").await.unwrap();
+        }
+
+        receiver.recover(cluster).await;
+        assert_eq!(receiver.events().len(), count);
+        assert!(cluster.node(0).await.feeds().list().is_empty());
+    });
 }

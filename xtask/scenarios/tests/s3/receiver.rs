@@ -2,13 +2,15 @@
 
 use super::*;
 use futures_util::future::BoxFuture;
-use rondel_s3::{EventBatch, EventKind, Replication, ReplicationRule, Settings, Transport, Versioning};
+use rondel_s3::{
+    Event, EventBatch, EventKind, Replication, ReplicationRule, Settings, Transport, Versioning,
+};
 use std::sync::{
     Mutex,
     atomic::{AtomicBool, Ordering},
 };
 
-/// Long enough for the repair of a feed, a retry and the delivery of a backlog.
+/// Long enough for a scan of the outboxes, a retry and the delivery of a backlog.
 pub(super) const DELIVERED: Duration = Duration::from_secs(45);
 
 /// A webhook, and a second bucket of the same cluster as the destination of replication.
@@ -17,7 +19,8 @@ pub(super) struct Receiver {
     is_down: AtomicBool,
     /// The versions that the destination refuses.
     pub(super) refused: Mutex<Vec<VersionId>>,
-    events: Mutex<BTreeMap<u128, (EventKind, VersionId)>>,
+    /// The events by their bucket and sequencer.
+    events: Mutex<BTreeMap<(String, u128), Event>>,
 }
 
 impl Receiver {
@@ -49,7 +52,7 @@ impl Receiver {
     }
 
     pub(super) fn events(&self) -> Vec<(EventKind, VersionId)> {
-        self.events.lock().unwrap().values().copied().collect()
+        self.events.lock().unwrap().values().map(|event| (event.kind, event.version)).collect()
     }
 }
 
@@ -57,10 +60,9 @@ impl Transport for Receiver {
     fn notify<'a>(&'a self, batch: &'a EventBatch) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             self.connect()?;
-            self.events
-                .lock()
-                .unwrap()
-                .extend(batch.events.iter().map(|event| (event.sequencer, (event.kind, event.version))));
+            self.events.lock().unwrap().extend(
+                batch.events.iter().map(|event| ((batch.bucket.clone(), event.sequencer), event.clone())),
+            );
             Ok(())
         })
     }

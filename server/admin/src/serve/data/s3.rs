@@ -107,9 +107,9 @@ pub(super) async fn versions(
     }
 
     let next = (page.versions.len() > limit).then(|| page.versions[limit - 1].id().to_string());
-    let versions = page.versions.iter().take(limit).enumerate();
-    let versions =
-        versions.map(|(index, version)| version_json(version, index == 0 && below.is_none(), shows_state));
+    let current = store.current_serial(&bucket, &key).await?;
+    let describe = |version: &Version| version_json(version, Some(version.serial()) == current, shows_state);
+    let versions = page.versions.iter().take(limit).map(describe);
     Ok(Json(json!({ "versions": Value::from_iter(versions), "next": next, "lost": page.lost })))
 }
 
@@ -278,7 +278,8 @@ fn settings_json(settings: &Settings) -> Value {
         let rules = replication.rules.iter().map(|rule| {
             json!({ "prefix": rule.prefix, "tags": rule.tags, "delete_markers": rule.replicates_delete_markers })
         });
-        json!({ "target": replication.target, "bucket": replication.bucket, "rules": Value::from_iter(rules) })
+        json!({ "target": replication.target, "bucket": replication.bucket, "rules": Value::from_iter(rules),
+            "mirror_deletes": settings.mirrors_deletes_since_ms.is_some() })
     });
 
     json!({
