@@ -80,7 +80,10 @@ rondel feed read mail --idle 2s --shard 0/4 --format json
 rondel feed list
 rondel feed status mail
 rondel feed update mail --retention 7d
+rondel feed update mail --dead-letters mail-failures --attempts-max 5
 rondel feed skip mail order-17
+rondel feed retry mail
+rondel feed retry mail order-17
 rondel feed delete mail
 rondel lock nightly-report -- ./report.sh --all
 rondel lock migration --ttl 30 --timeout 5m -- ./migrate

@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use rondel_proto::riak::{
     Code,
     feed::{
-        self, FeedAction, FeedMessage, RondelChange, RondelFeedDefinition, RondelFeedReq, RondelFeedResp,
-        RondelFeedUpdate, RondelPollReq, RondelPollResp,
+        self, FeedAction, FeedMessage, RondelChange, RondelDeferral, RondelFeedDefinition, RondelFeedReq,
+        RondelFeedResp, RondelFeedUpdate, RondelPollReq, RondelPollResp,
     },
     messages::DataType,
 };
@@ -22,6 +22,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The most receipts in a request, and the most bytes of them. A receipt contains its key.
 const RECEIPTS_MAX: usize = 1_024;
 const RECEIPT_BYTES_MAX: usize = 1 << 20;
+/// No node keeps more of an error.
+const ERROR_CHARS_MAX: usize = 4_096;
 
 /// A handle to a change feed, which keeps one consumer's cursor and unsent acknowledgements.
 ///
@@ -49,6 +51,12 @@ pub struct FeedOptions {
     pub webhook: Option<String>,
     /// The name of a post-commit script, which the nodes run for each change.
     pub hook: Option<String>,
+    /// Whether a key whose value expires is delivered again, as deleted.
+    pub expiries: bool,
+    /// The bucket of the default type for the changes that keep failing or are [rejected](Feed::reject).
+    pub dead_letters: Option<Bytes>,
+    /// The number of failed attempts after which a change becomes a dead letter: 1 to 1,000. Default: 10.
+    pub attempts_max: Option<u32>,
 }
 
 /// New settings of a feed. Absent ones stay as they are.
@@ -63,6 +71,20 @@ pub struct FeedUpdate {
     pub webhook: Option<String>,
     /// See [`FeedOptions::hook`]. It replaces the feed's webhook or hook.
     pub hook: Option<String>,
+    /// See [`FeedOptions::dead_letters`]. An empty name turns them off.
+    pub dead_letters: Option<Bytes>,
+    /// See [`FeedOptions::attempts_max`].
+    pub attempts_max: Option<u32>,
+}
+
+/// The result of [`Feed::retry_dead_letters`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetryCounts {
+    /// The keys that are delivered again.
+    pub retried: u64,
+    /// The deleted keys of which the cluster has no trace. Their letters stay.
+    pub gone: u64,
 }
 
 /// The state of a key that has changed.
@@ -133,8 +155,15 @@ impl Feed {
         definition.retention_s = options.retention.map(|retention| retention.as_secs());
         definition.webhook = options.webhook;
         definition.hook = options.hook;
+        definition.expiries = options.expiries;
+        definition.dead_letters = options.dead_letters;
+        definition.attempts_max = options.attempts_max;
 
-        let mut request = self.request(FeedAction::Create);
+        // A node of an earlier release would ignore these options, but refuses the action that came with them.
+        let has_options =
+            definition.expiries || definition.dead_letters.is_some() || definition.attempts_max.is_some();
+        let mut request =
+            self.request(if has_options { FeedAction::CreateWithOptions } else { FeedAction::Create });
         request.definition = Some(definition);
         Ok(self.client.manage_feed(&request).await?.created)
     }
@@ -179,6 +208,59 @@ impl Feed {
         self.receipts.push(change.0.receipt.clone());
     }
 
+    /// Puts a change back after a failed attempt, so that it comes again after `delay` and holds up no other. By default
+    /// the delay doubles from a second to ten minutes. A write of the key makes it due at once.
+    ///
+    /// # Errors
+    /// [`Error`] of the last attempt, also for a delay of over 7 days. The change then comes early.
+    pub async fn defer(&self, change: &Change, delay: Option<Duration>, error: &str) -> Result<(), Error> {
+        let mut deferral = change.failed_with(error);
+        deferral.ms = delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+
+        let mut request = self.request(FeedAction::PutBack);
+        request.defer.push(deferral);
+        self.client.manage_feed(&request).await.map(drop)
+    }
+
+    /// Makes a dead letter of a change that can never be handled.
+    ///
+    /// # Errors
+    /// [`Error`] of the last attempt, also if the feed has no [dead letters](FeedOptions::dead_letters).
+    pub async fn reject(&self, change: &Change, error: &str) -> Result<(), Error> {
+        let mut request = self.request(FeedAction::PutBack);
+        request.reject.push(change.failed_with(error));
+        self.client.manage_feed(&request).await.map(drop)
+    }
+
+    /// Delivers a key's current state now, and removes its dead letter. Returns false if the cluster has no trace of the key.
+    ///
+    /// # Errors
+    /// [`Error`] of the last attempt.
+    pub async fn retry(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        let mut request = self.request(FeedAction::Retry);
+        request.key = Bytes::copy_from_slice(key.as_ref());
+        Ok(self.client.manage_feed(&request).await?.retried > 0)
+    }
+
+    /// [Retries](Self::retry) every key that has a dead letter.
+    ///
+    /// # Errors
+    /// [`Error`] of the last attempt, also if the feed has no dead letters. The call may be repeated.
+    pub async fn retry_dead_letters(&self) -> Result<RetryCounts, Error> {
+        let mut request = self.request(FeedAction::RetryDeadLetters);
+        let mut counts = RetryCounts::default();
+        loop {
+            let response = self.client.manage_feed(&request).await?;
+            counts.retried += response.retried;
+            counts.gone += response.gone;
+
+            request.after = response.next;
+            if request.after.is_none() {
+                return Ok(counts);
+            }
+        }
+    }
+
     /// Sends the acknowledgements.
     ///
     /// # Errors
@@ -217,6 +299,8 @@ impl Feed {
         update.owner = settings.owner;
         update.webhook = settings.webhook;
         update.hook = settings.hook;
+        update.dead_letters = settings.dead_letters;
+        update.attempts_max = settings.attempts_max;
 
         let mut request = self.request(FeedAction::Update);
         request.update = Some(update);
@@ -285,6 +369,12 @@ impl Change {
         &self.0.version
     }
 
+    /// Returns the number of failed attempts at this state of the key.
+    #[must_use]
+    pub fn attempts(&self) -> u32 {
+        self.0.attempts
+    }
+
     /// Whether the key was deleted, or has expired.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
@@ -315,6 +405,13 @@ impl Change {
     #[must_use]
     pub fn message(&self) -> &RondelChange {
         &self.0
+    }
+
+    fn failed_with(&self, error: &str) -> RondelDeferral {
+        let mut deferral = RondelDeferral::default();
+        deferral.receipt.clone_from(&self.0.receipt);
+        deferral.error = error.chars().take(ERROR_CHARS_MAX).collect();
+        deferral
     }
 }
 

@@ -76,7 +76,7 @@ pub use client::{Client, Options};
 pub use connection::{Connection, Found, Listing};
 pub use data_types::{Counter, GrowingSet, HyperLogLog, Map, MapChange, MapHandle, Set};
 pub use error::{ConnectionError, Error};
-pub use feed::{Change, Crdt, Feed, FeedOptions, FeedStatus, FeedUpdate};
+pub use feed::{Change, Crdt, Feed, FeedOptions, FeedStatus, FeedUpdate, RetryCounts};
 pub use object::{Context, Object, Value};
 pub use rate_limit::RateLimitWaiter;
 pub use rondel_proto::riak::{ErrorCode, QuorumArg, messages, transaction::TransactionFailureReason};

@@ -620,6 +620,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="RondelJobsFail"}', value: 1 }
 
+  - name: a feed gives up on one change
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_feed_dead_letters_total{job="rondel", instance="a"}', values: 0x9 1x80 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="RondelFeedDeadLetters"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 80m
+        exp_samples: []
+
   - name: a feed falls behind on two nodes, expires, and is deleted
     interval: 1m
     input_series:

@@ -433,6 +433,14 @@ groups:
           description: "A change in {{ $labels.job }} has been pending for {{ $value | humanizePercentage }} of its feed's retention."
           runbook: docs/operating/monitoring.md#a-feed-lags
 
+      - alert: RondelFeedDeadLetters
+        expr: sum by (job) (increase(rondel_core_feed_dead_letters_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A change feed has given up on changes, which its consumer now lacks.
+          description: "New dead letters in {{ $labels.job }} in the last hour: about {{ $value | humanize }}."
+          runbook: docs/operating/monitoring.md#a-feed-has-dead-letters
+
       - alert: RondelFeedExpired
         expr: max by (job) (rondel_core_feeds_expired) > 0
         for: 1m

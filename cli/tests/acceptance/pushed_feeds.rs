@@ -198,6 +198,33 @@ fn a_feed_keeps_its_backlog_through_a_new_target_and_owner_and_the_steps_of_secu
 }
 
 #[test]
+fn a_rejected_change_is_listed_becomes_a_dead_letter_and_is_retried() {
+    let files = secrets();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let dev = start(1, &target(&files, "shop", &format!("http://{}", listener.local_addr().unwrap())));
+    let receiver =
+        Receiver::start(listener, None, |body| Some(if body.contains("\"key 7\"") { 422 } else { 200 }));
+    dev.load("orders", KEYS);
+    run(&dev, "feed create posts orders --webhook shop").ok();
+
+    let status = || json(&run(&dev, "feed status posts --format json").ok());
+    eventually("the failing key", || (status()["failing"][0]["key"] == "key 7").then_some(()));
+    assert!(run(&dev, "feed status posts").ok().contains("FAILING KEY"));
+    refused(&dev, "feed retry posts", "has no dead letters");
+    refused(&dev, "feed update posts --dead-letters orders", "another bucket");
+    run(&dev, "feed update posts --dead-letters failures --attempts-max 2").ok();
+    eventually("an empty backlog", || (feed(&dev, "posts")["pending"] == 0).then_some(()));
+    let letter = json(&run(&dev, "kv get failures 'posts/key 7'").ok());
+    assert!(letter["error"].as_str().unwrap().contains("422"), "{letter}");
+
+    receiver.respond(|_| Some(200));
+    assert!(run(&dev, "feed retry posts").ok().contains("delivers 1 key again"));
+    let change = eventually("the retried key", || receiver.accepted().remove("key 7"));
+    assert!(change["sequence"].is_u64(), "{change}");
+    assert_eq!(run(&dev, "kv list failures").out, "");
+}
+
+#[test]
 fn a_backlog_leaves_room_in_the_rate_limit_for_its_owner() {
     let files = secrets();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

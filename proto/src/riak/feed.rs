@@ -66,6 +66,14 @@ pub enum FeedAction {
     Skip = 4,
     /// Change a feed's settings, and keep its backlog.
     Update = 5,
+    /// Defer or reject changes.
+    PutBack = 6,
+    /// Deliver a key's current state now, and remove its dead letter.
+    Retry = 7,
+    /// Retry up to 256 keys that have dead letters.
+    RetryDeadLetters = 8,
+    /// Create a feed, but fail on a node that would ignore `expiries` and `dead_letters`.
+    CreateWithOptions = 9,
 }
 
 /// A request to manage feeds.
@@ -81,12 +89,36 @@ pub struct RondelFeedReq {
     /// The definition of the feed to create.
     #[prost(message, optional, tag = "3")]
     pub definition: Option<RondelFeedDefinition>,
-    /// The key whose change to skip.
+    /// The key whose change to skip or retry.
     #[prost(bytes = "bytes", tag = "4")]
     pub key: Bytes,
     /// The settings to change.
     #[prost(message, optional, tag = "5")]
     pub update: Option<RondelFeedUpdate>,
+    /// Up to 1,024 changes that come again later.
+    #[prost(message, repeated, tag = "6")]
+    pub defer: Vec<RondelDeferral>,
+    /// Up to 256 changes that become dead letters.
+    #[prost(message, repeated, tag = "7")]
+    pub reject: Vec<RondelDeferral>,
+    /// Retry only the dead letters of later keys.
+    #[prost(bytes = "bytes", optional, tag = "8")]
+    pub after: Option<Bytes>,
+}
+
+/// A change that a reader has failed to handle.
+#[derive(Clone, PartialEq, Message)]
+#[non_exhaustive]
+pub struct RondelDeferral {
+    /// The change's receipt.
+    #[prost(string, tag = "1")]
+    pub receipt: String,
+    /// How long the change waits: up to 7 days. By default that doubles from a second to ten minutes.
+    #[prost(uint64, optional, tag = "2")]
+    pub ms: Option<u64>,
+    /// Why the attempt has failed.
+    #[prost(string, tag = "3")]
+    pub error: String,
 }
 
 /// New settings of a feed. Absent ones stay as they are.
@@ -105,6 +137,12 @@ pub struct RondelFeedUpdate {
     /// The post-commit script that gets the changes from now on.
     #[prost(string, optional, tag = "4")]
     pub hook: Option<String>,
+    /// The bucket for dead letters. An empty name turns them off.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub dead_letters: Option<Bytes>,
+    /// The number of failed attempts after which a change becomes a dead letter.
+    #[prost(uint32, optional, tag = "6")]
+    pub attempts_max: Option<u32>,
 }
 
 /// The response to a request that manages feeds.
@@ -120,6 +158,15 @@ pub struct RondelFeedResp {
     /// The key to skip had a pending change.
     #[prost(bool, tag = "3")]
     pub skipped: bool,
+    /// The number of keys that were retried.
+    #[prost(uint64, tag = "4")]
+    pub retried: u64,
+    /// The number of keys to retry of which the cluster has no trace.
+    #[prost(uint64, tag = "5")]
+    pub gone: u64,
+    /// The key after which more dead letters may follow.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub next: Option<Bytes>,
 }
 
 /// The keys that a feed covers, and who receives their changes.
@@ -147,6 +194,15 @@ pub struct RondelFeedDefinition {
     /// The post-commit script that the nodes run for each change.
     #[prost(string, optional, tag = "7")]
     pub hook: Option<String>,
+    /// Whether a key whose value expires is delivered again, as deleted.
+    #[prost(bool, tag = "8")]
+    pub expiries: bool,
+    /// The bucket of the default type for the changes that keep failing.
+    #[prost(bytes = "bytes", optional, tag = "9")]
+    pub dead_letters: Option<Bytes>,
+    /// The number of failed attempts after which a change becomes a dead letter. Default: 10.
+    #[prost(uint32, optional, tag = "10")]
+    pub attempts_max: Option<u32>,
 }
 
 /// A feed's definition, state and backlog.
@@ -174,6 +230,27 @@ pub struct RondelFeedStatus {
     /// Why the feed has expired, or why its pushed deliveries are failing.
     #[prost(string, optional, tag = "7")]
     pub last_error: Option<String>,
+    /// Up to 1,000 keys whose changes have been deferred. Only a request for the status lists them.
+    #[prost(message, repeated, tag = "8")]
+    pub failing: Vec<RondelFailingKey>,
+}
+
+/// A key whose pending change has been deferred.
+#[derive(Clone, PartialEq, Message)]
+#[non_exhaustive]
+pub struct RondelFailingKey {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The number of failed attempts at its current state.
+    #[prost(uint32, tag = "2")]
+    pub attempts: u32,
+    /// The error of the last attempt.
+    #[prost(string, tag = "3")]
+    pub error: String,
+    /// The time until the next attempt.
+    #[prost(uint64, tag = "4")]
+    pub due_in_s: u64,
 }
 
 /// A long poll, which acknowledges changes and asks for the next ones.
@@ -237,6 +314,9 @@ pub struct RondelChange {
     /// The CRDT, as a fetch would return it.
     #[prost(message, optional, tag = "5")]
     pub crdt: Option<DtFetchResp>,
+    /// The number of failed attempts at this state.
+    #[prost(uint32, tag = "6")]
+    pub attempts: u32,
 }
 
 impl RondelFeedReq {

@@ -20,7 +20,8 @@ pub(crate) fn add_vnodes(builder: Builder, status: StatusCache) -> Builder {
         .service::<DtVnode>(())
         .service::<StatusVnode>(status)
         .register::<ConsistentObject>()
-        .transactions();
+        .transactions()
+        .call_logs();
     rondel_access::counting(rondel_s3::add_services(builder))
 }
 

@@ -20,6 +20,10 @@ pub(crate) struct Change {
     pub(crate) key: Bytes,
     pub(crate) version: String,
     pub(crate) receipt: Receipt,
+    /// The number of failed attempts at this state.
+    pub(crate) attempts: u32,
+    /// See [`RawChange::sequence`].
+    pub(crate) sequence: Option<u64>,
     pub(crate) value: ChangedValue,
 }
 
@@ -46,6 +50,8 @@ impl BucketFeed {
                 key: raw.key.slice(bucket_bytes(&raw.key)..),
                 version: format!("{:016x}", raw.version),
                 receipt: raw.receipt.clone(),
+                attempts: raw.attempts,
+                sequence: raw.sequence,
                 value: ChangedValue::of(raw, &props, now_ms)?,
             })
         };
@@ -64,6 +70,12 @@ impl Change {
             "receipt": self.receipt.to_string(),
             "status": 404,
         });
+        if self.attempts > 0 {
+            json["attempts"] = self.attempts.into();
+        }
+        if let Some(sequence) = self.sequence {
+            json["sequence"] = sequence.into();
+        }
 
         match self.value {
             ChangedValue::Object(None) => {}

@@ -4,23 +4,25 @@
 //! who may receive them. Polled and pushed pages take the same steps: admit, prepare, decode and bill.
 
 mod change;
+mod dead_letters;
 mod permissions;
 mod push;
 mod spec;
 mod target;
 
 pub(crate) use change::{Change, ChangedValue};
+pub(crate) use dead_letters::LetterBox;
 pub(crate) use permissions::bill;
 pub use push::Pusher;
-pub(crate) use spec::FeedUpdate;
-pub use spec::{FeedOwner, FeedSpec, FeedTarget};
+pub(crate) use spec::{ATTEMPTS_MAX_RANGE, FeedUpdate};
+pub use spec::{DeadLetters, FeedOwner, FeedSpec, FeedTarget};
 
 use crate::{operations::Error, riak_json::batch::text};
 use futures_util::{StreamExt as _, stream};
-use rondel_buckets::Buckets;
+use rondel_buckets::{Buckets, bucket_bytes};
 use rondel_core::{
     Cluster,
-    feed::{Cursor, Feed, FeedError, FeedState, FeedStatus, Poll, Start},
+    feed::{Cursor, FailingKey, Feed, FeedError, FeedState, FeedStatus, Poll, Start},
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -84,7 +86,22 @@ impl BucketFeed {
                 json[name] = value.into();
             }
         }
+        if spec.expiries {
+            json["expiries"] = true.into();
+        }
+        if let Some(letters) = &spec.dead_letters {
+            json["dead_letters"] = text(letters.bucket.name());
+            json["attempts_max"] = letters.attempts_max.into();
+        }
         json
+    }
+
+    /// Returns the keys whose changes have been deferred, without their bucket and sorted.
+    pub(crate) async fn failing_keys(&self) -> Vec<FailingKey> {
+        let mut keys = self.feed.failing_keys().await;
+        keys.iter_mut().for_each(|failing| failing.key = failing.key.slice(bucket_bytes(&failing.key)..));
+        keys.sort_by(|one, other| one.key.cmp(&other.key));
+        keys
     }
 
     pub(crate) async fn find(
@@ -109,8 +126,9 @@ impl BucketFeed {
         }
     }
 
-    /// Tells a poll the replication factors that the bucket's keys may have now.
+    /// Tells a poll whether it reports expiries, and the replication factors that the bucket's keys may have now.
     pub(crate) fn prepare(&self, buckets: &Buckets, poll: &mut Poll) -> Result<(), Error> {
+        poll.expiries = self.spec.expiries;
         poll.n_vals = Some(buckets.written_n_vals(&self.spec.bucket)?);
         Ok(())
     }

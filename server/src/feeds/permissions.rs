@@ -41,6 +41,13 @@ impl BucketFeed {
         Ok(RequestContext::new(guard, who).with_permit(On::Bucket(&self.spec.bucket), Some(Arc::new(permit))))
     }
 
+    /// Whether a client has the grants for the feed's keys and values. Audits nothing.
+    pub(crate) fn may_receive(&self, guard: &Guard, who: &Principal) -> bool {
+        guard
+            .access()
+            .is_none_or(|access| access.may(who, PAGE_PERMISSIONS, On::Bucket(&self.spec.bucket)).is_ok())
+    }
+
     /// Whether the feed belongs to a client. With security off, every client is an administrator.
     #[must_use]
     pub fn belongs_to(&self, guard: &Guard, who: &Principal) -> bool {

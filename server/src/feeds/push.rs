@@ -2,7 +2,7 @@
 //!
 //! Core shards, batches and retries the deliveries. This module authorizes and bills each as a request of the owner.
 
-use super::{BucketFeed, Change, ChangedValue, FeedSpec, FeedTarget, bill};
+use super::{BucketFeed, Change, ChangedValue, FeedSpec, FeedTarget, LetterBox, bill};
 use crate::{
     Guard,
     admission::RequestContext,
@@ -60,7 +60,7 @@ impl Pusher {
                 let id = feed.feed.id();
                 // A new retention concerns only the feed's expiry, and must not interrupt a delivery.
                 let is_current = |(spec, _): &(FeedSpec, TaskHandle)| {
-                    spec.owner == feed.spec.owner && spec.target == feed.spec.target
+                    FeedSpec { retention: feed.spec.retention, ..spec.clone() } == feed.spec
                 };
                 let running = if ended.get(&id).is_some_and(is_current) { ended.remove(&id) } else { None };
                 tasks.insert(id, running.unwrap_or_else(|| (feed.spec.clone(), self.spawn(feed))));
@@ -154,6 +154,17 @@ impl Consumer for PushConsumer<'_> {
             match &self.sink {
                 Sink::Webhook(name) => self.post(name, changes).await,
                 Sink::Hook(hook) => Ok(self.call(hook, changes).await?),
+            }
+        })
+    }
+
+    fn give_up<'a>(&'a self, change: &'a RawChange, error: &'a str) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(async move {
+            let who = self.feed.principal();
+            let is_due = self.feed.spec.dead_letters.as_ref().is_some_and(|to| to.is_due(change.attempts));
+            match LetterBox::of(self.feed, &self.node.client, &self.node.guard, &who) {
+                Some(letters) if is_due => letters.store(change, error).await.map(|()| true),
+                _ => Ok(false),
             }
         })
     }

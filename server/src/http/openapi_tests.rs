@@ -90,6 +90,7 @@ routes! {
     (Route::Feed(FeedResource::Feed(_)), _) => "feeds",
     (Route::Feed(FeedResource::Next(_)), _) => "feeds",
     (Route::Feed(FeedResource::Skip(_)), _) => "feeds",
+    (Route::Feed(FeedResource::Retry(_)), _) => "feeds",
     (Route::Feed(FeedResource::Update(_)), _) => "feeds",
     (Route::Discovery(DiscoveryResource::Listeners), _) => "discovery",
     (Route::Discovery(DiscoveryResource::OpenApi), _) => "discovery",

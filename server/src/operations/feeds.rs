@@ -1,15 +1,21 @@
 //! Operations on change feeds. A request names only its feed, so each looks up the bucket before its admission.
 
+mod failures;
+
+pub(crate) use failures::{FailedChanges, REJECTIONS_MAX, RetryScope};
+
 use super::{Error, On, Permission, Principal, Server};
 use crate::{
     admission::AdmissionError,
     audit::Event,
     feeds::{self, BucketFeed, Change, FeedOwner, FeedSpec, FeedUpdate},
 };
+use bytes::Bytes;
 use rondel_access::Security;
 use rondel_core::{
     Cluster,
-    feed::{Cursor, FeedError, FeedStatus, Poll, RETENTION_DEFAULT},
+    consensus::FORMAT_OF_DELIVERY,
+    feed::{Cursor, FailingKey, FeedError, FeedStatus, Poll, RETENTION_DEFAULT},
 };
 use rondel_kv::Bucket;
 use std::{
@@ -76,17 +82,20 @@ impl Server {
         Ok(BucketFeed::with_statuses(feeds).await)
     }
 
-    /// Needs no grant, so that an owner can see that a lost one has paused the feed.
+    /// Needs no grant, so that an owner can see that a lost one has paused the feed. Only the failing keys need one.
     pub(crate) async fn feed_status(
         &self,
         who: &Principal,
         name: &str,
-    ) -> Result<(BucketFeed, FeedStatus), Error> {
+    ) -> Result<(BucketFeed, FeedStatus, Vec<FailingKey>), Error> {
         let feed = self.own_feed(who, name, None).await?;
         let request = self.guard.admit(who, &[], On::Bucket(&feed.spec.bucket))?;
 
         let _turn = request.turn().await;
-        Ok(feed.with_status().await)
+        let (feed, status) = feed.with_status().await;
+        let may_list = status.pending > 0 && feed.may_receive(&self.guard, who);
+        let failing = if may_list { feed.failing_keys().await } else { Vec::new() };
+        Ok((feed, status, failing))
     }
 
     /// Changes a feed's settings, and keeps its backlog.
@@ -120,10 +129,7 @@ impl Server {
     pub(crate) async fn skip_change(&self, who: &Principal, name: &str, key: &[u8]) -> Result<bool, Error> {
         let feed = self.own_feed(who, name, None).await?;
         let request = feed.admit(&self.guard, who)?.charged().map_err(AdmissionError::from)?;
-        let row = self.services.kv.buckets().row(&feed.spec.bucket, key)?;
-        if !key.starts_with(&feed.spec.prefix) {
-            return Err(Error::Bad("the key does not start with the feed's prefix".into()));
-        }
+        let row = self.row_in_feed(&feed, key)?;
 
         let _turn = request.turn().await;
         let skipped = feed.feed.skip(&row).await;
@@ -131,12 +137,14 @@ impl Server {
         Ok(skipped?)
     }
 
-    /// Acknowledges the poll's receipts, also beyond a rate limit, and waits for the next page.
+    /// Acknowledges the poll's receipts and puts the failed changes back, also beyond a rate limit. Then waits for the
+    /// next page.
     pub(crate) async fn poll_feed(
         &self,
         who: &Principal,
         name: &str,
         mut poll: Poll,
+        failed: FailedChanges,
     ) -> Result<FeedPage, Error> {
         let feed = self.own_feed(who, name, poll.cursor.as_ref()).await?;
         let mut request = feed.admit(&self.guard, who)?;
@@ -149,6 +157,7 @@ impl Server {
         // A poll that kept its turn while it waits would stall other requests.
         drop(request.turn().await);
         let _running = self.polls.enter(feed.feed.id(), &mut poll)?;
+        Box::pin(self.put_back(who, &feed, failed)).await?;
 
         if poll.limit > 0 {
             request = match request.charged() {
@@ -202,7 +211,9 @@ impl Server {
                 spec.owner = FeedOwner::of(&self.guard, who);
                 self.check_feed_limits(name, &spec)?;
                 spec.check_target(&self.guard, who)?;
+                spec.check_dead_letters(&self.guard, who)?;
                 spec.verify_hook(&self.services.kv).await?;
+                self.prepare_cluster_for(&spec).await?;
             }
         }
 
@@ -225,12 +236,15 @@ impl Server {
         update: FeedUpdate,
     ) -> Result<BucketFeed, Error> {
         if update == FeedUpdate::default() {
-            return Err(Error::Bad("name a setting to change: the retention, owner, webhook or hook".into()));
+            return Err(Error::Bad(
+                "name a setting to change: the retention, owner, webhook, hook or dead letters".into(),
+            ));
         }
 
         let mut wanted = feed.clone();
         wanted.spec.retention = update.retention.unwrap_or(feed.spec.retention);
         wanted.spec.target = update.target.clone().or_else(|| feed.spec.target.clone());
+        wanted.spec.dead_letters = update.dead_letters_after(feed.spec.dead_letters.as_ref())?;
         if let Some(owner) = &update.owner {
             wanted.spec.owner = Some(self.new_owner(who, owner)?);
         }
@@ -248,10 +262,42 @@ impl Server {
         if update.target.is_some() {
             wanted.spec.verify_hook(&self.services.kv).await?;
         }
+        if update.dead_letters.is_some() || update.owner.is_some() {
+            wanted.spec.check_dead_letters(&self.guard, who)?;
+            if wanted.spec.owner.is_some() {
+                wanted.spec.check_dead_letters(&self.guard, &wanted.principal())?;
+            }
+        }
+        self.prepare_cluster_for(&wanted.spec).await?;
 
         let definition = wanted.spec.to_definition(self.services.kv.buckets())?;
         wanted.feed = feed.feed.update(&definition).await?;
         Ok(wanted)
+    }
+
+    /// Enables the features of the cluster that a feed uses.
+    async fn prepare_cluster_for(&self, spec: &FeedSpec) -> Result<(), FeedError> {
+        let cluster = self.feed_cluster();
+        if spec.expiries || spec.dead_letters.is_some() {
+            cluster.require_format(FORMAT_OF_DELIVERY).await?;
+        }
+
+        // Without call logs the feed still delivers every change, and `rondel doctor` reports it.
+        if spec.target.is_some()
+            && let Err(error) = cluster.enable_call_logs().await
+        {
+            tracing::warn!(%error, "cannot enable the call logs of pushed feeds yet");
+        }
+        Ok(())
+    }
+
+    /// Returns the row key of a key that a client has named.
+    fn row_in_feed(&self, feed: &BucketFeed, key: &[u8]) -> Result<Bytes, Error> {
+        let row = self.services.kv.buckets().row(&feed.spec.bucket, key)?;
+        if !key.starts_with(&feed.spec.prefix) {
+            return Err(Error::Bad("the key does not start with the feed's prefix".into()));
+        }
+        Ok(row)
     }
 
     /// Looks up the user to whom a client gives a feed. The nodes act in that user's name, so only an administrator may

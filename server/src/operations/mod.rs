@@ -27,7 +27,7 @@ pub(crate) use self::bytes::Weigh;
 pub(crate) use consistent::Conditional;
 pub(crate) use data_types::{Fetch, Holds, Update, UpdateOutcome};
 pub(crate) use error::{Error, Side};
-pub(crate) use feeds::FeedPage;
+pub(crate) use feeds::{FailedChanges, FeedPage, REJECTIONS_MAX, RetryScope};
 pub(crate) use lists::{Buckets, Keys, Preflist};
 pub(crate) use map_reduce::engine;
 pub(crate) use objects::{Delete, FoundValue, Get, Put};

@@ -16,7 +16,10 @@ impl Fields {
             Ok(_) => return Err(Error::Bad("the body must be a JSON object".into())),
             Err(error) => return Err(Error::Bad(format!("the body is not valid JSON: {error}"))),
         };
+        Self::of_pairs(pairs, known)
+    }
 
+    fn of_pairs(pairs: Vec<(String, Json)>, known: &[&str]) -> Result<Self, Error> {
         let mut fields = BTreeMap::new();
         for (name, value) in pairs {
             if !known.contains(&name.as_str()) {
@@ -49,6 +52,26 @@ impl Fields {
             Json::List(items) if items.len() <= max => items.into_iter().map(text).collect(),
             _ => None,
         })
+    }
+
+    /// Returns a list of objects whose fields are among `known`.
+    pub(crate) fn objects(&mut self, name: &str, known: &[&str], max: usize) -> Result<Vec<Self>, Error> {
+        let pairs = |json| if let Json::Pairs(pairs) = json { Some(pairs) } else { None };
+        let objects = self.take(name, &format!("a list of at most {max} objects"), |json| match json {
+            Json::List(items) if items.len() <= max => {
+                items.into_iter().map(pairs).collect::<Option<Vec<_>>>()
+            }
+            _ => None,
+        })?;
+        objects.into_iter().flatten().map(|pairs| Self::of_pairs(pairs, known)).collect()
+    }
+
+    pub(crate) fn boolean(&mut self, name: &str) -> Result<Option<bool>, Error> {
+        self.take(
+            name,
+            "true or false",
+            |json| if let Json::Boolean(truth) = json { Some(truth) } else { None },
+        )
     }
 
     pub(crate) fn number<N>(&mut self, name: &str, range: RangeInclusive<N>) -> Result<Option<N>, Error>

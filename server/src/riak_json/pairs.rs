@@ -17,8 +17,9 @@ pub(super) enum Json {
     Text(String),
     List(Vec<Json>),
     Pairs(Vec<(String, Json)>),
+    Boolean(bool),
     Null,
-    /// A fraction or a boolean, which no operation uses.
+    /// A fraction, which no operation uses.
     Other,
 }
 
@@ -77,8 +78,8 @@ impl<'de> Visitor<'de> for Reader<'_> {
         Ok(Json::Other)
     }
 
-    fn visit_bool<E>(self, _: bool) -> Result<Json, E> {
-        Ok(Json::Other)
+    fn visit_bool<E>(self, truth: bool) -> Result<Json, E> {
+        Ok(Json::Boolean(truth))
     }
 
     fn visit_unit<E>(self) -> Result<Json, E> {

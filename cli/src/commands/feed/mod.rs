@@ -12,7 +12,8 @@ use crate::{
     output::{Output, visible},
     rt,
 };
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use bytes::Bytes;
+use clap::{ArgGroup, Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use reports::{Description, Listing, Outcome};
 use rondel_client::{Error, ErrorCode, Feed, FeedOptions, FeedUpdate};
 use std::{ffi::OsString, time::Duration};
@@ -28,15 +29,17 @@ pub(crate) enum Command {
     /// List your feeds, or all feeds for an administrator
     #[command(visible_alias = "ls")]
     List(ListOptions),
-    /// Show a feed's definition, state and backlog
+    /// Show a feed's definition, state, backlog and failing keys
     Status(FeedArgs),
-    /// Change a feed's retention, owner, webhook or hook, and keep its pending changes
+    /// Change a feed's retention, owner, webhook, hook or dead letters, and keep its pending changes
     #[command(after_help = "The first change rules out a downgrade to release e978518 or older.")]
     Update(Box<UpdateOptions>),
     /// Delete a feed and its pending changes
     Delete(FeedArgs),
     /// Acknowledge a key's pending change without delivering it
     Skip(SkipOptions),
+    /// Deliver a key's current state now, or without a key those of all dead letters
+    Retry(RetryOptions),
 }
 
 /// Flags that name a feed.
@@ -72,6 +75,15 @@ pub(crate) struct CreateOptions {
     /// Run this stored post-commit script for each change
     #[arg(long, value_name = "SCRIPT")]
     hook: Option<String>,
+    /// Deliver a key again, as deleted, when its value expires
+    #[arg(long)]
+    expiries: bool,
+    /// Move the changes that keep failing to this bucket of the default type [default: retry until the feed expires]
+    #[arg(long, value_name = "BUCKET", value_parser = NonEmptyStringValueParser::new())]
+    dead_letters: Option<String>,
+    /// A change becomes a dead letter after this many failed attempts [default: 10]
+    #[arg(long, value_name = "N", requires = "dead_letters")]
+    attempts_max: Option<u32>,
 }
 
 /// Arguments of `rondel feed update`.
@@ -92,6 +104,15 @@ pub(crate) struct UpdateOptions {
     /// Run this stored post-commit script for each change from now on
     #[arg(long, value_name = "SCRIPT", group = "settings")]
     hook: Option<String>,
+    /// Move the changes that keep failing to this bucket of the default type
+    #[arg(long, value_name = "BUCKET", value_parser = NonEmptyStringValueParser::new(), group = "settings")]
+    dead_letters: Option<String>,
+    /// Retry failing changes until the feed expires; existing dead letters stay
+    #[arg(long, conflicts_with_all = ["dead_letters", "attempts_max"], group = "settings")]
+    no_dead_letters: bool,
+    /// A change becomes a dead letter after this many failed attempts
+    #[arg(long, value_name = "N", group = "settings")]
+    attempts_max: Option<u32>,
 }
 
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,6 +142,18 @@ pub(crate) struct SkipOptions {
     key_base64: bool,
 }
 
+/// Arguments of `rondel feed retry`.
+#[derive(Args, Debug)]
+pub(crate) struct RetryOptions {
+    #[command(flatten)]
+    feed: FeedArgs,
+    /// The key [default: every key with a dead letter]
+    key: Option<OsString>,
+    /// The key is in Base64, as `--format json` prints binary names
+    #[arg(long, requires = "key")]
+    key_base64: bool,
+}
+
 /// Runs a `rondel feed` subcommand on a single-threaded runtime.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(Box::pin(async {
@@ -143,6 +176,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 let skipped = feed.open()?.skip(kv::name(&key, key_base64)?).await.map_err(explain)?;
                 output.report(&Outcome::Skip { name: feed.name, skipped })?;
             }
+            Command::Retry(options) => retry(options, output).await?,
         }
         Ok(())
     }))
@@ -166,6 +200,9 @@ async fn create(options: CreateOptions, output: Output) -> anyhow::Result<()> {
     settings.retention = options.retention.map(Duration::from_secs);
     settings.webhook = options.webhook;
     settings.hook = options.hook;
+    settings.expiries = options.expiries;
+    settings.dead_letters = options.dead_letters.map(Bytes::from);
+    settings.attempts_max = options.attempts_max;
     let created = client.feed(&name).create(&bucket, settings).await.map_err(explain)?;
 
     // A user who may not query the bucket gets no warning.
@@ -185,9 +222,26 @@ async fn update(options: UpdateOptions, output: Output) -> anyhow::Result<()> {
     settings.owner = options.owner;
     settings.webhook = options.webhook;
     settings.hook = options.hook;
+    settings.dead_letters =
+        options.dead_letters.map(Bytes::from).or(options.no_dead_letters.then(Bytes::new));
+    settings.attempts_max = options.attempts_max;
 
     let status = options.feed.open()?.update(settings).await.map_err(explain)?;
     Ok(output.report(&Description(status))?)
+}
+
+async fn retry(RetryOptions { feed, key, key_base64 }: RetryOptions, output: Output) -> anyhow::Result<()> {
+    let handle = feed.open()?;
+    let (retried, gone) = match key {
+        Some(key) => {
+            let is_found = handle.retry(kv::name(&key, key_base64)?).await.map_err(explain)?;
+            (u64::from(is_found), u64::from(!is_found))
+        }
+        None => {
+            handle.retry_dead_letters().await.map(|counts| (counts.retried, counts.gone)).map_err(explain)?
+        }
+    };
+    Ok(output.report(&Outcome::Retry { name: feed.name, retried, gone })?)
 }
 
 fn explain(error: Error) -> anyhow::Error {

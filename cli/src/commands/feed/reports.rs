@@ -10,9 +10,13 @@ use crate::{
 use bytes::Bytes;
 use rondel_client::{Change, FeedStatus};
 use rondel_import::text_or_base64;
+use rondel_proto::riak::feed::RondelFailingKey;
 use serde::{Serialize, Serializer};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::{self, Write};
+
+/// The most failing keys in the text of a status.
+const FAILING_ROWS_MAX: usize = 20;
 
 /// A change. Its JSON extends that of `rondel kv get` or `rondel dt get`.
 #[derive(Serialize)]
@@ -65,6 +69,7 @@ pub(super) enum Outcome {
     Create { name: String, created: bool },
     Delete { name: String, deleted: bool },
     Skip { name: String, skipped: bool },
+    Retry { name: String, retried: u64, gone: u64 },
 }
 
 impl Report for Outcome {
@@ -79,6 +84,20 @@ impl Report for Outcome {
                 writeln!(out, "skipped the key's change in the feed `{name}`")
             }
             Self::Skip { name, .. } => writeln!(out, "the key has no pending change in the feed `{name}`"),
+            Self::Retry { name, retried, gone } => {
+                writeln!(
+                    out,
+                    "the feed `{name}` delivers {retried} {} again",
+                    if *retried == 1 { "key" } else { "keys" }
+                )?;
+                if *gone > 0 {
+                    writeln!(
+                        out,
+                        "not retried, because the cluster has no trace of them: {gone}; any dead letters of theirs stay"
+                    )?;
+                }
+                Ok(())
+            }
         }
     }
 }
@@ -93,6 +112,14 @@ impl Description {
 
     fn origin(&self) -> &'static str {
         if self.0.definition.from_now { "now" } else { "start" }
+    }
+
+    fn dead_letters(&self) -> Option<String> {
+        let bucket = visible(self.0.definition.dead_letters.as_ref()?);
+        Some(format!(
+            "after attempt {}, with a dead letter in the bucket {bucket}",
+            self.0.definition.attempts_max()
+        ))
     }
 
     fn consumer(&self) -> String {
@@ -119,17 +146,36 @@ impl Serialize for Description {
             "pending": feed.pending,
             "oldest_s": feed.oldest_s,
             "last_error": feed.last_error,
+            "expiries": definition.expiries,
+            "attempts_max": definition.attempts_max,
         });
 
-        for (field, name) in
-            [("type", definition.r#type()), ("bucket", &definition.bucket), ("prefix", &definition.prefix)]
-        {
-            match text_or_base64(name) {
-                (Some(text), _) => json[field] = text.into(),
-                (None, base64) => json[format!("{field}_base64")] = base64.into(),
-            }
+        set_name(&mut json, "type", definition.r#type());
+        set_name(&mut json, "bucket", &definition.bucket);
+        set_name(&mut json, "prefix", &definition.prefix);
+        match &definition.dead_letters {
+            Some(bucket) => set_name(&mut json, "dead_letters", bucket),
+            None => json["dead_letters"] = Value::Null,
+        }
+        if !feed.failing.is_empty() {
+            json["failing"] = feed.failing.iter().map(failing_key).collect();
         }
         json.serialize(serializer)
+    }
+}
+
+fn failing_key(failing: &RondelFailingKey) -> Value {
+    let mut json =
+        json!({ "attempts": failing.attempts, "error": failing.error, "due_in_s": failing.due_in_s });
+    set_name(&mut json, "key", &failing.key);
+    json
+}
+
+/// Sets a field to a name, or another field to the Base64 of a name that is no text.
+fn set_name(json: &mut Value, field: &str, name: &[u8]) {
+    match text_or_base64(name) {
+        (Some(text), _) => json[field] = text.into(),
+        (None, base64) => json[format!("{field}_base64")] = base64.into(),
     }
 }
 
@@ -143,6 +189,8 @@ impl Report for Description {
             ("from", self.origin().into()),
             ("retention", duration(feed.definition.retention_s())),
             ("consumer", self.consumer()),
+            ("expiries", if feed.definition.expiries { "delivered" } else { "" }.into()),
+            ("gives up", self.dead_letters().unwrap_or_default()),
             ("owner", feed.owner().into()),
             ("state", feed.state.clone()),
             ("pending", feed.pending.to_string()),
@@ -151,7 +199,31 @@ impl Report for Description {
         ];
 
         let mut rows = rows.iter().filter(|(_, value)| !value.is_empty());
-        rows.try_for_each(|(label, value)| writeln!(out, "{label:<12}{}", one_line(value)))
+        rows.try_for_each(|(label, value)| writeln!(out, "{label:<12}{}", one_line(value)))?;
+        if feed.failing.is_empty() {
+            return Ok(());
+        }
+
+        let mut table = Table::new(["FAILING KEY", "ATTEMPTS", "DUE IN", "ERROR"]);
+        for failing in feed.failing.iter().take(FAILING_ROWS_MAX) {
+            let error = one_line(&failing.error).to_string();
+            table.row([
+                visible(&failing.key),
+                failing.attempts.to_string(),
+                duration(failing.due_in_s),
+                error,
+            ]);
+        }
+        writeln!(out)?;
+        table.write(out)?;
+        if feed.failing.len() > FAILING_ROWS_MAX {
+            writeln!(
+                out,
+                "and {} more; `--format json` lists up to 1,000",
+                feed.failing.len() - FAILING_ROWS_MAX
+            )?;
+        }
+        Ok(())
     }
 }
 

@@ -68,6 +68,7 @@ const HTTP: &[(&str, &str, &str)] = &[
     ("GET", "/feeds/f", ""),
     ("POST", "/feeds/f/next", "{}"),
     ("POST", "/feeds/f/skip", r#"{"key":"k"}"#),
+    ("POST", "/feeds/f/retry", r#"{"key":"k"}"#),
     ("POST", "/feeds/f/update", r#"{"retention_s":259200}"#),
     ("DELETE", "/feeds/g", ""),
     ("PUT", "/feeds/g", r#"{"bucket":"fed"}"#),

@@ -21,8 +21,13 @@ pub enum FeedProblem {
         /// The age at which the feed expires.
         retention_s: u64,
     },
-    /// Deliveries to a webhook or durable hook fail, or are paused.
+    /// Deliveries to a webhook or durable hook fail or are paused, or a reader has deferred a change with an error.
     Failing,
+    /// The feed is pushed, and the cluster does not repair the deliveries that a late call has undone.
+    NoCallLog {
+        /// The feed's retention.
+        retention_s: u64,
+    },
     /// A problem that only a later release knows.
     #[serde(other)]
     Unknown,

@@ -1,6 +1,10 @@
 //! The diagnostic rules for change feeds.
 
-use super::{Finding, Severity::Warning, sentence};
+use super::{
+    Finding,
+    Severity::{Note, Warning},
+    sentence,
+};
 use crate::api::{feeds::FeedProblem, status::Status};
 use indicatif::HumanDuration;
 use std::time::Duration;
@@ -47,7 +51,17 @@ fn finding(name: &str, problem: &FeedProblem) -> Option<Finding> {
             format!("the feed {name} can't deliver changes"),
             "The nodes retry until its retention ends, and then the feed expires.",
             format!(
-                "remove the cause that `rondel feed status {name}` shows; `rondel feed skip {name} KEY` drops one change"
+                "remove the cause that `rondel feed status {name}` shows; `rondel feed skip {name} KEY` drops one change, and \
+                 `rondel feed update {name} --dead-letters BUCKET` sets aside all that keep failing"
+            ),
+        ),
+        FeedProblem::NoCallLog { retention_s } => Finding::new(
+            (Note, "feed-unlogged"),
+            format!("the feed {name} has no call log"),
+            "A node that pauses during a delivery can overwrite a newer one, and leave the receiver's copy stale.",
+            format!(
+                "once all members are upgraded and up, run `rondel feed update {name} --retention {retention_s}s`, \
+                 which rules out a downgrade"
             ),
         ),
         FeedProblem::Unknown => return None,

@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long a status request waits for a feed's backlog. `rondel doctor` gives the whole request two seconds.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
-/// The S3 store manages the feeds of this service itself, and reports their backlogs.
+/// Earlier releases delivered the S3 outbox through feeds of this service. The store empties and deletes them.
 const S3_SERVICE: &str = "s3-heads";
 
 /// Returns the routes.
@@ -49,7 +49,11 @@ async fn problems_of(cluster: &Cluster, feed: &Feed) -> Vec<FeedProblem> {
         oldest_s: status.oldest.as_secs(),
         retention_s: retention.as_secs(),
     });
-    status.last_error.map(|_| FeedProblem::Failing).into_iter().chain(lagging).collect()
+
+    let is_pushed = BucketFeed::of(feed.clone()).is_some_and(|feed| feed.spec.target.is_some());
+    let unlogged = (is_pushed && !cluster.uses_call_logs())
+        .then_some(FeedProblem::NoCallLog { retention_s: retention.as_secs() });
+    [status.last_error.map(|_| FeedProblem::Failing), lagging, unlogged].into_iter().flatten().collect()
 }
 
 /// A feed's last error may quote a value, so a client sees only the feeds that belong to it.

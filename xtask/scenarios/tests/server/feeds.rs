@@ -1,5 +1,7 @@
 //! Change feeds through a node's Protocol Buffers service: kinds of buckets, ownership, quotas and long polls.
 
+mod failures;
+
 use super::{PORT, connect};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{join, join_all};

@@ -3,7 +3,9 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 mod batches;
+mod deferrals;
 mod handlers;
+mod late_calls;
 mod requests;
 mod rules;
 

@@ -1,0 +1,143 @@
+//! Dead letters: the changes that a feed has given up on, as JSON objects under the keys `FEED/KEY` of another bucket.
+//!
+//! A letter is stored before its change is acknowledged, and removed after its key is requeued. So a change that the
+//! consumer has not handled is always pending, or has a letter.
+
+use super::{BucketFeed, FeedSpec};
+use crate::{Guard, operations::Error};
+use bytes::Bytes;
+use rondel_access::{On, Permission, Principal};
+use rondel_core::feed::RawChange;
+use rondel_kv::{
+    Bucket, Client, Condition, Content, Context, GetOptions, PutError, PutOptions, QueryOptions,
+};
+use serde_json::Value;
+
+/// A change of a larger item has a letter without values, so that the letter fits into any bucket.
+const ITEM_BYTES_MAX: usize = 512 << 10;
+
+/// A feed's dead letters, as one user may change them.
+pub(crate) struct LetterBox<'a> {
+    feed: &'a BucketFeed,
+    bucket: &'a Bucket,
+    client: &'a Client,
+    guard: &'a Guard,
+    who: &'a Principal,
+}
+
+impl FeedSpec {
+    /// Checks that a client may write and remove the feed's dead letters, if it has any.
+    pub(crate) fn check_dead_letters(&self, guard: &Guard, who: &Principal) -> Result<(), Error> {
+        let Some(letters) = &self.dead_letters else { return Ok(()) };
+        if letters.bucket == self.bucket {
+            return Err(Error::Bad("`dead_letters` must name another bucket than the feed's".into()));
+        }
+        Ok(guard.may_on(who, &[Permission::Put, Permission::Delete], On::Bucket(&letters.bucket))?)
+    }
+}
+
+impl<'a> LetterBox<'a> {
+    /// A letter keeps this much of a reader's error.
+    pub(crate) const ERROR_BYTES_MAX: usize = 4_096;
+
+    /// Returns `None` for a feed without dead letters.
+    pub(crate) fn of(
+        feed: &'a BucketFeed,
+        client: &'a Client,
+        guard: &'a Guard,
+        who: &'a Principal,
+    ) -> Option<Self> {
+        Some(Self { feed, bucket: &feed.spec.dead_letters.as_ref()?.bucket, client, guard, who })
+    }
+
+    /// Stores a change that has just failed with `error`, in place of an earlier letter of its key.
+    pub(crate) async fn store(&self, change: &RawChange, error: &str) -> Result<(), String> {
+        let stored = Box::pin(self.try_store(change, error)).await;
+        stored.map_err(|why| format!("its dead letter can't be stored: {why}"))
+    }
+
+    /// Returns up to `count` keys that have letters, in order and beginning after `after`, and whether more may follow.
+    pub(crate) async fn keys(&self, after: Option<&[u8]>, count: usize) -> Result<(Vec<Bytes>, bool), Error> {
+        let prefix = self.letter_key(&self.feed.spec.prefix);
+        let first =
+            after.map_or(Vec::new(), |key| [&self.letter_key(key)[..], &[0]].concat()).max(prefix.clone());
+        let options = QueryOptions { limit: Some(count), ..QueryOptions::default() };
+        let page = self.client.keys_from(self.bucket, &first, options).await?;
+
+        let own = page.matches.iter().take_while(|found| found.key.starts_with(&prefix));
+        let keys: Vec<Bytes> = own.map(|found| found.key.slice(self.feed.feed.name().len() + 1..)).collect();
+        let has_more = page.continuation.is_some() && keys.len() == page.matches.len();
+        Ok((keys, has_more))
+    }
+
+    /// Requeues a key and removes its letter, if it has one. Returns false if the cluster has no trace of the key.
+    pub(crate) async fn retry(&self, key: &[u8]) -> Result<bool, Error> {
+        self.guard.admit_step(self.who, &[Permission::Delete], On::Bucket(self.bucket))?;
+        let letter_key = self.letter_key(key);
+        let context = self.context(&letter_key).await?;
+
+        if !self.feed.feed.retry(&self.client.buckets().row(&self.feed.spec.bucket, key)?).await? {
+            return Ok(false);
+        }
+        let Some(context) = context else { return Ok(true) };
+
+        // The change may have failed again by now, and its new letter must stay.
+        let options = PutOptions { context, condition: Condition::Unchanged, ..PutOptions::default() };
+        let tombstone = Content { tombstone: true, ..Content::default() };
+        match self.client.put(self.bucket, Some(&letter_key), tombstone, options).await {
+            Ok(_) | Err(PutError::Modified | PutError::NotFound) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn try_store(&self, change: &RawChange, error: &str) -> Result<(), Error> {
+        let request = self.guard.admit_step(self.who, &[Permission::Put], On::Bucket(self.bucket))?;
+        self.guard.quotas().check_room(On::Bucket(self.bucket)).map_err(Error::Quota)?;
+
+        let (key, letter) = self.compose(change, error)?;
+        let value = letter.to_string().into_bytes();
+        request.count_received(value.len() as u64);
+
+        let letter_key = self.letter_key(&key);
+        let context = self.context(&letter_key).await?.unwrap_or_default();
+        let content =
+            Content { value, content_type: Some(b"application/json".to_vec()), ..Content::default() };
+        self.client
+            .put(self.bucket, Some(&letter_key), content, PutOptions { context, ..PutOptions::default() })
+            .await?;
+        Ok(())
+    }
+
+    /// Returns a change's key, and its letter.
+    fn compose(&self, raw: &RawChange, error: &str) -> Result<(Bytes, Value), Error> {
+        let now_ms = self.guard.env().unix_ms();
+        let change = self.feed.decode(self.client.buckets(), std::slice::from_ref(raw), now_ms)?.remove(0);
+        let key = change.key.clone();
+
+        let mut letter = change.into_json(&self.feed.spec.bucket);
+        if let Some(fields) = letter.as_object_mut() {
+            let is_large = raw.bytes() > ITEM_BYTES_MAX;
+            fields.retain(|name, _| match name.as_str() {
+                "receipt" | "sequence" => false,
+                "value" | "values" => !is_large,
+                _ => true,
+            });
+        }
+        letter["feed"] = self.feed.feed.name().into();
+        letter["attempts"] = raw.attempts.saturating_add(1).into();
+        letter["error"] = error.into();
+        letter["failed_at_ms"] = now_ms.into();
+        Ok((key, letter))
+    }
+
+    /// Returns the causal context of a letter that exists.
+    async fn context(&self, letter_key: &[u8]) -> Result<Option<Context>, Error> {
+        let options = GetOptions { head: true, ..GetOptions::default() };
+        let letter = self.client.get(self.bucket, letter_key, options).await?;
+        Ok(letter.filter(|letter| !letter.is_deleted()).map(|letter| letter.context))
+    }
+
+    fn letter_key(&self, key: &[u8]) -> Vec<u8> {
+        [self.feed.feed.name().as_bytes(), b"/", key].concat()
+    }
+}
