@@ -91,6 +91,7 @@ impl Driver {
     async fn play(&mut self, scenario: &Scenario) -> CheckResult {
         self.prepare().await.map_err(|violation| format!("at the start: {violation}"))?;
         let mut mirrors = Mirror::create_some(&self.site, self.control.rng("feeds")).await?;
+        self.site.check_hook(None).await.map_err(|violation| format!("at the start: {violation}"))?;
         // The rotation of the S3 master key spans this episode.
         let rotation = self.control.rng("rotation").index(scenario.episodes.len());
 
@@ -115,6 +116,7 @@ impl Driver {
             for mirror in &mut mirrors {
                 mirror.check(&self.site, *episode, is_new_cluster).await.map_err(context("after"))?;
             }
+            self.site.check_hook(Some(*episode)).await.map_err(context("after"))?;
             self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
 
             self.site.with_archive(Archive::checkpoint).await.map_err(context("after"))?;
@@ -125,6 +127,11 @@ impl Driver {
 
         Box::pin(self.with_wrong_clock(Self::check_availability)).await?;
         self.audit().await.map_err(|violation| format!("at the end: {violation}"))?;
+        if scenario.has_failover {
+            Box::pin(self.check_failover())
+                .await
+                .map_err(|violation| format!("in the failover, {violation}"))?;
+        }
         Box::pin(self.check_wrong_clocks()).await
     }
 

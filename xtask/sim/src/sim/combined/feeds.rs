@@ -207,7 +207,7 @@ impl Mirror {
     }
 }
 
-fn gives_up_data(site: &Site, episode: Episode) -> bool {
+pub(super) fn gives_up_data(site: &Site, episode: Episode) -> bool {
     match episode {
         Episode::LoseRange | Episode::LoseMajority | Episode::Recover | Episode::UnwitnessedRollback => true,
         // Runs without registers have a bucket with one replica, whose loss the operator accepts.

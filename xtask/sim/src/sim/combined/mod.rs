@@ -2,8 +2,9 @@
 //!
 //! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
 //! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
-//! every key. A [`bank`] does the same for transactions, and an [`archive`] for S3 versions. A check of
-//! [`availability`] and [`time`] follows the last episode. The first violation ends the run.
+//! every key. A [`bank`] does the same for transactions, and an [`archive`] for S3 versions. Consumers keep
+//! copies through [`feeds`] and a [`hook`]. Checks of [`availability`], [`failover`] and [`time`] follow the last episode.
+//! The first violation ends the run.
 
 mod archive;
 mod availability;
@@ -12,7 +13,9 @@ mod bank;
 mod client;
 mod driver;
 mod episodes;
+mod failover;
 mod feeds;
+mod hook;
 mod ledger;
 mod mutants;
 mod node;
@@ -40,6 +43,8 @@ use std::fmt;
 const EPISODES: usize = 3;
 /// One seed in this many has an archive, which doubles its cost. The others keep the S3 heads in their first format.
 const ARCHIVE_EVERY: u64 = 6;
+/// As many other seeds have a failover.
+const FAILOVER_REMAINDER: u64 = 3;
 
 /// What a seed draws for a combined run.
 #[derive(Debug, Clone)]
@@ -50,6 +55,10 @@ pub(crate) struct Scenario {
     has_registers: bool,
     /// Whether the cluster has a versioned S3 bucket, which needs registers.
     has_archive: bool,
+    /// Whether an S3 bucket fails over to a second cluster and back, which needs registers.
+    has_failover: bool,
+    /// Whether the nodes push a feed to a copy. Its call logs need registers.
+    has_hook: bool,
     /// Whether the grace period is so short that tombstones are collected within the run.
     collects_tombstones: bool,
     pub(super) mutant: Option<ServiceMutant>,
@@ -72,6 +81,9 @@ pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool, mutant: O
     };
     scenario.mutant = mutant;
     scenario.has_archive = needs_archive || scenario.has_registers && seed.is_multiple_of(ARCHIVE_EVERY);
+    scenario.has_failover =
+        scenario.has_registers && !scenario.has_archive && seed % ARCHIVE_EVERY == FAILOVER_REMAINDER;
+    scenario.has_hook = scenario.has_registers && !seed.is_multiple_of(2);
 
     scenario.episodes = chosen.to_vec();
     while chosen.is_empty() && scenario.episodes.len() < EPISODES {
@@ -103,6 +115,8 @@ impl Scenario {
             shape: Shape { nodes, bits, replicas: 3 },
             has_registers: rng.chance(0.8),
             has_archive: false,
+            has_failover: false,
+            has_hook: false,
             collects_tombstones: rng.chance(0.1),
             mutant: None,
             episodes: Vec::new(),
@@ -138,6 +152,12 @@ impl fmt::Display for Scenario {
         }
         if self.has_archive {
             write!(out, ", a versioned S3 bucket")?;
+        }
+        if self.has_failover {
+            write!(out, ", a failover")?;
+        }
+        if self.has_hook {
+            write!(out, ", a hook")?;
         }
         if self.collects_tombstones {
             write!(out, ", tombstones are collected")?;

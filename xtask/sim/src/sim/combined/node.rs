@@ -1,6 +1,6 @@
 //! The services of one node, assembled as `rondel-node` does.
 
-use super::{ServiceMutant, tasks::Probe};
+use super::{ServiceMutant, tasks::Probe, workloads::Failure};
 use metrics::NoopRecorder;
 use rondel_core::{Cluster, mutant::Mutants, node::Builder};
 use rondel_dt::DtVnode;
@@ -9,6 +9,7 @@ use rondel_search::Search;
 use rondel_server::{backup::Backups, links::CarriesBuckets, services::ServiceRegistry};
 use rondel_spool::Spool;
 use std::{sync::Arc, time::Duration};
+use tokio::sync::oneshot;
 
 /// The clients of one process of a node.
 pub(super) struct Node {
@@ -24,7 +25,10 @@ pub(super) struct Node {
 impl Node {
     pub(super) fn add_vnodes(builder: Builder, mutants: Mutants) -> Builder {
         let builder = builder.service::<KvVnode>(VnodeConfig { mutants }).service::<DtVnode>(());
-        rondel_s3::add_services(builder.register::<ConsistentObject>()).task::<Probe>().transactions()
+        rondel_s3::add_services(builder.register::<ConsistentObject>())
+            .task::<Probe>()
+            .transactions()
+            .call_logs()
     }
 
     /// Starts the services' background work. Call it once per process.
@@ -43,6 +47,16 @@ impl Node {
             backups = backups.with_mutant(mutant);
         }
         Self { number, cluster, kv, dt, s3, search, backups }
+    }
+
+    /// Runs a request as a task of this node, so that it dies with the node and outlives its sender.
+    pub(super) async fn call<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (respond, response) = oneshot::channel();
+        self.cluster.env().spawn("client", async move { drop(respond.send(request.await)) });
+        response.await.unwrap_or_else(|_| Err(Failure::Unknown("the node has died".into())))
     }
 }
 

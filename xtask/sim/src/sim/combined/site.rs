@@ -3,6 +3,8 @@
 use super::{
     Scenario,
     archive::ArchiveState,
+    failover::Route,
+    hook::Hook,
     ledger::{Key, KeyRecord, Ledger, Semantics, Version},
     node::Node,
     workloads::{self, BANK, Objects, Workload},
@@ -69,6 +71,9 @@ pub(super) struct Site {
     pub(super) run: Arc<Run>,
     pub(super) cluster: TestCluster,
     pub(super) archive: Option<Arc<ArchiveState>>,
+    pub(super) hook: Option<Arc<Hook>>,
+    /// The way to the other cluster of a failover.
+    pub(super) route: OnceLock<Arc<Route>>,
     ledger: Mutex<Ledger>,
     /// The services of each running node, with the count of starts that identifies its process.
     nodes: Mutex<BTreeMap<u32, (u64, Arc<Node>)>>,
@@ -150,6 +155,8 @@ impl Site {
             run: run.clone(),
             cluster,
             archive: ArchiveState::new(run),
+            hook: Hook::new(run),
+            route: OnceLock::new(),
             ledger: Mutex::default(),
             nodes: Mutex::default(),
         });
@@ -190,6 +197,8 @@ impl Site {
             if let Some(archive) = &self.archive {
                 archive.attach(&node);
             }
+            self.hook.iter().for_each(|hook| hook.attach(&node));
+            self.route.get().into_iter().for_each(|route| route.attach(&node));
             nodes.insert(number, (starts, Arc::new(node)));
         }
         Some(nodes[&number].1.clone())
@@ -234,6 +243,38 @@ impl Site {
     /// Returns the nodes that are not among `nodes`.
     pub(super) fn all_but(&self, nodes: &[u32]) -> Vec<u32> {
         self.cluster.nodes().into_iter().filter(|node| !nodes.contains(node)).collect()
+    }
+
+    /// Returns a random node that serves.
+    pub(super) fn any_serving(&self, rng: &mut Rng) -> Option<Arc<Node>> {
+        let mut serving = self.cluster.nodes();
+        serving.retain(|number| self.cluster.is_serving(*number));
+        self.running(*rng.choose(&serving)?)
+    }
+
+    /// Sets all clocks to the true time, and waits until each member has heard that time of all others.
+    pub(super) async fn correct_clocks(&self) -> CheckResult {
+        let control = &self.run.control;
+        let later = control.true_time();
+        for number in self.cluster.nodes() {
+            control.set_unix_time(number, later);
+        }
+
+        for number in self.cluster.nodes() {
+            eventually(control, async || {
+                let cluster = self.node(number).await?.cluster.clone();
+                let now = Duration::from_millis(cluster.env().unix_ms());
+                let earliest = Duration::from_millis(cluster.time().map_or(0, |time| time.earliest_ms));
+
+                // A reading is behind by the latency of its reply.
+                let has_learnt = earliest + DETECTION >= later && now <= control.true_time();
+                has_learnt
+                    .then_some(())
+                    .ok_or_else(|| format!("node {number} keeps the times {earliest:?} to {now:?}"))
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn settle(&self) -> CheckResult {

@@ -13,6 +13,7 @@ mod transport;
 
 pub(super) use journal::Contents;
 pub(super) use procedures::form_remote;
+pub(super) use requests::download;
 
 use super::{
     Episode,
@@ -33,7 +34,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
-use tokio::sync::oneshot;
 use transport::LossyTransport;
 
 pub(super) const BUCKET: &str = "archive";
@@ -197,7 +197,7 @@ impl<'a> Archive<'a> {
 
     async fn check_replica(self, contents: &Contents) -> CheckResult {
         let remote = &self.state.remote;
-        let replica = call(remote, requests::read_all(remote.s3.clone(), self.state.replica.clone())).await;
+        let replica = remote.call(requests::read_all(remote.s3.clone(), self.state.replica.clone())).await;
         let replica = replica.map_err(|failure| format!("reading the replica fails: {failure:?}"))?;
 
         let expiry_markers = lock(&self.state.expiry_markers).clone();
@@ -251,7 +251,7 @@ impl<'a> Archive<'a> {
         let Some(node) = node else { return Ok(Err(Failure::refused("no node serves"))) };
 
         let control = &self.state.control;
-        let response = within(control, LIVENESS_MAX, call(&node, Box::pin(request(node.s3.clone())))).await;
+        let response = within(control, LIVENESS_MAX, node.call(Box::pin(request(node.s3.clone())))).await;
         let response = response.unwrap_or_else(|| Err(Failure::wrong("the node never responds")));
 
         let report =
@@ -266,16 +266,6 @@ impl<'a> Archive<'a> {
     fn journal(self) -> MutexGuard<'a, Journal> {
         lock(&self.state.journal)
     }
-}
-
-/// Runs a request as a task of `node`, so that it dies with that node and outlives its sender.
-async fn call<T: Send + 'static>(
-    node: &Node,
-    request: impl Future<Output = Result<T, Failure>> + Send + 'static,
-) -> Result<T, Failure> {
-    let (respond, response) = oneshot::channel();
-    node.cluster.env().spawn("client", async move { drop(respond.send(request.await)) });
-    response.await.unwrap_or_else(|_| Err(Failure::Unknown("the node has died".into())))
 }
 
 /// Returns the documents of a new bucket with object lock.

@@ -267,29 +267,9 @@ impl Archive<'_> {
         Ok(())
     }
 
-    /// Skips time, corrects all clocks, and waits until each member has heard the new time of all others.
     async fn advance_clocks(self, step: Duration) -> CheckResult {
         self.state.control.skip_time(step);
-        let later = self.state.now();
-        for number in self.site.cluster.nodes() {
-            self.state.control.set_unix_time(number, later);
-        }
-
-        for number in self.site.cluster.nodes() {
-            eventually(&self.state.control, async || {
-                let cluster = self.site.node(number).await?.cluster.clone();
-                let now = Duration::from_millis(cluster.env().unix_ms());
-                let earliest = Duration::from_millis(cluster.time().map_or(0, |time| time.earliest_ms));
-
-                // A reading is behind by the latency of its reply.
-                let has_learnt = earliest + DETECTION >= later && now <= self.state.now();
-                has_learnt
-                    .then_some(())
-                    .ok_or_else(|| format!("node {number} keeps the times {earliest:?} to {now:?}"))
-            })
-            .await?;
-        }
-        Ok(())
+        self.site.correct_clocks().await
     }
 
     /// Replaces the key file of all nodes.

@@ -174,7 +174,7 @@ async fn read(
     Ok(((key, version.serial()), state))
 }
 
-pub(super) async fn download(
+pub(in crate::sim::combined) async fn download(
     store: &Store,
     bucket: &Bucket,
     key: &str,

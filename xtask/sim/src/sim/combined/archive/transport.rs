@@ -2,7 +2,7 @@
 //! requests, and loses some requests and replies.
 
 use super::{
-    ArchiveState, bucket_documents, call, owner,
+    ArchiveState, bucket_documents, owner,
     requests::{download, serial_of},
 };
 use crate::sim::combined::{
@@ -76,17 +76,22 @@ impl LossyTransport {
         let name = self.state.replica.clone();
         let store = self.state.remote.s3.clone();
 
-        call(&self.state.remote, async move {
-            if let Err(Error::NoSuchBucket) = store.bucket(&name).await {
-                store.create_bucket(&name, owner(), bucket_documents()).await.map_err(Failure::refused)?;
-            }
+        self.state
+            .remote
+            .call(async move {
+                if let Err(Error::NoSuchBucket) = store.bucket(&name).await {
+                    store
+                        .create_bucket(&name, owner(), bucket_documents())
+                        .await
+                        .map_err(Failure::refused)?;
+                }
 
-            let replica = store.bucket(&name).await?;
-            if !store.update_replica(&replica, &key, &record, state).await? {
-                store.put_replica(&replica, &key, record, state, &mut body(&bytes)).await?;
-            }
-            Ok(())
-        })
-        .await
+                let replica = store.bucket(&name).await?;
+                if !store.update_replica(&replica, &key, &record, state).await? {
+                    store.put_replica(&replica, &key, record, state, &mut body(&bytes)).await?;
+                }
+                Ok(())
+            })
+            .await
     }
 }
