@@ -53,6 +53,11 @@ impl CurrentRecord {
         self.revisions > 0
     }
 
+    /// Whether a user has taken a version back. Others that are set aside only wait for the record of their write.
+    pub(crate) fn withdraws(&self, serial: u128) -> bool {
+        self.sets_aside(serial) && serial <= self.stamp
+    }
+
     /// Returns the record of the put or delete that has written a version.
     pub(crate) fn of_write(version: &Version) -> Self {
         Self::naming(Some(version), version.serial, 0)

@@ -194,7 +194,7 @@ impl Head {
         let last_above_pages = self.newer_than_pages().checked_sub(1).filter(|_| !self.pages.is_empty());
         let spared = last_above_pages.map(|at| self.versions[at].serial);
         self.versions.retain(|version| {
-            let is_outdated = record.sets_aside(version.serial) && version.serial <= record.stamp;
+            let is_outdated = record.withdraws(version.serial);
             version.object.is_some()
                 || version.is_expiry_marker()
                 || !is_outdated

@@ -155,6 +155,25 @@ impl Recorder<'_> {
                 self.replicate(version);
             }
         }
+        self.record_withdrawals(before);
+    }
+
+    /// Reports an object that is set aside as deleted, and one that is put in force again as created.
+    fn record_withdrawals(&mut self, before: &Head) {
+        let earlier = before.current_record();
+        let record = self.head.current_record();
+        let was_withdrawn = |serial| earlier.withdraws(serial) && before.version_by_serial(serial).is_some();
+
+        let change =
+            |version: &Version| match (was_withdrawn(version.serial), record.withdraws(version.serial)) {
+                (false, true) => Some((EventKind::Delete, version.clone())),
+                (true, false) if version.serial == record.serial => Some((EventKind::Put, version.clone())),
+                _ => None,
+            };
+        let objects = self.head.versions.iter().filter(|version| version.object.is_some());
+        for (kind, version) in objects.filter_map(change).collect::<Vec<_>>() {
+            self.notify(kind, &version);
+        }
     }
 
     fn notify(&mut self, kind: EventKind, version: &Version) {

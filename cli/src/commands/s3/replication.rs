@@ -90,10 +90,7 @@ impl Report for MirrorDeletes {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let bucket = &self.bucket;
         match self.enabled {
-            true => writeln!(
-                out,
-                "{bucket} mirrors deletes by version id; `rondel s3 resync {bucket}` also sends earlier ones"
-            ),
+            true => writeln!(out, "{bucket} mirrors deletes by version id from now on"),
             false => writeln!(out, "{bucket} does not mirror deletes by version id"),
         }
     }
@@ -126,13 +123,17 @@ pub(super) async fn mirror_deletes(options: MirrorOptions, output: Output) -> an
 pub(super) async fn reinstate(options: ReinstateOptions, output: Output) -> anyhow::Result<()> {
     let ReinstateOptions { bucket, prefix, since, hosts } = options;
     let mut summary = ReinstateSummary { bucket, keys: 0, reinstated: 0 };
+    let mut warning = None;
     let mut next = Some(String::new());
     while let Some(after) = next {
         let request = json!({ "bucket": summary.bucket, "prefix": prefix, "since_ms": since.unwrap_or(0), "after": after });
         let page: ReinstatePage = post_long(&hosts, "/v1/s3/reinstate", &request).await?;
         summary.keys += page.keys;
         summary.reinstated += page.reinstated;
+        warning = warning.or(page.warning);
         next = page.next;
     }
+
+    warning.into_iter().for_each(|warning| output.warn(warning));
     Ok(output.report(&summary)?)
 }

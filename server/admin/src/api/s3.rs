@@ -284,6 +284,9 @@ pub struct ReinstatePage {
     pub keys: u64,
     /// The number of keys whose newest object is current again.
     pub reinstated: u64,
+    /// Why the bucket's destination does not follow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// The value of `after` for the next page, if there is one.
     pub next: Option<String>,
 }

@@ -78,5 +78,12 @@ pub(super) async fn reinstate(
     let page = store.reinstate(&bucket, &keys, since_ms).await?;
     let details = json!({ "prefix": keys.prefix, "after": keys.after, "since_ms": since_ms, "reinstated": page.changed });
     node.audit(&who, "s3-reinstate", format!("s3/{name}"), details);
-    Ok(Json(ReinstatePage { keys: page.keys, reinstated: page.changed, next: page.next }))
+
+    let settings = bucket.settings();
+    let stays_local =
+        page.changed > 0 && settings.replication.is_some() && settings.mirrors_deletes_since_ms.is_none();
+    let warning = stays_local.then(|| {
+        format!("the bucket's destination follows only after `rondel s3 mirror-deletes {name} on` and `rondel s3 resync {name}`")
+    });
+    Ok(Json(ReinstatePage { keys: page.keys, reinstated: page.changed, warning, next: page.next }))
 }

@@ -122,3 +122,9 @@ fn a_new_destination_has_completed_nothing_until_a_resync() {
          east reports nothing for 2; east resync; east reports Pending 2; settle;
          east reports Completed 2; west shows 2");
 }
+
+#[test]
+fn events_report_an_object_that_is_set_aside_or_reinstated() {
+    run("east put 2; settle; east delete by id 2; settle; west announces Delete 2; west reinstate; settle;
+         west announces Put 2");
+}

@@ -6,8 +6,8 @@
 use super::{fixture::*, receiver::replicate, *};
 use futures_util::future::BoxFuture;
 use rondel_s3::{
-    CurrentRecord, EventBatch, Expiry, LifecycleRule, Replication, RequestOptions, Settings, Transport,
-    VersionRecord, VersionState,
+    CurrentRecord, Event, EventBatch, Expiry, LifecycleRule, NotificationRule, Replication, RequestOptions,
+    Settings, Transport, VersionRecord, VersionState,
 };
 use std::sync::Mutex;
 
@@ -40,6 +40,8 @@ struct Link {
     gate: Mutex<Gate>,
     /// The slow request, and the name of its destination.
     in_flight: Mutex<Option<(String, Parcel)>>,
+    /// The last event of each bucket.
+    announced: Mutex<BTreeMap<String, Event>>,
 }
 
 struct World<'a> {
@@ -54,8 +56,12 @@ struct World<'a> {
 pub(super) fn run(script: &str) {
     simulate(1, 1, &config(None), async |cluster, clients| {
         let store = clients[0].store.clone();
-        let link =
-            Arc::new(Link { store: store.clone(), gate: Mutex::default(), in_flight: Mutex::default() });
+        let link = Arc::new(Link {
+            store: store.clone(),
+            gate: Mutex::default(),
+            in_flight: Mutex::default(),
+            announced: Mutex::default(),
+        });
         cluster.control().spawn("outbox", store.run_outbox(link.clone()));
 
         let mut world =
@@ -78,7 +84,9 @@ impl World<'_> {
         client.make_versioned(&|settings| replicate_to(settings, destination)).await;
 
         client.store.set_mirror_deletes(&client.bucket, true).await.unwrap();
-        client.configure(|_| {}).await;
+        let mut rule = NotificationRule::default();
+        rule.events = vec!["s3:ObjectCreated:*".into(), "s3:ObjectRemoved:*".into()];
+        client.configure(|bucket| bucket.change_settings(|it| it.notifications = vec![rule.clone()])).await;
         client
     }
 
@@ -166,6 +174,10 @@ impl World<'_> {
             "shows" => shown == Some(number),
             "shows nothing" => shown.is_none(),
             "holds" => client.get_version(KEY, id).await.is_ok_and(|bytes| bytes == data(number.into(), 10)),
+            "announces Put" | "announces Delete" => {
+                let event = self.link.announced.lock().unwrap()[&client.bucket.name].clone();
+                Some(event.version) == id && verb == format!("announces {:?}", event.kind)
+            }
             "lacks" => listing.iter().all(|(held, _)| *held != number),
             _ => {
                 let version = client.store.version(&client.bucket, KEY, id).await.unwrap();
@@ -298,8 +310,10 @@ impl Link {
 }
 
 impl Transport for Link {
-    fn notify<'a>(&'a self, _: &'a EventBatch) -> BoxFuture<'a, Result<(), String>> {
-        unreachable!("the buckets have no notifications")
+    fn notify<'a>(&'a self, batch: &'a EventBatch) -> BoxFuture<'a, Result<(), String>> {
+        let last = batch.events.last().map(|event| (batch.bucket.clone(), event.clone()));
+        self.announced.lock().unwrap().extend(last);
+        Box::pin(async { Ok(()) })
     }
 
     fn replicate<'a>(
