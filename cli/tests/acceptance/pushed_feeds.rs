@@ -164,6 +164,8 @@ fn a_feed_keeps_its_backlog_through_a_new_target_and_owner_and_the_steps_of_secu
 
     refused(&dev, "feed update posts --webhook shopp", "no webhook `shopp`");
     refused(&dev, "feed update posts --retention 30d", "feeds.retention_max");
+    eventually("an aged backlog", || (feed(&dev, "posts")["oldest_s"].as_u64() > Some(1)).then_some(()));
+    refused(&dev, "feed update posts --retention 1s", "would expire the feed");
     assert!(run(&dev, "feed update posts --webhook shop --retention 7d").ok().contains("7d"));
     eventually("the backlog", || (receiver.accepted().len() == KEYS).then_some(()));
 
@@ -201,7 +203,8 @@ fn a_feed_keeps_its_backlog_through_a_new_target_and_owner_and_the_steps_of_secu
 fn a_rejected_change_is_listed_becomes_a_dead_letter_and_is_retried() {
     let files = secrets();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let dev = start(1, &target(&files, "shop", &format!("http://{}", listener.local_addr().unwrap())));
+    let origin = format!("http://{}", listener.local_addr().unwrap());
+    let dev = start(1, &[target(&files, "shop", &origin), target(&files, "other", &origin)].concat());
     let receiver =
         Receiver::start(listener, None, |body| Some(if body.contains("\"key 7\"") { 422 } else { 200 }));
     dev.load("orders", KEYS);
@@ -210,6 +213,11 @@ fn a_rejected_change_is_listed_becomes_a_dead_letter_and_is_retried() {
     let status = || json(&run(&dev, "feed status posts --format json").ok());
     eventually("the failing key", || (status()["failing"][0]["key"] == "key 7").then_some(()));
     assert!(run(&dev, "feed status posts").ok().contains("FAILING KEY"));
+    let attempts = || status()["failing"][0]["attempts"].as_u64();
+    eventually("a longer backoff", || (attempts() >= Some(4)).then_some(()));
+    run(&dev, "feed update posts --webhook other").ok();
+    assert!(attempts() < Some(4), "the new target inherits the backoff");
+
     refused(&dev, "feed retry posts", "has no dead letters");
     refused(&dev, "feed update posts --dead-letters orders", "another bucket");
     run(&dev, "feed update posts --dead-letters failures --attempts-max 2").ok();

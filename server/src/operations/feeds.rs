@@ -268,10 +268,17 @@ impl Server {
                 wanted.spec.check_dead_letters(&self.guard, &wanted.principal())?;
             }
         }
-        self.prepare_cluster_for(&wanted.spec).await?;
+        if wanted.spec.retention < feed.spec.retention {
+            check_backlog_fits(feed, wanted.spec.retention).await?;
+        }
 
         let definition = wanted.spec.to_definition(self.services.kv.buckets())?;
         wanted.feed = feed.feed.update(&definition).await?;
+        self.prepare_cluster_for(&wanted.spec).await?;
+
+        if wanted.spec.target != feed.spec.target {
+            Box::pin(failures::end_backoffs(&wanted.feed)).await;
+        }
         Ok(wanted)
     }
 
@@ -376,6 +383,19 @@ impl RunningPolls {
         poll.bytes_max = poll.bytes_max.min(POLLS_BYTES / count);
         Ok(Arc::clone(polls))
     }
+}
+
+/// Refuses a retention that would expire the feed at once.
+async fn check_backlog_fits(feed: &BucketFeed, retention: Duration) -> Result<(), Error> {
+    let oldest = feed.feed.status().await.oldest;
+    if oldest < retention {
+        return Ok(());
+    }
+    Err(Error::Bad(format!(
+        "a retention of {} s would expire the feed, whose oldest pending change has waited for {} s",
+        retention.as_secs(),
+        oldest.as_secs()
+    )))
 }
 
 fn check_name(name: &str) -> Result<(), Error> {

@@ -7,13 +7,14 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rondel_core::feed::{CHANGES_MAX, DEFERRAL_MAX, Deferral, FeedError, RECEIPTS_MAX};
+use rondel_core::feed::{CHANGES_MAX, DEFERRAL_MAX, Deferral, FailingKey, Feed, FeedError, RECEIPTS_MAX};
 
 /// The most rejections in one request. Each takes a read and a write.
 pub(crate) const REJECTIONS_MAX: usize = CHANGES_MAX;
 /// The most dead letters that one request retries.
 const RETRIES_MAX: usize = 256;
 const LETTERS_AT_ONCE: usize = 8;
+const RETRIES_AT_ONCE: usize = 64;
 
 /// The changes that a reader gives back.
 #[derive(Debug, Default)]
@@ -163,6 +164,13 @@ async fn reject(
         }
     }
     Ok(None)
+}
+
+/// Makes the failing keys due, because they have failed at a former target. One that can't be reached keeps its backoff.
+pub(super) async fn end_backoffs(feed: &Feed) {
+    let retry = |failing: FailingKey| async move { drop(feed.retry(&failing.key).await) };
+    let retries = stream::iter(feed.failing_keys().await).map(retry).buffer_unordered(RETRIES_AT_ONCE);
+    retries.boxed().collect::<()>().await;
 }
 
 fn without_dead_letters(feed: &BucketFeed) -> Error {
