@@ -85,6 +85,7 @@ impl World<'_> {
 
         client.store.set_mirror_deletes(&client.bucket, true).await.unwrap();
         let mut rule = NotificationRule::default();
+        rule.target = "hook".into();
         rule.events = vec!["s3:ObjectCreated:*".into(), "s3:ObjectRemoved:*".into()];
         client.configure(|bucket| bucket.change_settings(|it| it.notifications = vec![rule.clone()])).await;
         client
