@@ -58,7 +58,7 @@ impl CallTimer {
         let doubled =
             |pause: Duration, times| pause.saturating_mul(2_u32.saturating_pow(times)).min(REPAIR_PAUSE_MAX);
         match (self.state, self.repairs) {
-            // Its node may write late, and die for good.
+            // The calling node may write late, and then fail permanently.
             (CallState::Running, repairs) => now >= self.repaired_at + doubled(RUNNING_REPAIR_PAUSE, repairs),
             // It has probably taken effect already. The repair that counts follows the grace period.
             (CallState::Abandoned, repairs) => repairs == 0,
