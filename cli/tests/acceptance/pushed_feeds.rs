@@ -219,6 +219,8 @@ fn a_rejected_change_is_listed_becomes_a_dead_letter_and_is_retried() {
     assert!(attempts() < Some(4), "the new target inherits the backoff");
 
     refused(&dev, "feed retry posts", "has no dead letters");
+    let misspelt = run(&dev, "feed retry posts kye");
+    assert!(misspelt.err.contains("no such key") && misspelt.out.is_empty(), "{misspelt:?}");
     refused(&dev, "feed update posts --dead-letters orders", "another bucket");
     run(&dev, "feed update posts --dead-letters failures --attempts-max 2").ok();
     eventually("an empty backlog", || (feed(&dev, "posts")["pending"] == 0).then_some(()));

@@ -1,7 +1,7 @@
 //! Dead letters: the changes that a feed has given up on, as JSON objects under the keys `FEED/KEY` of another bucket.
 //!
 //! A letter is stored before its change is acknowledged, and removed after its key is requeued. So a change that the
-//! consumer has not handled is always pending, or has a letter.
+//! consumer has not handled is always pending, or has a letter. Other objects in the bucket are never changed.
 
 use super::{BucketFeed, FeedSpec};
 use crate::{Guard, operations::Error};
@@ -15,6 +15,15 @@ use serde_json::Value;
 
 /// A change of a larger item has a letter without values, so that the letter fits into any bucket.
 const ITEM_BYTES_MAX: usize = 512 << 10;
+/// The name of the user metadata that distinguishes a letter from the application's own objects.
+const LETTER_METADATA: &[u8] = b"rondel-dead-letter";
+
+/// What the key of a letter holds.
+enum LetterSlot {
+    Empty,
+    Letter(Context),
+    OtherObject,
+}
 
 /// A feed's dead letters, as one user may change them.
 pub(crate) struct LetterBox<'a> {
@@ -74,12 +83,12 @@ impl<'a> LetterBox<'a> {
     pub(crate) async fn retry(&self, key: &[u8]) -> Result<bool, Error> {
         self.guard.admit_step(self.who, &[Permission::Delete], On::Bucket(self.bucket))?;
         let letter_key = self.letter_key(key);
-        let context = self.context(&letter_key).await?;
+        let slot = self.slot(&letter_key).await?;
 
         if !self.feed.feed.retry(&self.client.buckets().row(&self.feed.spec.bucket, key)?).await? {
             return Ok(false);
         }
-        let Some(context) = context else { return Ok(true) };
+        let LetterSlot::Letter(context) = slot else { return Ok(true) };
 
         // The change may have failed again by now, and its new letter must stay.
         let options = PutOptions { context, condition: Condition::Unchanged, ..PutOptions::default() };
@@ -99,9 +108,22 @@ impl<'a> LetterBox<'a> {
         request.count_received(value.len() as u64);
 
         let letter_key = self.letter_key(&key);
-        let context = self.context(&letter_key).await?.unwrap_or_default();
-        let content =
-            Content { value, content_type: Some(b"application/json".to_vec()), ..Content::default() };
+        let context = match self.slot(&letter_key).await? {
+            LetterSlot::Empty => Context::default(),
+            LetterSlot::Letter(context) => context,
+            LetterSlot::OtherObject => {
+                return Err(Error::Bad(
+                    "its key holds another object; choose a bucket that has only dead letters".into(),
+                ));
+            }
+        };
+
+        let content = Content {
+            value,
+            content_type: Some(b"application/json".to_vec()),
+            user_metadata: vec![(LETTER_METADATA.to_vec(), Some(b"true".to_vec()))],
+            ..Content::default()
+        };
         self.client
             .put(self.bucket, Some(&letter_key), content, PutOptions { context, ..PutOptions::default() })
             .await?;
@@ -130,11 +152,16 @@ impl<'a> LetterBox<'a> {
         Ok((key, letter))
     }
 
-    /// Returns the causal context of a letter that exists.
-    async fn context(&self, letter_key: &[u8]) -> Result<Option<Context>, Error> {
+    async fn slot(&self, letter_key: &[u8]) -> Result<LetterSlot, Error> {
         let options = GetOptions { head: true, ..GetOptions::default() };
-        let letter = self.client.get(self.bucket, letter_key, options).await?;
-        Ok(letter.filter(|letter| !letter.is_deleted()).map(|letter| letter.context))
+        let found = self.client.get(self.bucket, letter_key, options).await?;
+        let Some(object) = found.filter(|object| !object.is_deleted()) else { return Ok(LetterSlot::Empty) };
+
+        let is_letter =
+            |content: &Content| content.user_metadata.iter().any(|(name, _)| name == LETTER_METADATA);
+        let has_only_letters =
+            object.siblings.iter().all(|it| it.content.tombstone || is_letter(&it.content));
+        Ok(if has_only_letters { LetterSlot::Letter(object.context) } else { LetterSlot::OtherObject })
     }
 
     fn letter_key(&self, key: &[u8]) -> Vec<u8> {

@@ -234,8 +234,12 @@ async fn retry(RetryOptions { feed, key, key_base64 }: RetryOptions, output: Out
     let handle = feed.open()?;
     let (retried, gone) = match key {
         Some(key) => {
-            let is_found = handle.retry(kv::name(&key, key_base64)?).await.map_err(explain)?;
-            (u64::from(is_found), u64::from(!is_found))
+            if !handle.retry(kv::name(&key, key_base64)?).await.map_err(explain)? {
+                let advice =
+                    "check its spelling; a deleted key can't be retried once its tombstone is collected";
+                return Err(failure_of(Kind::NotFound, "the feed's bucket has no such key", advice));
+            }
+            (1, 0)
         }
         None => {
             handle.retry_dead_letters().await.map(|counts| (counts.retried, counts.gone)).map_err(explain)?

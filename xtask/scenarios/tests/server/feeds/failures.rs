@@ -73,6 +73,27 @@ fn a_change_becomes_a_dead_letter_after_its_attempts_and_a_retry_delivers_the_cu
 }
 
 #[test]
+fn neither_a_letter_nor_a_retry_destroys_another_object_in_the_bucket() {
+    run(1, async |_, node, root| {
+        node.create_with(root, with_letters).await.unwrap();
+        let content = RpbContent { value: "17".into(), ..Default::default() };
+        let key = Some([b"f/", KEY].concat().into());
+        node.pb
+            .put(root, RpbPutReq { bucket: LETTERS.into(), key, content, ..Default::default() })
+            .await
+            .unwrap();
+        node.put("default", KEY).await;
+
+        node.put_back(root, &node.poll(root, "f", &[]).await.unwrap(), true).await.unwrap();
+        let status = node.manage(root, FeedAction::Status, "f").await.unwrap().feeds.remove(0);
+        assert!(status.failing[0].error.contains("holds another object"), "{status:?}");
+
+        node.manage(root, FeedAction::RetryDeadLetters, "f").await.unwrap();
+        assert_eq!(node.letter(KEY).await, Some(json!(17)));
+    });
+}
+
+#[test]
 fn a_rejection_covers_no_later_write() {
     run(1, async |_, node, root| {
         node.create_with(root, with_letters).await.unwrap();
