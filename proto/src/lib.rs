@@ -4,6 +4,7 @@
 //! value or an error, never a panic.
 //!
 //! * [`mod@message`]: typed messages that are archived once and read in place ([`Wire`], [`Message`], [`Msg`]);
+//! * [`adapter`] and [`timestamp`]: foreign types and times in messages;
 //! * [`frame`]: the framing of messages on a stream;
 //! * [`hello`]: the connection handshake;
 //! * [`id`]: the identifiers that nodes exchange;
@@ -12,6 +13,7 @@
 // The attributes expand to paths in this crate.
 extern crate self as rondel_proto;
 
+pub mod adapter;
 pub mod frame;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -22,10 +24,14 @@ pub mod position;
 #[cfg(feature = "riak")]
 pub mod riak;
 pub mod schema;
+pub mod timestamp;
 
+pub use adapter::Adapter;
+pub use bytes::Bytes;
 pub use message::{Message, Msg, Wire};
 pub use rkyv;
 #[doc(hidden)]
 pub use rondel_macros::boxed;
 pub use rondel_macros::{Mergeable, message, table, vnode, wire};
 pub use schema::Schema;
+pub use timestamp::Timestamp;

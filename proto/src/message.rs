@@ -1,8 +1,8 @@
 //! Zero-copy serialization of typed messages with rkyv: encoded once, validated once, read in place.
 //!
-//! All rkyv generics and all of its unsafe code are confined to this file. A [`Msg`] owns a slice of a receive
-//! buffer (or of a stored row) that has passed validation and derefs to the archived view; archives are unaligned,
-//! so nothing is copied to read it.
+//! All rkyv generics and all of its unsafe code are confined to this file and [`crate::adapter`]. A [`Msg`] owns a
+//! slice of a receive buffer (or of a stored row) that has passed validation and derefs to the archived view; archives
+//! are unaligned, so nothing is copied to read it.
 
 use bytes::Bytes;
 use rkyv::{
@@ -30,10 +30,13 @@ pub struct BadArchive {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between Rondel nodes",
     label = "not a wire type",
-    note = "if `{Self}` is your type, put `#[wire]` on its definition, or `#[message(..)]` if it is a request",
-    note = "of the standard library, numbers, `bool`, `char`, `String`, `Vec`, `Option`, `Result`, `Box`, arrays, `BTreeMap` \
-            and tuples of two or three can travel; a hash map or set has no fixed order: use a `BTreeMap`",
-    note = "`usize` and `isize` differ between machines: use `u64` or `i64`"
+    note = "for a type of your own, put `#[wire]` on its definition, or `#[message(..)]` if it is a request",
+    note = "for a `SystemTime`, use `rondel_core::proto::Timestamp`",
+    note = "for a type of another crate, wrap it in a struct with `#[wire(adapted)]` and implement \
+            `rondel_core::proto::Adapter` for that struct",
+    note = "`HashMap` and `HashSet` have no fixed order: use `BTreeMap` or `BTreeSet`",
+    note = "`usize` and `isize` differ between machines: use `u64` or `i64`",
+    note = "the documentation of `#[wire]` lists all wire types"
 )]
 pub trait Wire: Schema + Sized + Send + Sync + 'static {
     /// The archived form, read in place.

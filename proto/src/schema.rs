@@ -7,16 +7,24 @@
 //! shapes of their types. The *released* hash depends on the source text. The first release sent it to peers and stored
 //! it in files, so it is kept for compatibility with them.
 
-use std::collections::BTreeMap;
+use bytes::Bytes;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6},
+    time::Duration,
+};
 
 /// A type with schema hashes. `#[wire]` implements it.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot travel between Rondel nodes",
     label = "not a wire type",
-    note = "if `{Self}` is your type, put `#[wire]` on its definition",
-    note = "of the standard library, numbers, `bool`, `char`, `String`, `Vec`, `Option`, `Result`, `Box`, arrays, `BTreeMap` \
-            and tuples of two or three can travel; a hash map or set has no fixed order: use a `BTreeMap`",
-    note = "`usize` and `isize` differ between machines: use `u64` or `i64`"
+    note = "for a type of your own, put `#[wire]` on its definition",
+    note = "for a `SystemTime`, use `rondel_core::proto::Timestamp`",
+    note = "for a type of another crate, wrap it in a struct with `#[wire(adapted)]` and implement \
+            `rondel_core::proto::Adapter` for that struct",
+    note = "`HashMap` and `HashSet` have no fixed order: use `BTreeMap` or `BTreeSet`",
+    note = "`usize` and `isize` differ between machines: use `u64` or `i64`",
+    note = "the documentation of `#[wire]` lists all wire types"
 )]
 pub trait Schema {
     /// The released hash: FNV-1a over the definition's tokens, mixed with the released hashes of its field types.
@@ -25,6 +33,18 @@ pub trait Schema {
     /// The hash of the structure: the same however the type is named or its source is formatted.
     const SHAPE: u64 = Self::HASH;
 }
+
+/// What rkyv requires of the key of a map or set. `#[wire]` checks it first, so that the error names the remedy.
+#[doc(hidden)]
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot be the key of a map or set in a wire type",
+    label = "not an ordered wire type",
+    note = "write `#[wire(key)]` in place of `#[wire]` on the key's type, and on your types inside it"
+)]
+pub trait MapKey {}
+
+#[diagnostic::do_not_recommend]
+impl<T: Ord + rkyv::Archive<Archived: Ord>> MapKey for T {}
 
 /// FNV-1a of a string, at compile time.
 #[must_use]
@@ -48,10 +68,19 @@ macro_rules! primitive {
     ($($type:ty)*) => { $(impl Schema for $type { const HASH: u64 = hash_str(stringify!($type)); })* };
 }
 primitive!(() u8 u16 u32 u64 u128 i8 i16 i32 i64 i128 bool f32 f64 char String);
+primitive!(Bytes Duration IpAddr Ipv4Addr Ipv6Addr SocketAddr SocketAddrV4 SocketAddrV6);
 
 impl<T: Schema> Schema for Vec<T> {
     const HASH: u64 = mix(hash_str("Vec"), T::HASH);
     const SHAPE: u64 = mix(hash_str("Vec"), T::SHAPE);
+}
+impl<T: Schema> Schema for VecDeque<T> {
+    const HASH: u64 = mix(hash_str("VecDeque"), T::HASH);
+    const SHAPE: u64 = mix(hash_str("VecDeque"), T::SHAPE);
+}
+impl<T: Schema> Schema for BTreeSet<T> {
+    const HASH: u64 = mix(hash_str("BTreeSet"), T::HASH);
+    const SHAPE: u64 = mix(hash_str("BTreeSet"), T::SHAPE);
 }
 impl<T: Schema> Schema for Option<T> {
     const HASH: u64 = mix(hash_str("Option"), T::HASH);

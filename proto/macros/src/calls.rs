@@ -1,6 +1,9 @@
 //! Code generation shared by `#[table]` and `#[vnode]`: it turns methods into messages and a client trait.
 
-use crate::types::{arguments, borrowed, is_named};
+use crate::{
+    hidden, recursion,
+    types::{arguments, borrowed, is_named},
+};
 use proc_macro2::{Span, TokenStream};
 use quote::{format_ident, quote};
 use syn::{
@@ -35,6 +38,8 @@ pub(crate) struct Calls {
     /// The type.
     pub(crate) of: Ident,
     pub(crate) all: Vec<Call>,
+    /// Code that warns of the requests that a method of `Service` hides.
+    warnings: TokenStream,
 }
 
 /// Parses the `impl` block under `#[attribute]`.
@@ -85,6 +90,7 @@ impl Calls {
         };
         let of = of.ok_or_else(|| Error::new_spanned(&block.self_ty, "expected the plain name of a type"))?;
         let mut all: Vec<Call> = Vec::new();
+        let mut warnings = TokenStream::new();
         for item in &mut block.items {
             let ImplItem::Fn(method) = item else { continue };
             let place = method.attrs.iter().position(|it| kinds.iter().any(|kind| it.path().is_ident(kind)));
@@ -96,11 +102,15 @@ impl Calls {
                 let why = format!("its message would be called `{of}`, as the type is: take another name");
                 return Err(Error::new_spanned(&call.name, why));
             }
+            call.check_message_is_no_argument()?;
             let is_same = |other: &&Call| call.number.is_some() && other.number() == call.number();
             if let Some(other) = all.iter().find(is_same) {
                 let why =
                     format!("`{}` has this number already: each request keeps its own for ever", other.name);
                 return Err(Error::new_spanned(&call.number, why));
+            }
+            if !call.wakes {
+                warnings.extend(hidden::warning(&of, method, kinds.contains(&"update")));
             }
             all.push(call);
         }
@@ -111,7 +121,7 @@ impl Calls {
                 format!("no method has {kinds}: the service would accept no request"),
             ));
         }
-        Ok(Self { of, all })
+        Ok(Self { of, all, warnings })
     }
 
     /// Generates the client trait and the body of its implementation.
@@ -147,7 +157,9 @@ impl Calls {
         // `allow` rather than `expect`: the macro can't know whether the user's code leaves a request unused.
         let quiet = r#"#[allow(dead_code, reason = "a program need not send all of its requests itself")]"#;
         let quiet: TokenStream = quiet.parse().expect("an attribute");
+        let warnings = &self.warnings;
         let declared = quote! {
+            #warnings
             #[doc = #about]
             #quiet
             #widest trait #name {
@@ -231,6 +243,22 @@ impl Call {
             docs: method.attrs.iter().filter(|it| it.path().is_ident("doc")).cloned().collect(),
             vis: method.vis.clone(),
         })
+    }
+
+    /// Refuses `fn order(&mut self, new: Order)`, whose generated message `Order` would contain itself.
+    fn check_message_is_no_argument(&self) -> Result<()> {
+        if self.number.is_none() {
+            return Ok(());
+        }
+
+        let message = self.message();
+        let Some(place) = self.args.iter().find_map(|(_, ty)| recursion::find(ty, &message)) else {
+            return Ok(());
+        };
+        let why = format!(
+            "here this name means the request's own message `{message}`: write the type's full path, from `crate::`"
+        );
+        Err(Error::new_spanned(place, why))
     }
 
     fn number(&self) -> Option<u64> {
@@ -393,6 +421,7 @@ mod tests {
             (quote! { #[update(1)] fn add(&mut self, ctx: &mut Ctx<Self>, by: u8) {} }, "move it to the end"),
             (quote! { #[update(1)] fn add(&mut self, tags: Vec<(u8, &str)>) {} }, "take it whole"),
             (quote! { #[read] fn name(&self) -> Option<&str> { None } }, "give it whole"),
+            (quote! { #[update(1)] fn order(&mut self, new: Vec<Order>) {} }, "the type's full path"),
             (quote! { #[update(65280)] fn add(&mut self) {} }, "a number below 65280"),
             (quote! { #[update(70000)] fn add(&mut self) {} }, "a number below 65280"),
             (quote! { #[update(1)] #[read] fn add(&self) {} }, "keep one of its attributes"),

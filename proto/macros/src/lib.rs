@@ -4,9 +4,13 @@
 //! The first two add rkyv's derives and the type's two schema hashes (see `rondel_proto::schema`). They use the rkyv
 //! that `rondel_proto` re-exports, so user crates need not depend on it.
 
+mod adapted;
 mod boxed;
 mod calls;
+mod hidden;
+mod key;
 mod mergeable;
+mod recursion;
 mod shape;
 mod table;
 mod types;
@@ -25,7 +29,22 @@ use syn::{
 };
 
 /// Makes a struct or enum a wire type, which can be sent between nodes and stored on disk. Every field must be a wire
-/// type too.
+/// type too:
+///
+/// * numbers other than `usize` and `isize`, `bool`, `char`, `()`, `String` and `Bytes`;
+/// * `Duration`, and `rondel_core::proto::Timestamp` in place of `SystemTime`;
+/// * `IpAddr`, `SocketAddr`, and their forms for one version of IP;
+/// * `Option`, `Result`, `Box`, `Vec`, `VecDeque`, `BTreeMap`, `BTreeSet`, arrays, and tuples of two or three;
+/// * other types with `#[wire]`. A type cannot contain itself.
+///
+/// The attribute derives `Debug` and `Clone`. For a type `State` it also defines `ArchivedState`, the view that a `Msg`
+/// reads in place. Add `#[rkyv(compare(PartialEq))]` below it to compare the two: `msg.state == State::Open`.
+///
+/// `#[wire(key)]` derives `PartialEq`, `Eq`, `PartialOrd` and `Ord` for the type and its view, as the key of a
+/// `BTreeMap` or `BTreeSet` requires. It changes neither the encoding nor the schema hashes.
+///
+/// `#[wire(adapted)]` allows fields of any type, such as a UUID. The type then implements
+/// `rondel_core::proto::Adapter`, which converts it to a wire type and back.
 ///
 /// `#[wire(released = 0x…)]` pins the released hash, so that the source text can change. `released = none` marks a type
 /// that the first release does not know, and that its shape alone identifies.
@@ -62,7 +81,8 @@ pub fn message(attribute: TokenStream, item: TokenStream) -> TokenStream {
 /// `by_first_owner`.
 ///
 /// The generated trait `CountCalls` adds the methods to the table, with the key as first argument:
-/// `counts.add("visits", 1).await?`. It has the visibility of the most public method.
+/// `counts.add("visits", 1).await?`. It has the visibility of the most public method. A request that has the name
+/// of a method of `Service`, such as `get`, is hidden by that method and causes a warning.
 #[proc_macro_attribute]
 pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
     let args = parse_macro_input!(attribute as table::TableArgs);
@@ -105,6 +125,10 @@ struct WireArgs {
     krate: Path,
     /// Overrides the released hash that would be computed from the source.
     released: Option<ReleasedOption>,
+    /// Whether to derive the comparisons that the key of a map needs.
+    is_key: bool,
+    /// Whether the type is encoded by its `Adapter`.
+    is_adapted: bool,
 }
 
 /// The value of the `released` option.
@@ -115,14 +139,35 @@ enum ReleasedOption {
     None,
 }
 
+impl Default for WireArgs {
+    fn default() -> Self {
+        Self {
+            krate: syn::parse_quote!(::rondel_core::proto),
+            released: None,
+            is_key: false,
+            is_adapted: false,
+        }
+    }
+}
+
 impl Parse for WireArgs {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
-        let mut args = Self { krate: default_crate(), released: None };
-        options(input, |name, input| match name {
-            "crate" => args.set_crate(input),
-            "released" => args.set_released(input),
-            _ => Err(input.error("expected `released` or `crate`")),
+        let mut args = Self::default();
+        options(input, |name, input| {
+            match name {
+                "key" => args.is_key = true,
+                "adapted" => args.is_adapted = true,
+                "crate" => args.set_crate(input)?,
+                "released" => args.set_released(input)?,
+                _ => return Err(input.error("expected `key`, `adapted`, `released` or `crate`")),
+            }
+            Ok(())
         })?;
+
+        if args.is_adapted && args.released.is_some() {
+            let why = "the hashes of an adapted type do not depend on its source: remove `released`";
+            return Err(syn::Error::new(Span::call_site(), why));
+        }
         Ok(args)
     }
 }
@@ -161,7 +206,7 @@ struct MessageArgs {
 impl Parse for MessageArgs {
     fn parse(input: ParseStream<'_>) -> Result<Self> {
         let (mut id, mut reply, mut write) = (None, None, false);
-        let mut wire = WireArgs { krate: default_crate(), released: None };
+        let mut wire = WireArgs::default();
         options(input, |name, input| {
             match name {
                 "id" => {
@@ -209,17 +254,19 @@ fn options(
     Ok(())
 }
 
-fn default_crate() -> Path {
-    syn::parse_quote!(::rondel_core::proto)
-}
-
 fn expand_message(args: &MessageArgs, item: &Item) -> Result<proc_macro2::TokenStream> {
     let wire = expand_wire(&args.wire, item)?;
     let (krate, id, reply, write) = (&args.wire.krate, &args.id, &args.reply, args.write);
     let ident = ident_of(item)?;
     let name = ident.to_string();
+
+    // As bounds of the `Message` impl, these would be reported after rkyv's error, which names no remedy.
+    let keys = key::bounds(krate, reply);
+    let key_check = (!keys.is_empty()).then(|| quote! { impl #ident where #( #keys, )* {} });
+
     Ok(quote! {
         #wire
+        #key_check
         impl #krate::Message for #ident {
             const ID: u16 = #id;
             const NAME: &'static str = #name;
@@ -235,8 +282,30 @@ fn expand_wire(args: &WireArgs, item: &Item) -> Result<proc_macro2::TokenStream>
         return Err(syn::Error::new_spanned(parameter, "wire types are concrete: no generic parameters"));
     }
     check_derives(item)?;
+
     let krate = &args.krate;
-    let fields = field_types(item);
+    let comparisons = args.is_key.then(|| key::derives(attributes_of(item)));
+    let impls = if args.is_adapted {
+        adapted::impls(krate, ident)
+    } else if let Some(place) = fields_of(item).iter().find_map(|field| recursion::find(&field.ty, ident)) {
+        recursion::refuse(krate, ident, place)
+    } else {
+        derived_impls(args, item)?
+    };
+
+    Ok(quote! {
+        #impls
+        #[derive(Debug, Clone)]
+        #comparisons
+        #item
+    })
+}
+
+/// Generates the `Schema` impl of a type that is encoded field by field, and then rkyv's attributes for `item`.
+fn derived_impls(args: &WireArgs, item: &Item) -> Result<proc_macro2::TokenStream> {
+    let ident = ident_of(item)?;
+    let krate = &args.krate;
+    let fields: Vec<&Type> = fields_of(item).iter().map(|field| &field.ty).collect();
     let shape = shape::of(item);
     let released = match &args.released {
         Some(ReleasedOption::As(hash)) => quote! { #hash },
@@ -260,8 +329,15 @@ fn expand_wire(args: &WireArgs, item: &Item) -> Result<proc_macro2::TokenStream>
         let schema = placed(&quote! { #krate::Schema }, field.span());
         quote! { #field: #schema }
     });
+    // An `rkyv` attribute may select an encoding that needs no order.
+    let keys = fields_of(item)
+        .into_iter()
+        .filter(|field| !field.attrs.iter().any(|attribute| attribute.path().is_ident("rkyv")))
+        .flat_map(|field| key::bounds(krate, &field.ty));
+    let view_comparisons = args.is_key.then(|| key::view_derives(attributes_of(item)));
+
     Ok(quote! {
-        impl #krate::Schema for #ident where #( #bounds, )* {
+        impl #krate::Schema for #ident where #( #bounds, )* #( #keys, )* {
             const HASH: u64 = #released;
             const SHAPE: u64 = {
                 let mut hash = #krate::schema::hash_str(#shape);
@@ -269,20 +345,15 @@ fn expand_wire(args: &WireArgs, item: &Item) -> Result<proc_macro2::TokenStream>
                 hash
             };
         }
-        #[derive(#krate::rkyv::Archive, #krate::rkyv::Serialize, #krate::rkyv::Deserialize, Debug, Clone)]
+        #[derive(#krate::rkyv::Archive, #krate::rkyv::Serialize, #krate::rkyv::Deserialize)]
         #[rkyv(crate = #rkyv, derive(Debug))]
-        #item
+        #view_comparisons
     })
 }
 
 /// Refuses a derive that `#[wire]` adds itself. The compiler would only report conflicting implementations.
 fn check_derives(item: &Item) -> Result<()> {
-    let attributes = match item {
-        Item::Struct(item) => &item.attrs,
-        Item::Enum(item) => &item.attrs,
-        _ => return Ok(()),
-    };
-    for derive in attributes.iter().filter(|attribute| attribute.path().is_ident("derive")) {
+    for derive in attributes_of(item).iter().filter(|attribute| attribute.path().is_ident("derive")) {
         for path in derive.parse_args_with(Punctuated::<Path, Token![,]>::parse_terminated)? {
             if let Some(name) = ["Debug", "Clone"].into_iter().find(|name| path.is_ident(name)) {
                 let why = format!("a wire type derives `{name}` already: remove it here");
@@ -318,11 +389,18 @@ fn generics_of(item: &Item) -> &syn::Generics {
     }
 }
 
-fn field_types(item: &Item) -> Vec<Type> {
-    let of = |fields: &Fields| fields.iter().map(|field| field.ty.clone()).collect::<Vec<_>>();
+fn attributes_of(item: &Item) -> &[syn::Attribute] {
     match item {
-        Item::Struct(item) => of(&item.fields),
-        Item::Enum(item) => item.variants.iter().flat_map(|variant| of(&variant.fields)).collect(),
+        Item::Struct(item) => &item.attrs,
+        Item::Enum(item) => &item.attrs,
+        _ => &[],
+    }
+}
+
+fn fields_of(item: &Item) -> Vec<&syn::Field> {
+    match item {
+        Item::Struct(item) => item.fields.iter().collect(),
+        Item::Enum(item) => item.variants.iter().flat_map(|variant| &variant.fields).collect(),
         _ => Vec::new(),
     }
 }
@@ -355,12 +433,12 @@ fn strip_attributes(item: &mut Item) {
 
 #[cfg(test)]
 mod tests {
-    use super::{WireArgs, default_crate, expand_wire};
+    use super::{WireArgs, expand_wire};
     use syn::parse_quote;
 
     #[test]
     fn a_derive_that_wire_adds_itself_is_to_be_removed() {
-        let args = WireArgs { krate: default_crate(), released: None };
+        let args = WireArgs::default();
         let error =
             expand_wire(&args, &parse_quote! { #[derive(Default, Clone)] struct Count; }).unwrap_err();
         assert_eq!(error.to_string(), "a wire type derives `Clone` already: remove it here");
@@ -368,7 +446,7 @@ mod tests {
 
     #[test]
     fn the_first_thing_to_check_is_that_the_fields_can_travel() {
-        let args = WireArgs { krate: default_crate(), released: None };
+        let args = WireArgs::default();
         let code =
             expand_wire(&args, &parse_quote! { struct Count { tag: Tag } }).expect("a wire type").to_string();
         let [bound, derives] =
