@@ -6,6 +6,7 @@
 //! generating random numbers.
 
 mod backoff;
+mod callback;
 mod cluster_clock;
 mod courtesy;
 mod disk;
@@ -16,6 +17,7 @@ mod tcp;
 mod worker;
 
 pub use backoff::Backoff;
+pub use callback::{Callback, CallbackFaults, CallbackPanicError};
 #[doc(hidden)]
 pub use cluster_clock::{ClockOffsets, ClockReading};
 #[doc(hidden)]
@@ -28,6 +30,7 @@ pub use tcp::{Listener, Stream};
 pub use worker::panic_text;
 pub use worker::{Worker, WorkerFailure, WorkerHealth, WorkerKind, WorkerPanicError, WorkerStatus};
 
+use callback::CallbackRegistry;
 use cluster_clock::ClusterClock;
 use futures_util::future::BoxFuture as ScopedFuture;
 use quinn::AsyncUdpSocket;
@@ -93,6 +96,16 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Whether [callbacks](Callback) may use threads and files of the operating system.
+    fn has_threads(&self) -> bool {
+        false
+    }
+
+    /// Returns a number that changes with each build of the running program.
+    fn program_id(&self) -> u64 {
+        0
+    }
+
     /// Lowers the CPU priority of the calling task, which must be one of [`Backend::spawn_thread`].
     fn lower_thread_priority(&self) {}
 
@@ -139,6 +152,7 @@ struct EnvParts {
     backend: Arc<dyn Backend>,
     clock: Arc<ClusterClock>,
     workers: Arc<WorkerRegistry>,
+    callbacks: Arc<CallbackRegistry>,
 }
 
 impl fmt::Debug for Env {
@@ -152,7 +166,7 @@ impl Env {
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         let clock = Arc::new(ClusterClock::new());
-        Self(Arc::new(EnvParts { backend, clock, workers: Arc::default() }))
+        Self(Arc::new(EnvParts { backend, clock, workers: Arc::default(), callbacks: Arc::default() }))
     }
 
     /// Creates the production environment on the current tokio runtime.
@@ -192,6 +206,7 @@ impl Env {
                 backend,
                 clock: self.0.clock.clone(),
                 workers: self.0.workers.clone(),
+                callbacks: self.0.callbacks.clone(),
             })),
             None => self.clone(),
         }
@@ -349,6 +364,13 @@ impl Env {
     /// priorities per thread; elsewhere this does nothing.
     pub fn lower_thread_priority(&self) {
         self.0.backend.lower_thread_priority();
+    }
+
+    /// As [`Backend::program_id`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn program_id(&self) -> u64 {
+        self.0.backend.program_id()
     }
 
     /// As [`Backend::stand_still`].

@@ -10,6 +10,7 @@
 )]
 
 mod disk;
+mod program;
 
 use super::{Backend, BoxFuture, Disk, Listener, TaskHandle};
 use futures_util::future::{abortable, poll_fn, ready};
@@ -138,6 +139,14 @@ impl Backend for Production {
 
     fn bulk(&self) -> Option<Arc<dyn Backend>> {
         self.bulk.clone()
+    }
+
+    fn has_threads(&self) -> bool {
+        true
+    }
+
+    fn program_id(&self) -> u64 {
+        *program::ID
     }
 
     #[cfg(target_os = "linux")]

@@ -241,7 +241,7 @@ pub fn panic_text(panic: &dyn std::any::Any) -> &str {
 }
 
 /// Makes one short line of a text, which may contain a user's key and is shown in terminals.
-fn shortened(text: &str) -> String {
+pub(crate) fn shortened(text: &str) -> String {
     text.chars()
         .take(MESSAGE_CHARS_MAX)
         .map(|letter| if letter.is_control() { ' ' } else { letter })
