@@ -1,7 +1,7 @@
 //! Failures of the application's asynchronous handlers: how core catches them, and when it retries.
 
 use crate::{
-    env::{Backoff, Env, panic_text},
+    env::{Backoff, Callback, Env, panic_text},
     vnode::BoxError,
 };
 use futures_util::FutureExt as _;
@@ -11,7 +11,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Bounds the text of a failure, which is logged and may be stored.
 const ERROR_CHARS_MAX: usize = 1000;
 
-/// Runs a handler, and returns its error or its panic as text.
+/// Runs a future that borrows from its caller, and returns its error or its panic as text.
 pub(crate) async fn catch_failure<T>(
     handler: impl Future<Output = Result<T, BoxError>>,
 ) -> Result<T, String> {
@@ -21,6 +21,17 @@ pub(crate) async fn catch_failure<T>(
         Err(panic) => format!("panicked: {}", panic_text(&*panic)),
     };
     Err(shortened(&error))
+}
+
+/// Runs an application's handler behind its boundary, and returns its error or its panic as text.
+pub(crate) async fn run_handler<T: Send + 'static>(
+    callback: &Callback,
+    subject: String,
+    handler: impl Future<Output = Result<T, BoxError>> + Send + 'static,
+) -> Result<T, String> {
+    // The error's `Display` is the application's code too.
+    let handler = handler.map(|outcome| outcome.map_err(|error| shortened(&error.to_string())));
+    callback.run(Some(subject), handler).await.map_err(|panic| format!("panicked: {}", panic.message))?
 }
 
 /// Cuts the text of a failure to its limit.

@@ -55,7 +55,7 @@ pub mod nemesis;
 mod rows;
 mod schemas;
 
-pub use cluster::{DATA_DIR, Shape, TestCluster, Unsettled};
+pub use cluster::{DATA_DIR, Shape, StartRefusedError, TestCluster, Unsettled};
 pub use laws::{check_entry_laws, check_state_laws, check_state_upgrade_laws, check_upgrade_laws};
 pub use rondel_sim::*;
 pub use rows::{RowKind, StoredRow};

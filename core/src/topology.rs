@@ -292,6 +292,13 @@ impl Topology {
         self.members.get(&node).map_or_else(|| node.to_string(), |member| member.name.clone())
     }
 
+    /// Lists the names of members for a message.
+    pub(crate) fn names_of(&self, nodes: &[NodeId]) -> String {
+        let mut names: Vec<String> = nodes.iter().map(|node| self.name_of(*node)).collect();
+        names.sort_unstable();
+        names.join(", ")
+    }
+
     /// Returns the owner of each slot.
     #[must_use]
     pub fn placement(&self) -> &Placement {

@@ -77,6 +77,7 @@ pub struct BucketSummary {
 
 impl Register for Bucket {
     const NAME: &'static str = "s3-buckets";
+    const IS_BUILT_IN: bool = true;
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {

@@ -18,7 +18,7 @@ use crate::{
     ring::{Occupant, Partition, REPLICAS_MAX},
     store::{
         Gap, RangeQuery, RowKey, ScanSlice, ScannedRow, StoreError, ValueFilter,
-        row::{Body, Row},
+        row::{Body, Row, RowError},
     },
     topology::Topology,
     vnode::{
@@ -404,6 +404,13 @@ async fn rows_beyond(
                 }
             }
             Ok(Row { body: Body::Item(_), .. }) => {}
+            // The row is intact, and the other owners can't convert theirs either. A handoff without it would lose it.
+            Err(RowError::UnknownTag(_)) if service.layouts.earlier_shapes().next().is_some() => {
+                return Err(Failure::because(
+                    FailureCode::NotReady,
+                    "its program can't convert one of its rows",
+                ));
+            }
             Ok(_) | Err(_) => {
                 damaged.push(at.position);
                 if service.holds_registers() {

@@ -1,7 +1,8 @@
 //! The messages of a register service: operations for a coordinator, and requests for the acceptors.
 
 use super::{Ballot, Envelope, Item, Payload, Prepare, Release, Vote};
-use rondel_proto::{Schema, schema::mix, wire};
+use bytes::Bytes;
+use rondel_proto::{Msg, Schema, schema::mix, wire};
 
 /// To a coordinator: a [`Swap`]. The reply is the new token, or `None` after a conflict.
 pub(crate) const SWAP: u16 = 0xFF40;
@@ -20,6 +21,21 @@ pub(crate) const PREPARE: u16 = 0xFF45;
 pub(crate) const RELEASE: u16 = 0xFF46;
 /// In a [`Prepare`]: an [`Expectation`]. The reply is the token, or `None` if the expectation does not hold.
 pub(crate) const CHECK: u16 = 0xFF47;
+/// To a coordinator: converts the value to its current shape, and keeps its token. The body and the reply are empty.
+pub(crate) const MIGRATE: u16 = 0xFF4F;
+/// Lower numbers belong to the operations of applications.
+const CORE_MESSAGES_MIN: u16 = 0xFF00;
+
+/// Returns the application's operation inside a forwarded request, whose body starts with the replication factor.
+///
+/// The schema of [`Prepare`] does not cover that operation. A node with another schema for it would misread its bytes.
+pub(crate) fn wrapped_operation(message: u16, body: &Bytes) -> Option<u16> {
+    if message != PREPARE || body.is_empty() {
+        return None;
+    }
+    let operation = Msg::<Prepare>::from_bytes(body.slice(1..)).ok()?.message.to_native();
+    (operation < CORE_MESSAGES_MIN).then_some(operation)
+}
 
 /// Returns each message's id, name and schema hash.
 pub(crate) fn all() -> [(u16, &'static str, u64); 7] {

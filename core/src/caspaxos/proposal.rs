@@ -21,6 +21,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) token: u64,
     pub(crate) next_token: u64,
     pub(crate) time: ClockReading,
+    pub(crate) all_upgraded: bool,
 }
 
 /// What an operation does to a register.
@@ -71,9 +72,21 @@ impl Proposal {
         self.must_resend
     }
 
-    pub(crate) fn snapshot<'a>(&'a self, key: &'a [u8], time: ClockReading) -> Snapshot<'a> {
+    pub(crate) fn snapshot<'a>(
+        &'a self,
+        key: &'a [u8],
+        time: ClockReading,
+        all_upgraded: bool,
+    ) -> Snapshot<'a> {
         let Item { payload, token, .. } = &self.item;
-        Snapshot { key, payload: payload.as_ref(), token: *token, next_token: self.next_token(), time }
+        Snapshot {
+            key,
+            payload: payload.as_ref(),
+            token: *token,
+            next_token: self.next_token(),
+            time,
+            all_upgraded,
+        }
     }
 
     /// Evaluates one of core's own operations.
@@ -117,6 +130,18 @@ impl Proposal {
         self.item.token = self.next_token();
         self.item.due_ms = self.item.lifetime_ms();
         self.is_changed = true;
+    }
+
+    pub(crate) fn payload(&self) -> Option<&Payload> {
+        self.item.payload.as_ref()
+    }
+
+    /// Stores the same value in another shape. Like a lock, this keeps the token and the expiry time.
+    pub(crate) fn reshape(&mut self, payload: Option<Payload>) {
+        self.is_changed |= self.item.payload != payload;
+        self.item.payload = payload;
+        // If the value has that shape already, the sender's replica is behind.
+        self.must_resend = true;
     }
 
     /// Returns the item to propose, without its ballot. If it has changed, its history records the attempt `id`.

@@ -5,15 +5,23 @@ use crate::{
     store::Store,
     vnode::{ErasedService, Storage, entries::Shards},
 };
+use bytes::Bytes;
 use rondel_proto::id::Position;
 use std::{
+    collections::BTreeSet,
     ops::RangeInclusive,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 use tokio::sync::Notify;
+
+/// Bounds the cache of a service's confirmed fields, whose names may come from data.
+const PEER_FIELDS_MAX: usize = 4096;
+
+/// The boot count and nonce of a peer's process.
+type PeerRun = (u64, u64);
 
 pub(crate) struct Indexed {
     /// The state of each service. All schema versions of a service share one.
@@ -26,6 +34,8 @@ struct OfService {
     shards: Shards,
     whole: Vec<AtomicBool>,
     doubts: Vec<Doubts>,
+    /// The fields that the processes of peers are known to index.
+    peer_fields: Mutex<BTreeSet<(PeerRun, Bytes)>>,
 }
 
 /// Sequence numbers of the verification requests for one shard.
@@ -48,7 +58,12 @@ impl Indexed {
                     Storage::Memory => memory,
                 });
                 let whole = (0..shards.count()).map(|_| AtomicBool::new(false)).collect();
-                OfService { shards, whole, doubts: (0..shards.count()).map(|_| Doubts::default()).collect() }
+                OfService {
+                    shards,
+                    whole,
+                    doubts: (0..shards.count()).map(|_| Doubts::default()).collect(),
+                    peer_fields: Mutex::default(),
+                }
             })
         };
         let mut known: Vec<Arc<OfService>> = Vec::with_capacity(services.len());
@@ -68,6 +83,19 @@ impl Indexed {
 
     pub(crate) fn note(&self, service: usize, shard: usize) {
         self.services[service].whole[shard].store(true, Ordering::Release);
+    }
+
+    pub(crate) fn peer_has_field(&self, service: usize, run: PeerRun, field: &Bytes) -> bool {
+        let fields = self.services[service].peer_fields.lock().unwrap_or_else(PoisonError::into_inner);
+        fields.contains(&(run, field.clone()))
+    }
+
+    pub(crate) fn note_peer_field(&self, service: usize, run: PeerRun, field: &[u8]) {
+        let mut fields = self.services[service].peer_fields.lock().unwrap_or_else(PoisonError::into_inner);
+        if fields.len() >= PEER_FIELDS_MAX {
+            fields.clear();
+        }
+        fields.insert((run, Bytes::copy_from_slice(field)));
     }
 
     /// Returns the shards of a service that overlap a range of positions.

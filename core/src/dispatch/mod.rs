@@ -27,6 +27,7 @@ mod score;
 mod stages;
 mod state;
 mod subsystems;
+mod value_shapes;
 mod watches;
 pub(crate) mod write_batches;
 mod write_samples;

@@ -60,6 +60,8 @@ pub(crate) struct RegisterState {
     /// The operations that wait for a transaction's lock, each with its reply if it stops waiting.
     parked: Mutex<FxHashMap<RowKey, Vec<(QueuedOperation, Outcome)>>>,
     pub(crate) transactions: TransactionState,
+    /// Held while this node runs a task that may have ended earlier processes.
+    pub(crate) suspect_turn: tokio::sync::Mutex<()>,
     ballots: OnceLock<Box<[CachedBallot]>>,
     /// The coordinators that are late with a reply, and until when new operations avoid them.
     silent: Mutex<FxHashMap<NodeId, Instant>>,

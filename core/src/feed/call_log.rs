@@ -167,6 +167,7 @@ impl CallLog {
 
 impl Register for CallLog {
     const NAME: &'static str = CALL_LOGS;
+    const IS_BUILT_IN: bool = true;
 
     fn operations(on: &mut Operations<Self>) {
         on.add::<LogUpdate>();

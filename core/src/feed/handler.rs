@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     Cluster,
-    env::{Backoff, BoxFuture},
-    handler::catch_failure,
+    env::{Backoff, BoxFuture, Callback},
+    handler::run_handler,
     node::{Builder, Role},
     register::{Register, Versioned},
     table::Entry,
@@ -71,7 +71,8 @@ impl Builder {
             panic!("`{name}` can't name a change handler: {error}");
         }
         self.call_logs().worker_as(Role::ChangeHandler { service }, name, move |node| {
-            Handler { node, name, service, call: call.clone() }.run()
+            let callback = node.env().callback(name, "on_change");
+            Handler { node, name, service, call: call.clone(), callback }.run()
         })
     }
 }
@@ -90,6 +91,7 @@ struct Handler {
     name: &'static str,
     service: &'static str,
     call: HandlerFn,
+    callback: Callback,
 }
 
 impl Handler {
@@ -123,6 +125,21 @@ impl Handler {
         }
     }
 
+    async fn handle(&self, change: RawChange) -> Result<(), String> {
+        // A change stays pending until it is handled, so one that ends the process would end every later process too.
+        let key = change.key.escape_ascii().to_string();
+        if let Some(delay) = self.callback.quarantine(self.node.env(), &key) {
+            return Err(format!(
+                "the process has repeatedly ended in this call, so the next one waits {} s, or for a new build",
+                delay.as_secs()
+            ));
+        }
+
+        let node = self.node.clone();
+        let call = self.call.clone();
+        run_handler(&self.callback, key, async move { call(node, &change).await }).await
+    }
+
     async fn create_feed(&self) -> Result<bool, FeedError> {
         // A feed without call logs still delivers every change.
         if let Err(error) = self.node.enable_call_logs().await {
@@ -139,8 +156,7 @@ impl ChangeConsumer for Handler {
     ) -> futures_util::future::BoxFuture<'a, Result<(), DeliveryError>> {
         Box::pin(async move {
             for change in changes {
-                let call = catch_failure(async { (self.call)(self.node.clone(), change).await });
-                call.await.map_err(|error| {
+                self.handle(change.clone()).await.map_err(|error| {
                     DeliveryError::unknown(format!("key `{}`: {error}", change.key.escape_ascii()))
                 })?;
             }

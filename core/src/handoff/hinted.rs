@@ -241,6 +241,12 @@ impl HintWalk {
         let Some(bytes) = self.row(at).await.ok()? else { return self.copy_of_an_owner(at, slot).await };
         match self.decode(at, &bytes) {
             Some(copy) => Some(copy),
+            // An intact row may hold a write that no other replica has, so its hint waits for a program that can read it.
+            None if Row::decode(at, &bytes).is_ok_and(|row| matches!(row.body, Body::Item(_)))
+                && self.shared.master.services[self.service].layouts.earlier_shapes().next().is_some() =>
+            {
+                None
+            }
             None => self.copy_of_others(at, &bytes).await,
         }
     }

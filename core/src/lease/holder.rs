@@ -21,6 +21,7 @@ pub(crate) struct Holder {
 
 impl Register for Holder {
     const NAME: &'static str = "rondel-leases";
+    const IS_BUILT_IN: bool = true;
 
     fn operations(on: &mut Operations<Self>) {
         on.add::<Acquire>().add::<Renew>().add::<Release>();

@@ -112,6 +112,7 @@ pub(super) fn is_worth_waiting_out(error: &RegisterError) -> bool {
         RegisterError::Unknown
             | RegisterError::Unavailable
             | RegisterError::NotEnabled(_)
+            | RegisterError::NotUpgraded(_)
             | RegisterError::Request(RequestError::Overloaded | RequestError::NotServing(_))
     )
 }

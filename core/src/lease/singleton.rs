@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    handler::{backoff, catch_failure},
+    handler::{backoff, run_handler},
     node::{Builder, Role},
     vnode::BoxError,
 };
@@ -32,17 +32,21 @@ impl Builder {
     }
 }
 
-async fn campaign<Fut>(node: Cluster, name: &'static str, work: Arc<impl Fn(Cluster, u64) -> Fut>)
-where
-    Fut: Future<Output = Result<(), BoxError>>,
+async fn campaign<Fut>(
+    node: Cluster,
+    name: &'static str,
+    work: Arc<impl Fn(Cluster, u64) -> Fut + Send + Sync + 'static>,
+) where
+    Fut: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
     let _delay = node.delay_shutdown();
     let env = node.env();
     let request = node.lease(name);
+    let callback = env.callback(name, "singleton");
     let lead = |token| {
-        let node = &node;
-        let work = &work;
-        node.unless_stopping(catch_failure(async move { work(node.clone(), token).await }))
+        let leader = node.clone();
+        let work = work.clone();
+        node.unless_stopping(run_handler(&callback, String::new(), async move { work(leader, token).await }))
     };
 
     let mut restarts = 0_u32;

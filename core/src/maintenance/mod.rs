@@ -10,6 +10,7 @@ pub(crate) mod expired;
 pub(crate) mod feeds;
 pub(crate) mod leases;
 pub(crate) mod migrate;
+pub(crate) mod migrate_values;
 mod pages;
 pub(crate) mod reindex;
 pub(crate) mod timers;

@@ -1,6 +1,6 @@
 //! Reindexing: builds the secondary index entries of rows that an earlier version of the program wrote.
 //!
-//! The store records the index version of each shard of the ring. A shard without the current version is scanned once,
+//! The store records the [build](crate::vnode::index_upkeep) of each shard of the ring. An outdated shard is scanned once,
 //! and each row is indexed on its lane. Concurrent writes index themselves. In a new store this finishes at once.
 //!
 //! The lane removes a row's old entries when it replaces the row. If the old row is unreadable, or an earlier release
@@ -13,10 +13,14 @@ use crate::{
     anti_entropy::compare::first_position,
     dispatch::Shared,
     reply::ReplyTo,
-    store::{RowKey, Store, StoreError, Write},
+    store::{
+        RowKey, Store, StoreError, Write,
+        row::{Body, Row},
+    },
     vnode::{
         ErasedService,
-        entries::item_of,
+        entries::{Shards, UNINDEXED, behind, bound, item_of},
+        index_upkeep::VERSION_BYTES,
         lane::batch::items_of,
         service::{entries_table, facts_table, items_table},
     },
@@ -24,7 +28,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::id::Position;
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
 /// Timeout for indexing one row.
@@ -37,31 +41,23 @@ const GATHERED: Duration = Duration::from_secs(5);
 const ROUTINE_BYTES_PER_S: u64 = 4 << 20;
 /// Minimum pause between routine verifications.
 const COMPARED_EVERY: Duration = Duration::from_hours(24);
-/// Key of a shard's index version.
-const BUILT: &[u8] = b"entries";
+/// Ends a build record that matches no program.
+const OUTDATED: &[u8] = &[0];
+/// The most marked items that are indexed at once.
+const MARKED_AT_ONCE: usize = 256;
 /// Key of the marker that a shard's entries are verified.
 const COMPARED: &[u8] = b"entries compared";
 
 /// Builds the index of every shard, and then verifies shards as needed for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let indexed = indexed(&shared);
-    for service in &indexed {
-        let mut walked = 0;
-        for shard in 0..shared.maintenance.indexed.shards(*service).count() {
-            walked += Indexing::new(&shared, *service, shard).until_done(Work::Build).await;
-            shared.maintenance.indexed.note(*service, shard);
-        }
-        if walked > 0 {
-            let service = shared.master.services[*service].name;
-            tracing::info!(service, rows = walked, "the indexes are built");
-        }
-    }
+    build_all(&shared, indexed.clone()).await;
     loop {
         for service in &indexed {
             let mut strays = 0;
             for shard in 0..shared.maintenance.indexed.shards(*service).count() {
                 if let Some(doubt) = shared.maintenance.indexed.pending_doubt(*service, shard) {
-                    strays += Indexing::new(&shared, *service, shard).until_done(Work::Compare).await;
+                    strays += Indexing::new(&shared, *service, shard).compare_until_done().await;
                     shared.maintenance.indexed.settle_doubt(*service, shard, doubt);
                 }
             }
@@ -77,6 +73,63 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             Err(_) => indexed.iter().for_each(|service| shared.maintenance.indexed.look_at_all(*service)),
         }
     }
+}
+
+/// Builds the indexes of the services in turn. One that fails, as on a row whose conversion panics, holds up no other.
+async fn build_all(shared: &Shared, services: Vec<usize>) {
+    let mut pending = VecDeque::from(services);
+    while let Some(service) = pending.pop_front() {
+        let built = build_service(shared, service).await;
+        shared.env.worker(worker_names::SECONDARY_INDEXES).report(&built);
+
+        match built {
+            Ok(0) => {}
+            Ok(rows) => {
+                tracing::info!(service = shared.master.services[service].name, rows, "the indexes are built")
+            }
+            Err(_) => {
+                pending.push_back(service);
+                shared.env.sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Builds the remaining shards of a service, and returns the number of rows scanned.
+async fn build_service(shared: &Shared, service: usize) -> Result<u64, StoreError> {
+    let indexed = &shared.maintenance.indexed;
+    let mut rows = 0;
+    for shard in (0..indexed.shards(service).count()).filter(|shard| !indexed.has(service, *shard)) {
+        rows += Indexing::new(shared, service, shard).build().await?;
+        indexed.note(service, shard);
+    }
+    Ok(rows)
+}
+
+/// Outdates the shards that another build has indexed. Call it before this build writes a row: after a rollback, the other
+/// build would otherwise trust the shards that this one has written to but not yet rebuilt.
+pub(crate) async fn outdate_other_builds(
+    store: &dyn Store,
+    services: &[ErasedService],
+) -> Result<(), StoreError> {
+    let shards = Shards::of(store);
+    for of in services.iter().filter(|of| of.index.is_checked && of.is_durable() && !of.is_former()) {
+        let keys: Vec<RowKey> =
+            (0..shards.count()).map(|shard| of.index_record_key(shards.range(shard).0)).collect();
+        // A record that can't be read may be of any build.
+        let records = store.read(keys.clone()).await.unwrap_or_else(|_| vec![Some(Bytes::new()); keys.len()]);
+
+        let outdate = |(at, record): (RowKey, Option<Bytes>)| {
+            let record = record.filter(|record| *record != of.index_record())?;
+            let outdated = [record.get(..VERSION_BYTES).unwrap_or_default(), OUTDATED].concat();
+            (record != outdated).then(|| Write { at, value: Some(outdated.into()) })
+        };
+        let writes: Vec<Write> = keys.into_iter().zip(records).filter_map(outdate).collect();
+        if !writes.is_empty() {
+            store.apply(writes)?;
+        }
+    }
+    Ok(())
 }
 
 /// Schedules verification of the index entries between two positions, where rows were written without full knowledge of
@@ -146,13 +199,6 @@ fn indexed(shared: &Shared) -> Vec<usize> {
     indexed.map(|(service, _)| service).collect()
 }
 
-/// The operation to run on a shard.
-#[derive(Clone, Copy)]
-enum Work {
-    Build,
-    Compare,
-}
-
 struct Indexing<'a> {
     shared: &'a Shared,
     service: usize,
@@ -164,12 +210,9 @@ impl<'a> Indexing<'a> {
         Self { shared, service, range: shared.maintenance.indexed.shards(service).range(shard) }
     }
 
-    async fn until_done(&self, work: Work) -> u64 {
+    async fn compare_until_done(&self) -> u64 {
         loop {
-            let done = match work {
-                Work::Build => self.build().await,
-                Work::Compare => self.compare().await,
-            };
+            let done = self.compare().await;
             self.shared.env.worker(worker_names::SECONDARY_INDEXES).report(&done);
             match done {
                 Ok(done) => return done,
@@ -181,29 +224,75 @@ impl<'a> Indexing<'a> {
     /// Builds the shard's index unless it is current. Returns the number of rows scanned.
     async fn build(&self) -> Result<u64, StoreError> {
         let (of, store) = (self.of(), self.store());
-        let facts = vec![self.fact(BUILT), self.fact(COMPARED)];
+        let facts = vec![of.index_record_key(self.range.0), self.fact(COMPARED)];
         let said = store.read(facts).await?;
-        if said.last().is_none_or(Option::is_none) {
-            self.shared.maintenance.indexed.doubt(
-                self.service,
-                self.shared.maintenance.indexed.shards(self.service).index_of(self.range.0),
-            );
+        let record = of.index_record();
+        let found = said.first().and_then(Option::as_ref);
+        let is_current = found == Some(&record);
+        let has_same_version = found.is_some_and(|found| found.starts_with(&record[..VERSION_BYTES]));
+
+        // Under the same version, most entries are still right. They stay, and the verification removes the others.
+        let is_refresh = has_same_version && !is_current;
+        if is_refresh {
+            store.apply_lazily(vec![Write { at: self.fact(COMPARED), value: None }])?;
         }
-        let version = of.entries.as_ref().map_or(0, |(_, version)| *version);
-        let (said, now) = (said.into_iter().next().flatten(), Bytes::copy_from_slice(&version.to_le_bytes()));
-        if said.as_ref() == Some(&now) {
-            return Ok(0);
+        if is_refresh || said.last().is_none_or(Option::is_none) {
+            let indexed = &self.shared.maintenance.indexed;
+            indexed.doubt(self.service, indexed.shards(self.service).index_of(self.range.0));
         }
-        if said.is_some() {
+        if is_current {
+            return self.index_marked().await;
+        }
+
+        if found.is_some() && !has_same_version {
             // Drop the entries of the other version. The scan below covers rows written meanwhile.
             let mut pages = TablePages::new(entries_table(of.code), self.range);
             while let Some(rows) = pages.next(self.shared, store).await? {
                 store.apply(rows.into_iter().map(|(at, _)| Write { at, value: None }).collect())?;
             }
         }
-        let count = self.index_items().await?;
-        store.apply(vec![Write { at: self.fact(BUILT), value: Some(now) }])?;
+        let count =
+            if is_refresh && self.lacks_index_function().await? { 0 } else { self.index_items().await? };
+        store.apply(vec![Write { at: of.index_record_key(self.range.0), value: Some(record) }])?;
         Ok(count)
+    }
+
+    /// Whether the first rows show that a register type defines no index, so that all its entries are core's own.
+    async fn lacks_index_function(&self) -> Result<bool, StoreError> {
+        let of = self.of();
+        let Some((entries_of, _)) = of.entries.as_ref().filter(|_| of.runs_application()) else {
+            return Ok(false);
+        };
+
+        let rows = TablePages::new(items_table(of.code), self.range).next(self.shared, self.store()).await?;
+        Ok(rows.iter().flatten().any(|(at, bytes)| match of.row(at, bytes, false) {
+            Ok(Row { body: Body::Item(item), .. }) => entries_of(&at.key, &item).is_undefined,
+            _ => false,
+        }))
+    }
+
+    /// Indexes the items again that an earlier process has marked as lacking entries, and returns their number.
+    async fn index_marked(&self) -> Result<u64, StoreError> {
+        let code = self.of().code;
+        let prefix = bound(UNINDEXED, &[]);
+        let mut after = prefix.clone();
+        let mut count = 0;
+
+        loop {
+            // Most shards have no marked item, which one entry shows.
+            let rows_max = if count == 0 { 1 } else { MARKED_AT_ONCE };
+            let mut markers = self.store().range(behind(code, (self.range.0, after), rows_max)).await?.rows;
+            markers.retain(|(at, _)| at.key.starts_with(&prefix));
+            let Some((last, _)) = markers.last() else { return Ok(count) };
+            after = last.key.clone();
+            count += markers.len() as u64;
+
+            let items = markers.into_iter().filter_map(|(marker, value)| {
+                let (position, key) = item_of(&marker.key, &value)?;
+                Some((RowKey { table: items_table(code), position, key }, Some(marker.key)))
+            });
+            self.index(items.collect()).await?;
+        }
     }
 
     /// Rewrites the entries of all items in the range, and returns the number of items.

@@ -7,7 +7,7 @@
 //! | [`Latest`] | last-write-wins register | the last value written; one of two concurrent writes is lost |
 //! | [`Items`] | observed-remove collection | an item stays until a replica that has seen it removes it |
 //! | `BTreeMap` | grow-only map | the union of the keys; values of the same key merge |
-//! | `BTreeMap<K, ()>` | grow-only set | the union of the keys |
+//! | `BTreeSet` | grow-only set | the union of the elements |
 //!
 //! `#[derive(Mergeable)]` merges a struct field by field. Every merge here is commutative, associative and idempotent,
 //! and equivalent results are equal values.
@@ -23,7 +23,7 @@ pub use latest::{Greatest, Latest};
 pub use rondel_proto::Mergeable;
 
 use rondel_proto::id::Actor;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 /// A state-based CRDT: a value that replicas can update concurrently and then merge.
 #[doc(alias = "CRDT")]
@@ -49,6 +49,12 @@ pub trait Mergeable {
 
 impl Mergeable for () {
     fn merge(&mut self, (): Self) {}
+}
+
+impl<T: Ord> Mergeable for BTreeSet<T> {
+    fn merge(&mut self, other: Self) {
+        self.extend(other);
+    }
 }
 
 impl<K: Ord, V: Mergeable> Mergeable for BTreeMap<K, V> {

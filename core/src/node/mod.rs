@@ -9,6 +9,7 @@
 
 mod config;
 mod consensus;
+mod context;
 mod deprecated;
 mod feeds;
 mod gc_horizon;
@@ -142,6 +143,7 @@ pub(crate) struct Node {
     /// Held while this node enables registers, so that concurrent first writes propose that once.
     enabling_registers: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<TaskHandle>>,
+    contexts: context::Contexts,
 }
 
 thread_safe!(Node {
@@ -164,7 +166,8 @@ thread_safe!(Node {
     addresses,
     advertised,
     enabling_registers,
-    tasks
+    tasks,
+    contexts
 });
 
 impl Cluster {
@@ -192,6 +195,10 @@ impl Cluster {
         Service::new(self.0.shared.clone(), index)
     }
 
+    pub(crate) fn assert_added(&self, name: &str, remedy: &str) {
+        assert!(self.has_service(name), "`{name}` was not given to the builder: add `{remedy}`");
+    }
+
     pub(crate) fn has_service(&self, name: &str) -> bool {
         self.0.shared.master.services.iter().any(|service| service.name == name)
     }
@@ -202,6 +209,7 @@ impl Cluster {
     /// If the table was not added, like [`Cluster::service`].
     #[must_use]
     pub fn table<E: Entry>(&self) -> Table<E> {
+        self.assert_added(E::NAME, ".table::<…>(Durable)");
         self.service::<Keyed<E>>()
     }
 
@@ -377,7 +385,7 @@ impl Node {
             changed
         });
         let mut services = self.shared.master.services.iter();
-        if let Some(of) = services.find(|of| of.layouts.is_overtaken(&state.layouts_of(of.name))) {
+        if let Some(of) = services.find(|of| of.is_overtaken(state)) {
             self.fail(&format!(
                 "the cluster keeps the items of `{}` in a schema version that this program does not know: \
                  start the program that the other members run",

@@ -7,15 +7,14 @@
 use super::{ChangeError, Cluster, Node, lifecycle::schema_check};
 use crate::{
     consensus::{AnyDelta, Change, ChangeId, FORMAT_OF_LAYOUTS, UseLayout},
-    maintenance::migrate,
+    maintenance::{migrate, migrate_values},
     topology::Topology,
-    vnode::master::core_message,
     worker_names,
 };
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeMap,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -65,10 +64,14 @@ impl Cluster {
             services.filter(|now| !shared.maintenance.migrated.has_forgotten(&shared.master.services, *now));
         let mut left: Vec<usize> = left.map(|now| shared.master.services[now].home).collect();
         left.extend(&undecided);
+        left.extend(
+            shared.master.register_services().filter(|service| node.has_earlier_values(&topology, *service)),
+        );
         left.sort_unstable();
         left.dedup();
         let upgrade = |service| {
-            let is_decided = !undecided.contains(&service);
+            let is_decided = !undecided.contains(&service)
+                && shared.uses_current_shape(&topology, &shared.master.services[service]);
             let lacking = if is_decided { None } else { node.runs(&topology, service).err() };
             let (service, lacking) = (shared.master.services[service].name, lacking.unwrap_or_default());
             Upgrade { service, is_decided, lacking }
@@ -108,22 +111,32 @@ impl Node {
         let services = &self.shared.master.services;
         let homes = (0..services.len()).filter(|service| !services[*service].is_former());
         let is_undecided = |service: &usize| {
-            let of = &services[*service];
+            let of = services[*service].versioned_type();
             // This includes versions that do not convert back, or later builds would have to support the old one
             // forever.
-            topology.layout_of(of.name).map_or(of.former.is_some(), |last| last != of.layouts.shape())
+            topology.layout_of(of.commit_name).map_or(of.has_way_back, |last| last != of.shape)
         };
         homes.filter(is_undecided).collect()
+    }
+
+    /// Whether a service's registers or tasks are still written in an earlier shape, or this node stores such values.
+    fn has_earlier_values(&self, topology: &Topology, service: usize) -> bool {
+        let of = &self.shared.master.services[service];
+        of.values.as_ref().is_some_and(|values| {
+            !values.is_migrated.load(Relaxed)
+                || values.has_earlier_shapes() && !self.shared.uses_current_shape(topology, of)
+        })
     }
 
     /// Returns the runs of all members if all are up and support this build's schema version, or else the other
     /// members.
     fn runs(&self, topology: &Topology, service: usize) -> Result<Runs, Vec<NodeId>> {
-        let (peers, wire) = (self.shared.peers(), self.shared.master.services[service].wire);
+        let peers = self.shared.peers();
+        let entry = self.shared.master.services[service].versioned_type().handshake_entry;
         let run = |node: &NodeId| match *node == self.shared.me {
             true => Some((self.hello.boot, self.hello.nonce)),
             false if !peers.get(node).is_some_and(|peer| peer.up) => None,
-            false => self.shared.transport.run_that_knows(*node, (wire, core_message::ABSORB)),
+            false => self.shared.transport.run_that_knows(*node, entry),
         };
         // A member that is down counts as lacking the version, since it may return with the previous build.
         let runs = topology.members.keys().map(|node| run(node).ok_or(*node));
@@ -156,9 +169,10 @@ impl Node {
     async fn use_layout(self: &Arc<Self>, service: usize) -> Result<(), ChangeError> {
         let state = self.consensus.driver.state().await;
         let of = &self.shared.master.services[service];
+        let versioned = of.versioned_type();
         let change = UseLayout {
-            service: of.name.to_owned(),
-            shape: of.layouts.shape(),
+            service: versioned.commit_name.to_owned(),
+            shape: versioned.shape,
             members: state.topology.members.iter().map(|member| member.occupant()).collect(),
         };
         let known = self
@@ -216,6 +230,34 @@ impl Node {
                     continue;
                 }
                 shared.maintenance.migrated.note_forgotten(&shared.master.services, service);
+            }
+        }
+    }
+
+    /// Rewrites the values of registers and tasks in their current shape, once all members use it.
+    pub(super) async fn run_value_migration(self: Arc<Self>) {
+        let shared = &self.shared;
+        let pending = || {
+            let services = shared.master.services.iter().enumerate();
+            let values = services.filter_map(|(service, of)| Some((service, of.values.as_deref()?)));
+            values.filter(|(_, values)| !values.is_migrated.load(Relaxed)).collect::<Vec<_>>()
+        };
+
+        while !pending().is_empty() {
+            let mut ready = pending();
+            ready.retain(|(service, values)| {
+                shared.topology().is_some_and(|topology| {
+                    values.is_committed(&topology)
+                        || !values.layouts.has_way_back() && self.runs(&topology, *service).is_ok()
+                })
+            });
+            // Writes that were encoded in the earlier shape must finish first.
+            shared.env.sleep(if ready.is_empty() { LOOK_EVERY } else { RENEW_EVERY }).await;
+
+            for (service, values) in ready {
+                let found = migrate_values::pass(shared, service, values).await;
+                shared.env.worker(worker_names::SCHEMA_MIGRATION).report(&found);
+                values.is_migrated.store(found == Ok(0), Relaxed);
             }
         }
     }

@@ -5,20 +5,34 @@ use crate::{
     Cluster,
     caspaxos::{Alteration, Effect, OperationFn, Payload, Snapshot},
     ring::position_of,
-    vnode::{Index, Listed, Refusal},
+    vnode::{
+        Index, Layouts, Listed, Refusal,
+        schema::{layouts::ItemLayouts, values::NotUpgradedError},
+    },
 };
 use bytes::Bytes;
 use rondel_proto::{Message, Msg, Wire, id::Position};
 use rustc_hash::FxHashMap;
-use std::{fmt, marker::PhantomData, time::Duration};
+use std::{
+    fmt,
+    marker::PhantomData,
+    panic::catch_unwind,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 /// The value of a linearizable register. Unlike a table's entry it needs no merge, since writes never conflict.
 pub trait Register: Wire {
     /// The service's name: `[a-z0-9-]`, at most 32 characters. It is used on the wire, so it must never change.
     const NAME: &'static str;
 
-    /// The version of [`Register::index`]. Increase it whenever that function changes its result for stored values.
+    /// The optional version of [`Register::index`]. With 0, a node indexes its values again whenever it starts a new build of
+    /// the program. Set it to save that work, and then increase it whenever the function changes its result.
     const INDEX_VERSION: u32 = 0;
+
+    /// Whether the type is part of Rondel, whose cluster format decides which shapes may be stored.
+    #[doc(hidden)]
+    const IS_BUILT_IN: bool = false;
 
     /// Registers the type's [`Alter`] operations.
     fn operations(on: &mut Operations<Self>) {
@@ -47,14 +61,23 @@ pub trait Register: Wire {
         0
     }
 
-    /// Adds the value's secondary index terms to `out`. It **must** be pure, and is called only if
-    /// [`Register::INDEX_VERSION`] is above 0.
+    /// Adds the value's secondary index terms to `out`. It **must** be pure. A write on which it panics is refused.
     fn index(key: &[u8], value: &Msg<Self>, out: &mut Index) {
-        let _ = (key, value, out);
+        let _ = (key, value);
+        out.is_undefined = true;
     }
 
-    /// Converts a value that was written with another schema, as in `earlier.decode::<V1>().map(Self::from)`. Reading
-    /// a value that this can't convert fails with an error.
+    /// Declares the types of earlier releases, as in `on.was::<V1>(Self::from).until_all_upgraded(V1::from);`. A node
+    /// refuses to start on values of an undeclared type.
+    #[doc(alias = "schema version")]
+    fn layouts(on: &mut Layouts<Self>) {
+        let _ = on;
+    }
+
+    /// Converts a value that was written with another schema, as in `earlier.decode::<V1>().map(Self::from)`. Prefer
+    /// [`Register::layouts`], with which core also rewrites the stored values.
+    ///
+    /// At startup, core calls this with a value that decodes as no type, to learn which types it tries.
     #[must_use]
     fn migrate(earlier: &EarlierValue<'_>) -> Option<Self> {
         let _ = earlier;
@@ -62,7 +85,8 @@ pub trait Register: Wire {
     }
 
     /// Converts a value to an earlier schema for storage, so that nodes of the previous release can read it during a
-    /// rolling upgrade. `None`, the default, stores the value in the type's own schema.
+    /// rolling upgrade. `None`, the default, stores the value in the type's own schema, which is refused while a member
+    /// is known to lack it. Prefer [`Register::layouts`].
     ///
     /// [`Register::migrate`] **must** convert the result back to an equal value.
     #[must_use]
@@ -94,16 +118,32 @@ pub trait Register: Wire {
 /// A stored value whose schema is not the register type's. See [`Register::migrate`].
 #[derive(Debug)]
 pub struct EarlierValue<'a> {
-    pub(crate) schema: u64,
-    pub(crate) bytes: &'a [u8],
+    schema: u64,
+    bytes: &'a [u8],
+    /// Collects the shapes that `migrate` tries.
+    tried: Option<&'a Mutex<Vec<u64>>>,
 }
 
 impl EarlierValue<'_> {
     /// Decodes the value if it was written as a `T`.
     #[must_use]
     pub fn decode<T: Wire>(&self) -> Option<T> {
+        if let Some(tried) = self.tried {
+            tried.lock().unwrap_or_else(PoisonError::into_inner).push(T::SHAPE);
+        }
+
         let bytes = (self.schema == T::SHAPE).then(|| Bytes::copy_from_slice(self.bytes))?;
         Some(Msg::<T>::from_bytes(bytes).ok()?.to_owned())
+    }
+
+    /// Returns the shapes that `migrate` converts, and whether it also has a result for any other shape.
+    pub(crate) fn shapes_of<T>(migrate: fn(&EarlierValue<'_>) -> Option<T>) -> (Vec<u64>, bool) {
+        let tried = Mutex::default();
+        let unknown = EarlierValue { schema: 0, bytes: &[], tried: Some(&tried) };
+
+        // The function may unwrap its last attempt.
+        let has_fallback = catch_unwind(|| migrate(&unknown).is_some()).unwrap_or(false);
+        (tried.into_inner().unwrap_or_else(PoisonError::into_inner), has_fallback)
     }
 }
 
@@ -183,6 +223,13 @@ impl<R: Register> Draft<'_, R> {
         self.snapshot.time.passed_ms
     }
 
+    /// Returns whether the cluster stores values in this program's shape. Until then, it refuses a value that the
+    /// [earlier type](Register::layouts) can't hold.
+    #[must_use]
+    pub fn all_upgraded(&self) -> bool {
+        self.snapshot.all_upgraded
+    }
+
     /// Replaces the value, which also restarts its time to live.
     pub fn set(&mut self, value: &R) {
         self.effect = Effect::Set(payload(value));
@@ -256,14 +303,22 @@ pub(super) fn payload<R: Register>(value: &R) -> Payload {
 
 /// Validates a stored value, and migrates it if it has another schema.
 pub(super) fn decode<R: Register>(schema: u64, bytes: &[u8]) -> Result<Msg<R>, Refusal> {
-    let value = match schema == R::SHAPE {
-        true => Msg::from_bytes(Bytes::copy_from_slice(bytes)).ok(),
-        false => R::migrate(&EarlierValue { schema, bytes }).map(|value| Msg::new(&value)),
-    };
-    value.ok_or_else(|| {
-        Refusal::Because(format!(
-            "the value of `{}` was written with another schema: convert it in `Register::migrate`",
-            R::NAME
-        ))
-    })
+    let value = decode_value(schema, bytes, R::layouts, R::migrate);
+    value.ok_or_else(|| Refusal::Because(NotUpgradedError::Unreadable { service: R::NAME }.to_string()))
+}
+
+/// Decodes a register's value or a task, through the conversions of its type.
+pub(crate) fn decode_value<T: Wire>(
+    schema: u64,
+    bytes: &[u8],
+    layouts: fn(&mut Layouts<T>),
+    migrate: fn(&EarlierValue<'_>) -> Option<T>,
+) -> Option<Msg<T>> {
+    if schema == T::SHAPE {
+        return Msg::from_bytes(Bytes::copy_from_slice(bytes)).ok();
+    }
+    match ItemLayouts::new(layouts).upgrade(schema, bytes) {
+        Some(upgraded) => Msg::from_bytes(upgraded).ok(),
+        None => migrate(&EarlierValue { schema, bytes, tried: None }).map(|value| Msg::new(&value)),
+    }
 }

@@ -40,12 +40,13 @@ mod salvage;
 mod service;
 
 pub use crate::request::register::RegisterError;
+pub(crate) use definition::decode_value;
 pub use definition::{Alter, DowngradedValue, Draft, EarlierValue, Operations, Register};
 pub(crate) use salvage::SalvageFn;
 pub use salvage::{LostWrite, SalvageOutcome};
 #[doc(hidden)]
 pub use service::RegisterVnode;
-pub(crate) use service::erased;
+pub(crate) use service::{erased, service_of};
 
 use crate::{
     Cluster,
@@ -92,6 +93,7 @@ impl Cluster {
     /// If the type was not added, like [`Cluster::service`].
     #[must_use]
     pub fn registers<R: Register>(&self) -> Registers<R> {
+        self.assert_added(R::NAME, ".register::<…>()");
         self.registers_named(R::NAME)
     }
 
@@ -283,7 +285,7 @@ impl<R: Register> Registers<R> {
     }
 
     async fn swap(&self, key: &[u8], expected: Expectation, value: Option<&R>) -> Result<u64, RegisterError> {
-        let operation = swap_operation(expected, value);
+        let operation = self.swap_operation(expected, value)?;
         self.update::<Option<u64>>(key, operation).await?.ok_or(RegisterError::Conflict)
     }
 
@@ -298,6 +300,27 @@ impl<R: Register> Registers<R> {
         }
         let reply = request::register::update(&self.service.shared, &target, operation).await?;
         Ok(Msg::<T>::from_bytes(reply).map_err(|_| RegisterError::Unknown)?.to_owned())
+    }
+
+    /// Returns the compare-and-set that writes `value`, or deletes the key.
+    pub(crate) fn swap_operation(
+        &self,
+        expected: Expectation,
+        value: Option<&R>,
+    ) -> Result<Operation, RegisterError> {
+        let swap = Swap { expected, payload: value.map(|value| self.storable(value)).transpose()? };
+        Ok(Operation { message: message::SWAP, body: swap.encode(), frees_room: value.is_none() })
+    }
+
+    /// Encodes a value in the shape that the cluster uses. The sender does this, since a coordinator may lack the type.
+    pub(crate) fn storable(&self, value: &R) -> Result<Payload, RegisterError> {
+        let shared = &self.service.shared;
+        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+
+        let mut payload = definition::payload(value);
+        let converted =
+            shared.make_storable(&topology, &shared.master.services[self.service.index], &mut payload);
+        converted.map(|()| payload).map_err(|cause| RegisterError::not_upgraded(&cause))
     }
 
     pub(crate) fn operation<M: Alter<R>>(&self, message: &M) -> Operation {
@@ -318,12 +341,6 @@ impl<R: Register> Registers<R> {
         let deadline = shared.env.now() + self.timeout.min(shared.requests.deadline_max);
         Ok(Target { service, at, n, deadline })
     }
-}
-
-/// Returns the compare-and-set that writes `value`, or deletes the key.
-pub(crate) fn swap_operation<R: Register>(expected: Expectation, value: Option<&R>) -> Operation {
-    let swap = Swap { expected, payload: value.map(definition::payload) };
-    Operation { message: message::SWAP, body: swap.encode(), frees_room: value.is_none() }
 }
 
 pub(crate) fn versioned<R: Register>(item: &Item) -> Result<Option<Versioned<R>>, RegisterError> {

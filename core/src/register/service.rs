@@ -3,11 +3,12 @@
 use super::{Operations, Register, definition, salvage};
 use crate::{
     caspaxos::{Envelope, Item, message},
+    env::Env,
     ring::Partition,
     transaction,
     vnode::{
         BoxError, Digest, ErasedService, Index, Listed, Merged, Registry, Settled, State, Storage, Vnode,
-        time::wake::Wake,
+        entries::Unindexed, index_upkeep::stamp_of_build, schema::values::ValueSchema, time::wake::Wake,
     },
 };
 use rondel_proto::{Msg, id::Position};
@@ -25,11 +26,41 @@ impl<R: Register> RegisterVnode<R> {
     }
 
     fn index(key: &[u8], schema: u64, bytes: &[u8], out: &mut Index) {
-        if R::INDEX_VERSION > 0
-            && let Ok(value) = definition::decode::<R>(schema, bytes)
-        {
-            R::index(key, &value, out);
+        if R::IS_BUILT_IN && R::INDEX_VERSION == 0 {
+            return;
         }
+        out.extend_with(|out| match definition::decode::<R>(schema, bytes) {
+            Ok(value) => R::index(key, &value, out),
+            Err(_) if R::IS_BUILT_IN => {}
+            Err(_) => out.mark(Unindexed::Undecodable),
+        });
+    }
+}
+
+/// Returns the service of a register type, with the schema and index checks that an application's type needs.
+pub(crate) fn service_of<R: Register>(env: &Env) -> ErasedService {
+    let mut service = erased::<R>();
+    if R::IS_BUILT_IN {
+        return service;
+    }
+
+    service.set_values(ValueSchema::new(R::NAME, R::layouts, R::migrate, |payload, visit| visit(payload)));
+    service.index.is_checked = true;
+    if R::INDEX_VERSION == 0 {
+        service.index.stamp = Some(stamp_of_build::<R>(env));
+    }
+    service
+}
+
+impl ErasedService {
+    pub(crate) fn set_values(&mut self, values: ValueSchema) {
+        // Earlier releases left no marker on the values that they could not index, so a new shape refreshes the index.
+        self.index.stamp = values.has_earlier_shapes().then(|| values.shape());
+
+        // Only a coordinator with the same current shape can do the conversion.
+        let shape = values.shape();
+        self.table.push(Listed { id: message::MIGRATE, name: "layouts", shape, released: shape });
+        self.values = Some(Arc::new(values));
     }
 }
 

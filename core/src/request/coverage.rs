@@ -197,7 +197,10 @@ async fn answer(
 
     let answered = shared.env.timeout_at(until, async {
         let _admitted = shared.stages.questions.acquire().await;
-        shared.stages.threads.run(respond(body.into(), scope)).await
+        let callback = shared.env.callback(shared.master.services[service].name, "responder");
+        let answered = shared.stages.threads.run(callback.guard(None, respond(body.into(), scope))).await;
+        answered
+            .map(|answer| answer.unwrap_or_else(|panic| Err(Failure::because(FailureCode::NotReady, panic))))
     });
     let answered = answered.await.map_err(|_| Failure::new(FailureCode::Expired))?;
 

@@ -102,7 +102,7 @@ impl<V: Vnode> LocalRows<V> {
     /// [`LocalRows::sums`] shows that.
     pub fn follow(&self, follower: Arc<dyn Follower>) -> Following {
         let followers = self.0.shared.master.followers().clone();
-        followers.add(self.table(), follower.clone());
+        followers.add(self.table(), follower.clone(), self.0.shared.env.callback(V::NAME, "follower"));
         Following { followers, follower }
     }
 

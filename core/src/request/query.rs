@@ -8,9 +8,11 @@
 //! The continuation is the last entry of the previous page. It names no nodes, so any node can serve the next page,
 //! even after the ring has changed.
 
+mod fields;
 mod unfit;
 mod within;
 
+pub(crate) use fields::serve_field;
 pub(crate) use unfit::serve_unfit;
 pub(crate) use within::serve_if_current;
 
@@ -49,6 +51,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio::sync::OnceCell;
 
 /// The maximum number of entries in a page.
 pub const PAGE_ENTRIES_MAX: usize = 10_000;
@@ -172,7 +175,19 @@ impl<V: Vnode> Service<V> {
         let limit = if query.limit == 0 { PAGE_ENTRIES_MAX } else { query.limit.min(PAGE_ENTRIES_MAX) };
         let (shared, started) = (&self.shared, self.shared.env.now());
         let (service, after, until) = (self.index, query.after.clone(), started + PAGE_DEADLINE);
-        let asking = Asking { shared, service, query, entries, verifies, within, after, n, limit, until };
+        let asking = Asking {
+            shared,
+            service,
+            query,
+            entries,
+            verifies,
+            within,
+            after,
+            n,
+            limit,
+            until,
+            witness: OnceCell::new(),
+        };
         let page = asking.next_page(topology).await;
         let took = shared.env.now() - started;
         shared.metrics.services[self.index].scan.finished(page.is_ok(), took);
@@ -242,6 +257,8 @@ struct Asking<'a> {
     n: u8,
     limit: usize,
     until: Instant,
+    /// See [`fields`].
+    witness: OnceCell<Option<Bytes>>,
 }
 
 impl Asking<'_> {
@@ -292,6 +309,10 @@ impl Asking<'_> {
                 Err(failure) if self.entries > 0 && is_of_earlier_program(&failure) => {
                     Asked::Fatal(RequestError::Uncovered { partition, failure })
                 }
+                Err(failure) if failure.code == FailureCode::Refused => {
+                    let why = String::from_utf8_lossy(&failure.detail).into_owned();
+                    Asked::Lacking(parts.iter().map(|part| part.partition).collect(), Some(why))
+                }
                 Err(failure) => Asked::Failed(failure),
             }
         });
@@ -309,6 +330,8 @@ impl Asking<'_> {
         until: Instant,
         if_current: bool,
     ) -> Result<Answer, Failure> {
+        self.check_field(node, until).await?;
+
         let IndexQuery { field, from, to, .. } = self.query;
         let after = self
             .after
@@ -456,7 +479,9 @@ pub(crate) async fn serve_since(shared: &Arc<Shared>, service: usize, body: Byte
 
 async fn answer(shared: &Arc<Shared>, service: usize, ask: &Ask) -> Outcome {
     let failed = |error: StoreError| Failure::because(FailureCode::StoreFailed, error);
-    let answer = Serving::new(shared, service, ask).page().await.map_err(failed)?;
+    let serving = Serving::new(shared, service, ask);
+    let answer = serving.page().await.map_err(failed)?;
+    serving.check_decodable().await?;
     Ok(answer.encode())
 }
 

@@ -601,7 +601,8 @@ impl Reading {
         let service = &self.shared.master.services[self.spec.service];
         let bad = |bad| Failure::because(FailureCode::Corrupt, bad);
         let digest = (service.digest)(&self.spec.at.key, &item).map_err(bad)?;
-        let merged = match self.merged.take() {
+        // A merge that fails must leave the items of the other replicas in place.
+        let merged = match self.merged.clone() {
             None => (item, digest),
             Some((held, of)) => match (service.merge)(&held, &item).map_err(bad)? {
                 crate::vnode::Absorbed::Unchanged => (held, of),

@@ -409,7 +409,9 @@ pub(crate) async fn serve(
     }
     let (has_after, position, message) = (body.get_u8() != 0, Position(body.get_u64_le()), body.get_u16_le());
     let of = &shared.master.services[service];
-    let scan = of.scans.get(&message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
+    if !of.scans.contains_key(&message) {
+        return Err(Failure::new(FailureCode::Unsupported));
+    }
     let partition = topology.partition(head.position);
     crate::vnode::master::fence(topology, partition, head)?;
     // A listing must not treat keys in a lost range as absent.
@@ -453,7 +455,7 @@ pub(crate) async fn serve(
             continue;
         };
         if let Some(item) = of.shown(item, now_ms)
-            && let Some(reply) = scan(&body, at, &item)?
+            && let Some(reply) = of.scan(message, &body, at, &item)?
         {
             put_row(&mut out, at.position, &at.key, Some(&reply));
         }

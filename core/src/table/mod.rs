@@ -9,10 +9,11 @@ pub(crate) mod lives;
 
 use crate::ring::Partition;
 use crate::{
+    env::Env,
     reply::Failure,
     vnode::{
-        BoxError, Ctx, Handle, Index, Layouts, Merged, Refusal, Registry, State, StoredItem, Vnode,
-        run_handler,
+        BoxError, Ctx, ErasedService, Handle, Index, Layouts, Merged, Refusal, Registry, State, Storage,
+        StoredItem, Vnode, index_upkeep::stamp_of_build, run_handler,
     },
 };
 use bytes::Bytes;
@@ -39,17 +40,23 @@ pub trait Entry: Wire + Default + Clone {
         0
     }
 
-    /// The index version. Increase it whenever [`Entry::entries`] or [`Entry::wakes_ms`] changes its result for
-    /// existing entries. See [`State::ENTRIES`].
+    /// The optional index version. Without it, a node indexes its entries again whenever it starts a new build of the
+    /// program. Set it to save that work, and then increase it whenever [`Entry::entries`] or [`Entry::wakes_ms`] changes its
+    /// result.
     #[doc(alias = "index version")]
     const ENTRIES: u32 = 0;
+
+    /// Whether the application has chosen [`Entry::ENTRIES`], and not `#[table]`.
+    #[doc(hidden)]
+    const HAS_INDEX_VERSION: bool = Self::ENTRIES != 0;
 
     /// Adds the entry's secondary index terms to `out`, as in `out.add(b"city", self.city.as_bytes());`. See
     /// [`Service::query`](crate::request::Service::query).
     #[doc(alias = "secondary index")]
     #[doc(alias = "2i")]
     fn entries(&self, key: &[u8], out: &mut Index) {
-        let _ = (key, out);
+        let _ = key;
+        out.is_undefined = true;
     }
 
     /// Whether entries can expire ([`Entry::ends_ms`]). It must not change once the table has been used.
@@ -118,6 +125,27 @@ pub trait Read<E: Entry>: Send + 'static {
     fn read(self, entry: &E) -> Self::Reply;
 }
 
+/// Returns the service of a table.
+pub(crate) fn service_of<E: Entry>(env: &Env, storage: Storage) -> ErasedService {
+    let mut service = match E::ENDS {
+        true => lives::service::<E>(storage),
+        false => ErasedService::new::<Keyed<E>>((), storage),
+    };
+    service.by_first_owner = E::BY_FIRST_OWNER;
+    service.index.is_checked = true;
+
+    let defines_entries = || {
+        let mut index = Index::default();
+        index.extend_with(|index| E::default().entries(b"", index));
+        !index.is_undefined
+    };
+    if !E::HAS_INDEX_VERSION && (E::ENTRIES != 0 || service.wake.is_some() || defines_entries()) {
+        service.index_with::<Keyed<E>>();
+        service.index.stamp = Some(stamp_of_build::<E>(env));
+    }
+    service
+}
+
 /// The vnode of a table.
 #[derive(Debug)]
 pub struct Keyed<E>(PhantomData<fn() -> E>);
@@ -156,7 +184,7 @@ impl<E: Entry> State for Keyed<E> {
 /// Adds the index entries and the timer of an entry that expires at `ends_ms`. See [`Entry::entries`] and
 /// [`Entry::wakes_ms`].
 fn entries<E: Entry>(entry: &E, key: &[u8], ends_ms: Option<u64>, out: &mut Index) {
-    entry.entries(key, out);
+    out.extend_with(|out| entry.entries(key, out));
     let is_there = |at: &u64| ends_ms.is_none_or(|ends_ms| *at < ends_ms);
     if let Some(at) = entry.wakes_ms().filter(is_there) {
         out.wakes_at(at);

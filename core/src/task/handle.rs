@@ -2,7 +2,8 @@
 
 use super::{
     Task,
-    record::{FAILED, Record, Retry},
+    record::{FAILED, Record},
+    transitions::{Retry, RetryNow, ScheduleAfterRun},
 };
 use crate::{
     Cluster,
@@ -29,7 +30,7 @@ pub struct Tasks<T> {
 pub struct TaskStatus<T> {
     /// The task's name.
     pub name: String,
-    /// The payload, or `None` if it has a schema that [`Task::migrate`] can't convert.
+    /// The payload, or `None` if it has a shape that this program can't convert.
     pub task: Option<T>,
     /// What the task waits for.
     pub state: TaskState,
@@ -98,6 +99,25 @@ impl<T: Task> Tasks<T> {
         }
     }
 
+    /// Makes sure that a run of `task` begins after this call, without overlapping another run of that name. Call it from a
+    /// [change handler](crate::node::Builder::on_change), so that a change during a run is handled too.
+    ///
+    /// A run that has begun first finishes, with all its retries. A task that only waits, or has failed, is replaced, and
+    /// so is a [`Next::At`](super::Next::At). Several calls thus cause one run, with the last payload and the earliest time.
+    ///
+    /// # Errors
+    /// [`RegisterError`]. A retry is safe, and at worst causes one more run.
+    pub async fn schedule_after_run(&self, name: &str, task: &T, at_ms: u64) -> Result<(), RegisterError> {
+        let task = storable(&self.records, &Record::new(self.node.env(), task, at_ms)?)?;
+        match self.records.alter(name, &ScheduleAfterRun { task }).await? {
+            true => Ok(()),
+            false => Err(RegisterError::NotUpgraded(
+                "a node with an earlier release of Rondel is running the task: try again after that run"
+                    .into(),
+            )),
+        }
+    }
+
     /// Deletes a task, and returns whether it existed. A run in progress is dropped within seconds, and its result is
     /// ignored.
     ///
@@ -113,6 +133,14 @@ impl<T: Task> Tasks<T> {
     /// [`RegisterError`].
     pub async fn retry(&self, name: &str) -> Result<bool, RegisterError> {
         self.records.alter(name, &Retry {}).await
+    }
+
+    /// As [`Tasks::retry`], and also ends the backoff of a task that has attempts left.
+    ///
+    /// # Errors
+    /// [`RegisterError`].
+    pub async fn retry_now(&self, name: &str) -> Result<bool, RegisterError> {
+        self.records.alter(name, &RetryNow {}).await
     }
 
     /// Returns a task, or `None` if it is done, was cancelled or never existed.
@@ -151,6 +179,11 @@ impl<T: Task> Tasks<T> {
         let tasks = found.into_iter().flatten().filter(|task| task.state == TaskState::Failed).collect();
         Ok(FailedPage { tasks, next: names.pop().filter(|_| page.more) })
     }
+}
+
+/// Converts a task for an operation's message to the shape that the cluster uses.
+pub(super) fn storable(records: &Registers<Record>, record: &Record) -> Result<Record, RegisterError> {
+    Ok(Record::of_payload(&records.storable(record)?).expect("the payload was encoded from a record"))
 }
 
 impl<T> Clone for Tasks<T> {

@@ -23,23 +23,27 @@
 //! }
 //! ```
 //!
-//! Add the type to every node with [`Builder::task`]. Each task is a [register], and one of its owners
+//! Add the type to every node with [`Builder::task`]. Each task is a [register](crate::register), and one of its owners
 //! runs it.
 
 mod handle;
+mod legacy;
+#[cfg(test)]
+mod model;
 mod queue;
 pub(crate) mod record;
+mod service;
+mod transitions;
 mod worker;
 
 pub use handle::{FailedPage, TaskState, TaskStatus, Tasks};
 
 use crate::{
     Cluster,
-    node::Builder,
-    register::{self, EarlierValue},
-    vnode::BoxError,
+    node::{Builder, Role},
+    register::EarlierValue,
+    vnode::{BoxError, Layouts},
 };
-use record::Record;
 use rondel_proto::Wire;
 use worker::Worker;
 
@@ -54,10 +58,11 @@ pub trait Task: Wire {
     /// The service's name: `[a-z0-9-]`, at most 32 characters. It is used on the wire, so it must never change.
     const NAME: &'static str;
 
-    /// After this many consecutive attempts have failed or were interrupted, a task waits in [`Tasks::failed`].
+    /// After this many consecutive attempts have failed, a task waits in [`Tasks::failed`]. An attempt that its node's end has
+    /// interrupted counts only from the third in a row, when the task runs apart from other interrupted tasks.
     const ATTEMPTS: u32 = 20;
 
-    /// Does the work, at least once. It **must** be idempotent, and must not block its thread.
+    /// Does the work, at least once. It **must** be idempotent.
     ///
     /// The node drops the future when it loses its claim: the task was cancelled or replaced, or has no majority.
     ///
@@ -65,8 +70,15 @@ pub trait Task: Wire {
     /// After an error or a panic, the task is retried with a backoff that doubles from 1 s to 10 min.
     fn run(self, node: &Cluster, run: &Run) -> impl Future<Output = Result<Next<Self>, BoxError>> + Send;
 
-    /// Converts a task that was scheduled with another schema, like [`Register::migrate`](register::Register::migrate).
-    /// An attempt at a task that this can't convert fails.
+    /// Declares the types of earlier releases, like [`Register::layouts`](crate::register::Register::layouts). A node claims
+    /// only the tasks that it can decode.
+    #[doc(alias = "schema version")]
+    fn layouts(on: &mut Layouts<Self>) {
+        let _ = on;
+    }
+
+    /// Converts a task that was scheduled with another schema, like
+    /// [`Register::migrate`](crate::register::Register::migrate). Prefer [`Task::layouts`].
     #[must_use]
     fn migrate(earlier: &EarlierValue<'_>) -> Option<Self> {
         let _ = earlier;
@@ -110,7 +122,7 @@ impl Builder {
     /// As [`Builder::task`], with another bound. With 0 this node runs none, and leaves each task to its other owners.
     #[must_use]
     pub fn task_with_workers<T: Task>(self, workers: usize) -> Self {
-        self.with(|| register::erased::<Record>().for_tasks(T::NAME))
-            .worker(T::NAME, move |node| Worker::new::<T>(node).run(workers))
+        self.with(|_| service::of::<T>())
+            .worker_as(Role::Plain, T::NAME, move |node| Worker::new::<T>(node).run(workers))
     }
 }

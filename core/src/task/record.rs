@@ -1,25 +1,31 @@
-//! The register of a task, and its state transitions.
+//! The stored form of a task.
 //!
-//! A worker sends its own clock's readings, because a node with a skewed clock runs no tasks but may still coordinate
-//! registers. Its operations are idempotent, so an unknown outcome needs only a retry.
+//! Earlier releases must read and rewrite a [`Record`], so its shape is fixed. Further state is an [`Annex`] at the start
+//! of the payload. An archive's root is at its end, so earlier releases decode the task regardless, and keep the annex.
 
-use super::{TASK_BYTES_MAX, Task};
-use crate::{
-    env::Env,
-    register::{Alter, Draft, EarlierValue, Operations, Register},
-    request::RequestError,
-    vnode::{Index, Refusal},
+use super::{
+    TASK_BYTES_MAX, Task,
+    legacy::{Claim, Finish},
+    transitions::{Begin, End, Renew, Retry, RetryNow, ScheduleAfterRun},
 };
-use rondel_proto::{Msg, message, wire};
+use crate::{
+    caspaxos::Payload,
+    env::Env,
+    register::{Operations, Register, decode_value},
+    request::RequestError,
+    vnode::Index,
+};
+use bytes::Bytes;
+use rondel_proto::{Msg, Schema as _, Wire as _, wire};
 
 /// The index field that lists failed tasks.
 pub(super) const FAILED: &[u8] = b"failed";
-const INTERRUPTED: &str = "the attempt was interrupted: its node stopped, or could not renew its claim";
 
 /// A task of any type.
 #[wire(crate = rondel_proto, released = none)]
+#[derive(PartialEq)]
 pub(crate) struct Record {
-    schema: u64,
+    pub(super) schema: u64,
     payload: Vec<u8>,
     pub(super) run_id: u128,
     pub(super) due_ms: u64,
@@ -31,33 +37,100 @@ pub(crate) struct Record {
     pub(super) error: Option<String>,
 }
 
+/// The state of a task that earlier releases do not know.
+#[wire(crate = rondel_proto, released = none)]
+#[derive(Default, PartialEq)]
+pub(crate) struct Annex {
+    /// The record's claim, if a worker that knows annexes has made it.
+    pub(super) claim: Option<u64>,
+    /// No other suspect ran on the node when the current attempt began.
+    pub(super) is_alone: bool,
+    /// The number of consecutive attempts that were interrupted.
+    pub(super) interruptions: u32,
+    /// The interrupted attempts that do not count towards [`Task::ATTEMPTS`].
+    pub(super) excused: u32,
+    /// The task that takes this one's place once its run is over.
+    pub(super) follow_up: Option<Record>,
+}
+
 impl Record {
     pub(super) fn new<T: Task>(env: &Env, task: &T, due_ms: u64) -> Result<Self, RequestError> {
         let payload = task.encode();
         if payload.len() > TASK_BYTES_MAX {
             return Err(RequestError::TooLarge { len: payload.len(), max: TASK_BYTES_MAX });
         }
+        Ok(Self::of_archive(T::SHAPE, payload.into(), env.random_u128(), due_ms))
+    }
 
-        Ok(Self {
-            schema: T::SHAPE,
-            payload: payload.into(),
-            run_id: env.random_u128(),
-            due_ms,
-            wake_ms: Some(due_ms),
-            claim: None,
-            attempts: 0,
-            error: None,
-        })
+    pub(super) fn of_archive(schema: u64, payload: Vec<u8>, run_id: u128, due_ms: u64) -> Self {
+        Self { schema, payload, run_id, due_ms, wake_ms: Some(due_ms), claim: None, attempts: 0, error: None }
+    }
+
+    /// Decodes the value of a task's register.
+    pub(super) fn of_payload(payload: &Payload) -> Option<Self> {
+        let bytes = (payload.schema == Self::SHAPE).then(|| Bytes::copy_from_slice(&payload.bytes))?;
+        Some(Msg::<Self>::from_bytes(bytes).ok()?.to_owned())
     }
 
     pub(super) fn task<T: Task>(&self) -> Option<T> {
-        let stored = EarlierValue { schema: self.schema, bytes: &self.payload };
-        stored.decode().or_else(|| T::migrate(&stored))
+        decode_value(self.schema, self.archive(), T::layouts, T::migrate).map(|task| task.to_owned())
     }
 
-    /// Returns the record after a failed attempt. Without `wake_ms`, it is not retried.
-    pub(super) fn after_failure(self, error: String, wake_ms: Option<u64>) -> Self {
-        Self { wake_ms, claim: None, error: Some(error), ..self }
+    pub(super) fn annex(&self) -> Annex {
+        let annex =
+            self.split().and_then(|(annex, _)| Msg::<Annex>::from_bytes(Bytes::copy_from_slice(annex)).ok());
+        annex.map(|annex| annex.to_owned()).unwrap_or_default()
+    }
+
+    pub(super) fn set_annex(&mut self, annex: &Annex) {
+        self.payload = if *annex == Annex::default() {
+            self.archive().to_vec()
+        } else {
+            let annex = annex.encode();
+            let len = annex.len() as u64;
+            [&self.run_id.to_le_bytes()[..], &len.to_le_bytes(), &annex, self.archive()].concat()
+        };
+    }
+
+    /// Returns the attempts that count towards [`Task::ATTEMPTS`].
+    pub(super) fn charged_attempts(&self) -> u32 {
+        self.attempts.saturating_sub(self.annex().excused)
+    }
+
+    /// Calls `visit` on the application's values in the payload of a task's register: the task, and then its follow-up.
+    pub(super) fn visit_payload(payload: &mut Payload, visit: &mut dyn FnMut(&mut Payload)) {
+        if let Some(mut record) = Self::of_payload(payload) {
+            record.visit(visit);
+            payload.bytes = record.encode().into();
+        }
+    }
+
+    fn visit(&mut self, visit: &mut dyn FnMut(&mut Payload)) {
+        let mut annex = self.annex();
+        let mut value = Payload { schema: self.schema, ttl_ms: None, bytes: self.archive().to_vec() };
+        visit(&mut value);
+        annex.follow_up.iter_mut().for_each(|follow_up| follow_up.visit(visit));
+
+        self.schema = value.schema;
+        self.payload = value.bytes;
+        self.set_annex(&annex);
+    }
+
+    fn archive(&self) -> &[u8] {
+        self.split().map_or(&self.payload, |(_, archive)| archive)
+    }
+
+    /// Splits a payload that has an annex. The random run id marks it, because no task's own bytes can start with that.
+    fn split(&self) -> Option<(&[u8], &[u8])> {
+        let (len, rest) = self.payload.strip_prefix(&self.run_id.to_le_bytes())?.split_first_chunk()?;
+        rest.split_at_checked(usize::try_from(u64::from_le_bytes(*len)).ok()?)
+    }
+
+    /// Ends a failed attempt. Without `wake_ms`, the task is not retried.
+    pub(super) fn fail(&mut self, error: String, wake_ms: Option<u64>) {
+        self.wake_ms = wake_ms;
+        self.claim = None;
+        self.error = Some(error);
     }
 }
 
@@ -68,6 +141,7 @@ impl Register for Record {
 
     fn operations(on: &mut Operations<Self>) {
         on.add::<Claim>().add::<Renew>().add::<Finish>().add::<Retry>();
+        on.add::<Begin>().add::<End>().add::<ScheduleAfterRun>().add::<RetryNow>();
     }
 
     fn index(_: &[u8], record: &Msg<Self>, out: &mut Index) {
@@ -78,101 +152,21 @@ impl Register for Record {
     }
 }
 
-/// Begins an attempt at a task that is due, and hides the task from other workers until `until_ms`.
-#[message(crate = rondel_proto, released = none, id = 1, reply = ClaimReply)]
-pub(super) struct Claim {
-    pub(super) claim: u64,
-    pub(super) now_ms: u64,
-    pub(super) until_ms: u64,
-    pub(super) attempts_max: u32,
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-#[wire(crate = rondel_proto, released = none)]
-pub(super) enum ClaimReply {
-    Granted {
-        record: Record,
-        token: u64,
-    },
-    NotDue,
-    /// The last attempt was interrupted, so the task has now failed.
-    Exhausted,
-}
+    #[test]
+    fn an_earlier_release_decodes_a_task_behind_its_annex() {
+        let task = vec!["a string that is stored out of line".to_owned(), "tea".to_owned()];
+        let mut record = Record::of_archive(1, task.encode().into(), 7, 0);
+        let annex = Annex { excused: 1, follow_up: Some(record.clone()), ..Annex::default() };
 
-impl Alter<Record> for Claim {
-    fn alter(message: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<ClaimReply, Refusal> {
-        let Self { claim, now_ms, until_ms, attempts_max } = message.to_owned();
-        let Some(mut record) = draft.value().map(Msg::to_owned) else { return Ok(ClaimReply::NotDue) };
+        record.set_annex(&annex);
+        assert_eq!(Msg::<Vec<String>>::from_bytes(record.payload.clone().into()).unwrap().to_owned(), task);
+        assert_eq!(record.annex(), annex);
 
-        if record.claim != Some(claim) {
-            if record.wake_ms.is_none_or(|wake_ms| wake_ms > now_ms) {
-                return Ok(ClaimReply::NotDue);
-            }
-            if record.claim.is_some() && record.attempts >= attempts_max {
-                draft.set(&record.after_failure(INTERRUPTED.into(), None));
-                return Ok(ClaimReply::Exhausted);
-            }
-            record.claim = Some(claim);
-            record.attempts = record.attempts.saturating_add(1);
-        }
-
-        record.wake_ms = record.wake_ms.max(Some(until_ms));
-        draft.set(&record);
-        Ok(ClaimReply::Granted { record, token: draft.next_token() })
+        record.set_annex(&Annex::default());
+        assert_eq!(record.payload, task.encode());
     }
-}
-
-/// Extends a claim. Returns false if the claim is void.
-#[message(crate = rondel_proto, released = none, id = 2, reply = bool)]
-pub(super) struct Renew {
-    pub(super) claim: u64,
-    pub(super) until_ms: u64,
-}
-
-impl Alter<Record> for Renew {
-    fn alter(message: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<bool, Refusal> {
-        let Self { claim, until_ms } = message.to_owned();
-        let Some(record) = claimed(draft, claim) else { return Ok(false) };
-
-        // A renewal that arrives late must not shorten the claim.
-        draft.set(&Record { wake_ms: record.wake_ms.max(Some(until_ms)), ..record });
-        Ok(true)
-    }
-}
-
-/// Replaces or deletes a task at the end of an attempt, unless the claim is void.
-#[message(crate = rondel_proto, released = none, id = 3, reply = ())]
-pub(super) struct Finish {
-    pub(super) claim: u64,
-    pub(super) next: Option<Record>,
-}
-
-impl Alter<Record> for Finish {
-    fn alter(message: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<(), Refusal> {
-        let Self { claim, next } = message.to_owned();
-        if claimed(draft, claim).is_some() {
-            match next {
-                Some(next) => draft.set(&next),
-                None => draft.delete(),
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Makes a failed task due. Returns false for any other task.
-#[message(crate = rondel_proto, released = none, id = 4, reply = bool)]
-pub(super) struct Retry {}
-
-impl Alter<Record> for Retry {
-    fn alter(_: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<bool, Refusal> {
-        let failed = draft.value().filter(|record| record.wake_ms.is_none()).map(Msg::to_owned);
-        let Some(record) = failed else { return Ok(false) };
-
-        draft.set(&Record { wake_ms: Some(record.due_ms), attempts: 0, ..record });
-        Ok(true)
-    }
-}
-
-fn claimed(draft: &Draft<'_, Record>, claim: u64) -> Option<Record> {
-    draft.value().map(Msg::to_owned).filter(|record| record.claim == Some(claim))
 }

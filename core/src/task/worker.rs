@@ -2,24 +2,23 @@
 
 use super::{
     Next, Run, Task,
+    handle::storable,
     queue::{DueTask, Queue},
-    record::{Claim, ClaimReply, Finish, Record, Renew},
+    record::Record,
+    transitions::{AttemptOutcome, Begin, BeginReply, End, Renew, SuspectTurn, retry_time},
 };
 use crate::{
     Cluster,
     dispatch::Shared,
-    handler::{backoff, catch_failure},
+    env::{BoxFuture, Callback},
+    handler::run_handler,
     lease::renewal::{RETRY_PAUSE, Term, retry},
     maintenance::due,
     register::{RegisterError, Registers},
     request::register,
     vnode::BoxError,
 };
-use futures_util::{
-    StreamExt as _,
-    future::{BoxFuture, select},
-    stream,
-};
+use futures_util::{StreamExt as _, future::select, stream};
 use rondel_proto::boxed;
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
@@ -27,11 +26,11 @@ use tokio::sync::oneshot;
 /// How long a claim outlives its last renewal, and thus how long the tasks of a dead node wait.
 const CLAIM_TTL_MS: u64 = 10_000;
 const CLAIM_TTL: Duration = Duration::from_millis(CLAIM_TTL_MS);
-const BACKOFF_MAX: Duration = Duration::from_mins(10);
+/// How long a suspect keeps its node's turn, for each of its counted attempts. A long task must not hold up all others.
+const TURN_PER_ATTEMPT: Duration = Duration::from_mins(1);
 
 /// [`Task::run`] with its type erased. It returns the record of the next run, if any.
-type Handler =
-    for<'a> fn(&'a Cluster, &'a Record, &'a Run) -> BoxFuture<'a, Result<Option<Record>, BoxError>>;
+type Handler = fn(Cluster, Record, Run) -> BoxFuture<Result<Option<Record>, BoxError>>;
 
 pub(super) struct Worker {
     node: Cluster,
@@ -39,12 +38,21 @@ pub(super) struct Worker {
     kind: &'static str,
     attempts_max: u32,
     handler: Handler,
+    callback: Callback,
 }
 
 impl Worker {
     pub(super) fn new<T: Task>(node: Cluster) -> Arc<Self> {
         let records = node.registers_named(T::NAME).timeout(Term::request_timeout(CLAIM_TTL));
-        Arc::new(Self { node, records, kind: T::NAME, attempts_max: T::ATTEMPTS, handler: handle::<T> })
+        let callback = node.env().callback(T::NAME, "run");
+        Arc::new(Self {
+            node,
+            records,
+            kind: T::NAME,
+            attempts_max: T::ATTEMPTS,
+            handler: handle::<T>,
+            callback,
+        })
     }
 
     /// Runs up to `concurrency` tasks at once. When the node begins to stop, it finishes those that it has claimed.
@@ -84,12 +92,20 @@ impl Worker {
         let name = &*String::from_utf8_lossy(&task.row.key);
         let claim = shared.env.random_u64();
 
-        let (term, reply) = Term::begin(&shared.env, CLAIM_TTL, || self.claim(name, claim)).await?;
+        let begin = |turn| Term::begin(&shared.env, CLAIM_TTL, move || self.begin(name, claim, turn));
+        let mut begun = begin(SuspectTurn::NotAsked).await?;
+        let mut turn = None;
+        if matches!(begun.1, BeginReply::NeedsTurn) {
+            turn = shared.registers.suspect_turn.try_lock().ok();
+            begun = begin(if turn.is_some() { SuspectTurn::Held } else { SuspectTurn::Taken }).await?;
+        }
+
+        let (term, reply) = begun;
         let (record, token) = match reply {
-            ClaimReply::Granted { record, token } => (record, token),
-            ClaimReply::NotDue => return self.repair(task).await,
-            ClaimReply::Exhausted => {
-                self.report_exhausted(name);
+            BeginReply::Granted { record, token } => (record, token),
+            BeginReply::NotDue | BeginReply::NeedsTurn => return self.repair(task).await,
+            BeginReply::Failed { attempt, error, is_exhausted } => {
+                self.report_failure(name, attempt, &error, is_exhausted);
                 return Ok(());
             }
         };
@@ -104,18 +120,30 @@ impl Worker {
             token,
         };
         shared.metrics.task_runs.increment(1);
-        let handler = catch_failure((self.handler)(&self.node, &record, &run));
-        // Without renewals, a second owner would start a slow task again.
-        let outcome = term.hold(|| self.renew(name, claim), handler).await;
+        let handler =
+            run_handler(&self.callback, name.into(), (self.handler)(self.node.clone(), record.clone(), run));
 
-        let Some(outcome) = outcome else { return Ok(()) };
-        let next = outcome.unwrap_or_else(|error| self.after_failure(name, record, error));
-        self.finish(name, Finish { claim, next }).await
+        // The turn covers the outcome's write too, or the next suspect's crash could be charged to this task.
+        let mut attempt = pin!(async {
+            // Without renewals, a second owner would start a slow task again.
+            match term.hold(|| self.renew(name, claim), handler).await {
+                Some(outcome) => self.end(name, claim, &record, outcome).await,
+                None => Ok(()),
+            }
+        });
+        if let Some(_turn) = turn
+            && let Ok(ended) =
+                shared.env.timeout(TURN_PER_ATTEMPT * record.charged_attempts(), &mut attempt).await
+        {
+            return ended;
+        }
+        attempt.await
     }
 
-    async fn claim(&self, name: &str, claim: u64) -> Result<ClaimReply, RegisterError> {
+    async fn begin(&self, name: &str, claim: u64, turn: SuspectTurn) -> Result<BeginReply, RegisterError> {
         let now_ms = self.node.env().unix_ms();
-        let claim = Claim {
+        let values = self.shared().master.services[self.records.service.index].values.as_deref();
+        let begin = Begin {
             claim,
             // The claim checks the due time again, because this node's replica may be stale.
             now_ms,
@@ -123,8 +151,10 @@ impl Worker {
             until_ms: now_ms + CLAIM_TTL_MS,
             // The claim counts the attempt. A task that kills its node would otherwise be retried forever.
             attempts_max: self.attempts_max,
+            shapes: values.filter(|values| !values.reads_any).map(|values| values.readable.clone()),
+            turn,
         };
-        self.records.alter(name, &claim).await
+        self.records.alter(name, &begin).await
     }
 
     /// Extends the claim unless it is void, so that a slow run can't revive a cancelled task.
@@ -133,12 +163,28 @@ impl Worker {
     }
 
     /// Records the outcome unless the claim is void, so that a slow run can't delete its successor.
-    async fn finish(&self, name: &str, finish: Finish) -> Result<(), RegisterError> {
-        let records = match finish.next {
-            Some(_) => self.records.clone(),
-            None => self.records.clone().frees_room(),
+    async fn end(
+        &self,
+        name: &str,
+        claim: u64,
+        record: &Record,
+        outcome: Result<Option<Record>, String>,
+    ) -> Result<(), RegisterError> {
+        let records = match outcome {
+            Ok(None) => self.records.clone().frees_room(),
+            _ => self.records.clone(),
         };
-        retry(self.node.env(), || records.alter(name, &finish)).await
+        let outcome = match outcome {
+            Ok(next) => AttemptOutcome::Succeeded(next),
+            Err(error) => {
+                let retry_ms = retry_time(record, self.attempts_max, self.node.env().unix_ms(), claim);
+                self.report_failure(name, record.attempts, &error, retry_ms.is_none());
+                AttemptOutcome::Failed { error, retry_ms }
+            }
+        };
+
+        let end = End { claim, outcome };
+        retry(self.node.env(), || records.alter(name, &end)).await
     }
 
     /// Updates this node's replica if it has missed a write, so that the node stops finding the task due.
@@ -150,31 +196,14 @@ impl Worker {
         register::expire(shared, &due::target(shared, self.records.service.index, &task.row), None).await
     }
 
-    /// Returns the record that follows a failed attempt.
-    fn after_failure(&self, name: &str, record: Record, error: String) -> Option<Record> {
-        tracing::warn!(
-            task = self.kind,
-            name,
-            attempt = record.attempts,
-            error,
-            "an attempt at a task has failed"
-        );
+    fn report_failure(&self, name: &str, attempt: u32, error: &str, is_exhausted: bool) {
+        tracing::warn!(task = self.kind, name, attempt, error, "an attempt at a task has failed");
         self.shared().metrics.task_failures.increment(1);
-        if record.attempts >= self.attempts_max {
-            self.report_exhausted(name);
-            // An exhausted task stays for an operator, or its work would vanish silently.
-            return Some(record.after_failure(error, None));
+
+        if is_exhausted {
+            tracing::error!(task = self.kind, name, "a task has used all its attempts: retry or cancel it");
+            self.shared().metrics.tasks_exhausted.increment(1);
         }
-
-        // The pause grows, so that a short outage does not use up all attempts.
-        let env = self.node.env();
-        let retry_at = Duration::from_millis(env.unix_ms()) + backoff(env, record.attempts, BACKOFF_MAX);
-        Some(record.after_failure(error, u64::try_from(retry_at.as_millis()).ok()))
-    }
-
-    fn report_exhausted(&self, name: &str) {
-        tracing::error!(task = self.kind, name, "a task has used all its attempts: retry or cancel it");
-        self.shared().metrics.tasks_exhausted.increment(1);
     }
 
     fn shared(&self) -> &Arc<Shared> {
@@ -182,16 +211,13 @@ impl Worker {
     }
 }
 
-fn handle<'a, T: Task>(
-    node: &'a Cluster,
-    record: &'a Record,
-    run: &'a Run,
-) -> BoxFuture<'a, Result<Option<Record>, BoxError>> {
+fn handle<T: Task>(node: Cluster, record: Record, run: Run) -> BoxFuture<Result<Option<Record>, BoxError>> {
     Box::pin(async move {
-        let task: T = record.task().ok_or("the task has another schema: convert it in `Task::migrate`")?;
-        Ok(match task.run(node, run).await? {
-            Next::Done => None,
-            Next::At(due_ms, next) => Some(Record::new(node.env(), &next, due_ms)?),
-        })
+        let task: T = record.task().ok_or("the task has another schema, which its conversion has refused")?;
+        let Next::At(due_ms, next) = task.run(&node, &run).await? else { return Ok(None) };
+
+        // A refusal would repeat work that is done. In its new shape, the next run waits for an upgraded owner.
+        let next = Record::new(node.env(), &next, due_ms)?;
+        Ok(Some(storable(&node.registers_named(T::NAME), &next).unwrap_or(next)))
     })
 }

@@ -4,6 +4,10 @@
 //! faults through it, so that it never returns the handle of a dead process. Dropping its last clone drops the handles,
 //! so no node outlives the simulation.
 
+mod releases;
+
+pub use releases::StartRefusedError;
+
 use super::{Control, CrashMode, ip, rows::RowKind};
 use crate::{
     Cluster,
@@ -70,6 +74,8 @@ struct Inner {
     control: Control,
     shape: Shape,
     application: Application,
+    /// The nodes that run another release than `application`.
+    releases: Mutex<BTreeMap<u32, Application>>,
     configure: Configure,
     started: Mutex<BTreeMap<u32, Started>>,
     token: Mutex<Option<JoinToken>>,
@@ -79,7 +85,7 @@ struct Inner {
     lacking: Mutex<BTreeSet<u32>>,
 }
 
-type Application = Box<dyn Fn(Builder) -> Builder + Send + Sync>;
+type Application = Arc<dyn Fn(Builder) -> Builder + Send + Sync>;
 type Configure = Box<dyn Fn(u32, &mut NodeConfig) + Send + Sync>;
 
 /// The outcome of a node's last start.
@@ -116,7 +122,8 @@ impl TestCluster {
         Self(Arc::new(Inner {
             control: control.clone(),
             shape,
-            application: Box::new(application),
+            application: Arc::new(application),
+            releases: Mutex::default(),
             configure: Box::new(configure),
             started: Mutex::default(),
             token: Mutex::default(),
@@ -170,6 +177,12 @@ impl TestCluster {
             self.0.control.sleep(LOOK_EVERY).await;
         };
         *lock(&self.0.token) = token;
+        let has_service = !self.node(founder).await.shared().master.services.is_empty();
+        assert!(
+            has_service || self.0.shape.nodes == 1,
+            "members without a service consider each other down: add a table, a register or a task to the builder"
+        );
+
         self.nodes().into_iter().skip(1).for_each(|node| self.start(node));
         while !self.unrest(&self.nodes()).is_empty() {
             self.assert_forming(until);
@@ -309,7 +322,8 @@ impl TestCluster {
             async move {
                 let Some(builder) = inner.upgrade().map(|inner| {
                     let config = inner.config(machine, node);
-                    (inner.application)(Cluster::builder(env, config))
+                    let release = lock(&inner.releases).get(&node).unwrap_or(&inner.application).clone();
+                    release(Cluster::builder(env, config))
                 }) else {
                     return;
                 };

@@ -12,7 +12,7 @@ use crate::{
     register::{self, Operations, Register},
     request::feed,
     table::{Entry, Keyed, lives},
-    task::record::Record as TaskRecord,
+    task::record::{Annex, Record as TaskRecord},
     transaction::record::Record as TransactionRecord,
     vnode::{ErasedService, Listed, Storage, Vnode, schema::layouts::LayoutBook},
 };
@@ -58,6 +58,7 @@ pub fn schemas_of_core() -> String {
     record("CallLog", [CallLog::SHAPE, CallLog::HASH]);
     record("LeaseHolder", [Holder::SHAPE, Holder::HASH]);
     record("TaskRecord", [TaskRecord::SHAPE, TaskRecord::HASH]);
+    record("TaskAnnex", [Annex::SHAPE, Annex::HASH]);
     out += &operations::<CallLog>();
     out + &operations::<Holder>() + &operations::<TaskRecord>() + &operations::<TransactionRecord>()
 }

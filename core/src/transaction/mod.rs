@@ -53,7 +53,7 @@ use crate::{
     caspaxos::{Expectation, message},
     consensus::TRANSACTIONS,
     node::Builder,
-    register::{Alter, Register, RegisterError, Registers, swap_operation},
+    register::{Alter, Register, RegisterError, Registers},
     request::{
         DEADLINE_DEFAULT,
         register::{Operation, Target},
@@ -180,7 +180,7 @@ impl Transaction {
         key: impl AsRef<[u8]>,
         value: &R,
     ) -> Step<Option<u64>> {
-        self.add(registers, key.as_ref(), swap_operation(Expectation::Absent, Some(value)))
+        self.swap(registers, key.as_ref(), Expectation::Absent, Some(value))
     }
 
     /// Replaces a value that must have `token`.
@@ -191,7 +191,7 @@ impl Transaction {
         token: u64,
         value: &R,
     ) -> Step<Option<u64>> {
-        self.add(registers, key.as_ref(), swap_operation(Expectation::Token(token), Some(value)))
+        self.swap(registers, key.as_ref(), Expectation::Token(token), Some(value))
     }
 
     /// Writes a key unconditionally.
@@ -201,7 +201,7 @@ impl Transaction {
         key: impl AsRef<[u8]>,
         value: &R,
     ) -> Step<Option<u64>> {
-        self.add(registers, key.as_ref(), swap_operation(Expectation::Any, Some(value)))
+        self.swap(registers, key.as_ref(), Expectation::Any, Some(value))
     }
 
     /// Deletes a value that must have `token`.
@@ -211,7 +211,7 @@ impl Transaction {
         key: impl AsRef<[u8]>,
         token: u64,
     ) -> Step<Option<u64>> {
-        self.add(registers, key.as_ref(), swap_operation::<R>(Expectation::Token(token), None))
+        self.swap(registers, key.as_ref(), Expectation::Token(token), None)
     }
 
     /// Runs the transaction, and retries it for up to 10 s while other transactions hold its keys. Dropping the future
@@ -224,22 +224,36 @@ impl Transaction {
         coordinator::run(self).await
     }
 
-    fn add<R: Register, T>(&mut self, registers: &Registers<R>, key: &[u8], operation: Operation) -> Step<T> {
-        self.bytes += key.len() + operation.body.len();
-        Step::new(self.push(registers.target(key).map_err(RegisterError::from), operation))
+    fn swap<R: Register>(
+        &mut self,
+        registers: &Registers<R>,
+        key: &[u8],
+        expected: Expectation,
+        value: Option<&R>,
+    ) -> Step<Option<u64>> {
+        match registers.swap_operation(expected, value) {
+            Ok(operation) => self.add(registers, key, operation),
+            Err(error) => Step::new(self.push(Err(error))),
+        }
     }
 
-    fn push(&mut self, target: Result<Target, RegisterError>, operation: Operation) -> usize {
+    fn add<R: Register, T>(&mut self, registers: &Registers<R>, key: &[u8], operation: Operation) -> Step<T> {
+        self.bytes += key.len() + operation.body.len();
+        let participant = registers.target(key).map(|target| Participant { target, operation });
+        Step::new(self.push(participant.map_err(RegisterError::from)))
+    }
+
+    fn push(&mut self, participant: Result<Participant, RegisterError>) -> usize {
         let index = self.steps;
         self.steps += 1;
 
-        match target {
+        match participant {
             _ if self.validate().is_err() => {}
             Err(error) => self.invalid = Some(error.into()),
-            Ok(target) if self.participants.iter().any(|other| other.target.at == target.at) => {
+            Ok(added) if self.participants.iter().any(|other| other.target.at == added.target.at) => {
                 self.invalid = Some(TransactionError::RepeatedKey { index });
             }
-            Ok(target) => self.participants.push(Participant { target, operation }),
+            Ok(added) => self.participants.push(added),
         }
         index
     }

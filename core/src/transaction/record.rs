@@ -78,6 +78,7 @@ pub(super) enum Transitioned {
 
 impl Register for Record {
     const NAME: &'static str = TRANSACTIONS;
+    const IS_BUILT_IN: bool = true;
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {

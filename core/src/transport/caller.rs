@@ -240,6 +240,7 @@ impl Caller {
             writing: AtomicUsize::new(0),
         });
         if let Some(remote) = &remote {
+            *remote.last_common() = caller.common.clone();
             caller.called.get_or_init(|| Called::by(remote, &caller.progress));
         }
         // The hello is about to be sent.
@@ -430,7 +431,7 @@ impl Caller {
             credit.caller.clone().answer(&lane, correlation, outcome, credit, alone)
         });
         let reply = reply.or_accepted(accepted);
-        if let Err(failure) = self.judge(&head) {
+        if let Err(failure) = self.judge(&head, &body) {
             reply.send(Err(failure));
             return Ok(());
         }
@@ -439,7 +440,7 @@ impl Caller {
         Ok(())
     }
 
-    fn judge(self: &Arc<Self>, head: &Head) -> Result<(), Failure> {
+    fn judge(self: &Arc<Self>, head: &Head, body: &Bytes) -> Result<(), Failure> {
         if self.shared.closing() {
             return Err(Failure::new(FailureCode::NotServing));
         }
@@ -452,7 +453,7 @@ impl Caller {
             detail.put_u64_le(hello.epoch.0);
             return Err(Failure { code: FailureCode::NotAllowed, detail: detail.freeze() });
         }
-        if !self.common.contains(head.service, head.message) {
+        if !self.common.admits(head, body) {
             return Err(Failure::new(FailureCode::Unsupported));
         }
         Ok(())

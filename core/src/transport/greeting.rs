@@ -1,8 +1,11 @@
 //! Connection handshake: the exchange of hellos, which determines the messages that both sides support.
 
-use bytes::BytesMut;
+use crate::caspaxos::message::wrapped_operation;
+use bytes::{Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
+use rondel_proto::frame::Head;
 use rondel_proto::hello::{Hello, HelloError, PREFIX_BYTES};
+use std::sync::Arc;
 
 /// Why no hello was received.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +37,8 @@ pub(super) async fn receive_hello(stream: &mut RecvStream) -> Result<Hello, Gree
 }
 
 /// The messages that have the same schema on both nodes. rkyv would misread any other (measured).
-pub(super) struct CommonMessages(Vec<(u32, u16)>);
+#[derive(Clone, Default)]
+pub(super) struct CommonMessages(Arc<[(u32, u16)]>);
 
 impl CommonMessages {
     pub(super) fn of(ours: &Hello, theirs: &Hello) -> Self {
@@ -44,7 +48,14 @@ impl CommonMessages {
         let mut messages: Vec<_> =
             ours.messages.iter().filter(common).map(|known| (known.service, known.message)).collect();
         messages.sort_unstable();
-        Self(messages)
+        Self(messages.into())
+    }
+
+    /// Whether both nodes have the same schema for a request, and for the operation that it wraps.
+    pub(super) fn admits(&self, head: &Head, body: &Bytes) -> bool {
+        self.contains(head.service, head.message)
+            && wrapped_operation(head.message, body)
+                .is_none_or(|operation| self.contains(head.service, operation))
     }
 
     pub(super) fn contains(&self, service: u32, message: u16) -> bool {

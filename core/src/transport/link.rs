@@ -275,6 +275,10 @@ impl Link {
         self.up.get().is_some_and(|up| up.common.contains(service, message))
     }
 
+    pub(super) fn common(&self) -> Option<&CommonMessages> {
+        self.up.get().map(|up| &up.common)
+    }
+
     /// How long the link has been up; zero before.
     pub(super) fn age(&self, now: Instant) -> Duration {
         self.up.get().map_or(Duration::ZERO, |up| now.saturating_duration_since(up.since))
@@ -312,7 +316,7 @@ impl Link {
         if left == 0 {
             return false; // The sweep answers it.
         }
-        if self.up.get().is_some_and(|up| !up.common.contains(ask.head.service, ask.head.message)) {
+        if self.up.get().is_some_and(|up| !up.common.admits(&ask.head, &ask.body)) {
             self.answer(ask.correlation, Err(unsupported()));
             return false;
         }

@@ -339,6 +339,15 @@ impl Transport {
         self.0.shared.peers.get(peer)?.run_that_knows(message)
     }
 
+    /// Returns the peers whose last handshake had the entry `present` in common with this node, but not `absent`.
+    pub(crate) fn peers_with_only(&self, present: (u32, u16), absent: (u32, u16)) -> Vec<NodeId> {
+        let peers = self.0.shared.peers.all().into_iter().filter(|peer| {
+            let common = peer.last_common();
+            common.contains(present.0, present.1) && !common.contains(absent.0, absent.1)
+        });
+        peers.map(|peer| peer.node).collect()
+    }
+
     /// Returns the boot count and nonce of a connected peer.
     pub(crate) fn run_of(&self, peer: NodeId) -> Option<(u64, u64)> {
         self.0.shared.peers.get(peer)?.run()

@@ -3,6 +3,7 @@
 use super::{
     Route, close,
     dial::Detours,
+    greeting::CommonMessages,
     link::{self, Disconnect, Link, Target},
     lock, mtu_probe,
     path::PathHistory,
@@ -195,6 +196,8 @@ pub(super) struct Remote {
     callers: Mutex<Vec<Arc<Progress>>>,
     state: Mutex<RemoteState>,
     history: Mutex<PathHistory>,
+    /// The result of the last handshake, which outlives its connection.
+    last_common: Mutex<CommonMessages>,
     /// Notified when a dial would use this peer as a relay, but the link to it is a tunnel itself.
     pub(super) needed_as_relay: Notify,
 }
@@ -263,6 +266,7 @@ impl Remote {
             callers: Mutex::default(),
             state: Mutex::new(state),
             history: Mutex::default(),
+            last_common: Mutex::default(),
             needed_as_relay: Notify::new(),
         }
     }
@@ -278,6 +282,10 @@ impl Remote {
 
     pub(super) fn history(&self) -> MutexGuard<'_, PathHistory> {
         lock(&self.history)
+    }
+
+    pub(super) fn last_common(&self) -> MutexGuard<'_, CommonMessages> {
+        lock(&self.last_common)
     }
 
     pub(super) fn suggested_relay(&self) -> Option<NodeId> {
@@ -408,6 +416,7 @@ impl Remote {
     /// Records that a link is up and has become the current one.
     pub(super) fn connected(&self, shared: &Shared, link: &Link) {
         self.history().connected(link, shared.env.now());
+        *self.last_common() = link.common().cloned().unwrap_or_default();
 
         if let Some(Route::Relayed(relay)) = link.route() {
             self.suggest_relay(relay);

@@ -8,9 +8,13 @@
 //! therefore takes one short read per shard. A shard is in the same data file as its items.
 
 use super::service::entries_table;
-use crate::store::{RangeQuery, RowKey, Store, TableId};
+use crate::{
+    env::panic_text,
+    store::{RangeQuery, RowKey, Store, TableId},
+};
 use bytes::{BufMut, Bytes, BytesMut};
 use rondel_proto::id::Position;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use twox_hash::xxhash3_64;
 
 /// The number of shards, unless the store has more data files.
@@ -33,7 +37,26 @@ pub(crate) fn behind(service: u32, place: (Position, Bytes), rows_max: usize) ->
 pub struct Index {
     made: Vec<(Vec<u8>, u64)>,
     pub(crate) is_uncounted: bool,
+    /// The item's type defines no index function.
+    pub(crate) is_undefined: bool,
+    pub(crate) unindexed: Option<Unindexed>,
 }
+
+/// Why an item lacks some of its entries.
+#[derive(Debug)]
+pub(crate) enum Unindexed {
+    /// The index function has panicked, with this text.
+    Panicked(String),
+    /// This program can't decode or convert the item.
+    Undecodable,
+}
+
+/// The prefix of core's own fields.
+pub(crate) const INTERNAL_FIELDS: &[u8] = b"\xff\xffrondel/";
+/// The field of the items that lack entries. A node indexes them again at each start.
+pub(crate) const UNINDEXED: &[u8] = b"\xff\xffrondel/unindexed";
+/// The term of [`Unindexed::Undecodable`]. It sorts after the field's other term.
+pub(crate) const UNDECODABLE: &[u8] = b"undecodable";
 
 impl Index {
     /// Indexes the item under `term` of `field`.
@@ -55,9 +78,35 @@ impl Index {
         self.is_uncounted = true;
     }
 
+    /// Runs an application's index function. A panic keeps the entries so far, and lets the caller add core's own.
+    pub(crate) fn extend_with(&mut self, function: impl FnOnce(&mut Self)) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| function(self))) {
+            self.mark(Unindexed::Panicked(panic_text(&*panic).to_owned()));
+        }
+    }
+
+    /// Records that entries are missing.
+    pub(crate) fn mark(&mut self, cause: Unindexed) {
+        self.add(UNINDEXED, if matches!(cause, Unindexed::Undecodable) { UNDECODABLE } else { b"" });
+        self.unindexed = Some(cause);
+    }
+
+    /// Withholds the key's timer until the item is indexed again.
+    pub(crate) fn withhold_timer(&mut self) {
+        self.made.retain(|(at, _)| !at.starts_with(&WAKE));
+        self.add(UNINDEXED, b"");
+    }
+
+    /// Returns whether the item has any entry in `field`.
+    pub(crate) fn has_field(&self, field: &[u8]) -> bool {
+        let prefix = bound(field, &[]);
+        self.made.iter().any(|(at, _)| at.starts_with(&prefix))
+    }
+
     /// Adds the entries of a part of the item that expires at `until`.
     pub(crate) fn take(&mut self, part: Self, until: Option<u64>) {
         let until = until.unwrap_or(u64::MAX);
+        self.unindexed = self.unindexed.take().or(part.unindexed);
         self.made.extend(part.made.into_iter().map(|(at, ends)| (at, ends.min(until))));
     }
 

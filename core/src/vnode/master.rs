@@ -77,6 +77,11 @@ impl VnodeMaster {
             for (index, service) in context.services.iter().enumerate().filter(|(_, of)| is_meant(of)) {
                 if let Some(other) = numbered.insert(number(service), index) {
                     let other: &ErasedService = &context.services[other];
+                    assert!(
+                        service.name != other.name,
+                        "two types have the name `{}`: rename one",
+                        service.name
+                    );
                     panic!("services `{}` and `{}` have the same code: rename one", service.name, other.name);
                 }
             }

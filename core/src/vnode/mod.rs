@@ -7,6 +7,7 @@
 //! The vnode master routes each request to the lane, a thread or task, that runs its vnode.
 
 pub(crate) mod acceptors;
+pub(crate) mod boundary;
 pub(crate) mod ctx;
 pub(crate) mod delta;
 pub(crate) mod entries;
@@ -16,6 +17,7 @@ pub(crate) mod fetch;
 pub(crate) mod fixture;
 mod garbage;
 pub(crate) mod handle;
+pub(crate) mod index_upkeep;
 pub(crate) mod lane;
 mod ledger;
 pub(crate) mod load;

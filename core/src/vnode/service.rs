@@ -5,13 +5,18 @@ use super::{
     delta::{ErasedDeltas, interval::Interval, tail::fold_row},
     entries::Index,
     handle::{BoxError, Handler, Listed, Registry, ScanFn, Storage, Vnode, service_code},
+    index_upkeep::IndexUpkeep,
     master::core_message,
-    schema::layouts::{Convert, ItemLayouts, ItemSchema},
+    schema::{
+        layouts::{Convert, ItemLayouts, ItemSchema},
+        values::ValueSchema,
+    },
     state::{Digest, Settled, State},
     time::wake::Wake,
 };
 use crate::{
     caspaxos::OperationFn,
+    env::Callback,
     register::SalvageFn,
     reply::{Failure, FailureCode},
     ring::Partition,
@@ -129,6 +134,11 @@ pub(crate) struct ErasedService {
     pub(crate) by_first_owner: bool,
     /// The operations of a service of registers, by message id. Its rows change only through Paxos, and are never merged.
     pub(crate) registers: Option<FxHashMap<u16, OperationFn>>,
+    /// The shapes of the values inside the registers or tasks of an application.
+    pub(crate) values: Option<Arc<ValueSchema>>,
+    /// The boundary around the handler of each message.
+    pub(crate) handlers: FxHashMap<u16, Callback>,
+    pub(crate) index: IndexUpkeep,
     /// Writes back a lost value. Set only in a service of registers.
     pub(crate) salvage: Option<SalvageFn>,
     /// See [`Vnode::REFERENCED_BY_REGISTERS`].
@@ -202,6 +212,9 @@ impl ErasedService {
             has_large_items: V::LARGE_ITEMS,
             by_first_owner: false,
             registers: None,
+            values: None,
+            handlers: FxHashMap::default(),
+            index: IndexUpkeep::default(),
             salvage: None,
             is_referenced_by_registers: V::REFERENCED_BY_REGISTERS,
             n_vals_declared_by: V::N_VALS_DECLARED_BY,
@@ -228,7 +241,8 @@ impl ErasedService {
             forget: Arc::new(|item, history| {
                 Some(V::forget(&Msg::from_bytes(item.clone()).ok()?, history)?.encode())
             }),
-            family: V::family,
+            // The store calls this too, and knows no boundary. After a panic, the key counts under no prefix.
+            family: |key| std::panic::catch_unwind(|| V::family(key)).unwrap_or(0),
             entries: (V::ENTRIES != 0).then(|| (Arc::new(entries::<V>) as Arc<IndexFn>, V::ENTRIES)),
             wake: None,
             holds_tasks: false,
@@ -249,6 +263,11 @@ impl ErasedService {
             self.entries = Some((Arc::new(entries::<V>), V::ENTRIES | WITH_TIMERS));
         }
         Self { wake, ..self }
+    }
+
+    /// Gives a service an index although `V` has no index version.
+    pub(crate) fn index_with<V: State>(&mut self) {
+        self.entries.get_or_insert_with(|| (Arc::new(entries::<V>), 0));
     }
 
     /// Turns a service of registers into that of one type of task. All such types share their implementation.
@@ -286,6 +305,11 @@ impl ErasedService {
 
     pub(crate) fn holds_registers(&self) -> bool {
         self.registers.is_some()
+    }
+
+    /// Whether the operations and the index of these registers are an application's code.
+    pub(crate) fn runs_application(&self) -> bool {
+        self.values.is_some() && !self.holds_tasks
     }
 
     /// Whether nothing of an item is left at `now_ms`, because it was deleted or has expired.
@@ -351,7 +375,7 @@ fn settled<V: Vnode>(item: &Bytes, now_ms: u64) -> Settled<Bytes> {
 fn entries<V: State>(key: &[u8], item: &Bytes) -> Index {
     let mut entries = Index::default();
     if let Ok(item) = Msg::from_bytes(item.clone()) {
-        V::entries(key, &item, &mut entries);
+        entries.extend_with(|entries| V::entries(key, &item, entries));
     }
     entries
 }

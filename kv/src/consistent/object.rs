@@ -75,6 +75,7 @@ impl From<ConsistentObject> for Fetched {
 
 impl Register for ConsistentObject {
     const NAME: &'static str = "kv-strong";
+    const IS_BUILT_IN: bool = true;
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {

@@ -140,7 +140,7 @@ fn entry_of(args: &TableArgs, calls: &Calls, own: &[&Ident], wake: Option<&Call>
     };
     let number = match (has("ENTRIES"), has("entries")) {
         (Some(number), _) => Some(quote! { const ENTRIES: u32 = <#of>::#number; }),
-        (None, Some(_)) => Some(quote! { const ENTRIES: u32 = 1; }),
+        (None, Some(_)) => Some(quote! { const ENTRIES: u32 = 1; const HAS_INDEX_VERSION: bool = false; }),
         (None, None) => None,
     };
     let index = has("entries").map(|entries| {

@@ -215,6 +215,7 @@ impl Head {
 
 impl Register for Head {
     const NAME: &'static str = "s3-heads";
+    const IS_BUILT_IN: bool = true;
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {

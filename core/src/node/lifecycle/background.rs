@@ -42,7 +42,9 @@ impl Builder {
     where
         Fut: Future<Output = ()> + Send + 'static,
     {
-        let spawn = move |worker: Worker, node| worker.spawn_once(once_serving(node, work));
+        let callback = self.env().callback(name, "background");
+        let guarded = async move |node| callback.run_supervised(async move { work(node).await }).await;
+        let spawn = move |worker: Worker, node| worker.spawn_once(once_serving(node, guarded));
         self.background.push(Background { name, role: Role::Plain, spawn: Mutex::new(Box::new(spawn)) });
         self
     }
@@ -58,7 +60,12 @@ impl Builder {
     where
         Fut: Future<Output = ()> + Send + 'static,
     {
-        self.worker_as(Role::Plain, name, work)
+        let work = Arc::new(work);
+        self.worker_as(Role::Plain, name, move |node| {
+            let callback = node.env().callback(name, "worker");
+            let work = work.clone();
+            async move { callback.run_supervised(async move { work(node).await }).await }
+        })
     }
 
     pub(crate) fn worker_as<Fut>(

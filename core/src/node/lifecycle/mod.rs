@@ -8,4 +8,5 @@ pub(super) mod stale_check;
 pub(super) mod start;
 pub(super) mod stopping;
 pub(super) mod uptime;
+mod value_check;
 mod workers;

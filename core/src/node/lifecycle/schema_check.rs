@@ -1,14 +1,16 @@
 //! Schema version check at startup: verifies that the application can read the stored rows.
 
+use super::value_check;
 use crate::{
     consensus::DecidedState,
     durable::Durable,
     env::Env,
+    maintenance::reindex,
     membership::{DataDir, DataDirError},
     node::StartError,
-    store::{OpenError, RangeQuery, Store, StoreError},
+    store::{OpenError, RangeQuery, Slice, Store, StoreError},
     vnode::{
-        ErasedService, Storage,
+        BoxError, ErasedService, Storage,
         schema::{former, layouts::LayoutBook},
         service::{aside_table, items_table},
     },
@@ -44,11 +46,12 @@ pub(crate) async fn enter(
             // In-memory rows do not survive a restart.
             Storage::Memory => service.layouts.enter(name, &mut LayoutBook::default(), true, &of_cluster),
         };
-        entered.map_err(|unknown| OpenError::Io {
-            path: data.path().to_owned(),
-            source: io::Error::new(io::ErrorKind::InvalidData, unknown),
-        })?;
+        entered.map_err(|unknown| refusal(data, unknown))?;
+        if let Some(unknown) = value_check::enter(store, service, &mut book, decided).await? {
+            return Err(refusal(data, unknown));
+        }
     }
+    reindex::outdate_other_builds(&**store, services).await?;
     former::number(services, |service| decided.layouts_of(service));
     if book == before {
         return Ok(());
@@ -89,16 +92,25 @@ async fn is_empty(store: &Arc<dyn Store>, service: &ErasedService) -> Result<boo
     for table in [items_table(service.code), aside_table(service.code)] {
         let (first, last) = (Position(0), Position(u64::MAX));
         let query = RangeQuery { table, first, last, after: None, rows_max: 1, bytes_max: 1 };
-        let mut slice = store.range(query.clone()).await;
-        // A read of items fails once for each data file in which it discovers lost rows.
-        for _ in 0..store.files() {
-            if matches!(slice, Err(StoreError::Damaged(_))) {
-                slice = store.range(query.clone()).await;
-            }
-        }
-        if !slice?.rows.is_empty() {
+        if !read_rows(store, &query).await?.rows.is_empty() {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+pub(super) async fn read_rows(store: &Arc<dyn Store>, query: &RangeQuery) -> Result<Slice, StoreError> {
+    let mut slice = store.range(query.clone()).await;
+    // A read of items fails once for each data file in which it discovers lost rows.
+    for _ in 0..store.files() {
+        if matches!(slice, Err(StoreError::Damaged(_))) {
+            slice = store.range(query.clone()).await;
+        }
+    }
+    slice
+}
+
+fn refusal(data: &DataDir, cause: impl Into<BoxError>) -> StartError {
+    let source = io::Error::new(io::ErrorKind::InvalidData, cause);
+    OpenError::Io { path: data.path().to_owned(), source }.into()
 }

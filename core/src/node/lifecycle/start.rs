@@ -22,6 +22,7 @@ use crate::{
             Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, forks::Forks,
             safeguards::SafeguardsFile, voting::VotingEligibility,
         },
+        context::Contexts,
         links::Links,
         membership::{
             addresses::{self, Location},
@@ -44,7 +45,7 @@ use crate::{
         Backend, LogStore, MemoryStore, OpenError, RedbStore, Store, StoreConfig, StoreError, StoreOptions,
         Write, until_durable,
     },
-    table::{Entry, Keyed, lives},
+    table::{self, Entry},
     transport::{self, Identity, Transport, TransportConfig},
     vnode::{
         DotSource, ErasedService, HintLedger, MissedWrites, NodeClock, Storage, Vnode, acceptors::Acceptors,
@@ -64,6 +65,9 @@ use std::{
 };
 use tokio::sync::{mpsc, watch};
 
+/// The file in the data directory that lists the callbacks that are running.
+const CALL_JOURNAL: &str = "running-calls";
+
 /// Collects the configuration and services of a node, and starts it.
 pub struct Builder {
     env: Env,
@@ -78,6 +82,7 @@ pub struct Builder {
     seeds: Vec<HostPort>,
     phase: watch::Sender<StartPhase>,
     pub(super) background: Vec<Background>,
+    pub(in crate::node) contexts: Contexts,
 }
 
 impl std::fmt::Debug for Builder {
@@ -160,6 +165,7 @@ impl Cluster {
             seeds: Vec::new(),
             phase: watch::Sender::default(),
             background: Vec::new(),
+            contexts: Contexts::default(),
         }
     }
 }
@@ -168,7 +174,7 @@ impl Builder {
     /// Adds a service.
     #[must_use]
     pub fn service<V: Vnode>(self, config: V::Config) -> Self {
-        self.with(|| ErasedService::new::<V>(config.clone(), V::STORAGE))
+        self.with(|_| ErasedService::new::<V>(config.clone(), V::STORAGE))
     }
 
     /// Adds a table.
@@ -180,30 +186,23 @@ impl Builder {
                 "its entries have an `ends_ms`, and never end: add `const ENDS: bool = true`"
             );
         }
-        self.with(|| {
-            let mut service = match E::ENDS {
-                true => lives::service::<E>(storage),
-                false => ErasedService::new::<Keyed<E>>((), storage),
-            };
-            service.by_first_owner = E::BY_FIRST_OWNER;
-            service
-        })
+        self.with(|env| table::service_of::<E>(env, storage))
     }
 
     /// Adds a type of linearizable [registers](crate::register).
     #[must_use]
     pub fn register<R: Register>(self) -> Self {
-        self.with(register::erased::<R>)
+        self.with(register::service_of::<R>)
     }
 
     pub(crate) fn has_service(&self, name: &str) -> bool {
         self.services.iter().any(|service| service.name == name)
     }
 
-    pub(crate) fn with(mut self, make: impl Fn() -> ErasedService) -> Self {
-        let service = make();
+    pub(crate) fn with(mut self, make: impl Fn(&Env) -> ErasedService) -> Self {
+        let service = make(&self.env).guarded(&self.env);
         if service.layouts.has_way_back() {
-            self.formers.extend(make().into_former());
+            self.formers.extend(make(&self.env).into_former().map(|former| former.guarded(&self.env)));
         }
         self.services.push(service);
         self
@@ -262,6 +261,12 @@ impl Builder {
         &self.env
     }
 
+    /// Returns the node's name, for example to give each simulated node its own [context](Self::context).
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.config.name
+    }
+
     /// Subscribes to the progress of [`Builder::start`].
     #[must_use]
     pub fn phase(&self) -> watch::Receiver<StartPhase> {
@@ -290,6 +295,7 @@ impl Builder {
             seeds,
             phase,
             background,
+            contexts,
         } = self;
         Background::validate(&background, &services);
         if services.is_empty() {
@@ -297,10 +303,15 @@ impl Builder {
         }
         let mut services = former::together(services, formers);
         // A new cluster starts with the newest schema versions.
-        let new = services.iter().filter(|service| service.former.is_some());
-        let new = new.map(|service| PropertySet::of_layouts(service.name, &[service.layouts.shape()]));
+        let new = services.iter().filter(|service| !service.is_former()).map(ErasedService::versioned_type);
+        let new =
+            new.filter(|of| of.has_way_back).map(|of| PropertySet::of_layouts(of.commit_name, &[of.shape]));
         config.founding_properties.extend(new);
         let data = open_data_dir(&env, &config.data_dir).await?;
+        let has_handlers = !background.is_empty() || services.iter().any(ErasedService::runs_application);
+        if has_handlers && let Err(error) = env.open_call_journal(data.path().join(CALL_JOURNAL)).await {
+            tracing::warn!(%error, "cannot record running callbacks, so a crash in one will not be named");
+        }
         phase.send_replace(StartPhase::Store);
         let names: Vec<&'static str> = services.iter().map(|service| service.name).collect();
         let metrics = Metrics::new(&recorder, &names);
@@ -416,6 +427,7 @@ impl Builder {
             advertised: Mutex::new(location.to_gossip()),
             enabling_registers: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
+            contexts,
         });
         uptime::take_up_reaping(&node.shared, me.store).await?;
         rollback::take_up_reached(&node.shared).await?;
@@ -492,7 +504,8 @@ fn hello_of(data: &DataDir, services: &[ErasedService]) -> Hello {
     let of_control = control::messages().into_iter().flat_map(|listed| listed.known(control::control_code()));
     let of_service = |service: &ErasedService| {
         let code = service.wire;
-        service.table.iter().flat_map(move |listed| listed.known(code)).collect::<Vec<_>>()
+        let shapes = service.values.iter().flat_map(|values| values.known());
+        service.table.iter().flat_map(move |listed| listed.known(code)).chain(shapes).collect::<Vec<_>>()
     };
     let mut messages: Vec<Known> = of_control.chain(services.iter().flat_map(of_service)).collect();
     messages.sort_unstable();

@@ -61,6 +61,7 @@ impl Node {
         self.start_worker(names::SCHEMA_MIGRATION, Self::run_renewing);
 
         if self.shared.master.register_services().next().is_some() {
+            self.start_worker(names::SCHEMA_MIGRATION, Self::run_value_migration);
             self.start_worker(names::REGISTER_REBUILD, Self::run_register_rebuild);
             self.start_worker(names::REGISTER_GC, |node| gc::registers::run(node.shared.clone()));
             self.start_worker(names::REGISTER_EXPIRY, |node| leases::run(node.shared.clone()));

@@ -76,15 +76,20 @@ pub(super) async fn answer(
         StageId { service: shared.master.services[service].code, message: batch.message, shape: batch.shape };
     let run = shared.stages.get(id).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
     let owner = shared.clone();
-    on_job_thread(shared, async move { run_batch(&owner, service, &*run, batch).await }).await
+    on_job_thread(shared, service, async move { run_batch(&owner, service, &*run, batch).await }).await
 }
 
 pub(super) async fn on_job_thread(
     shared: &Shared,
+    service: usize,
     work: impl Future<Output = Result<RawOutputs, Failure>> + Send + 'static,
 ) -> Result<RawOutputs, Failure> {
-    let outcome = shared.stages.threads.run(work).await;
-    outcome.map_err(|_| Failure::because(FailureCode::Refused, "the stage has panicked"))?
+    let callback = shared.env.callback(shared.master.services[service].name, "stage");
+    let outcome = shared.stages.threads.run(callback.guard(None, Box::pin(work))).await;
+    let outcome = outcome.map_err(|lost| Failure::because(FailureCode::Refused, lost))?;
+    outcome.map_err(|panic| {
+        Failure::because(FailureCode::Refused, format!("the stage has panicked: {}", panic.message))
+    })?
 }
 
 async fn run_batch(

@@ -209,7 +209,7 @@ impl Page {
         let Route { shared, service, id, run, stage, combines } = &*self.route;
         let Some(node) = owner else {
             let loaded = self.read_by_quorum(members).await?;
-            return Ok(owner::on_job_thread(shared, run(stage.clone(), loaded, *combines)).await);
+            return Ok(owner::on_job_thread(shared, *service, run(stage.clone(), loaded, *combines)).await);
         };
         let fences = members.iter().filter_map(|member| self.owners[*member]);
         let fences: BTreeMap<_, _> =

@@ -204,7 +204,7 @@ impl Batch<'_> {
         Err(if self.attempts.is_empty() { error } else { RegisterError::Unknown })
     }
 
-    async fn round(&mut self, topology: &Topology) -> Result<Vec<Verdict>, Obstacle> {
+    async fn round(&mut self, topology: &Arc<Topology>) -> Result<Vec<Verdict>, Obstacle> {
         let (shared, at) = (self.shared, &self.target.at);
         let Basis { ballot, newest, token_floor, is_proven, is_cached } = match self.cached_basis(topology) {
             Some(basis) => basis,
@@ -223,8 +223,11 @@ impl Batch<'_> {
         let token_base = topology.registers().unwrap_or_default().token_base(ver);
         let newest =
             newest.or_else(|| topology.transactions().map(|_| Item::tombstone(Item::PLACEHOLDER_TOKEN)));
-        let mut proposal = Proposal::new(newest, token_floor.max(token_base));
-        let outcomes = applied.unwrap_or_else(|| self.evaluate(&mut proposal));
+        let proposal = Proposal::new(newest, token_floor.max(token_base));
+        let (proposal, outcomes) = match applied {
+            Some(outcomes) => (proposal, outcomes),
+            None => self.evaluate(topology.clone(), proposal).await,
+        };
         let is_changed = proposal.is_changed();
         if !is_changed && !must_void && !proposal.must_resend() {
             // The newest value of a majority may not be chosen, and a later read could then return an older one.
@@ -305,13 +308,30 @@ impl Batch<'_> {
     }
 
     /// Applies the operations in order, each to the result of the one before.
-    fn evaluate(&self, proposal: &mut Proposal) -> Vec<Verdict> {
-        let evaluator = Evaluator {
-            functions: self.shared.master.services[self.target.service].registers.as_ref(),
-            key: &self.target.at.key,
-            time: self.shared.env.read_clock(),
+    async fn evaluate(&self, topology: Arc<Topology>, mut proposal: Proposal) -> (Proposal, Vec<Verdict>) {
+        let shared = self.shared.clone();
+        let service = self.target.service;
+        let key = self.target.at.key.clone();
+        let operations = self.operations.clone();
+
+        let evaluate = move || {
+            let evaluator = Evaluator {
+                shared: &shared,
+                topology: &topology,
+                service: &shared.master.services[service],
+                key: &key,
+                time: shared.env.read_clock(),
+            };
+            let verdicts =
+                operations.iter().map(|operation| evaluator.evaluate(operation, &mut proposal)).collect();
+            (proposal, verdicts)
         };
-        self.operations.iter().map(|operation| evaluator.evaluate(operation, proposal)).collect()
+
+        // An application's operation that blocks then delays only its own key.
+        match self.shared.master.services[service].runs_application() {
+            true => self.shared.env.on_callback_thread(evaluate).await,
+            false => evaluate(),
+        }
     }
 
     fn obstacle(&self, topology: &Topology, phase: &Phase<'_>) -> Obstacle {

@@ -4,11 +4,14 @@ use crate::{
     cause::Cause,
     reply::{Failure, FailureCode},
     request::RequestError,
+    vnode::schema::values::NotUpgradedError,
 };
 use bytes::Bytes;
 
 /// The detail of the refusal that stands for [`RegisterError::Locked`]. No reason equals it, since it is not UTF-8.
 const LOCKED: &[u8] = b"\xfflocked";
+/// Precedes the text of [`RegisterError::NotUpgraded`]. Earlier releases take that failure for a missing majority.
+const NOT_UPGRADED: u8 = 0xff;
 
 /// Why a register request failed. Except after [`RegisterError::Unknown`], the request has had no effect and never
 /// will.
@@ -47,6 +50,9 @@ pub enum RegisterError {
     /// A [transaction](crate::transaction) has held the key for 10 s, or until the request's timeout.
     #[error("a transaction has locked the key; nothing was changed")]
     Locked,
+    /// The request needs a type, or a shape of it, that not all members have yet. Try again after the rolling upgrade.
+    #[error("{0}")]
+    NotUpgraded(String),
 }
 
 impl RegisterError {
@@ -69,9 +75,13 @@ impl RegisterError {
                 failure: Failure::because(FailureCode::NotServing, self),
             },
             Self::Locked => RequestError::NotServing(self.to_string()),
-            Self::NotEnabled(why) => RequestError::NotServing(why),
+            Self::NotEnabled(why) | Self::NotUpgraded(why) => RequestError::NotServing(why),
             Self::Conflict | Self::Refused(_) => RequestError::Refused(self.to_string()),
         }
+    }
+
+    pub(crate) fn not_upgraded(cause: &NotUpgradedError) -> Self {
+        Self::NotUpgraded(cause.to_string())
     }
 
     /// Encodes a coordinator's error for the node that has forwarded the request.
@@ -86,6 +96,10 @@ impl RegisterError {
             Self::Request(error @ (RequestError::Overloaded | RequestError::NoRoom)) => error.into_failure(),
             Self::Request(RequestError::NotServing(why)) => Failure::because(FailureCode::NotServing, why),
             Self::Locked => Failure { code: FailureCode::Refused, detail: Bytes::from_static(LOCKED) },
+            Self::NotUpgraded(why) => Failure {
+                code: FailureCode::NotReady,
+                detail: [&[NOT_UPGRADED], why.as_bytes()].concat().into(),
+            },
             refused => Failure::because(FailureCode::Refused, refused),
         }
     }
@@ -99,6 +113,9 @@ impl RegisterError {
             }
             (FailureCode::Refused, LOCKED) => Self::Locked,
             (FailureCode::Refused, why) => Self::Refused(String::from_utf8_lossy(why).into_owned()),
+            (FailureCode::NotReady, [NOT_UPGRADED, why @ ..]) => {
+                Self::NotUpgraded(String::from_utf8_lossy(why).into())
+            }
             (FailureCode::Overloaded, _) => RequestError::Overloaded.into(),
             (FailureCode::NoRoom, _) => RequestError::NoRoom.into(),
             _ => Self::Unavailable,

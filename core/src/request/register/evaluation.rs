@@ -3,18 +3,18 @@
 use super::RegisterError;
 use crate::{
     caspaxos::{
-        Alteration, Effect, OperationFn, Prepare, Proposal, Vote, decode,
-        message::{EXPIRE, GET, PREPARE, RELEASE},
+        Alteration, Effect, Item, OperationFn, Prepare, Proposal, Vote, decode,
+        message::{EXPIRE, GET, MIGRATE, PREPARE, RELEASE},
     },
-    dispatch::Operation,
+    dispatch::{Operation, Shared},
     env::ClockReading,
     reply::{Failure, FailureCode, Outcome},
     request::{ITEM_BYTES_MAX, RequestError},
+    topology::Topology,
+    vnode::{ErasedService, boundary, schema::values::NotUpgradedError},
 };
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire};
-use rustc_hash::FxHashMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The result of an operation in one round.
 #[derive(Clone)]
@@ -26,7 +26,9 @@ pub(super) enum Verdict {
 
 /// Runs the operations of one key.
 pub(super) struct Evaluator<'a> {
-    pub(super) functions: Option<&'a FxHashMap<u16, OperationFn>>,
+    pub(super) shared: &'a Shared,
+    pub(super) topology: &'a Topology,
+    pub(super) service: &'a ErasedService,
     pub(super) key: &'a [u8],
     pub(super) time: ClockReading,
 }
@@ -34,17 +36,19 @@ pub(super) struct Evaluator<'a> {
 impl Evaluator<'_> {
     pub(super) fn evaluate(&self, operation: &Operation, proposal: &mut Proposal) -> Verdict {
         let verdict = match operation.message {
-            PREPARE => decode(&operation.body).and_then(|prepare| self.prepare(prepare, proposal)),
-            RELEASE => decode(&operation.body).map(|release| {
+            PREPARE => {
+                decode(&operation.body).map_err(refused).and_then(|prepare| self.prepare(prepare, proposal))
+            }
+            RELEASE => decode(&operation.body).map_err(refused).map(|release| {
                 proposal.release(release);
                 Verdict::Done(Ok(Bytes::new()))
             }),
             _ => self.single(operation, proposal),
         };
-        verdict.unwrap_or_else(|why| Verdict::Done(Err(Failure::because(FailureCode::Refused, why))))
+        verdict.unwrap_or_else(|failure| Verdict::Done(Err(failure)))
     }
 
-    fn single(&self, operation: &Operation, proposal: &mut Proposal) -> Result<Verdict, String> {
+    fn single(&self, operation: &Operation, proposal: &mut Proposal) -> Result<Verdict, Failure> {
         // Writes and expiry wait for an intent, because applying the intent would overwrite them.
         let is_locked = proposal.holder().is_some();
         let blocked = || Ok(Verdict::Blocked(Err(RegisterError::Locked.into_failure())));
@@ -52,6 +56,9 @@ impl Evaluator<'_> {
         // An operation that would change nothing waits too, since the holder may have committed.
         if is_locked && !matches!(operation.message, GET | EXPIRE) {
             return blocked();
+        }
+        if operation.message == MIGRATE {
+            return self.migrate(proposal);
         }
         let altered = self.alter(operation.message, &operation.body, proposal)?;
         if is_locked && matches!(altered.effect, Effect::Delete) {
@@ -63,7 +70,7 @@ impl Evaluator<'_> {
         Ok(Verdict::Done(Ok(altered.reply)))
     }
 
-    fn prepare(&self, prepare: Prepare, proposal: &mut Proposal) -> Result<Verdict, String> {
+    fn prepare(&self, prepare: Prepare, proposal: &mut Proposal) -> Result<Verdict, Failure> {
         if let Some(holder) = proposal.holder() {
             let reply = Ok(Vote::Locked(holder).encode());
             let waits = prepare.holder.rank() < holder.rank();
@@ -75,22 +82,89 @@ impl Evaluator<'_> {
         Ok(Verdict::Done(Ok(vote.encode())))
     }
 
-    fn alter(&self, message: u16, body: &Bytes, proposal: &Proposal) -> Result<Alteration, String> {
-        let altered = match self.functions.and_then(|functions| functions.get(&message)) {
-            Some(function) => {
-                catch_unwind(AssertUnwindSafe(|| function(body, proposal.snapshot(self.key, self.time))))
-                    .unwrap_or_else(|_| Err("the operation panicked; nothing was changed".into()))
-            }
-            None => proposal.built_in(message, body),
-        }?;
-
-        match &altered.effect {
-            Effect::Set(payload) if payload.bytes.len() > ITEM_BYTES_MAX => {
-                Err(RequestError::TooLarge { len: payload.bytes.len(), max: ITEM_BYTES_MAX }.to_string())
-            }
-            _ => Ok(altered),
+    fn migrate(&self, proposal: &mut Proposal) -> Result<Verdict, Failure> {
+        let mut payload = proposal.payload().cloned();
+        if let Some((values, payload)) = self.service.values.as_ref().zip(payload.as_mut()) {
+            let converted = self.service.call(MIGRATE, || {
+                values.upgrade(payload);
+                self.shared.make_storable(self.topology, self.service, payload)
+            });
+            converted?.map_err(|cause| not_upgraded(&cause))?;
+            check_size(payload.bytes.len())?;
         }
+
+        proposal.reshape(payload);
+        Ok(Verdict::Done(Ok(Bytes::new())))
     }
+
+    fn alter(&self, message: u16, body: &Bytes, proposal: &Proposal) -> Result<Alteration, Failure> {
+        let service = self.service;
+        let function = service.registers.as_ref().and_then(|functions| functions.get(&message));
+        let altered = match function.zip(service.handlers.get(&message)) {
+            Some((function, callback)) if service.runs_application() => {
+                let subject = self.key.escape_ascii().to_string();
+                let run = || self.run_application(*function, body, proposal);
+                callback.call_for(&subject, run).map_err(boundary::refusal)??
+            }
+            Some((function, _)) => service
+                .call(message, || function(body, proposal.snapshot(self.key, self.time, true)))?
+                .map_err(refused)?,
+            None => proposal.built_in(message, body).map_err(refused)?,
+        };
+
+        if let Effect::Set(payload) = &altered.effect {
+            check_size(payload.bytes.len())?;
+            if service.runs_application() {
+                service.check_index(
+                    self.key,
+                    &Item { payload: Some(payload.clone()), ..Item::default() }.encode(),
+                )?;
+            }
+        }
+        Ok(altered)
+    }
+
+    /// Runs an application's operation on a value that this program can read, and makes its result storable.
+    fn run_application(
+        &self,
+        function: OperationFn,
+        body: &Bytes,
+        proposal: &Proposal,
+    ) -> Result<Alteration, Failure> {
+        let Self { shared, topology, service, key, time } = *self;
+
+        // A refusal would cancel a transaction for good, although another coordinator may be able to read the value.
+        if service
+            .values
+            .as_ref()
+            .zip(proposal.payload())
+            .is_some_and(|(values, held)| !values.reads(held.schema))
+        {
+            return Err(not_upgraded(&NotUpgradedError::Unreadable { service: service.name }));
+        }
+
+        let snapshot = proposal.snapshot(key, time, shared.uses_current_shape(topology, service));
+        let mut altered = function(body, snapshot).map_err(refused)?;
+        if let Effect::Set(payload) = &mut altered.effect {
+            shared.make_storable(topology, service, payload).map_err(|cause| not_upgraded(&cause))?;
+        }
+        Ok(altered)
+    }
+}
+
+fn check_size(len: usize) -> Result<(), Failure> {
+    match len > ITEM_BYTES_MAX {
+        true => Err(refused(RequestError::TooLarge { len, max: ITEM_BYTES_MAX })),
+        false => Ok(()),
+    }
+}
+
+fn refused(why: impl std::fmt::Display) -> Failure {
+    Failure::because(FailureCode::Refused, why)
+}
+
+fn not_upgraded(cause: &NotUpgradedError) -> Failure {
+    RegisterError::not_upgraded(cause).into_failure()
 }
 
 /// An operation's place in a round that frees its key: releases, single-key operations, and then transactions from the

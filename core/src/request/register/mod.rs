@@ -22,7 +22,7 @@ use crate::{
     store::RowKey,
     topology::Topology,
     transaction::resolution,
-    vnode::Digest,
+    vnode::{Digest, schema::values::NotUpgradedError},
 };
 use bytes::Bytes;
 use rondel_proto::{
@@ -199,15 +199,39 @@ async fn route(shared: &Arc<Shared>, target: &Target, operation: &Operation) -> 
             match ask(shared, node, target, operation).await {
                 Err(RegisterError::Unknown) if operation.message == message::GET => {}
                 Err(RegisterError::Unavailable) => {}
-                Err(full @ RegisterError::Request(RequestError::NoRoom)) => error = full,
+                Err(
+                    local @ (RegisterError::Request(RequestError::NoRoom) | RegisterError::NotUpgraded(_)),
+                ) => error = local,
                 outcome => return outcome,
             }
         }
+        check_owners_have_type(shared, &topology, target)?;
         if error != RegisterError::Unavailable || shared.env.now() + RETRY_PAUSE >= give_up_at {
             return Err(error);
         }
         shared.env.sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Fails if the register has no majority because some owners run a program without its type.
+fn check_owners_have_type(
+    shared: &Shared,
+    topology: &Topology,
+    target: &Target,
+) -> Result<(), RegisterError> {
+    let service = &shared.master.services[target.service];
+    let reach = shared.reach(service.code);
+    let quorums = target.quorums(topology);
+    if quorums.can_accept(|node| reach.up(node))
+        || !quorums.can_accept(|node| reach.up(node) || reach.knows_nothing_of_it(node))
+    {
+        return Ok(());
+    }
+
+    let lacking: Vec<NodeId> =
+        topology.members.keys().copied().filter(|node| reach.knows_nothing_of_it(*node)).collect();
+    let cause = NotUpgradedError::TypeLacking { service: service.name, members: topology.names_of(&lacking) };
+    Err(RegisterError::not_upgraded(&cause))
 }
 
 async fn ask(

@@ -34,9 +34,8 @@ impl Scan {
             }
         };
 
-        let scan = of.scans.get(&self.message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
         let item = found.shown(&self.shared);
-        item.map_or(Ok(None), |item| scan(&self.query, &at, &item))
+        item.map_or(Ok(None), |item| of.scan(self.message, &self.query, &at, &item))
     }
 
     async fn is_corrupt_on_all_owners(&self, at: &RowKey) -> bool {

@@ -264,8 +264,10 @@ impl Lane {
             return job.reply.send(Ok(Bytes::new()));
         }
         let Some(mut family) = self.family(&job, row, trusted) else {
-            return job
-                .fail(Failure::because(FailureCode::Corrupt, "a newer release wrote the row: run that one"));
+            return job.fail(Failure::because(
+                FailureCode::Corrupt,
+                "a newer release wrote the row, or its conversion panics",
+            ));
         };
         family.is_retained = other.is_some() || (job.op.collects() && !context.marks.are_complete(&job.at));
         let Job { service: index, partition, at, op, fence, request_id, n, mut reply, .. } = job;

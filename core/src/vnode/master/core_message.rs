@@ -42,6 +42,8 @@ pub(crate) const QUERY_SINCE: u16 = 0xFF21;
 pub(crate) const QUERY_IF_CURRENT: u16 = 0xFF22;
 /// The partitions for which a node refuses a `QUERY`. See `request::query::unfit`.
 pub(crate) const QUERY_UNFIT: u16 = 0xFF23;
+/// Whether a node's program indexes a field. See `request::query::fields`.
+pub(crate) const QUERY_FIELD: u16 = 0xFF2F;
 
 /// Change notifications for watched keys. See `request::watch`.
 pub(crate) const LISTEN: u16 = 0xFF30;
@@ -59,7 +61,7 @@ pub(crate) const FEED_DEFERRAL: u16 = 0xFF71;
 /// A replica write as deltas, with the reply of `ABSORB`. Only services with deltas have it. See `vnode::delta`.
 pub(crate) const DELTAS: u16 = 0xFF80;
 
-pub(crate) const ALL: [(u16, &str); 23] = [
+pub(crate) const ALL: [(u16, &str); 24] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -78,6 +80,7 @@ pub(crate) const ALL: [(u16, &str); 23] = [
     (QUERY_SINCE, "query-since"),
     (QUERY_IF_CURRENT, "query-if-current"),
     (QUERY_UNFIT, "query-unfit"),
+    (QUERY_FIELD, "query-field"),
     (LISTEN, "listen"),
     (PIPE, "pipe"),
     (COVER, "cover"),

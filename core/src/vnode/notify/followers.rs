@@ -1,6 +1,9 @@
 //! Change notification within a node: the followers that lanes tell of the rows that they write.
 
-use crate::store::{RowKey, SumChange, TableId};
+use crate::{
+    env::Callback,
+    store::{RowKey, SumChange, TableId},
+};
 use bytes::Bytes;
 use rondel_proto::id::Position;
 use rustc_hash::FxHashSet;
@@ -19,22 +22,35 @@ pub trait Follower: Send + Sync + 'static {
 }
 
 #[derive(Default)]
-pub(crate) struct Followers(RwLock<Vec<(TableId, Arc<dyn Follower>)>>);
+pub(crate) struct Followers(RwLock<Vec<Subscription>>);
+
+struct Subscription {
+    table: TableId,
+    follower: Arc<dyn Follower>,
+    callback: Callback,
+}
 
 impl Followers {
-    pub(crate) fn add(&self, table: TableId, follower: Arc<dyn Follower>) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).push((table, follower));
+    pub(crate) fn add(&self, table: TableId, follower: Arc<dyn Follower>, callback: Callback) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).push(Subscription {
+            table,
+            follower,
+            callback,
+        });
     }
 
     pub(crate) fn remove(&self, follower: &Arc<dyn Follower>) {
         let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|(_, other)| !Arc::ptr_eq(other, follower));
+        all.retain(|other| !Arc::ptr_eq(&other.follower, follower));
     }
 
     /// Reports a batch that the store has applied. A follower that is added later can read its rows.
     pub(crate) fn tell<'a>(&self, written: impl Iterator<Item = &'a RowKey> + Clone, sums: &[SumChange]) {
-        for (table, follower) in &*self.0.read().unwrap_or_else(PoisonError::into_inner) {
-            let followed = written.clone().filter(|at| at.table == *table && follower.follows(&at.key));
+        for Subscription { table, follower, callback } in
+            &*self.0.read().unwrap_or_else(PoisonError::into_inner)
+        {
+            let follows = |key: &[u8]| callback.call(|| follower.follows(key)).unwrap_or(false);
+            let followed = written.clone().filter(|at| at.table == *table && follows(&at.key));
             let followed: Vec<_> = followed.map(|at| (at.position, at.key.clone())).collect();
             let positions: FxHashSet<u64> = followed.iter().map(|(position, _)| position.0).collect();
             // Class 0 counts the rows that have no digest.
@@ -43,7 +59,7 @@ impl Followers {
                 .filter(|sum| sum.table == *table && sum.n != 0 && !positions.contains(&sum.position.0));
             let others: Vec<_> = others.map(|sum| (sum.position, sum.by)).collect();
             if !followed.is_empty() || !others.is_empty() {
-                follower.changed(&followed, &others);
+                _ = callback.call(|| follower.changed(&followed, &others));
             }
         }
     }

@@ -6,7 +6,10 @@
 //! twice on the same rows: with current items, and with *former* ones. [`in_use`] selects one for a topology. A request
 //! that began with the other is refused, as after an ownership change.
 
-use super::layouts::{Convert, WayBack};
+use super::{
+    layouts::{Convert, WayBack},
+    values::NotUpgradedError,
+};
 use crate::{
     reply::{Failure, FailureCode},
     ring::Partition,
@@ -27,7 +30,7 @@ impl ErasedService {
     /// Returns this service for the previous schema version, or `None` if it declares no rolling upgrade.
     pub(crate) fn into_former(self) -> Option<Self> {
         let (layouts, schema) = self.layouts.clone().into_former()?;
-        let (up, WayBack { down, digest }) = layouts.ways()?;
+        let (up, WayBack { down, digest, refuses_loss }) = layouts.ways()?;
         let today = Arc::new(self);
         let bad =
             |name| BadArchive { name, reason: "it is not an item of the earlier schema version".to_owned() };
@@ -54,6 +57,9 @@ impl ErasedService {
             by_first_owner: today.by_first_owner,
             deltas: None,
             registers: None,
+            values: None,
+            handlers: today.handlers.clone(),
+            index: today.index.clone(),
             salvage: None,
             is_referenced_by_registers: today.is_referenced_by_registers,
             n_vals_declared_by: today.n_vals_declared_by,
@@ -97,7 +103,14 @@ impl ErasedService {
             up: Some(up),
             open: Box::new(move |partition| {
                 let today = of_vnodes.open(partition)?;
-                Ok(Box::new(FormerVnode { today, up: up_of_vnodes.clone(), down: down.clone() }))
+                Ok(Box::new(FormerVnode {
+                    name: of_vnodes.name,
+                    today,
+                    up: up_of_vnodes.clone(),
+                    down: down.clone(),
+                    refuses_loss,
+                    has_warned: false,
+                }))
             }),
         })
     }
@@ -110,7 +123,7 @@ impl ErasedService {
     /// Converts an item of this instance to the current schema version.
     pub(crate) fn today(&self, item: &Bytes) -> Option<Bytes> {
         match &self.up {
-            Some(up) => up(item),
+            Some(up) => self.layouts.guarded(|| up(item)).flatten(),
             None => Some(item.clone()),
         }
     }
@@ -137,9 +150,32 @@ fn merge(
 
 /// Presents the item to handlers in the current schema version.
 struct FormerVnode {
+    name: &'static str,
     today: Box<dyn ErasedVnode>,
     up: Convert,
     down: Convert,
+    refuses_loss: bool,
+    has_warned: bool,
+}
+
+impl FormerVnode {
+    /// Converts a handler's item for storage.
+    fn downgrade(&mut self, item: &Bytes) -> Result<Bytes, Refusal> {
+        let stored = (self.down)(item).ok_or(Refusal::Unreadable)?;
+        if self.has_warned || (self.up)(&stored).as_ref() == Some(item) {
+            return Ok(stored);
+        }
+        if self.refuses_loss {
+            return Err(Refusal::Because(NotUpgradedError::Uncommitted { service: self.name }.to_string()));
+        }
+
+        self.has_warned = true;
+        tracing::warn!(
+            service = self.name,
+            "an update has set data that `until_all_upgraded` drops: add `.refuse_loss()`, or check `all_upgraded`"
+        );
+        Ok(stored)
+    }
 }
 
 impl ErasedVnode for FormerVnode {
@@ -160,7 +196,7 @@ impl ErasedVnode for FormerVnode {
         let call = Call { all_upgraded: false, ..call };
         let reply = self.today.run(message, body, call, &mut shown, dots, coordinating)?;
         if let Some(put) = shown.put {
-            cell.put = Some((self.down)(&put).ok_or(Refusal::Unreadable)?);
+            cell.put = Some(self.downgrade(&put)?);
         }
         cell.actor = shown.actor;
         Ok(reply)

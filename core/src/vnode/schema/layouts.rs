@@ -9,6 +9,7 @@
 //! until the cluster commits the current one. See [`super::former`].
 
 use crate::{
+    env::Callback,
     store::row::{Body, Row, RowError, RowTag},
     vnode::state::Digest,
 };
@@ -25,7 +26,8 @@ pub(crate) type ConvertWithin = fn(&Bytes, &dyn Fn(&Bytes) -> Option<Bytes>) -> 
 /// The digest of an item.
 pub(crate) type DigestOf = Arc<dyn Fn(&[u8], &Bytes) -> Option<Digest> + Send + Sync>;
 
-/// The earlier schema versions of a service's items. See [`State::layouts`](crate::vnode::State::layouts).
+/// The earlier types of a table's entries, a register's values, a task, or a service's items. Declare them in the type's
+/// `fn layouts`.
 #[doc(alias = "schema version")]
 #[doc(alias = "migration")]
 pub struct Layouts<I> {
@@ -48,6 +50,8 @@ pub(crate) struct WayBack {
     pub(crate) down: Convert,
     /// The digest function of the earlier version, unless it is the default hash of the bytes.
     pub(crate) digest: Option<DigestOf>,
+    /// See [`Layouts::refuse_loss`].
+    pub(crate) refuses_loss: bool,
 }
 
 /// The schema hashes by which other nodes identify a service's items.
@@ -85,8 +89,8 @@ impl<I: Wire> Layouts<I> {
     /// Items are stored and sent in that earlier version until the cluster commits the current one, which it does once
     /// all members support it. Until then a node can be rolled back to the earlier program.
     ///
-    /// Before that commit, data that `down` drops is lost even though it was acknowledged. A handler that needs such
-    /// data must refuse, or do without it, until [`Ctx::all_upgraded`](crate::vnode::Ctx::all_upgraded).
+    /// Before that commit, core refuses a register's value or a task from which `down` would drop data. For a table or a
+    /// vnode, add [`Layouts::refuse_loss`] to get the same. Without it, the data is lost even though it was acknowledged.
     ///
     /// `down` **must** invert the conversion given to `was`, and both types must merge alike.
     /// `testing::check_upgrade_laws` checks this.
@@ -103,7 +107,20 @@ impl<I: Wire> Layouts<I> {
                 "`until_all_upgraded` goes back to the type of the `was` just before it, and stands only once"
             )
         };
-        before.back = Some(WayBack { down: converted(down), digest: None });
+        before.back = Some(WayBack { down: converted(down), digest: None, refuses_loss: false });
+        self
+    }
+
+    /// Refuses the updates from which the preceding [`Layouts::until_all_upgraded`] would drop data, until the cluster
+    /// commits the current type. Registers and tasks always behave so.
+    ///
+    /// # Panics
+    /// At startup, if no `until_all_upgraded` precedes it.
+    pub fn refuse_loss(&mut self) -> &mut Self {
+        let Some(back) = self.earlier.last_mut().and_then(|earlier| earlier.back.as_mut()) else {
+            panic!("`refuse_loss` belongs to the `until_all_upgraded` just before it")
+        };
+        back.refuses_loss = true;
         self
     }
 
@@ -145,6 +162,9 @@ struct ServiceLayouts {
 /// Replaces the shape of a version that no row uses any more.
 const GONE: u64 = 0;
 
+/// Names the pseudo-service that lists the shapes of a service's values.
+const VALUES_SUFFIX: &str = "\0values";
+
 /// See [`ItemLayouts::aside`].
 const ASIDE_LAYOUT: u8 = 0x80;
 
@@ -176,10 +196,24 @@ impl LayoutBook {
     fn set_beside(&mut self, service: &str, Beside { aside, ahead }: Beside) {
         let (name, mut shapes) = (Beside::name(service), vec![aside]);
         shapes.extend(ahead.into_iter().flat_map(|(number, shape)| [number, shape]));
+        self.set(name, shapes);
+    }
+
+    fn set(&mut self, name: String, shapes: Vec<u64>) {
         match self.services.iter_mut().find(|entry| entry.name == name) {
             Some(entry) => entry.shapes = shapes,
             None => self.services.push(ServiceLayouts { name, shapes }),
         }
+    }
+
+    /// Returns the shapes that the last program on this directory could read in a service's registers or tasks.
+    pub(crate) fn value_shapes(&self, service: &str) -> Option<&[u64]> {
+        let name = format!("{service}{VALUES_SUFFIX}");
+        self.services.iter().find(|entry| entry.name == name).map(|entry| &entry.shapes[..])
+    }
+
+    pub(crate) fn set_value_shapes(&mut self, service: &str, shapes: Vec<u64>) {
+        self.set(format!("{service}{VALUES_SUFFIX}"), shapes);
     }
 
     /// Records that all rows of a service have been migrated to the version in use. Returns whether the book changed.
@@ -224,6 +258,8 @@ pub(crate) struct ItemLayouts {
     aside: u8,
     /// Some rows may have another version than the one in use at startup.
     is_mixed: bool,
+    /// The boundary around the conversions of rows.
+    callback: Option<Callback>,
 }
 
 /// The rows of a service have a schema version that the program does not declare.
@@ -250,6 +286,7 @@ impl ItemLayouts {
             known: vec![SchemaVersion::Today],
             aside: 0,
             is_mixed: false,
+            callback: None,
         }
     }
 
@@ -277,6 +314,35 @@ impl ItemLayouts {
 
     pub(crate) fn todays_shape(&self) -> u64 {
         self.shape
+    }
+
+    pub(crate) fn guard(&mut self, callback: Callback) {
+        self.callback = Some(callback);
+    }
+
+    /// Runs a conversion, and returns `None` if it panics.
+    pub(crate) fn guarded<T>(&self, conversion: impl FnOnce() -> T) -> Option<T> {
+        match &self.callback {
+            Some(callback) => callback.call(conversion).ok(),
+            None => Some(conversion()),
+        }
+    }
+
+    pub(crate) fn earlier_shapes(&self) -> impl Iterator<Item = u64> {
+        self.earlier.iter().map(|earlier| earlier.shape)
+    }
+
+    /// Converts an archive of an earlier shape to the current one.
+    pub(crate) fn upgrade(&self, shape: u64, archive: &[u8]) -> Option<Bytes> {
+        let earlier = self.earlier.iter().find(|earlier| earlier.shape == shape)?;
+        (earlier.up)(&Bytes::copy_from_slice(archive))
+    }
+
+    /// Converts a current archive for the previous program, unless that drops data. Also returns the result's shape.
+    pub(crate) fn downgrade(&self, archive: &[u8]) -> Option<(u64, Bytes)> {
+        let earlier = &self.earlier[self.with_way_back()?];
+        let stored = (earlier.back.as_ref()?.down)(&Bytes::copy_from_slice(archive))?;
+        ((earlier.up)(&stored)? == archive).then_some((earlier.shape, stored))
     }
 
     pub(crate) fn has_way_back(&self) -> bool {
@@ -408,10 +474,17 @@ impl ItemLayouts {
 
     /// Converts a row to the version that this instance writes.
     pub(crate) fn convert(&self, row: Row) -> Result<Row, RowError> {
-        let number = row.tag.layout();
-        if number == self.number {
+        if row.tag.layout() == self.number {
             return Ok(row);
         }
+
+        // A corrupt row would be replaced. One with an unknown tag stays for a program that can convert it.
+        let unknown = RowError::UnknownTag(row.tag.number());
+        self.guarded(|| self.convert_other(row)).unwrap_or(Err(unknown))
+    }
+
+    fn convert_other(&self, row: Row) -> Result<Row, RowError> {
+        let number = row.tag.layout();
         let Body::Item(item) = &row.body else { return Ok(row) };
         let today = match self.known.get(usize::from(number)) {
             Some(SchemaVersion::Today) => Some(item.clone()),

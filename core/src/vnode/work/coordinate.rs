@@ -14,7 +14,6 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::id::Actor;
-use std::panic::AssertUnwindSafe;
 
 /// A message to be coordinated.
 pub(in crate::vnode) struct Run {
@@ -106,32 +105,17 @@ impl Lane {
         };
         let content = std::mem::replace(&mut family.held, Content::Absent);
         let mut cell = RowCell { content, put: None, actor: None };
-        let run = AssertUnwindSafe(|| vnode.run(message, body, call, &mut cell, &context.dots, coordinating));
-        let outcome = std::panic::catch_unwind(run);
+        let outcome =
+            service.call(message, || vnode.run(message, body, call, &mut cell, &context.dots, coordinating));
         family.held = cell.content;
-        match outcome {
-            Ok(outcome) => {
-                self.vnodes.insert(at, vnode);
-                Ok(Ran { reply: outcome?, put: cell.put, actor: cell.actor })
-            }
-            Err(panic) => {
-                let name =
-                    service.table.iter().find(|known| known.id == message).map_or("?", |known| known.name);
-                let said = panic.downcast_ref::<String>().map(String::as_str);
-                let said = said.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason");
-                tracing::error!(
-                    service = service.name,
-                    message = name,
-                    said,
-                    "a handler panicked; recreating its vnode"
-                );
-                // Report a refusal: the handler's writes were discarded, so the outcome is certain.
-                Err(Failure::because(
-                    FailureCode::Refused,
-                    format!("`{name}` panicked: {said}; nothing was done"),
-                ))
-            }
+        let outcome = outcome?;
+        self.vnodes.insert(at, vnode);
+
+        let reply = outcome?;
+        if let Some(item) = &cell.put {
+            service.check_index(&target.at.key, item)?;
         }
+        Ok(Ran { reply, put: cell.put, actor: cell.actor })
     }
 }
 

@@ -3,6 +3,7 @@
 mod addresses;
 mod attributes;
 mod away;
+mod callbacks;
 mod counter;
 mod durable;
 mod ending;
@@ -22,6 +23,7 @@ mod pipes;
 mod planned_changes;
 mod properties;
 mod registers;
+mod releases;
 mod ring_growth;
 mod schedules;
 mod single;

@@ -135,15 +135,31 @@ fn a_long_run_keeps_its_claim() {
 }
 
 #[test]
-fn a_task_that_kills_its_nodes_is_retried_and_then_fails() {
+fn a_task_that_kills_its_nodes_fails_and_its_neighbours_finish() {
     run(async |cluster| {
+        schedule_many(cluster, 9, Job::Sleep { seconds: 15 }, 0).await;
         start(cluster, Job::Sleep { seconds: 600 }).await;
-        for _ in 0..Job::ATTEMPTS {
-            cluster.restart(attempts().last().unwrap().node);
-            wait(cluster, 15).await;
+
+        let mut crashes = 0;
+        for _ in 0..300 {
+            if let Some(attempt) = attempts().iter().filter(|attempt| attempt.run.name == NAME).nth(crashes) {
+                crashes += 1;
+                assert_eq!(attempt.run.attempt as usize, crashes);
+                // On a single node, every neighbour would be interrupted each time.
+                let victims = if crashes <= 2 { vec![0, 1, 2] } else { vec![attempt.node] };
+                victims.into_iter().for_each(|node| cluster.restart(node));
+            }
+            wait(cluster, 1).await;
         }
-        assert_eq!(attempts().len(), 4);
-        assert_eq!(state(cluster).await, Some(TaskState::Failed));
+
+        assert_eq!(crashes, 2 + Job::ATTEMPTS as usize);
+        let failed = jobs(cluster).failed(None).await.unwrap().tasks;
+        assert!(
+            matches!(&failed[..], [task] if task.error.as_ref().unwrap().contains("crash")),
+            "{failed:?}"
+        );
+        assert!(attempts().iter().all(|attempt| attempt.run.name == NAME || attempt.run.attempt <= 3));
+        assert_eq!(jobs(cluster).get("é 000").await, Ok(None));
     });
 }
 
