@@ -8,6 +8,7 @@
 //!
 //! A run with a narrower [`Focus`] plays one long episode, on nodes that have only the services that it needs.
 
+mod application;
 mod archive;
 mod availability;
 mod backup;
@@ -96,7 +97,8 @@ pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool) -> Plan {
     scenario.episodes = chosen.to_vec();
     while chosen.is_empty() && scenario.episodes.len() < EPISODES {
         // Random faults are the most varied episode, so they get a greater share.
-        let all = Episode::value_variants();
+        let mut all = Episode::value_variants().to_vec();
+        all.retain(|episode| *episode != Episode::UpgradeApplication);
         let episode = if rng.chance(0.15) { Episode::Faults } else { all[rng.index(all.len())] };
         if episode != Episode::RestoreAndLink && scenario.allows(episode) {
             scenario.episodes.push(episode);
@@ -104,6 +106,8 @@ pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool) -> Plan {
     }
     if chosen.is_empty() && (scenario.collects_tombstones || rng.chance(0.15)) {
         scenario.episodes.push(Episode::RestoreAndLink);
+    } else if chosen.is_empty() && scenario.allows(Episode::UpgradeApplication) && rng.chance(0.2) {
+        scenario.episodes.push(Episode::UpgradeApplication);
     }
 
     scenario.into_plan(seed, Schedule::default())
@@ -152,9 +156,8 @@ impl Scenario {
             // With registers, restarted voters can't fork the state unless an operator wrongly confirms them.
             UnwitnessedRollback => !self.collects_tombstones && !self.has_registers,
             // These destroy replicas, or keep a node away for longer than a short grace period.
-            Faults | Rebuild | JoinWithNodeDown | CorruptBlocks | LoseRange | LoseChunk | LoseMajority => {
-                self.has_registers && !self.collects_tombstones
-            }
+            Faults | Rebuild | JoinWithNodeDown | CorruptBlocks | LoseRange | LoseChunk | LoseMajority
+            | UpgradeApplication => self.has_registers && !self.collects_tombstones,
         }
     }
 }

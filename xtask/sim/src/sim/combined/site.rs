@@ -1,7 +1,8 @@
 //! One simulated cluster with its ledger.
 
 use super::{
-    Focus, Scenario,
+    Episode, Focus, Scenario,
+    application::{Outbox, Release},
     archive::ArchiveState,
     failover::Route,
     hook::Hook,
@@ -16,7 +17,7 @@ use crate::sim::{
 };
 use bytes::Bytes;
 use rondel_core::{
-    env::Rng,
+    env::{CallbackFaults, Rng},
     node::NodeConfig,
     testing::{Control, Shape, TestCluster, ip},
 };
@@ -60,6 +61,7 @@ pub(super) struct Run {
     pub(super) answers: Mutex<Answers>,
     /// The changes to each node's configuration, which apply at its next start.
     pub(super) overrides: Mutex<BTreeMap<u32, Overrides>>,
+    pub(super) outbox: Outbox,
     last_version: AtomicU32,
 }
 
@@ -80,6 +82,8 @@ pub(super) struct Site {
     /// The way to the other cluster of a failover.
     pub(super) route: OnceLock<Arc<Route>>,
     ledger: Mutex<Ledger>,
+    /// The first callback that has panicked.
+    panic: OnceLock<CallbackFaults>,
     /// The services of each running node, with the count of starts that identifies its process.
     nodes: Mutex<BTreeMap<u32, (u64, Arc<Node>)>>,
 }
@@ -102,6 +106,7 @@ impl Run {
             remote: OnceLock::new(),
             answers: Mutex::default(),
             overrides: Mutex::default(),
+            outbox: Outbox::default(),
             last_version: AtomicU32::new(0),
         }
     }
@@ -171,10 +176,14 @@ impl Site {
     pub(super) async fn form(run: &Arc<Run>, shape: Shape, first: u32) -> Arc<Self> {
         let focus = run.scenario.focus.clone();
         let shared = run.clone();
+        let outbox = run.scenario.episodes.contains(&Episode::UpgradeApplication).then(|| run.outbox.clone());
         let cluster = TestCluster::with_config(
             &run.control,
             shape,
-            move |builder| Node::add_vnodes(builder, &focus),
+            move |builder| match &outbox {
+                Some(outbox) => Release::First.add_to(Node::add_vnodes(builder, &focus), outbox),
+                None => Node::add_vnodes(builder, &focus),
+            },
             move |node, config| shared.configure(shape, node, config),
         )
         .numbered_from(first);
@@ -187,6 +196,7 @@ impl Site {
             hook: Hook::new(run),
             route: OnceLock::new(),
             ledger: Mutex::default(),
+            panic: OnceLock::new(),
             nodes: Mutex::default(),
         });
         // Registers are part of core, so their runs have no service to start.
@@ -220,7 +230,7 @@ impl Site {
     pub(super) fn running(&self, number: u32) -> Option<Arc<Node>> {
         let mut nodes = lock(&self.nodes);
         let Some(cluster) = self.cluster.running(number) else {
-            nodes.remove(&number);
+            self.note_panics(nodes.remove(&number));
             return None;
         };
         let starts = self.run.control.starts(number);
@@ -231,7 +241,7 @@ impl Site {
             }
             self.hook.iter().for_each(|hook| hook.attach(&node));
             self.route.get().into_iter().for_each(|route| route.attach(&node));
-            nodes.insert(number, (starts, Arc::new(node)));
+            self.note_panics(nodes.insert(number, (starts, Arc::new(node))));
         }
         Some(nodes[&number].1.clone())
     }
@@ -320,7 +330,17 @@ impl Site {
     }
 
     pub(super) async fn settle(&self) -> CheckResult {
-        self.cluster.settle().await.map_err(|unsettled| unsettled.to_string())
+        self.cluster.settle().await.map_err(|unsettled| unsettled.to_string())?;
+
+        lock(&self.nodes).values().for_each(|process| self.note_panics(Some(process.clone())));
+        self.panic.get().map_or(Ok(()), |faults| Err(format!("a service has panicked: {faults:?}")))
+    }
+
+    /// A node survives a panic in a service's function, which is still a bug.
+    fn note_panics(&self, process: Option<(u64, Arc<Node>)>) {
+        if let Some(faults) = process.and_then(|(_, node)| node.cluster.env().callback_faults().pop()) {
+            _ = self.panic.set(faults);
+        }
     }
 }
 

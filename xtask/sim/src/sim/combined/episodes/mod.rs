@@ -60,6 +60,8 @@ pub(in crate::sim) enum Episode {
     RefreshStaging,
     /// A second cluster is restored and linked to the running one; must be the last episode
     RestoreAndLink,
+    /// An application on core changes a register, an operation and a task under faults; must be the last episode
+    UpgradeApplication,
 }
 
 impl Driver {
@@ -83,6 +85,7 @@ impl Driver {
             Episode::RestoreInPlace => self.restore_in_place().await,
             Episode::RestoreIntoNew => self.fail_over().await,
             Episode::RefreshStaging => self.refresh_staging().await,
+            Episode::UpgradeApplication => self.upgrade_application(under_faults).await,
             Episode::RestoreAndLink => self.restore_and_link().await,
         }
     }

@@ -3,6 +3,7 @@
 
 mod caretaker;
 pub(super) mod rounds;
+mod upgrade;
 
 use crate::sim::{
     combined::{
