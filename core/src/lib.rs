@@ -42,6 +42,7 @@
 //! | tables, CRDTs and version vectors | [`table`](mod@table), [`merge`], [`causal`] |
 //! | compare-and-set | [`register`] |
 //! | locks, leader election and scheduled work | [`lease`], [`task`] |
+//! | backup and restore | [`backup`] |
 //! | reacting to changes | [`feed`] |
 //! | functions that run where the data is | [`pipe`] |
 //! | indexes that each node derives from its rows | [`local`] |
@@ -67,6 +68,7 @@
 //! you don't need them.
 
 mod anti_entropy;
+pub mod backup;
 mod caspaxos;
 pub mod causal;
 #[doc(hidden)]

@@ -78,6 +78,7 @@ pub struct Topology {
     /// The committed schema version of each service that has had a rolling upgrade.
     layouts: BTreeMap<String, u64>,
     gc_horizon_ms: Option<u64>,
+    awaits_restore: bool,
     registers: Option<RegisterSettings>,
     register_services: Vec<u32>,
     transactions: Option<TransactionSettings>,
@@ -138,6 +139,7 @@ impl Topology {
             link_hosts: BTreeMap::new(),
             layouts: BTreeMap::new(),
             gc_horizon_ms: None,
+            awaits_restore: false,
             registers: None,
             register_services: Vec::new(),
             transactions: None,
@@ -171,6 +173,7 @@ impl Topology {
         self.layouts = layouts.filter_map(|(of, shapes)| Some((of.to_owned(), *shapes.last()?))).collect();
         self.feeds = state.feeds().map(Arc::new).collect();
         self.transactions = state.transactions();
+        self.awaits_restore = sets_of(crate::backup::RESTORE).any(crate::backup::is_unfinished);
         self.format = state.format;
         self.bound_as_in(state);
         self
@@ -189,6 +192,11 @@ impl Topology {
     /// Returns the settings of registers, if the cluster has enabled them.
     pub(crate) fn registers(&self) -> Option<RegisterSettings> {
         self.registers
+    }
+
+    /// Whether the application's work is held back until a restore is complete.
+    pub(crate) fn awaits_restore(&self) -> bool {
+        self.awaits_restore
     }
 
     pub(crate) fn transactions(&self) -> Option<TransactionSettings> {

@@ -20,7 +20,7 @@ pub(crate) struct Holder {
 }
 
 impl Register for Holder {
-    const NAME: &'static str = "rondel-leases";
+    const NAME: &'static str = super::LEASES;
     const IS_BUILT_IN: bool = true;
 
     fn operations(on: &mut Operations<Self>) {

@@ -27,6 +27,9 @@ use holder::{Acquire, Holder, Release, Renew};
 use renewal::{RETRY_PAUSE, Term, is_worth_waiting_out, retry};
 use std::{ops::RangeInclusive, time::Duration};
 
+/// The name of the service that holds all leases.
+pub(crate) const LEASES: &str = "rondel-leases";
+
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// A shorter lease would not survive one slow request.
 const TTL_RANGE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);

@@ -109,6 +109,10 @@ impl Waking {
     /// Polls the parts of the ring that are due. Returns the pause until the next poll.
     async fn look(&mut self) -> Duration {
         let Ok(topology) = self.shared.topology_for_requests() else { return LOOK_EVERY };
+        if topology.awaits_restore() {
+            return LOOK_EVERY;
+        }
+
         let now_ms = self.shared.env.unix_ms();
         if now_ms < std::mem::replace(&mut self.looked_ms, now_ms) {
             self.calendar_went_back();

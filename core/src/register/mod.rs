@@ -36,14 +36,18 @@
 //! Add the type to the node with [`Builder::register`](crate::node::Builder::register).
 
 mod definition;
+mod import;
 mod salvage;
+pub(crate) mod scan;
 mod service;
 
 pub use crate::request::register::RegisterError;
 pub(crate) use definition::decode_value;
 pub use definition::{Alter, DowngradedValue, Draft, EarlierValue, Operations, Register};
+pub(crate) use import::ImportFn;
 pub(crate) use salvage::SalvageFn;
 pub use salvage::{LostWrite, SalvageOutcome};
+pub use scan::RegisterScan;
 #[doc(hidden)]
 pub use service::RegisterVnode;
 pub(crate) use service::{erased, service_of};

@@ -71,6 +71,7 @@ pub(crate) fn erased<R: Register>() -> ErasedService {
         .woken_by::<RegisterVnode<R>>(Some(timers));
     service.registers = Some(Operations::<R>::of_type().functions);
     service.salvage = Some(salvage::erased::<R>);
+    service.import = Some(super::import::value::<R>);
     service
 }
 

@@ -11,9 +11,10 @@
 //! silent omission. The error for a corrupt row names its key, and the other rows of its partition follow.
 
 mod quorum_read;
+pub(crate) mod stored;
 
 use super::{
-    cover::{Cover, Covers, LOOK_AGAIN, PASSING_MAX, PATIENCE, Unfit},
+    cover::{Cover, Covers, LOOK_AGAIN, MajorityCovers, PASSING_MAX, PATIENCE, Unfit},
     loss::is_of_a_lost_node,
     options::RequestError,
 };
@@ -73,13 +74,13 @@ struct Tried {
 
 impl Tried {
     /// Records an owner's failure, so that the next attempt does without that owner if the others suffice.
-    fn note(&mut self, owner: NodeId, partition: Partition, failure: &Failure, was_alone: bool) {
+    fn note(&mut self, owner: NodeId, partition: Partition, failure: &Failure, is_replaceable: bool) {
         if failure.code == FailureCode::StoreFailed {
             self.store_failure = Some(failure.clone());
         }
 
         let is_impaired = matches!(failure.code, FailureCode::StoreFailed | FailureCode::Expired);
-        if is_impaired || was_alone && newer_ver(failure).is_none() {
+        if is_impaired || is_replaceable && newer_ver(failure).is_none() {
             self.unfit.insert((owner, partition.index()));
         } else {
             // The remaining owners may not suffice, so the next attempt considers all of them again.
@@ -143,6 +144,10 @@ pub(crate) fn start(
                 async move { scan.range(partition, sender).await }
             })
             .await;
+        if message == stored::MESSAGE {
+            // No other page is empty. A closed channel could also mean that this task has panicked or was aborted.
+            let _ = sender.send(Ok(Vec::new())).await;
+        }
     });
     pages
 }
@@ -228,8 +233,11 @@ impl Scan {
         sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
     ) -> Result<Walked, Failure> {
         let of = (self.service, self.n);
-        let covers = Covers::look(&self.shared, topology, of, &[partition], &tried.unfit).await;
-        let cover = covers.of(partition);
+        let cover = if self.is_of_registers() {
+            MajorityCovers::look(&self.shared, topology, of, &[partition], &tried.unfit).await.of(partition)
+        } else {
+            Covers::look(&self.shared, topology, of, &[partition], &tried.unfit).await.of(partition)
+        };
         if cover.is_err() {
             tried.unfit.clear();
         }
@@ -237,8 +245,13 @@ impl Scan {
             cover.map_err(|why| tried.store_failure.take().unwrap_or(why))?;
 
         let patience = if owners.len() > 1 { tried.patience } else { PAGE_DEADLINE };
-        let asked = if one_is_enough { &owners[..1] } else { &owners };
+        // One owner would not reveal the stored rows that have fewer replicas.
+        let asked = if one_is_enough && self.message != stored::MESSAGE { &owners[..1] } else { &owners };
         self.walk((topology, partition), asked, patience, tried, given, sender).await
+    }
+
+    fn is_of_registers(&self) -> bool {
+        self.shared.master.services[self.service].holds_registers()
     }
 
     /// Returns the node's current topology, unless a resolved fork has made the ring smaller: its partitions would overlap
@@ -280,7 +293,8 @@ impl Scan {
                 while walks[index].rows.is_empty() && !walks[index].end {
                     let page = self.next_page(partition, &mut walks, index, patience).await;
                     page.inspect_err(|failure| {
-                        tried.note(owners[index].0, partition.1, failure, owners.len() == 1)
+                        let is_replaceable = owners.len() == 1 || self.is_of_registers();
+                        tried.note(owners[index].0, partition.1, failure, is_replaceable);
                     })?;
                 }
             }
@@ -302,8 +316,11 @@ impl Scan {
 
     /// Resolves the rows without an agreed reply by quorum reads. Returns the results, and the keys of corrupt rows.
     async fn resolve(&self, rows: Vec<MergedRow>) -> Result<(Vec<RawRow>, Vec<Bytes>), Failure> {
-        let replies = stream::iter(rows).map(async |MergedRow { at: (position, key), reply }| {
+        let replies = stream::iter(rows).map(async |MergedRow { at: (position, key), reply, disputed }| {
             let reply = match reply {
+                None if self.message == stored::MESSAGE => {
+                    self.reconcile(position, &key, disputed).await.map(Some)
+                }
                 Some(reply) => Ok(Some(reply)),
                 None => self.read(position, &key).await,
             };
@@ -336,7 +353,7 @@ impl Scan {
         let started = self.shared.env.now();
         let mut page = self.page(partition, &walks[index], patience).await;
         let lacks = matches!(&page, Err(failure) if failure.code == FailureCode::NotReady);
-        if lacks && !walks[index].partial && can_do_without(walks, index, self.n) {
+        if lacks && !self.is_of_registers() && !walks[index].partial && can_do_without(walks, index, self.n) {
             walks[index].partial = true;
             page = self.page(partition, &walks[index], patience).await;
         }
@@ -395,6 +412,27 @@ fn can_do_without(walks: &[OwnerWalk], index: usize, n: u8) -> bool {
     whole > n / 2 || (whole > 0 && all >= n)
 }
 
+/// What an owner computes from each row.
+enum Evaluation {
+    Message,
+    Stored(stored::StoredQuery),
+}
+
+impl Evaluation {
+    fn admit(
+        &self,
+        shared: &Shared,
+        topology: &Topology,
+        service: usize,
+        partition: Partition,
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Message => Ok(()),
+            Self::Stored(query) => query.admit(shared, topology, service, partition),
+        }
+    }
+}
+
 /// Answers one page from this node's rows.
 pub(crate) async fn serve(
     shared: &Arc<Shared>,
@@ -409,9 +447,11 @@ pub(crate) async fn serve(
     }
     let (has_after, position, message) = (body.get_u8() != 0, Position(body.get_u64_le()), body.get_u16_le());
     let of = &shared.master.services[service];
-    if !of.scans.contains_key(&message) {
-        return Err(Failure::new(FailureCode::Unsupported));
-    }
+    let evaluation = match message {
+        stored::MESSAGE => Evaluation::Stored(stored::StoredQuery::decode(body.clone())?),
+        _ if of.scans.contains_key(&message) => Evaluation::Message,
+        _ => return Err(Failure::new(FailureCode::Unsupported)),
+    };
     let partition = topology.partition(head.position);
     crate::vnode::master::fence(topology, partition, head)?;
     // A listing must not treat keys in a lost range as absent.
@@ -420,6 +460,7 @@ pub(crate) async fn serve(
     if lacks() {
         return Err(lacking());
     }
+    evaluation.admit(shared, topology, service, partition)?;
     let query = RangeQuery {
         table: items_table(of.code),
         first: partition.first(),
@@ -437,6 +478,7 @@ pub(crate) async fn serve(
     // the start of its partition's scan.
     let now = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
     crate::vnode::master::fence(&now, now.partition(head.position), head)?;
+    evaluation.admit(shared, &now, service, partition)?;
     let mut out = BytesMut::with_capacity(4_096);
     out.put_u8(u8::from(slice.end));
     match slice.rows.last() {
@@ -445,7 +487,7 @@ pub(crate) async fn serve(
     }
     let now_ms = shared.env.unix_ms();
     for (at, bytes) in &slice.rows {
-        let Ok(Row { body: Body::Item(item), .. }) = of.row(at, bytes, false) else {
+        let Ok(Row { body: Body::Item(item), n_val, .. }) = of.row(at, bytes, false) else {
             shared.metrics.lane.unreadable_rows.increment(1);
             // A row with a corrupt key can't be attributed. Its real key is missing at another position, and is
             // repaired there.
@@ -454,9 +496,13 @@ pub(crate) async fn serve(
             }
             continue;
         };
-        if let Some(item) = of.shown(item, now_ms)
-            && let Some(reply) = of.scan(message, &body, at, &item)?
-        {
+        let reply = match &evaluation {
+            Evaluation::Stored(query) => query.reply(of, n_val, item),
+            Evaluation::Message => {
+                of.shown(item, now_ms).map_or(Ok(None), |item| of.scan(message, &body, at, &item))?
+            }
+        };
+        if let Some(reply) = reply {
             put_row(&mut out, at.position, &at.key, Some(&reply));
         }
     }
@@ -521,6 +567,8 @@ struct MergedRow {
     at: (Position, Bytes),
     /// `None` if the owners disagree, one can't read the row, or a complete owner lacks it.
     reply: Option<Bytes>,
+    /// Without an agreed reply, those of the owners that have the row.
+    disputed: Vec<Option<Bytes>>,
 }
 
 /// Merges the rows that the buffered pages cover.
@@ -540,7 +588,9 @@ fn merge(walks: &mut [OwnerWalk]) -> Vec<MergedRow> {
             }
         }
         all_agree &= replies.windows(2).all(|two| two[0] == two[1]);
-        merged.push(MergedRow { at, reply: replies.pop().flatten().filter(|_| all_agree) });
+        let reply = replies.last().cloned().flatten().filter(|_| all_agree);
+        let disputed = if reply.is_some() { Vec::new() } else { replies };
+        merged.push(MergedRow { at, reply, disputed });
     }
     merged
 }
@@ -578,7 +628,7 @@ mod tests {
 
     fn texts(rows: &[MergedRow]) -> Vec<String> {
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-        let row = |MergedRow { at, reply }: &MergedRow| {
+        let row = |MergedRow { at, reply, .. }: &MergedRow| {
             format!("{}={}", text(&at.1), reply.as_ref().map_or("?".into(), text))
         };
         rows.iter().map(row).collect()

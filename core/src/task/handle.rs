@@ -20,7 +20,7 @@ const PAGE_TASKS_MAX: usize = 100;
 /// A handle to the tasks of one type: see [`Cluster::tasks`]. Cheap to clone.
 pub struct Tasks<T> {
     node: Cluster,
-    records: Registers<Record>,
+    pub(super) records: Registers<Record>,
     of: PhantomData<fn() -> T>,
 }
 

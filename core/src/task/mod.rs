@@ -27,9 +27,11 @@
 //! runs it.
 
 mod handle;
+mod import;
 mod legacy;
 #[cfg(test)]
 mod model;
+mod operator;
 mod queue;
 pub(crate) mod record;
 mod service;
@@ -37,6 +39,7 @@ mod transitions;
 mod worker;
 
 pub use handle::{FailedPage, TaskState, TaskStatus, Tasks};
+pub use operator::{TaskFilter, TaskPage, UnknownTaskTypeError, UntypedTasks};
 
 use crate::{
     Cluster,
@@ -122,7 +125,10 @@ impl Builder {
     /// As [`Builder::task`], with another bound. With 0 this node runs none, and leaves each task to its other owners.
     #[must_use]
     pub fn task_with_workers<T: Task>(self, workers: usize) -> Self {
-        self.with(|_| service::of::<T>())
-            .worker_as(Role::Plain, T::NAME, move |node| Worker::new::<T>(node).run(workers))
+        self.with(|_| service::of::<T>().importing_tasks::<T>()).worker_as(
+            Role::Plain,
+            T::NAME,
+            move |node| Worker::new::<T>(node).run(workers),
+        )
     }
 }

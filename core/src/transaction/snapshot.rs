@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     Cluster,
-    caspaxos::{AttemptId, Holder},
+    caspaxos::{AttemptId, Holder, Item},
     dispatch::Shared,
     env::TaskHandle,
     register::{Register, RegisterError, Registers, Versioned, versioned},
@@ -106,17 +106,21 @@ impl Snapshot {
         registers: &Registers<R>,
         key: impl AsRef<[u8]>,
     ) -> Result<Option<Versioned<R>>, RegisterError> {
-        let shared = self.cluster.shared();
-        let target = registers.target(key.as_ref())?;
-        let mut item = register::read_stored(shared, &target).await?.unwrap_or_default();
+        versioned(&self.item(&registers.target(key.as_ref())?).await?)
+    }
+
+    /// As [`Snapshot::get`], for any type. A before-image has no expiry time.
+    pub(crate) async fn item(&self, target: &Target) -> Result<Item, RegisterError> {
+        let mut item = register::read_stored(self.cluster.shared(), target).await?.unwrap_or_default();
 
         let id = self.claim.as_ref().map(|claim| claim.id);
         // An image of an earlier snapshot would hide writes that were acknowledged before this one began.
         if let Some(image) = item.detach().image.filter(|image| Some(image.snapshot) == id) {
             item.token = image.version.token;
             item.payload = image.version.payload;
+            item.due_ms = None;
         }
-        versioned(&item)
+        Ok(item)
     }
 
     /// Lists keys by an index whose terms depend only on the key. It includes those that later transactions have

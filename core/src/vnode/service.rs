@@ -141,6 +141,8 @@ pub(crate) struct ErasedService {
     pub(crate) index: IndexUpkeep,
     /// Writes back a lost value. Set only in a service of registers.
     pub(crate) salvage: Option<SalvageFn>,
+    /// Converts a value of a backup. Set only in a service of registers.
+    pub(crate) import: Option<crate::register::ImportFn>,
     /// See [`Vnode::REFERENCED_BY_REGISTERS`].
     pub(crate) is_referenced_by_registers: bool,
     /// See [`Vnode::N_VALS_DECLARED_BY`].
@@ -216,6 +218,7 @@ impl ErasedService {
             handlers: FxHashMap::default(),
             index: IndexUpkeep::default(),
             salvage: None,
+            import: None,
             is_referenced_by_registers: V::REFERENCED_BY_REGISTERS,
             n_vals_declared_by: V::N_VALS_DECLARED_BY,
             position: V::position,

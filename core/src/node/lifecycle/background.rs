@@ -113,6 +113,7 @@ impl Background {
 
 async fn once_serving<Fut: Future<Output = ()>>(node: Cluster, work: impl FnOnce(Cluster) -> Fut) {
     if node.serving().await.is_ok() {
+        node.restored().await;
         work(node).await;
     }
 }

@@ -50,7 +50,7 @@ impl Scan {
         owners.unserved() == 0 && owners.entries().iter().all(|owner| error.is_corrupt_on(owner.node))
     }
 
-    async fn read_replicas(&self, at: &RowKey, need: u8) -> Result<read::RawFound, RequestError> {
+    pub(super) async fn read_replicas(&self, at: &RowKey, need: u8) -> Result<read::RawFound, RequestError> {
         let spec = ReadSpec {
             service: self.service,
             at: at.clone(),

@@ -61,6 +61,7 @@ impl ErasedService {
             handlers: today.handlers.clone(),
             index: today.index.clone(),
             salvage: None,
+            import: None,
             is_referenced_by_registers: today.is_referenced_by_registers,
             n_vals_declared_by: today.n_vals_declared_by,
             position: today.position,

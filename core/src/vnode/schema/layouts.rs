@@ -499,6 +499,16 @@ impl ItemLayouts {
         Ok(Row { tag: self.tag().with_partial(row.tag.is_partial()), body: Body::Item(item), ..row })
     }
 
+    /// Converts an item of a backup to the version that this instance writes. Returns `None` unless `shape` is that
+    /// version or a declared earlier one, since a downgrade would lose data.
+    pub(crate) fn import(&self, shape: u64, item: Bytes) -> Option<Bytes> {
+        if shape == self.shape() {
+            return Some(item);
+        }
+        let earlier = self.earlier.iter().find(|earlier| earlier.shape == shape && self.former.is_none())?;
+        (earlier.up)(&item)
+    }
+
     /// Encodes an item for quarantine. The first byte is N, and its highest bit says that a version number follows.
     /// Without one, the item has the version that an earlier release wrote last, so that the earlier release can still
     /// read it.

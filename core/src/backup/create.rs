@@ -1,0 +1,164 @@
+//! Creates a backup: reads each service of a running cluster, in an order that repeats work rather than losing it.
+
+use super::{
+    BackupError, BackupSummary, SavedService, ServiceKind, default_n,
+    format::{BackupWriter, Header, SavedRow, ServiceHeader},
+};
+use crate::{
+    Cluster,
+    consensus::PropertySet,
+    register::scan::ItemScan,
+    request::{RequestError, scan::stored::StoredScan},
+    transaction::Snapshot,
+};
+use rondel_proto::boxed;
+use std::collections::BTreeSet;
+use tokio::io::AsyncWrite;
+
+impl Cluster {
+    /// Writes a backup of all durable services that this node has, in bounded memory and while requests go on.
+    ///
+    /// The backup has every write that a majority had acknowledged before the call, and each transaction wholly or not at
+    /// all. It may have any of the later writes.
+    ///
+    /// # Errors
+    /// [`BackupError`]. Every partition needs a majority of its replicas.
+    #[boxed]
+    pub async fn back_up(
+        &self,
+        output: &mut (dyn AsyncWrite + Unpin + Send),
+    ) -> Result<BackupSummary, BackupError> {
+        if self.awaits_restore() {
+            return Err(BackupError::AwaitsRestore);
+        }
+
+        let services = SavedService::all(self);
+        let of_kind =
+            |kind| services.iter().copied().filter(|service| service.kind() == kind).collect::<Vec<_>>();
+        let writer = BackupWriter::open(output, header(self, &services)).await?;
+        let mut backup = Backup { cluster: self, writer, highest_token: 0 };
+
+        // A task that ends during the backup must run again, because the backup may lack its effects.
+        for service in of_kind(ServiceKind::Tasks) {
+            backup.save_registers(service, None).await?;
+        }
+        // A table that a change handler derives from registers can catch up with them, but could never go back.
+        for service in of_kind(ServiceKind::Table) {
+            backup.save_table(service).await?;
+        }
+
+        let snapshot = self.snapshot().await?;
+        for service in of_kind(ServiceKind::Registers) {
+            backup.save_registers(service, Some(&snapshot)).await?;
+        }
+        snapshot.finish().await?;
+
+        // The saved registers may rely on tasks and items that are newer than the first pass.
+        for service in of_kind(ServiceKind::Tasks) {
+            backup.save_registers(service, None).await?;
+        }
+        for service in of_kind(ServiceKind::Table) {
+            if service.of.is_referenced_by_registers {
+                backup.save_table(service).await?;
+            }
+        }
+
+        Ok(backup.writer.finish(backup.highest_token.max(self.register_token_bound())).await?)
+    }
+}
+
+fn header(cluster: &Cluster, services: &[SavedService<'_>]) -> Header {
+    let services = services.iter().map(|service| {
+        let sets = cluster.properties_of(service.of.name).current();
+        let properties =
+            sets.iter().map(|(name, set)| PropertySet { name: name.into(), ..set.clone() }).collect();
+        ServiceHeader { name: service.of.name.into(), kind: service.kind(), properties }
+    });
+    Header {
+        id: cluster.env().random_u128(),
+        began_ms: cluster.env().unix_ms(),
+        services: services.collect(),
+    }
+}
+
+/// A backup in progress.
+struct Backup<'a> {
+    cluster: &'a Cluster,
+    writer: BackupWriter<'a>,
+    highest_token: u64,
+}
+
+impl Backup<'_> {
+    async fn save_registers(
+        &mut self,
+        service: SavedService<'_>,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<(), BackupError> {
+        let incomplete = |source| BackupError::Incomplete { service: service.of.name, source };
+        let mut scan = ItemScan::new(self.cluster, service.index, snapshot);
+        self.writer.begin_pass(service.of.name).await?;
+
+        while let Some((target, item)) = scan.next(&|_| true).await.map_err(incomplete)? {
+            let Some(payload) = item.payload else { continue };
+            let left_ms = payload.ttl_ms.map(|ttl_ms| item.due_ms.unwrap_or(ttl_ms));
+            let expires_ms = left_ms.map(|left_ms| self.cluster.env().unix_ms().saturating_add(left_ms));
+
+            self.highest_token = self.highest_token.max(item.token);
+            let row = SavedRow {
+                key: target.at.key.into(),
+                n: target.n,
+                shape: payload.schema,
+                bytes: payload.bytes,
+                expires_ms,
+            };
+            self.writer.push(row).await?;
+        }
+        Ok(())
+    }
+
+    /// No record lists a table's replication factors, and a scan is complete for only one. So each other factor that the
+    /// first pass comes across gets a pass of its own, which fails if too many of those replicas are down.
+    async fn save_table(&mut self, service: SavedService<'_>) -> Result<(), BackupError> {
+        for n in self.save_items(service, None).await? {
+            self.save_items(service, Some(n)).await?;
+        }
+        Ok(())
+    }
+
+    /// Saves all items, or those with one replication factor. Returns the factors that the scan has seen but not covered.
+    async fn save_items(
+        &mut self,
+        service: SavedService<'_>,
+        only_n: Option<u8>,
+    ) -> Result<BTreeSet<u8>, BackupError> {
+        let SavedService { index, of } = service;
+        let incomplete =
+            |error: RequestError| BackupError::Incomplete { service: of.name, source: error.into() };
+        let n = only_n.unwrap_or_else(|| default_n(self.cluster));
+        let mut scan = StoredScan::start(self.cluster.shared(), index, n).map_err(incomplete)?;
+        self.writer.begin_pass(of.name).await?;
+
+        let mut uncovered = BTreeSet::new();
+        while let Some(page) = scan.next().await.map_err(incomplete)? {
+            for row in page {
+                uncovered.extend((row.n != n).then_some(row.n));
+                let is_needed = match only_n {
+                    // A tombstone is kept here, since the first pass may have saved a stale replica.
+                    Some(n) => row.n == n,
+                    None => !of.is_tombstone(&row.item, self.cluster.env().passed_ms()),
+                };
+                if is_needed {
+                    let row = SavedRow {
+                        key: row.key.into(),
+                        n: row.n,
+                        shape: of.layouts.shape(),
+                        bytes: row.item.into(),
+                        expires_ms: None,
+                    };
+                    self.writer.push(row).await?;
+                }
+            }
+        }
+        Ok(uncovered)
+    }
+}

@@ -1,0 +1,224 @@
+//! Listings of tasks, and the requests of an operator, who knows a type of task only by its name.
+
+use super::{
+    Task, TaskState, TaskStatus, Tasks,
+    record::{FAILED, Record},
+    transitions::RetryNow,
+};
+use crate::{
+    Cluster,
+    register::{RegisterError, Registers},
+    request::{IndexEntry, IndexPage, IndexQuery},
+};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use rondel_proto::boxed;
+use std::collections::BTreeMap;
+
+/// The most tasks in a page. All their payloads are in memory at once.
+const PAGE_TASKS_MAX: usize = 100;
+
+/// The tasks that a listing includes, by their [state](TaskState).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TaskFilter {
+    /// All tasks that have not ended.
+    All,
+    /// The tasks that wait for their time, or for the end of a backoff.
+    Scheduled,
+    /// The tasks that a node has claimed.
+    Running,
+    /// The tasks that have used all their attempts.
+    Failed,
+}
+
+/// A page of [`Tasks::list`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TaskPage<T> {
+    /// The tasks, sorted by name.
+    pub tasks: Vec<TaskStatus<T>>,
+    /// The `after` of the next page, or `None` on the last one.
+    pub next: Option<String>,
+}
+
+/// A handle to the tasks of one type, without their payloads: see [`Cluster::task_types`]. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct UntypedTasks {
+    name: &'static str,
+    records: Registers<Record>,
+}
+
+/// The program has no type of task with this name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("there is no task type `{}`; there are: {}", name.escape_debug(), if known.is_empty() { "none".into() } else { known.join(", ") })]
+pub struct UnknownTaskTypeError {
+    name: String,
+    known: Vec<&'static str>,
+}
+
+impl Cluster {
+    /// Returns a handle for each type of task that was added to the builder, sorted by name.
+    #[must_use]
+    pub fn task_types(&self) -> Vec<UntypedTasks> {
+        let services = self.shared().master.services.iter().filter(|service| service.holds_tasks);
+        let mut names: Vec<&'static str> = services.map(|service| service.name).collect();
+        names.sort_unstable();
+        names.into_iter().map(|name| UntypedTasks { name, records: self.registers_named(name) }).collect()
+    }
+
+    /// Returns the handle for a [`Task::NAME`].
+    ///
+    /// # Errors
+    /// If no such type was added to the builder.
+    pub fn task_type(&self, name: &str) -> Result<UntypedTasks, UnknownTaskTypeError> {
+        let types = self.task_types();
+        let found = types.iter().find(|tasks| tasks.name == name).cloned();
+        found.ok_or_else(|| UnknownTaskTypeError {
+            name: name.into(),
+            known: types.iter().map(UntypedTasks::name).collect(),
+        })
+    }
+}
+
+impl<T: Task> Tasks<T> {
+    /// Returns up to 100 tasks whose names follow `after`. Only failed tasks have an index, so with any other filter each
+    /// page scans the names of all tasks of the type.
+    ///
+    /// # Errors
+    /// [`RegisterError`], if any partition has no majority.
+    pub async fn list(&self, filter: TaskFilter, after: Option<&str>) -> Result<TaskPage<T>, RegisterError> {
+        let untyped = UntypedTasks { name: T::NAME, records: self.records.clone() };
+        Ok(untyped.page(filter, after).await?.decoded(Record::task))
+    }
+}
+
+impl UntypedTasks {
+    /// Returns the type's [`Task::NAME`].
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// As [`Tasks::list`]. Each [`TaskStatus::task`] is `None`.
+    ///
+    /// # Errors
+    /// As [`Tasks::list`].
+    pub async fn list(&self, filter: TaskFilter, after: Option<&str>) -> Result<TaskPage<()>, RegisterError> {
+        Ok(self.page(filter, after).await?.decoded(|_| None))
+    }
+
+    /// Counts the failed tasks in one index query, whose [limit](IndexQuery::limit) is `max`.
+    ///
+    /// # Errors
+    /// As [`Tasks::list`].
+    pub async fn count_failed(&self, max: usize) -> Result<usize, RegisterError> {
+        Ok(self.failed_names(None, max).await?.entries.len())
+    }
+
+    /// As [`Tasks::retry_now`].
+    ///
+    /// # Errors
+    /// [`RegisterError`].
+    #[boxed]
+    pub async fn retry(&self, name: &str) -> Result<bool, RegisterError> {
+        self.records.alter(name, &RetryNow {}).await
+    }
+
+    /// As [`Tasks::cancel`].
+    ///
+    /// # Errors
+    /// [`RegisterError`].
+    #[boxed]
+    pub async fn cancel(&self, name: &str) -> Result<bool, RegisterError> {
+        self.records.delete(name).await
+    }
+
+    #[boxed]
+    async fn page(&self, filter: TaskFilter, after: Option<&str>) -> Result<RecordPage, RegisterError> {
+        if filter == TaskFilter::Failed {
+            return self.failed_page(after).await;
+        }
+
+        // The scan is in ring order, so the page keeps the first names that it has seen so far.
+        let mut page = RecordPage::default();
+        let mut scan = self.records.scan();
+        loop {
+            let is_wanted = |key: &[u8]| {
+                after.is_none_or(|after| key > after.as_bytes())
+                    && page.next.as_deref().is_none_or(|last| key < last)
+            };
+            let Some((key, found)) = scan.next_where(&is_wanted).await? else { return Ok(page) };
+
+            if filter.includes(&found.value) {
+                page.records.insert(key, found.value);
+            }
+            if page.records.len() > PAGE_TASKS_MAX {
+                page.records.pop_last();
+                page.next = page.records.keys().next_back().cloned();
+            }
+        }
+    }
+
+    async fn failed_page(&self, after: Option<&str>) -> Result<RecordPage, RegisterError> {
+        let IndexPage { entries, more } = self.failed_names(after, PAGE_TASKS_MAX).await?;
+        let next = entries.last().filter(|_| more).map(|entry| entry.key.clone());
+
+        let found = try_join_all(entries.iter().map(|entry| self.records.get(&entry.key))).await?;
+        let records =
+            entries.into_iter().zip(found).filter_map(|(entry, found)| Some((entry.key, found?.value)));
+        Ok(RecordPage {
+            records: records.filter(|(_, record)| TaskFilter::Failed.includes(record)).collect(),
+            next,
+        })
+    }
+
+    #[boxed]
+    async fn failed_names(&self, after: Option<&str>, limit: usize) -> Result<IndexPage, RegisterError> {
+        let after = after.map(|name| IndexEntry { term: Bytes::new(), key: name.to_owned().into() });
+        Ok(self
+            .records
+            .query(&IndexQuery { field: FAILED.into(), after, limit, ..IndexQuery::default() })
+            .await?)
+    }
+}
+
+impl TaskFilter {
+    fn includes(self, record: &Record) -> bool {
+        let exact = match state_of(record) {
+            TaskState::Scheduled(_) => Self::Scheduled,
+            TaskState::Running => Self::Running,
+            TaskState::Failed => Self::Failed,
+        };
+        self == Self::All || self == exact
+    }
+}
+
+/// A [`TaskPage`] whose payloads are still encoded.
+#[derive(Default)]
+struct RecordPage {
+    records: BTreeMap<Bytes, Record>,
+    next: Option<Bytes>,
+}
+
+impl RecordPage {
+    fn decoded<T>(self, decode: fn(&Record) -> Option<T>) -> TaskPage<T> {
+        let name = |key: Bytes| String::from_utf8_lossy(&key).into_owned();
+        let tasks = self.records.into_iter().map(|(key, record)| TaskStatus {
+            name: name(key),
+            task: decode(&record),
+            state: state_of(&record),
+            attempts: record.attempts,
+            error: record.error,
+        });
+        TaskPage { tasks: tasks.collect(), next: self.next.map(name) }
+    }
+}
+
+fn state_of(record: &Record) -> TaskState {
+    match record.wake_ms {
+        None => TaskState::Failed,
+        Some(_) if record.claim.is_some() => TaskState::Running,
+        Some(wake_ms) => TaskState::Scheduled(wake_ms),
+    }
+}
