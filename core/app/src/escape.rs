@@ -59,7 +59,7 @@ impl<W: Write> Write for EscapedLines<W> {
 }
 
 /// Escapes C0, C1 and bidirectional controls, and Unicode's line and paragraph separators.
-fn escape_controls(text: &str) -> String {
+pub(crate) fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len() + 1);
     for character in text.chars() {
         match u32::from(character) {

@@ -1,8 +1,8 @@
 //! HTTP endpoints for monitoring: `/metrics`, `/live`, `/ready` and `/status`.
 
-use crate::program::Program;
+use crate::{gauges, program::Program, recorder};
 use axum::{Router, http::StatusCode, http::header::CONTENT_TYPE, response::IntoResponse, routing::get};
-use metrics_exporter_prometheus::PrometheusHandle;
+use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
     Cluster,
     node::{MemberState, NodeState, NodeStatus},
@@ -12,6 +12,9 @@ use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
+
+pub(crate) const AWAITS_RESTORE: &str =
+    "the program waits for a restore: run `rondel cluster backup restore FILE`";
 
 /// The state that the endpoints report. It exists before the node has started.
 #[derive(Clone)]
@@ -34,12 +37,17 @@ impl Told {
         let Some(cluster) = self.cluster.get() else { return Some("it is starting".into()) };
         let state = cluster.state();
         let state = state.borrow();
+        if *state == NodeState::Serving && cluster.awaits_restore() {
+            return Some(self.program.reword(AWAITS_RESTORE));
+        }
         (*state != NodeState::Serving).then(|| self.program.reword(&said(&state)))
     }
 
     fn status(&self) -> Value {
         let Some(cluster) = self.cluster.get() else { return json!({ "state": "it is starting" }) };
-        let NodeStatus { name, state, cluster, members, hints, .. } = cluster.status();
+        let awaits_restore = cluster.awaits_restore();
+        let NodeStatus { name, state, cluster, mut members, hints, .. } = cluster.status();
+        members.sort_by(|one, other| one.name.cmp(&other.name));
         let members = members.into_iter().map(|member| {
             json!({
                 "name": member.name,
@@ -56,6 +64,7 @@ impl Told {
             "cluster": cluster,
             "members": members.collect::<Vec<_>>(),
             "hints": hints.into_iter().map(|(_, count)| count).sum::<u64>(),
+            "awaits_restore": awaits_restore,
         })
     }
 }
@@ -81,7 +90,7 @@ pub(crate) fn state_of(state: MemberState) -> &'static str {
     }
 }
 
-pub(crate) fn routes(told: &Told, metrics: PrometheusHandle) -> Router {
+pub(crate) fn routes(told: &Told, metrics: Arc<PrometheusRecorder>) -> Router {
     let [for_metrics, for_ready, for_status] = [told.clone(), told.clone(), told.clone()];
     let ready = async move || match for_ready.unready() {
         None => (StatusCode::OK, "ready\n".to_owned()),
@@ -90,7 +99,13 @@ pub(crate) fn routes(told: &Told, metrics: PrometheusHandle) -> Router {
     let scrape = async move || {
         if let Some(cluster) = for_metrics.cluster.get() {
             cluster.refresh_metrics();
+            gauges::set_backup_age(cluster, &metrics);
         }
+        if for_metrics.unready().is_none() {
+            recorder::install();
+        }
+
+        let metrics = metrics.handle();
         metrics.run_upkeep();
         ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.render()).into_response()
     };

@@ -40,6 +40,8 @@
 //! count --data b --port 7410 --join TOKEN     7410 for requests, 7411 for transfers, 7412 for HTTP
 //! count --data a token | status | commit | leave    asks the node that runs there
 //! count --data a cluster --help               lists the commands that remove, replace and recover members
+//! count --data a cluster backup create FILE    saves all tables, registers and tasks
+//! count --data a cluster task list             also: retry, cancel
 //! ```
 //!
 //! A program with [registers](rondel_core::register) may also need these after a failure:
@@ -54,22 +56,28 @@
 //! framework, use [`Cluster::builder`](rondel_core::Cluster::builder).
 
 mod advertise;
+mod backup_file;
 mod commands;
 #[doc(hidden)]
 pub mod escape;
 mod flag;
+mod gauges;
 mod http;
 #[doc(hidden)]
 pub mod log_filter;
 mod program;
+mod recorder;
 mod run;
+mod serve;
 mod settings;
 mod socket;
 mod text_file;
 
-/// The HTTP framework of [`Running::serve_http`].
+/// The HTTP framework of [`Running::serve_http`]. This crate's feature `ws` adds WebSockets to it.
 pub use axum;
 pub use flag::Flag;
+/// The macros for the program's own metrics, which appear on `/metrics` unless it installs its own global recorder.
+pub use metrics;
 pub use run::Running;
 
 use flag::AnyFlag;
@@ -78,7 +86,7 @@ use rondel_core::{
     table::Entry,
     vnode::{BoxError, Storage, Vnode},
 };
-use std::{fmt::Display, str::FromStr};
+use std::{fmt::Display, str::FromStr, time::Duration};
 
 /// The usual imports of a program: `rondel_core::prelude` and this crate's main items.
 pub mod prelude {
@@ -99,6 +107,7 @@ pub struct App {
     args: Option<Vec<String>>,
     flags: Vec<Box<dyn AnyFlag>>,
     parts: Vec<Box<dyn FnOnce(Builder) -> Builder>>,
+    http_grace: Duration,
 }
 
 impl std::fmt::Debug for App {
@@ -110,7 +119,7 @@ impl std::fmt::Debug for App {
 /// Creates a program that reads its settings from the command line, the environment and the `--config` file, in that
 /// order of precedence.
 pub fn app() -> App {
-    App { config: None, args: None, flags: Vec::new(), parts: Vec::new() }
+    App { config: None, args: None, flags: Vec::new(), parts: Vec::new(), http_grace: serve::GRACE_DEFAULT }
 }
 
 impl App {
@@ -143,6 +152,13 @@ impl App {
         );
 
         self.flags.push(Box::new(flag.clone()));
+        self
+    }
+
+    /// Sets how long [`Running::serve_http`] waits for the requests in flight when the program must stop. Default: 5 s.
+    /// The program as a whole has 30 s.
+    pub fn http_grace(mut self, grace: Duration) -> Self {
+        self.http_grace = grace;
         self
     }
 
@@ -179,6 +195,10 @@ mod transactions {}
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/deploying.md")]
 mod deploying {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/operating.md")]
+mod operating {}
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/core-in-detail.md")]

@@ -2,13 +2,14 @@
 
 use crate::{
     App, Result,
-    commands::{Command, slips},
+    commands::{ClusterCommand, Command, slips},
+    gauges,
     http::{self, Told},
     program::{LogWriter, Program},
+    recorder,
     settings::{Settings, Unread, is_member},
     socket,
 };
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 use rondel_core::{
     Cluster,
     env::Env,
@@ -17,7 +18,6 @@ use rondel_core::{
     vnode::BoxError,
 };
 use std::{
-    fmt::Display,
     io::{IsTerminal as _, Write as _},
     net::SocketAddr,
     ops::Deref,
@@ -26,7 +26,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::{TcpListener, ToSocketAddrs},
+    net::TcpListener,
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
 };
@@ -37,10 +37,6 @@ const STOP_WITHIN: Duration = Duration::from_secs(30);
 const REMOVED_WITHIN: Duration = Duration::from_secs(60);
 /// How often a node that is out of service because of a fork checks whether the fork is resolved.
 const FORK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Histogram buckets for latencies, in seconds.
-const SECONDS: [f64; 12] = [0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
-/// Histogram buckets for all other metrics.
-const COUNTS: [f64; 8] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 65_536.0, 1_048_576.0];
 
 /// A ready node: a [`Cluster`], together with the process's arguments and shutdown signal.
 #[derive(Debug, Clone)]
@@ -48,6 +44,7 @@ pub struct Running {
     cluster: Cluster,
     stopping: watch::Receiver<bool>,
     args: Arc<[String]>,
+    pub(crate) http_grace: Duration,
 }
 
 impl Running {
@@ -56,25 +53,6 @@ impl Running {
     pub async fn stopping(&self) {
         // The sender lives as long as the program.
         let _ = self.stopping.clone().wait_for(|stops| *stops).await;
-    }
-
-    /// Serves HTTP until the program must [stop](Self::stopping), and then finishes the requests in flight.
-    ///
-    /// # Errors
-    /// If the address is in use, not local, or not permitted.
-    pub async fn serve_http(
-        &self,
-        address: impl ToSocketAddrs + Display,
-        routes: axum::Router,
-    ) -> Result<()> {
-        let listener = TcpListener::bind(&address)
-            .await
-            .map_err(|error| format!("cannot listen for HTTP at {address}: {error}"))?;
-        let address = listener.local_addr()?;
-        tracing::info!(%address, "serving HTTP");
-
-        let node = self.clone();
-        Ok(axum::serve(listener, routes).with_graceful_shutdown(async move { node.stopping().await }).await?)
     }
 
     /// Returns the positional arguments of the command line.
@@ -106,7 +84,11 @@ impl App {
     ///
     /// Logs go to standard error, unless the program has installed its own subscriber.
     pub fn run(self, serve: impl AsyncFnOnce(Running) -> Result<()>) -> ExitCode {
-        match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        match tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .on_thread_start(recorder::watch_thread)
+            .build()
+        {
             Ok(runtime) => {
                 let code = runtime.block_on(self.run_here(serve));
                 // The node has stopped. Do not wait for blocked tasks, such as a read from standard input.
@@ -145,21 +127,24 @@ impl App {
                 Err(Unread::Value(error)) => return Err(error),
             },
         };
-        let env = Env::production();
+        let env = Env::production_with(recorder::watch_thread);
         if settings.has_command() {
-            if let Err(error) = Command::of(&program, &settings.words) {
-                return Ok(End::Usage(error));
-            }
-            let output = socket::send(&env, &settings.node.data_dir, &settings.words).await?;
+            let dir = &settings.node.data_dir;
+            let output = match Command::of(&program, &settings.words) {
+                Err(error) => return Ok(End::Usage(error)),
+                Ok(Command::Cluster(ClusterCommand::Backup(command))) => command.send(&env, dir).await?,
+                Ok(_) => socket::send(&env, dir, &settings.words).await?,
+            };
             std::io::stdout().write_all(output.as_bytes())?;
             return Ok(End::Done);
         }
         check_args(&program, declared_args, &settings).await?;
         log(&program, &settings.log)?;
         let mut signals = Signals::new()?;
-        let (told, recorder) = (Told::new(program.clone()), Arc::new(recorder()?));
+        let told = Told::new(program.clone());
+        let recorder = recorder::create()?;
         if let Some(at) = settings.http {
-            open(&env, at, http::routes(&told, recorder.handle())).await?;
+            open(&env, at, http::routes(&told, recorder.clone())).await?;
         }
         if let Some(hosts) = &settings.advertised {
             tokio::select! {
@@ -169,7 +154,8 @@ impl App {
             }
         }
         let dir = settings.node.data_dir.clone();
-        let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder);
+        let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder.clone());
+        let builder = builder.worker("operator-gauges", move |node| gauges::run(node, recorder.clone()));
         let builder = builder.seed_hosts(settings.seeds);
         let builder = self.parts.into_iter().fold(builder, |node, part| part(node));
         let cluster = tokio::select! {
@@ -185,7 +171,12 @@ impl App {
             tracing::info!("others join with --join {token}");
         }
         let (stop, stopping) = watch::channel(false);
-        let running = Running { cluster: cluster.clone(), stopping, args: settings.words.into() };
+        let running = Running {
+            cluster: cluster.clone(),
+            stopping,
+            args: settings.words.into(),
+            http_grace: self.http_grace,
+        };
         let outcome = tokio::select! {
             biased;
             () = signals.next() => Some(Ok(())),
@@ -256,8 +247,13 @@ async fn served(
     signals: &mut Signals,
     serve: impl AsyncFnOnce(Running) -> Result<()>,
 ) -> Option<Result<()>> {
-    tracing::info!(node = node.name(), "serving");
-    let mut program = std::pin::pin!(serve(node.clone()));
+    let mut program = std::pin::pin!(async {
+        if !until_restored(node).await {
+            return Ok(());
+        }
+        tracing::info!(node = node.name(), "serving");
+        serve(node.clone()).await
+    });
     let leaves = tokio::select! {
         biased;
         outcome = &mut program => return Some(outcome),
@@ -283,6 +279,18 @@ async fn served(
         }
     }
     Some(outcome)
+}
+
+/// Holds the program back while its cluster waits for a restore. Returns false if it must stop first.
+async fn until_restored(node: &Running) -> bool {
+    if node.awaits_restore() {
+        tracing::info!("{}", http::AWAITS_RESTORE);
+    }
+    tokio::select! {
+        biased;
+        () = node.restored() => true,
+        () = node.stopping() => false,
+    }
 }
 
 /// Completes if the node goes out of service for lack of disk space or file descriptors, which a restart may fix.
@@ -331,13 +339,6 @@ fn log(program: &Program, filter: &str) -> Result<()> {
     // A program that has installed its own subscriber keeps it.
     let _ = logs.with_ansi(std::io::stderr().is_terminal()).try_init();
     Ok(())
-}
-
-fn recorder() -> Result<PrometheusRecorder> {
-    let builder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS)?
-        .set_buckets(&COUNTS)?;
-    Ok(builder.build_recorder())
 }
 
 async fn open(env: &Env, at: SocketAddr, routes: axum::Router) -> Result<()> {

@@ -22,6 +22,9 @@ const PORT: u16 = 7400;
 /// The file that marks a data directory as that of a member.
 const DECIDED_FILE: &str = "decided";
 
+/// The switch that founds a cluster for a restore. A program that has a flag of this name keeps it.
+const FOR_RESTORE: &str = "for-restore";
+
 /// Each setting's name, value placeholder and help text.
 const SETTINGS: [(&str, &str, &str); 14] = [
     ("data", "DIR", "Data directory; created if it is missing [default: PROGRAM-data]"),
@@ -119,7 +122,10 @@ impl Settings {
                 None => flag.set(None)?,
             }
         }
-        let settings = layers.settings(program)?;
+        let mut settings = layers.settings(program)?;
+        if offers_restore(own_flags) && layers.parsed(FOR_RESTORE)? == Some(true) {
+            settings.node.found_for_restore();
+        }
         Ok(Self { words, are_words_escaped, ..settings })
     }
 
@@ -132,6 +138,10 @@ impl Settings {
 /// Returns the names of all settings.
 pub(crate) fn names(own_flags: &[Box<dyn AnyFlag>]) -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().map(|(name, ..)| *name).chain(own_flags.iter().map(|flag| flag.name()))
+}
+
+fn offers_restore(own_flags: &[Box<dyn AnyFlag>]) -> bool {
+    own_flags.iter().all(|flag| flag.name() != FOR_RESTORE)
 }
 
 /// Whether a data directory belongs to a cluster already.
@@ -187,10 +197,16 @@ fn command(program: &Program, own_args: Option<&[String]>, own_flags: &[Box<dyn 
             format!("{prefix}_{}", name.to_ascii_uppercase().replace('-', "_")).leak();
         Arg::new(name).long(name).env(variable).hide_env_values(true)
     };
+    let switch =
+        |arg: Arg| arg.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true");
+    let for_restore = offers_restore(own_flags).then(|| {
+        switch(arg(FOR_RESTORE))
+            .help("With --found: hold the program back on all nodes until a backup is restored")
+    });
     let own_flags = own_flags.iter().map(|flag| {
         let arg = arg(flag.name()).help(flag.help());
         match flag.is_switch() {
-            true => arg.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true"),
+            true => switch(arg),
             false => arg.value_name("VALUE").allow_negative_numbers(true),
         }
     });
@@ -199,7 +215,10 @@ fn command(program: &Program, own_args: Option<&[String]>, own_flags: &[Box<dyn 
     let own_args = own_args.map_or_else(|| "[ARG]...".to_owned(), |names| names.join(" "));
     let starts = format!("{program} [OPTIONS] {own_args}");
     let usage = format!("{}\n       {program} [OPTIONS] COMMAND", starts.trim_end());
-    Command::new(program).args(flags).override_usage(usage).after_help(commands::Command::summary())
+    Command::new(program)
+        .args(flags.chain(for_restore))
+        .override_usage(usage)
+        .after_help(commands::Command::summary())
 }
 
 fn read_file(name: &str, own_flags: &[Box<dyn AnyFlag>]) -> Result<BTreeMap<String, String>, BoxError> {
@@ -208,7 +227,7 @@ fn read_file(name: &str, own_flags: &[Box<dyn AnyFlag>]) -> Result<BTreeMap<Stri
     table
         .into_iter()
         .map(|(key, value)| {
-            if key == "config" || !names(own_flags).any(|name| name == key) {
+            if key == "config" || !names(own_flags).chain([FOR_RESTORE]).any(|name| name == key) {
                 let known: Vec<&str> = names(own_flags).filter(|it| *it != "config").collect();
                 return Err(format!(
                     "{name}: `{key}` is not a setting; valid settings: {}",
@@ -221,7 +240,7 @@ fn read_file(name: &str, own_flags: &[Box<dyn AnyFlag>]) -> Result<BTreeMap<Stri
                 toml::Value::String(text) => text,
                 toml::Value::Integer(number) => number.to_string(),
                 toml::Value::Float(number) if is_own => number.to_string(),
-                toml::Value::Boolean(is_on) if is_own => is_on.to_string(),
+                toml::Value::Boolean(is_on) if is_own || key == FOR_RESTORE => is_on.to_string(),
                 _ => return Err(format!("{name}: `{key}` takes a string or a number").into()),
             };
             Ok((key, value))
@@ -413,6 +432,15 @@ mod tests {
             assert!(!settings.has_command(), "{args:?}");
             assert_eq!(settings.words, words);
         }
+    }
+
+    #[test]
+    fn a_program_keeps_its_own_flag_with_the_name_of_the_restore_switch() {
+        assert_eq!(read(&["--for-restore"]).unwrap().node.founding_properties.len(), 1);
+
+        let own = Flag::new(FOR_RESTORE, 0, "");
+        let settings = read_with(&crate::app().flag(&own).flags, &["--for-restore", "7"]).unwrap();
+        assert_eq!((own.get(), settings.node.founding_properties.len()), (7, 0));
     }
 
     #[test]

@@ -3,6 +3,9 @@
 //!
 //! A request is a single word, or a JSON array of words. The answer is the text to print. Single words stay bare so that
 //! the shortcuts work between the builds before and after an upgrade.
+//!
+//! During a command that has no time limit, the node sends heartbeats before its answer. It abandons the command once the
+//! sender has gone.
 
 use crate::{
     Result,
@@ -35,7 +38,9 @@ const OF_EARLIER_BUILD: [&str; 3] = [
 ];
 /// How long a request may take to arrive.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than the slowest command, a recovery, can take.
+const HEARTBEAT: u8 = 0;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than the slowest command without heartbeats, a recovery, can take.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Room for several names of members, which have 64 bytes at most.
 const REQUEST_BYTES_MAX: u64 = 4096;
@@ -56,21 +61,29 @@ pub(crate) async fn send(env: &Env, dir: &Path, words: &[String]) -> Result<Stri
         };
         format!("no node answers in {}: {advice} ({error})", dir.display())
     })?;
-    let mut answer = String::new();
-    let exchange = async {
-        stream.write_all(request.as_bytes()).await?;
-        stream.shutdown().await?;
-        stream.read_to_string(&mut answer).await
-    };
-    let is_complete = matches!(env.timeout(ANSWER_TIMEOUT, exchange).await, Ok(Ok(1..)));
+    let answer = exchange(env, &mut stream, &request).await.unwrap_or_default();
     match answer.strip_prefix(REFUSED) {
         Some(why) if OF_EARLIER_BUILD.iter().any(|part| why.contains(part)) => {
             Err("the node runs an earlier build, which lacks this command: restart it with this one".into())
         }
         Some(why) => Err(why.trim_end().into()),
-        None if is_complete => Ok(answer),
+        None if !answer.is_empty() => Ok(answer),
         None => Err("the node has exited or hangs, and may or may not have carried out the command: check on another member".into()),
     }
+}
+
+async fn exchange(env: &Env, stream: &mut UnixStream, request: &str) -> Result<String> {
+    env.timeout(ANSWER_TIMEOUT, stream.write_all(request.as_bytes())).await??;
+    stream.shutdown().await?;
+
+    let mut first = HEARTBEAT;
+    while first == HEARTBEAT {
+        first = env.timeout(ANSWER_TIMEOUT, stream.read_u8()).await??;
+    }
+
+    let mut answer = vec![first];
+    env.timeout(ANSWER_TIMEOUT, stream.read_to_end(&mut answer)).await??;
+    Ok(String::from_utf8(answer)?)
 }
 
 /// Whether a node listens in `dir`.
@@ -109,10 +122,25 @@ async fn answer(env: &Env, told: &Told, mut stream: UnixStream) -> Result<()> {
         .await??;
     let output = async {
         let cluster = told.cluster.get().ok_or("the node is starting: try again in a moment")?;
-        execute(cluster, &told.program, parse(&told.program, &request)?).await
+        let command = parse(&told.program, &request)?;
+        let is_long = command.is_long();
+        tokio::select! {
+            output = execute(cluster, &told.program, command) => output,
+            error = send_heartbeats(env, &mut stream), if is_long => Err(error.into()),
+        }
     };
     let answer = output.await.unwrap_or_else(|error| format!("{REFUSED}{error}\n"));
     Ok(stream.write_all(told.program.reword(&answer).as_bytes()).await?)
+}
+
+/// Returns only when the sender of the command has gone.
+async fn send_heartbeats(env: &Env, stream: &mut UnixStream) -> io::Error {
+    loop {
+        if let Err(error) = stream.write_u8(HEARTBEAT).await {
+            return error;
+        }
+        env.sleep(HEARTBEAT_INTERVAL).await;
+    }
 }
 
 fn parse(program: &Program, request: &str) -> Result<Command> {

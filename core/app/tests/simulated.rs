@@ -2,6 +2,8 @@
 
 #![expect(dead_code, reason = "nobody calls what `main` does")]
 
+mod backup;
+mod bank;
 #[path = "../examples/chat.rs"]
 mod chat;
 #[path = "../examples/coordination/main.rs"]
@@ -10,6 +12,7 @@ mod coordination;
 mod jobs;
 #[path = "../examples/sessions.rs"]
 mod sessions;
+mod task_listing;
 #[path = "../examples/tea-time/main.rs"]
 mod tea_time;
 #[path = "../examples/words.rs"]

@@ -1,6 +1,6 @@
 //! Executes an admin command on the running node, and returns the text to print.
 
-use super::{ClusterCommand, Command, feeds, registers, report};
+use super::{ClusterCommand, Command, feeds, registers, report, tasks};
 use crate::{Result, program::Program};
 use rondel_core::{
     Cluster,
@@ -35,7 +35,10 @@ impl Executor<'_> {
     async fn run(&self, command: Command) -> Result<String> {
         match command {
             Command::Status => {
-                Ok(report::status(self.cluster, self.program) + &feeds::alerts(self.cluster, self.program))
+                let tasks = tasks::alerts(self.cluster, self.program).await;
+                Ok(report::status(self.cluster, self.program)
+                    + &feeds::alerts(self.cluster, self.program)
+                    + &tasks)
             }
             Command::Token => self.token().await,
             Command::Commit => {
@@ -98,6 +101,8 @@ impl Executor<'_> {
                 Ok(report::fork_resolution(&keep, dry_run, &resolution))
             }
             ClusterCommand::Feed(command) => command.run(cluster).await,
+            ClusterCommand::Backup(command) => command.run(cluster).await,
+            ClusterCommand::Task(command) => command.run(cluster).await,
             ClusterCommand::SetAside { restore, discard } => self.set_aside(restore, discard).await,
         }
     }

@@ -2,11 +2,13 @@
 //!
 //! Except for four shortcuts, all are subcommands of `cluster`, which leaves other words free for the program.
 
+mod backup;
 mod execute;
 mod feeds;
 mod registers;
 mod report;
 pub(crate) mod slips;
+mod tasks;
 
 pub(crate) use execute::execute;
 
@@ -33,7 +35,7 @@ pub(crate) enum Command {
     Commit,
     /// Decommission this node: hand off its data and stop it
     Leave,
-    /// List, remove, replace and recover members: see `cluster --help`
+    /// Manage members, backups, tasks and feeds: see `cluster --help`
     #[command(subcommand)]
     Cluster(ClusterCommand),
 }
@@ -152,6 +154,12 @@ pub(crate) enum ClusterCommand {
     /// List and delete change feeds, or skip a change
     #[command(subcommand)]
     Feed(feeds::FeedCommand),
+    /// Create, verify and restore backups of all tables, registers and tasks
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
+    /// List, retry and cancel tasks
+    #[command(subcommand)]
+    Task(tasks::TaskCommand),
 }
 
 impl Command {
@@ -161,6 +169,11 @@ impl Command {
             [word] if SHORTCUTS.contains(&word.as_str()) => true,
             _ => words.first().is_some_and(|word| word == GROUP),
         }
+    }
+
+    /// Whether the command's duration grows with the amount of data.
+    pub(crate) fn is_long(&self) -> bool {
+        matches!(self, Self::Cluster(ClusterCommand::Backup(_) | ClusterCommand::Task(_)))
     }
 
     /// The commands, as the program's help lists them.

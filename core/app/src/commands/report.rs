@@ -2,7 +2,8 @@
 
 use super::registers;
 use crate::{
-    http::{said, state_of},
+    escape::escape_controls,
+    http::{AWAITS_RESTORE, said, state_of},
     program::Program,
 };
 use rondel_core::{
@@ -44,7 +45,9 @@ impl Names {
 
 /// This node's state, and a line for each member.
 pub(super) fn status(cluster: &Cluster, program: &Program) -> String {
-    let status = cluster.status();
+    let mut status = cluster.status();
+    status.members.sort_by(|one, other| one.name.cmp(&other.name));
+
     let mut text = format!("{}: {}\n", status.name, said(&status.state));
     let width = status.members.iter().map(|member| member.name.chars().count()).max().unwrap_or(0);
     for member in &status.members {
@@ -52,6 +55,9 @@ pub(super) fn status(cluster: &Cluster, program: &Program) -> String {
         let trouble = member.trouble.as_deref().unwrap_or_default();
         let line = format!("{name:width$}  {state:7}  {slots:4} slots  {trouble}");
         let _ = writeln!(text, "{}", line.trim_end());
+    }
+    if cluster.awaits_restore() {
+        let _ = writeln!(text, "{AWAITS_RESTORE}");
     }
     text + &alerts(cluster, program) + &unhealthy_workers(cluster)
 }
@@ -65,7 +71,11 @@ fn unhealthy_workers(cluster: &Cluster) -> String {
             WorkerHealth::Stopped => "has stopped after a panic",
             _ => return None,
         };
-        Some(format!("the worker `{}` {problem}: {}\n", worker.name, worker.failure?.message))
+        Some(format!(
+            "the worker `{}` {problem}: {}\n",
+            worker.name,
+            escape_controls(&worker.failure?.message)
+        ))
     };
     cluster.env().workers().into_iter().filter_map(line).collect()
 }
@@ -230,8 +240,18 @@ fn alerts(cluster: &Cluster, program: &Program) -> String {
     blocked.unwrap_or_default() + registers::alerts(cluster, program).as_str()
 }
 
+/// Formats a time span in the largest unit of which it has at least two.
+pub(super) fn span(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
 /// Aligns `rows` under `head`, sorted by their first column.
-fn table<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) -> String {
+pub(super) fn table<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) -> String {
     rows.sort();
     rows.insert(0, head.map(str::to_owned));
     let widths: [usize; N] =

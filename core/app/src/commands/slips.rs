@@ -8,6 +8,8 @@ use crate::program::Program;
 
 /// Commands that are recognised only if spelt exactly, because ordinary words such as `config` resemble them.
 const EXACT_ONLY: [&str; 3] = ["confirm", "partitions", "fallbacks"];
+/// Commands whose names programs may have used as their own arguments before the commands existed.
+const LEFT_TO_PROGRAMS: [&str; 2] = ["backup", "task"];
 
 /// Checks the number of `words` against the arguments that the program has declared.
 pub(crate) fn check_count(program: &Program, declared: &[String], words: &[String]) -> Result<(), String> {
@@ -15,8 +17,10 @@ pub(crate) fn check_count(program: &Program, declared: &[String], words: &[Strin
         return Ok(());
     }
     let takes = if declared.is_empty() { "no arguments".to_owned() } else { declared.join(" ") };
+    let lacks_group = words.first().is_some_and(|first| LEFT_TO_PROGRAMS.contains(&first.as_str()));
     let advice = match resembled(words) {
         Some(command) => format!("did you mean `{program} {command}`?"),
+        None if lacks_group => format!("did you mean `{program} {GROUP} {}`?", words.join(" ")),
         None => format!("see `{program} --help`"),
     };
     Err(match words {
@@ -53,7 +57,7 @@ fn resembled(words: &[String]) -> Option<String> {
     let command = syntax.get_subcommands().find(|command| {
         let name = command.get_name();
         let is_similar = if EXACT_ONLY.contains(&name) { first == name } else { is_near(&first, name) };
-        is_similar && rest.len() <= command.get_positionals().count()
+        is_similar && !LEFT_TO_PROGRAMS.contains(&name) && rest.len() <= command.get_positionals().count()
     })?;
     Some(followed_by_rest(format!("{GROUP} {}", command.get_name())))
 }
@@ -90,8 +94,18 @@ mod tests {
 
     #[test]
     fn ordinary_arguments_resemble_no_command() {
-        for own in ["", "kitchen ann", "127.0.0.1:8000", "serve", "start", "config", "taken ann", "plan ann"]
-        {
+        for own in [
+            "",
+            "kitchen ann",
+            "127.0.0.1:8000",
+            "serve",
+            "start",
+            "config",
+            "taken ann",
+            "plan ann",
+            "backup",
+            "tasks",
+        ] {
             assert_eq!(resembled(&words(own)), None, "{own}");
         }
     }

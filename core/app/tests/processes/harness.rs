@@ -34,7 +34,7 @@ const BLOCKS_PER_RUN: u32 = 64;
 pub(crate) struct Start {
     example: &'static str,
     pub(crate) data: PathBuf,
-    port: u16,
+    pub(crate) port: u16,
     pub(crate) origin: [String; 2],
     /// The program's own arguments.
     pub(crate) words: Vec<String>,
@@ -106,6 +106,10 @@ impl Start {
     }
 
     pub(crate) fn node(&self) -> Node {
+        self.node_logging_to(Stdio::inherit())
+    }
+
+    pub(crate) fn node_logging_to(&self, log: Stdio) -> Node {
         let mut command = Command::new(built(self.example));
         command.arg("--data").arg(&self.data).args(["--port", &self.port.to_string()]);
         command
@@ -113,6 +117,7 @@ impl Start {
             .args(&self.words)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .stderr(log)
             .kill_on_drop(true);
         let mut child = command.spawn().unwrap();
         let stdin = child.stdin.take().unwrap();

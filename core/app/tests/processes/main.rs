@@ -4,6 +4,7 @@
 
 mod harness;
 mod members;
+mod operating;
 
 use harness::{LOOK_EVERY, Node, Start, Status, http, reserve_ports, within_deadline};
 use rondel_core::env::Env;

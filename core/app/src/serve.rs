@@ -1,0 +1,77 @@
+//! The program's own HTTP server: it survives a handler's panic, and no client can keep it from stopping.
+
+use crate::{Result, Running, recorder};
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, State},
+    http::{StatusCode, header::CONTENT_TYPE},
+    middleware::{Next, from_fn_with_state},
+    response::{IntoResponse as _, Response},
+};
+use futures_util::{FutureExt as _, StreamExt as _};
+use rondel_core::env::panic_text;
+use std::{fmt::Display, net::SocketAddr, panic::AssertUnwindSafe, time::Duration};
+use tokio::net::{TcpListener, ToSocketAddrs};
+
+/// Leaves most of the 30 s that Kubernetes grants for the node's own shutdown.
+pub(crate) const GRACE_DEFAULT: Duration = Duration::from_secs(5);
+
+impl Running {
+    /// Serves HTTP until the program must [stop](Self::stopping). Streams of server-sent events then end at once, and
+    /// other requests in flight get a [grace period](crate::App::http_grace). Upgraded connections are not waited for.
+    ///
+    /// A handler gets the client's address as a [`ConnectInfo<SocketAddr>`](axum::extract::ConnectInfo). If it panics,
+    /// the panic is logged, and the response has the status 500.
+    ///
+    /// # Errors
+    /// If the address is in use, not local, or not permitted.
+    pub async fn serve_http(&self, address: impl ToSocketAddrs + Display, routes: Router) -> Result<()> {
+        let listener = TcpListener::bind(&address)
+            .await
+            .map_err(|error| format!("cannot listen for HTTP at {address}: {error}"))?;
+        let address = listener.local_addr()?;
+        tracing::info!(%address, "serving HTTP");
+        recorder::install();
+
+        let node = self.clone();
+        let routes = routes.layer(from_fn_with_state(self.clone(), supervise));
+        let server = axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>())
+            .with_graceful_shutdown(async move { node.stopping().await });
+
+        tokio::select! {
+            biased;
+            outcome = server => outcome?,
+            () = self.stopping().then(|()| self.env().sleep(self.http_grace)) => {
+                tracing::info!(%address, grace = ?self.http_grace, "abandoning the HTTP requests that are still open");
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn supervise(State(node): State<Running>, request: Request, next: Next) -> Response {
+    let method = request.method().clone();
+    let uri = request.uri().clone();
+
+    match AssertUnwindSafe(next.run(request)).catch_unwind().await {
+        // Clients of an event stream reconnect. Any other body must not end cleanly, or a part would pass for the whole.
+        Ok(response) if is_event_stream(&response) => response.map(|body| {
+            Body::from_stream(body.into_data_stream().take_until(async move { node.stopping().await }))
+        }),
+        Ok(response) => response,
+        Err(panic) => {
+            // The query may hold secrets, and so may the panic's text, which the client therefore does not get.
+            tracing::error!(%method, path = uri.path(), panic = panic_text(&*panic), "an HTTP handler has panicked");
+            (StatusCode::INTERNAL_SERVER_ERROR, "the request has failed: see the server's log\n")
+                .into_response()
+        }
+    }
+}
+
+fn is_event_stream(response: &Response) -> bool {
+    response
+        .headers()
+        .get(CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"))
+}

@@ -1,0 +1,209 @@
+//! What an operator does with a program: backups, failed tasks, metrics and stops.
+
+use crate::harness::{LOOK_EVERY, Node, Start, http, reserve_ports, within_deadline};
+use rondel_core::env::Env;
+use std::{fs, os::unix::fs::PermissionsExt as _};
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    process::Command,
+};
+
+const BANK: &str = "test-bank";
+const LAST_CHUNK: &str = "0\r\n\r\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_under_load_restores_the_right_total_into_a_new_cluster() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let file = dirs[0].path().join("bank.backup");
+    let command = |verb: &str| format!("cluster backup {verb} {}", file.display());
+    let api = reserve_ports();
+    let (old, mut nodes) = Start::three(BANK, &dirs[0], [&["--api", &api.to_string()], &[], &[]]).await;
+    until_has(api, "/open", "Ok").await;
+    get(api, "/fail/charge").await;
+    until_says(&old[0], "status", "failed tasks of `jobs`: 1").await;
+
+    nodes[2].child.kill().await.unwrap();
+    until_has(api, "/transfer", "true").await;
+    let load = async {
+        loop {
+            tokio::join!(get(api, "/transfer"), get(api, "/transfer"));
+        }
+    };
+    let create = command("create");
+    tokio::select! {
+        _ = old[1].say(&create) => {}
+        () = load => {}
+    }
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    until_has(old[0].port + 2, "/metrics", "rondel_backup_age_seconds").await;
+    assert_has(&old[0].try_say(&create).await.unwrap_err(), "--force");
+    assert_has(&old[0].try_say(&command("restore")).await.unwrap_err(), "--for-restore");
+    assert_has(&old[0].try_say(&command("restore --dry-run")).await.unwrap(), "can restore");
+    assert_has(&old[2].try_say(&command("verify")).await.unwrap(), "undamaged");
+    drop(nodes);
+
+    let api = reserve_ports();
+    let (new, _nodes) =
+        Start::three(BANK, &dirs[1], [&["--for-restore"], &["--api", &api.to_string()], &[]]).await;
+    until_has(new[1].port + 2, "/ready", "`test-bank cluster backup restore FILE`").await;
+    assert!(TcpStream::connect(("127.0.0.1", api)).await.is_err(), "the API is open before the restore");
+
+    new[2].say(&command("restore")).await;
+    assert_has(&get(api, "/total").await, "Ok(12)");
+    assert_has(&get(api, "/visits/charge").await, "Ok(1)");
+    until_has(new[1].port + 2, "/metrics", "rondel_failed_tasks{type=\"jobs\"} 1").await;
+    assert_has(&new[0].say(&command("restore")).await, "nothing was changed");
+
+    let status = new[0].say("status").await;
+    assert!(status.lines().skip(1).take(3).is_sorted(), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_work_is_shown_and_a_task_can_be_retried_and_cancelled() {
+    let bank = SingleNode::start(&["--importer"]).await;
+    let start = &bank.start;
+    get(bank.api, "/fail/charge").await;
+    get(bank.api, "/fail/two%0Alines").await;
+    until_says(start, "status", "failed tasks of `jobs`: 2").await;
+    until_says(start, "status", "`importer` has stopped after a panic: the ledger is upside down").await;
+
+    let list = start.say("cluster task list --state failed").await;
+    assert_has(&list, r"jobs  two\nlines  failed  1         the card was\u001b[2J declined");
+
+    start.say("cluster task retry jobs charge").await;
+    until_has(bank.api, "/visits/charge", "Ok(2)").await;
+    start.say("cluster task cancel jobs charge").await;
+    assert_has(&start.try_say("cluster task cancel jobs charge").await.unwrap_err(), "has no task");
+    assert_has(&start.say("cluster task retry jobs --all").await, "due again: 1");
+    assert_has(&start.try_say("cluster task list mails").await.unwrap_err(), "there are: jobs");
+
+    let metrics = get(start.port + 2, "/metrics").await;
+    assert_has(&metrics, "bank_starts_total 1");
+    assert_has(&metrics, "bank_jobs_total 2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_can_install_its_own_recorder_after_the_node_has_started() {
+    let bank = SingleNode::start(&["--own-recorder"]).await;
+    get(bank.api, "/fail/charge").await;
+
+    assert_has(&get(bank.api, "/own").await, "bank_jobs_total 1");
+    assert_has(&get(bank.start.port + 2, "/metrics").await, "rondel_core_");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_ends_event_streams_and_sockets_and_finishes_short_requests() {
+    let mut bank = SingleNode::start(&[]).await;
+    let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                   Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    let _socket = bank.open("/socket", upgrade, "welcome").await;
+    let events = bank.open("/events", "", "\r\n\r\n").await;
+    let short = bank.open("/short", "", "\r\n\r\n").await;
+
+    bank.stop().await;
+    assert_eq!(rest_of(events).await, LAST_CHUNK);
+    assert_has(&rest_of(short).await, "Ok(1)");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_cuts_an_endless_response_off_after_the_grace_period() {
+    let mut bank = SingleNode::start(&["--impatient"]).await;
+    let endless = bank.open("/endless", "", "\r\n\r\n").await;
+
+    bank.stop().await;
+    assert_eq!(rest_of(endless).await, "", "the body must not look complete");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_in_a_handler_gives_a_500_and_a_log_line() {
+    let bank = SingleNode::start(&[]).await;
+    assert_has(&get(bank.api, "/bug").await, "500 Internal Server Error");
+    assert_has(&bank.log(), r#"path="/bug" panic="the ledger is upside down""#);
+}
+
+/// A cluster of one node, whose log is kept.
+struct SingleNode {
+    start: Start,
+    node: Node,
+    api: u16,
+    dir: TempDir,
+}
+
+impl SingleNode {
+    async fn start(flags: &[&str]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let api = reserve_ports();
+        let start =
+            Start::new(BANK, &dir, "one", ["--found", "1"], &[&["--api", &api.to_string()], flags].concat());
+        let node = start.node_logging_to(fs::File::create(dir.path().join("log")).unwrap().into());
+
+        assert_has(&get(api, "/peer").await, "\r\n\r\n127.0.0.1");
+        Self { start, node, api, dir }
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).unwrap()
+    }
+
+    /// Sends a request, and reads its response as far as `until`.
+    async fn open(&self, path: &str, headers: &str, until: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.api)).await.unwrap();
+        stream
+            .write_all(format!("GET {path} HTTP/1.1\r\nHost: bank\r\n{headers}\r\n").as_bytes())
+            .await
+            .unwrap();
+
+        let mut response = Vec::new();
+        while !response.ends_with(until.as_bytes()) {
+            response.push(within_deadline(until, stream.read_u8()).await.unwrap());
+        }
+        stream
+    }
+
+    /// Sends SIGTERM, and checks that the program returns by itself.
+    async fn stop(&mut self) {
+        let kill = format!("kill {}", self.node.child.id().unwrap());
+        assert!(Command::new("sh").args(["-c", &kill]).status().await.unwrap().success());
+
+        assert!(within_deadline("the exit", self.node.child.wait()).await.unwrap().success());
+        assert!(!self.log().contains("aborting the program"), "{}", self.log());
+    }
+}
+
+async fn rest_of(mut stream: TcpStream) -> String {
+    let mut rest = String::new();
+    stream.read_to_string(&mut rest).await.unwrap();
+    rest
+}
+
+async fn get(port: u16, path: &str) -> String {
+    http(
+        &format!("127.0.0.1:{port}"),
+        &format!("GET {path} HTTP/1.1\r\nHost: bank\r\nConnection: close\r\n\r\n"),
+    )
+    .await
+}
+
+async fn until_has(port: u16, path: &str, part: &str) {
+    until(part, async || get(port, path).await).await;
+}
+
+async fn until_says(start: &Start, line: &str, part: &str) {
+    until(part, async || start.say(line).await).await;
+}
+
+async fn until(part: &str, look: impl AsyncFn() -> String) {
+    let found = async {
+        while !look().await.contains(part) {
+            Env::production().sleep(LOOK_EVERY).await;
+        }
+    };
+    within_deadline(part, found).await;
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no `{part}` in:\n{text}");
+}
