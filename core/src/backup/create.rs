@@ -77,6 +77,7 @@ fn header(cluster: &Cluster, services: &[SavedService<'_>]) -> Header {
     Header {
         id: cluster.env().random_u128(),
         began_ms: cluster.env().unix_ms(),
+        uses_transactions: cluster.uses_transactions(),
         services: services.collect(),
     }
 }

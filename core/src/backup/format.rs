@@ -87,6 +87,7 @@ enum Frame {
 pub(super) struct Header {
     pub(super) id: u128,
     pub(super) began_ms: u64,
+    pub(super) uses_transactions: bool,
     pub(super) services: Vec<ServiceHeader>,
 }
 

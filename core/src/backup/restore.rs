@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     Cluster,
+    consensus::TRANSACTIONS,
     register::{RegisterError, scan::ItemScan},
     request::scan::stored::StoredScan,
 };
@@ -100,6 +101,7 @@ struct Restore<'a> {
 struct CheckedBackup {
     summary: BackupSummary,
     highest_token: u64,
+    uses_transactions: bool,
     register_n_vals: BTreeSet<u8>,
 }
 
@@ -135,7 +137,12 @@ impl<'a> Restore<'a> {
         }
 
         reader.summary.services.retain(|service| !self.without.contains(&service.name));
-        Ok(CheckedBackup { summary: reader.summary, highest_token: reader.highest_token, register_n_vals })
+        Ok(CheckedBackup {
+            summary: reader.summary,
+            highest_token: reader.highest_token,
+            uses_transactions: reader.header.uses_transactions,
+            register_n_vals,
+        })
     }
 
     /// Core holds back only the work that it starts itself, so a program that embeds a node may have written.
@@ -165,6 +172,10 @@ impl<'a> Restore<'a> {
         self.cluster.prepare_registers().await?;
         for n in &checked.register_n_vals {
             self.cluster.enable_registers(*n).await?;
+        }
+        // Left to the first transaction, this would need all members again, and end any snapshot that is being read.
+        if checked.uses_transactions && self.cluster.has_service(TRANSACTIONS) {
+            self.cluster.enable_transactions().await?;
         }
 
         let age_ms = self.cluster.env().unix_ms().saturating_sub(checked.summary.began_ms);
