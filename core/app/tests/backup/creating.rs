@@ -6,9 +6,13 @@ use futures_util::future::try_join_all;
 use rondel_core::{
     Cluster,
     backup::{BackupError, verify},
+    node::Builder,
+    register::Register,
     testing::{Link, nemesis::Draw},
+    wire,
 };
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
 
 #[test]
 fn backups_during_transfers_and_faults_keep_the_total() {
@@ -58,6 +62,51 @@ async fn load(node: Cluster) {
     }
 }
 
+/// The second entry of each booking.
+#[wire]
+struct Ledger {
+    balance: u64,
+}
+
+impl Register for Ledger {
+    const NAME: &'static str = "ledgers";
+}
+
+#[test]
+fn a_transaction_between_the_reads_of_two_register_types_is_not_split() {
+    simulate(1, async |sim| {
+        let application = |node: Builder| bank::add_services(node).register::<Ledger>();
+        let (_old, node) = old_cluster(sim, application).await;
+        let book = async |balance| {
+            let mut transaction = node.transaction();
+            transaction.set(&node.registers(), "ada", &Account { balance });
+            transaction.set(&node.registers(), "ada", &Ledger { balance });
+            transaction.commit().await.unwrap();
+        };
+        book(0).await;
+
+        // The narrow pipe stalls the backup at each frame, while further transactions commit.
+        let (mut output, mut input) = tokio::io::duplex(16);
+        let mut backup = Vec::new();
+        let write = async {
+            node.back_up(&mut output).await.unwrap();
+            drop(output);
+        };
+        let read = async {
+            while input.read_buf(&mut backup).await.unwrap() > 0 {
+                book(backup.len() as u64).await;
+            }
+        };
+        tokio::join!(write, read);
+
+        let (_new, node) = new_cluster(sim, 10, application).await;
+        restore(&node, &backup).await.unwrap();
+        let account = node.registers::<Account>().get("ada").await.unwrap().unwrap();
+        let ledger = node.registers::<Ledger>().get("ada").await.unwrap().unwrap();
+        assert_eq!(account.value.balance, ledger.value.balance);
+    });
+}
+
 #[test]
 fn the_scan_of_a_snapshot_has_a_key_that_a_later_transaction_has_deleted() {
     simulate(1, async |sim| {
@@ -101,6 +150,35 @@ fn a_backup_needs_two_of_three_nodes_even_if_one_of_them_has_missed_writes() {
         restore(&node, &backup).await.unwrap();
         assert_eq!(bank::total(&node).await, Ok(TOTAL));
         assert_eq!(node.table::<Visits>().count("home").await, Ok(5));
+        assert!(node.uses_transactions());
+    });
+}
+
+#[test]
+fn a_backup_of_several_batches_is_complete_while_slots_move() {
+    simulate(1, async |sim| {
+        let (old, node) = old_cluster(sim, bank::add_services).await;
+        let keys: Vec<String> = (0..1100).map(|key| key.to_string()).collect();
+        bank::open_accounts(&node).await.unwrap();
+        for keys in keys.chunks(100) {
+            try_join_all(keys.iter().map(|key| node.table::<Visits>().add(key, 1).into_future()))
+                .await
+                .unwrap();
+        }
+
+        old.join(3).await;
+        old.commit().await.unwrap();
+        assert!(!node.transfers().await.arriving.is_empty());
+        let backup = back_up(&node).await.unwrap();
+        kill_all(&old);
+
+        let (_new, node) = new_cluster(sim, 10, bank::add_services).await;
+        restore(&node, &backup).await.unwrap();
+        assert_eq!(bank::total(&node).await, Ok(TOTAL));
+        for keys in keys.chunks(100) {
+            let counts = keys.iter().map(|key| node.table::<Visits>().count(key).into_future());
+            assert_eq!(try_join_all(counts).await.unwrap(), [1; 100]);
+        }
     });
 }
 
