@@ -162,6 +162,11 @@ impl App {
         self
     }
 
+    /// Gives the node's handlers a value of the program. See [`Builder::context`].
+    pub fn context<T: Send + Sync + 'static>(self, value: T) -> Self {
+        self.with(move |node| node.context(value))
+    }
+
     /// Adds a table.
     pub fn table<E: Entry>(self, storage: Storage) -> Self {
         self.with(move |node| node.table::<E>(storage))
@@ -203,3 +208,15 @@ mod operating {}
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/core-in-detail.md")]
 mod core_in_detail {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/changing-types.md")]
+mod changing_types {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/handlers.md")]
+mod handlers {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/wire-types.md")]
+mod wire_types {}

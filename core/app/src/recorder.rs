@@ -37,7 +37,13 @@ pub(crate) fn create() -> Result<Arc<PrometheusRecorder>> {
 
     CANDIDATE.get_or_init(|| recorder.clone());
     watch_thread();
+    callback_runtime();
     Ok(recorder)
+}
+
+/// Starts the runtime of the program's callbacks, with a watch on each of its threads.
+pub(crate) fn callback_runtime() -> &'static tokio::runtime::Handle {
+    rondel_core::env::callback_runtime(watch_thread)
 }
 
 /// Makes the first use of a metric on this thread [`install`] the recorder. Every thread that runs the program's code must

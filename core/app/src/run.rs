@@ -90,7 +90,8 @@ impl App {
             .build()
         {
             Ok(runtime) => {
-                let code = runtime.block_on(self.run_here(serve));
+                let code = runtime
+                    .block_on(self.run_here(async |node| beside_node(async { serve(node).await }).await));
                 // The node has stopped. Do not wait for blocked tasks, such as a read from standard input.
                 runtime.shutdown_background();
                 code
@@ -195,6 +196,16 @@ impl App {
         cluster.shutdown().await;
         outcome.map(|()| End::Done)
     }
+}
+
+/// Gives the tasks and sockets of the program to the runtime of callbacks, so that its blocking calls can't stall the node.
+async fn beside_node<T>(program: impl Future<Output = T>) -> T {
+    let mut program = std::pin::pin!(program);
+    let poll = std::future::poll_fn(|context| {
+        let _entered = recorder::callback_runtime().enter();
+        program.as_mut().poll(context)
+    });
+    poll.await
 }
 
 fn program() -> Program {

@@ -10,8 +10,8 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use futures_util::{FutureExt as _, StreamExt as _};
-use rondel_core::env::panic_text;
-use std::{fmt::Display, net::SocketAddr, panic::AssertUnwindSafe, time::Duration};
+use rondel_core::env::Callback;
+use std::{fmt::Display, net::SocketAddr, time::Duration};
 use tokio::net::{TcpListener, ToSocketAddrs};
 
 /// Leaves most of the 30 s that Kubernetes grants for the node's own shutdown.
@@ -35,7 +35,8 @@ impl Running {
         recorder::install();
 
         let node = self.clone();
-        let routes = routes.layer(from_fn_with_state(self.clone(), supervise));
+        let routes = routes
+            .layer(from_fn_with_state((self.clone(), self.env().callback("http", "handler")), supervise));
         let server = axum::serve(listener, routes.into_make_service_with_connect_info::<SocketAddr>())
             .with_graceful_shutdown(async move { node.stopping().await });
 
@@ -50,11 +51,15 @@ impl Running {
     }
 }
 
-async fn supervise(State(node): State<Running>, request: Request, next: Next) -> Response {
+async fn supervise(
+    State((node, callback)): State<(Running, Callback)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let method = request.method().clone();
     let uri = request.uri().clone();
 
-    match AssertUnwindSafe(next.run(request)).catch_unwind().await {
+    match callback.run(None, next.run(request)).await {
         // Clients of an event stream reconnect. Any other body must not end cleanly, or a part would pass for the whole.
         Ok(response) if is_event_stream(&response) => response.map(|body| {
             Body::from_stream(body.into_data_stream().take_until(async move { node.stopping().await }))
@@ -62,7 +67,7 @@ async fn supervise(State(node): State<Running>, request: Request, next: Next) ->
         Ok(response) => response,
         Err(panic) => {
             // The query may hold secrets, and so may the panic's text, which the client therefore does not get.
-            tracing::error!(%method, path = uri.path(), panic = panic_text(&*panic), "an HTTP handler has panicked");
+            tracing::error!(%method, path = uri.path(), panic = panic.message, "an HTTP handler has panicked");
             (StatusCode::INTERNAL_SERVER_ERROR, "the request has failed: see the server's log\n")
                 .into_response()
         }

@@ -17,6 +17,8 @@ mod tcp;
 mod worker;
 
 pub use backoff::Backoff;
+#[doc(hidden)]
+pub use callback::callback_runtime;
 pub use callback::{Callback, CallbackFaults, CallbackPanicError};
 #[doc(hidden)]
 pub use cluster_clock::{ClockOffsets, ClockReading};

@@ -2,6 +2,7 @@
 
 use super::{
     Task,
+    operator::state_of,
     record::{FAILED, Record},
     transitions::{Retry, RetryNow, ScheduleAfterRun},
 };
@@ -152,11 +153,7 @@ impl<T: Task> Tasks<T> {
         Ok(record.map(|record| TaskStatus {
             name: name.into(),
             task: record.task(),
-            state: match record.wake_ms {
-                None => TaskState::Failed,
-                Some(_) if record.claim.is_some() => TaskState::Running,
-                Some(wake_ms) => TaskState::Scheduled(wake_ms),
-            },
+            state: state_of(&record),
             attempts: record.attempts,
             error: record.error,
         }))

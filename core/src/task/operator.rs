@@ -215,7 +215,7 @@ impl RecordPage {
     }
 }
 
-fn state_of(record: &Record) -> TaskState {
+pub(super) fn state_of(record: &Record) -> TaskState {
     match record.wake_ms {
         None => TaskState::Failed,
         Some(_) if record.claim.is_some() => TaskState::Running,

@@ -1,6 +1,6 @@
 //! Executes an admin command on the running node, and returns the text to print.
 
-use super::{ClusterCommand, Command, feeds, registers, report, tasks};
+use super::{ClusterCommand, Command, feeds, registers, report, tasks, upgrades};
 use crate::{Result, program::Program};
 use rondel_core::{
     Cluster,
@@ -38,6 +38,7 @@ impl Executor<'_> {
                 let tasks = tasks::alerts(self.cluster, self.program).await;
                 Ok(report::status(self.cluster, self.program)
                     + &feeds::alerts(self.cluster, self.program)
+                    + &upgrades::progress(self.cluster, self.program)
                     + &tasks)
             }
             Command::Token => self.token().await,
@@ -102,6 +103,7 @@ impl Executor<'_> {
             }
             ClusterCommand::Feed(command) => command.run(cluster).await,
             ClusterCommand::Backup(command) => command.run(cluster).await,
+            ClusterCommand::Upgrade(command) => command.run(cluster, self.program).await,
             ClusterCommand::Task(command) => command.run(cluster).await,
             ClusterCommand::SetAside { restore, discard } => self.set_aside(restore, discard).await,
         }

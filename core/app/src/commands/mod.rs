@@ -9,6 +9,7 @@ mod registers;
 mod report;
 pub(crate) mod slips;
 mod tasks;
+mod upgrades;
 
 pub(crate) use execute::execute;
 
@@ -35,7 +36,7 @@ pub(crate) enum Command {
     Commit,
     /// Decommission this node: hand off its data and stop it
     Leave,
-    /// Manage members, backups, tasks and feeds: see `cluster --help`
+    /// Manage members, backups, tasks, feeds and upgrades: see `cluster --help`
     #[command(subcommand)]
     Cluster(ClusterCommand),
 }
@@ -160,6 +161,9 @@ pub(crate) enum ClusterCommand {
     /// List, retry and cancel tasks
     #[command(subcommand)]
     Task(tasks::TaskCommand),
+    /// Show or commit the types that a new release has changed
+    #[command(subcommand)]
+    Upgrade(upgrades::UpgradeCommand),
 }
 
 impl Command {

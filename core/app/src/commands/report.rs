@@ -59,7 +59,23 @@ pub(super) fn status(cluster: &Cluster, program: &Program) -> String {
     if cluster.awaits_restore() {
         let _ = writeln!(text, "{AWAITS_RESTORE}");
     }
-    text + &alerts(cluster, program) + &unhealthy_workers(cluster)
+    text + &alerts(cluster, program) + &unhealthy_workers(cluster) + &callback_faults(cluster)
+}
+
+/// A line for each function of the program that has panicked, blocked or crashed on this node.
+fn callback_faults(cluster: &Cluster) -> String {
+    let mut text = String::new();
+    for faults in cluster.env().callback_faults() {
+        let counts =
+            [("panics", faults.panics), ("blocking calls", faults.blocks), ("crashes", faults.crashes)];
+        let counts =
+            counts.iter().filter(|(_, count)| *count > 0).map(|(kind, count)| format!("{kind}: {count}"));
+        let last = faults.last_panic.map(|panic| format!("last panic: {}", escape_controls(&panic)));
+
+        let details = counts.chain(last).collect::<Vec<_>>().join("; ");
+        let _ = writeln!(text, "`{}` of `{}`: {details}", faults.callback, faults.owner);
+    }
+    text
 }
 
 /// A line for each of this node's workers that needs attention.

@@ -9,7 +9,7 @@ use crate::program::Program;
 /// Commands that are recognised only if spelt exactly, because ordinary words such as `config` resemble them.
 const EXACT_ONLY: [&str; 3] = ["confirm", "partitions", "fallbacks"];
 /// Commands whose names programs may have used as their own arguments before the commands existed.
-const LEFT_TO_PROGRAMS: [&str; 2] = ["backup", "task"];
+const LEFT_TO_PROGRAMS: [&str; 3] = ["backup", "task", "upgrade"];
 
 /// Checks the number of `words` against the arguments that the program has declared.
 pub(crate) fn check_count(program: &Program, declared: &[String], words: &[String]) -> Result<(), String> {

@@ -28,7 +28,7 @@ pub(crate) enum TaskCommand {
         #[arg(long, value_name = "NAME", requires = "kind")]
         after: Option<String>,
     },
-    /// Run a failed task again, with all its attempts
+    /// Run a failed task again with all its attempts, or end the backoff of one that has attempts left
     Retry {
         /// The type of task
         #[arg(value_name = "TYPE")]

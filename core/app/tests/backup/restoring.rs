@@ -96,7 +96,7 @@ fn an_interrupted_restore_runs_no_work_and_is_completed_on_another_node() {
         assert_eq!(node.table::<Alarm>().has_rung("tea").await, Ok(true));
         assert_eq!(runs().await, 2);
         let task = node.tasks::<Job>().get("report").await.unwrap().unwrap();
-        assert_eq!((task.state, task.attempts), (TaskState::Running, 1));
+        assert_eq!((task.state, task.attempts), (TaskState::Running, 2));
 
         node.registers::<Account>().delete("0").await.unwrap();
         assert!(restore(&node, &backup).await.unwrap().was_complete);

@@ -2,6 +2,7 @@
 
 #[path = "mod.rs"]
 mod bank;
+mod bugs;
 
 use bank::{Job, Visits, VisitsCalls as _};
 use futures_util::{StreamExt as _, stream};
@@ -26,6 +27,7 @@ fn main() -> ExitCode {
     let api = Flag::new("api", 0_u16, "The port of the API");
     let own_recorder = Flag::switch("own-recorder", "Install a global recorder, and show it at /own");
     let importer = Flag::switch("importer", "Start background work that panics");
+    let has_bugs = Flag::switch("bugs", "Add handlers that block or crash");
     // The flag's value is needed before `run` reads it.
     let is_impatient = std::env::args().any(|arg| arg == "--impatient");
     let impatient = Flag::switch("impatient", "Wait for no request at a stop");
@@ -36,7 +38,9 @@ fn main() -> ExitCode {
         .flag(&impatient)
         .http_grace(if is_impatient { Duration::ZERO } else { Duration::from_hours(1) })
         .flag(&importer)
+        .flag(&has_bugs)
         .with(bank::add_services)
+        .with(move |node| if has_bugs.get() { bugs::add(node) } else { node })
         .with(move |node| if importer.get() { node.background("importer", |_| bug()) } else { node })
         .run(async |node| {
             let mut routes = routes().with_state(node.clone());
@@ -56,6 +60,9 @@ fn routes() -> Router<Running> {
         .route("/total", get(async |node: Node| format!("{:?}", bank::total(&node).await)))
         .route("/fail/{name}", get(schedule))
         .route("/visits/{name}", get(visits))
+        .route("/visit/{name}", get(visit))
+        .route("/block", get(async |node: Node| format!("{:?}", bugs::block(&node).await)))
+        .route("/release", get(async |node: Node| bugs::release(&node)))
         .route("/peer", get(async |peer: ConnectInfo<SocketAddr>| peer.ip().to_string()))
         .route("/bug", get(bug))
         .route("/events", get(async || Sse::new(stream::pending::<Result<Event, Infallible>>())))
@@ -67,6 +74,10 @@ fn routes() -> Router<Running> {
 async fn schedule(node: Node, Path(name): Path<String>) -> String {
     counter!("bank_jobs_total").increment(1);
     format!("{:?}", node.tasks().schedule(&name, &Job::Fails, 0).await)
+}
+
+async fn visit(node: Node, Path(name): Path<String>) -> String {
+    format!("{:?}", node.table::<Visits>().add(name, 1).await)
 }
 
 async fn visits(node: Node, Path(name): Path<String>) -> String {

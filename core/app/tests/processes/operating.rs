@@ -123,6 +123,35 @@ async fn a_panic_in_a_handler_gives_a_500_and_a_log_line() {
     assert_has(&bank.log(), r#"path="/bug" panic="the ledger is upside down""#);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn handlers_that_block_are_reported_and_the_node_keeps_serving() {
+    let bank = SingleNode::start(&["--bugs"]).await;
+    get(bank.api, "/block").await;
+    until_says(&bank.start, "status", "`run` of `blockers`: blocking calls").await;
+
+    get(bank.api, "/visit/ada").await;
+    assert_has(&get(bank.api, "/visits/ada").await, "Ok(1)");
+
+    get(bank.api, "/release").await;
+    until_has(bank.start.port + 2, "/metrics", "bank_blockers_total 16").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_whose_handler_ends_the_process_is_set_aside_after_two_crashes() {
+    let mut bank = SingleNode::start(&["--bugs"]).await;
+    let _request = bank.open("/visit/poison", "", "").await;
+    for _ in 0..2 {
+        assert!(!within_deadline("the crash", bank.node.child.wait()).await.unwrap().success());
+        bank.node = bank.start.node_logging_to(fs::File::create(bank.dir.path().join("log")).unwrap().into());
+    }
+
+    until_has(bank.api, "/visit/ada", "Ok").await;
+    until_has(bank.start.port + 2, "/metrics", "bank_audits_total").await;
+    assert_has(&get(bank.start.port + 2, "/metrics").await, r#"kind="crash""#);
+    assert_has(&bank.log(), "poison");
+    assert_has(&bank.start.say("cluster upgrade commit").await, "no unfinished upgrade");
+}
+
 /// A cluster of one node, whose log is kept.
 struct SingleNode {
     start: Start,

@@ -10,6 +10,8 @@ mod pool;
 mod tests;
 mod watchdog;
 
+pub use pool::callback_runtime;
+
 use crate::{BoxFuture, Env, panic_text, worker::shortened};
 use journal::CallJournal;
 use std::{

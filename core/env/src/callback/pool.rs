@@ -6,11 +6,11 @@
 use crate::BoxFuture;
 use std::{
     panic::resume_unwind,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, OnceLock},
     task::{Context, Poll, Wake, Waker},
 };
 use tokio::{
-    runtime::{Builder, Runtime},
+    runtime::{Builder, Handle, Runtime},
     sync::Notify,
 };
 
@@ -21,11 +21,20 @@ const THREADS_MAX: usize = 2048;
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     Builder::new_multi_thread()
         .thread_name("callback")
+        .on_thread_start(|| ON_THREAD_START.get().into_iter().for_each(|hook| hook()))
         .max_blocking_threads(THREADS_MAX)
         .enable_all()
         .build()
         .expect("the operating system refuses a runtime: raise the limits on threads and open files")
 });
+
+static ON_THREAD_START: OnceLock<fn()> = OnceLock::new();
+
+/// Returns the runtime of callbacks. Its threads begin with `on_thread_start`, unless an earlier call has set another hook.
+pub fn callback_runtime(on_thread_start: fn()) -> &'static Handle {
+    _ = ON_THREAD_START.set(on_thread_start);
+    RUNTIME.handle()
+}
 
 pub(super) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // The runtime never shuts down, so only a panic can end the work early.

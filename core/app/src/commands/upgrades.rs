@@ -1,0 +1,44 @@
+//! The command and the status lines for types that a release has changed.
+
+use crate::{Result, program::Program};
+use clap::Subcommand;
+use rondel_core::{Cluster, node::Upgrade};
+
+#[derive(Subcommand, Debug, PartialEq, Eq)]
+pub(crate) enum UpgradeCommand {
+    /// List the changed types that this node still needs conversions for
+    Status,
+    /// Use the new types now. Afterwards no node can go back to the previous release
+    Commit,
+}
+
+impl UpgradeCommand {
+    pub(super) async fn run(self, cluster: &Cluster, program: &Program) -> Result<String> {
+        if self == Self::Commit {
+            cluster.use_new_layouts().await?;
+        }
+
+        let lines = progress(cluster, program);
+        Ok(if lines.is_empty() { "this node's release has no unfinished upgrade\n".into() } else { lines })
+    }
+}
+
+/// Returns a line for each type whose upgrade is unfinished.
+pub(super) fn progress(cluster: &Cluster, program: &Program) -> String {
+    let members = cluster.status().members;
+    let line = |upgrade: Upgrade| {
+        let lacking = members.iter().filter(|member| upgrade.lacking.contains(&member.node));
+        let mut names: Vec<&str> = lacking.map(|member| member.name.as_str()).collect();
+        names.sort_unstable();
+
+        let stage = match &names[..] {
+            _ if upgrade.is_decided => "uses its new type; this node still converts stored values".into(),
+            [] => format!(
+                "keeps its earlier type until the delay ends, or until `{program} cluster upgrade commit`"
+            ),
+            _ => format!("waits for members that are down or not upgraded: {}", names.join(", ")),
+        };
+        format!("`{}` {stage}\n", upgrade.service)
+    };
+    cluster.upgrades().into_iter().map(line).collect()
+}
