@@ -1,4 +1,4 @@
-//! `rondel new`: scaffolds a project on `rondel-core`, with a table, a `main` and a simulator test.
+//! `rondel new`: scaffolds a project on `rondel-core`, with a table, a `main` and simulator tests.
 
 use crate::{
     failure::{Advise as _, Kind, failure, failure_of},
@@ -16,6 +16,7 @@ use std::{
 const LIB: &str = include_str!("lib.rs.txt");
 const MAIN: &str = include_str!("main.rs.txt");
 const TEST: &str = include_str!("failures.rs.txt");
+const UPGRADE_TEST: &str = include_str!("upgrade.rs.txt");
 const README: &str = include_str!("readme.md.txt");
 /// Template placeholders for the crate name and the package name.
 const CRATE: &str = "NAME_OF_CRATE";
@@ -69,6 +70,7 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
         ("src/lib.rs", filled(LIB, &name)),
         ("src/main.rs", filled(MAIN, &name)),
         ("tests/failures.rs", filled(TEST, &name)),
+        ("tests/upgrade.rs", filled(UPGRADE_TEST, &name)),
     ] {
         let file = dir.join(file);
         let parent = file.parent().unwrap_or(dir);
@@ -151,6 +153,12 @@ tokio = {{ version = "1", features = ["io-std", "io-util", "macros"] }}
 [dev-dependencies]
 # `testing` is the simulator, which production builds leave out.
 rondel-core = {{ {core}, default-features = false, features = ["testing"] }}
+
+# Optimised dependencies make the simulator several times faster. Your own code still compiles quickly.
+[profile.dev.package."*"]
+opt-level = "s"
+debug = false
+incremental = false
 {workspace}"#,
         app = source("core/app"),
         core = source("core"),
@@ -183,7 +191,7 @@ mod tests {
         assert_eq!(git, Some("https://example.org/\"rondel\".git"));
         assert_eq!(manifest["dependencies"]["rondel-core"].get("features"), None);
         assert!(read("src/main.rs").contains("use ::tea_Time2::"));
-        for file in ["README.md", "src/lib.rs", "src/main.rs", "tests/failures.rs"] {
+        for file in ["README.md", "src/lib.rs", "src/main.rs", "tests/failures.rs", "tests/upgrade.rs"] {
             assert!(!read(file).contains("NAME"), "{file}");
         }
         assert!(made(&dir, None).is_err(), "what is there stays as it is");
