@@ -489,6 +489,19 @@ tests:
         eval_time: 50m
         exp_samples: [{ labels: '{alertname="RondelS3CollectorBehind"}', value: 1 }]
 
+  - name: a callback panics once
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_callback_faults_total{job="rondel", instance="a", kind="panic"}', values: _x5 1x30 }
+      - { series: 'rondel_core_callback_faults_total{job="rondel", instance="a", kind="block"}', values: _x5 0x30 }
+    promql_expr_test:
+      - expr: count by (alertname, kind) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{alertname="RondelCallbackFaults", kind="panic"}', value: 1 }]
+      - expr: ALERTS
+        eval_time: 30m
+        exp_samples: []
+
   - name: one of two workers panics
     interval: 1m
     input_series:

@@ -405,6 +405,18 @@ groups:
 
   - name: rondel-workers
     rules:
+      - alert: RondelCallbackFaults
+        # A series appears with its first fault, which `increase` does not see.
+        expr: >-
+          increase(rondel_core_callback_faults_total[15m]) > 0
+          or (rondel_core_callback_faults_total > 0 unless rondel_core_callback_faults_total offset 15m)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A function of a service has panicked, blocked or crashed.
+          description: "{{ $labels.callback }} of {{ $labels.owner }} had a {{ $labels.kind }} on {{ $labels.instance }}."
+          runbook: docs/building/handlers.md#finding-a-callbacks-bugs
+
       - alert: RondelWorkerUnhealthy
         # A node that is out of service has its own alert.
         expr: rondel_core_worker_healthy == 0 unless on (job, instance) rondel_serving == 0

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Brews the order that has the task's name.
 #[wire]
 pub(super) struct Brew {
-    seconds: u64,
+    time_per_cup: Duration,
 }
 
 impl Task for Brew {
@@ -19,23 +19,24 @@ impl Task for Brew {
 
     async fn run(self, node: &Cluster, run: &Run) -> Result<Next<Self>> {
         let orders = node.table::<Order>();
-        if orders.waiting(&run.name).await? == 0 {
+        let order = orders.current(&run.name).await?;
+        if order.waiting() == 0 {
             return Ok(Next::Done);
         }
 
         let kettle = node.lease("kettle").acquire().await?;
-        kettle.hold(|_token| node.env().sleep(Duration::from_secs(self.seconds))).await?;
+        kettle.hold(|_token| node.env().sleep(self.time_per_cup * order.waiting().into())).await?;
 
-        orders.serve(&run.name).await?;
+        orders.serve_up_to(&run.name, order.ordered()).await?;
         Ok(Next::Done)
     }
 }
 
 pub(super) async fn on_order(node: Cluster, change: Change<Order>) -> Result<()> {
-    let cups = change.value.map_or(0, |order| order.waiting());
-    if cups > 0 {
+    if change.value.is_some_and(|order| order.waiting() > 0) {
         let name = str::from_utf8(&change.key)?;
-        node.tasks().schedule_if_absent(name, &Brew { seconds: cups.into() }, node.env().unix_ms()).await?;
+        let brew = Brew { time_per_cup: Duration::from_secs(1) };
+        node.tasks().schedule_after_run(name, &brew, node.env().unix_ms()).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use rondel_app::prelude::*;
 #[derive(Default, Mergeable)]
 pub(super) struct Order {
     cups: Latest<u8>,
-    is_served: Greatest<bool>,
+    served: Greatest<u8>,
 }
 
 #[table("orders")]
@@ -20,14 +20,23 @@ impl Order {
     }
 
     #[update(2)]
-    pub(super) fn serve(&mut self) -> bool {
-        self.is_served.put(true)
+    pub(super) fn serve_up_to(&mut self, cups: u8) -> bool {
+        self.served.put(cups)
+    }
+
+    #[read]
+    pub(super) fn current(&self) -> Order {
+        self.clone()
+    }
+
+    pub(super) fn ordered(&self) -> u8 {
+        self.cups.get().copied().unwrap_or(0)
     }
 
     /// The cups that the customer still waits for.
     #[read]
     pub(super) fn waiting(&self) -> u8 {
-        if *self.is_served.get() { 0 } else { self.cups.get().copied().unwrap_or(0) }
+        self.ordered().saturating_sub(*self.served.get())
     }
 
     fn entries(&self, key: &[u8], out: &mut Index) {

@@ -24,10 +24,11 @@ fn an_order_is_served_although_the_node_that_brews_it_dies() {
         sim.sleep(Duration::from_secs(15)).await;
         assert_eq!(backlog(0).await, 20);
 
+        node.table::<Order>().place("ada-1", 25).await.unwrap();
         let holder = node.lease("kettle").holder().await.unwrap().unwrap();
         let brewer = (0..3).find(|number| TestCluster::name_of(*number) == holder).unwrap();
         cluster.kill(brewer);
-        sim.sleep(Duration::from_secs(60)).await;
+        sim.sleep(Duration::from_secs(70)).await;
         assert_eq!(backlog((brewer + 1) % 3).await, 0);
     });
 }
