@@ -132,7 +132,10 @@ pub(super) async fn submit(node: Cluster, slip: Slip, accounts: Vec<u8>, due_ms:
         Release::First => {
             send::<first::Account, _>(&node, &first::Deposit::of(slip), &accounts, &name, due_ms).await
         }
-        Release::Second | Release::Third => {
+        Release::Third => {
+            send::<third::Account, _>(&node, &third::Deposit::of(slip), &accounts, &name, due_ms).await
+        }
+        Release::Second => {
             send::<second::Account, _>(&node, &second::Deposit::of(slip), &accounts, &name, due_ms).await
         }
     };

@@ -80,6 +80,9 @@ impl Driver {
         let outcome = async {
             self.with_clients(contract, play).await?;
             site.settle().await?;
+
+            // The run's final checks may add a member.
+            site.install(self.next_node, Release::Third);
             load.finish().await
         };
         outcome.await.map_err(|violation| format!("{violation}\n{contract:?}\n{faults}"))
