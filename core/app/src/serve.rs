@@ -49,6 +49,12 @@ impl Running {
         }
         Ok(())
     }
+
+    /// Runs work that outlives its handler, such as a WebSocket, as a callback with this name. A blocking call in it then
+    /// delays nothing else, and a panic is logged and counted.
+    pub async fn isolate(self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        _ = self.env().callback("http", name).run(None, work).await;
+    }
 }
 
 async fn supervise(

@@ -19,7 +19,7 @@ mod worker;
 pub use backoff::Backoff;
 #[doc(hidden)]
 pub use callback::callback_runtime;
-pub use callback::{Callback, CallbackFaults, CallbackPanicError};
+pub use callback::{CallQuarantinedError, Callback, CallbackFaults, CallbackPanicError};
 #[doc(hidden)]
 pub use cluster_clock::{ClockOffsets, ClockReading};
 #[doc(hidden)]

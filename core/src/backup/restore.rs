@@ -62,7 +62,12 @@ impl Cluster {
         source: &mut dyn BackupSource,
         without: &[String],
     ) -> Result<RestoreOutcome, RestoreError> {
-        RestoreState::of(self).ok_or(RestoreError::NotAwaited)?;
+        let is_empty = RestoreState::of(self).ok_or(RestoreError::NotAwaited)? == RestoreState::Awaited;
+        // The operator may have installed a later release in order to read this backup.
+        if is_empty && self.upgrades().iter().any(|upgrade| !upgrade.is_decided) {
+            self.use_new_layouts().await?;
+        }
+
         let restore = Restore::new(self, without);
         let checked = restore.check(source).await?;
         let id = checked.summary.id;

@@ -72,7 +72,7 @@ impl Shared {
             value.bytes = bytes.into();
         }
         // Only one node must read a task, so it can wait for an upgraded owner.
-        if service.holds_tasks {
+        if service.holds_tasks && values.has_earlier_shapes() {
             return Ok(());
         }
 

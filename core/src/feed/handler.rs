@@ -128,12 +128,7 @@ impl Handler {
     async fn handle(&self, change: RawChange) -> Result<(), String> {
         // A change stays pending until it is handled, so one that ends the process would end every later process too.
         let key = change.key.escape_ascii().to_string();
-        if let Some(delay) = self.callback.quarantine(self.node.env(), &key) {
-            return Err(format!(
-                "the process has repeatedly ended in this call, so the next one waits {} s, or for a new build",
-                delay.as_secs()
-            ));
-        }
+        self.callback.check_quarantine(self.node.env(), &key).map_err(|error| error.to_string())?;
 
         let node = self.node.clone();
         let call = self.call.clone();

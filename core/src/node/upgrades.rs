@@ -43,6 +43,16 @@ pub struct Upgrade {
     pub lacking: Vec<NodeId>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "these members have another type of `{service}`, and no conversion connects the two: {members}. Run the same release \
+     on all nodes, or declare the earlier type in `fn layouts`"
+)]
+struct ShapeMismatchError {
+    service: &'static str,
+    members: String,
+}
+
 /// The boot number and nonce of each member, which reveal restarts.
 type Runs = Vec<(u64, u64)>;
 
@@ -145,6 +155,45 @@ impl Node {
             true => Ok(runs.into_iter().flatten().collect()),
             false => Err(lacking.into_iter().filter_map(Result::err).collect()),
         }
+    }
+
+    /// Finds a member that shares no shape of a type with this node. The check at startup misses a node that has no values.
+    fn check_shapes_of_members(&self, topology: &Topology) -> Result<(), ShapeMismatchError> {
+        let shared = &self.shared;
+        for service in shared.master.in_use(topology).into_iter().map(|index| &shared.master.services[index])
+        {
+            let mut members = match service.values.as_deref() {
+                Some(values) if values.reads_any => continue,
+                Some(values) => {
+                    let mut lacking = shared.members_lacking(values, values.shape());
+                    lacking.retain(|node| {
+                        values
+                            .readable
+                            .iter()
+                            .all(|shape| shared.members_lacking(values, *shape).contains(node))
+                    });
+                    lacking
+                }
+                None if service.index.is_checked => {
+                    let entry = service.versioned_type().handshake_entry;
+                    let lacks = |node: &NodeId| {
+                        shared.transport.run_of(*node) != shared.transport.run_that_knows(*node, entry)
+                    };
+                    topology.members.keys().copied().filter(lacks).collect()
+                }
+                None => continue,
+            };
+
+            let reach = shared.reach(service.code);
+            members.retain(|node| reach.up(*node));
+            if !members.is_empty() {
+                return Err(ShapeMismatchError {
+                    service: service.name,
+                    members: topology.names_of(&members),
+                });
+            }
+        }
+        Ok(())
     }
 
     async fn until_all_know(&self, service: usize) -> Result<(), ChangeError> {
@@ -269,6 +318,11 @@ impl Node {
             self.shared.env.sleep(LOOK_EVERY.min(after.max(Duration::from_millis(1)))).await;
             let Some(topology) = self.shared.topology().filter(|_| self.answers_members()) else { continue };
             let (undecided, now) = (self.undecided(&topology), self.shared.env.now());
+            let matched = self.check_shapes_of_members(&topology);
+            if matched.is_err() || undecided.is_empty() {
+                self.shared.env.worker(worker_names::SCHEMA_UPGRADE).report(&matched);
+            }
+
             known.retain(|service, _| undecided.contains(service));
             for service in undecided {
                 let Ok(runs) = self.runs(&topology, service) else {

@@ -2,9 +2,13 @@
 
 use super::{
     record::Record,
-    transitions::{INTERRUPTED, Transition},
+    transitions::{INTERRUPTED, Transition, alter},
 };
-use rondel_proto::{message, wire};
+use crate::{
+    register::{Alter, Draft},
+    vnode::Refusal,
+};
+use rondel_proto::{Msg, message, wire};
 
 /// Begins an attempt at a task that is due, and hides the task from other workers until `until_ms`.
 #[message(crate = rondel_proto, released = none, id = 1, reply = ClaimReply)]
@@ -24,6 +28,12 @@ pub(super) enum ClaimReply {
     NotDue,
     /// The last attempt was interrupted, so the task has now failed.
     Exhausted,
+}
+
+impl Alter<Record> for Claim {
+    fn alter(message: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<Self::Reply, Refusal> {
+        Ok(alter(message.to_owned(), draft))
+    }
 }
 
 impl Transition for Claim {
@@ -57,6 +67,12 @@ impl Transition for Claim {
 pub(super) struct Finish {
     pub(super) claim: u64,
     pub(super) next: Option<Record>,
+}
+
+impl Alter<Record> for Finish {
+    fn alter(message: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<Self::Reply, Refusal> {
+        Ok(alter(message.to_owned(), draft))
+    }
 }
 
 impl Transition for Finish {

@@ -3,10 +3,7 @@
 //! A worker sends its own clock's readings, because a node with a skewed clock runs no tasks but may still coordinate
 //! registers. Its operations are idempotent, so an unknown outcome needs only a retry.
 
-use super::{
-    legacy::{Claim, Finish},
-    record::{Annex, Record},
-};
+use super::record::{Annex, Record};
 use crate::{
     env::{Backoff, Rng},
     register::{Alter, Draft},
@@ -45,9 +42,9 @@ macro_rules! alter_by_transition {
         }
     )*};
 }
-alter_by_transition!(Claim, Renew, Finish, Retry, Begin, End, ScheduleAfterRun, RetryNow);
+alter_by_transition!(Renew, Retry, Begin, End, ScheduleAfterRun, RetryNow);
 
-fn alter<T: Transition>(transition: T, draft: &mut Draft<'_, Record>) -> T::Reply {
+pub(super) fn alter<T: Transition>(transition: T, draft: &mut Draft<'_, Record>) -> T::Reply {
     let before = draft.value().map(Msg::to_owned);
     let mut task = before.clone();
     let reply = transition.apply(&mut task, draft.next_token());

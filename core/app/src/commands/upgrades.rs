@@ -15,7 +15,12 @@ pub(crate) enum UpgradeCommand {
 impl UpgradeCommand {
     pub(super) async fn run(self, cluster: &Cluster, program: &Program) -> Result<String> {
         if self == Self::Commit {
+            let is_needed = !cluster.upgrades().is_empty();
             cluster.use_new_layouts().await?;
+            if !is_needed {
+                return Ok("nothing was committed: this node's release has no unfinished upgrade. If other nodes have a \
+                           later release, upgrade this one first\n".into());
+            }
         }
 
         let lines = progress(cluster, program);

@@ -72,6 +72,47 @@ fn changed_types_are_converted() {
     });
 }
 
+#[wire]
+#[derive(Default, Mergeable)]
+struct RatedVisits {
+    visits: Visits,
+    stars: Greatest<u8>,
+}
+
+#[table("visits")]
+impl RatedVisits {
+    fn layouts(on: &mut Layouts<Self>) {
+        on.was::<Visits>(|visits| Self { visits, ..Self::default() })
+            .until_all_upgraded(|rated| rated.visits);
+    }
+
+    #[update(2)]
+    fn rate(&mut self, stars: u8) -> u8 {
+        self.stars.put(stars);
+        *self.stars.get()
+    }
+}
+
+#[test]
+fn a_cluster_that_was_founded_with_too_old_a_release_restores_after_its_upgrade() {
+    simulate(1, async |sim| {
+        let later = |node: rondel_core::node::Builder| node.table::<RatedVisits>(Durable);
+        let (_old, node) = super::old_cluster(sim, later).await;
+        node.table::<RatedVisits>().rate("ada", 5).await.unwrap();
+        let backup = super::back_up(&node).await.unwrap();
+
+        let (new, node) = new_cluster(sim, 10, |node| node.table::<Visits>(Durable)).await;
+        assert!(restore(&node, &backup).await.is_err());
+        for number in new.nodes() {
+            new.upgrade(number, later).await.unwrap();
+        }
+
+        let node = new.node(10).await;
+        restore(&node, &backup).await.unwrap();
+        assert_eq!(node.table::<RatedVisits>().rate("ada", 1).await, Ok(5));
+    });
+}
+
 /// Takes the place of each of the bank's types. The bytes of an account would be valid for it.
 #[wire]
 #[derive(Default, Mergeable)]

@@ -20,9 +20,30 @@ impl Task for Blocker {
     }
 }
 
+#[wire]
+#[derive(Default, Mergeable)]
+struct Bottomless {
+    depth: Greatest<u64>,
+}
+
+#[table("bottomless")]
+impl Bottomless {
+    #[update(1)]
+    fn descend(&mut self, depth: u64) -> bool {
+        depth < u64::MAX && std::hint::black_box(self.descend(depth + 1)) && self.depth.put(depth)
+    }
+}
+
+pub(super) async fn overflow_stack(node: &Cluster) -> Result<bool> {
+    Ok(node.table::<Bottomless>().descend("pit", 0).await?)
+}
+
 pub(super) fn add(node: Builder) -> Builder {
     // The last party to the barrier is `release`.
-    node.context(Barrier::new(BLOCKERS + 1)).task::<Blocker>().on_change::<super::Visits>("audit", audit)
+    node.context(Barrier::new(BLOCKERS + 1))
+        .table::<Bottomless>(Durable)
+        .task::<Blocker>()
+        .on_change::<super::Visits>("audit", audit)
 }
 
 pub(super) async fn block(node: &Cluster) -> Result<()> {

@@ -62,6 +62,8 @@ fn routes() -> Router<Running> {
         .route("/visits/{name}", get(visits))
         .route("/visit/{name}", get(visit))
         .route("/block", get(async |node: Node| format!("{:?}", bugs::block(&node).await)))
+        .route("/overflow", get(async |node: Node| format!("{:?}", bugs::overflow_stack(&node).await)))
+        .route("/isolated", get(async |node: Node| node.0.isolate("socket", bug()).await))
         .route("/release", get(async |node: Node| bugs::release(&node)))
         .route("/peer", get(async |peer: ConnectInfo<SocketAddr>| peer.ip().to_string()))
         .route("/bug", get(bug))

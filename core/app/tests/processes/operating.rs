@@ -121,6 +121,9 @@ async fn a_panic_in_a_handler_gives_a_500_and_a_log_line() {
     let bank = SingleNode::start(&[]).await;
     assert_has(&get(bank.api, "/bug").await, "500 Internal Server Error");
     assert_has(&bank.log(), r#"path="/bug" panic="the ledger is upside down""#);
+
+    get(bank.api, "/isolated").await;
+    until_says(&bank.start, "status", "`socket` of `http`").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -140,16 +143,24 @@ async fn handlers_that_block_are_reported_and_the_node_keeps_serving() {
 async fn a_change_whose_handler_ends_the_process_is_set_aside_after_two_crashes() {
     let mut bank = SingleNode::start(&["--bugs"]).await;
     let _request = bank.open("/visit/poison", "", "").await;
-    for _ in 0..2 {
-        assert!(!within_deadline("the crash", bank.node.child.wait()).await.unwrap().success());
-        bank.node = bank.start.node_logging_to(fs::File::create(bank.dir.path().join("log")).unwrap().into());
-    }
+    bank.restart_after_crash().await;
+    bank.restart_after_crash().await;
 
     until_has(bank.api, "/visit/ada", "Ok").await;
     until_has(bank.start.port + 2, "/metrics", "bank_audits_total").await;
     assert_has(&get(bank.start.port + 2, "/metrics").await, r#"kind="crash""#);
     assert_has(&bank.log(), "poison");
     assert_has(&bank.start.say("cluster upgrade commit").await, "no unfinished upgrade");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stack_overflow_in_an_update_is_named_at_the_next_start() {
+    let mut bank = SingleNode::start(&["--bugs"]).await;
+    let _request = bank.open("/overflow", "", "").await;
+    bank.restart_after_crash().await;
+
+    until_has(bank.api, "/visit/ada", "Ok").await;
+    assert_has(&bank.log(), "`Descend` of `bottomless`");
 }
 
 /// A cluster of one node, whose log is kept.
@@ -170,6 +181,11 @@ impl SingleNode {
 
         assert_has(&get(api, "/peer").await, "\r\n\r\n127.0.0.1");
         Self { start, node, api, dir }
+    }
+
+    async fn restart_after_crash(&mut self) {
+        assert!(!within_deadline("the crash", self.node.child.wait()).await.unwrap().success());
+        self.node = self.start.node_logging_to(fs::File::create(self.dir.path().join("log")).unwrap().into());
     }
 
     fn log(&self) -> String {

@@ -35,7 +35,7 @@ pub(super) struct CallJournal {
     interrupted: Vec<Vec<u8>>,
     /// A label for each time that this program has ended during a call, since its last run without a crash.
     crashed: Vec<Vec<u8>>,
-    /// Whether each slot after those of `crashed` is in use.
+    /// Whether each slot after those of `crashed` is in use. The first is reserved for an abort.
     taken: Mutex<Vec<bool>>,
 }
 
@@ -70,9 +70,10 @@ impl CallJournal {
         crashed.drain(..crashed.len().saturating_sub(CRASHED_MAX));
 
         file.set_len(0)?;
-        let journal = Self { file, program, opened_at: now, interrupted, crashed, taken: Mutex::default() };
+        let journal =
+            Self { file, program, opened_at: now, interrupted, crashed, taken: Mutex::new(vec![true]) };
         for (index, label) in journal.crashed.iter().enumerate() {
-            journal.write(index, CRASHED, label)?;
+            journal.write(index, CRASHED, label.iter().copied())?;
         }
         Ok(journal)
     }
@@ -87,12 +88,17 @@ impl CallJournal {
         drop(taken);
 
         // A full disk must not fail the call.
-        _ = self.write(self.crashed.len() + index, RUNNING, &label(callback, subject));
+        _ = self.write(self.crashed.len() + index, RUNNING, label(callback, subject));
         RecordedCall { journal: self, index }
     }
 
+    /// Runs in a signal handler, so it must neither lock nor allocate.
+    pub(super) fn record_abort(&self, callback: &CallbackRecord) {
+        _ = self.write(self.crashed.len(), RUNNING, label(callback, ""));
+    }
+
     pub(super) fn crashes_of(&self, callback: &CallbackRecord) -> u64 {
-        let prefix = label(callback, "");
+        let prefix: Vec<u8> = label(callback, "").collect();
         self.interrupted.iter().filter(|label| label.starts_with(&prefix)).count() as u64
     }
 
@@ -102,30 +108,36 @@ impl CallJournal {
         subject: &str,
         now: Instant,
     ) -> Option<Duration> {
-        let label = label(callback, subject);
-        let doublings = self.crashed.iter().filter(|crashed| **crashed == label).count().checked_sub(2)?;
+        let doublings = self
+            .crashed
+            .iter()
+            .filter(|crashed| label(callback, subject).eq(crashed.iter().copied()))
+            .count()
+            .checked_sub(2)?;
         let until = self.opened_at + QUARANTINE_MIN * (1 << doublings.min(QUARANTINE_DOUBLINGS_MAX));
         until.checked_duration_since(now)
     }
 
-    fn write(&self, index: usize, state: u8, label: &[u8]) -> io::Result<()> {
+    fn write(&self, index: usize, state: u8, label: impl IntoIterator<Item = u8>) -> io::Result<()> {
         let mut slot = [0; SLOT_BYTES];
         slot[0] = state;
         slot[1..LABEL_OFFSET].copy_from_slice(&self.program.to_le_bytes());
-        slot[LABEL_OFFSET..][..label.len()].copy_from_slice(label);
+        for (stored, byte) in slot[LABEL_OFFSET..].iter_mut().zip(label) {
+            *stored = byte;
+        }
         self.file.write_all_at(&slot, (index * SLOT_BYTES) as u64)
     }
 }
 
 impl Drop for RecordedCall<'_> {
     fn drop(&mut self) {
-        _ = self.journal.write(self.journal.crashed.len() + self.index, FREE, &[]);
+        _ = self.journal.write(self.journal.crashed.len() + self.index, FREE, []);
         lock(&self.journal.taken)[self.index] = false;
     }
 }
 
-fn label(callback: &CallbackRecord, subject: &str) -> Vec<u8> {
+fn label(callback: &CallbackRecord, subject: &str) -> impl Iterator<Item = u8> {
     let separator = if subject.is_empty() { "" } else { " for " };
     let parts = ["`", callback.name, "` of `", callback.owner, "`", separator, subject];
-    parts.into_iter().flat_map(str::bytes).filter(|byte| *byte != 0).take(SLOT_BYTES - LABEL_OFFSET).collect()
+    parts.into_iter().flat_map(str::bytes).filter(|byte| *byte != 0).take(SLOT_BYTES - LABEL_OFFSET)
 }

@@ -4,6 +4,7 @@
 //! counts it. In production, asynchronous callbacks run on the [`pool`], the [`watchdog`] reports a call that holds its
 //! thread, and the [`journal`] names the calls that were running when the process ended.
 
+mod abort;
 mod journal;
 mod pool;
 #[cfg(test)]
@@ -43,6 +44,15 @@ pub struct CallbackPanicError {
     pub callback: &'static str,
     /// The beginning of the panic's text, on one line.
     pub message: String,
+}
+
+/// A call is put off, because it seems to crash the process.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the process has repeatedly ended in this call, so the next one waits {} s, or for a new build", delay.as_secs())]
+#[non_exhaustive]
+pub struct CallQuarantinedError {
+    /// The time until the next try.
+    pub delay: Duration,
 }
 
 /// The faults of one callback since its node started.
@@ -121,6 +131,7 @@ impl Env {
         let env = self.clone();
         let opened = self.block(move || CallJournal::open(&path, env.program_id(), env.now())).await;
         _ = self.0.callbacks.journal.set(opened.map_err(io::Error::other)??);
+        abort::install_handler();
         Ok(())
     }
 
@@ -141,7 +152,8 @@ impl Callback {
     /// [`CallbackPanicError`] if the function has panicked. The panic is already logged and counted.
     pub fn call<T>(&self, function: impl FnOnce() -> T) -> Result<T, CallbackPanicError> {
         let _watched = self.0.number.map(watchdog::enter);
-        catch_unwind(AssertUnwindSafe(function)).map_err(|panic| self.report_panic("", panic_text(&*panic)))
+        abort::record_during(&self.0, || catch_unwind(AssertUnwindSafe(function)))
+            .map_err(|panic| self.report_panic("", panic_text(&*panic)))
     }
 
     /// As [`call`](Self::call), with the key or name that the call concerns. If the process ends during the call, the next
@@ -193,10 +205,13 @@ impl Callback {
         }))
     }
 
-    /// Returns how long to put off the call for `subject`, if this node's last processes have ended during it.
-    #[must_use]
-    pub fn quarantine(&self, env: &Env, subject: &str) -> Option<Duration> {
-        self.0.journal.get()?.quarantine(&self.0, subject, env.now())
+    /// Checks that the call for `subject` may be made now.
+    ///
+    /// # Errors
+    /// [`CallQuarantinedError`] if this node's last processes have ended during the call.
+    pub fn check_quarantine(&self, env: &Env, subject: &str) -> Result<(), CallQuarantinedError> {
+        let delay = self.0.journal.get().and_then(|journal| journal.quarantine(&self.0, subject, env.now()));
+        delay.map_or(Ok(()), |delay| Err(CallQuarantinedError { delay }))
     }
 
     /// Logs and counts a panic that the caller has caught itself.

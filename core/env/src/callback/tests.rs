@@ -67,7 +67,8 @@ async fn crash_during(path: &Path, subject: &str) -> Env {
 async fn a_call_that_has_ended_two_processes_waits_until_the_program_changes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("calls");
-    let waits = |env: &Env, subject| env.callback("mirror", "on_change").quarantine(env, subject).is_some();
+    let waits =
+        |env: &Env, subject| env.callback("mirror", "on_change").check_quarantine(env, subject).is_err();
 
     crash_during(&path, "ada").await;
     let second = crash_during(&path, "ada").await;

@@ -103,6 +103,9 @@ impl Evaluator<'_> {
         let altered = match function.zip(service.handlers.get(&message)) {
             Some((function, callback)) if service.runs_application() => {
                 let subject = self.key.escape_ascii().to_string();
+                // Clients and transactions repeat an operation whose coordinator has vanished.
+                callback.check_quarantine(&self.shared.env, &subject).map_err(boundary::refusal)?;
+
                 let run = || self.run_application(*function, body, proposal);
                 callback.call_for(&subject, run).map_err(boundary::refusal)??
             }

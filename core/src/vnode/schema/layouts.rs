@@ -267,7 +267,8 @@ pub(crate) struct ItemLayouts {
 #[error(
     "it holds rows of the service `{service}` in a schema version that this program does not know: start \
      the program that wrote them, or let `fn layouts` of this one name their type, \
-     `on.was::<FormerItem>(convert)`"
+     `on.was::<FormerItem>(convert)`, with `.until_all_upgraded(convert_back).refuse_loss()` for a rolling \
+     upgrade. Once a cluster has committed a type, no node can go back to the one before"
 )]
 pub(crate) struct UnknownLayout {
     pub(crate) service: String,

@@ -128,7 +128,7 @@ fn each_key_counts_once_while_a_node_dies_and_while_one_joins() {
 #[test]
 fn a_pipe_fails_if_it_can_not_answer_for_a_key() {
     run(&[1, 2, 3], async |cluster| {
-        for (amount, why) in [(13, "unlucky"), (666, "the stage has panicked")] {
+        for (amount, why) in [(13, "unlucky"), (666, "the stage has panicked: a stage with a bug")] {
             add(cluster, why.into(), amount).await;
             let outcome = totals(cluster, vec![key(0), why.into()], 0).await;
             assert_eq!(outcome, Err(RequestError::Refused(why.into())));

@@ -74,7 +74,7 @@ fn a_handler_that_panics_is_named_and_has_done_nothing() {
         for key in ["a", "b", "c", "d"] {
             assert_eq!(table.add(key, 1).await.unwrap(), 1);
             let error = table.add(key, 13).await.unwrap_err();
-            assert_eq!(error.to_string(), "`Add` panicked: thirteen; nothing was done");
+            assert_eq!(error.to_string(), "`Add` of `fragile` panicked: thirteen; nothing was done");
             assert!(error.nothing_was_done());
             assert_eq!(table.total(key).need(Need::All).await.unwrap(), 1);
         }

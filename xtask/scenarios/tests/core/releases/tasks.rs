@@ -96,3 +96,27 @@ fn tasks_keep_their_earlier_shape_until_the_commit_and_are_then_rewritten() {
         },
     );
 }
+
+#[test]
+fn a_node_that_changes_an_unused_type_without_a_conversion_is_reported_and_can_roll_back() {
+    run(
+        |node| node.task::<First>(),
+        async |cluster| {
+            upgrade(cluster, &[0], |node| node.task::<Unconverted>()).await;
+            let mails = cluster.node(0).await.tasks();
+            assert_says(
+                &mails.schedule("new", &Unconverted { to: 1, subject: 7 }, 0).await.unwrap_err(),
+                "node-1",
+            );
+            let old = cluster.node(1).await;
+            old.tasks().schedule("old", &First { to: 1 }, old.env().unix_ms() + 20_000).await.unwrap();
+
+            wait(cluster, 10).await;
+            assert!(format!("{:?}", old.env().workers()).contains("no conversion connects the two: node-0"));
+
+            upgrade(cluster, &[0], |node| node.task::<First>()).await;
+            wait(cluster, 15).await;
+            assert_eq!(SENT.take(), [(1, 0)]);
+        },
+    );
+}
