@@ -139,7 +139,13 @@ impl Side {
         self.insist("a listing of versions", |store, bucket| async move {
             let mut serials = BTreeSet::new();
             for key in 0..KEYS {
-                let page = store.version_page(&bucket, &key.to_string(), None).await?;
+                let mut page = store.version_page(&bucket, &key.to_string(), None).await?;
+                while page.next.is_some() {
+                    let older = store.version_page(&bucket, &key.to_string(), page.next).await?;
+                    page.versions.extend(older.versions);
+                    page.next = older.next;
+                }
+
                 let objects =
                     page.versions.iter().filter(|it| it.object.is_some()).map(rondel_s3::Version::serial);
                 serials.extend(
