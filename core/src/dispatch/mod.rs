@@ -26,6 +26,7 @@ mod registers;
 mod score;
 mod stages;
 mod state;
+mod store_condition;
 mod subsystems;
 mod value_shapes;
 mod watches;
@@ -50,6 +51,7 @@ pub(crate) use registers::{Operation, QueuedOperation, RegisterState};
 pub(crate) use score::SizeClass;
 pub(crate) use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Stages};
 pub use state::NodeState;
+pub(crate) use store_condition::StoreCondition;
 pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
 pub(crate) use watches::{Due, Followed, Teller, WatchedValue, Watches, What};
 pub(crate) use write_samples::{AskClock, WriteSamples, WriteTrace};
@@ -450,6 +452,11 @@ impl Shared {
 
     /// Admission control for a new write. A write that frees space may use the disk's last reserve.
     pub(crate) fn admits_writes(&self, service: usize, frees_room: bool) -> Result<Admitted, FailureCode> {
+        if self.has_stepped_aside() && self.master.services[service].is_durable() {
+            self.requests.fresh_keys.was_full();
+            return Err(FailureCode::NotServing);
+        }
+
         let store = self.store(self.master.services[service].storage);
         match store.admission() {
             Admission::DiskFull if frees_room && store.has_last_room() => Ok(Admitted::Now),

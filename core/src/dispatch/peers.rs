@@ -1,6 +1,6 @@
 //! Peer status for request routing: which peers are up, which are preferred, and which may have missed writes.
 
-use super::Shared;
+use super::{Shared, StoreCondition};
 use crate::topology::Topology;
 use rondel_proto::id::NodeId;
 use std::{
@@ -27,6 +27,7 @@ pub(crate) struct PeerStatus {
     pub(crate) reluctant: bool,
     /// The peer's store has lost rows that are not rebuilt yet.
     pub(crate) lacking: bool,
+    pub(crate) store: StoreCondition,
     /// The codes of the services that the peer runs. While this is `None`, it gets all requests and may refuse them.
     pub(crate) services: Option<Vec<u32>>,
     /// The hint counts that the peer last reported, by recipient.

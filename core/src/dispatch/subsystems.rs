@@ -42,6 +42,10 @@ pub(crate) struct LifecycleState {
     pub(crate) is_handing_over: AtomicBool,
     /// The node has taken itself out of service.
     pub(super) has_withdrawn: AtomicBool,
+    /// The condition of this node's store, as of the last second.
+    pub(crate) store: watch::Sender<super::StoreCondition>,
+    /// A copy from `store` that every write reads.
+    pub(crate) is_disk_hung: AtomicBool,
     pub(crate) coordination: Coordination,
 }
 
@@ -52,6 +56,8 @@ impl Default for LifecycleState {
             state: watch::Sender::new(NodeState::Starting),
             is_closed: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
+            store: watch::Sender::default(),
+            is_disk_hung: AtomicBool::new(false),
             has_withdrawn: AtomicBool::new(false),
             coordination: Coordination::default(),
         }

@@ -7,6 +7,7 @@
 //! A node answers no request until it has verified that the data directory is its own, is intact and belongs to this
 //! cluster. It announces its services only after it has counted the hints that it holds.
 
+mod availability;
 mod config;
 mod consensus;
 mod context;
@@ -27,6 +28,11 @@ pub use crate::{
     dispatch::NodeState,
     replication::{Carries, Travels},
     vnode::load::hot_keys::Traffic,
+};
+pub use availability::{
+    replacement::ReplacementPolicy,
+    replicas::{ImpairedMember, ReplicaFault, ReplicaHealth},
+    safe_stop::UnsafeStopError,
 };
 pub use config::{Founding, NodeConfig, Origin, REPLICAS_DEFAULT};
 pub use consensus::{
@@ -123,6 +129,7 @@ pub(crate) struct Node {
     life: Life,
     health: Health,
     reluctance: Reluctance,
+    disk: availability::disk::DiskMonitor,
     time: NodeTime,
     peer_times: PeerTimes,
     consensus: Consensus,
@@ -151,6 +158,7 @@ thread_safe!(Node {
     life,
     health,
     reluctance,
+    disk,
     time,
     peer_times,
     consensus,
@@ -421,7 +429,9 @@ impl Node {
 
     /// Whether this node avoids coordination. Also publishes the result to local request routing.
     fn is_reluctant(&self) -> bool {
-        let reluctant = self.life.stops() || self.reluctance.is_reluctant(self.shared.env.now());
+        let reluctant = self.life.stops()
+            || self.shared.has_stepped_aside()
+            || self.reluctance.is_reluctant(self.shared.env.now());
         self.shared.routing.is_reluctant.store(reluctant, Ordering::Relaxed);
         reluctant
     }
@@ -439,7 +449,7 @@ impl Node {
             boot: self.hello.boot,
             nonce: self.hello.nonce,
             store: self.data.store(),
-            addrs: self.advertised(),
+            addrs: [self.advertised(), self.store_condition().to_gossip()].concat(),
             services: if serving { codes.collect() } else { Vec::new() },
             lineage,
             epoch,
@@ -510,7 +520,7 @@ impl Node {
         W: FnOnce() -> Result<(), DataDirError> + Send + 'static,
     {
         loop {
-            match self.shared.env.block(write()).await {
+            match self.disk.watch(self.shared.env.block(write())).await {
                 Ok(Err(error)) if error.is_shortage() && !self.life.stops() => {
                     tracing::warn!(%error, "the node is deferring its writes");
                     self.shared.env.sleep(SHORTAGE_PAUSE).await;

@@ -47,7 +47,15 @@ pub(crate) async fn update(
         refuse_if_unsatisfiable(shared, topology, &spec)?;
     }
     let nodes = coordinators(shared, topology, &spec);
-    ask_each(shared, topology, spec, (message, body), nodes, retry_elsewhere).await
+    let mut outcome = ask_each(shared, topology, spec, (message, body), nodes, retry_elsewhere).await;
+
+    // A remote coordinator reports only counts, and a replica's refusal names neither the node nor its disk.
+    if let Err(RequestError::Unmet { failures, .. }) = &mut outcome {
+        let disks = shared.disk_failures(topology);
+        failures.retain(|(node, _)| disks.iter().all(|(sick, _)| sick != node));
+        failures.extend(disks);
+    }
+    outcome
 }
 
 /// Tries `nodes` as coordinators in order, until one runs the update.
@@ -117,7 +125,30 @@ fn refuse_if_unsatisfiable(
     let reach = shared.reach(shared.master.services[spec.service].code);
     let list = write::list_of(topology, spec, &reach);
     let tally = Tally::new(spec.quorum, &list);
-    tally.map(drop).map_err(|unmet| RequestError::unmet(unmet, Vec::new()))
+    tally.map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
+
+    let needs_disks = shared.master.services[spec.service].is_durable() && !spec.frees_room && !spec.retry;
+    if needs_disks { refuse_if_disks_are_sick(shared, topology, spec.quorum.need.into()) } else { Ok(()) }
+}
+
+/// Refuses an update that a coordinator would run, but that too few nodes can store.
+fn refuse_if_disks_are_sick(shared: &Shared, topology: &Topology, need: usize) -> Result<(), RequestError> {
+    let peers = shared.peers();
+    let writable_peers =
+        peers.values().filter(|peer| peer.up && peer.store.accepts_writes()).take(need).count();
+    if writable_peers == need {
+        return Ok(());
+    }
+
+    let writable = writable_peers + usize::from(shared.lifecycle.store.borrow().accepts_writes());
+    let failures = shared.disk_failures(topology);
+    if writable == 0 || writable >= need || failures.is_empty() {
+        return Ok(());
+    }
+
+    let causes: Vec<_> =
+        failures.iter().map(|(_, failure)| String::from_utf8_lossy(&failure.detail)).collect();
+    Err(RequestError::NotServing(format!("too few nodes can store the write: {}", causes.join(", "))))
 }
 
 /// The nodes that may coordinate an update, best first.

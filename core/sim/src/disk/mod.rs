@@ -116,6 +116,11 @@ impl SimDisk {
         lock(&self.0.state).faults.slowness = factor;
     }
 
+    /// Makes each further sync hang for `delay`, as on a detached network volume.
+    pub fn set_sync_delay(&self, delay: std::time::Duration) {
+        lock(&self.0.state).faults.sync_delay = delay;
+    }
+
     /// Makes syncs succeed without effect, like a faulty disk controller. A sound durability test must then fail.
     pub fn set_ignore_sync(&self, ignore: bool) {
         lock(&self.0.state).faults.ignore_sync = ignore;

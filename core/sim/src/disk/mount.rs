@@ -73,6 +73,9 @@ impl Mount {
             Cost::Sync if state.rng.chance(STALL_CHANCE) => state.rng.between(STALL_COST.0, STALL_COST.1),
             Cost::Sync => state.rng.between(SYNC_COST.0, SYNC_COST.1),
         };
+        if matches!(cost, Cost::Sync) {
+            self.process.owe(state.faults.sync_delay);
+        }
         self.process.owe(usual.mul_f64(state.faults.slowness));
     }
 

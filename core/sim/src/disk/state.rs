@@ -74,6 +74,7 @@ pub(super) struct Faults {
     pub(super) ignore_sync: bool,
     pub(super) capacity: u64,
     pub(super) slowness: f64,
+    pub(super) sync_delay: std::time::Duration,
     /// Operations left until a power cut, and its mode.
     pub(super) cut_after: Option<(u64, CrashMode)>,
 }
@@ -87,6 +88,7 @@ impl Default for Faults {
             ignore_sync: false,
             capacity: 1 << 40,
             slowness: 1.0,
+            sync_delay: std::time::Duration::ZERO,
             cut_after: None,
         }
     }

@@ -403,6 +403,7 @@ impl Builder {
         let node = Arc::new(Node {
             shared: Arc::new(Shared::new(parts)),
             life: Life::default(),
+            disk: crate::node::availability::disk::DiskMonitor::new(config.store.disk_reserve_bytes),
             reluctance: Reluctance::new(&env, data.started_often()),
             time,
             peer_times: PeerTimes::default(),

@@ -33,6 +33,7 @@ impl Node {
         self.start_essential("cluster-time", self.clone().run_time_polls());
         self.start_essential("clock-bound", self.clone().run_clock());
         self.start_essential("store-monitor", self.clone().run_store_watch());
+        self.start_essential("disk-monitor", self.clone().run_disk_monitor());
         self.start_essential("failure-detector", self.clone().run_liveness());
         self.start_essential(GOSSIP, self.clone().run_gossip());
         self.start_worker("hint-discovery", |node| missed::run(node.shared.clone()));
@@ -51,6 +52,7 @@ impl Node {
         self.start_worker(names::TOMBSTONE_GC, |node| {
             tombstones::run(node.shared.clone(), node.links.neighbours.clone())
         });
+        self.start_worker(names::AUTO_REPLACE, |node| Cluster(node).run_replacement());
         self.start_worker(names::DRAINING, Self::run_draining);
         self.start_worker(names::GC_HORIZON, Self::run_gc_horizon);
         self.start_worker(names::FEED_MARKS, |node| Cluster(node).run_feeds());

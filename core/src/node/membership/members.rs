@@ -281,7 +281,10 @@ impl Node {
     }
 
     /// Returns each member's report, or `None` for a member that does not answer.
-    async fn reports(self: &Arc<Self>, state: &DecidedState) -> BTreeMap<NodeId, Option<Report>> {
+    pub(in crate::node) async fn reports(
+        self: &Arc<Self>,
+        state: &DecidedState,
+    ) -> BTreeMap<NodeId, Option<Report>> {
         let ask = |member: &Member| {
             let (node, to) = (self.clone(), member.node);
             async move {

@@ -20,6 +20,7 @@ use crate::{
         gossip::{Delta, Digest, PartialDigest, Summary},
     },
     node::{
+        availability::survey::{AskCondition, AskSpace},
         consensus::{
             forks::AskState,
             proposing::Propose,
@@ -132,6 +133,11 @@ fn consensus_message<M: Message>(table: &mut ControlTable) {
 
 fn reports(table: &mut ControlTable) {
     table.inline::<AskReport>(|node, _, _| Ok(node.report().encode()));
+    table.inline::<AskCondition>(|node, _, _| Ok(node.condition().encode()));
+    table.spawned::<AskSpace, _>(
+        "space-serve",
+        |node, _, _| async move { Ok(node.spare_bytes().await.encode()) },
+    );
     table.inline::<AskRepair>(|node, _, body| Ok(node.repair_report(&owned::<AskRepair>(body)?).encode()));
     table.inline::<CompareRoots>(|node, _, body| owned::<CompareRoots>(body)?.serve(&node.shared));
     table.inline::<AskReaped>(|node, _, _| Ok(node.reaped().encode()));

@@ -5,7 +5,7 @@
 
 use crate::{
     consensus::{Member, Root},
-    dispatch::{PeerStatus, Shared},
+    dispatch::{PeerStatus, Shared, StoreCondition},
     env::Rng,
     liveness::{Generation, Liveness, Message, Output, Status},
     membership::gossip::{
@@ -344,6 +344,12 @@ impl Machines {
         let peer = self.peers.entry(node).or_default();
         peer.services = Some(facts.services.clone());
         peer.reluctant = facts.reluctant;
+        let store_before = std::mem::replace(&mut peer.store, StoreCondition::from_gossip(&facts.addrs));
+        if !store_before.accepts_writes() && peer.store.accepts_writes() {
+            // The peer has missed writes as in an outage.
+            peer.came_back = Some(now);
+            shared.handoff.hints_due.notify_one();
+        }
         let lacked = std::mem::replace(&mut peer.lacking, facts.lacking_ppm > 0);
         if peer.lacking && !lacked {
             shared.handoff.missed_writes.lost_a_keeper();

@@ -157,7 +157,7 @@ impl Node {
     }
 
     /// Returns the partitions in which this node owns a slot and has lost registers.
-    pub(super) fn lost_partitions(&self, topology: &Topology) -> Vec<u16> {
+    pub(in crate::node) fn lost_partitions(&self, topology: &Topology) -> Vec<u16> {
         let acceptors = self.shared.master.acceptors();
         let owned = topology.placement().written_by(topology.me()).map(|(partition, _)| partition);
         owned.filter(|partition| acceptors.is_lost(*partition)).map(|partition| partition.index()).collect()

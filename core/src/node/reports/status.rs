@@ -253,7 +253,7 @@ impl Node {
     }
 
     /// Whether a member lacks writes because of its own outage. This node also knows of hint holders that are down.
-    fn is_catching_up(&self, node: NodeId) -> bool {
+    pub(in crate::node) fn is_catching_up(&self, node: NodeId) -> bool {
         let (peers, now, missed) =
             (self.shared.peers(), self.shared.env.now(), &self.shared.handoff.missed_writes);
         if node != self.shared.me {

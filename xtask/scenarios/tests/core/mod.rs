@@ -12,6 +12,7 @@ mod feeds;
 mod first_owner;
 mod flat_cost;
 mod forks;
+mod health;
 mod hot_keys;
 mod impaired;
 mod indexes;

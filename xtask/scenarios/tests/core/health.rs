@@ -1,0 +1,265 @@
+//! The health of replicas, safe stops and automatic replacement (docs/internals/health.md).
+
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
+use super::releases::{assert_says, wait};
+use rondel_core::{
+    node::{ReplicaFault, UnsafeStopError},
+    prelude::*,
+    register::Register,
+    testing::{Shape, Sim, TestCluster},
+};
+use std::{cell::Cell, time::Duration};
+
+const KEYS: u8 = 12;
+const DELAY: Duration = Duration::from_secs(30);
+
+#[wire]
+#[derive(Default, Mergeable)]
+struct Tally {
+    count: Counter,
+}
+
+#[table("tallies")]
+impl Tally {
+    #[update(1)]
+    fn add(&mut self, ctx: &mut Ctx<Self>) -> Result<u64, Refusal> {
+        self.count.add(1, ctx)
+    }
+
+    #[read]
+    fn count(&self) -> u64 {
+        self.count.get()
+    }
+}
+
+#[wire]
+struct Flag {
+    number: u8,
+}
+
+impl Register for Flag {
+    const NAME: &'static str = "flags";
+}
+
+fn run(nodes: u32, scenario: impl AsyncFnOnce(&TestCluster, Cluster)) {
+    let sim = Sim::new(1);
+    let shape = Shape { bits: rondel_core::ring::Bits::of_count(8).unwrap(), ..Shape::of(nodes) };
+    let cluster = TestCluster::new(&sim, shape, |node| node.table::<Tally>(Durable).register::<Flag>());
+    sim.run_until(async {
+        cluster.form().await;
+        let node = cluster.node(0).await;
+        write_all(&node).await;
+        scenario(&cluster, node).await;
+    });
+}
+
+async fn write_all(node: &Cluster) {
+    for number in 0..KEYS {
+        node.table::<Tally>().add([number]).await.unwrap();
+        node.registers().set([number], &Flag { number }).await.unwrap();
+    }
+}
+
+async fn assert_whole(node: &Cluster, count: u64) {
+    assert_eq!(node.replica_health().partitions, [(3, 8)].into());
+    for number in 0..KEYS {
+        assert_eq!(node.table::<Tally>().count([number]).need(Need::All).await, Ok(count));
+        assert_eq!(node.registers::<Flag>().get([number]).await.unwrap().unwrap().value.number, number);
+    }
+}
+
+async fn enable_replacement(cluster: &TestCluster) {
+    cluster.node(0).await.replace_members_after(Some(DELAY)).await.unwrap();
+    wait(cluster, 4).await;
+}
+
+fn causes(node: &Cluster) -> Vec<String> {
+    node.replica_health().impaired.iter().map(ToString::to_string).collect()
+}
+
+fn members(node: &Cluster) -> usize {
+    node.members().borrow().members.len()
+}
+
+/// Checks that the cluster keeps all its members beyond the delay, and gives this reason.
+async fn assert_not_replaced(cluster: &TestCluster, reason: &str) {
+    wait(cluster, 55).await;
+    let nodes: Vec<_> = cluster.nodes().into_iter().filter_map(|number| cluster.running(number)).collect();
+    assert_eq!(members(&nodes[0]), cluster.nodes().len());
+
+    let workers =
+        nodes.iter().flat_map(|node| node.env().workers()).filter(|worker| worker.name == "auto-replace");
+    assert_says(&format!("{:?}", workers.collect::<Vec<_>>()), reason);
+}
+
+#[test]
+fn a_node_whose_disk_hangs_steps_aside_and_returns() {
+    run(3, async |cluster, node| {
+        let sick = cluster.node(2).await;
+        cluster.control().disk(2).set_sync_delay(Duration::from_secs(30));
+        node.table::<Tally>().add("first").await.unwrap();
+        wait(cluster, 14).await;
+
+        assert_eq!(causes(&node), ["the disk of node-2 hangs"]);
+        assert_eq!(node.replica_health().partitions, [(2, 8)].into());
+        assert_says(&node.may_stop(node.node()).await.unwrap_err(), "the disk of node-2 hangs");
+        assert_says(
+            &node.table::<Tally>().add("all").need(Need::All).await.unwrap_err(),
+            "the disk of node-2 hangs",
+        );
+        write_all(&sick).await;
+        assert!(sick.has_stepped_aside());
+
+        cluster.control().disk(2).set_sync_delay(Duration::ZERO);
+        wait(cluster, 45).await;
+        assert_whole(&sick, 2).await;
+    });
+}
+
+#[test]
+fn a_paused_process_is_no_hung_disk_and_a_single_node_waits_for_its_disk() {
+    run(1, async |cluster, node| {
+        cluster.pause(0);
+        wait(cluster, 20).await;
+        cluster.resume(0);
+        wait(cluster, 1).await;
+        assert_eq!(node.replica_health().degraded, 0);
+        assert_eq!(node.may_stop(node.node()).await, Err(UnsafeStopError::NoRedundancy));
+
+        cluster.control().disk(0).set_sync_delay(Duration::from_secs(15));
+        let later = async {
+            wait(cluster, 13).await;
+            assert_eq!(causes(&node), ["the disk of node-0 hangs"]);
+            cluster.control().disk(0).set_sync_delay(Duration::ZERO);
+            node.table::<Tally>().add("tea").await
+        };
+        assert_eq!(tokio::join!(node.table::<Tally>().add("tea").into_future(), later), (Ok(1), Ok(2)));
+    });
+}
+
+#[test]
+fn an_update_that_too_few_disks_can_store_is_refused_with_their_names() {
+    run(3, async |cluster, node| {
+        [1, 2].into_iter().for_each(|number| cluster.control().disk(number).set_capacity(FULL_BYTES));
+        wait(cluster, 10).await;
+
+        let error = node.table::<Tally>().add("tea").await.unwrap_err();
+        assert!(error.nothing_was_done(), "{error}");
+        assert_says(&error, "the disk of node-1 is full");
+        assert_eq!(node.replica_health().without_write_majority, 8);
+    });
+}
+
+/// A capacity below the reserve, but above the size of the data.
+const FULL_BYTES: u64 = 32 << 20;
+
+#[test]
+fn unfilled_slots_lower_the_health_and_keep_the_other_nodes_from_stopping() {
+    run(3, async |cluster, node| {
+        cluster.wipe(2);
+        wait(cluster, 10).await;
+        cluster.rejoin(2).await;
+        cluster.node(2).await.limit_transfers(1);
+        wait(cluster, 2).await;
+
+        assert!(node.replica_health().impaired.iter().any(|member| member.fault == ReplicaFault::Unfilled));
+        assert_says(&node.may_stop(node.node()).await.unwrap_err(), "node-2 is still being filled");
+    });
+}
+
+#[test]
+fn a_rolling_restart_that_waits_only_for_may_stop_fails_no_request() {
+    run(4, async |cluster, node| {
+        let is_over = Cell::new(false);
+        let restarts = async {
+            for number in [1, 2, 3, 1] {
+                while node.may_stop(cluster.node(number).await.node()).await.is_err() {
+                    cluster.control().sleep(Duration::from_millis(20)).await;
+                }
+                cluster.stop(number).await;
+                assert_says(
+                    &node.may_stop(node.node()).await.unwrap_err(),
+                    &format!("node-{number} is down"),
+                );
+                wait(cluster, 2).await;
+                cluster.start(number);
+            }
+            is_over.set(true);
+        };
+        let load = async {
+            for count in (2..).take_while(|_| !is_over.get()) {
+                write_all(&node).await;
+                for number in 0..KEYS {
+                    assert_eq!(node.table::<Tally>().count([number]).await, Ok(count));
+                }
+                wait(cluster, 1).await;
+            }
+        };
+        tokio::join!(restarts, load);
+    });
+}
+
+#[test]
+fn members_that_die_in_turn_are_replaced_until_three_remain() {
+    run(5, async |cluster, node| {
+        enable_replacement(cluster).await;
+        for (number, count) in [(4, 2), (3, 3)] {
+            cluster.give_up(number);
+            wait(cluster, 25).await;
+            write_all(&node).await;
+            assert_eq!(members(&node), cluster.nodes().len() + 1);
+
+            wait(cluster, 45).await;
+            assert_eq!(members(&node), cluster.nodes().len());
+            assert_whole(&node, count).await;
+        }
+
+        cluster.kill(2);
+        assert_not_replaced(cluster, "node-2 is not replaced: too few nodes").await;
+    });
+}
+
+#[test]
+fn maintenance_suspends_replacement_and_a_replaced_node_hands_off_its_own_writes() {
+    run(4, async |cluster, node| {
+        enable_replacement(cluster).await;
+        node.set_maintenance(true).await.unwrap();
+        let isolated = cluster.node(3).await;
+        cluster.isolate(3);
+        wait(cluster, 50).await;
+        isolated.table::<Tally>().add("alone").await.unwrap();
+
+        node.set_maintenance(false).await.unwrap();
+        wait(cluster, 25).await;
+        assert_eq!(members(&node), 4);
+        wait(cluster, 25).await;
+        assert_eq!(members(&node), 3);
+
+        cluster.heal();
+        wait(cluster, 30).await;
+        assert_eq!(node.table::<Tally>().count("alone").await, Ok(1));
+    });
+}
+
+#[test]
+fn no_member_is_replaced_while_a_second_is_down() {
+    run(5, async |cluster, _| {
+        enable_replacement(cluster).await;
+        cluster.kill(3);
+        cluster.kill(4);
+        assert_not_replaced(cluster, "another member is unhealthy").await;
+    });
+}
+
+#[test]
+fn a_member_with_the_only_replica_of_a_key_is_not_replaced() {
+    run(4, async |cluster, node| {
+        enable_replacement(cluster).await;
+        node.table::<Tally>().add("single").n(1).await.unwrap();
+        wait(cluster, 5).await;
+
+        cluster.kill(cluster.owners_of(rondel_core::ring::position_of(&[b"single"]))[0]);
+        assert_not_replaced(cluster, "keys that have no other replica").await;
+    });
+}
