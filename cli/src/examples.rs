@@ -44,6 +44,9 @@ rondel cluster recover --unsafe
 rondel cluster confirm --unsafe
 rondel cluster accept-loss --dry-run
 rondel cluster resolve-fork --keep node1 --dry-run
+rondel cluster may-stop node2 --wait
+rondel cluster auto-replace --after 30m
+rondel cluster maintenance begin
 rondel transfers --wait
 rondel transfers --limit 16
 rondel repair status

@@ -18,7 +18,7 @@ pub(crate) enum Kind {
     NotFound,
     /// No server responds, or too few nodes are up. A retry may succeed.
     Unavailable,
-    /// A key of a consistent bucket is not as the command requires, or a lock is held by another process.
+    /// A key of a consistent bucket is not as the command requires, another process holds a lock, or a node is still needed.
     Conflict,
     /// A change feed has expired, so its consumer may have missed changes.
     Expired,

@@ -489,6 +489,37 @@ tests:
         eval_time: 50m
         exp_samples: [{ labels: '{alertname="RondelS3CollectorBehind"}', value: 1 }]
 
+  - name: one node is cut off, and sees the others down
+    interval: 1m
+    input_series:
+      - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x10 }
+      - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 3x10 }
+      - { series: 'rondel_voters_down{job="rondel", instance="a"}', values: 1x10 }
+      - { series: 'rondel_serving{job="rondel", instance="c"}', values: 1x10 }
+      - { series: 'rondel_core_members{job="rondel", instance="c"}', values: 3x10 }
+      - { series: 'rondel_voters_down{job="rondel", instance="c"}', values: 2x10 }
+      - { series: 'rondel_capability_state{job="rondel", instance="c", capability="s3"}', values: 2x10 }
+      - { series: 'rondel_core_register_unavailable_partitions{job="rondel", instance="c"}', values: 8x10 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelNodeCutOff", instance="c"}', value: 1 }
+
+  - name: one disk hangs, and another node is being filled
+    interval: 1m
+    input_series:
+      - { series: 'rondel_disk_hung{job="rondel", instance="a"}', values: 1x10 }
+      - { series: 'rondel_disk_hung{job="rondel", instance="b"}', values: 0x10 }
+      - { series: 'rondel_unfilled_slots{job="rondel", instance="a"}', values: 0x10 }
+      - { series: 'rondel_unfilled_slots{job="rondel", instance="b"}', values: 13x10 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="RondelDiskHung", instance="a"}', value: 1 }
+          - { labels: '{alertname="RondelSlotsUnfilled", instance="b"}', value: 1 }
+
   - name: a callback panics once
     interval: 1m
     input_series:

@@ -35,10 +35,49 @@ groups:
           runbook: docs/operating/operations.md#the-cluster-state-has-forked
 
       # 1–2 members have one voter, 3–4 have three, and more have five. Changes stop when a majority of them is down.
+      - record: instance:rondel_majority_down
+        expr: rondel_voters_down >= 1 + (rondel_core_members >= bool 3) + (rondel_core_members >= bool 5)
+
+      # A node that sees no majority while another sees one is on the smaller side of a cut. Its view must not page for all.
+      - record: instance:rondel_cut_off
+        expr: |
+          instance:rondel_majority_down and on (job) (
+            rondel_voters_down and on (job, instance) rondel_serving == 1 unless on (job, instance) instance:rondel_majority_down
+          )
+
+      - alert: RondelNodeCutOff
+        expr: |
+          instance:rondel_cut_off and on (job, instance) rondel_serving == 1
+            unless on (job) ALERTS{alertname="RondelStateForked", alertstate="firing"}
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The clients of one node read stale data, and can't use consistent keys. The other nodes keep their majority.
+          description: "{{ $labels.instance }} is cut off from most voters."
+          runbook: docs/operating/health.md#a-node-is-cut-off
+
+      - alert: RondelDiskHung
+        expr: rondel_disk_hung == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: One node stores no writes, so its partitions have one replica less.
+          description: "The disk of {{ $labels.instance }} does not finish its syncs."
+          runbook: docs/operating/health.md#a-disk-hangs
+
+      - alert: RondelSlotsUnfilled
+        expr: rondel_unfilled_slots > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Some partitions have one replica less, so a second failure stops their consistent keys.
+          description: "{{ $labels.instance }} has yet to fill {{ $value }} slots of a lost store."
+          runbook: docs/operating/health.md#slots-are-unfilled
+
       - alert: RondelMajorityDown
         expr: |
           max by (job) (
-            rondel_voters_down >= 1 + (rondel_core_members >= bool 3) + (rondel_core_members >= bool 5)
+            instance:rondel_majority_down unless on (job, instance) instance:rondel_cut_off
           ) unless on (job) ALERTS{alertname=~"RondelNoNodeServes|RondelStateForked", alertstate="firing"}
         for: 1m
         labels: { severity: critical }
@@ -52,6 +91,7 @@ groups:
         expr: |
           max by (job, capability) (
             rondel_capability_state{capability!="membership"} == 2 and on (job, instance) rondel_serving == 1
+              unless on (job, instance) instance:rondel_cut_off
           ) unless on (job) ALERTS{alertname=~"RondelStateForked|RondelDataLost", alertstate="firing"}
         for: 1m
         labels: { severity: critical }
@@ -63,8 +103,10 @@ groups:
       # A node that is not ready may not have found the other members yet.
       - alert: RondelRegistersUnavailable
         expr: |
-          max by (job) (rondel_core_register_unavailable_partitions > 0 and on (job, instance) rondel_serving == 1)
-            unless on (job) ALERTS{alertname="RondelStateForked", alertstate="firing"}
+          max by (job) (
+            rondel_core_register_unavailable_partitions > 0 and on (job, instance) rondel_serving == 1
+              unless on (job, instance) instance:rondel_cut_off
+          ) unless on (job) ALERTS{alertname="RondelStateForked", alertstate="firing"}
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -58,6 +58,8 @@ pub(crate) enum Command {
     AcceptLoss(AcceptLoss),
     /// Resolve a fork of the cluster state: keep one node's users, bucket types and members, and list what is dropped
     ResolveFork(ResolveFork),
+    #[command(flatten)]
+    Availability(super::availability::AvailabilityCommand),
 }
 
 #[derive(Args, Debug)]
@@ -278,6 +280,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Plan(Hosts { hosts }) => {
                 Ok(output.report(&change::<Plan>(&hosts, "/v1/cluster/plan", &json!({})).await?)?)
             }
+            Command::Availability(command) => command.run(output).await,
             Command::Commit(options) => commit(options, output).await,
             Command::Confirm(options) => confirm(options, output).await,
             Command::AcceptLoss(options) => accept_loss(options, output).await,

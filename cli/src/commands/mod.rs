@@ -1,5 +1,6 @@
 //! The subcommands, one module each.
 
+mod availability;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod bucket;

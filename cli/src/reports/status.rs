@@ -3,6 +3,7 @@
 use crate::output::{Report, Table, wrapped};
 use indicatif::{HumanBytes, HumanCount};
 use rondel_admin::{
+    api::availability::Replication,
     api::capabilities::{Capability, CapabilityState},
     api::status::{ClusterStatus, DOWN, MemberStatus, NodeStatus, Status},
     rates::Rate,
@@ -14,6 +15,7 @@ impl Report for Status {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         write_cluster(&self.cluster, out)?;
         write_capabilities(&self.capabilities, out)?;
+        self.replication.iter().try_for_each(|replication| write_replication(replication, out))?;
         write_requests(self, out)?;
         writeln!(out)?;
         let mut table = Table::new(["NODE", "STATE", "SLOTS", "HINTS KEPT", "ZONE", "ADDRESS"]);
@@ -116,6 +118,19 @@ fn write_capabilities(capabilities: &[Capability], out: &mut dyn Write) -> io::R
         writeln!(out, "{}", wrapped(&line, ""))?;
     }
     Ok(())
+}
+
+/// Writes the partitions that lack a healthy replica and the causes, if there are any.
+fn write_replication(replication: &Replication, out: &mut dyn Write) -> io::Result<()> {
+    let Replication { healthy_min, degraded_partitions: degraded @ 1.., causes, .. } = replication else {
+        return Ok(());
+    };
+    let causes: Vec<&str> = causes.iter().map(|cause| cause.text.as_str()).collect();
+    let line = format!(
+        "partitions that lack a healthy replica: {degraded}; the weakest has {healthy_min} ({})",
+        causes.join(", ")
+    );
+    writeln!(out, "{}", wrapped(&line, ""))
 }
 
 /// Writes the requests of clients to all nodes, unless there are none.

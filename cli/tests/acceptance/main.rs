@@ -66,6 +66,7 @@ mod rust_client;
 mod s3;
 mod s3_client;
 mod s3_master_keys;
+mod safe_stops;
 mod search;
 mod security;
 mod staleness;

@@ -249,6 +249,17 @@ impl Refusal {
             | RequestError::Uncovered { .. } => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
             }
+            // Clients match Riak's text, so the causes follow on lines of their own.
+            RequestError::Unmet { requirement, need, have, failures }
+                if failures
+                    .iter()
+                    .any(|(_, failure)| failure.code == rondel_core::reply::FailureCode::NoRoom) =>
+            {
+                let unmet = RequestError::Unmet { requirement, need, have, failures: Vec::new() };
+                let mut refusal = Self::from(request_error(unmet, side));
+                refusal.text.to_mut().extend(failures.iter().map(|(_, failure)| format!("{failure}\n")));
+                refusal
+            }
             RequestError::KeyTooLong { .. } => Self::bad_request(format!("{error}\n")),
             other => request_error(other, side).into(),
         }

@@ -36,7 +36,9 @@ const RESOURCES: [(&str, &str); 17] = [
 
 /// Reports whether the node is ready, for load balancers.
 pub(super) fn ping(asked: &ParsedRequest<'_>) -> Result<Response, Refusal> {
-    match asked.http.cluster.state().borrow().reason() {
+    let cluster = &asked.http.cluster;
+    let reason = cluster.state().borrow().reason();
+    match reason.or_else(|| cluster.has_stepped_aside().then(|| "its disk hangs".to_owned())) {
         None => Ok(answer("text/html", "OK")),
         Some(why) => {
             Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the node does not serve: {why}\n"))

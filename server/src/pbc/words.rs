@@ -78,7 +78,7 @@ pub(super) fn name_error(error: NameError) -> RiakError {
 }
 
 fn is_of_store(failure: &Failure) -> bool {
-    failure.code == FailureCode::StoreFailed
+    matches!(failure.code, FailureCode::StoreFailed | FailureCode::NoRoom)
 }
 
 /// Maps a failed quorum request. The HTTP interface uses this too.

@@ -28,6 +28,7 @@ const LEVELS = {
 export function healthBanner(status) {
   const { level, words } = headline(status);
   const capabilities = status.capabilities ?? [];
+  const replication = status.replication;
   const chips = capabilities.map(each =>
     h(
       "li.chip",
@@ -47,6 +48,9 @@ export function healthBanner(status) {
     h("h2", { id: "headline", role: "status" }, sign(level), text(words)),
     chips.length > 0 && h("ul.chips", { id: "capabilities" }, chips),
     reasons,
+    replication !== undefined &&
+      replication.degraded_partitions > 0 &&
+      h("p", { id: "replication" }, text(replicationSummary(replication))),
   );
 }
 
@@ -99,6 +103,12 @@ export function findingList(findings, members) {
     );
   });
   return h("ul.stack", { id: "findings" }, items);
+}
+
+/** @param {Replication} replication */
+function replicationSummary({ healthy_min, causes }) {
+  const because = enumeration(causes.map(cause => cause.text));
+  return `Healthy replicas in the weakest partition: ${String(healthy_min)}, because ${because}.`;
 }
 
 /** @param {Capability} capability */

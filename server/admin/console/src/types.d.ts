@@ -50,6 +50,12 @@ interface Status {
   members: Member[];
   findings?: Finding[];
   capabilities?: Capability[];
+  replication?: Replication;
+}
+interface Replication {
+  healthy_min: number;
+  degraded_partitions: number;
+  causes: { text: string }[];
 }
 interface Capability {
   name: string;

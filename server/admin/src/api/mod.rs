@@ -4,6 +4,7 @@
 //! understand each other.
 
 pub mod access_keys;
+pub mod availability;
 pub mod backup;
 pub mod bucket_types;
 pub mod capabilities;

@@ -29,6 +29,9 @@ pub struct Status {
     /// The health of each capability that is in use. Empty from older releases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub capabilities: Vec<Capability>,
+    /// The health of the partitions' replicas. Absent until the cluster has formed, and from older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<super::availability::Replication>,
     /// The other nodes' reports on themselves. Only `GET /v1/status?of=all` and `rondel status` collect them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<NodeStatus>,

@@ -44,7 +44,8 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             // Only the first sentence: the rest is the remedy, which is given below.
             trouble.split(". ").next().unwrap_or(trouble),
             "Without a consensus majority, no member, bucket type or user can be changed.",
-            "start the nodes that are down; if they are permanently lost: `rondel cluster recover --unsafe`",
+            "start the nodes that are down. If they run, this node is cut off: ask one of them with --admin. Only if they are \
+             permanently lost: `rondel cluster recover --unsafe`",
         ));
     }
     if cluster.partitions_under_replicated > 0 {

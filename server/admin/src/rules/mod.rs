@@ -15,6 +15,7 @@ mod network;
 mod node;
 mod placement;
 mod registers;
+mod replicas;
 mod s3;
 mod scripts;
 mod search;
@@ -148,6 +149,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(master_keys::findings(&speaking));
     found.extend(feeds::findings(status));
 
+    replicas::add_findings(status, &mut found);
     clocks::drop_ages(&mut found);
     network::defer_removals(&mut found);
     found.sort_by_key(|finding| finding.severity);

@@ -6,9 +6,12 @@
 
 use super::{
     authorization::{Authorizer, Caller, Resources},
-    certificate_status, page,
+    capabilities, certificate_status, page,
 };
-use crate::api::status::{Health, Status};
+use crate::api::{
+    capabilities::{Capability, CapabilityState},
+    status::{Health, Status},
+};
 use axum::{
     Extension, Json, Router,
     extract::{Query, State, connect_info::Connected},
@@ -32,6 +35,9 @@ pub(crate) trait AdminService: Send + Sync + 'static {
 
     /// Returns the node's health.
     fn health(&self) -> Health;
+
+    /// Returns the health of each capability that is in use.
+    fn capabilities(&self) -> Vec<Capability>;
 
     /// Renders all metrics in Prometheus' text format.
     fn metrics(&self) -> String;
@@ -105,8 +111,33 @@ async fn index(headers: HeaderMap) -> Response {
     ([(header::VARY, "accept")], answer).into_response()
 }
 
-async fn health<S: AdminService>(State(service): State<Arc<S>>) -> Response {
-    let health = service.health();
+#[derive(Deserialize)]
+struct HealthQuery {
+    capability: Option<String>,
+}
+
+async fn health<S: AdminService>(
+    State(service): State<Arc<S>>,
+    Query(query): Query<HealthQuery>,
+) -> Response {
+    let mut health = service.health();
+    if let Some(name) = query.capability.map(|name| name.to_ascii_lowercase()) {
+        if !capabilities::NAMES.contains(&name.as_str()) {
+            let advice = format!("ask for one of: {}", capabilities::NAMES.join(", "));
+            let error = json!({ "error": { "message": "there is no such capability", "advice": advice } });
+            return (StatusCode::BAD_REQUEST, Json(error)).into_response();
+        }
+
+        // A degraded capability is degraded on all nodes, and a load balancer must not drop them all.
+        let is_lost = |capability: &Capability| {
+            capability.name == name && capability.state == CapabilityState::Unavailable
+        };
+        if let Some(lost) = service.capabilities().into_iter().find(is_lost) {
+            health.serving = false;
+            health.reason = lost.reason;
+        }
+    }
+
     let status = if health.serving { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(health)).into_response()
 }
@@ -180,6 +211,10 @@ mod tests {
         fn health(&self) -> Health {
             let reason = (!self.serving).then(|| "the store has failed".into());
             Health { serving: self.serving, reason, withdrawn: false, forming: false, warnings: Vec::new() }
+        }
+
+        fn capabilities(&self) -> Vec<Capability> {
+            Vec::new()
         }
 
         fn metrics(&self) -> String {

@@ -28,7 +28,7 @@ const SHOWN_FIELDS: &[&str] = &[
     "from", "kind", "on",
     // Membership and repair
     "bytes_per_s", "capacity", "change", "directories", "fallbacks", "keep", "new", "old", "partition", "partitions",
-    "plan", "replicas", "seconds", "zone",
+    "after_s", "plan", "replicas", "seconds", "zone",
     // Buckets and links
     "days", "direction", "only", "prefix", "props", "schema", "since_ms",
     // Backups

@@ -1,4 +1,4 @@
-//! Health per capability, derived from the ring, the failure detector and the features in use.
+//! Health per capability, derived from the ring, the health of its replicas and the features in use.
 //!
 //! It sends no request, and so predicts what requests with the default quorums would meet. Objects and CRDTs use sloppy
 //! quorums. Listings, searches and jobs are coverage queries, which need enough owners of every partition to intersect
@@ -10,9 +10,17 @@ use crate::api::capabilities::{
     CapabilityState::{self, Available, Degraded, Unavailable},
     MEMBERSHIP,
 };
-use rondel_core::{Cluster, node::MemberState};
+use rondel_core::{
+    Cluster,
+    node::{MemberState, ReplicaFault},
+    ring::Phase,
+};
 use rondel_proto::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The names of all capabilities.
+pub(super) const NAMES: [&str; 7] =
+    ["objects", "data-types", "consistent-keys", "search", "mapreduce", "s3", MEMBERSHIP];
 
 /// Returns the health of each capability that is in use.
 pub(super) fn of(node: &NodeAdmin, cluster: &Cluster) -> Vec<Capability> {
@@ -45,6 +53,7 @@ pub(super) fn of(node: &NodeAdmin, cluster: &Cluster) -> Vec<Capability> {
         cluster.state().borrow().reason().map(|why| (Unavailable, format!("this node is not ready: {why}")));
     let in_use = capabilities.into_iter().filter(|(_, is_used, _)| *is_used);
     let described = in_use.map(|(name, _, impairment)| {
+        let impairment = impairment.map(|(state, effect)| (state, observed.with_causes(effect)));
         let (state, reason) = not_ready.clone().or(impairment).unzip();
         Capability { name: name.to_owned(), state: state.unwrap_or(Available), reason }
     });
@@ -66,6 +75,12 @@ struct Observed {
     uncovered_by_n_val: BTreeMap<u8, usize>,
     /// Partitions in which consistent keys have no majority.
     without_majority: usize,
+    /// Partitions in which no majority can store a write of a consistent key.
+    without_write_majority: usize,
+    /// Whether hung or full disks leave too few nodes for a write quorum.
+    has_too_few_disks: bool,
+    /// A phrase for each member with unhealthy replicas.
+    causes: Vec<String>,
     /// Whether this node has ranges that no owner can rebuild.
     has_lost_data: bool,
     is_forked: bool,
@@ -76,7 +91,17 @@ impl Observed {
     fn of(cluster: &Cluster, n_vals: impl FnOnce() -> BTreeSet<u8>) -> Self {
         let status = cluster.status();
         let registers = cluster.register_status();
+        let health = cluster.replica_health();
+        let count = |is_counted: fn(ReplicaFault) -> bool| {
+            health.impaired.iter().filter(|member| is_counted(member.fault)).count()
+        };
+        let up = status.members.len().saturating_sub(count(|fault| fault == ReplicaFault::Down));
+        let writable = status.members.len().saturating_sub(count(ReplicaFault::stops_writes));
+
         let mut observed = Self {
+            without_write_majority: health.without_write_majority,
+            has_too_few_disks: writable < up.min(N_VAL_DEFAULT.min(status.replicas.into()) / 2 + 1),
+            causes: health.impaired.iter().map(ToString::to_string).collect(),
             partitions: status.partitions,
             without_majority: BTreeSet::from_iter(registers.unavailable.iter().chain(&registers.lost)).len(),
             has_lost_data: !cluster.lost_ranges().is_empty(),
@@ -88,10 +113,12 @@ impl Observed {
         let down = status.members.iter().filter(|member| member.state == MemberState::Down);
         let down: BTreeSet<NodeId> = down.map(|member| member.node).collect();
         // A copy of a large ring is too costly for every status of a healthy cluster.
-        if !down.is_empty() {
+        if !down.is_empty() || health.degraded > 0 {
             let n_vals = n_vals();
             for slots in cluster.ring().map(|ring| ring.partitions).unwrap_or_default() {
-                let are_up = Vec::from_iter(slots.iter().map(|slot| !down.contains(&slot.owner)));
+                let are_up = Vec::from_iter(
+                    slots.iter().map(|slot| slot.phase != Phase::Fill && !down.contains(&slot.owner)),
+                );
                 observed.count_partition(&are_up, &n_vals);
             }
         }
@@ -111,6 +138,10 @@ impl Observed {
     }
 
     fn sloppy_quorums(&self) -> Impairment {
+        if self.has_too_few_disks {
+            return Some((Degraded, "writes fail, because too few nodes can store them".to_owned()));
+        }
+
         let (state, cause) = self.coverage()?;
         if state == Degraded {
             return Some((state, cause));
@@ -140,6 +171,13 @@ impl Observed {
     }
 
     fn majorities(&self) -> Impairment {
+        if self.without_majority == 0 && self.without_write_majority > 0 {
+            return Some((
+                Degraded,
+                format!("{} no majority for writes", self.have(self.without_write_majority)),
+            ));
+        }
+
         let state = if self.without_majority < self.partitions { Degraded } else { Unavailable };
         (self.without_majority > 0)
             .then(|| (state, format!("{} no majority", self.have(self.without_majority))))
@@ -153,12 +191,24 @@ impl Observed {
         }
     }
 
+    fn with_causes(&self, effect: String) -> String {
+        match self.causes.len() {
+            0 => effect,
+            1..=CAUSES_MAX => format!("{effect}: {}", self.causes.join(", ")),
+            count => {
+                format!("{effect}: {}, and {} more", self.causes[..CAUSES_MAX].join(", "), count - CAUSES_MAX)
+            }
+        }
+    }
+
     /// Returns the start of a sentence about some of the partitions.
     fn have(&self, count: usize) -> String {
         format!("{count} of {} partitions {}", self.partitions, if count == 1 { "has" } else { "have" })
     }
 }
 
+/// The most members that a reason names.
+const CAUSES_MAX: usize = 4;
 /// The `n_val` of a bucket that sets none, if the cluster has that many replicas.
 const N_VAL_DEFAULT: usize = 3;
 

@@ -3,7 +3,7 @@
 use super::{capabilities, node::NodeAdmin};
 use crate::api::{capabilities::CapabilityState, vitals::Vitals};
 use metrics::{describe_gauge, gauge};
-use rondel_core::Cluster;
+use rondel_core::{Cluster, node::ReplicaFault};
 use std::{
     collections::BTreeSet,
     sync::{Mutex, PoisonError},
@@ -22,6 +22,13 @@ impl Gauges {
             CAPABILITY,
             "0 while a capability is available, 1 while degraded, 2 while unavailable"
         );
+        describe_gauge!(
+            HEALTHY_REPLICAS,
+            "The fewest durable, complete and reachable replicas of any partition"
+        );
+        describe_gauge!(DEGRADED, "Partitions with an unhealthy replica");
+        describe_gauge!(DISK_HUNG, "1 while this node's disk does not finish its syncs");
+        describe_gauge!(UNFILLED, "Slots of a lost store that this node has yet to fill");
         describe_gauge!(DISK_FREE, "Free space on the file system with the data directory");
         describe_gauge!(DISK_SIZE, "The size of the file system with the data directory");
         describe_gauge!(QUOTA_USED, "The used share of the fullest storage quota, by scope");
@@ -35,6 +42,7 @@ impl Gauges {
 
     pub(super) fn publish(&self, node: &NodeAdmin, cluster: &Cluster, vitals: &Vitals) {
         self.publish_capabilities(node, cluster);
+        publish_replicas(cluster);
 
         // The size is 0 until the first sample, and if the file system does not report it.
         if vitals.disk_bytes > 0 {
@@ -77,6 +85,22 @@ impl Gauges {
     }
 }
 
+fn publish_replicas(cluster: &Cluster) {
+    let health = cluster.replica_health();
+    let Some(healthy_min) = health.partitions.keys().next() else { return };
+    gauge!(HEALTHY_REPLICAS).set(*healthy_min as f64);
+    gauge!(DEGRADED).set(health.degraded as f64);
+
+    let name = super::cluster::Names::of_members(cluster).of(cluster.node());
+    let own = |fault| health.impaired.iter().find(|member| member.name == name && member.fault == fault);
+    gauge!(DISK_HUNG).set(u8::from(own(ReplicaFault::DiskHung).is_some()));
+    gauge!(UNFILLED).set(own(ReplicaFault::Unfilled).map_or(0, |member| member.slots) as f64);
+}
+
+const HEALTHY_REPLICAS: &str = "rondel_healthy_replicas_min";
+const DEGRADED: &str = "rondel_degraded_partitions";
+const DISK_HUNG: &str = "rondel_disk_hung";
+const UNFILLED: &str = "rondel_unfilled_slots";
 const CAPABILITY: &str = "rondel_capability_state";
 const DISK_FREE: &str = "rondel_disk_free_bytes";
 const DISK_SIZE: &str = "rondel_disk_size_bytes";

@@ -6,6 +6,7 @@ mod admin;
 mod admission;
 mod audit;
 pub(crate) mod authorization;
+mod availability;
 mod backup;
 mod backup_s3;
 mod bucket_types;

@@ -84,6 +84,8 @@ pub(crate) struct NodeAdmin {
     group_search: GroupSearch,
     s3_backlogs: BacklogCache,
     pub(super) network: NetworkProber,
+    /// Held while the node answers `/may-stop`.
+    pub(super) stop_probe: tokio::sync::Mutex<()>,
     /// The members for which a hints gauge has been published.
     hinted: Mutex<BTreeSet<String>>,
     recorder: Arc<PrometheusRecorder>,
@@ -136,6 +138,7 @@ impl NodeAdmin {
             group_search: GroupSearch::default(),
             s3_backlogs: BacklogCache::default(),
             network: NetworkProber::default(),
+            stop_probe: tokio::sync::Mutex::default(),
             hinted: Mutex::default(),
             recorder,
             metrics,
@@ -269,6 +272,7 @@ impl NodeAdmin {
             remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
         told.cluster.trouble = warnings::majority_lost(cluster);
         told.node.vitals = Some(self.vitals()).filter(|vitals| vitals.processors > 0);
+        told.replication = super::availability::replication(cluster);
         told.capabilities = capabilities::of(self, cluster);
         let joining: Vec<String> = members
             .members
@@ -403,11 +407,20 @@ impl AdminService for NodeAdmin {
     fn health(&self) -> Health {
         match self.cluster() {
             Some(cluster) => {
-                let health = health(&cluster.state().borrow());
+                let mut health = health(&cluster.state().borrow());
+                // The node still forwards requests, but any that reads its disk may hang too.
+                if health.serving && cluster.has_stepped_aside() {
+                    health.serving = false;
+                    health.reason = Some("its disk hangs".into());
+                }
                 Health { warnings: warnings::of(&self.told(cluster)), ..health }
             }
             None => starting(&self.phase.borrow()),
         }
+    }
+
+    fn capabilities(&self) -> Vec<crate::api::capabilities::Capability> {
+        self.cluster().map(|cluster| capabilities::of(self, cluster)).unwrap_or_default()
     }
 
     fn metrics(&self) -> String {
@@ -535,6 +548,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
         },
         members: members(&status.members),
         capabilities: Vec::new(),
+        replication: None,
         others: Vec::new(),
         unanswered: Vec::new(),
         findings: Vec::new(),

@@ -37,7 +37,10 @@ impl Service {
     }
 
     fn is_ready(&self) -> bool {
-        self.store.is_enabled() && self.cluster.state().borrow().reason().is_none() && !self.has_wrong_clock()
+        self.store.is_enabled()
+            && self.cluster.state().borrow().reason().is_none()
+            && !self.cluster.has_stepped_aside()
+            && !self.has_wrong_clock()
     }
 
     /// Whether this node's wall clock is so wrong that it would reject the signatures of clients with right clocks.

@@ -1,0 +1,118 @@
+//! The routes for safe stops and automatic replacement, and the health of replicas as the status reports it.
+
+use super::{
+    authorization::{Authorizer, Resources},
+    cluster::{Answer, ErrorResponse, Names, running},
+    node::NodeAdmin,
+};
+use crate::api::availability::{Replacement, ReplicaCause, Replication, StopVerdict};
+use axum::{
+    Json,
+    extract::{Query, State, rejection::JsonRejection},
+    http::StatusCode,
+    routing::{get, post},
+};
+use rondel_access::Permission::{Operate, View};
+use rondel_core::{Cluster, node::UnsafeStopError};
+use rondel_proto::id::NodeId;
+use serde::Deserialize;
+use std::{sync::Arc, time::Duration};
+
+/// The probe needs no login and asks every member, so a node leaves this much time between two surveys.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StopQuery {
+    node: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DelayChange {
+    after_s: Option<u64>,
+}
+
+#[derive(Deserialize)]
+struct MaintenanceChange {
+    maintenance: bool,
+}
+
+pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
+    Resources::new(authorizer)
+        .route_for_everybody("/may-stop", get(probe))
+        .route(View, "/v1/cluster/may-stop", get(may_stop))
+        .route(View, "/v1/cluster/auto-replace", get(policy))
+        .route(Operate, "/v1/cluster/auto-replace", post(set_delay))
+        .route(Operate, "/v1/cluster/maintenance", post(set_maintenance))
+}
+
+/// Returns the health of the replicas, once the cluster has formed.
+pub(super) fn replication(cluster: &Cluster) -> Option<Replication> {
+    let health = cluster.replica_health();
+    let causes = health.impaired.iter().map(|member| ReplicaCause {
+        node: member.name.clone(),
+        cause: member.fault.name().to_owned(),
+        slots: member.slots as u64,
+        text: member.to_string(),
+    });
+
+    Some(Replication {
+        healthy_min: *health.partitions.keys().next()? as u64,
+        degraded_partitions: health.degraded as u64,
+        causes: causes.collect(),
+        replacement: replacement(cluster),
+    })
+}
+
+async fn probe(State(node): State<Arc<NodeAdmin>>) -> Result<(StatusCode, Json<StopVerdict>), ErrorResponse> {
+    let cluster = running(&node)?;
+    let _turn = node.stop_probe.lock().await;
+    cluster.env().sleep(PROBE_PAUSE).await;
+
+    let verdict = verdict(cluster, cluster.node()).await;
+    Ok((if verdict.may_stop { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(verdict)))
+}
+
+async fn may_stop(State(node): State<Arc<NodeAdmin>>, Query(query): Query<StopQuery>) -> Answer<StopVerdict> {
+    let cluster = running(&node)?;
+    let member = query.node.map_or(Ok(cluster.node()), |name| Names::of_members(cluster).node(&name))?;
+    Ok(Json(verdict(cluster, member).await))
+}
+
+async fn verdict(cluster: &Cluster, member: NodeId) -> StopVerdict {
+    let refusal = cluster.may_stop(member).await.err();
+    StopVerdict {
+        node: Names::of_members(cluster).of(member),
+        may_stop: refusal.is_none(),
+        no_redundancy: refusal == Some(UnsafeStopError::NoRedundancy),
+        reason: refusal.map(|refusal| refusal.to_string()),
+    }
+}
+
+async fn policy(State(node): State<Arc<NodeAdmin>>) -> Answer<Replacement> {
+    Ok(Json(replacement(running(&node)?)))
+}
+
+async fn set_delay(
+    State(node): State<Arc<NodeAdmin>>,
+    change: Result<Json<DelayChange>, JsonRejection>,
+) -> Answer<Replacement> {
+    let cluster = running(&node)?;
+    cluster.replace_members_after(change?.after_s.map(Duration::from_secs)).await?;
+    Ok(Json(replacement(cluster)))
+}
+
+async fn set_maintenance(
+    State(node): State<Arc<NodeAdmin>>,
+    change: Result<Json<MaintenanceChange>, JsonRejection>,
+) -> Answer<Replacement> {
+    let cluster = running(&node)?;
+    cluster.set_maintenance(change?.maintenance).await?;
+    Ok(Json(replacement(cluster)))
+}
+
+fn replacement(cluster: &Cluster) -> Replacement {
+    let policy = cluster.replacement_policy();
+    Replacement { after_s: policy.after.map(|after| after.as_secs()), maintenance: policy.is_maintenance }
+}
