@@ -4,7 +4,7 @@ use crate::wire;
 use std::fmt;
 
 macro_rules! identifier {
-    ($(#[$doc:meta])* $name:ident($inner:ty), $width:literal) => {
+    ($(#[$doc:meta])* $name:ident($inner:ty), $format:literal) => {
         $(#[$doc])*
         #[wire(crate = crate)]
         #[derive(Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -13,7 +13,7 @@ macro_rules! identifier {
 
         impl fmt::Display for $name {
             fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(out, concat!("{:0", $width, "x}"), self.0)
+                write!(out, $format, self.0)
             }
         }
     };
@@ -21,39 +21,39 @@ macro_rules! identifier {
 
 identifier! {
     /// A node's permanent identity, independent of its name, address and certificate.
-    NodeId(u128), 32
+    NodeId(u128), "{:032x}"
 }
 identifier! {
     /// A store's identity, created with the data directory and kept in it.
-    StoreId(u128), 32
+    StoreId(u128), "{:032x}"
 }
 identifier! {
     /// The random id of one consensus log. `cluster recover` starts a new one.
-    Lineage(u128), 32
+    Lineage(u128), "{:032x}"
 }
 identifier! {
     /// One opening of a store, named by 64 random bits that are held only in memory.
-    Incarnation(u64), 16
+    Incarnation(u64), "{:016x}"
 }
 identifier! {
     /// The id of a client's request, constant across retries.
-    RequestId(u128), 32
+    RequestId(u128), "{:032x}"
 }
 identifier! {
     /// A position on the ring: the first 8 bytes, big-endian, of BLAKE3 over a service's routing bytes.
-    Position(u64), 16
+    Position(u64), "{:016x}"
 }
 identifier! {
     /// The number of committed entries in the consensus log.
-    Epoch(u64), 1
+    Epoch(u64), "{}"
 }
 identifier! {
     /// A partition version: how often the partition's slots have changed.
-    Ver(u32), 1
+    Ver(u32), "{:x}"
 }
 identifier! {
     /// A hybrid logical clock: milliseconds since 1970 in the upper 48 bits, a counter in the lower 16.
-    Hlc(u64), 16
+    Hlc(u64), "{:016x}"
 }
 
 /// The issuer of dots: a store's incarnation, and a number for each row that is new to it (docs/internals/version-vectors.md).
