@@ -23,6 +23,7 @@ mod pacing;
 mod peers;
 mod reached;
 mod registers;
+pub(crate) mod request_trace;
 mod score;
 mod stages;
 mod state;
@@ -72,6 +73,7 @@ use crate::{
 };
 use bytes::Bytes;
 use hint_holders::HintHolders;
+use request_trace::{CallTarget, PendingCall};
 use rondel_proto::{
     frame::{Head, flags},
     id::{NodeId, RequestId},
@@ -404,10 +406,16 @@ impl Shared {
         self.peers.scores.entry((to, class)).or_default().sent(sent);
         let shared = self.clone();
         let is_write = core_message::is_replica_write(message.head.message);
+        let call = PendingCall::begin(to, || (CallTarget::of(service, &message), sent));
         let reply = ReplyTo::new(move |outcome: Outcome| {
+            let now = shared.env.now();
+            if let Some(call) = call {
+                call.end(now, &outcome);
+            }
+
             // A lazy write waits for other writes to be flushed, so its latency says nothing about the peer.
             let timed = outcome.is_ok() && message.head.flags & flags::LAZY == 0;
-            let after = timed.then(|| shared.env.now().saturating_duration_since(sent));
+            let after = timed.then(|| now.saturating_duration_since(sent));
             {
                 let mut score = shared.peers.scores.entry((to, class)).or_default();
                 score.answered(after);
@@ -441,6 +449,7 @@ impl Shared {
     }
 
     fn send_to_self(&self, service: usize, message: Outgoing, reply: ReplyTo) {
+        let reply = self.trace_local(|| CallTarget::of(service, &message), reply);
         let Outgoing { head, key, body, deadline } = message;
         match self.topology() {
             Some(topology) => {

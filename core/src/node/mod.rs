@@ -25,7 +25,7 @@ mod salvage;
 mod upgrades;
 
 pub use crate::{
-    dispatch::NodeState,
+    dispatch::{NodeState, request_trace::RequestTrace},
     replication::{Carries, Travels},
     vnode::load::hot_keys::Traffic,
 };
@@ -54,6 +54,7 @@ pub use peers::time::ClusterTime;
 pub use properties::{Properties, PropertySets};
 pub use registers::RegisterStatus;
 pub use reports::{
+    explanation::{Bottleneck, Explanation, ReplicaTimes},
     hot_keys::{HotKey, HotSpots},
     network::NetworkStatus,
     repairs::{MemberRepair, PartitionRepair, Repairs},

@@ -15,7 +15,9 @@ use super::{
     options::RequestError,
 };
 use crate::{
-    dispatch::{Admitted, Inbox, Outgoing, Reach, Shared, SizeClass, Without, WriteTrace},
+    dispatch::{
+        Admitted, Inbox, Outgoing, Reach, Shared, SizeClass, Without, WriteTrace, request_trace::CallTarget,
+    },
     quorum::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict},
     reply::{Accepted, Failure, Outcome, ReplyTo},
     ring::{ActiveList, Use},
@@ -164,6 +166,7 @@ fn submit(
         bytes: body.len(),
     };
     let reply = shared.master.traffic.count(&shared.env, &access, reply);
+    let reply = shared.trace_local(|| CallTarget::write(spec.service, &spec.at), reply);
 
     let partition = topology.partition(spec.at.position);
     let lazy = !spec.quorum.waits_for_a_disk();

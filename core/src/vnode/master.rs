@@ -96,8 +96,8 @@ impl VnodeMaster {
             .chain(has_tasks.then_some(LaneHost::Task))
             .flat_map(|host| (0..lanes_per_service).map(move |index| (host, index)))
             .map(|(host, index)| {
-                let (mailbox, receiver) = Mailbox::new(context.metrics.clone());
-                let lane = Lane::new(context.clone(), receiver, host);
+                let (mailbox, receiver) = Mailbox::new(&context.env, context.metrics.clone());
+                let lane = Lane::new(context.clone(), receiver, mailbox.waits.clone(), host);
                 (mailbox, host.spawn(&context.env, index, lane.run()))
             })
             .unzip();
@@ -180,11 +180,16 @@ impl VnodeMaster {
 
     /// Puts a job into its lane's mailbox, or answers `Overloaded` at once.
     pub(crate) fn submit(&self, job: Job) {
-        let home = self.services[job.service].home;
-        let partition = Partition::of(job.position(), self.lane_bits(job.partition));
+        self.mailbox(job.service, job.partition, job.position()).post(job);
+    }
+
+    /// Returns the mailbox of the lane that serves a position in `partition`.
+    pub(crate) fn mailbox(&self, service: usize, partition: Partition, position: Position) -> &Mailbox {
+        let home = self.services[service].home;
+        let partition = Partition::of(position, self.lane_bits(partition));
         let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes_per_service;
         let first = if self.services[home].has_short_handlers { self.lanes_per_service } else { 0 };
-        self.lanes[first + lane].post(job);
+        &self.lanes[first + lane]
     }
 
     fn lane_bits(&self, seen: Partition) -> Bits {

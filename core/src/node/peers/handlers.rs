@@ -35,6 +35,7 @@ use crate::{
         links::{AskLinkNotes, AskLinks},
         registers::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing},
         reports::{
+            explanation::AskWaits,
             hot_keys::AskTraffic,
             late_writes::AskBelated,
             repairs::AskRepair,
@@ -157,6 +158,7 @@ fn reports(table: &mut ControlTable) {
     table.spawned::<ProbeRead, _>("probe-serve", |node, _, body| async move {
         Ok(node.probe_read(owned(body)?).await?.encode())
     });
+    table.inline::<AskWaits>(|node, _, body| Ok(node.waits(&owned(body)?).unwrap_or_default().encode()));
     table.inline::<AskTraffic>(|node, _, body| Ok(node.traffic(&owned(body)?).encode()));
 }
 

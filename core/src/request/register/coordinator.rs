@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     caspaxos::{Action, Attempts, Ballot, Item, Proposal, Resolution, message},
-    dispatch::{Operation, QueuedOperation, Shared},
+    dispatch::{Operation, QueuedOperation, Shared, request_trace::CallTarget},
     env::Backoff,
     reply::{FailureCode, Outcome},
     request::RequestError,
@@ -50,7 +50,8 @@ pub(crate) fn serve(shared: &Arc<Shared>, topology: &Topology, service: usize, r
 }
 
 /// Queues an operation for a round on this node.
-pub(super) fn submit(shared: &Arc<Shared>, service: usize, at: RowKey, queued: QueuedOperation) {
+pub(super) fn submit(shared: &Arc<Shared>, service: usize, at: RowKey, mut queued: QueuedOperation) {
+    queued.reply = shared.trace_local(|| CallTarget::write(service, &at), queued.reply);
     if !queued.operation.frees_room
         && let Err(code) = shared.admits_writes(service, false)
     {

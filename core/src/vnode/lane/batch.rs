@@ -19,6 +19,7 @@ use crate::{
         delta::tail::TailedItem,
         entries::{Shards, is_due_entry, item_of, row_key, wakes_ms},
         garbage::histories::Histories,
+        load::waits::{Wait, WaitKind, Waits},
         marks::{Mark, Marks},
         notify::{audience::Audience, followers::Followers},
         service::{ErasedService, entries_table, families, hints_table, items_table},
@@ -63,6 +64,9 @@ pub(crate) struct Side {
     /// A request is waiting for the current batch to be synced.
     pub(crate) waited: bool,
     pub(crate) waiting: VecDeque<(Lsn, Vec<(ReplyTo, Outcome)>)>,
+    waits: Arc<Waits>,
+    /// The timers of the batches in `waiting` that have asked for a sync.
+    syncs: VecDeque<(Lsn, Wait)>,
     pub(crate) last: Lsn,
     /// Jobs whose rows are being fetched.
     pub(crate) parked: Parked,
@@ -161,7 +165,7 @@ pub(crate) struct IndexedItem {
 }
 
 impl Side {
-    pub(crate) fn new(store: &Arc<dyn Store>, context: &LaneContext) -> Self {
+    pub(crate) fn new(store: &Arc<dyn Store>, context: &LaneContext, waits: &Arc<Waits>) -> Self {
         Self {
             store: store.clone(),
             shards: Shards::of(&**store),
@@ -184,6 +188,8 @@ impl Side {
             answers: Vec::new(),
             waited: false,
             waiting: VecDeque::new(),
+            waits: waits.clone(),
+            syncs: VecDeque::new(),
             last: Lsn(0),
             parked: Parked::default(),
             loads: FuturesUnordered::new(),
@@ -394,6 +400,7 @@ impl Side {
             let mut answers = std::mem::take(&mut self.answers);
             let batch = std::mem::take(&mut self.batch);
             let counts = Counts { sums: &self.sums, totals: &self.totals };
+            let sync = self.waited.then(|| self.waits.begin(WaitKind::DiskSync));
             let applied = self.store.apply_counted(batch, counts, !std::mem::take(&mut self.waited));
             self.totals.clear();
             // Announce timers only after their entries are readable. If the batch failed, the lookup finds nothing.
@@ -401,6 +408,7 @@ impl Side {
             match applied {
                 Ok(lsn) => {
                     self.last = lsn;
+                    self.syncs.extend(sync.map(|sync| (lsn, sync)));
                     self.audience.tell(self.staged.iter());
                     self.followers.tell(self.staged.keys(), &self.sums);
                     self.marks.applied(&mut self.marked);
@@ -424,13 +432,18 @@ impl Side {
         }
         while let Some(rows) = self.parked.next_load() {
             let read = self.store.read(rows.clone());
-            self.loads.push(Box::pin(async move { Loaded { rows, values: read.await } }));
+            let wait = self.waits.begin(WaitKind::DiskRead);
+            self.loads.push(Box::pin(async move {
+                let _wait = wait;
+                Loaded { rows, values: read.await }
+            }));
         }
     }
 
     /// Sends the replies whose batches are durable.
     pub(crate) fn release(&mut self) {
         let progress = self.progress.borrow_and_update().clone();
+        self.syncs.drain(..self.syncs.partition_point(|(lsn, _)| *lsn <= progress.durable));
         while self.waiting.front().is_some_and(|(lsn, _)| *lsn <= progress.durable) {
             for (reply, outcome) in self.waiting.pop_front().into_iter().flat_map(|(_, answers)| answers) {
                 reply.send(outcome);
@@ -442,6 +455,7 @@ impl Side {
     }
 
     pub(crate) fn fail(&mut self, error: &StoreError) {
+        self.syncs.clear();
         for (reply, _) in self.waiting.drain(..).flat_map(|(_, answers)| answers) {
             reply.send(Err(Failure::because(FailureCode::StoreFailed, error)));
         }

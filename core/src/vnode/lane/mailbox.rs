@@ -7,18 +7,20 @@
 use super::job::{Job, Op};
 use crate::{
     caspaxos::Action,
+    env::Env,
     metrics::LaneMetrics,
     reply::{Failure, FailureCode},
     store::RowKey,
-    vnode::RegisterOp,
+    vnode::{RegisterOp, load::waits::Waits},
 };
 use rustc_hash::FxHashMap;
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::Instant,
 };
 use tokio::sync::mpsc::{self, error::TrySendError};
 
@@ -33,9 +35,14 @@ const CONTAIN_FROM: usize = JOBS_MAX / 2;
 /// From this length on, jobs are counted by key. A lane that keeps up pays nothing for containment.
 const COUNT_FROM: usize = JOBS_MAX / 16;
 
+/// A job, and when it was posted.
+pub(crate) type Posted = (Job, Instant);
+
 /// The sending side of a lane's mailbox.
 pub(crate) struct Mailbox {
-    jobs: mpsc::Sender<Job>,
+    env: Env,
+    pub(crate) waits: Arc<Waits>,
+    jobs: mpsc::Sender<Posted>,
     backlog: Mutex<Backlog>,
     /// Whether `backlog` may have entries.
     is_counting: AtomicBool,
@@ -60,9 +67,17 @@ enum Rejection {
 
 impl Mailbox {
     /// Returns a mailbox, and the side from which its lane takes jobs.
-    pub(crate) fn new(metrics: LaneMetrics) -> (Self, mpsc::Receiver<Job>) {
+    pub(crate) fn new(env: &Env, metrics: LaneMetrics) -> (Self, mpsc::Receiver<Posted>) {
         let (jobs, receiver) = mpsc::channel(WITH_HOT_JOBS_MAX);
-        (Self { jobs, backlog: Mutex::default(), is_counting: AtomicBool::new(false), metrics }, receiver)
+        let mailbox = Self {
+            env: env.clone(),
+            waits: Waits::new(env),
+            jobs,
+            backlog: Mutex::default(),
+            is_counting: AtomicBool::new(false),
+            metrics,
+        };
+        (mailbox, receiver)
     }
 
     /// Queues a job, or fails it at once.
@@ -93,9 +108,9 @@ impl Mailbox {
     }
 
     fn send(&self, job: Job) -> Option<(Rejection, Job)> {
-        match self.jobs.try_send(job).err()? {
-            TrySendError::Full(job) => Some((Rejection::Full, job)),
-            TrySendError::Closed(job) => Some((Rejection::Closed, job)),
+        match self.jobs.try_send((job, self.env.now())).err()? {
+            TrySendError::Full((job, _)) => Some((Rejection::Full, job)),
+            TrySendError::Closed((job, _)) => Some((Rejection::Closed, job)),
         }
     }
 

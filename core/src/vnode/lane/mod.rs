@@ -24,6 +24,7 @@ use super::{
     fetch::{self, FetchOptions},
     garbage::settled::LatelySettled,
     handle::Storage,
+    load::waits::{WaitKind, Waits},
     marks::Mark,
     schema::former,
     service::ErasedVnode,
@@ -43,6 +44,7 @@ use futures_util::StreamExt;
 use host::LaneHost;
 use job::{Job, Op};
 use key_rows::{KeyRows, Reply, Target, When};
+use mailbox::Posted;
 use parked::Fetched;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::mpsc;
@@ -54,7 +56,8 @@ const TIDY_EVERY: Duration = Duration::from_secs(30);
 
 pub(crate) struct Lane {
     pub(super) context: Arc<LaneContext>,
-    jobs: mpsc::Receiver<Job>,
+    jobs: mpsc::Receiver<Posted>,
+    waits: Arc<Waits>,
     pub(super) vnodes: BTreeMap<(usize, u16), Box<dyn ErasedVnode>>,
     durable: Side,
     memory: Side,
@@ -77,12 +80,19 @@ enum Event {
 }
 
 impl Lane {
-    pub(super) fn new(context: Arc<LaneContext>, jobs: mpsc::Receiver<Job>, host: LaneHost) -> Self {
-        let [durable, memory] = [&context.durable, &context.memory].map(|store| Side::new(store, &context));
+    pub(super) fn new(
+        context: Arc<LaneContext>,
+        jobs: mpsc::Receiver<Posted>,
+        waits: Arc<Waits>,
+        host: LaneHost,
+    ) -> Self {
+        let [durable, memory] =
+            [&context.durable, &context.memory].map(|store| Side::new(store, &context, &waits));
         let tidy = context.env.sleep(TIDY_EVERY);
         Self {
             context,
             jobs,
+            waits,
             vnodes: BTreeMap::new(),
             durable,
             memory,
@@ -102,11 +112,12 @@ impl Lane {
         loop {
             match self.next(&mut batch).await {
                 Event::Jobs => {
+                    let _wait = batch.first().map(|(_, posted)| self.waits.since(WaitKind::Queue, *posted));
                     self.gather(&mut batch).await;
                     self.follow_topology();
                     self.context.env.stand_still().await;
                     self.context.metrics.batch_jobs.record(batch.len() as f64);
-                    for job in batch.drain(..) {
+                    for (job, _) in batch.drain(..) {
                         self.take(job, None);
                     }
                 }
@@ -124,7 +135,7 @@ impl Lane {
         }
     }
 
-    async fn next(&mut self, batch: &mut Vec<Job>) -> Event {
+    async fn next(&mut self, batch: &mut Vec<Posted>) -> Event {
         let (durable, memory) = (&mut self.durable, &mut self.memory);
         let idle = durable.is_idle() && memory.is_idle();
         let room = !durable.parked.is_full() && !memory.parked.is_full();
@@ -170,7 +181,7 @@ impl Lane {
     }
 
     /// Yields once so that producers can add jobs to this batch, which saves later wakeups.
-    async fn gather(&mut self, batch: &mut Vec<Job>) {
+    async fn gather(&mut self, batch: &mut Vec<Posted>) {
         let (is_full, jobs) = (batch.len() == BATCH_JOBS_MAX, &self.jobs);
         self.host.give_way(&self.context.env, &mut self.courtesy, is_full, || jobs.len()).await;
         while batch.len() < BATCH_JOBS_MAX

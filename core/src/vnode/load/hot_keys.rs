@@ -117,6 +117,19 @@ impl TrafficCounter {
         counted.or_accepted(accepted)
     }
 
+    /// Whether the key at `position` has had a quarter of the recent operations, and at least several hundred.
+    pub(crate) fn is_hot(&self, now: Instant, position: Position) -> bool {
+        let mut sketch = lock(&self.sketch);
+        sketch.decay(now);
+
+        let total: f64 = sketch.keys.iter().map(Entry::estimate).sum();
+        let samples_min = (total / 4.0).max(2.0 * KEY_SAMPLES_MIN);
+        sketch
+            .keys
+            .iter()
+            .any(|entry| entry.key.position == position && entry.counts.samples() >= samples_min)
+    }
+
     /// Returns the exact number of operations since the node started.
     pub(crate) fn operations(&self) -> u64 {
         self.operations.load(Relaxed)

@@ -2,3 +2,4 @@
 
 pub(super) mod demand;
 pub(crate) mod hot_keys;
+pub(crate) mod waits;
