@@ -7,7 +7,7 @@
 mod deprecated;
 
 use crate::{
-    admission::{AdmissionMetrics, RequestContext},
+    admission::{AdmissionMetrics, RequestContext, SlowLog},
     audit::{Audit, Event},
     ledger::Ledger,
     quotas::Quotas,
@@ -45,6 +45,7 @@ struct Inner {
     quotas: Quotas,
     ledger: Ledger,
     metrics: AdmissionMetrics,
+    slow_log: SlowLog,
     /// The networks of proxies that terminate TLS.
     plain_from: Arc<[IpNet]>,
     attached: AttachedServices,
@@ -80,6 +81,7 @@ impl Guard {
             audit,
             ledger: Ledger::default(),
             metrics: AdmissionMetrics::new(&NoopRecorder),
+            slow_log: SlowLog::default(),
             plain_from: plain_from.into(),
             attached: AttachedServices::default(),
         }))
@@ -94,6 +96,18 @@ impl Guard {
     #[must_use]
     pub fn with_recorder(self, recorder: &dyn Recorder) -> Self {
         self.with(|inner| inner.metrics = AdmissionMetrics::new(recorder))
+    }
+
+    /// Enables the slow request log for every listener that is opened with the returned guard.
+    #[must_use]
+    pub fn with_slow_log(self, log: SlowLog) -> Self {
+        self.with(|inner| inner.slow_log = log)
+    }
+
+    /// Returns the slow request log.
+    #[must_use]
+    pub fn slow_log(&self) -> &SlowLog {
+        &self.0.slow_log
     }
 
     /// Checks that a client may attach the search index that a property change names, to a bucket or bucket type.

@@ -5,7 +5,7 @@
 //! address.
 
 use rondel_access::Principal;
-use rondel_core::env::Env;
+use rondel_core::{env::Env, node::RequestTrace};
 use rustc_hash::FxHashMap;
 use std::{
     collections::VecDeque,
@@ -58,6 +58,7 @@ impl Asker {
 pub(crate) struct Shares(Arc<Inner>);
 
 struct Inner {
+    env: Env,
     is_busy: AtomicBool,
     /// The number of ticks so far.
     looks: AtomicUsize,
@@ -92,6 +93,7 @@ impl Drop for Turn {
 impl Shares {
     pub(crate) fn new(env: &Env) -> Self {
         let shares = Self(Arc::new(Inner {
+            env: env.clone(),
             is_busy: AtomicBool::new(false),
             looks: AtomicUsize::new(0),
             under_way: std::array::from_fn(|_| AtomicUsize::new(0)),
@@ -136,7 +138,7 @@ impl Shares {
             waiting.push(asker)
         };
         // The sender of a queued request is never dropped.
-        turn.await.unwrap_or_else(|_| self.begin())
+        RequestTrace::queued(&self.0.env, turn).await.unwrap_or_else(|_| self.begin())
     }
 
     fn has_room(&self, waiting: &RequestQueues) -> bool {

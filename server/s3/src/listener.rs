@@ -48,7 +48,7 @@ use rondel_core::{
 };
 use rondel_s3::Store;
 use rondel_server::{
-    admission::{Outcome, StreamOutcome},
+    admission::{Api, Outcome, StreamOutcome},
     gateway::{Gateway, ListenerConfig},
     http::is_passive_media,
     interfaces::ListenerContext,
@@ -65,6 +65,7 @@ use s3s::{
 };
 use state::RequestState;
 use std::{
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -180,10 +181,16 @@ impl Service {
         let is_read = request.method().is_safe();
         let has_health_path = request.uri().path().starts_with(health::PATH_PREFIX);
 
-        let outcome = tokio::select! {
-            biased;
-            outcome = self.route(&state, request) => outcome,
-            error = state.interruption(), if is_read => Err(error),
+        let slow_log = self.gateway.guard().slow_log();
+        let mut observed =
+            slow_log.observe(Api::S3, request_kind(None, is_read), started, Some(request.headers()));
+        let outcome = {
+            let routed = pin!(self.route(&state, request));
+            tokio::select! {
+                biased;
+                outcome = observed.run(routed) => outcome,
+                error = state.interruption(), if is_read => Err(error),
+            }
         };
         state.end_turn();
         state.release_memory();
@@ -222,10 +229,12 @@ impl Service {
         // A health check has no route, and its 503 is an answer and not a failure.
         let route = state.route.get().map(|route| route.name);
         let kind = request_kind(route, is_read);
+        observed.kind = kind;
         let has_data = is_read && response.status().is_success();
         if has_data && route.is_some() {
             let outcome = StreamOutcome::default();
             self.metrics.clients.record_at_end(&outcome, kind, latency);
+            observed.finish(Outcome::Ok, latency, None);
             response = response.map(|body| body.observed(outcome));
         } else if route.is_some() || !has_health_path {
             let outcome = match state.is_rate_limited.load(Ordering::Relaxed) {
@@ -233,6 +242,9 @@ impl Service {
                 false => Outcome::of_status(response.status()).given(response.status(), kind),
             };
             self.metrics.clients.record(kind, outcome, latency);
+            observed.finish(outcome, latency, response.status().canonical_reason());
+        } else {
+            observed.exempt();
         }
 
         response.map(|body| body.metered(&self.env, state, metrics.sent.clone(), has_data))

@@ -5,7 +5,7 @@
 //! 3. [`Guard::admit`] checks permissions and rate limits, audits and counts a refusal, and returns a [`RequestContext`].
 //! 4. The context gives the request its turn, bills it, and ends its work at a revocation or at the deadline.
 //! 5. A large response waits for its client in the request's memory.
-//! 6. The listener records the request's [`Outcome`] and latency in its [`ClientMetrics`].
+//! 6. The listener records the request's [`Outcome`] and latency in its [`ClientMetrics`], and in the [`SlowLog`].
 //!
 //! A listener cancels a request by dropping its future. It does so only for reads, so that no write stops midway.
 
@@ -15,6 +15,7 @@ mod memory;
 mod metrics;
 mod outcome;
 mod read_window;
+mod slow_log;
 
 pub use client_metrics::{Api, ClientMetrics, RequestKind, StreamOutcome};
 pub(crate) use client_metrics::{CLIENT_REQUESTS, CLIENT_SECONDS};
@@ -23,6 +24,7 @@ pub use memory::{BodyBuffer, RequestMemory};
 pub(crate) use metrics::AdmissionMetrics;
 pub use outcome::Outcome;
 pub(crate) use read_window::{ReadSlot, ReadWindows};
+pub use slow_log::{ObservedRequest, SlowLog, SlowReplica, SlowRequest};
 
 use crate::{Guard, gateway::LimitError};
 use rondel_access::{Denied, On, Permission, Principal};

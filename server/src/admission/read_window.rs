@@ -5,7 +5,7 @@
 
 use super::RequestMemory;
 use rondel_access::Principal;
-use rondel_core::env::Env;
+use rondel_core::{env::Env, node::RequestTrace};
 use rondel_spool::Turnstiles;
 use rustc_hash::FxBuildHasher;
 use std::{
@@ -59,7 +59,10 @@ impl ReadWindows {
 
         let bytes = match window.expected_bytes(self.env.now()) {
             0..=RequestMemory::SMALL_BYTES => None,
-            _ => Box::pin(self.keys.pass((hash, key), self.reserve(window))).await,
+            _ => {
+                RequestTrace::queued(&self.env, Box::pin(self.keys.pass((hash, key), self.reserve(window))))
+                    .await
+            }
         };
         ReadSlot { window, _bytes: bytes }
     }

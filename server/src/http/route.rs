@@ -19,14 +19,14 @@ use super::{
     search::{self, SearchResource},
     stats, transaction, walk,
 };
-use crate::admission::{Outcome, RequestKind, StreamOutcome};
+use crate::admission::{Api, Outcome, RequestKind, StreamOutcome};
 use axum::{
     http::{HeaderValue, Method, Request, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use hyper::body::{Body as _, Incoming};
 use rondel_proto::riak::{ErrorCode, http::Resource};
-use std::borrow::Cow;
+use std::{borrow::Cow, pin::pin};
 
 /// Handles one request.
 pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Request<Incoming>) -> Response {
@@ -41,6 +41,11 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     let is_batch = matches!(route, Some(Route::Batch(_)));
     let is_poll = matches!(route, Some(Route::Feed(FeedResource::Next(_))));
 
+    let mut observed = http.guard.slow_log().observe(Api::Http, kind, began, Some(&head.headers));
+    if is_poll {
+        observed.exempt();
+    }
+
     let who = login::who(&http.guard, met, &head.headers).await;
     let has_login = who.as_ref().is_ok_and(|who| who.login.is_some());
     let response = match (route, who.and_then(|who| ParsedRequest::new(http, who, head))) {
@@ -50,7 +55,7 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
         (_, Err(refusal)) => Err(refusal),
         (Some(route), Ok(asked)) => {
             met.cancellation.allow(route.is_read(&asked));
-            route.serve(&asked, &mut body).await
+            observed.run(pin!(route.serve(&asked, &mut body))).await
         }
     };
 
@@ -60,6 +65,7 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
         Ok(response) => Some(Outcome::of_status(response.status())),
         Err(refusal) => Some(refusal.outcome()),
     };
+    let error = response.as_ref().err().map(|refusal| refusal.code().name());
     let mut response = response.unwrap_or_else(Refusal::into_response);
     browsers::confine(&mut response, has_login);
     body.finish(http).await;
@@ -70,6 +76,7 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     }
 
     let latency = http.env.now().saturating_duration_since(began);
+    observed.finish(outcome.unwrap_or(Outcome::Ok), latency, error);
     http.metrics.answered(operation, response.status(), latency);
     if let Some(stream) = response.extensions_mut().remove::<StreamOutcome>() {
         http.metrics.clients.record_at_end(&stream, kind, latency);

@@ -9,7 +9,7 @@ mod transfer;
 
 use super::{BATCH_CODE, PbService, Principal, Shared, TRANSACTION_CODE, metrics::request_kind, see_off};
 use crate::{
-    admission::{Outcome, ReadSlot, RequestMemory},
+    admission::{Api, Outcome, ReadSlot, RequestMemory},
     connection_limit::SEE_OFF_MAX,
     operations::error_code,
     tls::Line,
@@ -178,19 +178,27 @@ impl<'a, S: PbService> Connection<'a, S> {
             self.active = self.shared.env.now();
             return Ok(Next::Tls);
         }
+
+        let mut observed = self.shared.guard.slow_log().observe(Api::Pb, request_kind(code), began, None);
+        if code == feed::POLL_CODE {
+            observed.exempt();
+        }
+
+        let mut error_code = None;
         let mut outcome = Outcome::Ok;
         let served = match payload {
             Ok(payload) if code == feed::POLL_CODE => Box::pin(self.poll_feed(payload, stopping)).await,
             Ok(payload) if code == TRANSACTION_CODE => {
-                Box::pin(self.transact(payload)).await.map(|ended| outcome = ended)
+                observed.run(Box::pin(self.transact(payload))).await.map(|ended| outcome = ended)
             }
-            Ok(payload) => self.answer(Frame { code, payload }).await,
+            Ok(payload) => observed.run(pin!(self.answer(Frame { code, payload }))).await,
             Err(refusal) => Err(refusal.into()),
         };
         let mut ok = served.is_ok();
         match served {
             Ok(()) => {}
             Err(Refusal::Error(error)) => {
+                error_code = error.code();
                 outcome = Outcome::of_riak(&error);
                 pbc::put_coded_error(&mut self.out, &error);
             }
@@ -209,6 +217,7 @@ impl<'a, S: PbService> Connection<'a, S> {
                 } else {
                     error
                 };
+                error_code = error.code();
                 outcome = Outcome::of_riak(&error);
                 pbc::put_coded_error(&mut self.out, &error);
                 self.flush().await?;
@@ -217,6 +226,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         self.is_streaming = false;
         self.active = self.shared.env.now();
         let latency = self.active.saturating_duration_since(began);
+        observed.finish(outcome, latency, error_code.map(ErrorCode::name));
         if code == feed::POLL_CODE {
             self.shared.metrics.clients.record_poll(outcome);
         } else {

@@ -11,6 +11,7 @@ mod folds;
 mod notes;
 mod quotas;
 mod registry;
+mod slow_requests;
 mod transactions;
 
 use bytes::{Buf, BytesMut};
