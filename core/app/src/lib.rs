@@ -65,6 +65,8 @@ mod gauges;
 mod http;
 #[doc(hidden)]
 pub mod log_filter;
+#[doc(hidden)]
+pub mod log_queue;
 mod program;
 mod recorder;
 mod run;

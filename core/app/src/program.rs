@@ -3,6 +3,7 @@
 //! Core's messages name commands of the `rondel` binary. A program offers the same commands under its own name, so all
 //! output passes through [`Program::reword`].
 
+use crate::log_queue::QueuedLines;
 use std::{
     ffi::OsStr,
     fmt,
@@ -10,6 +11,8 @@ use std::{
     path::Path,
     sync::Arc,
 };
+use tracing::Metadata;
+use tracing_subscriber::fmt::MakeWriter;
 
 /// Commands that core's messages name, each with the program's own spelling.
 const COMMANDS: [(&str, &str); 2] =
@@ -39,17 +42,29 @@ impl fmt::Display for Program {
     }
 }
 
-/// Writes reworded log lines to standard error. The log formatter passes each line in one call.
-pub(crate) struct LogWriter(pub(crate) Program);
+impl MakeWriter<'_> for Program {
+    type Writer = LogWriter;
+
+    fn make_writer(&self) -> LogWriter {
+        LogWriter(self.clone(), QueuedLines::default())
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> LogWriter {
+        LogWriter(self.clone(), QueuedLines::for_event(event))
+    }
+}
+
+/// Queues reworded log lines. The log formatter passes each line in one call.
+pub(crate) struct LogWriter(Program, QueuedLines);
 
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(self.0.reword(&String::from_utf8_lossy(line)).as_bytes())?;
+        self.1.write_all(self.0.reword(&String::from_utf8_lossy(line)).as_bytes())?;
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        self.1.flush()
     }
 }
 

@@ -5,7 +5,8 @@ use crate::{
     commands::{ClusterCommand, Command, slips},
     gauges,
     http::{self, Told},
-    program::{LogWriter, Program},
+    log_queue,
+    program::Program,
     recorder,
     settings::{Settings, Unread, is_member},
     socket,
@@ -70,6 +71,15 @@ impl Deref for Running {
     }
 }
 
+/// Writes the last log lines, even if the program panics.
+struct FlushOnDrop;
+
+impl Drop for FlushOnDrop {
+    fn drop(&mut self) {
+        log_queue::flush();
+    }
+}
+
 /// How a run ended, unless it failed.
 enum End {
     /// The program ended successfully.
@@ -102,6 +112,7 @@ impl App {
 
     /// Like [`App::run`], on the caller's tokio runtime.
     pub async fn run_here(self, serve: impl AsyncFnOnce(Running) -> Result<()>) -> ExitCode {
+        let _flush = FlushOnDrop;
         match self.go(serve).await {
             Ok(End::Done) => ExitCode::SUCCESS,
             Ok(End::Usage(error)) => {
@@ -144,6 +155,7 @@ impl App {
         let mut signals = Signals::new()?;
         let told = Told::new(program.clone());
         let recorder = recorder::create()?;
+        log_queue::register_metrics(&*recorder);
         if let Some(at) = settings.http {
             open(&env, at, http::routes(&told, recorder.clone())).await?;
         }
@@ -164,6 +176,7 @@ impl App {
             () = signals.next() => return Ok(End::Done),
             started = builder.start() => started.map_err(|error| with_advice(&program, error))?,
         };
+        log_queue::name_peers(&cluster);
         let _ = told.cluster.set(cluster.clone());
         if let Err(error) = socket::listen(cluster.env(), &dir, &told) {
             tracing::warn!(%error, "cannot create the command socket in the data directory");
@@ -314,7 +327,10 @@ async fn is_out_of_resources(node: &Running) {
 }
 
 fn failed(error: &BoxError) -> ExitCode {
-    let _ = writeln!(std::io::stderr(), "error: {}", program().reword(&error.to_string()));
+    // A blocked standard error must not keep the process alive.
+    if log_queue::flush() {
+        let _ = writeln!(std::io::stderr(), "error: {}", program().reword(&error.to_string()));
+    }
     ExitCode::FAILURE
 }
 
@@ -342,13 +358,14 @@ impl Signals {
 fn log(program: &Program, filter: &str) -> Result<()> {
     let filter = tracing_subscriber::EnvFilter::try_new(crate::log_filter::with_aliases(filter, &[]))
         .map_err(|error| format!("--log is `{filter}`: {error}; use error, warn, info or debug"))?;
-    let program = program.clone();
-    let logs =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || LogWriter(program.clone()));
+    let filter = filter.add_directive(format!("{}=warn", log_queue::LOG_TARGET).parse()?);
+    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(program.clone());
     // Reporting a failed write on standard error would panic once the terminal has hung up.
     let logs = logs.log_internal_errors(false).fmt_fields(crate::escape::EscapedFields::default());
     // A program that has installed its own subscriber keeps it.
-    let _ = logs.with_ansi(std::io::stderr().is_terminal()).try_init();
+    if logs.with_ansi(std::io::stderr().is_terminal()).try_init().is_ok() {
+        log_queue::start()?;
+    }
     Ok(())
 }
 
