@@ -20,7 +20,7 @@ use crate::{
 use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_access::Access;
-use rondel_admin::serve::{AdminServer, KeyFile, StartedNode, StatusCache};
+use rondel_admin::serve::{AdminServer, KeyFile, LogFilter, StartedNode, StatusCache};
 use rondel_core::{
     env::Env,
     node::{Builder, Cluster, NodeState, StartPhase},
@@ -31,6 +31,7 @@ use rondel_s3::Store;
 use rondel_search::Search;
 use rondel_server::{
     DeliveryTargets, Guard, NodeServices,
+    admission::SlowLog,
     audit::Audit,
     delegation::Delegations,
     feeds::Pusher,
@@ -64,6 +65,7 @@ pub struct StartingNode {
     key_file: Option<KeyFile>,
     launcher: Option<Arc<dyn Launcher>>,
     commit: Option<&'static str>,
+    log_filter: Option<Arc<dyn LogFilter>>,
 }
 
 impl StartingNode {
@@ -116,6 +118,7 @@ impl StartingNode {
             key_file,
             launcher: None,
             commit: None,
+            log_filter: None,
         })
     }
 
@@ -129,6 +132,18 @@ impl StartingNode {
     #[must_use]
     pub fn with_commit(self, commit: Option<&'static str>) -> Self {
         Self { commit, ..self }
+    }
+
+    /// Lets administrators change the program's log filter at run time.
+    #[must_use]
+    pub fn with_log_filter(self, filter: Arc<dyn LogFilter>) -> Self {
+        Self { log_filter: Some(filter), ..self }
+    }
+
+    /// Returns the recorder of the node's metrics, for those of the program.
+    #[must_use]
+    pub fn recorder(&self) -> &PrometheusRecorder {
+        &self.recorder
     }
 
     /// Returns a receiver that follows the progress of [`start`](Self::start).
@@ -169,7 +184,12 @@ impl StartingNode {
             let _ = tls.trust_all(&authorities);
         }
         let guard = Guard::new(&env, access.clone(), tls.clone(), self.audit, &config.plain_from)
-            .with_recorder(&*self.recorder);
+            .with_recorder(&*self.recorder)
+            .with_slow_log(SlowLog::new(
+                &cluster,
+                Duration::from_millis(config.slow_request_ms),
+                &*self.recorder,
+            ));
 
         let mut node = NodeServices::new(&cluster, client.clone(), guard.clone());
         node.registry = registry;
@@ -194,6 +214,7 @@ impl StartingNode {
         parts.link_lag_max_s = config.link_lag_max_s;
         parts.delegations = Some(delegations);
         parts.commit = self.commit;
+        parts.log_filter = self.log_filter;
         parts.s3_policy = Some(rondel_s3_api::policy_allows_listing);
         parts.s3_key_file = self.key_file;
         admin.attach(parts);

@@ -17,6 +17,7 @@ import { quotasPage } from "./quotas.js";
 import { moveInRing, ringPage } from "./ring.js";
 import { s3Page } from "./s3.js";
 import { searchPage } from "./search.js";
+import { slowRequestsPage } from "./slow-requests.js";
 import { transfersPage } from "./transfers.js";
 import { href, parseHash } from "./url.js";
 import { usersPage } from "./users.js";
@@ -32,6 +33,7 @@ const SECTIONS = {
     ["ring", "Ring", ringPage],
     ["transfers", "Transfers", transfersPage],
     ["hot-keys", "Hot keys", hotKeysPage],
+    ["slow-requests", "Slow requests", slowRequestsPage],
   ],
   Data: [
     ["data", "Buckets", dataPage],

@@ -20,6 +20,7 @@ interface Routes {
   "v1/transfers": { running: Transfer[]; silent: string[] };
   "v1/staleness": Staleness;
   "v1/top": Top;
+  "v1/log/slow": { requests: SlowRequest[]; missing: string[] };
   "v1/data/types": { types: { name: string; kind: string }[] };
   "v1/data/buckets": { buckets: ListedName[]; next: string | null };
   "v1/data/keys": { keys: ListedName[]; next: string | null };
@@ -181,6 +182,20 @@ interface Traffic {
   reads_per_s: number;
   writes_per_s: number;
   bytes_per_s: number;
+}
+interface SlowRequest extends Record<"node" | "api" | "operation" | "outcome" | "cause", string> {
+  time_ms: number;
+  elapsed_ms: number;
+  queue_ms: number;
+  error: string | null;
+  cause_node: string | null;
+  key: string | null;
+  traceparent: string | null;
+  replicas: SlowReplica[];
+}
+interface SlowReplica extends Record<"elapsed_ms" | "queue_ms" | "disk_ms" | "network_ms", number | null> {
+  node: string;
+  error: string | null;
 }
 interface Top {
   total: Traffic;

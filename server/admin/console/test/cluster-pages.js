@@ -75,6 +75,21 @@ describe("the cluster's pages", () => {
   );
 
   it(
+    "show a slow request's cause, and its key as text",
+    withPage(async page => {
+      const times = { elapsed_ms: 812, queue_ms: 0, error: null };
+      const replicas = [{ node: "node3", disk_ms: 810, network_ms: null, ...times }];
+      const labels = { node: "node1", api: "http", operation: "write", outcome: "ok" };
+      const request = { time_ms: 1, cause: "disk", cause_node: "node3", key: MARKUP, replicas, ...labels, ...times };
+      await stub(page, "v1/log/slow", () => ({ requests: [request], missing: [] }));
+
+      await open(page, "#/slow-requests");
+
+      for (const words of ["disk at node3", "disk 810 ms", MARKUP]) await shows(page, "main", words);
+    }),
+  );
+
+  it(
     "link a hot key to its value",
     withPage(async page => {
       const traffic = { reads_per_s: 640, writes_per_s: 0, bytes_per_s: 1024 };

@@ -17,6 +17,7 @@ pub mod hooks;
 pub mod hot_keys;
 pub mod jobs;
 pub mod links;
+pub mod logs;
 pub mod master_keys;
 pub mod network;
 pub mod quotas;

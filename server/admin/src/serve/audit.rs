@@ -24,6 +24,8 @@ const SHOWN_FIELDS: &[&str] = &[
     // Security and quotas
     "bandwidth", "bytes", "do", "groups", "id", "network", "objects", "owner", "permissions", "proof", "requests", "step",
     "to", "whose",
+    // Logs
+    "level",
     // Delegated work
     "from", "kind", "on",
     // Membership and repair

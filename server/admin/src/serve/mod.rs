@@ -32,6 +32,7 @@ mod last_backup;
 mod links;
 mod listener;
 pub(crate) mod local_socket;
+mod logs;
 mod master_keys;
 mod network;
 mod node;
@@ -53,5 +54,6 @@ mod warnings;
 
 pub use data::ListingPolicy;
 pub use key_file::{KeyFile, KeyFileError};
+pub use logs::LogFilter;
 pub use server::{AdminServer, StartedNode};
 pub use status_rpc::{StatusCache, StatusVnode};

@@ -118,6 +118,7 @@ const MODULES: &[(&str, &str)] = &[
     ("s3-settings.js", include_str!("../../console/src/s3-settings.js")),
     ("search.js", include_str!("../../console/src/search.js")),
     ("shell.js", include_str!("../../console/src/shell.js")),
+    ("slow-requests.js", include_str!("../../console/src/slow-requests.js")),
     ("staleness.js", include_str!("../../console/src/staleness.js")),
     ("transfers.js", include_str!("../../console/src/transfers.js")),
     ("url.js", include_str!("../../console/src/url.js")),

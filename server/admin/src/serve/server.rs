@@ -13,6 +13,7 @@ use super::{
     last_backup, links,
     listener::AdminListener,
     local_socket,
+    logs::{self, LogFilter, NodeFilter},
     node::{AttachedNode, NodeAdmin},
     quotas, s3, search, security,
     status_rpc::StatusCache,
@@ -40,6 +41,7 @@ pub struct AdminServer {
     node: Arc<NodeAdmin>,
     authorizer: Authorizer,
     routes: Router,
+    log_filter: NodeFilter,
     s3_policy: Arc<OnceLock<ListingPolicy>>,
     stop: watch::Sender<bool>,
 }
@@ -73,6 +75,8 @@ pub struct StartedNode {
     pub s3_key_file: Option<KeyFile>,
     /// The hooks, feeds and S3 rules, whose owners the node reports.
     pub delegations: Option<Delegations>,
+    /// The program's log filter, which administrators may change.
+    pub log_filter: Option<Arc<dyn LogFilter>>,
     services: Option<Arc<NodeServices>>,
 }
 
@@ -100,6 +104,7 @@ impl StartedNode {
             s3_policy: None,
             s3_key_file: None,
             delegations: None,
+            log_filter: None,
             services: None,
         }
     }
@@ -130,6 +135,7 @@ impl AdminServer {
         let node = Arc::new(NodeAdmin::new(env, phase, recorder));
         let authorizer = Authorizer::new(env, security_required);
         let s3_policy = Arc::new(OnceLock::new());
+        let log_filter = NodeFilter::default();
         let routes = admin::router(&authorizer, node.clone())
             .merge(cluster::router(&authorizer, node.clone()))
             .merge(bucket_types::router(&authorizer, node.clone()))
@@ -139,6 +145,7 @@ impl AdminServer {
             .merge(feeds::router(&authorizer, node.clone()))
             .merge(hooks::router(&authorizer, node.clone()))
             .merge(jobs::router(&authorizer, node.clone()))
+            .merge(logs::router(&authorizer, node.clone(), log_filter.clone()))
             .merge(search::router(&authorizer, node.clone()))
             .merge(s3::router(&authorizer, node.clone()))
             .merge(quotas::router(&authorizer, node.clone()))
@@ -150,7 +157,7 @@ impl AdminServer {
         let (stop, stopped) = watch::channel(false);
         let listener = AdminListener::new(env, listener, tls);
         env.worker("admin-listener").spawn_essential(serve_admin(listener, routes.clone(), stopped));
-        Self { node, authorizer, routes, s3_policy, stop }
+        Self { node, authorizer, routes, log_filter, s3_policy, stop }
     }
 
     /// Enables the routes that need the node, and opens the local socket for the machine's owner. Call it once.
@@ -171,6 +178,10 @@ impl AdminServer {
         }
         if let Some(policy) = started.s3_policy {
             self.s3_policy.get_or_init(|| policy);
+        }
+        if let Some(filter) = started.log_filter {
+            self.log_filter.attach(cluster.name(), filter);
+            status.serve_log_filter(&self.log_filter);
         }
         status.serve_certificates(guard);
         env.worker("certificate-expiry").spawn(services.clone(), |node| {

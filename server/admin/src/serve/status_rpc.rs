@@ -3,7 +3,13 @@
 //!
 //! Reports are the JSON of the admin API, to which releases only add fields.
 
-use super::{certificate_status, hooks, jobs, last_backup::LastBackup, node::NodeAdmin, s3, search};
+use super::{
+    certificate_status, hooks, jobs,
+    last_backup::LastBackup,
+    logs::{AskLogLevel, AskSlowRequests, NodeFilter},
+    node::NodeAdmin,
+    s3, search,
+};
 use crate::api::{
     backup::CompletedBackup,
     status::{Connection, NodeStatus},
@@ -60,6 +66,7 @@ struct Texts {
     scripts: Option<(String, Scripts)>,
     last_backup: Option<LastBackup>,
     guard: Option<Guard>,
+    log_filter: NodeFilter,
     /// Whether a peer has sent [`RepeatSweep`] since the last refresh.
     repeats_sweep: bool,
     /// Whether a peer has sent [`AskStatus`] since the last refresh.
@@ -137,6 +144,8 @@ impl Vnode for StatusVnode {
         on.on::<AskStatus>()
             .on::<AskPast>()
             .on::<AskJobs>()
+            .on::<AskSlowRequests>()
+            .on::<AskLogLevel>()
             .on::<AskStop>()
             .on::<AskShards>()
             .on::<RepeatSweep>()
@@ -219,7 +228,26 @@ impl Handle<AskCertificates> for StatusVnode {
     }
 }
 
+impl Handle<AskSlowRequests> for StatusVnode {
+    fn handle(&mut self, _: &Msg<AskSlowRequests>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        let latest = self.0.lock().guard.as_ref().map(|guard| guard.slow_log().latest());
+        Ok(serde_json::json!(latest).to_string())
+    }
+}
+
+impl Handle<AskLogLevel> for StatusVnode {
+    fn handle(&mut self, ask: &Msg<AskLogLevel>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        let filter = self.0.lock().log_filter.clone();
+        Ok(serde_json::json!(filter.answer(&ask.to_owned())).to_string())
+    }
+}
+
 impl StatusCache {
+    /// Lets peers read and change this node's log filter.
+    pub(super) fn serve_log_filter(&self, filter: &NodeFilter) {
+        self.lock().log_filter = filter.clone();
+    }
+
     /// Lets peers ask for this node's certificates.
     pub(super) fn serve_certificates(&self, guard: &Guard) {
         self.lock().guard = Some(guard.clone());
@@ -297,7 +325,7 @@ fn keep_notable(connections: &mut Vec<Connection>) {
 pub(super) async fn of_others<T, M>(cluster: &Cluster, ask: M) -> BTreeMap<NodeId, T>
 where
     T: DeserializeOwned,
-    M: Message<Reply = String> + Copy + Send + 'static,
+    M: Message<Reply = String> + Clone + Send + 'static,
     StatusVnode: Handle<M>,
 {
     of_some_others(cluster, ask, usize::MAX).await
@@ -307,7 +335,7 @@ where
 pub(super) async fn of_some_others<T, M>(cluster: &Cluster, ask: M, count: usize) -> BTreeMap<NodeId, T>
 where
     T: DeserializeOwned,
-    M: Message<Reply = String> + Copy + Send + 'static,
+    M: Message<Reply = String> + Clone + Send + 'static,
     StatusVnode: Handle<M>,
 {
     let service = cluster.service::<StatusVnode>();
@@ -323,7 +351,8 @@ where
         places.truncate(count);
     }
 
-    let answers = join_all(places.into_iter().map(|(node, place)| word_of(&service, node, place, ask))).await;
+    let answers =
+        join_all(places.into_iter().map(|(node, place)| word_of(&service, node, place, ask.clone()))).await;
     let read = |(node, text): (NodeId, String)| Some((node, serde_json::from_str(&text).ok()?));
     answers.into_iter().flatten().filter_map(read).collect()
 }

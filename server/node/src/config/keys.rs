@@ -558,6 +558,13 @@ pub const KEYS: &[Key] = &[
         default: "text",
         about: "The format of the log, which goes to standard error.",
     },
+    Key {
+        name: "log.slow_request_ms",
+        kind: Kind::Count { min: 0, max: 3_600_000 },
+        default: "500",
+        about: "Client requests that fail, or take this many milliseconds, are explained in the log and in \
+            `rondel log slow`. 0 disables both.",
+    },
 ];
 
 /// Returns the key with this name.

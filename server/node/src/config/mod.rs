@@ -138,6 +138,8 @@ pub struct Config {
     pub(crate) link_lag_max_s: u64,
     /// The log filter, such as `info,rondel_core=debug`.
     pub log_filter: String,
+    /// The latency from which a request is logged as slow, or 0 for no such log.
+    pub(crate) slow_request_ms: u64,
     /// The format of log lines.
     pub log_format: LogFormat,
 }
@@ -338,6 +340,7 @@ impl Config {
             },
             link_lag_max_s: number(&layers, "doctor.link_lag_s"),
             log_filter: text(&layers, "log.level").unwrap_or_default(),
+            slow_request_ms: number(&layers, "log.slow_request_ms"),
             log_format: match text(&layers, "log.format").as_deref() {
                 Some("json") => LogFormat::Json,
                 _ => LogFormat::Text,
