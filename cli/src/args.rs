@@ -3,8 +3,8 @@
 use crate::{
     commands::{
         backup, bench, bucket, bucket_type, cluster, config, dev, doctor, dt, feed, hook, jobs, kv, link,
-        lock, manual, mapreduce, new, profile, quota, repair, s3, search, security, shell, staleness, start,
-        status, store, top, transfers, usage,
+        lock, log, manual, mapreduce, new, profile, quota, repair, s3, search, security, shell, staleness,
+        start, status, store, support_bundle, top, transfers, usage,
     },
     examples, help,
     output::Format,
@@ -82,6 +82,11 @@ pub(crate) enum Command {
     Top(top::Options),
     /// Show write latency and the probability of a stale read for each R and W
     Staleness(staleness::Options),
+    /// List slow and failed requests, and change the log level
+    #[command(subcommand)]
+    Log(log::Command),
+    /// Print the cluster's diagnostics as JSON, without secrets or values
+    SupportBundle(support_bundle::Options),
     /// Show, override and reset the properties of one bucket
     #[command(subcommand)]
     Bucket(bucket::Command),

@@ -22,6 +22,10 @@ rondel version
 rondel top
 rondel top --keys
 rondel top --partitions --count 1
+rondel log slow
+rondel log level info,rondel_core=debug --node node2
+rondel log level --reset
+rondel support-bundle > bundle.json
 rondel staleness
 rondel staleness --type carts --probe
 rondel shell

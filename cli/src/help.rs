@@ -30,7 +30,18 @@ pub(crate) const GROUPS: [CommandGroup; 4] = [
     },
     CommandGroup {
         heading: "Cluster commands",
-        commands: &["dev", "start", "status", "doctor", "top", "cluster", "transfers", "repair", "link"],
+        commands: &[
+            "dev",
+            "start",
+            "status",
+            "doctor",
+            "top",
+            "log",
+            "cluster",
+            "transfers",
+            "repair",
+            "link",
+        ],
     },
     CommandGroup {
         heading: "Administration commands",
@@ -43,6 +54,7 @@ pub(crate) const GROUPS: [CommandGroup; 4] = [
             "profile",
             "bench",
             "staleness",
+            "support-bundle",
             "store",
             "new",
             "version",

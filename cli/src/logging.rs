@@ -1,16 +1,28 @@
 //! Structured logs on standard error, as text or JSON lines.
 
+use anyhow::Context as _;
+use rondel_admin::serve::LogFilter;
 use rondel_app::{
     escape::{EscapedFields, EscapedLines},
     log_filter::with_aliases,
+    log_queue::{self, QueuedLines},
 };
+use rondel_core::vnode::BoxError;
 use rondel_node::config::{LogFormat, check_filter};
 use std::{
     backtrace::Backtrace,
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     panic::{self, PanicHookInfo},
+    sync::{Arc, Mutex, PoisonError},
 };
-use tracing_subscriber::EnvFilter;
+use tracing::Metadata;
+use tracing_subscriber::{
+    EnvFilter, Registry,
+    fmt::{self, MakeWriter},
+    layer::SubscriberExt,
+    registry, reload,
+    util::SubscriberInitExt as _,
+};
 
 /// The aliases of modules outside core: see [`with_aliases`].
 const ALIASES: &[(&str, &str)] = &[
@@ -32,34 +44,84 @@ const ALIASES: &[(&str, &str)] = &[
     ("rondel::commands::kv::record", "rondel_import::record"),
 ];
 
-/// Sends this process's logs to standard error.
+/// Sends this process's logs to standard error, and returns the means to change their filter.
 ///
 /// # Errors
 /// The filter does not parse, or logging was set up before.
-pub(crate) fn start(format: LogFormat, filter: &str) -> anyhow::Result<()> {
-    let filter = parse_filter(filter)?;
+pub(crate) fn start(format: LogFormat, filter: &str) -> anyhow::Result<Arc<dyn LogFilter>> {
+    let (filtered, handle) = reload::Layer::new(parse_filter(filter)?);
+    let logs = registry().with(filtered);
     // Reporting a failed write on standard error would panic once the terminal has hung up.
-    let builder =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).log_internal_errors(false);
-    let started = match format {
-        LogFormat::Json => {
-            panic::set_hook(Box::new(log_panic));
-            builder.json().flatten_event(true).with_writer(|| EscapedLines::new(io::stderr())).try_init()
-        }
-        _ => builder
-            .with_ansi(io::stderr().is_terminal())
-            .with_target(false)
-            .fmt_fields(EscapedFields::default())
-            .try_init(),
+    let lines = fmt::layer().with_writer(LogWriter(format)).log_internal_errors(false);
+    let started = if format == LogFormat::Json {
+        logs.with(lines.json().flatten_event(true)).try_init()
+    } else {
+        let lines = lines.with_ansi(io::stderr().is_terminal()).with_target(false);
+        logs.with(lines.fmt_fields(EscapedFields::default())).try_init()
     };
-    started.map_err(|error| anyhow::anyhow!("cannot start logging: {error}"))
+    started.context("cannot start logging")?;
+
+    log_queue::start().context("cannot start logging")?;
+    panic::set_hook(Box::new(log_panic));
+    Ok(Arc::new(ReloadableFilter { handle, configured: filter.into(), current: Mutex::new(filter.into()) }))
 }
 
-/// Replaces the default report of a panic, whose lines are not JSON.
+struct LogWriter(LogFormat);
+
+impl LogWriter {
+    fn escaped(&self, out: impl Write + 'static) -> Box<dyn Write> {
+        if self.0 == LogFormat::Json { Box::new(EscapedLines::new(out)) } else { Box::new(out) }
+    }
+}
+
+impl MakeWriter<'_> for LogWriter {
+    type Writer = Box<dyn Write>;
+
+    fn make_writer(&self) -> Self::Writer {
+        self.escaped(QueuedLines::default())
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self::Writer {
+        // The audit log has its own thread and queue, in which a flood of other lines displaces no change.
+        if event.target() == rondel_server::audit::LOG_TARGET {
+            return self.escaped(io::stderr());
+        }
+        self.escaped(QueuedLines::for_event(event))
+    }
+}
+
+struct ReloadableFilter {
+    handle: reload::Handle<EnvFilter, Registry>,
+    configured: String,
+    current: Mutex<String>,
+}
+
+impl LogFilter for ReloadableFilter {
+    fn current(&self) -> String {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn check(&self, filter: &str) -> Result<(), BoxError> {
+        Ok(check_filter(filter)?)
+    }
+
+    fn set(&self, filter: Option<&str>) {
+        let filter = filter.unwrap_or(&self.configured);
+        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if parse_filter(filter).is_ok_and(|parsed| self.handle.reload(parsed).is_ok()) {
+            filter.clone_into(&mut current);
+            tracing::info!(target: log_queue::LOG_TARGET, filter, "the log level was set");
+        }
+    }
+}
+
+/// Replaces the default report of a panic, which may block for ever, and whose lines are not JSON.
 fn log_panic(panic: &PanicHookInfo<'_>) {
     let location = panic.location().map(ToString::to_string);
     let backtrace = Backtrace::capture();
-    tracing::error!(panic = panic.payload_as_str(), location, %backtrace, "a thread has panicked");
+    tracing::error!(target: log_queue::LOG_TARGET, panic = panic.payload_as_str(), location, %backtrace, "a thread has panicked");
+    // The process may be about to abort.
+    log_queue::flush();
 }
 
 /// A filter such as `info` or `info,rondel_core::transport=debug`. It always passes the audit log.
@@ -70,6 +132,7 @@ pub(crate) fn parse_filter(filter: &str) -> anyhow::Result<EnvFilter> {
     check_filter(filter)?;
     let filter = EnvFilter::builder().parse(with_aliases(filter, ALIASES))?;
     let filter = filter.add_directive(format!("{}=info", rondel_server::audit::LOG_TARGET).parse()?);
+    let filter = filter.add_directive(format!("{}=info", log_queue::LOG_TARGET).parse()?);
     // The S3 protocol library logs every missing key as an error, and signatures at the debug level.
     Ok(filter.add_directive("s3s=off".parse()?))
 }
@@ -78,7 +141,6 @@ pub(crate) fn parse_filter(filter: &str) -> anyhow::Result<EnvFilter> {
 mod tests {
     use super::*;
     use tracing::{Level, enabled, subscriber::with_default};
-    use tracing_subscriber::{layer::SubscriberExt, registry};
 
     #[test]
     fn levels_and_lists_are_filters_and_nonsense_is_not() {

@@ -55,13 +55,18 @@ fn main() -> ExitCode {
         }
     };
     let output = Output::new(arguments.format);
-    match commands::run(arguments.command, output) {
+    let outcome = commands::run(arguments.command, output);
+    // A blocked standard error must not keep a node's process alive.
+    let can_report = rondel_app::log_queue::flush();
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => match error.downcast_ref() {
             Some(ChildExit(code)) => ExitCode::from(*code),
             None => {
-                output.error(&error);
+                if can_report {
+                    output.error(&error);
+                }
                 ExitCode::from(kind(&error).exit_code())
             }
         },

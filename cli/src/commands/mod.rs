@@ -16,6 +16,7 @@ pub(crate) mod jobs;
 pub(crate) mod kv;
 pub(crate) mod link;
 pub(crate) mod lock;
+pub(crate) mod log;
 pub(crate) mod manual;
 pub(crate) mod mapreduce;
 pub(crate) mod new;
@@ -31,6 +32,7 @@ pub(crate) mod staleness;
 pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod store;
+pub(crate) mod support_bundle;
 mod times;
 pub(crate) mod top;
 pub(crate) mod transfers;
@@ -66,6 +68,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Kv(command) => kv::run(command, output),
         Command::Link(options) => link::run(options, output),
         Command::Lock(options) => lock::run(&options, output),
+        Command::Log(command) => log::run(command, output),
         Command::Man(options) => manual::man(&options, output),
         Command::Mapreduce(options) => mapreduce::run(&options, output),
         Command::New(options) => new::run(&options, output),
@@ -80,6 +83,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Start(options) => start::run(&options),
         Command::Status(options) => status::run(&options, output),
         Command::Store(command) => store::run(command, output),
+        Command::SupportBundle(options) => support_bundle::run(&options, output),
         Command::Top(options) => top::run(&options, output),
         Command::Transfers(options) => transfers::run(&options, output),
         Command::Usage(options) => usage::run(&options, output),

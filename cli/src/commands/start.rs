@@ -14,12 +14,14 @@ use crate::{
 use advice::explain;
 use anyhow::Context;
 use clap::Args;
+use rondel_admin::serve::LogFilter;
+use rondel_app::log_queue;
 use rondel_core::env::Env;
 use rondel_node::{
     StartingNode, StopReason,
     config::{Config, Layers},
 };
-use std::{io, os::unix::process::CommandExt, pin::pin, process::Command, time::Duration};
+use std::{io, os::unix::process::CommandExt, pin::pin, process::Command, sync::Arc, time::Duration};
 use tokio::{
     io::AsyncReadExt,
     signal::unix::{SignalKind, signal},
@@ -102,7 +104,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let config = Config::from_layers(options.layers()?).advise(|| {
         "fix these settings; `rondel config describe` shows the valid values of each key".into()
     })?;
-    logging::start(config.log_format, &config.log_filter)?;
+    let log_filter = logging::start(config.log_format, &config.log_filter)?;
     if let Some(warning) = super::debug_build_warning() {
         tracing::warn!("{warning}");
     }
@@ -118,7 +120,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let runtime = builder.build().context("cannot start the runtime")?;
     let bulk = builder.thread_name("rondel-bulk").build().context("cannot start the bulk runtime")?;
 
-    let reason = runtime.block_on(serve(&config, bulk.handle().clone(), options.until_stdin_closes))?;
+    let reason =
+        runtime.block_on(serve(&config, log_filter, bulk.handle().clone(), options.until_stdin_closes))?;
     drop(bulk);
     drop(runtime);
     match reason {
@@ -129,6 +132,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
 async fn serve(
     config: &Config,
+    log_filter: Arc<dyn LogFilter>,
     bulk: tokio::runtime::Handle,
     until_stdin_closes: bool,
 ) -> anyhow::Result<StopReason> {
@@ -138,7 +142,9 @@ async fn serve(
         let config = config.clone().resolve_names(&env).await;
         let starting = StartingNode::new(&env, config, rondel_import::read_text)?
             .with_launcher(crate::script_worker::Processes)
+            .with_log_filter(log_filter)
             .with_commit(super::version::COMMIT);
+        log_queue::register_metrics(starting.recorder());
         env.spawn("systemd", systemd::tell_of_start(starting.phase()));
         starting.start().await
     };
@@ -153,6 +159,7 @@ async fn serve(
         }
         started = start => started.map_err(explain)?,
     };
+    log_queue::name_peers(node.cluster());
     env.spawn("systemd", systemd::tell_of_node(node.cluster().state()));
     let reason = node.run_until(ended).await;
     tracing::info!("stopping");
@@ -170,6 +177,7 @@ fn restart() -> io::Error {
     let Some(program) = arguments.next() else {
         return io::Error::other("cannot determine how this process was started");
     };
+    log_queue::flush();
     Command::new(program).args(arguments).exec()
 }
 

@@ -43,6 +43,7 @@ mod http_transactions;
 mod links;
 mod locality;
 mod logins;
+mod logs;
 mod manual;
 mod map_reduce;
 mod members;

@@ -67,6 +67,7 @@ fn a_stranger_and_a_wrong_grant_are_refused_on_every_interface() {
         let url = format!("https://{}{path}", node.admin());
         curl.ask(&[&as_user("bob:kane")[..], more, &[&url]].concat()).0
     };
+    assert_eq!((as_viewer("/v1/log/slow", &[]), as_viewer("/v1/log/level", &[])), (403, 200));
     assert_eq!((as_viewer("/v1/top", &[]), as_viewer("/v1/staleness", &[])), (403, 200));
     assert_eq!(as_viewer("/v1/staleness/probe", &["-H", "content-type: application/json", "-d", "{}"]), 403);
     let look_up = format!("https://{}/v1/object?bucket=carts&key=k", node.admin());

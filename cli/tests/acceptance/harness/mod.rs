@@ -184,7 +184,8 @@ impl Ended {
         assert_eq!(self.code, Some(code), "{self:?}");
         let missing = words.iter().filter(|word| !self.err.contains(**word)).collect::<Vec<_>>();
         assert!(missing.is_empty(), "no {missing:?} in {self:?}");
-        assert!(!self.err.lines().any(|line| line.starts_with("thread '")), "it panicked: {self:?}");
+        let is_panic = |line: &str| line.starts_with("thread '") || line.contains("a thread has panicked");
+        assert!(!self.err.lines().any(is_panic), "it panicked: {self:?}");
         self.err
     }
 }
