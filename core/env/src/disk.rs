@@ -77,6 +77,16 @@ pub trait File: Send + Sync + Debug + 'static {
         Ok(self.len()? == 0)
     }
 
+    /// Returns whether `path` still names this file. A file that was deleted, moved or replaced accepts writes and
+    /// syncs as before, but the next start does not find them.
+    ///
+    /// # Errors
+    /// Any I/O error other than a missing path.
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let _ = path;
+        Ok(true)
+    }
+
     /// Fills `out` from `offset`.
     ///
     /// # Errors

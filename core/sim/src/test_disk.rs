@@ -34,6 +34,19 @@ struct Disks {
 struct Content {
     now: Vec<u8>,
     durable: Vec<u8>,
+    /// The offsets of the blocks that can't be read.
+    bad_blocks: BTreeSet<usize>,
+}
+
+const BLOCK_BYTES: usize = 4096;
+/// The errno of a medium that fails.
+const EIO: i32 = 5;
+
+impl Content {
+    fn check_blocks(&self, from: usize, len: usize) -> io::Result<()> {
+        let is_hit = self.bad_blocks.iter().any(|block| *block < from + len && from < block + BLOCK_BYTES);
+        if is_hit { Err(io::Error::from_raw_os_error(EIO)) } else { Ok(()) }
+    }
 }
 
 impl TestDisk {
@@ -86,7 +99,14 @@ impl TestDisk {
         if index == next {
             disks.files.push(Content::default());
         }
-        disks.files[index] = Content { now: bytes.clone(), durable: bytes };
+        disks.files[index] = Content { now: bytes.clone(), durable: bytes, ..Content::default() };
+    }
+
+    /// Makes reads and partial writes of the 4 KiB block around `offset` fail with `EIO`, until it is written whole.
+    pub fn break_block(&self, path: &Path, offset: usize) {
+        let mut disks = self.inner();
+        let index = disks.names[path];
+        disks.files[index].bad_blocks.insert(offset - offset % BLOCK_BYTES);
     }
 
     /// Returns whether a directory has ever been synced.
@@ -218,6 +238,7 @@ impl File for Handle {
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let disks = self.disk.inner();
         let from = usize::try_from(offset).unwrap();
+        disks.files[self.index].check_blocks(from, out.len())?;
         let bytes = disks.files[self.index].now.get(from..from + out.len());
         out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -229,6 +250,8 @@ impl File for Handle {
         let outcome = disks.spend(bytes.len() as u64);
         let from = usize::try_from(offset).unwrap();
         let file = &mut disks.files[self.index];
+        file.bad_blocks.retain(|block| *block < from || from + bytes.len() < block + BLOCK_BYTES);
+        file.check_blocks(from, bytes.len())?;
         if outcome.is_ok() {
             put(&mut file.now, from, bytes);
         } else {

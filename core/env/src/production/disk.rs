@@ -4,9 +4,9 @@ use crate::{Disk, File};
 use std::{
     fs::{self, OpenOptions, TryLockError},
     io,
-    os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -14,6 +14,7 @@ use tokio::{
 };
 #[cfg(target_os = "linux")]
 use {
+    rustix::fs::{AtFlags, CWD, StatxFlags, statx},
     rustix::io::{Errno, ReadWriteFlags, preadv2, pwritev, retry_on_intr},
     std::{
         io::{IoSlice, IoSliceMut},
@@ -32,6 +33,7 @@ impl Disk for FileSystem {
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn File>> {
         Ok(Arc::new(OpenFile {
             file: open(path, create)?,
+            inode: OnceLock::new(),
             #[cfg(target_os = "linux")]
             never_now: AtomicBool::new(false),
         }))
@@ -105,9 +107,20 @@ fn write_back(file: &fs::File) -> io::Result<()> {
     if is_unknown { Ok(()) } else { Err(error) }
 }
 
+fn inode_at(path: &Path) -> io::Result<u64> {
+    // After a query for a file's timestamps, Linux updates them at the next write. The log asks after every write.
+    #[cfg(target_os = "linux")]
+    if let Ok(status) = statx(CWD, path, AtFlags::empty(), StatxFlags::INO) {
+        return Ok(status.stx_ino);
+    }
+    Ok(fs::metadata(path)?.ino())
+}
+
 #[derive(Debug)]
 struct OpenFile {
     file: fs::File,
+    /// The inode number, which no other file can get while this one is open.
+    inode: OnceLock<u64>,
     /// Set once the file system has rejected a non-blocking read as unsupported.
     #[cfg(target_os = "linux")]
     never_now: AtomicBool,
@@ -131,6 +144,19 @@ impl OpenFile {
 impl File for OpenFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let found = match inode_at(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            found => found?,
+        };
+        if let Some(own) = self.inode.get() {
+            return Ok(found == *own);
+        }
+
+        let own = self.file.metadata()?.ino();
+        Ok(found == *self.inode.get_or_init(|| own))
     }
 
     #[cfg(target_os = "linux")]
@@ -216,6 +242,20 @@ mod tests {
         file.read_here(2, &mut out).unwrap();
         assert_eq!(out, *b"cdef");
         file.read_here(4, &mut out).unwrap_err();
+    }
+
+    #[test]
+    fn a_deleted_or_replaced_file_is_not_at_its_path() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("f");
+        let file = FileSystem.open(&path, true).unwrap();
+        assert!(file.is_at(&path).unwrap());
+
+        fs::hard_link(&path, folder.path().join("backup")).unwrap();
+        fs::remove_file(&path).unwrap();
+        assert!(!file.is_at(&path).unwrap());
+        fs::write(&path, "").unwrap();
+        assert!(!file.is_at(&path).unwrap());
     }
 
     #[test]

@@ -170,6 +170,12 @@ impl SimDisk {
         spoilt
     }
 
+    /// Deletes a directory with everything in it, like `rm -r`. Open handles keep working.
+    pub fn remove_directory(&self, directory: &Path) {
+        lock(&self.0.state).remove_directory(directory);
+        self.fault("remove directory", 0);
+    }
+
     /// Makes reads of the files that pass `filter` fail with `EIO`, like bad sectors. Returns their paths.
     pub fn wear_out(&self, filter: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
         let worn = lock(&self.0.state).wear_out(filter);

@@ -210,6 +210,10 @@ impl File for OpenFile {
         self.mount.reading()?.len(self.file)
     }
 
+    fn is_at(&self, path: &Path) -> io::Result<bool> {
+        self.mount.state()?.is_at(self.file, path)
+    }
+
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.mount.reading()?.read(self.file, position(offset)?, out)
     }

@@ -239,6 +239,11 @@ impl DiskState {
         Ok(())
     }
 
+    pub(super) fn is_at(&self, file: u64, path: &Path) -> io::Result<bool> {
+        self.opened(file)?;
+        Ok(self.names.get(path) == Some(&file))
+    }
+
     pub(super) fn len(&self, file: u64) -> io::Result<u64> {
         Ok(self.opened(file)?.seen.len() as u64)
     }
@@ -509,6 +514,11 @@ impl DiskState {
             }
         }
         spoilt.into_iter().map(|(path, _)| path).collect()
+    }
+
+    pub(super) fn remove_directory(&mut self, directory: &Path) {
+        self.spoil(Spoil::Remove, |path| path.starts_with(directory));
+        self.directories.retain(|path| !path.starts_with(directory));
     }
 
     /// Makes the files that pass `filter` unreadable, and returns their paths.
