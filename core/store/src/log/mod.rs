@@ -7,6 +7,7 @@
 //! (docs/internals/storage.md).
 
 pub(super) mod bases;
+mod correction;
 mod dictionary;
 mod encoder;
 mod group;

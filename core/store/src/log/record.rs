@@ -209,21 +209,45 @@ fn read_plain(bytes: &[u8], seed: Seed) -> Option<Record<'_>> {
     Some(Record { number, body, bytes: HEADER_BYTES + len })
 }
 
-/// Returns the highest batch that any seal in `bytes` reports as durable.
+/// Returns the XOR of the stored and the actual checksum of the record at the start of `bytes`, and the record's size.
+pub(super) fn syndrome(bytes: &[u8], (seed, dictionary): (Seed, &Dictionary)) -> Option<(u32, usize)> {
+    let (checksum, checked) = split_u32(bytes)?;
+    let (fields, _) = split_u32(checked)?;
+    let (seed, len) = match fields & COMPRESSED {
+        0 => (seed, HEADER_BYTES + fields as usize),
+        _ => (dictionary.seed(seed), 8 + (fields as usize & COMPRESSIBLE_BYTES_MAX)),
+    };
+    Some((checksum ^ seed.checksum(bytes.get(4..len)?), len))
+}
+
+/// A seal that follows an unreadable record.
+pub(super) struct FoundSeal {
+    /// The offset after the seal.
+    pub(super) end: usize,
+    /// The last batch of its group.
+    pub(super) last: u64,
+    /// The last batch that was durable when it was written.
+    pub(super) durable: u64,
+}
+
+/// Returns the seals in `bytes`, starting at the offset `from`.
 ///
-/// Tries every offset, because `bytes` follows an unreadable record whose length can't be trusted.
-pub(super) fn greatest_claim(bytes: &[u8], seed: Seed) -> Option<u64> {
-    let claim = |window: &[u8]| {
-        // Check the length and kind first, which rejects almost every offset.
-        if window[4..8] != 8_u32.to_le_bytes() || window[16] != SEAL {
+/// Tries every offset, because the length of an unreadable record can't be trusted.
+pub(super) fn find_seals(bytes: &[u8], from: usize, seed: Seed) -> impl Iterator<Item = FoundSeal> {
+    bytes[from..].windows(SEAL_BYTES).enumerate().filter_map(move |(at, window)| {
+        // Check the kind and length first, which rejects almost every offset.
+        if window[16] != SEAL || window[4..8] != 8_u32.to_le_bytes() {
             return None;
         }
-        match read_plain(window, seed)?.body {
-            Body::Seal { durable } => Some(durable),
-            Body::Change { .. } | Body::Patch { .. } => None,
-        }
-    };
-    bytes.windows(SEAL_BYTES).filter_map(claim).max()
+        let record = read_plain(window, seed)?;
+        let Body::Seal { durable } = record.body else { return None };
+        Some(FoundSeal { end: from + at + SEAL_BYTES, last: record.number, durable })
+    })
+}
+
+/// Returns the highest batch that any seal in `bytes` reports as durable.
+pub(super) fn greatest_claim(bytes: &[u8], seed: Seed) -> Option<u64> {
+    find_seals(bytes, 0, seed).map(|seal| seal.durable).max()
 }
 
 fn write(out: &mut Vec<u8>, seed: Seed, number: u64, kind: u8, len: usize, body: impl FnOnce(&mut Vec<u8>)) {

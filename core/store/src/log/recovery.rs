@@ -4,6 +4,7 @@
 //! record. That is normally the torn tail of an unacknowledged write. It is a [`Loss`] of acknowledged batches if there
 //! is evidence that a later batch was durable: a later seal, a later segment (started only when all earlier batches are
 //! durable), or a data file that has the batch. The whole ring is then marked lost, and rebuilt from other replicas.
+//! Before that, recovery tries to get past the record: it skips flushed groups, and corrects single flipped bits.
 //!
 //! Either way, recovery starts a new segment and never appends to the old one. The replayed rows normally become the
 //! oldest memtable, and their segments stay needed until it is flushed. Recovery writes them to the data files itself
@@ -15,6 +16,7 @@
 //! none, so the next incarnation takes a number above all that have been used.
 
 use super::{
+    correction::correct_bit,
     dictionary::Dictionary,
     needed::{self, Needed},
     record::{self, Body, Seed},
@@ -42,6 +44,8 @@ pub(crate) const FIRST_MARK: &str = "log first";
 pub(crate) const LOG_MARK: &str = "log";
 /// The first builds recorded a loss here and refused to start. It is handled like a newly found loss. 0 means none.
 const LOST_FROM_MARK: &str = "lost from";
+/// The most damaged records that recovery gets past in one segment. Each may cost a sync.
+const REPAIRS_MAX: usize = 256;
 
 /// Returns the log metadata for a replacement data file, derived from the surviving `files`.
 pub(crate) fn marks_of<'a>(
@@ -281,6 +285,8 @@ struct Groups {
     end: usize,
     /// The first batch after these groups.
     next: u64,
+    /// The highest batch that a seal after an unreadable record reports as durable, or 0.
+    claim: u64,
 }
 
 impl<'a> LogReplay<'a> {
@@ -301,7 +307,7 @@ impl<'a> LogReplay<'a> {
     /// Replays `chain`, and records a loss if it does not cover `needed`.
     fn read(&mut self, needed: Needed, chain: &[(Header, SegmentFile)]) -> Result<(), StoreError> {
         let (mut number, mut behind) = (needed.first(), None);
-        for (header, file) in chain {
+        for (index, (header, file)) in chain.iter().enumerate() {
             let is_next = number == header.number
                 || needed::skips_unused(number..header.number, behind == Some(header.first));
             if !is_next || header.first > self.next {
@@ -312,24 +318,12 @@ impl<'a> LogReplay<'a> {
             if self.rows.bytes > self.config.backlog_bytes_max {
                 self.move_rows()?;
             }
-            let bytes = file.records().map_err(io_error)?;
-            let seed = header.seed();
-            let dictionary = file.dictionary(header).map_err(io_error)?;
-            let Groups { newest, end, next } = self.read_segment(header, &bytes, (seed, &dictionary));
-            (number, behind) = (needed.after(header.number), Some(next));
-            self.recovery.segments += 1;
-            self.read.push(Tail {
-                header: *header,
-                file: file.clone(),
-                dictionary,
-                at: RECORDS_AT + end as u64,
-            });
-            // A later segment proves this group durable, and overwrites this field.
-            self.unproven = Some((RECORDS_AT + newest as u64, bytes[newest..end].to_vec()));
-            if let Some(durable) =
-                record::greatest_claim(&bytes[end..], seed).filter(|claim| *claim >= self.next)
-            {
-                self.lose(durable);
+            let following = chain.get(index + 1).map(|(following, _)| following);
+            let groups = self.read_segment(header, file, following).map_err(io_error)?;
+            number = needed.after(header.number);
+            behind = Some(groups.next);
+            if groups.claim >= self.next {
+                self.lose(groups.claim);
                 break;
             }
         }
@@ -344,11 +338,64 @@ impl<'a> LogReplay<'a> {
         Ok(())
     }
 
-    /// Replays the complete groups of a segment.
-    fn read_segment(&mut self, header: &Header, bytes: &[u8], codec: (Seed, &Dictionary)) -> Groups {
-        let mut groups = Groups { newest: 0, end: 0, next: header.first };
+    /// Replays the complete groups of a segment, and gets past the damage that loses no batch.
+    fn read_segment(
+        &mut self,
+        header: &Header,
+        file: &SegmentFile,
+        following: Option<&Header>,
+    ) -> io::Result<Groups> {
+        let mut bytes = file.records()?;
+        let dictionary = file.dictionary(header)?;
+        let codec = (header.seed(), &dictionary);
+        let mut groups = Groups { newest: 0, end: 0, next: header.first, claim: 0 };
+        let mut unreadable = self.read_groups(header, &bytes, codec, &mut groups);
+
+        let seals: Vec<_> = record::find_seals(&bytes, groups.end, header.seed()).collect();
+        groups.claim = seals.iter().map(|seal| seal.durable).max().unwrap_or(0);
+        // Only batches that were durable are corrected, so that a torn write never is.
+        let durable = groups.claim.max(following.map_or(0, |following| following.first.saturating_sub(1)));
+
+        for _ in 0..REPAIRS_MAX {
+            if let Some(flushed) = seals.iter().rfind(|seal| (groups.next..self.next).contains(&seal.last)) {
+                // The data files have these rows. One whose value is damaged reads as corrupt, and is repaired alone.
+                groups = Groups { newest: flushed.end, end: flushed.end, next: flushed.last + 1, ..groups };
+            } else if durable >= groups.next
+                && let Some(within) = correct_bit(&mut bytes[unreadable..], codec, &(groups.next..=durable))
+            {
+                // Value pointers will refer to the record in the file.
+                let at = unreadable + within;
+                file.bytes.write_at(RECORDS_AT + at as u64, &bytes[at..=at])?;
+                file.bytes.sync()?;
+                tracing::error!(file = %file.path().display(), "corrected a flipped bit in the log; the disk may be failing");
+            } else {
+                break;
+            }
+            unreadable = self.read_groups(header, &bytes, codec, &mut groups);
+        }
+
+        self.recovery.segments += 1;
+        self.read.push(Tail {
+            header: *header,
+            file: file.clone(),
+            dictionary,
+            at: RECORDS_AT + groups.end as u64,
+        });
+        // A later segment proves this group durable, and overwrites this field.
+        self.unproven = Some((RECORDS_AT + groups.newest as u64, bytes[groups.newest..groups.end].to_vec()));
+        Ok(groups)
+    }
+
+    /// Replays the complete groups after `groups`, and adds them to it. Returns the offset of the first unreadable record.
+    fn read_groups(
+        &mut self,
+        header: &Header,
+        bytes: &[u8],
+        codec: (Seed, &Dictionary),
+        groups: &mut Groups,
+    ) -> usize {
         let mut group: Vec<(u64, Bytes, Option<Stored>)> = Vec::new();
-        let mut records = SegmentRecords::new(bytes, codec, header.first);
+        let mut records = SegmentRecords::new(bytes, codec, groups.next).starting_at(groups.end);
         while let Some((at, record)) = records.next() {
             match record.body {
                 Body::Change { key, value } => {
@@ -369,13 +416,18 @@ impl<'a> LogReplay<'a> {
                     ));
                 }
                 Body::Seal { .. } => {
-                    groups = Groups { newest: groups.end, end: at + record.bytes, next: record.number + 1 };
+                    *groups = Groups {
+                        newest: groups.end,
+                        end: at + record.bytes,
+                        next: record.number + 1,
+                        ..*groups
+                    };
                     self.take(std::mem::take(&mut group));
                 }
             }
         }
         // The changes after the last seal are dropped, since they may be only a part of a batch.
-        groups
+        records.offset()
     }
 
     /// Rewrites and syncs the newest group, which may exist only in the page cache. Its fsync may have been interrupted

@@ -24,6 +24,16 @@ impl<'a> SegmentRecords<'a> {
         Self { bytes, codec, scratch: [0; _], at: 0, number: first.saturating_sub(1), open: false }
     }
 
+    /// Starts at `offset` instead, where the group with the first batch begins.
+    pub(super) fn starting_at(self, offset: usize) -> Self {
+        Self { at: offset, ..self }
+    }
+
+    /// Returns the offset after the last record that was read.
+    pub(super) fn offset(&self) -> usize {
+        self.at
+    }
+
     /// Returns the next record and its offset.
     pub(super) fn next(&mut self) -> Option<(usize, Record<'_>)> {
         let record = record::read(self.bytes.get(self.at..)?, self.codec, self.number, &mut self.scratch)?;

@@ -269,6 +269,61 @@ fn a_damaged_group_that_a_later_seal_calls_durable_is_a_loss() {
 }
 
 #[test]
+fn flipped_bits_in_durable_groups_are_corrected_on_disk_despite_a_power_cut() {
+    for operations in 0.. {
+        let mut machine = Machine::new();
+        machine.config.store_files = 2;
+        let mut life = machine.open();
+        life.append(&[(b'a', ROW), (b'b', ROW)]);
+        let second = life.writer.position();
+        life.append(&[(b'c', ROW)]);
+        life.append(&[(b'd', 16 << 10)]);
+        drop(life);
+
+        // A length, a seal, and a value of a group that only the next segment proves durable.
+        let intact = machine.bytes(0);
+        for offset in [RECORDS_AT + 5, second - 1, second + 50] {
+            machine.sim.disk(0).flip_bit_at(&machine.log_files()[0], offset);
+        }
+        let is_done = machine.cut_opening(operations);
+
+        let life = machine.open();
+        assert_eq!((life.rows().len(), life.loss()), (4, None), "cut off after {operations} operations");
+        assert_eq!(machine.bytes(0), intact);
+        if is_done {
+            return;
+        }
+    }
+}
+
+/// Recovery stopped at the damage. With one later group it saw no evidence of a loss, and dropped that group silently.
+#[test]
+fn damage_to_a_flushed_group_does_not_cost_the_later_ones() {
+    for later in [&b"b"[..], b"bc"] {
+        both_ways(|mut machine| {
+            machine.config.store_files = 2;
+            let mut life = machine.open();
+            life.append(&[(b'a', ROW)]);
+            for file in life.files.all() {
+                let transaction = file.begin().unwrap();
+                transaction.mark_applied(1).unwrap();
+                transaction.commit().unwrap();
+            }
+            for name in later {
+                life.append(&[(*name, ROW)]);
+            }
+            drop(life);
+
+            machine.damage(0, RECORDS_AT + 4);
+            for _ in 0..2 {
+                let life = machine.open();
+                assert_eq!((life.rows().len(), life.loss()), (later.len(), None));
+            }
+        });
+    }
+}
+
+#[test]
 fn after_a_loss_everything_is_a_gap_and_what_is_left_of_the_log_is_kept() {
     both_ways(|machine| {
         let mut life = machine.open();
