@@ -4,6 +4,7 @@
 //! crash therefore leaves at least one intact record, and corruption of one slot loses nothing. Without the second
 //! copy, corruption would look like a torn write, and the node would revert to the previous record and forget its
 //! promises. Opening returns the valid slot with the highest serial number, and repairs the other slot.
+//! The header follows from the file's length, so opening repairs that too.
 //!
 //! ```text
 //! header  at 0              magic [8] | layout u32 | 0 u32 | capacity u64 | check [16]
@@ -15,6 +16,7 @@
 //! is the first half of the BLAKE3 hash of the preceding fields and the archive. If a record outgrows its slot, the
 //! file is replaced by one with larger slots.
 
+use crate::reading::{is_of_place, reading};
 use bytes::Bytes;
 use rondel_env::{Disk, File, is_shortage};
 use rondel_proto::{Msg, Schema, Wire};
@@ -28,6 +30,8 @@ use std::{
 const MAGIC: &[u8; 8] = b"RONDEL2S";
 const LAYOUT: u32 = 1;
 const HEADER_BYTES: usize = 40;
+/// The unit in which a disk loses data. A bad block can be written only whole, since a partial write reads it first.
+const BLOCK_BYTES: usize = 4096;
 const SLOTS_AT: u64 = 4096;
 const SLOTS: u64 = 2;
 const SLOT_HEADER_BYTES: usize = 40;
@@ -58,7 +62,7 @@ pub enum DurableError {
         /// The file.
         path: PathBuf,
     },
-    /// The file is corrupt: it is truncated, or its header or both slots are invalid.
+    /// The file is corrupt: it is truncated, or both slots are invalid.
     #[error("{path} is corrupt: {what}")]
     Damaged {
         /// The file.
@@ -112,27 +116,25 @@ impl<T: Wire> Durable<T> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(io_at(path)(error)),
         };
-        let capacity = read_header(&*file, path)?;
-        let slots = [read_slot(&*file, path, capacity, 0)?, read_slot(&*file, path, capacity, 1)?];
-        let current = usize::from(serial_of(&slots[1]) > serial_of(&slots[0]));
-        let Some(slot) = &slots[current] else {
-            return Err(damaged(path, "neither of its two records is intact"));
-        };
-        if slot.schema != T::HASH && slot.schema != T::SHAPE {
-            return Err(DurableError::OtherRelease { path: path.to_owned() });
-        }
-        let record =
-            Msg::<T>::from_bytes(slot.archive.clone()).map_err(|error| damaged(path, error))?.to_owned();
-        let (serial, path) = (slot.serial, path.to_owned());
-        if serial_of(&slots[1 - current]) != serial {
-            // The other slot is corrupt, or a crash came between the two writes.
-            let bytes = slot_bytes::<T>(serial, &slot.archive);
-            write_slot(&*file, capacity, 1 - current as u64, &bytes).map_err(io_at(&path))?;
-        }
+        let contents = Contents::read(&*file, path)?;
+        let record = contents.record(path)?;
+        contents.repair::<T>(&*file, path).map_err(io_at(path))?;
+
+        let Contents { capacity, current: Slot { serial, .. }, .. } = contents;
+        let path = path.to_owned();
         Ok(Some((
             Self { disk, path, file, capacity, serial, first: 0, failed: false, of: PhantomData },
             record,
         )))
+    }
+
+    /// Returns the current record without repairing the file.
+    ///
+    /// # Errors
+    /// [`DurableError`], also if the file does not exist.
+    pub fn read(disk: &dyn Disk, path: &Path) -> Result<T, DurableError> {
+        let file = disk.open(path, false).map_err(io_at(path))?;
+        Contents::read(&*file, path)?.record(path)
     }
 
     /// Replaces the record; it is durable when this returns.
@@ -172,6 +174,96 @@ impl<T: Wire> Durable<T> {
         for slot in [self.first, SLOTS - 1 - self.first] {
             self.first = slot;
             write_slot(&*self.file, self.capacity, slot, &bytes)?;
+        }
+        Ok(())
+    }
+}
+
+/// Verifies a record file of any type without changing it. Returns whether it is free of the corruption that
+/// [`Durable::open`] repairs.
+///
+/// # Errors
+/// [`DurableError`] if the file is missing or beyond repair.
+pub fn is_intact(disk: &dyn Disk, path: &Path) -> Result<bool, DurableError> {
+    let file = disk.open(path, false).map_err(io_at(path))?;
+    Ok(Contents::read(&*file, path)?.is_intact())
+}
+
+/// Fills `out` from `offset`, and returns `false` if a bad block prevents that. Transient errors are retried.
+///
+/// # Errors
+/// Any other I/O error.
+#[doc(hidden)]
+pub fn read_unless_bad(file: &dyn File, offset: u64, out: &mut [u8]) -> io::Result<bool> {
+    match reading(|| file.read_at(offset, out)) {
+        Err(error) if is_of_place(&error) => Ok(false),
+        read => read.map(|()| true),
+    }
+}
+
+/// What can be read of a file that has an intact record.
+struct Contents {
+    capacity: u64,
+    has_header: bool,
+    current: Slot,
+    /// The serial number in each slot, or 0 if the slot is torn or corrupt.
+    serials: [u64; 2],
+}
+
+impl Contents {
+    fn read(file: &dyn File, path: &Path) -> Result<Self, DurableError> {
+        let len = file.len().map_err(io_at(path))?;
+        let (capacity, header_error) = match (read_header(file, path, len), capacity_of_file(len)) {
+            (Ok(capacity), _) => (capacity, None),
+            (Err(error @ DurableError::OtherRelease { .. }), _) | (Err(error), None) => return Err(error),
+            // The checksum of a slot confirms that the file is ours.
+            (Err(error), Some(capacity)) => (capacity, Some(error)),
+        };
+        if len < SLOTS_AT + SLOTS * capacity {
+            return Err(damaged(path, format_args!("it was truncated to {len} bytes")));
+        }
+
+        let slots = [read_slot(file, path, capacity, 0)?, read_slot(file, path, capacity, 1)?];
+        let serials = slots.each_ref().map(|slot| slot.as_ref().map_or(0, |slot| slot.serial));
+        match slots.into_iter().flatten().max_by_key(|slot| slot.serial) {
+            Some(current) => Ok(Self { capacity, has_header: header_error.is_none(), current, serials }),
+            None => {
+                Err(header_error.unwrap_or_else(|| damaged(path, "neither of its two records is intact")))
+            }
+        }
+    }
+
+    /// An older record in one slot is no corruption: a crash came between the two writes.
+    fn is_intact(&self) -> bool {
+        self.has_header && !self.serials.contains(&0)
+    }
+
+    fn record<T: Wire>(&self, path: &Path) -> Result<T, DurableError> {
+        if self.current.schema != T::HASH && self.current.schema != T::SHAPE {
+            return Err(DurableError::OtherRelease { path: path.to_owned() });
+        }
+        Ok(Msg::<T>::from_bytes(self.current.archive.clone())
+            .map_err(|error| damaged(path, error))?
+            .to_owned())
+    }
+
+    /// Rewrites a corrupt header, and a slot that lacks the current record. That record's own slot is never written.
+    fn repair<T: Wire>(&self, file: &dyn File, path: &Path) -> io::Result<()> {
+        let in_whole_blocks = |mut bytes: Vec<u8>| {
+            bytes.resize(bytes.len().next_multiple_of(BLOCK_BYTES), 0);
+            bytes
+        };
+
+        if !self.has_header {
+            file.write_at(0, &in_whole_blocks(header_bytes(self.capacity)))?;
+            file.sync()?;
+        }
+        if let Some(stale) = self.serials.iter().position(|serial| *serial != self.current.serial) {
+            let bytes = slot_bytes::<T>(self.current.serial, &self.current.archive);
+            write_slot(file, self.capacity, stale as u64, &in_whole_blocks(bytes))?;
+        }
+        if !self.is_intact() {
+            tracing::warn!(file = %path.display(), "repaired a torn or corrupt state file");
         }
         Ok(())
     }
@@ -220,6 +312,12 @@ fn capacity_for(archive_len: usize) -> u64 {
     (2 * (archive_len + SLOT_HEADER_BYTES) as u64).next_power_of_two().max(CAPACITY_MIN)
 }
 
+/// Returns the slot capacity of a file of `len` bytes, if a file can have that length.
+fn capacity_of_file(len: u64) -> Option<u64> {
+    let slots_bytes = len.checked_sub(SLOTS_AT)?;
+    (slots_bytes.is_power_of_two() && slots_bytes >= SLOTS * CAPACITY_MIN).then_some(slots_bytes / SLOTS)
+}
+
 fn header_bytes(capacity: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES);
     out.extend_from_slice(MAGIC);
@@ -252,8 +350,8 @@ fn check_of(head: &[u8], archive: &[u8]) -> [u8; 16] {
     check
 }
 
-fn read_header(file: &dyn File, path: &Path) -> Result<u64, DurableError> {
-    let len = file.len().map_err(io_at(path))?;
+/// Returns the slot capacity in the header of a file of `len` bytes.
+fn read_header(file: &dyn File, path: &Path, len: u64) -> Result<u64, DurableError> {
     let mut header = [0; HEADER_BYTES];
     if len < SLOTS_AT {
         let mut magic = [0; MAGIC.len()];
@@ -274,11 +372,7 @@ fn read_header(file: &dyn File, path: &Path) -> Result<u64, DurableError> {
     if u32_at(&header, 8) != LAYOUT {
         return Err(DurableError::OtherRelease { path: path.to_owned() });
     }
-    let capacity = u64_at(&header, 16);
-    if len < SLOTS_AT + SLOTS * capacity {
-        return Err(damaged(path, format_args!("it was truncated to {len} bytes")));
-    }
-    Ok(capacity)
+    Ok(u64_at(&header, 16))
 }
 
 struct Slot {
@@ -287,21 +381,21 @@ struct Slot {
     archive: Bytes,
 }
 
-fn serial_of(slot: &Option<Slot>) -> u64 {
-    slot.as_ref().map_or(0, |slot| slot.serial)
-}
-
 /// Reads a slot, or returns `None` if it is torn or corrupt.
 fn read_slot(file: &dyn File, path: &Path, capacity: u64, slot: u64) -> Result<Option<Slot>, DurableError> {
     let at = SLOTS_AT + slot * capacity;
     let mut head = [0; SLOT_HEADER_BYTES];
-    file.read_at(at, &mut head).map_err(io_at(path))?;
+    if !read_unless_bad(file, at, &mut head).map_err(io_at(path))? {
+        return Ok(None);
+    }
     let len = u64::from(u32_at(&head, 16));
     if len > RECORD_BYTES_MAX || len + SLOT_HEADER_BYTES as u64 > capacity {
         return Ok(None);
     }
     let mut archive = vec![0; usize::try_from(len).expect("bounded above")];
-    file.read_at(at + SLOT_HEADER_BYTES as u64, &mut archive).map_err(io_at(path))?;
+    if !read_unless_bad(file, at + SLOT_HEADER_BYTES as u64, &mut archive).map_err(io_at(path))? {
+        return Ok(None);
+    }
     let (serial, schema) = (u64_at(&head, 0), u64_at(&head, 8));
     let whole = serial > 0 && head[24..] == check_of(&head[..24], &archive);
     Ok(whole.then(|| Slot { serial, schema, archive: Bytes::from(archive) }))
@@ -438,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_byte_anywhere_leaves_the_last_record_or_is_told() {
+    fn a_flipped_byte_anywhere_leaves_the_last_record() {
         let disk = TestDisk::new();
         let mut file = Durable::create(disk.arc(), path(), &note(4)).unwrap();
         file.write(&note(5)).unwrap();
@@ -448,12 +542,33 @@ mod tests {
             let mut bytes = whole.clone();
             bytes[at] ^= 0x40;
             disk.set_content(path(), bytes);
-            match read(&disk) {
-                Ok(found) => assert_eq!(found, Some(note(5)), "byte {at}"),
-                Err(error) => assert!(
-                    matches!(error, DurableError::Damaged { .. } | DurableError::NotOurs { .. }),
-                    "byte {at}: {error}"
-                ),
+            assert_eq!(read(&disk).unwrap(), Some(note(5)), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn any_bad_block_is_reported_and_repaired_despite_a_crash() {
+        let record = Note { number: 7, text: "y".repeat(40_000) };
+        let second = BLOCK_BYTES + (128 << 10);
+        for at in [0, BLOCK_BYTES, 3 * BLOCK_BYTES, second, second + BLOCK_BYTES] {
+            for is_readable in [false, true] {
+                let disk = TestDisk::new();
+                Durable::create(disk.arc(), path(), &record).unwrap();
+                let whole = disk.content(path());
+                let mut bytes = whole.clone();
+                bytes[at..][..BLOCK_BYTES].fill(0xa5);
+                disk.set_content(path(), bytes);
+                if !is_readable {
+                    disk.break_block(path(), at);
+                }
+                assert!(!is_intact(&disk, path()).unwrap());
+
+                disk.crash_after_bytes(20);
+                read(&disk).unwrap_err();
+                disk.restart();
+                assert_eq!(read(&disk).unwrap().as_ref(), Some(&record), "block at {at}");
+                disk.restart();
+                assert!(is_intact(&disk, path()).unwrap() && disk.content(path()) == whole);
             }
         }
     }
