@@ -8,6 +8,7 @@
 
 use super::{
     OpenError, StoreConfig, StoreError, TableId,
+    deleted::NamedFile,
     gaps::FileLoss,
     hash_tree::Sums,
     key::position_bits,
@@ -61,6 +62,16 @@ impl StoreFiles {
     /// Returns whether the store's format allows patches.
     pub(super) fn allows_patches(&self) -> bool {
         self.setup.allows_patches
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Returns the open files with their paths, except for corrupt ones, which may have been set aside.
+    pub(super) fn named(&self) -> impl Iterator<Item = NamedFile> {
+        let intact = self.files.iter().enumerate().filter(|(_, file)| !file.is_damaged());
+        intact.filter_map(|(number, file)| Some(NamedFile { path: self.path(number), file: file.handle()? }))
     }
 
     fn path(&self, number: usize) -> PathBuf {

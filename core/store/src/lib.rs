@@ -12,6 +12,7 @@ mod cache;
 mod compaction;
 #[cfg(feature = "testing")]
 pub mod conformance;
+mod deleted;
 pub mod durable;
 mod files;
 mod filter;
@@ -324,7 +325,7 @@ pub struct StoreConfig {
     pub lazy_sync_within: Duration,
     /// Bytes of disk space that client writes may not use, reserved for work that frees space. Default 256 MiB.
     pub disk_reserve_bytes: u64,
-    /// Interval between checks of free disk space. Default 5 s.
+    /// Interval between checks of free disk space, and for deleted files. Default 5 s.
     pub disk_check_every: Duration,
     /// Rate limit of the scrubber, in bytes per second; 0 disables it. Only with [`Backend::Log`]. It grows in
     /// proportion to a store of more than 2 TiB. Default 4 MiB.

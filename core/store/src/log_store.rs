@@ -14,6 +14,7 @@
 use super::{
     Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, ScanSlice, Slice, Store,
     StoreConfig, StoreError, StoreOptions, StoreStats, TableId, ValueFilter, ValueLogStats, Write,
+    deleted::DeletedError,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     hash_tree::{CellSums, SumChange},
@@ -308,7 +309,7 @@ impl Log {
                     }
                     self.serving.env.sleep(SHORTAGE_PAUSE).await;
                 }
-                Err(error) => return Err(io_error(error)),
+                Err(error) => return Err(error.downcast::<DeletedError>().map_or_else(io_error, Into::into)),
             }
         }
     }
@@ -630,6 +631,7 @@ mod flush;
 mod fold;
 mod idle;
 mod mending;
+mod presence;
 mod queue;
 mod upkeep;
 

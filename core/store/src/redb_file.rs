@@ -87,6 +87,10 @@ impl RedbFile {
         Self(Arc::new(Shared { file, writing, burst, failed, flaw }))
     }
 
+    pub(super) fn handle(&self) -> Arc<dyn File> {
+        Arc::clone(&self.0.file)
+    }
+
     /// Returns the file's corruption flag.
     pub(super) fn flaw(&self) -> Arc<Flaw> {
         Arc::clone(&self.0.flaw)

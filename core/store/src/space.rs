@@ -49,6 +49,7 @@ impl Space {
             reserve: config.disk_reserve_bytes,
             view: Arc::clone(view),
             room: Arc::clone(&room),
+            is_failing: AtomicBool::new(false),
         };
         let mut full = look.once(false).await;
         let every = config.disk_check_every;
@@ -137,6 +138,8 @@ struct Look {
     reserve: u64,
     view: Arc<View>,
     room: Arc<Room>,
+    /// Whether the last check failed. Only the first failure in a row is logged.
+    is_failing: AtomicBool,
 }
 
 impl Look {
@@ -146,10 +149,17 @@ impl Look {
         // Read this first, so that concurrent writes are counted twice rather than missed.
         let taken = self.room.taken.load(Relaxed);
         match self.env.block(move || disk.free_bytes(&directory)).await {
-            Ok(Ok(free)) => self.allow(taken, free, was_full),
+            Ok(Ok(free)) => {
+                self.is_failing.store(false, Relaxed);
+                self.allow(taken, free, was_full)
+            }
             // Keep the previous state. A disk fault surfaces in the next commit.
             Ok(Err(error)) => {
-                tracing::warn!(%error, "cannot determine the free space on the store's disk");
+                // Otherwise every further write would trigger a check.
+                self.room.look_at.store(taken + LOOK_AFTER_BYTES, Relaxed);
+                if !self.is_failing.swap(true, Relaxed) {
+                    tracing::warn!(%error, "cannot determine the free space on the store's disk");
+                }
                 was_full
             }
             Err(_) => was_full,

@@ -397,6 +397,11 @@ impl Tables {
         self.flaw.is_known()
     }
 
+    /// Returns the open file, or `None` during offline inspection.
+    pub(super) fn handle(&self) -> Option<Arc<dyn File>> {
+        self.file.as_ref().map(RedbFile::handle)
+    }
+
     /// Returns the file's Bloom filter.
     pub(super) fn filter(&self) -> Option<&Arc<KeptFilter>> {
         self.filter.as_ref()

@@ -17,6 +17,7 @@ mod look_up;
 use super::{
     Lsn, Peek, RangeQuery, RowKey, ScanSlice, Slice, StoreError, Write,
     cache::RowCache,
+    deleted::NamedFile,
     files::Snapshots,
     key,
     log::values::Values,
@@ -354,6 +355,11 @@ impl View {
         if !self.cache.is_nearly_full() {
             self.pointers.clear();
         }
+    }
+
+    /// Returns the retained log segments that readers have left open.
+    pub(super) fn open_retained_segments(&self) -> Vec<NamedFile> {
+        self.values.as_ref().map(Values::open_retained).unwrap_or_default()
     }
 
     /// Closes cached handles of log files, so that deleted ones release their space.

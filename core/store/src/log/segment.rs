@@ -12,7 +12,10 @@
 //! allocated extent also waits for the file system's journal.
 
 use super::{dictionary::Dictionary, needed::Needed, record::Seed, recovery::Tail};
-use crate::reading::{is_of_place, reading};
+use crate::{
+    deleted::{DeletedError, NamedFile},
+    reading::{is_of_place, reading},
+};
 use rondel_env::{Disk, File, give_way};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -94,6 +97,18 @@ impl SegmentFile {
 
     fn into_kept(self) -> io::Result<KeptSegment> {
         Ok(KeptSegment { bytes: self.bytes.len()?.saturating_sub(RECORDS_AT), path: self.path })
+    }
+
+    fn named(&self) -> NamedFile {
+        NamedFile { path: self.path.clone(), file: Arc::clone(&self.bytes) }
+    }
+
+    /// Syncs the file, and fails with a [`DeletedError`] if recovery would not find it.
+    pub(super) fn commit(&self) -> io::Result<()> {
+        // A failed fsync is never retried, whatever its cause: the data may already be lost.
+        let is_present =
+            self.bytes.sync().and_then(|()| self.bytes.is_at(&self.path)).map_err(io::Error::other)?;
+        if is_present { Ok(()) } else { Err(io::Error::other(DeletedError(self.path.clone()))) }
     }
 
     /// Whether both are the same file.
@@ -315,6 +330,11 @@ impl Segments {
         if is_lost { self.disk.sync_dir(&self.directory) } else { Ok(()) }
     }
 
+    /// Returns the files of the segments that recovery needs, oldest first.
+    pub(crate) fn needed_files(&self) -> impl DoubleEndedIterator<Item = NamedFile> {
+        self.live.iter().map(|segment| segment.file.named())
+    }
+
     /// Returns the segments retained for their values, by number.
     pub(crate) fn kept(&self) -> &BTreeMap<u64, KeptSegment> {
         &self.kept
@@ -374,10 +394,16 @@ impl Segments {
 
     /// Takes or creates a file for a new segment, with space for the header.
     fn take_free(&mut self) -> io::Result<SegmentFile> {
+        // A free file holds no data, so its deletion is no reason to stop.
+        self.free.retain(|file| !file.named().is_deleted());
+
         let prepared = self.free.iter().rposition(|file| self.has_its_length(file));
         let file = match prepared.map(|index| self.free.swap_remove(index)).or_else(|| self.free.pop()) {
             Some(file) => file,
-            None => self.make()?,
+            None => self.make().map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => io::Error::other(DeletedError(self.directory.clone())),
+                _ => error,
+            })?,
         };
         let make_room = || match file.bytes.len()? {
             // The file grew to hold a group larger than a segment.
@@ -537,7 +563,10 @@ pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     if let Ok(file) = disk.open(path, false) {
         file.set_len(0)?;
     }
-    disk.remove(path)
+    match disk.remove(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// A segment file to preallocate.

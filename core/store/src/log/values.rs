@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     StoreError,
+    deleted::NamedFile,
     memtable::Change,
     reading::{is_of_place, open_error, reading},
     row,
@@ -151,6 +152,15 @@ impl Values {
         }
         let at = bytes.len() - value.len();
         Some(Bytes::from(bytes).slice(at..))
+    }
+
+    /// Returns the retained segments that readers have left open.
+    pub(crate) fn open_retained(&self) -> Vec<NamedFile> {
+        let segments = self.segments();
+        let open = segments.kept().iter().filter_map(|(number, kept)| {
+            self.open.peek(number).map(|open| NamedFile { path: kept.path.clone(), file: open.file })
+        });
+        open.collect()
     }
 
     /// Closes cached files. A deleted file does not release its space while it is open.

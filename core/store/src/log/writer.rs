@@ -147,8 +147,7 @@ impl Writer {
         let padded_bytes =
             encoded.write(&*self.tail.file.bytes, self.tail.at).inspect_err(|_| self.torn = true)?;
         let began = self.env.now();
-        // A failed fsync is never retried, whatever its cause: the data may already be lost.
-        self.tail.file.bytes.sync().map_err(io::Error::other)?;
+        self.tail.file.commit()?;
         let sync = self.env.now() - began;
 
         let start = (self.tail.header.number, self.tail.at);

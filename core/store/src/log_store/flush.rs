@@ -19,7 +19,7 @@ use rondel_env::Disk;
 use std::{
     path::PathBuf,
     sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// A flush starts when the folded memtable reaches `1 / FOLDED_SHARE` of the memory limit. See `FRESH_SHARE`.
@@ -37,10 +37,19 @@ impl Log {
     /// Runs the flush task. `left` holds the rows that recovery deferred.
     pub(super) async fn flush(self: Arc<Self>, files: Arc<StoreFiles>, mut left: Option<Arc<Folded>>) {
         let (mut files, mut upkeep) = (files, Upkeep::default());
+        let env = &self.serving.env;
+        let mut check_at = env.now() + self.serving.config.disk_check_every;
         loop {
             let taking = self.serving.view.taking();
             if taking == Taking::Stopped {
                 break;
+            }
+            if env.now() >= check_at {
+                if let Err(error) = self.check_presence(&files).await {
+                    self.serving.fail(error);
+                    break;
+                }
+                check_at = env.now() + self.serving.config.disk_check_every;
             }
             if let Some(Damage { error, is_needed }) = self.serving.take_damage() {
                 // The error may come from a read of a file that has since been replaced.
@@ -56,7 +65,7 @@ impl Log {
             if taking == Taking::Yes && left.is_none() && !self.is_flush_due() {
                 match self.keep_up(&mut files, &mut upkeep).await {
                     Ok(true) => {}
-                    Ok(false) => self.flush.notified().await,
+                    Ok(false) => self.wait_for_work(check_at).await,
                     Err(error) => {
                         if let Err(error) = self.mend(&mut files, &mut upkeep, error).await {
                             self.serving.fail(error);
@@ -74,7 +83,7 @@ impl Log {
                 Ok(Some(moving)) => self.flush_and_follow(&mut files, &mut upkeep, moving).await,
                 Ok(None) if taking == Taking::Closed => break,
                 Ok(None) => {
-                    self.flush.notified().await;
+                    self.wait_for_work(check_at).await;
                     continue;
                 }
                 Err(error) => Err(error),
@@ -84,11 +93,23 @@ impl Log {
                 break;
             }
         }
+        self.shut_down(files, upkeep).await;
+    }
+
+    async fn shut_down(self: &Arc<Self>, files: Arc<StoreFiles>, upkeep: Upkeep) {
         // Wait for the collector, which reads the files. It exits once it sees that the store is closed.
         let _collecting = self.collecting.lock().await;
         // A failure means that the node is shutting down. The next start cleans up.
         let _ = self.put_down(&files, upkeep).await;
+        if let Err(error) = self.restore_deleted(&files).await {
+            self.serving.fail(error);
+        }
         self.serving.close_files(files).await;
+    }
+
+    async fn wait_for_work(&self, until: Instant) {
+        // The flush task's next iteration handles both a wakeup and a timeout.
+        let _ = self.serving.env.timeout_at(until, self.flush.notified()).await;
     }
 
     async fn flush_and_follow(
@@ -156,6 +177,8 @@ impl Log {
         // Update the collector first, so that it does not mistake newly retained segments for garbage.
         self.collector.flushed(moving.last, live.clone());
         self.count_data(files);
+        // Trimming closes segments, after which deleted ones can't be restored.
+        self.check_needed_segments().await?;
         // Free segments only now that the flush is durable. Until then, recovery needs them.
         self.trim(first_needed, live).await?;
         self.collect.notify_one();

@@ -415,6 +415,7 @@ fn not_denied(store: &LogStore, numbers: Range<u64>) -> usize {
 }
 
 mod compression;
+mod deleted_files;
 mod filters;
 mod large_disk;
 mod large_values;

@@ -1,0 +1,100 @@
+//! Detects that another program has deleted files of the store, and restores them once the store has stopped.
+//!
+//! Both run in the flush task. Only that task renames data files and frees segments, so the store's own changes never
+//! look like a deletion. The log writer checks its segment itself, before each acknowledgement.
+
+use super::Log;
+use crate::{
+    StoreError,
+    deleted::{DeletedError, NamedFile},
+    files::StoreFiles,
+};
+use rondel_env::Disk;
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// Retained segments checked per hold of the lock that the log writer needs. A terabyte has 30,000 of them.
+const SEGMENTS_PER_TURN: usize = 256;
+
+impl Log {
+    /// Fails if a file that holds data is gone.
+    pub(super) async fn check_presence(self: &Arc<Self>, files: &Arc<StoreFiles>) -> Result<(), StoreError> {
+        let log = Arc::clone(self);
+        let files = Arc::clone(files);
+        let check = move || {
+            let open = log.open_files(&files).into_iter().find(NamedFile::is_deleted);
+            let deleted = open.map(|file| file.path).or_else(|| log.missing_retained_segment(&files));
+            deleted.map_or(Ok(()), |path| Err(DeletedError(path).into()))
+        };
+        self.serving.block(check).await
+    }
+
+    /// Fails if a segment that recovery needs is gone.
+    pub(super) async fn check_needed_segments(&self) -> Result<(), StoreError> {
+        let needed: Vec<_> = self.segments().needed_files().collect();
+        let deleted = self.serving.block(move || Ok(needed.into_iter().find(NamedFile::is_deleted))).await?;
+        deleted.map_or(Ok(()), |file| Err(DeletedError(file.path).into()))
+    }
+
+    /// Copies back the deleted files that are still open. The next start finds them as after a kill.
+    pub(super) async fn restore_deleted(self: &Arc<Self>, files: &Arc<StoreFiles>) -> Result<(), StoreError> {
+        let log = Arc::clone(self);
+        let files = Arc::clone(files);
+        let restore = move || {
+            let disk = log.serving.env.disk();
+            let mut deleted = log.open_files(&files);
+            deleted.extend(log.serving.view.open_retained_segments());
+            deleted.retain(NamedFile::is_deleted);
+            if deleted.is_empty() || is_wiped(&*disk, files.directory()) {
+                return Ok(());
+            }
+
+            for file in deleted {
+                if let Err(error) = file.restore(&*disk) {
+                    tracing::error!(file = %file.path.display(), %error, "cannot restore a deleted file");
+                    return Err(DeletedError(file.path).into());
+                }
+                tracing::warn!(file = %file.path.display(), "restored a deleted file");
+            }
+            Ok(())
+        };
+        self.serving.block(restore).await
+    }
+
+    /// Returns the files that are always open, in the order in which to restore them. The newest segment is first: after
+    /// an interrupted restore, recovery notices that older segments are missing, but not that newer ones are.
+    fn open_files(&self, files: &StoreFiles) -> Vec<NamedFile> {
+        let mut open: Vec<_> = self.segments().needed_files().rev().collect();
+        open.extend(files.named());
+        open
+    }
+
+    fn missing_retained_segment(&self, files: &StoreFiles) -> Option<PathBuf> {
+        let mut next = *self.segments().kept().keys().next()?;
+        let listed = self.serving.env.disk().list(&files.directory().join("log")).ok()?;
+        let present: BTreeSet<_> = listed.into_iter().map(PathBuf::into_os_string).collect();
+
+        loop {
+            let segments = self.segments();
+            let mut retained = segments.kept().range(next..);
+            let mut paths = retained.by_ref().take(SEGMENTS_PER_TURN).map(|(_, segment)| &segment.path);
+            if let Some(missing) = paths.find(|path| !present.contains(path.as_os_str())) {
+                return Some(missing.clone());
+            }
+            next = *retained.next()?.0;
+        }
+    }
+}
+
+/// Returns whether the whole data directory is gone or empty. Without the node's identity a restored store is useless,
+/// and would keep the node from rejoining.
+fn is_wiped(disk: &dyn Disk, store: &Path) -> bool {
+    store.ancestors().take(2).all(|directory| match disk.list(directory) {
+        Ok(files) => files.is_empty(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    })
+}
