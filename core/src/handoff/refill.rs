@@ -50,8 +50,10 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 /// Polling interval for lost ranges, and for owners that were down.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Lost ranges that are fetched, and recorded as rebuilt, in one batch.
+/// The fewest lost ranges that are fetched, and recorded as rebuilt, in one batch.
 const GAPS_AT_ONCE: usize = 16;
+/// A data file has 128 ranges, so this makes a batch a 64th of the ring: one scan for each partition of a default ring.
+const GAPS_AT_ONCE_PER_FILE: usize = 2;
 /// Timeout for rewriting one row.
 const ABSORB_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum corrupt rows queued while an owner is down. A full queue takes no more from the store.
@@ -152,7 +154,8 @@ impl Refill {
                 return self.shared.env.worker(worker_names::REBUILD).report_error(&error);
             }
         };
-        for batch in Vec::from_iter(gaps).chunks(GAPS_AT_ONCE) {
+        let batch_len = GAPS_AT_ONCE.max(GAPS_AT_ONCE_PER_FILE * self.shared.durable.files());
+        for batch in Vec::from_iter(gaps).chunks(batch_len) {
             self.scan_owners(topology, &kept, batch).await;
             for gap in batch.iter().copied() {
                 // Surviving rows that no other owner has sent may have lost their index entries.
