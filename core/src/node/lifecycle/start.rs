@@ -487,7 +487,11 @@ async fn tie_store(env: &Env, data: &Arc<DataDir>, store: &Arc<dyn Store>) -> Re
     // Every data file has a mark, since any of them can be lost.
     let wanted = DataDir::store_mark_keys(store.files());
     let found = store.read(wanted.clone()).await?;
-    let mut check = data.check_store(found.iter().flatten().next())?;
+    let mut check = match found.iter().flatten().next() {
+        // The marks were lost with the log, before the first flush. Such a store claims no row, and is rebuilt.
+        None if wanted.iter().all(|mark| store.lacks(mark.position)) => StoreCheck::Unmarked,
+        mark => data.check_store(mark)?,
+    };
     for mark in found.iter().flatten() {
         check = data.check_store(Some(mark))?;
     }
