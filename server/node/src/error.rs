@@ -67,15 +67,16 @@ pub enum NodeError {
         bulk_port: u16,
     },
     /// The data directory holds no member, and the configuration says neither to bootstrap a cluster nor to join one.
-    #[error("there is no node in {}, and the configuration does not say whether to start a cluster or to join one", dir.display())]
+    #[error("there is no node in {} (the file `decided` is missing), and the configuration does not say \
+         whether to start a cluster or to join one", dir.display())]
     NoOrigin {
         /// The data directory.
         dir: PathBuf,
     },
     /// The data directory holds no member, but an existing cluster expects one at the node's address.
     #[error(
-        "there is no node in {}, but a cluster expects one: {peer} tries to reach a member of its cluster at \
-         {address}",
+        "there is no node in {} (the file `decided` is missing), but a cluster expects one: {peer} tries \
+         to reach a member of its cluster at {address}",
         dir.display()
     )]
     MemberExpected {

@@ -129,6 +129,10 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus], speaking: &[&Node
         }
         false => format!("start {}: a member that is down may hold hints for {name}", down.join(" and ")),
     };
+    let rebuilding = format!(
+        "is rebuilding part of its store: {} % of the ring remains",
+        member.lacking_ppm.div_ceil(10_000)
+    );
     let speed_up = match network::distance_ms(name, speaking) {
         Some(ms) => {
             format!("a round trip to it takes {ms} ms: check the network first, then its disk and its load")
@@ -157,7 +161,7 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus], speaking: &[&Node
         (
             member.lacking_ppm > 0,
             (Warning, "refilling"),
-            "is rebuilding part of its store",
+            rebuilding.as_str(),
             "The data was corrupt or lost, and is being fetched from the other members.",
             "wait, and start members that are down. Only if `rondel doctor` also reports that the node has lost data, \
              follow that finding, which leads to `rondel store accept-loss DIR`",
