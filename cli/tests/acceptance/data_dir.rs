@@ -206,7 +206,7 @@ type LostLog = (&'static str, fn(&Path));
 
 const LOST_LOGS: &[LostLog] = &[
     ("it is gone", |data| remove(&data.join("store/log"))),
-    ("a bit of each file has flipped", |data| logs(data).for_each(|log| flip_first_record(&log))),
+    ("a byte of each file has flipped", |data| logs(data).for_each(|log| flip_first_record(&log))),
 ];
 
 #[test]
@@ -414,7 +414,7 @@ fn flip_first_record(segment: &Path) {
 
     let mut bytes = fs::read(segment).unwrap();
     if let Some(byte) = bytes.get_mut(RECORDS_AT) {
-        *byte ^= 1;
+        *byte = !*byte;
         fs::write(segment, bytes).unwrap();
     }
 }

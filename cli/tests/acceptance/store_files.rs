@@ -47,7 +47,7 @@ fn every_acknowledged_record_is_in_the_logs_of_two_nodes_that_were_killed() {
 }
 
 #[test]
-fn a_bit_that_turned_in_the_log_is_found_and_told() {
+fn a_byte_that_turned_in_the_log_is_found_and_told() {
     let dev = Dev::start(1);
     load_and_kill(&dev);
     let data = dev.data("node1");
@@ -69,6 +69,37 @@ fn a_cut_file_of_rows_is_found_and_the_advice_is_to_start_the_node() {
     let rows = File::options().write(true).open(data.join("store/rows-000.redb")).unwrap();
     rows.set_len(rows.metadata().unwrap().len() / 2).unwrap();
     store("verify", &data, &[]).fails(1, &["1 file of the store is corrupt", "start the node"]);
+}
+
+#[test]
+fn verify_reports_corrupt_state_files_until_a_start_repairs_them() {
+    let dev = Dev::start(1);
+    dev.steer("stop", "node1").ok();
+    let data = dev.data("node1");
+    for name in ["identity", "boot", "layouts", "decided"] {
+        let mut bytes = fs::read(data.join(name)).unwrap();
+        bytes[..4096].fill(0);
+        fs::write(data.join(name), bytes).unwrap();
+    }
+    store("verify", &data, &[]).fails(1, &["4 files", "start the node"]);
+
+    dev.steer("start", "node1").ok();
+    dev.steer("stop", "node1").ok();
+    assert!(store("verify", &data, &[]).ok().contains("decided: intact"));
+
+    fs::remove_file(data.join("decided")).unwrap();
+    assert!(store("verify", &data, &[]).out.contains("it is missing"));
+}
+
+#[test]
+fn a_node_that_loses_its_log_before_its_first_flush_starts_and_reports_the_loss() {
+    let dev = Dev::start(1);
+    load_and_kill(&dev);
+    fs::remove_dir_all(dev.data("node1").join("store/log")).unwrap();
+
+    dev.steer("start", "node1").ok();
+    dev.kv(&["get", "b", "key 7"]).fails(5, &["have lost data"]);
+    finds(&["--admin", &dev.address("node1", "admin")], "refilling", &["100 % of the ring remains"]);
 }
 
 /// With a single replica, data lost from the log cannot be recovered.
@@ -126,13 +157,13 @@ fn load_and_kill(dev: &Dev) {
     dev.steer("kill", "node1").ok();
 }
 
-/// Flips a bit of the first record that a start would read.
+/// Flips a byte of the first record that a start would read. The start would correct a single bit.
 fn flip_first_record(data: &Path) {
     let lines = store("log", data, &["--format", "json"]).ok();
     let first = json(lines.lines().next().unwrap());
     let segment = data.join("store/log").join(first["segment"].as_str().unwrap());
     let mut bytes = fs::read(&segment).unwrap();
-    bytes[usize::try_from(first["offset"].as_u64().unwrap()).unwrap() + 20] ^= 1;
+    bytes[usize::try_from(first["offset"].as_u64().unwrap()).unwrap() + 20] ^= 0xff;
     fs::write(&segment, bytes).unwrap();
 }
 

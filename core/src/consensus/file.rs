@@ -155,6 +155,14 @@ impl DecidedFile {
     }
 }
 
+/// Verifies the log of the snapshot at `path` without changing it, and returns the number of its records and whether it
+/// needs no repair. Returns `None` if the snapshot is unreadable or has no log.
+pub(crate) fn verify_log(disk: &dyn Disk, path: &Path) -> Option<Result<(usize, bool), DurableError>> {
+    let snapshot = Durable::<Record>::read(disk, path).ok().filter(has_log)?;
+    let contents = log::Contents::read(disk, &log_path(path), id_of(&snapshot));
+    Some(contents.map(|contents| (contents.records.len(), contents.is_intact())))
+}
+
 /// Opens the log, and applies its records to the snapshot.
 fn replay(disk: &dyn Disk, path: &Path, record: &mut Record) -> Result<Log, DurableError> {
     let (log, updates) = Log::open(disk, path, id_of(record))?;

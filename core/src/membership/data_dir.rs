@@ -9,8 +9,10 @@
 //! memory (docs/internals/version-vectors.md).
 
 mod error;
+mod verify;
 
 pub use error::DataDirError;
+pub use verify::{StateFileReport, verify_state_files};
 
 use crate::{
     durable::{Durable, draft_of},
@@ -40,6 +42,8 @@ const DECIDED_LOG: &str = "decided.log";
 const LAYOUTS: &str = "layouts";
 /// The file that records rollbacks and forks.
 const SAFEGUARDS: &str = "safeguards";
+/// The file in which the bootstrapping node keeps the secret of its join token.
+pub(crate) const JOIN_SECRET: &str = "join-secret";
 /// The lock of [`Disk::lock`].
 const LOCK: &str = "LOCK";
 /// Files of the store begin with this.

@@ -8,17 +8,17 @@ use crate::{failure::Advise, output::Output, rt};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use rondel_core::{
-    env::Env,
+    env::{Disk, Env},
     store::inspect::{InspectError, Inspection},
 };
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 /// What to do with it.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Show the write-ahead log records that startup would replay, oldest first
     Log(log::Options),
-    /// Verify every checksum of every file, and fail if one is wrong
+    /// Verify the checksums of the store and the state files, and fail if one is wrong
     Verify(verify::Options),
     /// Accept the loss of data that no other member has: treat it as never written
     AcceptLoss(accept_loss::Options),
@@ -43,10 +43,16 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 impl Target {
     /// Opens and locks the store, so that no node can start on it meanwhile.
     fn open(&self) -> anyhow::Result<Inspection> {
+        let (disk, directory) = self.locate()?;
+        advised(Inspection::open(disk, &directory))
+    }
+
+    /// Returns the disk and the absolute path of the directory.
+    fn locate(&self) -> anyhow::Result<(Arc<dyn Disk>, PathBuf)> {
         let directory =
             std::path::absolute(&self.directory).context("cannot determine the working directory")?;
         let disk = rt::single_threaded()?.block_on(async { Env::production().disk() });
-        advised(Inspection::open(disk, &directory))
+        Ok((disk, directory))
     }
 }
 

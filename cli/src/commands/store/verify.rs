@@ -1,4 +1,4 @@
-//! `rondel store verify`: verifies all checksums of a store.
+//! `rondel store verify`: verifies all checksums of a store, and of its node's state files.
 
 use super::{Target, advised};
 use crate::{
@@ -6,7 +6,10 @@ use crate::{
     output::{Output, Report},
 };
 use clap::Args;
-use rondel_core::store::inspect::{FileKind, FileReport};
+use rondel_core::{
+    membership::data_dir::{StateFileReport, verify_state_files},
+    store::inspect::{FileKind, FileReport},
+};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -24,14 +27,20 @@ pub(crate) struct Options {
 /// Reports every file, and fails if one is corrupt.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     let store = options.target.open()?;
-    let (mut damaged, mut closed) = (0_u64, Ok(()));
-    advised(store.verify(|report| {
-        damaged += u64::from(!report.is_sound());
+    let (disk, directory) = options.target.locate()?;
+    let mut damaged = 0_u64;
+    let mut closed = Ok(());
+    let mut print = |line: Line| {
+        damaged += u64::from(!line.sound);
         if closed.is_ok() {
-            closed = output.report_outcome(&Line::of(&report));
+            closed = output.report_outcome(&line);
         }
-    }))?;
+    };
+
+    advised(store.verify(|report| print(Line::of(&report))))?;
+    verify_state_files(&*disk, &directory).into_iter().map(Line::of_state_file).for_each(print);
     closed?;
+
     if damaged > 0 {
         let what = match damaged {
             1 => "1 file of the store is corrupt".to_owned(),
@@ -55,6 +64,18 @@ struct Line {
 }
 
 impl Line {
+    fn of_state_file(report: StateFileReport) -> Self {
+        Self {
+            file: report.path.display().to_string(),
+            kind: "state",
+            bytes: report.bytes,
+            checked: report.records,
+            sound: report.finding.is_none(),
+            findings: report.finding.into_iter().collect(),
+            more_findings: 0,
+        }
+    }
+
     fn of(report: &FileReport) -> Self {
         Self {
             file: report.path.display().to_string(),

@@ -11,7 +11,7 @@
 //! snapshot invalidates all records at once, and the log never has to be emptied.
 
 use crate::{
-    durable::DurableError,
+    durable::{DurableError, read_unless_bad},
     env::{Disk, File},
 };
 use std::{
@@ -23,6 +23,8 @@ use std::{
 /// Room for the three records of 256 small entries: a promise, an acceptance and the entry itself.
 const HALF_BYTES: usize = 512 << 10;
 const FILE_BYTES: u64 = 2 * HALF_BYTES as u64;
+/// The unit in which a disk loses data.
+const BLOCK_BYTES: usize = 4096;
 const RECORD_ALIGN: usize = 512;
 const TAG_BYTES: usize = 8;
 const CHECK_BYTES: usize = 16;
@@ -58,34 +60,11 @@ impl Log {
         path: &Path,
         snapshot: SnapshotId,
     ) -> Result<(Self, Vec<Vec<u8>>), DurableError> {
-        let damaged = |what: &str| DurableError::Damaged { path: path.to_owned(), what: what.to_owned() };
-        let file = match disk.open(path, false) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(damaged("it is missing")),
-            opened => opened.map_err(io_at(path))?,
-        };
-        if file.len().map_err(io_at(path))? < FILE_BYTES {
-            return Err(damaged("it was truncated"));
-        }
-        let mut bytes = vec![0; 2 * HALF_BYTES];
-        file.read_at(0, &mut bytes).map_err(io_at(path))?;
-        let (halves, mut records, mut at) = (<[&[u8]; 2]>::from(bytes.split_at(HALF_BYTES)), Vec::new(), 0);
-        loop {
-            let copies = halves.map(|half| body_of(&half[at..], tag(snapshot, at)));
-            let Some(body) = copies[0].or(copies[1]) else { break };
-            let record = framed(tag(snapshot, at), body);
-            for half in (0..2).filter(|half| copies[*half] != Some(body)) {
-                write_copy(&*file, half, at, &record).map_err(io_at(path))?;
-            }
-            records.push(body.to_vec());
-            at += record.len().next_multiple_of(RECORD_ALIGN);
-        }
-        // A crash leaves at most one copy of one record incomplete, and nothing after it.
-        let begun =
-            |at: usize| halves.iter().filter(|half| half[at..].starts_with(&tag(snapshot, at))).count();
-        if begun(at) == 2 || (at..HALF_BYTES).step_by(RECORD_ALIGN).skip(1).any(|later| begun(later) > 0) {
-            return Err(damaged("neither copy of one of its records is intact"));
-        }
-        Ok((Self { file, path: path.to_owned(), next: Some((snapshot, at)) }, records))
+        let contents = Contents::read(disk, path, snapshot)?;
+        contents.repair().map_err(io_at(path))?;
+
+        let Contents { file, records, end, .. } = contents;
+        Ok((Self { file, path: path.to_owned(), next: Some((snapshot, end)) }, records))
     }
 
     /// Continues a new snapshot, which must be durable.
@@ -106,6 +85,103 @@ impl Log {
         self.next = Some((snapshot, at + record.len().next_multiple_of(RECORD_ALIGN)));
         Ok(true)
     }
+}
+
+/// What can be read of a log that has a copy of each record.
+pub(super) struct Contents {
+    file: Arc<dyn File>,
+    pub(super) records: Vec<Vec<u8>>,
+    /// The offset after the last record.
+    end: usize,
+    /// The file offset of a block that the disk can't read.
+    bad_block: Option<u64>,
+    missing: Vec<MissingCopy>,
+}
+
+/// A record that only the other half has.
+struct MissingCopy {
+    half: usize,
+    at: usize,
+    record: Vec<u8>,
+    /// Whether the copy's tag is there.
+    is_begun: bool,
+}
+
+impl Contents {
+    /// Reads the records that follow a snapshot, and changes nothing.
+    pub(super) fn read(disk: &dyn Disk, path: &Path, snapshot: SnapshotId) -> Result<Self, DurableError> {
+        let damaged = |what: &str| DurableError::Damaged { path: path.to_owned(), what: what.to_owned() };
+        let file = match disk.open(path, false) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(damaged("it is missing")),
+            opened => opened.map_err(io_at(path))?,
+        };
+        if file.len().map_err(io_at(path))? < FILE_BYTES {
+            return Err(damaged("it was truncated"));
+        }
+        let mut bytes = vec![0; 2 * HALF_BYTES];
+        let bad_block = read_around_bad_block(&*file, &mut bytes).map_err(io_at(path))?;
+
+        let halves = <[&[u8]; 2]>::from(bytes.split_at(HALF_BYTES));
+        let is_begun = |half: usize, at: usize| halves[half][at..].starts_with(&tag(snapshot, at));
+        let mut records = Vec::new();
+        let mut missing = Vec::new();
+        let mut at = 0;
+        loop {
+            let copies = halves.map(|half| body_of(&half[at..], tag(snapshot, at)));
+            let Some(body) = copies[0].or(copies[1]) else { break };
+            let record = framed(tag(snapshot, at), body);
+            let next = at + record.len().next_multiple_of(RECORD_ALIGN);
+            if let Some(half) = copies.iter().position(|copy| *copy != Some(body)) {
+                missing.push(MissingCopy { half, at, record, is_begun: is_begun(half, at) });
+            }
+            records.push(body.to_vec());
+            at = next;
+        }
+
+        // A crash leaves at most one copy of one record incomplete, and nothing after it.
+        let begun = |at: usize| (0..2).filter(|half| is_begun(*half, at)).count();
+        if begun(at) == 2 || (at..HALF_BYTES).step_by(RECORD_ALIGN).skip(1).any(|later| begun(later) > 0) {
+            return Err(damaged("neither copy of one of its records is intact"));
+        }
+        Ok(Self { file, records, end: at, bad_block, missing })
+    }
+
+    /// Whether nothing is corrupt. A crash may have come before the second copy of the last record.
+    pub(super) fn is_intact(&self) -> bool {
+        let is_unwritten = |copy: &MissingCopy| {
+            let is_last = copy.at + copy.record.len().next_multiple_of(RECORD_ALIGN) == self.end;
+            is_last && copy.half == 1 && !copy.is_begun
+        };
+        self.bad_block.is_none() && self.missing.iter().all(is_unwritten)
+    }
+
+    fn repair(&self) -> io::Result<()> {
+        if let Some(offset) = self.bad_block {
+            // A write of less than the block would have to read it first.
+            self.file.write_at(offset, &[0; BLOCK_BYTES])?;
+            self.file.sync()?;
+        }
+        self.missing.iter().try_for_each(|copy| write_copy(&*self.file, copy.half, copy.at, &copy.record))
+    }
+}
+
+/// Reads the file with zeroes in the place of one bad block, and returns that block's offset. A second one is an error,
+/// since two could hide both copies of the last vote.
+fn read_around_bad_block(file: &dyn File, bytes: &mut [u8]) -> io::Result<Option<u64>> {
+    if file.read_at(0, bytes).is_ok() {
+        return Ok(None);
+    }
+
+    let mut bad_block = None;
+    for (offset, block) in (0..).step_by(BLOCK_BYTES).zip(bytes.chunks_mut(BLOCK_BYTES)) {
+        if bad_block.is_some() {
+            file.read_at(offset, block)?;
+        } else if !read_unless_bad(file, offset, block)? {
+            block.fill(0);
+            bad_block = Some(offset);
+        }
+    }
+    Ok(bad_block)
 }
 
 fn write_copy(file: &dyn File, half: usize, at: usize, record: &[u8]) -> io::Result<()> {
@@ -138,4 +214,35 @@ fn hash<const N: usize>(first: &[u8], second: &[u8]) -> [u8; N] {
 
 fn io_at(path: &Path) -> impl Fn(io::Error) -> DurableError {
     move |source| DurableError::Io { path: path.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::test_disk::TestDisk;
+
+    const SNAPSHOT: SnapshotId = [1; 32];
+
+    #[test]
+    fn one_unreadable_block_is_repaired_and_two_are_reported() {
+        let disk = TestDisk::new();
+        let path = Path::new("/data/decided.log");
+        let records = [vec![1; 100], vec![2; BLOCK_BYTES]];
+        let mut log = Log::create(&disk, path).unwrap();
+        log.follow(SNAPSHOT);
+        assert!(records.iter().all(|record| log.append(record).unwrap()));
+
+        let is_intact = || Contents::read(&disk, path, SNAPSHOT).unwrap().is_intact();
+        for at in [0, BLOCK_BYTES, HALF_BYTES - 1, HALF_BYTES] {
+            disk.break_block(path, at);
+            assert!(!is_intact());
+            assert_eq!(Log::open(&disk, path, SNAPSHOT).unwrap().1, records, "block at {at}");
+            disk.restart();
+            assert!(is_intact());
+        }
+
+        disk.break_block(path, 0);
+        disk.break_block(path, HALF_BYTES);
+        Log::open(&disk, path, SNAPSHOT).unwrap_err();
+    }
 }

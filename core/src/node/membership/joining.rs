@@ -6,6 +6,7 @@ use crate::{
     env::{Env, WorkLost},
     membership::{
         DataDir, JoinSecret, JoinToken,
+        data_dir::JOIN_SECRET,
         forming::{
             self, Admission, Candidate, FORMAT_READ, FoundError, InstallError, JoinRefusal, JoinReply,
             JoinRequest,
@@ -29,8 +30,6 @@ const JOIN_RETRY: Duration = Duration::from_millis(500);
 const SEEN_DOWN_WITHIN: Duration = Duration::from_secs(8);
 /// The number of join attempts before the node gives up.
 const JOIN_ATTEMPTS_MAX: u32 = 120;
-/// The file in which the bootstrapping node keeps the secret of its join token.
-const SECRET: &str = "join-secret";
 
 /// Why a node could not bootstrap or join a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -121,7 +120,7 @@ pub(crate) async fn found(
 }
 
 fn secret_path(data: &DataDir) -> PathBuf {
-    data.path().join(SECRET)
+    data.path().join(JOIN_SECRET)
 }
 
 /// Generates and stores the join secret for the initial members. An interrupted bootstrap reuses the stored secret.
