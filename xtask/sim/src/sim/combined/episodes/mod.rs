@@ -6,6 +6,7 @@ mod backups;
 mod consensus;
 mod damage;
 mod faults;
+mod files;
 mod impaired;
 mod links;
 mod majority_loss;
@@ -36,7 +37,7 @@ pub(in crate::sim) enum Episode {
     JoinWithNodeDown,
     /// One rack fails, and the other fails before the first returns
     RacksFailInTurn,
-    /// Bits flip in data files, on one node or on all
+    /// Bits flip in data files, on one node or on all; then in logs and headers, or open files are deleted
     CorruptBlocks,
     /// All nodes lose the same data file; the operator accepts the loss, and restores
     LoseRange,
@@ -74,7 +75,10 @@ impl Driver {
             Episode::Rebuild => self.rebuild().await,
             Episode::JoinWithNodeDown => self.join_with_node_down().await,
             Episode::RacksFailInTurn => self.fail_racks_in_turn().await,
-            Episode::CorruptBlocks => self.corrupt_blocks().await,
+            Episode::CorruptBlocks => {
+                self.corrupt_blocks().await?;
+                self.damage_files().await
+            }
             Episode::LoseRange => self.lose_range().await,
             Episode::LoseChunk => self.lose_chunk().await,
             Episode::WitnessedRollback => self.witnessed_rollback().await,
