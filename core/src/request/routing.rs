@@ -69,11 +69,15 @@ async fn ask_each(
 ) -> Result<Written, RequestError> {
     let mut last = RequestError::NotServing("no node that could coordinate the write is up".into());
     let mut unknown = false;
-    for node in nodes {
+    for (index, node) in nodes.iter().copied().enumerate() {
         let outcome = if node == shared.me {
             run_here(shared, topology, spec.clone(), message, body.clone()).await
         } else {
-            Box::pin(ask(shared, topology, node, &spec, message, &body, retry_elsewhere)).await
+            // A slow coordinator is better than this node, if it would only refuse.
+            let is_last_resort =
+                shared.has_stepped_aside() && nodes[index + 1..].iter().all(|next| *next == shared.me);
+            Box::pin(ask(shared, topology, node, &spec, message, &body, retry_elsewhere && !is_last_resort))
+                .await
         };
         let error = match outcome {
             // This coordinator wrote nothing, but a lost one may have.

@@ -7,6 +7,7 @@ use rondel_core::{
     node::{ReplicaFault, UnsafeStopError},
     prelude::*,
     register::Register,
+    request::Options,
     testing::{Shape, Sim, TestCluster},
 };
 use std::{cell::Cell, time::Duration};
@@ -109,9 +110,13 @@ fn a_node_whose_disk_hangs_steps_aside_and_returns() {
             "the disk of node-2 hangs",
         );
         write_all(&sick).await;
+
+        (0..2).for_each(|number| cluster.control().disk(number).set_sync_delay(Duration::from_secs(2)));
+        let idempotent = Options { retry_elsewhere: true, ..Options::default() };
+        sick.table::<Tally>().add("slow").options(idempotent).await.unwrap();
         assert!(sick.has_stepped_aside());
 
-        cluster.control().disk(2).set_sync_delay(Duration::ZERO);
+        (0..3).for_each(|number| cluster.control().disk(number).set_sync_delay(Duration::ZERO));
         wait(cluster, 45).await;
         assert_whole(&sick, 2).await;
     });
