@@ -98,7 +98,7 @@ pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool) -> Plan {
     while chosen.is_empty() && scenario.episodes.len() < EPISODES {
         // Random faults are the most varied episode, so they get a greater share.
         let mut all = Episode::value_variants().to_vec();
-        all.retain(|episode| *episode != Episode::UpgradeApplication);
+        all.retain(|episode| !matches!(episode, Episode::UpgradeApplication | Episode::ReplaceMember));
         let episode = if rng.chance(0.15) { Episode::Faults } else { all[rng.index(all.len())] };
         if episode != Episode::RestoreAndLink && scenario.allows(episode) {
             scenario.episodes.push(episode);
@@ -108,6 +108,8 @@ pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool) -> Plan {
         scenario.episodes.push(Episode::RestoreAndLink);
     } else if chosen.is_empty() && scenario.allows(Episode::UpgradeApplication) && rng.chance(0.2) {
         scenario.episodes.push(Episode::UpgradeApplication);
+    } else if chosen.is_empty() && scenario.allows(Episode::ReplaceMember) && rng.chance(0.2) {
+        scenario.episodes.push(Episode::ReplaceMember);
     }
 
     scenario.into_plan(seed, Schedule::default())
@@ -157,7 +159,9 @@ impl Scenario {
             UnwitnessedRollback => !self.collects_tombstones && !self.has_registers,
             // These destroy replicas, or keep a node away for longer than a short grace period.
             Faults | Rebuild | JoinWithNodeDown | CorruptBlocks | LoseRange | LoseChunk | LoseMajority
-            | UpgradeApplication => self.has_registers && !self.collects_tombstones,
+            | HangDisk | ReplaceMember | UpgradeApplication => {
+                self.has_registers && !self.collects_tombstones
+            }
         }
     }
 }

@@ -7,6 +7,7 @@ mod consensus;
 mod damage;
 mod faults;
 mod files;
+mod health;
 mod impaired;
 mod links;
 mod majority_loss;
@@ -61,6 +62,10 @@ pub(in crate::sim) enum Episode {
     RefreshStaging,
     /// A second cluster is restored and linked to the running one; must be the last episode
     RestoreAndLink,
+    /// The syncs of one node hang
+    HangDisk,
+    /// A node dies for good, and the cluster replaces it without an operator; must be the last episode
+    ReplaceMember,
     /// An application on core changes a register, an operation and a task under faults; must be the last episode
     UpgradeApplication,
 }
@@ -89,6 +94,8 @@ impl Driver {
             Episode::RestoreInPlace => self.restore_in_place().await,
             Episode::RestoreIntoNew => self.fail_over().await,
             Episode::RefreshStaging => self.refresh_staging().await,
+            Episode::HangDisk => self.hang_disk().await,
+            Episode::ReplaceMember => self.replace_member().await,
             Episode::UpgradeApplication => self.upgrade_application(under_faults).await,
             Episode::RestoreAndLink => self.restore_and_link().await,
         }
