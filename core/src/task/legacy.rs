@@ -71,7 +71,8 @@ pub(super) struct Finish {
 
 impl Alter<Record> for Finish {
     fn alter(message: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<Self::Reply, Refusal> {
-        Ok(alter(message.to_owned(), draft))
+        alter(message.to_owned(), draft);
+        Ok(())
     }
 }
 

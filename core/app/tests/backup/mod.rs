@@ -1,7 +1,5 @@
 //! Backup and restore between simulated clusters.
 
-#![expect(clippy::unwrap_used, reason = "a failed step fails the test")]
-
 mod creating;
 mod restoring;
 mod shapes;

@@ -120,7 +120,7 @@ async fn a_stop_cuts_an_endless_response_off_after_the_grace_period() {
 async fn a_panic_in_a_handler_gives_a_500_and_a_log_line() {
     let bank = SingleNode::start(&[]).await;
     assert_has(&get(bank.api, "/bug").await, "500 Internal Server Error");
-    assert_has(&bank.log(), r#"path="/bug" panic="the ledger is upside down""#);
+    until(r#"path="/bug" panic="the ledger is upside down""#, async || bank.log()).await;
 
     get(bank.api, "/isolated").await;
     until_says(&bank.start, "status", "`socket` of `http`").await;
@@ -149,7 +149,7 @@ async fn a_change_whose_handler_ends_the_process_is_set_aside_after_two_crashes(
     until_has(bank.api, "/visit/ada", "Ok").await;
     until_has(bank.start.port + 2, "/metrics", "bank_audits_total").await;
     assert_has(&get(bank.start.port + 2, "/metrics").await, r#"kind="crash""#);
-    assert_has(&bank.log(), "poison");
+    until("poison", async || bank.log()).await;
     assert_has(&bank.start.say("cluster upgrade commit").await, "no unfinished upgrade");
 }
 
@@ -160,7 +160,7 @@ async fn a_stack_overflow_in_an_update_is_named_at_the_next_start() {
     bank.restart_after_crash().await;
 
     until_has(bank.api, "/visit/ada", "Ok").await;
-    assert_has(&bank.log(), "`Descend` of `bottomless`");
+    until("`Descend` of `bottomless`", async || bank.log()).await;
 }
 
 /// A cluster of one node, whose log is kept.
