@@ -47,7 +47,8 @@ fn withdrawn(name: &str, trouble: &str, own: Option<&NodeStatus>) -> Finding {
     let what = format!("{name} is out of service");
     if is_disk_failure(trouble) || own.is_some_and(|own| own.store.state == "failed") {
         let remedy = "free some space if the disk is full; if it is broken, move the data directory to another one; if its file \
-                      system has become read-only, check it and mount it again; then start the node";
+                      system has become read-only, check it and mount it again; if files were deleted, stop the job that \
+                      deletes them; then start the node";
         return Finding::new((Critical, "disk-error"), what, sentence(trouble), remedy);
     }
     Finding::new(
