@@ -126,6 +126,11 @@ impl Node {
     }
 
     fn may_have_sole_replicas(&self) -> bool {
+        // A failed store can't tell, but it accepts no more items, so the last sample holds.
+        if self.shared.durable.progress().borrow().failed.is_some() {
+            return !self.store_condition().is_replaceable;
+        }
+
         self.shared.master.services.iter().filter(|service| service.is_durable()).any(|service| {
             self.shared.durable.n_vals(items_table(service.code)).is_none_or(|n_vals| n_vals.contains(&1))
         })

@@ -136,7 +136,7 @@ impl Evaluator<'_> {
     ) -> Result<Alteration, Failure> {
         let Self { shared, topology, service, key, time } = *self;
 
-        // A refusal would cancel a transaction for good, although another coordinator may be able to read the value.
+        // A refusal would cancel a transaction permanently, although another coordinator may be able to read the value.
         if service
             .values
             .as_ref()

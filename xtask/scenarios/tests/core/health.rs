@@ -8,9 +8,9 @@ use rondel_core::{
     prelude::*,
     register::Register,
     request::Options,
-    testing::{Shape, Sim, TestCluster},
+    testing::{DATA_DIR, Shape, Sim, TestCluster},
 };
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, path::Path, time::Duration};
 
 const KEYS: u8 = 12;
 const DELAY: Duration = Duration::from_secs(30);
@@ -244,6 +244,18 @@ fn maintenance_suspends_replacement_and_a_replaced_node_hands_off_its_own_writes
         cluster.heal();
         wait(cluster, 30).await;
         assert_eq!(node.table::<Tally>().count("alone").await, Ok(1));
+    });
+}
+
+#[test]
+fn a_member_whose_store_has_failed_is_replaced() {
+    run(4, async |cluster, node| {
+        enable_replacement(cluster).await;
+        cluster.control().disk(3).remove_directory(&Path::new(DATA_DIR).join("store"));
+
+        wait(cluster, 70).await;
+        assert_eq!(members(&node), 3);
+        assert_whole(&node, 1).await;
     });
 }
 

@@ -64,7 +64,7 @@ pub(in crate::sim) enum Episode {
     RestoreAndLink,
     /// The syncs of one node hang
     HangDisk,
-    /// A node dies for good, and the cluster replaces it without an operator; must be the last episode
+    /// A node is permanently lost, and the cluster replaces it without an operator; must be the last episode
     ReplaceMember,
     /// An application on core changes a register, an operation and a task under faults; must be the last episode
     UpgradeApplication,
