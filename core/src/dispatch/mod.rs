@@ -52,7 +52,7 @@ pub(crate) use registers::{Operation, QueuedOperation, RegisterState};
 pub(crate) use score::SizeClass;
 pub(crate) use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Stages};
 pub use state::NodeState;
-pub(crate) use store_condition::StoreCondition;
+pub(crate) use store_condition::{SUBSTITUTES_MIN, StoreCondition};
 pub(crate) use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
 pub(crate) use watches::{Due, Followed, Teller, WatchedValue, Watches, What};
 pub(crate) use write_samples::{AskClock, WriteSamples, WriteTrace};

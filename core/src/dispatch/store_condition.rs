@@ -12,6 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The shape of the gossiped facts is fixed, so each condition travels as the address of this listener.
 const LISTENER: &str = "store-condition";
 
+/// A node with a hung disk steps aside only if this many peers can store writes: a default quorum.
+pub(crate) const SUBSTITUTES_MIN: usize = 2;
+
 /// What a member tells the others about its store.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, Default, PartialEq, Eq)]
@@ -53,10 +56,14 @@ impl StoreCondition {
 }
 
 impl Shared {
-    /// Whether this node refuses durable writes because its disk hangs. If no peer can store them either, they rather wait.
+    /// Whether this node refuses durable writes because its disk hangs. Without enough substitutes, they rather wait for it.
     pub(crate) fn has_stepped_aside(&self) -> bool {
-        self.lifecycle.is_disk_hung.load(Relaxed)
-            && self.peers().values().any(|peer| peer.up && peer.store.accepts_writes())
+        self.lifecycle.is_disk_hung.load(Relaxed) && self.writable_peers(SUBSTITUTES_MIN) == SUBSTITUTES_MIN
+    }
+
+    /// Counts the peers that can store writes, up to `limit`.
+    pub(crate) fn writable_peers(&self, limit: usize) -> usize {
+        self.peers().values().filter(|peer| peer.up && peer.store.accepts_writes()).take(limit).count()
     }
 
     /// Returns the members that are up but can't store writes, each with a failure that names it and the cause.

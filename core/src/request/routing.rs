@@ -11,7 +11,7 @@ use super::{
     write::{self, WriteSpec, Written},
 };
 use crate::{
-    dispatch::{Outgoing, RECONNECT_PAUSE, Shared},
+    dispatch::{Outgoing, RECONNECT_PAUSE, SUBSTITUTES_MIN, Shared},
     quorum::{Achieved, Quorum, Tally},
     reply::{Failure, FailureCode, ReplyTo},
     ring::{Serving, Use},
@@ -137,16 +137,16 @@ fn refuse_if_unsatisfiable(
 
 /// Refuses an update that a coordinator would run, but that too few nodes can store.
 fn refuse_if_disks_are_sick(shared: &Shared, topology: &Topology, need: usize) -> Result<(), RequestError> {
-    let peers = shared.peers();
-    let writable_peers =
-        peers.values().filter(|peer| peer.up && peer.store.accepts_writes()).take(need).count();
+    let writable_peers = shared.writable_peers(need);
     if writable_peers == need {
         return Ok(());
     }
 
     let writable = writable_peers + usize::from(shared.lifecycle.store.borrow().accepts_writes());
     let failures = shared.disk_failures(topology);
-    if writable == 0 || writable >= need || failures.is_empty() {
+    let refuses =
+        |(_, failure): &(NodeId, Failure)| failure.code == FailureCode::NoRoom || writable >= SUBSTITUTES_MIN;
+    if writable == 0 || writable >= need || !failures.iter().any(refuses) {
         return Ok(());
     }
 

@@ -219,7 +219,9 @@ fn an_increment_that_has_run_is_never_said_to_have_failed() {
         // More than the disks have room for.
         [1, 2].iter().for_each(|node| cluster.control().disk(*node).set_capacity(0));
         cluster.control().sleep(Duration::from_secs(5)).await;
-        let update = counts.update(KEY, Add { amount: 5 }).strict().need(Need::All);
+        // Any other update would be refused before it runs, since the full disks are known by now.
+        let frees_room = Options { frees_room: true, ..Options::default() };
+        let update = counts.update(KEY, Add { amount: 5 }).options(frees_room).strict().need(Need::All);
         assert_eq!(update.await.unwrap_err(), RequestError::Unknown);
         let impossible = counts.update(KEY, Add { amount: 5 }).strict().need(Need::All);
         cluster.kill(1);

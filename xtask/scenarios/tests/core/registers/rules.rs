@@ -125,6 +125,12 @@ fn a_refused_write_does_not_take_effect_later() {
         assert!(matches!(reply, Err(RegisterError::Refused(_))), "{reply:?}");
         control.disk(a).set_slowness(1.0);
         wait(cluster, DETECTED * 8).await;
+        // The syncs that have begun keep their random lengths.
+        for _ in 0..100 {
+            if cluster.node(a).await.has_stepped_aside() {
+                wait(cluster, DETECTED).await;
+            }
+        }
         cluster.kill(c);
         wait(cluster, DETECTED).await;
         assert_eq!(get(cluster, a).await, Ok(Some(1)));
