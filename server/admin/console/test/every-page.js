@@ -34,7 +34,7 @@ describe("every page", () => {
         const pages = await page
           .locator("#navigation a")
           .evaluateAll(links => links.map(link => link.getAttribute("href") ?? ""));
-        assert.equal(pages.length, 15);
+        assert.equal(pages.length, 16);
 
         for (const hash of [...pages, ...DETAIL_PAGES]) {
           await open(page, hash);
