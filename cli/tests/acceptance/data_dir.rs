@@ -206,7 +206,7 @@ type LostLog = (&'static str, fn(&Path));
 
 const LOST_LOGS: &[LostLog] = &[
     ("it is gone", |data| remove(&data.join("store/log"))),
-    ("a byte of each file has flipped", |data| logs(data).for_each(|log| flip_first_record(&log))),
+    ("bytes of each file have flipped", |data| logs(data).for_each(|log| flip_first_record(&log))),
 ];
 
 #[test]
@@ -412,11 +412,16 @@ fn empty(path: &Path) {
 fn flip_first_record(segment: &Path) {
     const RECORDS_AT: usize = 8192;
 
+    corrupt_beyond_repair(segment, RECORDS_AT);
+}
+
+/// Corrupts a byte of a log segment, and the same one in the next two pages. A start would repair a single page.
+pub(crate) fn corrupt_beyond_repair(segment: &Path, offset: usize) {
     let mut bytes = fs::read(segment).unwrap();
-    if let Some(byte) = bytes.get_mut(RECORDS_AT) {
-        *byte = !*byte;
-        fs::write(segment, bytes).unwrap();
+    for (byte, mask) in bytes.iter_mut().skip(offset).step_by(4096).zip([0xff, 0x0f, 0x33]) {
+        *byte ^= mask;
     }
+    fs::write(segment, bytes).unwrap();
 }
 
 /// One bit of each of the two copies of a small record, of which the one that was not written last is enough to start.

@@ -2,7 +2,7 @@
 
 use crate::{
     alerts::Prometheus,
-    data_dir::{flip_in, logs, rows},
+    data_dir::{corrupt_beyond_repair, flip_in, logs, rows},
     harness::{Dev, Ended, finds, json, rondel},
 };
 use serde_json::Value;
@@ -157,14 +157,12 @@ fn load_and_kill(dev: &Dev) {
     dev.steer("kill", "node1").ok();
 }
 
-/// Flips a byte of the first record that a start would read. The start would correct a single bit.
+/// Corrupts the first record that a start would read.
 fn flip_first_record(data: &Path) {
     let lines = store("log", data, &["--format", "json"]).ok();
     let first = json(lines.lines().next().unwrap());
     let segment = data.join("store/log").join(first["segment"].as_str().unwrap());
-    let mut bytes = fs::read(&segment).unwrap();
-    bytes[usize::try_from(first["offset"].as_u64().unwrap()).unwrap() + 20] ^= 0xff;
-    fs::write(&segment, bytes).unwrap();
+    corrupt_beyond_repair(&segment, usize::try_from(first["offset"].as_u64().unwrap()).unwrap() + 20);
 }
 
 /// `rondel store COMMAND` on a data directory.

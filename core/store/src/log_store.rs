@@ -24,6 +24,7 @@ use super::{
         locations::Locations,
         recovery::{Recovered, io_error, recover},
         segment::Segments,
+        truncation::TruncatedError,
         values::Values,
         writer::{Batch, Writer, Written},
     },
@@ -309,7 +310,7 @@ impl Log {
                     }
                     self.serving.env.sleep(SHORTAGE_PAUSE).await;
                 }
-                Err(error) => return Err(error.downcast::<DeletedError>().map_or_else(io_error, Into::into)),
+                Err(error) => return Err(append_error(error)),
             }
         }
     }
@@ -355,6 +356,14 @@ impl Log {
 
     fn segments(&self) -> MutexGuard<'_, Segments> {
         self.segments.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Tells the interference of another program from a disk error.
+fn append_error(error: io::Error) -> StoreError {
+    match error.downcast::<DeletedError>() {
+        Ok(deleted) => deleted.into(),
+        Err(error) => error.downcast::<TruncatedError>().map_or_else(io_error, Into::into),
     }
 }
 

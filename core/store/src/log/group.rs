@@ -1,6 +1,6 @@
 //! The encoded records of one group commit. Large values are written from the memtable's buffers, without a copy.
 
-use super::segment::PAGE_BYTES;
+use super::{parity::Parity, segment::PAGE_BYTES};
 use rondel_env::File;
 use std::io;
 
@@ -32,30 +32,41 @@ impl<'a> EncodedGroup<'a> {
         (self.buffer.len() + self.borrowed_bytes) as u64
     }
 
-    /// Writes the group at `offset`, and returns its size with padding.
-    pub(super) fn write(mut self, file: &dyn File, offset: u64) -> io::Result<u64> {
-        self.pad_last_page(offset);
+    /// Adds the group to its segment's `parity`, and writes it at `offset`. Returns its size with padding and parity.
+    pub(super) fn write(mut self, file: &dyn File, offset: u64, parity: &mut Parity) -> io::Result<u64> {
+        self.for_each_part(|part| parity.push(part));
+        self.finish_last_page(offset, parity);
         if self.borrowed.is_empty() {
             return file.write_at(offset, self.buffer).map(|()| self.bytes());
         }
 
         let mut parts = Vec::with_capacity(2 * self.borrowed.len() + 1);
-        let mut start = 0;
-        for &(end, value) in &self.borrowed {
-            parts.extend([&self.buffer[start..end], value]);
-            start = end;
-        }
-        parts.push(&self.buffer[start..]);
+        self.for_each_part(|part| parts.push(part));
         file.write_vectored_at(offset, &parts).map(|()| self.bytes())
     }
 
-    /// Pads the group to the end of a page that it is the first to write. A partial write to an uncached page would
-    /// make the page cache read the rest.
-    fn pad_last_page(&mut self, offset: u64) {
+    fn for_each_part<'b>(&'b self, mut visit: impl FnMut(&'b [u8])) {
+        let mut start = 0;
+        for &(end, value) in &self.borrowed {
+            visit(&self.buffer[start..end]);
+            visit(value);
+            start = end;
+        }
+        visit(&self.buffer[start..]);
+    }
+
+    /// Pads the group to the end of a page that it is the first to write, and appends the parity if it has changed. A
+    /// partial write to an uncached page would make the page cache read the rest.
+    fn finish_last_page(&mut self, offset: u64, parity: &Parity) {
         let start = usize::try_from(offset % PAGE_BYTES as u64).unwrap_or(0);
         let end = start + self.buffer.len() + self.borrowed_bytes;
-        if end > start.next_multiple_of(PAGE_BYTES) {
-            self.buffer.resize(self.buffer.len() + end.next_multiple_of(PAGE_BYTES) - end, 0);
+        let fills_page = end >= PAGE_BYTES;
+
+        if start == 0 || fills_page {
+            self.buffer.resize(self.buffer.len() + PAGE_BYTES - end % PAGE_BYTES, 0);
+        }
+        if fills_page {
+            self.buffer.extend_from_slice(parity.page());
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn segments_of(
     let inspect = |file: &SegmentFile| {
         Ok(InspectedSegment { header: file.header().map_err(io_error)?, file: file.clone() })
     };
-    segments.free().iter().map(inspect).collect()
+    segments.free().iter().chain(segments.unreadable()).map(inspect).collect()
 }
 
 impl InspectedSegment {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use lz4_flex::block::{compress_into_with_dict, decompress_into_with_dict, get_maximum_output_size};
 
 /// Bytes before a record's body.
-const HEADER_BYTES: usize = 17;
+pub(super) const HEADER_BYTES: usize = 17;
 const SEAL_BYTES: usize = HEADER_BYTES + 8;
 
 const PUT: u8 = 1;

@@ -4,7 +4,8 @@
 //! record. That is normally the torn tail of an unacknowledged write. It is a [`Loss`] of acknowledged batches if there
 //! is evidence that a later batch was durable: a later seal, a later segment (started only when all earlier batches are
 //! durable), or a data file that has the batch. The whole ring is then marked lost, and rebuilt from other replicas.
-//! Before that, recovery tries to get past the record: it skips flushed groups, and corrects single flipped bits.
+//! Before that, recovery tries to get past the record: it repairs a bad block from the segment's parity, skips flushed
+//! groups, and corrects single flipped bits.
 //!
 //! Either way, recovery starts a new segment and never appends to the old one. The replayed rows normally become the
 //! oldest memtable, and their segments stay needed until it is flushed. Recovery writes them to the data files itself
@@ -18,6 +19,7 @@
 use super::{
     correction::correct_bit,
     dictionary::Dictionary,
+    image::SegmentImage,
     needed::{self, Needed},
     record::{self, Body, Seed},
     segment::{Header, LiveValues, RECORDS_AT, SegmentFile, Segments},
@@ -143,6 +145,10 @@ pub(crate) fn recover(
         replay.read(needed, &chain)?;
         // Data files commit one at a time, so the log must durably hold whatever any of them receives.
         replay.prove().map_err(io_error)?;
+    }
+    // A file without a readable header may be the newest segment, whose absence nothing else shows.
+    if replay.recovery.loss.is_none() && !opening.segments.unreadable().is_empty() {
+        replay.lose(0);
     }
     if replay.recovery.loss.is_none() {
         replay.recovery.loss = loss_of_first_builds(files)?;
@@ -287,6 +293,8 @@ struct Groups {
     next: u64,
     /// The highest batch that a seal after an unreadable record reports as durable, or 0.
     claim: u64,
+    /// Whether bad sectors may hide further groups.
+    may_continue: bool,
 }
 
 impl<'a> LogReplay<'a> {
@@ -322,8 +330,8 @@ impl<'a> LogReplay<'a> {
             let groups = self.read_segment(header, file, following).map_err(io_error)?;
             number = needed.after(header.number);
             behind = Some(groups.next);
-            if groups.claim >= self.next {
-                self.lose(groups.claim);
+            if groups.claim >= self.next || (groups.may_continue && following.is_none()) {
+                self.lose(if groups.claim >= self.next { groups.claim } else { 0 });
                 break;
             }
         }
@@ -345,14 +353,24 @@ impl<'a> LogReplay<'a> {
         file: &SegmentFile,
         following: Option<&Header>,
     ) -> io::Result<Groups> {
-        let mut bytes = file.records()?;
+        let mut image = SegmentImage::read(file)?;
         let dictionary = file.dictionary(header)?;
         let codec = (header.seed(), &dictionary);
-        let mut groups = Groups { newest: 0, end: 0, next: header.first, claim: 0 };
-        let mut unreadable = self.read_groups(header, &bytes, codec, &mut groups);
+        let mut groups = Groups { newest: 0, end: 0, next: header.first, claim: 0, may_continue: false };
+        let mut unreadable = self.read_groups(header, &image.bytes, codec, &mut groups);
 
-        let seals: Vec<_> = record::find_seals(&bytes, groups.end, header.seed()).collect();
+        let seals: Vec<_> = record::find_seals(&image.bytes, groups.end, header.seed()).collect();
         groups.claim = seals.iter().map(|seal| seal.durable).max().unwrap_or(0);
+
+        // A torn group must stay torn once the next segment has reused its batch numbers.
+        let missing = self.next..following.map_or(u64::MAX, |following| following.first);
+        if let Some(seal) = seals.last().filter(|seal| missing.contains(&seal.last) && seal.end > unreadable)
+            && image.repair(codec, unreadable..seal.end)?
+        {
+            unreadable = self.read_groups(header, &image.bytes, codec, &mut groups);
+        }
+        image.remap_before(groups.end)?;
+
         // Only batches that were durable are corrected, so that a torn write never is.
         let durable = groups.claim.max(following.map_or(0, |following| following.first.saturating_sub(1)));
 
@@ -361,19 +379,21 @@ impl<'a> LogReplay<'a> {
                 // The data files have these rows. One whose value is damaged reads as corrupt, and is repaired alone.
                 groups = Groups { newest: flushed.end, end: flushed.end, next: flushed.last + 1, ..groups };
             } else if durable >= groups.next
-                && let Some(within) = correct_bit(&mut bytes[unreadable..], codec, &(groups.next..=durable))
+                && let Some(within) =
+                    correct_bit(&mut image.bytes[unreadable..], codec, &(groups.next..=durable))
             {
                 // Value pointers will refer to the record in the file.
                 let at = unreadable + within;
-                file.bytes.write_at(RECORDS_AT + at as u64, &bytes[at..=at])?;
+                file.bytes.write_at(RECORDS_AT + at as u64, &image.bytes[at..=at])?;
                 file.bytes.sync()?;
                 tracing::error!(file = %file.path().display(), "corrected a flipped bit in the log; the disk may be failing");
             } else {
                 break;
             }
-            unreadable = self.read_groups(header, &bytes, codec, &mut groups);
+            unreadable = self.read_groups(header, &image.bytes, codec, &mut groups);
         }
 
+        groups.may_continue = image.may_hide_groups(groups.end);
         self.recovery.segments += 1;
         self.read.push(Tail {
             header: *header,
@@ -382,7 +402,8 @@ impl<'a> LogReplay<'a> {
             at: RECORDS_AT + groups.end as u64,
         });
         // A later segment proves this group durable, and overwrites this field.
-        self.unproven = Some((RECORDS_AT + groups.newest as u64, bytes[groups.newest..groups.end].to_vec()));
+        self.unproven =
+            Some((RECORDS_AT + groups.newest as u64, image.bytes[groups.newest..groups.end].to_vec()));
         Ok(groups)
     }
 

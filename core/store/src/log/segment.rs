@@ -26,7 +26,8 @@ use std::{
 
 /// The file offset of the first record.
 pub(super) const RECORDS_AT: u64 = 8192;
-const COPIES_AT: [u64; 2] = [0, 4096];
+/// The file offsets of the two copies of the header.
+pub(super) const COPIES_AT: [u64; 2] = [0, 4096];
 /// The page size of the operating system's page cache.
 pub(super) const PAGE_BYTES: usize = 4096;
 const MAGIC: [u8; 8] = *b"rondlog1";
@@ -117,12 +118,19 @@ impl SegmentFile {
     }
 
     /// Reads the header. If a crash during an overwrite left two different copies, returns the newer one.
+    ///
+    /// A bad sector is an error only if the other copy is not valid.
     pub(super) fn header(&self) -> io::Result<Option<Header>> {
         let mut newest: Option<Header> = None;
+        let mut bad_sector = None;
         for at in COPIES_AT {
             let mut bytes = [0; HEADER_BYTES];
-            match self.bytes.read_at(at, &mut bytes) {
+            match reading(|| self.bytes.read_at(at, &mut bytes)) {
                 Ok(()) => {}
+                Err(error) if is_of_place(&error) => {
+                    bad_sector = Some(error);
+                    continue;
+                }
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
                 Err(error) => return Err(error),
             }
@@ -131,7 +139,8 @@ impl SegmentFile {
                 newest = copy;
             }
         }
-        Ok(newest)
+
+        bad_sector.filter(|_| newest.is_none()).map_or(Ok(newest), Err)
     }
 
     /// Reads the dictionary of the segment with this header. It is empty unless a copy is intact.
@@ -251,6 +260,8 @@ pub(crate) struct Segments {
     live: VecDeque<Live>,
     kept: BTreeMap<u64, KeptSegment>,
     free: Vec<SegmentFile>,
+    /// Files whose header is hidden by a bad sector.
+    unreadable: Vec<SegmentFile>,
     /// A file whose header write failed, possibly partway. The next segment must use it.
     begun: Option<SegmentFile>,
     /// The checkpoint recorded in the data files.
@@ -271,6 +282,7 @@ impl Segments {
         is_named: impl Fn(u64) -> bool,
     ) -> io::Result<Self> {
         let (mut free, mut kept) = (Vec::new(), BTreeMap::new());
+        let mut unreadable = Vec::new();
         let mut next_file = 0;
         for path in disk.list(directory)? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -279,7 +291,14 @@ impl Segments {
             };
             next_file = next_file.max(number + 1);
             let file = SegmentFile { bytes: disk.open(&path, false)?, path };
-            match file.header()?.filter(|header| header.log == log) {
+            let header = match file.header() {
+                Err(error) if is_of_place(&error) => {
+                    unreadable.push(file);
+                    continue;
+                }
+                header => header?,
+            };
+            match header.filter(|header| header.log == log) {
                 Some(header) if is_kept(header.number) => {
                     kept.insert(header.number, file.into_kept()?);
                 }
@@ -300,6 +319,7 @@ impl Segments {
             live,
             kept,
             free,
+            unreadable,
             begun: None,
             needed,
             excess_bytes: 0,
@@ -312,7 +332,7 @@ impl Segments {
     }
 
     /// Retains those of `files` that hold live values, and frees the rest. After a loss, the rest are instead renamed
-    /// to `.lost` for later analysis.
+    /// to `.lost` for later analysis, as are the unreadable files.
     pub(super) fn sort_out(
         &mut self,
         files: Vec<SegmentFile>,
@@ -327,12 +347,24 @@ impl Segments {
                 None => self.free.push(file),
             }
         }
+        for file in self.unreadable.drain(..) {
+            self.disk.rename(&file.path, &file.path.with_added_extension("lost"))?;
+        }
         if is_lost { self.disk.sync_dir(&self.directory) } else { Ok(()) }
     }
 
     /// Returns the files of the segments that recovery needs, oldest first.
     pub(crate) fn needed_files(&self) -> impl DoubleEndedIterator<Item = NamedFile> {
         self.live.iter().map(|segment| segment.file.named())
+    }
+
+    /// Returns the segments that recovery needs, each with the offset after its last durable group.
+    pub(crate) fn needed_ends(&self) -> Vec<(SegmentFile, u64)> {
+        self.live.iter().map(|segment| (segment.file.clone(), RECORDS_AT + segment.bytes)).collect()
+    }
+
+    pub(super) fn unreadable(&self) -> &[SegmentFile] {
+        &self.unreadable
     }
 
     /// Returns the segments retained for their values, by number.

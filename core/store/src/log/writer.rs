@@ -5,9 +5,10 @@ use super::{
     bases::{Bases, Patches},
     encoder::Encoder,
     group::{BORROWED_BYTES_MIN, EncodedGroup},
+    parity::Parity,
     record,
     recovery::Tail,
-    segment::{RECORDS_AT, Segments},
+    segment::{PAGE_BYTES, RECORDS_AT, Segments},
 };
 use crate::memtable::Change;
 use rondel_env::Env;
@@ -26,6 +27,8 @@ pub(crate) struct Batch {
 /// While groups are small, the writer leaves a growing file for a preallocated one after writing `1 / GROWING_SHARE` of
 /// a segment.
 const GROWING_SHARE: u64 = 32;
+/// Smaller segments keep no room for the parity page, and their files may grow by it.
+const PARITY_ROOM_FROM_BYTES: u64 = 1 << 20;
 
 /// Appends groups. One per log.
 pub(crate) struct Writer {
@@ -33,6 +36,8 @@ pub(crate) struct Writer {
     segments: Arc<Mutex<Segments>>,
     config: LogConfig,
     tail: Tail,
+    /// The parity of the tail's segment.
+    parity: Parity,
     /// Whether the tail's file was not preallocated, and so grows with each write.
     growing: bool,
     /// The last batch that is durable.
@@ -47,7 +52,7 @@ pub(crate) struct Writer {
 
 /// The result of a group commit.
 pub(crate) struct Written {
-    /// Bytes written, including padding of the last page.
+    /// Bytes written, including padding and parity.
     pub(crate) bytes: u64,
     /// Bytes by which compression shortened the records.
     pub(crate) saved_bytes: u64,
@@ -79,6 +84,7 @@ impl Writer {
             env,
             segments,
             config,
+            parity: Parity::new(tail.header.seed()),
             tail,
             growing,
             durable,
@@ -106,11 +112,12 @@ impl Writer {
         let patches = self.bases.as_ref().map(|bases| bases.patches(changes())).unwrap_or_default();
         let bytes_max = record::group_bytes(changes(), &patches);
         // A group larger than a segment gets one to itself, whose file grows.
-        let is_full = self.tail.at > RECORDS_AT && self.tail.at + bytes_max > self.config.segment_bytes;
+        let is_full = self.tail.at > RECORDS_AT && self.tail.at + bytes_max > self.records_end_max();
         let rolled = is_full || self.torn || self.can_leave_growing();
         if rolled {
             let dictionary = self.encoder.begin_segment(self.config.segment_bytes);
             let tail = self.lock().begin(first.number, dictionary)?;
+            self.parity = Parity::new(tail.header.seed());
             self.tail = tail;
             self.growing = is_growing(&self.segments, &self.tail);
             self.torn = false;
@@ -144,11 +151,13 @@ impl Writer {
         record::write_seal(encoded.buffer, seed, last.number, self.durable);
 
         let bytes = encoded.bytes();
-        let padded_bytes =
-            encoded.write(&*self.tail.file.bytes, self.tail.at).inspect_err(|_| self.torn = true)?;
+        let padded_bytes = encoded
+            .write(&*self.tail.file.bytes, self.tail.at, &mut self.parity)
+            .inspect_err(|_| self.torn = true)?;
         let began = self.env.now();
         self.tail.file.commit()?;
         let sync = self.env.now() - began;
+        self.tail.file.check_reaches(self.tail.at).map_err(io::Error::other)?;
 
         let start = (self.tail.header.number, self.tail.at);
         if let Some(bases) = &self.bases {
@@ -177,6 +186,14 @@ impl Writer {
         segments.note_written(bytes);
         // A file that was prepared for large groups is empty, and small groups need it filled.
         is_due && (!was_due || (had_large_groups && !segments.has_large_groups()))
+    }
+
+    /// Returns the offset up to which records leave room for padding and parity. On a full disk, the file can't grow.
+    fn records_end_max(&self) -> u64 {
+        match self.config.segment_bytes {
+            bytes @ PARITY_ROOM_FROM_BYTES.. => bytes - 2 * PAGE_BYTES as u64,
+            bytes => bytes,
+        }
     }
 
     /// Returns the offset at which the next segment should be preallocated.

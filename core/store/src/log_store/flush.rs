@@ -101,6 +101,9 @@ impl Log {
         let _collecting = self.collecting.lock().await;
         // A failure means that the node is shutting down. The next start cleans up.
         let _ = self.put_down(&files, upkeep).await;
+        if let Err(error) = self.record_truncation(&files).await {
+            self.serving.fail(error);
+        }
         if let Err(error) = self.restore_deleted(&files).await {
             self.serving.fail(error);
         }

@@ -180,7 +180,12 @@ impl Log {
         Ok(true)
     }
 
-    async fn keep_gaps(&self, file: &Arc<Tables>, number: usize, loss: FileLoss) -> Result<(), StoreError> {
+    pub(super) async fn keep_gaps(
+        &self,
+        file: &Arc<Tables>,
+        number: usize,
+        loss: FileLoss,
+    ) -> Result<(), StoreError> {
         let file = Arc::clone(file);
         let note = move || {
             let transaction = file.begin()?;

@@ -1,6 +1,7 @@
-//! Detects that another program has deleted files of the store, and restores them once the store has stopped.
+//! Detects that another program has deleted files of the store or truncated its log. Once the store has stopped, it
+//! restores deleted files, and records a truncation as a loss.
 //!
-//! Both run in the flush task. Only that task renames data files and frees segments, so the store's own changes never
+//! All this runs in the flush task. Only that task renames data files and frees segments, so the store's own changes never
 //! look like a deletion. The log writer checks its segment itself, before each acknowledgement.
 
 use super::Log;
@@ -8,6 +9,8 @@ use crate::{
     StoreError,
     deleted::{DeletedError, NamedFile},
     files::StoreFiles,
+    gaps::FileLoss,
+    log::truncation::TruncatedError,
 };
 use rondel_env::Disk;
 use std::{
@@ -21,8 +24,10 @@ use std::{
 const SEGMENTS_PER_TURN: usize = 256;
 
 impl Log {
-    /// Fails if a file that holds data is gone.
+    /// Fails if a file that holds data is gone, or a segment that recovery needs is truncated.
     pub(super) async fn check_presence(self: &Arc<Self>, files: &Arc<StoreFiles>) -> Result<(), StoreError> {
+        self.check_truncation().await??;
+
         let log = Arc::clone(self);
         let files = Arc::clone(files);
         let check = move || {
@@ -33,11 +38,32 @@ impl Log {
         self.serving.block(check).await
     }
 
-    /// Fails if a segment that recovery needs is gone.
+    /// Fails if a segment that recovery needs is gone or truncated.
     pub(super) async fn check_needed_segments(&self) -> Result<(), StoreError> {
+        self.check_truncation().await??;
+
         let needed: Vec<_> = self.segments().needed_files().collect();
         let deleted = self.serving.block(move || Ok(needed.into_iter().find(NamedFile::is_deleted))).await?;
         deleted.map_or(Ok(()), |file| Err(DeletedError(file.path).into()))
+    }
+
+    /// Marks the whole store as lost, and fails, if a needed segment is truncated. Recovery could take that for a free
+    /// file or a torn tail.
+    pub(super) async fn record_truncation(&self, files: &StoreFiles) -> Result<(), StoreError> {
+        let Err(truncated) = self.check_truncation().await? else { return Ok(()) };
+
+        for (number, file) in files.all().iter().enumerate() {
+            self.keep_gaps(file, number, FileLoss::ALL).await?;
+        }
+        Err(truncated.into())
+    }
+
+    /// Checks the needed segments. The outer error means that the check could not run.
+    async fn check_truncation(&self) -> Result<Result<(), TruncatedError>, StoreError> {
+        let needed = self.segments().needed_ends();
+        self.serving
+            .block(move || Ok(needed.iter().try_for_each(|(file, end)| file.check_reaches(*end))))
+            .await
     }
 
     /// Copies back the deleted files that are still open. The next start finds them as after a kill.

@@ -1,5 +1,8 @@
 //! Recovery tests for schedules that random crashes rarely produce, using deliberately corrupted files.
 
+mod bad_blocks;
+mod bad_sector;
+
 use super::*;
 use crate::{
     LogConfig, RowKey, StoreConfig, StoreOptions, TableId, key,
@@ -52,7 +55,10 @@ impl Machine {
     }
 
     fn try_open(&self) -> Result<Life, StoreError> {
-        let disk = self.env.disk();
+        self.open_on(self.env.disk())
+    }
+
+    fn open_on(&self, disk: Arc<dyn Disk>) -> Result<Life, StoreError> {
         let config = StoreConfig {
             log: self.config.clone(),
             filter_bytes: 1 << 10,
@@ -505,7 +511,9 @@ fn older_tail(lives_between: usize) -> Vec<(char, usize)> {
     let mut life = machine.open();
     life.append(&[(b'a', page_row()), (b'b', ROW)]);
     drop(life);
+    // The parity is torn as well, or it would complete the group.
     machine.damage(0, RECORDS_AT);
+    machine.damage(0, RECORDS_AT + 2 * PAGE_BYTES as u64);
     for _ in 0..lives_between {
         assert_eq!(machine.open().rows(), []);
     }
@@ -562,15 +570,16 @@ fn a_page_that_a_group_begins_is_written_whole() {
     let machine = Machine::new();
     let mut life = machine.open();
     let file = machine.env.disk().open(&machine.log_files()[0], false).unwrap();
-    file.write_at(RECORDS_AT, &[0xff; 3 * PAGE_BYTES]).unwrap();
+    file.write_at(RECORDS_AT, &[0xff; 4 * PAGE_BYTES]).unwrap();
     for (row, pages) in [(ROW, 1), (ROW, 1), (PAGE_BYTES, 2)] {
         life.append(&[(b'a', row)]);
-        let mut records = [0; 3 * PAGE_BYTES];
+        let mut records = [0; 4 * PAGE_BYTES];
         file.read_at(RECORDS_AT, &mut records).unwrap();
         let end = usize::try_from(life.writer.position() - RECORDS_AT).unwrap();
         let (written, left) = records.split_at(pages * PAGE_BYTES);
         assert!(written[end..].iter().all(|byte| *byte == 0), "{end} in {pages} pages");
-        assert!(left.iter().all(|byte| *byte == 0xff), "{end} in {pages} pages");
+        let parity_bytes = if pages > 1 { PAGE_BYTES } else { 0 };
+        assert!(left[parity_bytes..].iter().all(|byte| *byte == 0xff), "{end} in {pages} pages");
     }
     drop(life);
     assert_eq!(machine.open().rows(), [('a', PAGE_BYTES)]);

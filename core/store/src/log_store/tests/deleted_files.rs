@@ -1,4 +1,4 @@
-//! Tests for files that another program deletes under a running store.
+//! Tests for files that another program deletes or truncates under a running store.
 
 use super::*;
 use crate::until_durable;
@@ -125,4 +125,38 @@ fn a_power_cut_during_the_restore_never_hides_a_loss() {
             return;
         }
     }
+}
+
+#[test]
+fn a_truncated_segment_stops_the_store_and_the_next_start_knows_the_loss() {
+    // A write extends the file again, so that its length shows nothing.
+    for (age, len, writes) in [(0, 0, true), (0, 8200, true), (0, 0, false), (1, 0, false)] {
+        let sim = Sim::new(6);
+        sim.run_until(async {
+            let store = filled(&sim).await;
+            let segment = store.log.segments().needed_files().nth_back(age).unwrap();
+            segment.file.set_len(len).unwrap();
+            segment.file.sync().unwrap();
+
+            if writes {
+                let lsn = store.apply(vec![Write { value: None, ..sound(ROWS) }]).unwrap();
+                until_durable(&store, lsn).await.unwrap_err();
+            }
+            assert_stops_and_names(&sim, &store, &format!("{} was truncated", segment.path.display())).await;
+
+            sim.crash(0, CrashMode::LoseAll);
+            assert_eq!(open(&sim).await.stats().gap_ppm, 1_000_000);
+        });
+    }
+}
+
+#[test]
+fn the_first_write_into_a_truncated_segment_fails() {
+    let sim = Sim::new(7);
+    sim.run_until(async {
+        let store = open(&sim).await;
+        store.log.segments().needed_files().for_each(|segment| segment.file.set_len(0).unwrap());
+
+        until_durable(&store, store.apply(vec![sound(0)]).unwrap()).await.unwrap_err();
+    });
 }

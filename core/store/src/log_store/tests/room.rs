@@ -111,7 +111,8 @@ fn a_file_that_was_compacted_is_compacted_again_once_fewer_rows_are_left() {
     let env = sim.node_env(0);
     sim.run_until(async {
         let mut config = StoreConfig { cache_bytes: 0, page_cache_bytes: 4 << 20, ..with_values_in_files(1) };
-        config.log.compact_file_bytes_min = 256 << 10;
+        // The first compaction must leave the file above this size.
+        config.log.compact_file_bytes_min = 64 << 10;
         let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
         let value = Bytes::from(vec![7; 1000]);
         let put = |number| Write { value: Some(value.clone()), ..numbered(number, None) };
