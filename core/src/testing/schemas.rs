@@ -14,7 +14,7 @@ use crate::{
     table::{Entry, Keyed, lives},
     task::record::{Annex, Record as TaskRecord},
     transaction::record::Record as TransactionRecord,
-    vnode::{ErasedService, Listed, Storage, Vnode, schema::layouts::LayoutBook},
+    vnode::{ErasedService, Listed, Storage, Vnode, schema::layout_book::LayoutBook},
 };
 use rondel_proto::Schema;
 use std::fmt::Write as _;

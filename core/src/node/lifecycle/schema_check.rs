@@ -11,7 +11,7 @@ use crate::{
     store::{OpenError, RangeQuery, Slice, Store, StoreError},
     vnode::{
         BoxError, ErasedService, Storage,
-        schema::{former, layouts::LayoutBook},
+        schema::{former, layout_book::LayoutBook},
         service::{aside_table, items_table},
     },
 };

@@ -12,7 +12,7 @@ use crate::{
     },
     vnode::{
         ErasedService,
-        schema::{layouts::LayoutBook, values::ValueSchema},
+        schema::{layout_book::LayoutBook, values::ValueSchema},
         service::items_table,
     },
 };

@@ -16,7 +16,7 @@ use crate::{
     vnode::{
         BoxError, ErasedService,
         delta::tail::fold_row,
-        schema::layouts::{ItemLayouts, LayoutBook},
+        schema::{layout_book::LayoutBook, layouts::ItemLayouts},
         service::{aside_table, families},
     },
 };

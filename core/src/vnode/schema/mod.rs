@@ -1,6 +1,7 @@
 //! Schema versions of stored items, and rolling upgrades between them.
 
 pub(crate) mod former;
+pub(crate) mod layout_book;
 pub(crate) mod layouts;
 pub(crate) mod values;
 
