@@ -12,7 +12,7 @@ mod fields;
 mod unfit;
 mod within;
 
-pub(crate) use fields::serve_field;
+pub(crate) use fields::{serve_evidence, serve_field};
 pub(crate) use unfit::serve_unfit;
 pub(crate) use within::serve_if_current;
 

@@ -229,6 +229,10 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::QUERY_FIELD, "query-serve", |request| async move {
         query::serve_field(&request.shared, request.service, request.body)
     });
+    table.spawned(core_message::QUERY_EVIDENCE, "query-serve", |request| async move {
+        query::serve_evidence(&request.shared, request.service, request.body).await
+    });
+    table.inline(core_message::PING, |_| Ok(Bytes::new()));
     table.inline(core_message::QUERY_UNFIT, |request| {
         query::serve_unfit(&request.shared, &request.topology, request.service, request.body)
     });

@@ -2,13 +2,14 @@
 //!
 //! Such a node would answer with an empty page. Core can't list the fields of an index function, so the coordinator sends
 //! a *witness*: one of its own items that has the field. The peer says whether its function gives the item that field too.
+//! A coordinator without a witness asks the peer for evidence instead, and skips the peer if that settles nothing.
 
 use super::{Asking, Serving, ask};
 use crate::{
     dispatch::Shared,
     reply::{Failure, FailureCode, Outcome},
     store::{
-        RowKey, StoreError,
+        RangeQuery, RowKey, StoreError,
         row::{Body, Row},
     },
     vnode::{
@@ -20,8 +21,16 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use rondel_proto::{Msg, Wire as _, id::NodeId, wire};
+use rondel_proto::{
+    Msg, Wire,
+    id::{NodeId, Position},
+    wire,
+};
 use std::{sync::atomic::Ordering::Relaxed, time::Instant};
+
+/// The most items that a peer sends as evidence. Each query on an empty field costs as much during a rolling upgrade.
+const EVIDENCE_ITEMS_MAX: usize = 1_000;
+const EVIDENCE_BYTES_MAX: usize = 1 << 20;
 
 /// Asks whether a node indexes an item under a field. The reply is a `bool`.
 #[wire(crate = rondel_proto, released = none)]
@@ -33,8 +42,35 @@ struct Witness {
     item: Vec<u8>,
 }
 
+/// Asks a node for [`FieldEvidence`].
+#[wire(crate = rondel_proto, released = none)]
+struct EvidenceRequest {
+    field: Vec<u8>,
+    shape: u64,
+    /// The version and stamp of the sender's index.
+    index_record: Vec<u8>,
+}
+
+#[wire(crate = rondel_proto, released = none)]
+enum FieldEvidence {
+    /// The node has the sender's index function, or an entry in the field.
+    Indexed,
+    /// The keys and items of all of the node's rows. If none of them has the field, an empty page is right.
+    AllItems(Vec<(Vec<u8>, Vec<u8>)>),
+    TooManyItems,
+}
+
+/// Whether a peer's page for a field would be complete.
+enum FieldVerdict {
+    Indexed,
+    /// The peer holds no item with the field. That can change, so the verdict is not cached.
+    NoMatches,
+    NotIndexed,
+    Unknown,
+}
+
 impl Asking<'_> {
-    /// Refuses a peer that is known not to index the query's field.
+    /// Refuses a peer that may hold matches which its program has not indexed.
     pub(super) async fn check_field(&self, node: NodeId, until: Instant) -> Result<(), Failure> {
         let Self { shared, service, query, .. } = *self;
         let of = &shared.master.services[shared.in_use(service)];
@@ -47,60 +83,62 @@ impl Asking<'_> {
         if run.is_some_and(|run| indexed.peer_has_field(service, run, &query.field)) {
             return Ok(());
         }
-        let Some(witness) = self.witness.get_or_try_init(|| self.find_witness(of)).await? else {
-            return Ok(());
+
+        let verdict = match self.examine_peer(of, node, until).await {
+            // An earlier release of Rondel can't tell.
+            Err(failure) if failure.code == FailureCode::Unsupported => FieldVerdict::Indexed,
+            verdict => verdict?,
+        };
+        let (lacks, remedy) = match verdict {
+            FieldVerdict::Indexed => {
+                run.inspect(|run| indexed.note_peer_field(service, *run, &query.field));
+                return Ok(());
+            }
+            FieldVerdict::NoMatches => return Ok(()),
+            FieldVerdict::NotIndexed => ("does not index", ""),
+            FieldVerdict::Unknown => {
+                ("may not index", ", or give an unchanged index the same version in both builds")
+            }
         };
 
-        let has_field =
-            match ask(shared, service, node, core_message::QUERY_FIELD, witness.clone(), until).await {
-                // An earlier release of Rondel can't tell.
-                Err(failure) if failure.code == FailureCode::Unsupported => true,
-                reply => reply? == true.encode(),
-            };
-        if !has_field {
-            let member = shared.topology().map(|topology| topology.name_of(node)).unwrap_or_default();
-            let field = query.field.escape_ascii();
-            let why =
-                format!("the program of {member} does not index `{field}`: finish the rolling upgrade first");
-            return Err(Failure::because(FailureCode::Refused, why));
-        }
-
-        if let Some(run) = run {
-            indexed.note_peer_field(service, run, &query.field);
-        }
-        Ok(())
+        let member = shared.topology().map(|topology| topology.name_of(node)).unwrap_or_default();
+        let field = query.field.escape_ascii();
+        let why =
+            format!("the program of {member} {lacks} `{field}`: finish the rolling upgrade first{remedy}");
+        Err(Failure::because(FailureCode::Refused, why))
     }
 
-    /// Returns an encoded [`Witness`], if this node has an item with the field.
-    async fn find_witness(&self, of: &ErasedService) -> Result<Option<Bytes>, Failure> {
-        let Some((entries_of, _)) = &of.entries else { return Ok(None) };
-        let indexed = &self.shared.maintenance.indexed;
-        let shards = 0..indexed.shards(self.service).count();
-        let is_built = shards.clone().all(|shard| indexed.has(self.service, shard));
-        let field = &self.query.field;
+    async fn examine_peer(
+        &self,
+        of: &ErasedService,
+        node: NodeId,
+        until: Instant,
+    ) -> Result<FieldVerdict, Failure> {
+        let Self { shared, service, query, .. } = *self;
+        let Some((entries_of, _)) = &of.entries else { return Ok(FieldVerdict::Indexed) };
 
-        for shard in shards {
-            // A damaged shard yields no witness, and is no reason to distrust the peer.
-            let Ok(Some(at)) = first_item(self.shared, self.service, shard, field, b"").await else {
-                continue;
-            };
-            let rows = self.shared.store(of.storage).read(vec![at.clone()]).await.unwrap_or_default();
-
-            if let [Some(row)] = &rows[..]
-                && let Ok(Row { body: Body::Item(item), .. }) = of.row(&at, row, false)
-                && entries_of(&at.key, &item).has_field(field)
-            {
-                let shape = of.layouts.shape();
-                return Ok(Some(
-                    Witness { field: field.to_vec(), key: at.key.into(), shape, item: item.into() }.encode(),
-                ));
-            }
+        if let Some(witness) = self.witness.get_or_init(|| find_witness(shared, service, &query.field)).await
+        {
+            let reply = ask(shared, service, node, core_message::QUERY_FIELD, witness.clone(), until).await?;
+            return Ok(if reply == true.encode() { FieldVerdict::Indexed } else { FieldVerdict::NotIndexed });
         }
 
-        match is_built {
-            true => Ok(None),
-            false => Err(Failure::because(FailureCode::Refused, "this node is still building its index")),
-        }
+        let request = EvidenceRequest {
+            field: query.field.to_vec(),
+            shape: of.layouts.shape(),
+            index_record: of.index_record().into(),
+        };
+        let reply = ask(shared, service, node, core_message::QUERY_EVIDENCE, request.encode(), until).await?;
+        let has_field =
+            |(key, item): (Vec<u8>, Vec<u8>)| entries_of(&key, &item.into()).has_field(&query.field);
+        Ok(match decode(reply)? {
+            FieldEvidence::Indexed => FieldVerdict::Indexed,
+            FieldEvidence::AllItems(items) => match items.into_iter().any(has_field) {
+                true => FieldVerdict::NotIndexed,
+                false => FieldVerdict::NoMatches,
+            },
+            FieldEvidence::TooManyItems => FieldVerdict::Unknown,
+        })
     }
 }
 
@@ -128,9 +166,7 @@ impl Serving<'_> {
 
 /// Answers a [`Witness`].
 pub(crate) fn serve_field(shared: &Shared, service: usize, body: Bytes) -> Outcome {
-    let witness =
-        Msg::<Witness>::from_bytes(body).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
-    let Witness { field, key, shape, item } = witness.to_owned();
+    let Witness { field, key, shape, item } = decode(body)?;
 
     let of = &shared.master.services[service];
     if shape != of.layouts.shape() {
@@ -141,6 +177,75 @@ pub(crate) fn serve_field(shared: &Shared, service: usize, body: Bytes) -> Outco
         .as_ref()
         .is_some_and(|(entries_of, _)| entries_of(&key, &item.into()).has_field(&field))
         .encode())
+}
+
+/// Answers an [`EvidenceRequest`].
+pub(crate) async fn serve_evidence(shared: &Shared, service: usize, body: Bytes) -> Outcome {
+    let EvidenceRequest { field, shape, index_record } = decode(body)?;
+    let of = &shared.master.services[service];
+    if of.index_record() == index_record {
+        return Ok(FieldEvidence::Indexed.encode());
+    }
+    if shape != of.layouts.shape() {
+        return Err(Failure::new(FailureCode::NotReady));
+    }
+
+    let all_items = RangeQuery {
+        table: items_table(of.code),
+        first: Position(0),
+        last: Position(u64::MAX),
+        after: None,
+        rows_max: EVIDENCE_ITEMS_MAX,
+        bytes_max: EVIDENCE_BYTES_MAX,
+    };
+    let slice = shared.store(of.storage).range(all_items).await;
+    let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+
+    // In the other order, the field's first item could arrive in between, and seem to be unindexed.
+    if find_witness(shared, service, &field).await.is_some() {
+        return Ok(FieldEvidence::Indexed.encode());
+    }
+    if !slice.end {
+        return Ok(FieldEvidence::TooManyItems.encode());
+    }
+
+    let mut items = Vec::new();
+    for (at, row) in slice.rows {
+        let row = of.row(&at, &row, false).map_err(|_| Failure::new(FailureCode::Corrupt))?;
+        if let Body::Item(item) = row.body {
+            items.push((at.key.into(), item.into()));
+        }
+    }
+    Ok(FieldEvidence::AllItems(items).encode())
+}
+
+/// Returns an encoded [`Witness`], if this node has indexed an item under the field.
+async fn find_witness(shared: &Shared, service: usize, field: &[u8]) -> Option<Bytes> {
+    let of = &shared.master.services[shared.in_use(service)];
+    let (entries_of, _) = of.entries.as_ref()?;
+
+    for shard in 0..shared.maintenance.indexed.shards(service).count() {
+        // A damaged shard yields no witness, but another shard may.
+        let Ok(Some(at)) = first_item(shared, service, shard, field, b"").await else { continue };
+        let rows = shared.store(of.storage).read(vec![at.clone()]).await.unwrap_or_default();
+
+        if let [Some(row)] = &rows[..]
+            && let Ok(Row { body: Body::Item(item), .. }) = of.row(&at, row, false)
+            && entries_of(&at.key, &item).has_field(field)
+        {
+            let shape = of.layouts.shape();
+            return Some(
+                Witness { field: field.to_vec(), key: at.key.into(), shape, item: item.into() }.encode(),
+            );
+        }
+    }
+    None
+}
+
+fn decode<T: Wire>(bytes: Bytes) -> Result<T, Failure> {
+    let message =
+        Msg::<T>::from_bytes(bytes).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
+    Ok(message.to_owned())
 }
 
 /// Returns the first item of a shard that has an entry in `field`, with a term that starts with `term`.

@@ -42,6 +42,8 @@ pub(crate) const QUERY_SINCE: u16 = 0xFF21;
 pub(crate) const QUERY_IF_CURRENT: u16 = 0xFF22;
 /// The partitions for which a node refuses a `QUERY`. See `request::query::unfit`.
 pub(crate) const QUERY_UNFIT: u16 = 0xFF23;
+/// As `QUERY_FIELD`, from a node that holds no item with the field.
+pub(crate) const QUERY_EVIDENCE: u16 = 0xFF2E;
 /// Whether a node's program indexes a field. See `request::query::fields`.
 pub(crate) const QUERY_FIELD: u16 = 0xFF2F;
 
@@ -61,7 +63,10 @@ pub(crate) const FEED_DEFERRAL: u16 = 0xFF71;
 /// A replica write as deltas, with the reply of `ABSORB`. Only services with deltas have it. See `vnode::delta`.
 pub(crate) const DELTAS: u16 = 0xFF80;
 
-pub(crate) const ALL: [(u16, &str); 24] = [
+/// An empty request with an empty reply. See `transaction::coordinator::crashes`.
+pub(crate) const PING: u16 = 0xFF2D;
+
+pub(crate) const ALL: [(u16, &str); 26] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -80,12 +85,14 @@ pub(crate) const ALL: [(u16, &str); 24] = [
     (QUERY_SINCE, "query-since"),
     (QUERY_IF_CURRENT, "query-if-current"),
     (QUERY_UNFIT, "query-unfit"),
+    (QUERY_EVIDENCE, "query-evidence"),
     (QUERY_FIELD, "query-field"),
     (LISTEN, "listen"),
     (PIPE, "pipe"),
     (COVER, "cover"),
     (FEED, "feed"),
     (FEED_DEFERRAL, "feed-deferral"),
+    (PING, "ping"),
 ];
 
 /// Returns whether a message writes one key's item to a replica.

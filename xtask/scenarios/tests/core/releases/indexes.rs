@@ -2,7 +2,13 @@
 
 use super::{assert_says, run, upgrade};
 use rondel_core::{
-    node::Builder, prelude::*, proto::Msg, register::Register, request::IndexQuery, table::Entry,
+    node::Builder,
+    prelude::*,
+    proto::Msg,
+    register::Register,
+    request::IndexQuery,
+    table::Entry,
+    testing::{Shape, Sim, TestCluster},
 };
 
 /// Declares a register type and a table, which index their keys under `$field`.
@@ -89,5 +95,43 @@ fn a_query_on_a_new_field_is_complete_or_names_a_member_without_the_field() {
         upgrade(cluster, &[1, 2], with::<UserByTown, VisitsByTown>).await;
         assert_eq!(count(cluster.node(0).await, "town").await, [Ok(20), Ok(20)]);
         assert_eq!(count(cluster.node(0).await, "city").await, [Ok(0), Ok(0)]);
+    });
+}
+
+#[test]
+fn a_coordinator_without_a_matching_row_misses_no_key() {
+    let sim = Sim::new(1);
+    let cluster = TestCluster::new(&sim, Shape::of(5), with::<UserByCity, VisitsByCity>);
+    sim.run_until(async {
+        cluster.form().await;
+        write(cluster.node(0).await, 0..1).await;
+
+        // Two of the five nodes hold no replica of the key.
+        for node in 0..5 {
+            upgrade(&cluster, &[node], with::<UserByTown, VisitsByTown>).await;
+            for found in count(cluster.node(node).await, "town").await {
+                match found {
+                    Ok(keys) => assert_eq!(keys, 1),
+                    Err(error) => assert_says(&error, "does not index `town`"),
+                }
+            }
+            assert_eq!(count(cluster.node(node).await, "unused").await, [Ok(0), Ok(0)]);
+            upgrade(&cluster, &[node], with::<UserByCity, VisitsByCity>).await;
+        }
+    });
+}
+
+#[test]
+fn an_empty_field_of_many_rows_is_refused_only_between_different_builds() {
+    run(with::<UserByCity, VisitsByCity>, async |cluster| {
+        let users = cluster.node(0).await.registers();
+        for key in 0..1_010_u16 {
+            users.set(key.to_be_bytes(), &User {}).await.unwrap();
+        }
+        upgrade(cluster, &[0], with::<UserByTown, VisitsByTown>).await;
+
+        let [of_registers, _] = count(cluster.node(0).await, "unused").await;
+        assert_says(&of_registers.unwrap_err(), "may not index `unused`");
+        assert_eq!(count(cluster.node(1).await, "unused").await, [Ok(0), Ok(0)]);
     });
 }
