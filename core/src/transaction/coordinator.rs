@@ -2,6 +2,7 @@
 //!
 //! It keeps no state that others need. If it dies, its record decides what becomes of its intents.
 
+mod crashes;
 mod prepare;
 
 use super::{
@@ -80,6 +81,8 @@ struct Coordinator {
     step_timeout: Duration,
     /// The keys that may have an intent of the current attempt.
     locked: Vec<Target>,
+    /// An operation may have ended a node's process, and must not run again.
+    suspects_crash: bool,
 }
 
 impl Coordinator {
@@ -122,6 +125,7 @@ impl Coordinator {
             give_up_at: deadline.min(env.now() + LOCK_WAIT),
             step_timeout: STEP_TIMEOUT,
             locked: Vec::new(),
+            suspects_crash: false,
             shared,
         })
     }
@@ -148,7 +152,8 @@ impl Coordinator {
             }
 
             let pause_max = backoff.next_pause();
-            let is_last = !may_retry(&error) || env.now() + pause_max >= self.give_up_at;
+            let is_last =
+                !may_retry(&error) || self.suspects_crash || env.now() + pause_max >= self.give_up_at;
             self.abort(is_last).await;
             if is_last {
                 return Err(match error {
@@ -174,6 +179,8 @@ impl Coordinator {
     /// [`TransactionError::Unknown`], the attempt will never commit.
     #[boxed]
     async fn attempt(&mut self) -> Result<(Record, Option<Vec<Bytes>>), TransactionError> {
+        let hosts = self.ping_hosts();
+
         // The record comes before any intent, because a read discards an intent that has no record.
         if let Some(earlier) = self.begin().await? {
             return Ok((earlier, None));
@@ -185,7 +192,7 @@ impl Coordinator {
         let heartbeat = self.pending().heartbeat(&shared, &target);
 
         let decide = async {
-            let replies = self.prepare_all().await?;
+            let replies = self.prepare_all(hosts).await?;
             // Read the snapshot register while holding all locks. A snapshot that begins later then waits for them.
             let snapshot = snapshot::current(&shared, self.holder.n, self.deadline).await?;
             Ok((self.commit(snapshot).await?, Some(replies)))

@@ -1,6 +1,6 @@
 //! The first phase of two-phase commit: locks an attempt's keys, and collects their votes.
 
-use super::{Coordinator, may_retry};
+use super::{Coordinator, crashes::OperationHosts, may_retry};
 use crate::{
     caspaxos::{Prepare, READ_BYTES_MAX, Vote, decode, message},
     register::RegisterError,
@@ -34,12 +34,20 @@ struct Progress {
 impl Coordinator {
     /// Locks all keys, and returns the operations' replies.
     #[boxed]
-    pub(super) async fn prepare_all(&mut self) -> Result<Vec<Bytes>, TransactionError> {
+    pub(super) async fn prepare_all(
+        &mut self,
+        hosts: OperationHosts,
+    ) -> Result<Vec<Bytes>, TransactionError> {
         let mut replies = Vec::new();
         let mut causes = BTreeMap::new();
         let mut errors: Vec<TransactionError> = Vec::new();
 
-        for (index, vote) in self.collect_votes().await.into_iter().enumerate() {
+        let votes = self.collect_votes().await;
+        let unanswered: Vec<usize> =
+            (0..votes.len()).filter(|index| matches!(votes[*index], Err(RegisterError::Unknown))).collect();
+        self.suspects_crash = !unanswered.is_empty() && self.has_host_died(hosts, &unanswered).await;
+
+        for (index, vote) in votes.into_iter().enumerate() {
             if matches!(vote, Ok(Vote::Prepared(_)) | Err(RegisterError::Unknown)) {
                 self.locked.push(self.participants[index].target.clone());
             }
