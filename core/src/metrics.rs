@@ -157,6 +157,7 @@ pub(crate) struct Metrics {
     pub(crate) store_denied: Counter,
     pub(crate) store_vain_reads: Counter,
     pub(crate) store_compactions: Counter,
+    pub(crate) members_replaced: Counter,
     pub(crate) store_scrub_rounds: Counter,
     pub(crate) store_scrubbed_rows: Counter,
     pub(crate) store_scrubbed_bytes: Counter,
@@ -256,6 +257,7 @@ impl Metrics {
                 store_denied: counter!("rondel_core_store_denied_total"),
                 store_vain_reads: counter!("rondel_core_store_vain_reads_total"),
                 store_compactions: counter!("rondel_core_store_compactions_total"),
+                members_replaced: counter!("rondel_core_members_replaced_total"),
                 store_scrub_rounds: counter!("rondel_core_store_scrub_rounds_total"),
                 store_scrubbed_rows: counter!("rondel_core_store_scrubbed_rows_total"),
                 store_scrubbed_bytes: counter!("rondel_core_store_scrubbed_bytes_total"),
@@ -562,6 +564,11 @@ fn describe_store() {
         "rondel_core_store_compacted_bytes_total",
         Unit::Bytes,
         "disk space reclaimed by compaction"
+    );
+    describe_counter!(
+        "rondel_core_members_replaced_total",
+        count,
+        "members that this node has removed automatically"
     );
     describe_counter!("rondel_core_store_scrub_rounds_total", count, "completed scrub passes");
     describe_counter!("rondel_core_store_scrubbed_rows_total", count, "rows verified by the scrubber");

@@ -123,7 +123,21 @@ impl Backup<'_> {
         for n in self.save_items(service, None).await? {
             self.save_items(service, Some(n)).await?;
         }
-        Ok(())
+        self.check_sole_replicas()
+    }
+
+    /// Fails if a member that is down holds keys with one replica, which no scan can come across.
+    fn check_sole_replicas(&self) -> Result<(), BackupError> {
+        let shared = self.cluster.shared();
+        let peers = shared.peers();
+        let absent = peers.iter().find(|(_, peer)| !peer.up && peer.store.has_sole_replicas);
+
+        match absent.zip(shared.topology()) {
+            Some(((node, _), topology)) => {
+                Err(BackupError::SoleReplicasDown { member: topology.name_of(*node) })
+            }
+            None => Ok(()),
+        }
     }
 
     /// Saves all items, or those with one replication factor. Returns the factors that the scan has seen but not covered.

@@ -19,6 +19,14 @@ pub enum BackupError {
         /// The request that failed.
         source: RegisterError,
     },
+    /// A member that is down holds the only replica of some keys.
+    #[error(
+        "{member} is down, and holds the only replica of some keys: start it, or remove it if it is lost"
+    )]
+    SoleReplicasDown {
+        /// The member's name.
+        member: String,
+    },
     /// The transactions can't be read whole.
     #[error(
         "cannot take a snapshot of the registers: {0}; try again when the members are up and no other backup runs"

@@ -23,6 +23,8 @@ pub(crate) struct StoreCondition {
     pub(crate) is_full: bool,
     /// The store has lost rows or registers, and has not fetched them yet.
     pub(crate) is_rebuilding: bool,
+    /// The store is known to have an item with an `n_val` of 1.
+    pub(crate) has_sole_replicas: bool,
     /// Automatic replacement is on, and the store has no item with an `n_val` of 1.
     pub(crate) is_replaceable: bool,
 }
@@ -45,11 +47,12 @@ impl StoreCondition {
         !self.is_hung && !self.is_full
     }
 
-    fn flags(&mut self) -> [(&'static str, &mut bool); 4] {
+    fn flags(&mut self) -> [(&'static str, &mut bool); 5] {
         [
             ("hung", &mut self.is_hung),
             ("full", &mut self.is_full),
             ("rebuilding", &mut self.is_rebuilding),
+            ("sole-replicas", &mut self.has_sole_replicas),
             ("replaceable", &mut self.is_replaceable),
         ]
     }

@@ -175,6 +175,19 @@ impl DataDir {
         self.path.join(SAFEGUARDS)
     }
 
+    /// Returns the names of the state files that exist. A node never deletes one of them. Blocks on the disk.
+    pub(crate) fn state_files(&self) -> io::Result<Vec<&'static str>> {
+        let mut present = Vec::new();
+        for name in [IDENTITY, BOOT, DECIDED, DECIDED_LOG, LAYOUTS, SAFEGUARDS] {
+            match self.disk.open(&self.path.join(name), false) {
+                Ok(_) => present.push(name),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(present)
+    }
+
     /// The node that the directory belongs to.
     #[must_use]
     pub fn node(&self) -> NodeId {

@@ -521,7 +521,7 @@ impl Node {
         W: FnOnce() -> Result<(), DataDirError> + Send + 'static,
     {
         loop {
-            match self.disk.watch(self.shared.env.block(write())).await {
+            match self.disk.writes.watch(self.shared.env.block(write())).await {
                 Ok(Err(error)) if error.is_shortage() && !self.life.stops() => {
                     tracing::warn!(%error, "the node is deferring its writes");
                     self.shared.env.sleep(SHORTAGE_PAUSE).await;

@@ -7,6 +7,7 @@ use rondel_core::{
     Cluster,
     backup::{self, BackupSummary, RestoreError},
     env::Env,
+    node::MemberState,
     vnode::BoxError,
 };
 use std::path::{Path, PathBuf};
@@ -77,10 +78,16 @@ async fn create(cluster: &Cluster, file: &Path, may_replace: bool) -> Result<Str
     let summary = backup_file::create(cluster, file, may_replace).await?;
     tracing::info!(file = %file.display(), "a backup is complete");
 
-    let warning = match cluster.record_backup(&summary).await {
+    let mut warning = match cluster.record_backup(&summary).await {
         Ok(()) => String::new(),
         Err(error) => format!("warning: the metrics may not show this backup: {error}\n"),
     };
+    // Core knows of such keys only if the member has lived to gossip about them.
+    let down = cluster.status().members.into_iter().filter(|member| member.state == MemberState::Down);
+    warning.extend(down.map(|member| {
+        format!("warning: {} is down, so any keys with one replica that it holds are missing\n", member.name)
+    }));
+
     Ok(format!("{}{warning}saved to {}\n", contents(cluster.env(), &summary), file.display()))
 }
 

@@ -210,3 +210,19 @@ fn keys_with_one_replica_are_saved_and_fail_the_backup_while_a_node_is_down() {
         assert_eq!(try_join_all(counts).await.unwrap(), [1; 20]);
     });
 }
+
+#[test]
+fn a_backup_fails_if_the_only_key_with_one_replica_is_on_a_node_that_is_down() {
+    simulate(1, async |sim| {
+        let (old, node) = old_cluster(sim, |node| node.table::<Visits>(rondel_core::prelude::Durable)).await;
+        node.table::<Visits>().add("single", 1).n(1).await.unwrap();
+
+        for down in 0..3 {
+            sim.sleep(DETECTION).await;
+            old.kill(down);
+            sim.sleep(DETECTION).await;
+            back_up(&old.node((down + 1) % 3).await).await.unwrap_err();
+            old.start(down);
+        }
+    });
+}

@@ -121,6 +121,11 @@ impl SimDisk {
         lock(&self.0.state).faults.sync_delay = delay;
     }
 
+    /// Makes each further read of a file hang for `delay`.
+    pub fn set_read_delay(&self, delay: std::time::Duration) {
+        lock(&self.0.state).faults.read_delay = delay;
+    }
+
     /// Makes syncs succeed without effect, like a faulty disk controller. A sound durability test must then fail.
     pub fn set_ignore_sync(&self, ignore: bool) {
         lock(&self.0.state).faults.ignore_sync = ignore;

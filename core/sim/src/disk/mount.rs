@@ -215,7 +215,9 @@ impl File for OpenFile {
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.mount.reading()?.read(self.file, position(offset)?, out)
+        let mut state = self.mount.reading()?;
+        self.mount.process.owe(state.faults.read_delay);
+        state.read(self.file, position(offset)?, out)
     }
 
     /// The seed determines whether a read hits the page cache.

@@ -75,6 +75,7 @@ pub(super) struct Faults {
     pub(super) capacity: u64,
     pub(super) slowness: f64,
     pub(super) sync_delay: std::time::Duration,
+    pub(super) read_delay: std::time::Duration,
     /// Operations left until a power cut, and its mode.
     pub(super) cut_after: Option<(u64, CrashMode)>,
 }
@@ -89,6 +90,7 @@ impl Default for Faults {
             capacity: 1 << 40,
             slowness: 1.0,
             sync_delay: std::time::Duration::ZERO,
+            read_delay: std::time::Duration::ZERO,
             cut_after: None,
         }
     }

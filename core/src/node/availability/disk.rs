@@ -1,11 +1,14 @@
 //! Watches this node's disk and store, and publishes their condition.
 
 use crate::{
+    cause::Cause,
     dispatch::StoreCondition,
+    membership::data_dir::MARK_TABLE,
     node::{Cluster, Node},
-    store::Admission,
+    store::{Admission, RangeQuery},
     vnode::service::items_table,
 };
+use rondel_proto::id::Position;
 use std::{
     sync::{
         Arc,
@@ -17,18 +20,25 @@ use std::{
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 /// A disk hangs after this many samples without progress. The monitor counts samples, so a pause of the process is no hang.
 const HUNG_AFTER_SAMPLES: u32 = 10;
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct DiskMonitor {
     reserve_bytes: u64,
-    /// Counts the writes of state files. On an idle node, only they reveal a hang.
-    writes_begun: AtomicU64,
-    writes_ended: AtomicU64,
+    /// The writes of state files. On an idle node, only they reveal a hung sync.
+    pub(in crate::node) writes: OperationCounter,
+    probes: OperationCounter,
 }
 
-/// Counts the end of a write when it is dropped, since the write's caller may be cancelled.
-struct PendingWrite<'a>(&'a AtomicU64);
+#[derive(Default)]
+pub(in crate::node) struct OperationCounter {
+    begun: AtomicU64,
+    ended: AtomicU64,
+}
 
-/// Detects a queue of writes that does not advance.
+/// Counts the end of an operation when it is dropped, since its caller may be cancelled.
+struct PendingOperation<'a>(&'a AtomicU64);
+
+/// Detects a queue of operations that does not advance.
 #[derive(Default)]
 struct StallDetector {
     ended: u64,
@@ -37,17 +47,23 @@ struct StallDetector {
 
 impl DiskMonitor {
     pub(in crate::node) fn new(reserve_bytes: u64) -> Self {
-        Self { reserve_bytes, writes_begun: AtomicU64::new(0), writes_ended: AtomicU64::new(0) }
-    }
-
-    pub(in crate::node) async fn watch<T>(&self, write: impl Future<Output = T>) -> T {
-        self.writes_begun.fetch_add(1, Relaxed);
-        let _pending = PendingWrite(&self.writes_ended);
-        write.await
+        Self { reserve_bytes, writes: OperationCounter::default(), probes: OperationCounter::default() }
     }
 }
 
-impl Drop for PendingWrite<'_> {
+impl OperationCounter {
+    pub(in crate::node) async fn watch<T>(&self, operation: impl Future<Output = T>) -> T {
+        self.begun.fetch_add(1, Relaxed);
+        let _pending = PendingOperation(&self.ended);
+        operation.await
+    }
+
+    fn report_to(&self, detector: &mut StallDetector) {
+        detector.sample(self.begun.load(Relaxed), self.ended.load(Relaxed));
+    }
+}
+
+impl Drop for PendingOperation<'_> {
     fn drop(&mut self) {
         self.0.fetch_add(1, Relaxed);
     }
@@ -87,17 +103,20 @@ impl Node {
         let store = &shared.durable;
         let mut log = StallDetector::default();
         let mut files = StallDetector::default();
+        let mut probes = StallDetector::default();
 
         loop {
             // An empty batch returns the last LSN. Lazy writes may rest for long, so ask for a sync before calling it a hang.
             let is_suspect = log.stalled_samples >= HUNG_AFTER_SAMPLES / 2;
             let applied = if is_suspect { store.apply(Vec::new()) } else { store.apply_lazily(Vec::new()) };
             log.sample(applied.unwrap_or_default().0, store.progress().borrow().durable.0);
-            files.sample(self.disk.writes_begun.load(Relaxed), self.disk.writes_ended.load(Relaxed));
+            self.disk.writes.report_to(&mut files);
+            self.disk.probes.report_to(&mut probes);
 
-            let is_hung = log.stalled_samples.max(files.stalled_samples) >= HUNG_AFTER_SAMPLES;
+            let is_hung =
+                [&log, &files, &probes].iter().any(|queue| queue.stalled_samples >= HUNG_AFTER_SAMPLES);
             match (shared.lifecycle.is_disk_hung.swap(is_hung, Relaxed), is_hung) {
-                (false, true) => tracing::error!("the disk hangs: no sync has finished for 10 s"),
+                (false, true) => tracing::error!("the disk hangs: its syncs or reads have stalled for 10 s"),
                 (true, false) => tracing::info!("the disk works again"),
                 _ => {}
             }
@@ -110,29 +129,60 @@ impl Node {
         }
     }
 
+    /// Reveals what no write does: blocked reader threads, and deleted state files, without which the node can't restart.
+    pub(in crate::node) async fn run_disk_probe(self: Arc<Self>) {
+        let env = &self.shared.env;
+        let mut state_files: Vec<&str> = Vec::new();
+        loop {
+            let data = self.data.clone();
+            if let Ok(Ok(present)) = self.disk.probes.watch(env.block(move || data.state_files())).await {
+                if let Some(name) = state_files.iter().find(|name| !present.contains(name)) {
+                    self.fail(&format!("{}: its file `{name}` was deleted", Cause::DirectoryUnwritable));
+                }
+                state_files = present;
+            }
+            env.sleep(PROBE_EVERY).await;
+
+            // The range is empty, so the read only waits for a reader thread.
+            let empty = RangeQuery {
+                table: MARK_TABLE,
+                first: Position(1),
+                last: Position(0),
+                after: None,
+                rows_max: 1,
+                bytes_max: 1,
+            };
+            _ = self.disk.probes.watch(self.shared.durable.range(empty)).await;
+        }
+    }
+
     pub(super) fn examine_store(self: &Arc<Self>) -> StoreCondition {
         let shared = &self.shared;
         let store = &shared.durable;
         let with_registers = shared.topology().filter(|topology| topology.registers().is_some());
+        let last = self.store_condition();
+        let has_failed = store.progress().borrow().failed.is_some();
+        let has_sole_replicas = self.has_sole_replicas().filter(|_| !has_failed);
 
         StoreCondition {
             is_hung: shared.lifecycle.is_disk_hung.load(Relaxed),
             is_full: store.admission() == Admission::DiskFull,
             is_rebuilding: store.has_gaps()
                 || with_registers.is_some_and(|topology| !self.lost_partitions(&topology).is_empty()),
+            has_sole_replicas: has_sole_replicas.unwrap_or(last.has_sole_replicas),
+            // A failed store can't tell, but it accepts no more items, so the last sample holds.
             is_replaceable: Cluster(self.clone()).replacement_policy().after.is_some()
-                && !self.may_have_sole_replicas(),
+                && if has_failed { last.is_replaceable } else { has_sole_replicas == Some(false) },
         }
     }
 
-    fn may_have_sole_replicas(&self) -> bool {
-        // A failed store can't tell, but it accepts no more items, so the last sample holds.
-        if self.shared.durable.progress().borrow().failed.is_some() {
-            return !self.store_condition().is_replaceable;
+    /// Returns whether any item has an `n_val` of 1, or `None` while the store's hashes are unknown.
+    fn has_sole_replicas(&self) -> Option<bool> {
+        for service in self.shared.master.services.iter().filter(|service| service.is_durable()) {
+            if self.shared.durable.n_vals(items_table(service.code))?.contains(&1) {
+                return Some(true);
+            }
         }
-
-        self.shared.master.services.iter().filter(|service| service.is_durable()).any(|service| {
-            self.shared.durable.n_vals(items_table(service.code)).is_none_or(|n_vals| n_vals.contains(&1))
-        })
+        Some(false)
     }
 }

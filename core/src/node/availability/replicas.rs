@@ -150,6 +150,17 @@ impl Cluster {
             .map(|topology| ReplicaHealth::count(&topology, &self.0.member_faults(&topology)))
             .unwrap_or_default()
     }
+
+    /// Describes the unhealthy members, worst first, as in `node2 is down`. It is cheap enough for each failed request.
+    #[must_use]
+    pub fn member_faults(&self) -> Vec<String> {
+        let Some(topology) = self.0.shared.topology() else { return Vec::new() };
+        let faults = self.0.member_faults(&topology).into_iter();
+
+        let mut faults: Vec<_> = faults.map(|(node, fault)| (fault, topology.name_of(node))).collect();
+        faults.sort();
+        faults.iter().map(|(fault, name)| fault.describe(name)).collect()
+    }
 }
 
 impl Node {

@@ -34,6 +34,7 @@ impl Node {
         self.start_essential("clock-bound", self.clone().run_clock());
         self.start_essential("store-monitor", self.clone().run_store_watch());
         self.start_essential("disk-monitor", self.clone().run_disk_monitor());
+        self.start_essential("disk-probe", self.clone().run_disk_probe());
         self.start_essential("failure-detector", self.clone().run_liveness());
         self.start_essential(GOSSIP, self.clone().run_gossip());
         self.start_worker("hint-discovery", |node| missed::run(node.shared.clone()));

@@ -280,3 +280,36 @@ fn a_member_with_the_only_replica_of_a_key_is_not_replaced() {
         assert_not_replaced(cluster, "keys that have no other replica").await;
     });
 }
+
+#[test]
+fn a_disk_whose_reads_hang_is_reported() {
+    run(3, async |cluster, node| {
+        // The restart empties the caches.
+        cluster.stop(2).await;
+        cluster.start(2);
+        wait(cluster, 10).await;
+
+        cluster.control().disk(2).set_read_delay(Duration::from_secs(60));
+        for number in 0..KEYS {
+            assert_eq!(node.table::<Tally>().count([number]).await, Ok(1));
+            node.registers::<Flag>().get([number]).await.unwrap();
+        }
+        wait(cluster, 20).await;
+        assert_eq!(node.member_faults(), ["the disk of node-2 hangs"]);
+    });
+}
+
+#[test]
+fn a_node_whose_state_file_is_deleted_stops_counting_as_a_replica() {
+    for name in ["identity", "decided"] {
+        run(3, async |cluster, node| {
+            let sick = cluster.node(2).await;
+            wait(cluster, 6).await;
+            sick.env().disk().remove(&Path::new(DATA_DIR).join(name)).unwrap();
+
+            wait(cluster, 10).await;
+            assert_eq!(causes(&node), ["node-2 is down"]);
+            assert_says(&sick.table::<Tally>().add("key").await.unwrap_err(), &format!("`{name}` was deleted"));
+        });
+    }
+}

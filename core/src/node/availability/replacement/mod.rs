@@ -93,6 +93,7 @@ impl Cluster {
         }
 
         self.0.propose(id, removal.deltas).await?;
+        self.0.shared.metrics.members_replaced.increment(1);
         tracing::warn!(
             name = topology.name_of(node),
             "removed a member that was down for too long; rebuilding its replicas"
