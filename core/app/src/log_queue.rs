@@ -7,7 +7,7 @@ use metrics::{Counter, Recorder, counter, describe_counter};
 use rondel_core::{Cluster, node::Members, proto::id::NodeId};
 use std::{
     io::{self, Write},
-    mem,
+    mem, panic,
     sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
     thread,
     time::Duration,
@@ -60,6 +60,19 @@ impl Write for QueuedLines {
 /// The thread can't be started.
 pub fn start() -> io::Result<()> {
     thread::Builder::new().name("rondel-log".into()).spawn(write_lines).map(drop)
+}
+
+/// Skips the program's panic hook while standard error is blocked, since the hook would wait for it.
+pub(crate) fn guard_panic_hook() {
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        // The line reveals a full pipe even if nothing else is queued.
+        let location = panic.location().map(ToString::to_string);
+        tracing::error!(target: LOG_TARGET, location, "a thread has panicked");
+        if flush() {
+            hook(panic);
+        }
+    }));
 }
 
 /// Counts the lines that are dropped from now on.

@@ -365,6 +365,7 @@ fn log(program: &Program, filter: &str) -> Result<()> {
     // A program that has installed its own subscriber keeps it.
     if logs.with_ansi(std::io::stderr().is_terminal()).try_init().is_ok() {
         log_queue::start()?;
+        log_queue::guard_panic_hook();
     }
     Ok(())
 }

@@ -101,6 +101,7 @@ impl Executor<'_> {
                 let resolution = cluster.resolve_fork(self.member(&keep)?, dry_run).await?;
                 Ok(report::fork_resolution(&keep, dry_run, &resolution))
             }
+            ClusterCommand::Availability(command) => command.run(cluster).await,
             ClusterCommand::Feed(command) => command.run(cluster).await,
             ClusterCommand::Backup(command) => command.run(cluster).await,
             ClusterCommand::Upgrade(command) => command.run(cluster, self.program).await,
@@ -312,7 +313,7 @@ impl Executor<'_> {
 }
 
 /// Finds a member by its name or id. `kind` describes `members` in error messages.
-fn find(members: &[Member], name: &str, kind: &str) -> Result<NodeId> {
+pub(super) fn find(members: &[Member], name: &str, kind: &str) -> Result<NodeId> {
     let is_meant = |member: &&Member| member.name == name || member.node.to_string() == name;
     let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };
     match members.iter().filter(is_meant).collect::<Vec<_>>()[..] {

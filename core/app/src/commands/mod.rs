@@ -2,6 +2,7 @@
 //!
 //! Except for four shortcuts, all are subcommands of `cluster`, which leaves other words free for the program.
 
+mod availability;
 mod backup;
 mod execute;
 mod feeds;
@@ -152,6 +153,8 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         discard: bool,
     },
+    #[command(flatten)]
+    Availability(availability::AvailabilityCommand),
     /// List and delete change feeds, or skip a change
     #[command(subcommand)]
     Feed(feeds::FeedCommand),
@@ -175,9 +178,14 @@ impl Command {
         }
     }
 
-    /// Whether the command's duration grows with the amount of data.
+    /// Whether the command may take any amount of time.
     pub(crate) fn is_long(&self) -> bool {
-        matches!(self, Self::Cluster(ClusterCommand::Backup(_) | ClusterCommand::Task(_)))
+        matches!(
+            self,
+            Self::Cluster(
+                ClusterCommand::Backup(_) | ClusterCommand::Task(_) | ClusterCommand::Availability(_)
+            )
+        )
     }
 
     /// The commands, as the program's help lists them.

@@ -18,8 +18,8 @@ impl UpgradeCommand {
             let is_needed = !cluster.upgrades().is_empty();
             cluster.use_new_layouts().await?;
             if !is_needed {
-                return Ok("nothing was committed: this node's release has no unfinished upgrade. If other nodes have a \
-                           later release, upgrade this one first\n".into());
+                return Err("nothing was committed: this node's release has no unfinished upgrade. If other nodes have a \
+                           later release, upgrade this one first".into());
             }
         }
 

@@ -150,7 +150,7 @@ async fn a_change_whose_handler_ends_the_process_is_set_aside_after_two_crashes(
     until_has(bank.start.port + 2, "/metrics", "bank_audits_total").await;
     assert_has(&get(bank.start.port + 2, "/metrics").await, r#"kind="crash""#);
     until("poison", async || bank.log()).await;
-    assert_has(&bank.start.say("cluster upgrade commit").await, "no unfinished upgrade");
+    assert_has(&bank.start.try_say("cluster upgrade commit").await.unwrap_err(), "no unfinished upgrade");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,6 +161,16 @@ async fn a_stack_overflow_in_an_update_is_named_at_the_next_start() {
 
     until_has(bank.api, "/visit/ada", "Ok").await;
     until("`Descend` of `bottomless`", async || bank.log()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_is_needed_and_keeps_its_replacement_policy() {
+    let bank = SingleNode::start(&[]).await;
+    assert_has(&bank.start.try_say("cluster may-stop --wait").await.unwrap_err(), "too few nodes");
+
+    bank.start.say("cluster auto-replace --after 600").await;
+    assert_has(&bank.start.say("cluster maintenance begin").await, "after 600 s; maintenance is declared");
+    assert_has(&bank.start.say("cluster auto-replace --off").await, "is off");
 }
 
 /// A cluster of one node, whose log is kept.
