@@ -12,6 +12,16 @@ fn both_protocols_say_whether_a_retry_helps() {
     runtime.block_on(over_protocol_buffers(dev.address("node1", "pb")));
 }
 
+#[test]
+fn an_unmet_quorum_names_the_member_that_is_down() {
+    let dev = Dev::start(3);
+    dev.steer("stop", "node3").ok();
+
+    let mut http = Http::connect(&dev.address("node1", "http"));
+    let response = http.ask("GET", "/buckets/b/keys/k?pr=3", &[], b"");
+    assert!(response.header("X-Rondel-Cause").starts_with("node3 is down"));
+}
+
 fn over_http(http: &mut Http) {
     let is_json = ["Content-Type: application/json"];
     for (method, path, expected) in [

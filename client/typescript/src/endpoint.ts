@@ -188,7 +188,9 @@ function responseError(
   const cancelled = status === 412 && cancellation(text);
   if (cancelled) return cancelled;
 
-  return serverError(code, errorMessage(text) || code, {
+  const message = errorMessage(text) || code;
+  const cause = headers.get("x-rondel-cause");
+  return serverError(code, cause ? `${message} (${cause})` : message, {
     retryable: headers.get("x-rondel-retryable") === "true",
     outcomeUnknown: headers.get("x-rondel-outcome-unknown") !== "false",
   });

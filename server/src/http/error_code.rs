@@ -1,9 +1,13 @@
 //! Error codes in the headers and JSON bodies of HTTP responses (docs/using/errors.md).
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use rondel_core::Cluster;
 use rondel_proto::riak::ErrorCode;
 use serde_json::{Map, Value};
 use std::fmt::Display;
+
+/// Keeps the header of a large cluster's outage short.
+const CAUSES_MAX: usize = 5;
 
 /// Returns the code of an error that has no more specific one than its status implies.
 pub(super) fn of_status(status: StatusCode) -> ErrorCode {
@@ -26,6 +30,17 @@ pub(super) fn insert_headers(headers: &mut HeaderMap, code: ErrorCode) {
     headers.insert("x-rondel-error", HeaderValue::from_static(code.name()));
     headers.insert("x-rondel-outcome-unknown", flag(code.is_outcome_unknown()));
     headers.insert("x-rondel-retryable", flag(code.is_retryable()));
+}
+
+/// Names the unhealthy members in a header, because clients compare the body with Riak's texts.
+pub(super) fn insert_causes(headers: &mut HeaderMap, cluster: &Cluster) {
+    let mut causes = cluster.member_faults();
+    causes.truncate(CAUSES_MAX);
+    if !causes.is_empty()
+        && let Ok(causes) = HeaderValue::try_from(causes.join(", ").escape_default().to_string())
+    {
+        headers.insert("x-rondel-cause", causes);
+    }
 }
 
 /// Returns the fields of an error that has no headers of its own: in a batch, or at the end of a stream.

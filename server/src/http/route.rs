@@ -67,6 +67,9 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     };
     let error = response.as_ref().err().map(|refusal| refusal.code().name());
     let mut response = response.unwrap_or_else(Refusal::into_response);
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        super::error_code::insert_causes(response.headers_mut(), &http.cluster);
+    }
     browsers::confine(&mut response, has_login);
     body.finish(http).await;
 

@@ -251,6 +251,8 @@ def _response_error(node: str, reply: Reply) -> RondelError:
     code = reply.headers.get("x-rondel-error")
     if code:
         text = explain(code, text or code)
+        if cause := reply.headers.get("x-rondel-cause"):
+            text = f"{text} ({cause})"
         retryable = reply.headers.get("x-rondel-retryable") == "true"
         outcome_unknown = reply.headers.get("x-rondel-outcome-unknown") != "false"
     else:
