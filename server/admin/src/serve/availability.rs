@@ -16,10 +16,19 @@ use rondel_access::Permission::{Operate, View};
 use rondel_core::{Cluster, node::UnsafeStopError};
 use rondel_proto::id::NodeId;
 use serde::Deserialize;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The probe needs no login and asks every member, so a node leaves this much time between two surveys.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The probe's latest survey.
+pub(super) struct StopSurvey {
+    began: Instant,
+    verdict: StopVerdict,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -67,10 +76,18 @@ pub(super) fn replication(cluster: &Cluster) -> Option<Replication> {
 
 async fn probe(State(node): State<Arc<NodeAdmin>>) -> Result<(StatusCode, Json<StopVerdict>), ErrorResponse> {
     let cluster = running(&node)?;
-    let _turn = node.stop_probe.lock().await;
-    cluster.env().sleep(PROBE_PAUSE).await;
+    let arrived = cluster.env().now();
+    let mut latest = node.stop_probe.lock().await;
 
-    let verdict = verdict(cluster, cluster.node()).await;
+    // All probes that have arrived before a survey share it, so a flood of them delays none.
+    let survey = match latest.take().filter(|survey| survey.began > arrived) {
+        Some(survey) => survey,
+        None => {
+            cluster.env().sleep(PROBE_PAUSE).await;
+            StopSurvey { began: cluster.env().now(), verdict: verdict(cluster, cluster.node()).await }
+        }
+    };
+    let verdict = latest.insert(survey).verdict.clone();
     Ok((if verdict.may_stop { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(verdict)))
 }
 

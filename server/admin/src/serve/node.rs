@@ -85,7 +85,7 @@ pub(crate) struct NodeAdmin {
     s3_backlogs: BacklogCache,
     pub(super) network: NetworkProber,
     /// Held while the node answers `/may-stop`.
-    pub(super) stop_probe: tokio::sync::Mutex<()>,
+    pub(super) stop_probe: tokio::sync::Mutex<Option<super::availability::StopSurvey>>,
     /// The members for which a hints gauge has been published.
     hinted: Mutex<BTreeSet<String>>,
     recorder: Arc<PrometheusRecorder>,
