@@ -89,6 +89,8 @@ pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) 
 
 /// The file descriptors reserved for the node itself: its store, its other listeners and its logs.
 const OWN_FILES_MAX: u64 = 512;
+/// `rondel doctor` warns below the same limit.
+const FILES_MIN: u64 = 10_000;
 
 /// Raises the process's limit on open files, and returns a connection limit for each of `listeners` that leaves the
 /// store enough file descriptors.
@@ -98,7 +100,7 @@ pub(crate) fn connections_max(listeners: usize) -> usize {
     let allowed = if setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() { hard } else { soft };
     let left = usize::try_from(allowed.saturating_sub(OWN_FILES_MAX)).unwrap_or(usize::MAX);
     let left = (left / listeners.max(1)).max(1);
-    if left < of_all {
+    if left < of_all && allowed < FILES_MIN {
         tracing::warn!(
             files = allowed,
             connections = left,
