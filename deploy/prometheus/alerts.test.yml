@@ -520,6 +520,17 @@ tests:
           - { labels: '{alertname="RondelDiskHung", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelSlotsUnfilled", instance="b"}', value: 1 }
 
+  - name: a member is replaced
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_members_replaced_total{job="rondel", instance="a"}', values: 0x5 1x10 }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 4m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{alertname="RondelMemberReplaced"}', value: 1 }]
+
   - name: a callback panics once
     interval: 1m
     input_series:

@@ -65,6 +65,14 @@ groups:
           description: "The disk of {{ $labels.instance }} does not finish its syncs."
           runbook: docs/operating/health.md#a-disk-hangs
 
+      - alert: RondelMemberReplaced
+        expr: sum by (job) (increase(rondel_core_members_replaced_total[6h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster has one node less, so the others carry more data and requests.
+          description: "{{ $labels.job }} has removed a member that was down for too long."
+          runbook: docs/operating/health.md#replacing-dead-nodes-automatically
+
       - alert: RondelSlotsUnfilled
         expr: rondel_unfilled_slots > 0
         for: 5m
