@@ -88,6 +88,12 @@ impl Driver {
         let disk = self.control.disk(node);
         let first = record.offset + self.rng.below(12);
         (first..first + bits).for_each(|offset| disk.flip_bit_at(&record.segment, offset));
+
+        // Parity repairs one page, so only a second ruined record leads to a rebuild.
+        if bits > 1 && self.rng.chance(0.5) {
+            let last = &records[records.len() - 1];
+            (last.offset..last.offset + bits).for_each(|offset| disk.flip_bit_at(&last.segment, offset));
+        }
         disk.flip_bit_at(&record.segment, self.rng.below(HEADER_BYTES));
         Ok(())
     }
