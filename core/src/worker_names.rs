@@ -1,6 +1,7 @@
 //! The names of the workers that the node starts in one module, and that report their passes in another.
 
 pub(crate) const ANTI_ENTROPY: &str = "anti-entropy";
+pub(crate) const AUTO_REBALANCE: &str = "auto-rebalance";
 pub(crate) const AUTO_REPLACE: &str = "auto-replace";
 pub(crate) const DRAINING: &str = "draining";
 pub(crate) const EXPIRY_COUNT: &str = "expiry-count";

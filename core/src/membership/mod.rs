@@ -2,6 +2,7 @@
 
 pub mod certificate;
 pub mod data_dir;
+pub mod discovery;
 pub mod forming;
 pub mod gossip;
 pub(crate) mod planning;

@@ -30,6 +30,7 @@ pub use crate::{
     vnode::load::hot_keys::Traffic,
 };
 pub use availability::{
+    readiness::UnreadyError,
     replacement::ReplacementPolicy,
     replicas::{ImpairedMember, ReplicaFault, ReplicaHealth},
     safe_stop::UnsafeStopError,
@@ -44,9 +45,11 @@ pub(crate) use lifecycle::background::Role;
 pub use lifecycle::start::{Builder, StartError};
 pub use links::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
 pub use membership::{
+    discovery::PeerDirectory,
     events::{MemberEvent, MemberEvents},
     hosts::{Host, HostPort, ParseHostError},
     joining::JoinError,
+    leaving::Departure,
     members::{Members, PlanView, PlannedMember, Transfer, Transfers},
     ring_changes::FallbackBound,
 };
@@ -151,6 +154,11 @@ pub(crate) struct Node {
     /// Held while this node enables registers, so that concurrent first writes propose that once.
     enabling_registers: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<TaskHandle>>,
+    departure: membership::leaving::DepartureState,
+    /// See [`Builder::rebalance_automatically`].
+    rebalances: bool,
+    /// Whether [`Cluster::readiness`] has found the node complete since its start.
+    was_ready: tokio::sync::Mutex<bool>,
     contexts: context::Contexts,
 }
 
@@ -176,6 +184,9 @@ thread_safe!(Node {
     advertised,
     enabling_registers,
     tasks,
+    departure,
+    rebalances,
+    was_ready,
     contexts
 });
 

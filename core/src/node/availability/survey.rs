@@ -2,9 +2,11 @@
 
 use super::replicas::{MemberFaults, ReplicaFault};
 use crate::{
+    consensus::DecidedState,
     dispatch::StoreCondition,
-    node::{Node, NodeState},
+    node::{Node, NodeState, reports::transfers::bytes_to_receive},
     reply::FailureCode,
+    ring::Placement,
     topology::Topology,
 };
 use futures_util::future::join_all;
@@ -80,6 +82,34 @@ impl Node {
                 .map(|(node, _)| node)
                 .collect(),
         }
+    }
+
+    /// Returns a member that lacks the room for `factor` times the data that it would receive, or that does not answer.
+    pub(in crate::node) async fn receiver_without_room(
+        self: &Arc<Self>,
+        state: &DecidedState,
+        before: &Placement,
+        after: &Placement,
+        factor: u64,
+    ) -> Option<NodeId> {
+        let room = self.room_of_receivers(state, before, after, factor).await;
+        room.into_iter().find(|(_, has_room)| *has_room != Some(true)).map(|(node, _)| node)
+    }
+
+    /// Returns whether each receiving member has room for `factor` times its new data, or `None` if it does not say.
+    pub(in crate::node) async fn room_of_receivers(
+        self: &Arc<Self>,
+        state: &DecidedState,
+        before: &Placement,
+        after: &Placement,
+        factor: u64,
+    ) -> Vec<(NodeId, Option<bool>)> {
+        let (spare, _) = self.poll_others(&AskSpace {}).await;
+        let mut spare = BTreeMap::from_iter(spare);
+        spare.insert(self.shared.me, self.spare_bytes().await);
+
+        let receivers = bytes_to_receive(&self.reports(state).await, before, after).into_iter();
+        receivers.map(|(node, bytes)| (node, spare.get(&node).map(|spare| spare / factor > bytes))).collect()
     }
 
     pub(super) async fn survey_conditions(self: &Arc<Self>, topology: &Topology) -> ConditionSurvey {

@@ -26,7 +26,9 @@ use crate::{
         links::Links,
         membership::{
             addresses::{self, Location},
+            discovery::PeerDirectory,
             joining,
+            leaving::DepartureState,
         },
         peers::{
             control,
@@ -80,6 +82,8 @@ pub struct Builder {
     store_options: StoreOptions,
     audits_deltas: bool,
     seeds: Vec<HostPort>,
+    peers: Option<Arc<dyn PeerDirectory>>,
+    rebalances: bool,
     phase: watch::Sender<StartPhase>,
     pub(super) background: Vec<Background>,
     pub(in crate::node) contexts: Contexts,
@@ -163,6 +167,8 @@ impl Cluster {
             store_options: StoreOptions::default(),
             audits_deltas: false,
             seeds: Vec::new(),
+            peers: None,
+            rebalances: false,
             phase: watch::Sender::default(),
             background: Vec::new(),
             contexts: Contexts::default(),
@@ -248,6 +254,24 @@ impl Builder {
         self
     }
 
+    /// Makes a node with [`Origin::Found`] and no data ask its peers first. It joins their cluster, in its old place if it
+    /// has had one, and founds a cluster only if all of them are empty.
+    ///
+    /// Such a node usually runs behind a load balancer. When it is decommissioned, it therefore serves for 15 s after
+    /// [`Cluster::readiness`] has begun to fail.
+    #[must_use]
+    pub fn discover(mut self, peers: Arc<dyn PeerDirectory>) -> Self {
+        self.peers = Some(peers);
+        self
+    }
+
+    /// Lets the cluster give new members their share without a plan and a commit, if all members have this setting.
+    #[must_use]
+    pub fn rebalance_automatically(mut self, is_enabled: bool) -> Self {
+        self.rebalances = is_enabled;
+        self
+    }
+
     /// Sets the recorder for the node's metrics. By default they are discarded.
     #[must_use]
     pub fn recorder(mut self, recorder: SharedRecorder) -> Self {
@@ -293,6 +317,8 @@ impl Builder {
             store_options,
             audits_deltas,
             seeds,
+            peers,
+            rebalances,
             phase,
             background,
             contexts,
@@ -335,7 +361,8 @@ impl Builder {
         let me = Occupant { node: data.node(), store: data.store() };
         let safeguards = SafeguardsFile::open(&env, &data).await?;
         let (replica, file) =
-            take_part(&env, &config, &data, &safeguards, [&transport, &bulk], &phase).await?;
+            take_part(&env, &config, &data, &safeguards, [&transport, &bulk], &phase, peers.as_deref())
+                .await?;
         schema_check::enter(&env, &data, &durable, &mut services, replica.state()).await?;
         let (hello, services) = (hello_of(&data, &services), Arc::new(services));
         let token = joining::token_of(&env, &data, replica.state()).await?;
@@ -428,6 +455,9 @@ impl Builder {
             advertised: Mutex::new(location.to_gossip()),
             enabling_registers: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
+            departure: DepartureState::new(peers.is_some()),
+            rebalances,
+            was_ready: tokio::sync::Mutex::default(),
             contexts,
         });
         uptime::take_up_reaping(&node.shared, me.store).await?;
@@ -441,6 +471,9 @@ impl Builder {
         node.spawn_address_tasks(location, seeds);
 
         let cluster = Cluster(node);
+        if rebalances {
+            cluster.start_rebalancing(&config.zone);
+        }
         background.into_iter().for_each(|work| work.spawn(&cluster));
         Ok(cluster)
     }
@@ -563,6 +596,7 @@ async fn take_part(
     safeguards: &SafeguardsFile,
     [transport, bulk]: [&Transport; 2],
     phase: &watch::Sender<StartPhase>,
+    peers: Option<&dyn PeerDirectory>,
 ) -> Result<(Replica, DecidedFile), StartError> {
     let me = Occupant { node: data.node(), store: data.store() };
     let (disk, path): (_, PathBuf) = (data.disk(), data.decided_path());
@@ -580,9 +614,18 @@ async fn take_part(
         return Err(DataDirError::DecidedMissing { path }.into());
     }
     let at = joining::Addresses::of(config, transport, bulk);
+    let joiner = joining::Joiner { env, config, data, at: &at, transport, phase };
     let record = match &config.origin {
-        Origin::Found(founding) => Record::new(me, joining::found(env, config, founding, data, &at).await?),
-        Origin::Join(token) => joining::join(env, config, token, data, &at, transport, phase).await?,
+        Origin::Found(founding) => {
+            if let Some(peers) = peers
+                && let Some(joined) = joiner.discover(peers, founding.founders).await
+            {
+                joined
+            } else {
+                Record::new(me, joining::found(env, config, founding, data, &at).await?)
+            }
+        }
+        Origin::Join(token) => joiner.join(token).await?,
     };
     let written = record.clone();
     let file = env.block(move || DecidedFile::create(disk, &path, &written)).await??;

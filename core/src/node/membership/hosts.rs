@@ -100,7 +100,10 @@ impl Host {
 
     /// Returns the host's addresses, sorted. A slow lookup is logged but not abandoned, because the system's resolver
     /// can't be cancelled, and repeated lookups would pile up threads.
-    pub(super) async fn lookup(&self, env: &Env) -> io::Result<Vec<IpAddr>> {
+    ///
+    /// # Errors
+    /// The name does not resolve.
+    pub async fn lookup(&self, env: &Env) -> io::Result<Vec<IpAddr>> {
         let name = match self {
             Self::Ip(ip) => return Ok(vec![*ip]),
             Self::Name(name) => name,
@@ -168,6 +171,18 @@ impl fmt::Display for Host {
 }
 
 impl HostPort {
+    /// Returns the host.
+    #[must_use]
+    pub fn host(&self) -> &Host {
+        &self.host
+    }
+
+    /// Returns the port.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Parses a comma-separated list, which may be empty.
     ///
     /// # Errors

@@ -154,42 +154,53 @@ pub(crate) async fn token_of(
     Ok(Some(JoinToken::new(state.lineage, secret, vec![door])?.to_text()))
 }
 
-/// Tries the token's addresses until a member admits this node.
-pub(crate) async fn join(
-    env: &Env,
-    config: &NodeConfig,
-    token: &JoinToken,
-    data: &DataDir,
-    at: &Addresses,
-    transport: &Transport,
-    phase: &watch::Sender<StartPhase>,
-) -> Result<Record, JoinError> {
-    phase.send_replace(StartPhase::Joining { last: None });
-    let request = JoinRequest::new(token, candidate(config, data, at)).encode();
-    let mut last = String::from("no address in the token");
-    for _ in 0..JOIN_ATTEMPTS_MAX {
-        for door in token.doors() {
-            match knock(door, &request, transport).await {
-                Ok(JoinReply::Admitted(state)) => {
-                    let me = Occupant { node: data.node(), store: data.store() };
-                    return Ok(forming::install(*state, token, me, data.certificate().fingerprint())?);
-                }
-                Ok(JoinReply::Refused(JoinRefusal::Undecided)) => last = JoinRefusal::Undecided.to_string(),
-                Ok(JoinReply::Refused(refusal)) => return Err(JoinError::Refused(refusal)),
-                Err(why) => {
-                    // Log each distinct error once: attempts are many, and an operator may be watching.
-                    if why != last {
-                        tracing::warn!(addr = %door.addr, why, "the cluster does not answer; trying again");
+/// A node that is in no cluster yet.
+pub(crate) struct Joiner<'a> {
+    pub(crate) env: &'a Env,
+    pub(crate) config: &'a NodeConfig,
+    pub(crate) data: &'a DataDir,
+    pub(crate) at: &'a Addresses,
+    pub(crate) transport: &'a Transport,
+    pub(crate) phase: &'a watch::Sender<StartPhase>,
+}
+
+impl Joiner<'_> {
+    /// Tries the token's addresses until a member admits this node.
+    pub(crate) async fn join(&self, token: &JoinToken) -> Result<Record, JoinError> {
+        self.join_within(token, JOIN_ATTEMPTS_MAX).await
+    }
+
+    pub(super) async fn join_within(&self, token: &JoinToken, attempts: u32) -> Result<Record, JoinError> {
+        let Self { env, config, data, at, transport, phase } = *self;
+        phase.send_replace(StartPhase::Joining { last: None });
+        let request = JoinRequest::new(token, candidate(config, data, at)).encode();
+        let mut last = String::from("no address in the token");
+        for _ in 0..attempts {
+            for door in token.doors() {
+                match knock(door, &request, transport).await {
+                    Ok(JoinReply::Admitted(state)) => {
+                        let me = Occupant { node: data.node(), store: data.store() };
+                        return Ok(forming::install(*state, token, me, data.certificate().fingerprint())?);
                     }
-                    last = why;
+                    Ok(JoinReply::Refused(JoinRefusal::Undecided)) => {
+                        last = JoinRefusal::Undecided.to_string()
+                    }
+                    Ok(JoinReply::Refused(refusal)) => return Err(JoinError::Refused(refusal)),
+                    Err(why) => {
+                        // Log each distinct error once: attempts are many, and an operator may be watching.
+                        if why != last {
+                            tracing::warn!(addr = %door.addr, why, "the cluster does not answer; trying again");
+                        }
+                        last = why;
+                    }
                 }
             }
+            phase.send_replace(StartPhase::Joining { last: Some(last.clone()) });
+            env.sleep(JOIN_RETRY).await;
         }
-        phase.send_replace(StartPhase::Joining { last: Some(last.clone()) });
-        env.sleep(JOIN_RETRY).await;
+        let doors = token.doors().iter().map(|door| door.addr.as_str()).collect::<Vec<_>>().join(", ");
+        Err(JoinError::NoAnswer { doors, last })
     }
-    let doors = token.doors().iter().map(|door| door.addr.as_str()).collect::<Vec<_>>().join(", ");
-    Err(JoinError::NoAnswer { doors, last })
 }
 
 async fn knock(door: &Door, request: &Bytes, transport: &Transport) -> Result<JoinReply, String> {

@@ -3,7 +3,7 @@
 use crate::{
     consensus::{Change, ChangeId, DecidedState, MemberStatus},
     node::{
-        Node,
+        Cluster, Node,
         consensus::proposing::{Propose, Proposed},
     },
     reply::FailureCode,
@@ -12,7 +12,7 @@ use crate::{
 };
 use rondel_proto::id::Position;
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -26,6 +26,37 @@ const DRAIN: Duration = Duration::from_secs(2);
 const REMOVED_WITHIN: Duration = Duration::from_secs(3);
 /// The tables of a service that a handoff empties.
 const ROW_TABLES: [fn(u32) -> TableId; 2] = [items_table, hints_table];
+/// The time for a load balancer to notice that a node is no longer ready, and to stop using it.
+const DEREGISTRATION: Duration = Duration::from_secs(15);
+
+/// The result of a node's decommissioning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Departure {
+    /// The data directory holds no item, so it can be deleted.
+    pub is_empty: bool,
+    /// No member has talked to this process: the node had left before its start.
+    pub was_earlier: bool,
+}
+
+pub(in crate::node) struct DepartureState {
+    has_load_balancer: bool,
+    result: OnceLock<Departure>,
+}
+
+impl DepartureState {
+    pub(in crate::node) fn new(has_load_balancer: bool) -> Self {
+        Self { has_load_balancer, result: OnceLock::new() }
+    }
+}
+
+impl Cluster {
+    /// Returns the result of this node's decommissioning, once the cluster has removed it.
+    #[must_use]
+    pub fn departure(&self) -> Option<Departure> {
+        self.0.departure.result.get().copied()
+    }
+}
 
 impl Node {
     pub(crate) async fn run_leaving(self: Arc<Self>) {
@@ -39,6 +70,11 @@ impl Node {
                     self.try_to(id, Change::Exit(self.shared.me)).await;
                 }
                 MemberStatus::Exiting if self.keeps_nothing().await.unwrap_or(false) => {
+                    if self.departure.has_load_balancer {
+                        self.shared.env.sleep(DEREGISTRATION).await;
+                    }
+                    let was_earlier = self.shared.peers().values().all(|peer| peer.heard.is_none());
+
                     // Drain clients first. Those that remain are still served.
                     self.shared.lifecycle.left.send_replace(true);
                     self.shared.env.sleep(DRAIN).await;
@@ -50,7 +86,8 @@ impl Node {
                     while !self.is_removed(&state).await {
                         self.shared.env.sleep(LOOK_EVERY).await;
                     }
-                    self.report_remaining_data("left the cluster").await;
+                    let is_empty = self.report_remaining_data("left the cluster").await;
+                    self.departure.result.get_or_init(|| Departure { is_empty, was_earlier });
                     return self.has_left();
                 }
                 // Hand off rows that arrived late, unless their owner may be down.
@@ -100,10 +137,11 @@ impl Node {
         self.report_remaining_data("this node has handed off its data").await;
     }
 
-    /// Logs the end of a handoff, and whether the data directory may still have the last replica of a key.
-    async fn report_remaining_data(&self, event: &str) {
+    /// Logs the end of a handoff. Returns false if the data directory may still have the last replica of a key.
+    async fn report_remaining_data(&self, event: &str) -> bool {
         let node = self.shared.me;
-        if self.has_no_rows(|_| true, &[items_table, aside_table]).await.unwrap_or(false) {
+        let is_empty = self.has_no_rows(|_| true, &[items_table, aside_table]).await.unwrap_or(false);
+        if is_empty {
             tracing::info!(%node, "{event}; the data directory can be deleted");
         } else {
             tracing::warn!(
@@ -112,6 +150,7 @@ impl Node {
                  stop this node and run `rondel repair salvage` on its data directory before you delete it"
             );
         }
+        is_empty
     }
 
     fn has_nothing_to_own(&self, state: &DecidedState) -> bool {

@@ -187,7 +187,13 @@ impl Cluster {
             let planned = node.shared.env.block(move || planning::plan(&state, id)).await;
             planned.map_err(|_| ChangeError::Undecided("the node stopped while it planned".into()))?
         };
-        let plan = plan.map_err(|error| ChangeError::Refused(error.to_string()))?;
+        let plan = match plan {
+            // A script that plans and commits after a join must not fail if the cluster was quicker.
+            Err(planning::PlanError::Nothing) if node.rebalances => {
+                Plan { id, basis: state.basis(), moves: Vec::new() }
+            }
+            plan => plan.map_err(|error| ChangeError::Refused(error.to_string()))?,
+        };
         node.propose(id, vec![Change::PutPlan(plan.clone()).into()]).await?;
         Ok(node.view_of(&state, &plan).await)
     }
@@ -197,6 +203,18 @@ impl Cluster {
         let state = self.0.consensus.driver.state().await;
         let plan = state.plan().filter(|plan| plan.basis == state.basis())?;
         Some(self.0.view_of(&state, &plan).await)
+    }
+
+    /// Returns a member that reports too little room for the data that the current plan would give it.
+    pub async fn planned_lack_of_room(&self) -> Option<NodeId> {
+        let state = self.0.consensus.driver.state().await;
+        let plan =
+            state.plan().filter(|plan| plan.basis == state.basis() && state.ring_changes().is_empty())?;
+        let before = state.destined()?;
+
+        let after = planning::after(&state, &before, &plan);
+        let room = self.0.room_of_receivers(&state, &before, &after, 1).await;
+        room.into_iter().find(|(_, has_room)| *has_room == Some(false)).map(|(node, _)| node)
     }
 
     /// Commits the plan with this id, or the latest plan if `plan` is `None`. The plan applies in full or not at all.

@@ -1,11 +1,13 @@
 //! Changes of membership and of the ring: joining, leaving, planning and draining.
 
 pub(super) mod addresses;
+pub(super) mod discovery;
 pub(super) mod draining;
 pub(super) mod events;
 pub(super) mod hosts;
 pub(super) mod joining;
 pub(super) mod leaving;
 pub(super) mod members;
+pub(super) mod rebalancing;
 pub(super) mod ring_changes;
 mod seeds;

@@ -309,7 +309,10 @@ fn a_node_whose_state_file_is_deleted_stops_counting_as_a_replica() {
 
             wait(cluster, 10).await;
             assert_eq!(causes(&node), ["node-2 is down"]);
-            assert_says(&sick.table::<Tally>().add("key").await.unwrap_err(), &format!("`{name}` was deleted"));
+            assert_says(
+                &sick.table::<Tally>().add("key").await.unwrap_err(),
+                &format!("`{name}` was deleted"),
+            );
         });
     }
 }

@@ -5,6 +5,7 @@ mod attributes;
 mod away;
 mod callbacks;
 mod counter;
+mod discovery;
 mod durable;
 mod ending;
 mod events;

@@ -7,15 +7,9 @@ mod removal;
 
 pub use policy::ReplacementPolicy;
 
-use super::survey::AskSpace;
-use crate::{
-    consensus::{ChangeId, DecidedState},
-    node::{Cluster, reports::transfers::bytes_to_receive},
-    topology::Topology,
-    worker_names,
-};
+use crate::{consensus::ChangeId, node::Cluster, topology::Topology, worker_names};
 use policy::StoredPolicy;
-use removal::{Removal, RemovalError};
+use removal::RemovalError;
 use rondel_proto::id::NodeId;
 use std::time::Duration;
 
@@ -84,10 +78,13 @@ impl Cluster {
             .map_err(|_| RemovalError::Outdated)??;
 
         // The survey must be fresh, so it comes last. But a member that is down explains why it seems to have no room.
-        let room = self.check_room(&state, topology, &removal).await;
+        let too_full =
+            self.0.receiver_without_room(&state, &removal.before, &removal.after, ROOM_FACTOR).await;
         let surveyed_at = self.env().now();
         self.check_members(topology, node).await?;
-        room?;
+        if let Some(receiver) = too_full {
+            return Err(RemovalError::NoRoom(topology.name_of(receiver)));
+        }
         if self.env().now() - surveyed_at > SURVEY_AGE_MAX {
             return Err(RemovalError::Outdated);
         }
@@ -98,25 +95,6 @@ impl Cluster {
             name = topology.name_of(node),
             "removed a member that was down for too long; rebuilding its replicas"
         );
-        Ok(())
-    }
-
-    async fn check_room(
-        &self,
-        state: &DecidedState,
-        topology: &Topology,
-        removal: &Removal,
-    ) -> Result<(), RemovalError> {
-        let (mut spare, _) = self.0.poll_others(&AskSpace {}).await;
-        spare.push((self.node(), self.0.spare_bytes().await));
-
-        for (receiver, bytes) in
-            bytes_to_receive(&self.0.reports(state).await, &removal.before, &removal.after)
-        {
-            if !spare.iter().any(|(node, spare)| *node == receiver && spare / ROOM_FACTOR > bytes) {
-                return Err(RemovalError::NoRoom(topology.name_of(receiver)));
-            }
-        }
         Ok(())
     }
 

@@ -120,3 +120,17 @@ fn no_interleaving_removes_two_members_at_once_or_one_during_maintenance() {
         assert_eq!(World::new(members).explore(STEPS_MAX), 3, "of {members} members");
     }
 }
+
+#[test]
+fn a_paused_rebalancing_commits_no_draft_and_is_not_applied_twice() {
+    let newcomer = crate::consensus::Member { status: crate::consensus::MemberStatus::Joining, ..member(5) };
+    let joined = World::new(4).after(&[Delta::AddMember(newcomer).into()]).unwrap();
+    let plan = |id| crate::node::membership::rebalancing::plan(&joined.state, &[].into(), ChangeId(id));
+    let paused = plan(7).unwrap().unwrap().deltas;
+
+    for world in joined.operator_steps().flat_map(|world| world.operator_steps().collect::<Vec<_>>()) {
+        assert_eq!(world.after(&paused).is_some(), world.state.wishes().is_empty());
+    }
+    let rival = plan(8).unwrap().unwrap().deltas;
+    assert!(joined.after(&rival).unwrap().after(&paused).is_none());
+}
