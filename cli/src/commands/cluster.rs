@@ -36,6 +36,8 @@ pub(crate) enum Command {
     Clear(Hosts),
     /// Stage the decommissioning of a node: it hands off its data and leaves
     Leave(Leave),
+    /// Decommission nodes in one step, and wait until they have handed off their data and left
+    Decommission(super::decommission::DecommissionOptions),
     /// Stage the replacement of a node: the new node takes over all its data
     Replace(Replace),
     /// Stage a change of a node's capacity, which sets its share of the data
@@ -281,6 +283,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&change::<Plan>(&hosts, "/v1/cluster/plan", &json!({})).await?)?)
             }
             Command::Availability(command) => command.run(output).await,
+            Command::Decommission(options) => options.run(output).await,
             Command::Commit(options) => commit(options, output).await,
             Command::Confirm(options) => confirm(options, output).await,
             Command::AcceptLoss(options) => accept_loss(options, output).await,

@@ -47,6 +47,9 @@ pub(crate) struct Options {
     /// Number of initial members of a new cluster [key: cluster.founders]
     #[arg(long, value_name = "N")]
     founders: Option<String>,
+    /// The admin listeners of all nodes, through which a node without data finds its cluster [key: cluster.peers]
+    #[arg(long, value_name = "HOST:PORT,…", conflicts_with = "join")]
+    peers: Option<String>,
     /// Listen address for Protocol Buffers clients [key: listen.pb]
     #[arg(long, value_name = "ADDRESS")]
     pb: Option<String>,
@@ -82,6 +85,7 @@ impl Options {
             ("--name", "node.name", &self.name),
             ("--join", "cluster.join", &self.join),
             ("--founders", "cluster.founders", &self.founders),
+            ("--peers", "cluster.peers", &self.peers),
             ("--pb", "listen.pb", &self.pb),
             ("--http", "listen.http", &self.http),
             ("--admin", "listen.admin", &self.admin),
@@ -143,6 +147,9 @@ async fn serve(
         let starting = StartingNode::new(&env, config, rondel_import::read_text)?
             .with_launcher(crate::script_worker::Processes)
             .with_log_filter(log_filter)
+            .with_join_login(|| {
+                crate::credentials::admin_client(true).map_err(|error| format!("{error:#}").into())
+            })
             .with_commit(super::version::COMMIT);
         log_queue::register_metrics(starting.recorder());
         env.spawn("systemd", systemd::tell_of_start(starting.phase()));
@@ -161,8 +168,12 @@ async fn serve(
     };
     log_queue::name_peers(node.cluster());
     env.spawn("systemd", systemd::tell_of_node(node.cluster().state()));
-    let reason = node.run_until(ended).await;
+    let reason = node.run_until(&mut ended).await;
     tracing::info!("stopping");
+    if reason == StopReason::Left {
+        return Ok(node.retire(ended).await);
+    }
+
     // A restart keeps the process ID, so for systemd the service goes on.
     if reason != StopReason::Restart {
         systemd::tell_of_end();

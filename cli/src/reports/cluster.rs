@@ -121,6 +121,9 @@ pub(crate) fn write_plan(plan: &Plan, out: &mut dyn Write) -> io::Result<()> {
     if plan.sharing_zones > 0 {
         writeln!(out, "{} partitions will have two replicas in one zone", plan.sharing_zones)?;
     }
+    if let Some(name) = &plan.lacks_room {
+        writeln!(out, "the disk of {name} has too little room for its new data")?;
+    }
     plan.register_loss.iter().try_for_each(|loss| write_planned_loss(loss, out))
 }
 

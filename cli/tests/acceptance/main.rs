@@ -52,6 +52,7 @@ mod monitoring;
 mod object_storage_commands;
 mod one_address;
 mod operator_commands;
+mod peers;
 mod pushed_feeds;
 mod python_client;
 mod quotas;

@@ -103,6 +103,14 @@ pub enum NodeError {
         /// The cause.
         source: io::Error,
     },
+    /// The files of a node that has left its cluster can't be erased.
+    #[error("cannot reuse {}, whose node has left its cluster", dir.display())]
+    Erase {
+        /// The data directory.
+        dir: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
     /// A file of a webhook target can't be used.
     #[error(transparent)]
     Webhook(WebhookConfigError),

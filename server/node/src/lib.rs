@@ -26,8 +26,10 @@ mod error;
 pub mod files;
 mod listeners;
 mod origin;
+mod peers;
 mod probe;
 mod recorder;
+mod retirement;
 mod running;
 mod services;
 mod settings;
@@ -35,5 +37,6 @@ mod shortage;
 mod starting;
 
 pub use error::NodeError;
+pub use peers::JoinLogin;
 pub use running::{Node, StopReason};
 pub use starting::{StartingNode, TOKEN_FILE};

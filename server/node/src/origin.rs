@@ -71,7 +71,10 @@ fn refuse_to_guess(config: &Config) -> Result<(), NodeError> {
 /// Whether the node would bootstrap a cluster only because its directory has never held a member. The directory need
 /// not be empty: a new disk has `lost+found`, and an attempt to join leaves files.
 pub(crate) fn guesses(config: &Config) -> bool {
-    !config.dir.join(DECIDED_FILE).exists() && config.join.is_none() && !config.founders_said
+    !config.dir.join(DECIDED_FILE).exists()
+        && config.join.is_none()
+        && !config.founders_said
+        && config.peers.is_empty()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A running node and its graceful shutdown: clients are drained first, then core stops, and the admin listener last.
 
-use crate::{config::Config, shortage};
+use crate::{config::Config, retirement, shortage};
 use rondel_admin::serve::AdminServer;
 use rondel_core::node::{Cluster, NodeState};
 use rondel_server::Guard;
@@ -55,10 +55,43 @@ impl Node {
     /// Shuts the node down, after at most ten seconds for requests in progress.
     ///
     /// With [`StopReason::Left`], it also waits up to a minute for the cluster to remove the node.
-    pub async fn stop(self, reason: StopReason) {
+    pub async fn stop(mut self, reason: StopReason) {
+        self.stop_serving(reason).await;
+        self.close().await;
+    }
+
+    /// Stops a node that has left, like [`stop`](Self::stop), and returns what its process is to do.
+    ///
+    /// With `cluster.peers`, the next start joins as a new node. So this one waits for `requested`, or its supervisor would
+    /// restart it and undo the decommissioning. If the node had left before its start, the result is to restart at once.
+    pub async fn retire(mut self, requested: impl Future<Output = ()>) -> StopReason {
+        self.stop_serving(StopReason::Left).await;
+        let mut reason = StopReason::Left;
+
+        if let Some(departure) = self.cluster.departure().filter(|_| !self.config.peers.is_empty()) {
+            let is_reusable = departure.is_empty
+                && retirement::mark(&self.config.dir)
+                    .inspect_err(|error| tracing::warn!(%error, "cannot mark the data directory as empty"))
+                    .is_ok();
+            if is_reusable && departure.was_earlier {
+                reason = StopReason::Restart;
+            } else {
+                tracing::info!(
+                    rejoins_at_next_start = is_reusable,
+                    "this node has left, and waits to be stopped"
+                );
+                requested.await;
+            }
+        }
+
+        self.close().await;
+        reason
+    }
+
+    async fn stop_serving(&mut self, reason: StopReason) {
         let env = self.cluster.env();
         self.stop_clients.send_replace(true);
-        if env.timeout(DRAIN_TIMEOUT, self.clients_drained).await.is_err() {
+        if env.timeout(DRAIN_TIMEOUT, &mut self.clients_drained).await.is_err() {
             tracing::warn!("aborting client requests that did not finish within {DRAIN_TIMEOUT:?}");
         }
         // Counters that are not saved in time are lost, as if the node had been killed.
@@ -67,6 +100,10 @@ impl Node {
             tracing::info!("this node has left its cluster; its data directory can be removed");
         }
         self.cluster.shutdown().await;
+    }
+
+    async fn close(self) {
+        let env = self.cluster.env();
         drop(self.admin);
         if env.timeout(SETTLE_TIMEOUT, self.guard.flush_audit()).await.is_err() {
             tracing::warn!(

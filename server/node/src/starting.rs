@@ -12,15 +12,19 @@ use crate::{
         listen_for_clients,
     },
     origin::guesses,
+    peers::{AdminPeers, JoinLogin},
     probe,
     recorder::recorder,
-    services,
+    retirement, services,
     settings::{node_config, s3_api_config, s3_config},
 };
 use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_access::Access;
-use rondel_admin::serve::{AdminServer, KeyFile, LogFilter, StartedNode, StatusCache};
+use rondel_admin::{
+    client::AdminClient,
+    serve::{AdminServer, KeyFile, LogFilter, StartedNode, StatusCache},
+};
 use rondel_core::{
     env::Env,
     node::{Builder, Cluster, NodeState, StartPhase},
@@ -66,6 +70,7 @@ pub struct StartingNode {
     launcher: Option<Arc<dyn Launcher>>,
     commit: Option<&'static str>,
     log_filter: Option<Arc<dyn LogFilter>>,
+    join_login: JoinLogin,
 }
 
 impl StartingNode {
@@ -119,6 +124,7 @@ impl StartingNode {
             launcher: None,
             commit: None,
             log_filter: None,
+            join_login: || Ok(AdminClient::default()),
         })
     }
 
@@ -138,6 +144,12 @@ impl StartingNode {
     #[must_use]
     pub fn with_log_filter(self, filter: Arc<dyn LogFilter>) -> Self {
         Self { log_filter: Some(filter), ..self }
+    }
+
+    /// Sets the credentials with which the node joins its `cluster.peers` while security is on.
+    #[must_use]
+    pub fn with_join_login(self, join_login: JoinLogin) -> Self {
+        Self { join_login, ..self }
     }
 
     /// Returns the recorder of the node's metrics, for those of the program.
@@ -163,7 +175,20 @@ impl StartingNode {
         if guesses(&config) && config.cluster.port() != 0 {
             probe::refuse(&env, &config).await?;
         }
-        let started = self.builder.start().await;
+
+        let mut builder = self.builder.rebalance_automatically(config.auto_rebalance);
+        if !config.peers.is_empty() {
+            retirement::erase_if_marked(&env, &config.dir)
+                .map_err(|source| NodeError::Erase { dir: config.dir.clone(), source })?;
+            builder = builder.discover(Arc::new(AdminPeers::new(
+                &env,
+                &config,
+                admin.peer_state(),
+                self.join_login,
+            )));
+        }
+
+        let started = builder.start().await;
         let cluster =
             started.map_err(|source| NodeError::Start { dir: config.dir.clone(), source: source.into() })?;
         let launcher = self.launcher.filter(|_| config.runs_scripts);
@@ -220,7 +245,7 @@ impl StartingNode {
         admin.attach(parts);
         env.worker("certificate-reload").spawn((tls, access), |(tls, access)| tls.keep(access));
         node.targets.watch_files(&env, &*self.recorder);
-        if let Some(token) = cluster.join_token() {
+        if let Some(token) = cluster.join_token().filter(|_| config.peers.is_empty()) {
             save_token(&config.dir, &token)?;
         }
         let address_of = |key| {

@@ -156,6 +156,9 @@ pub struct Plan {
     /// `POST /v1/cluster/commit-accepting-loss` commits the plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub register_loss: Option<RegisterLoss>,
+    /// A member whose disk has too little room for the data that it would receive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks_room: Option<String>,
 }
 
 /// The effect of a plan on one member.

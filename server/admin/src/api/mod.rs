@@ -20,6 +20,7 @@ pub mod links;
 pub mod logs;
 pub mod master_keys;
 pub mod network;
+pub mod peers;
 pub mod quotas;
 pub mod registers;
 pub mod repair;

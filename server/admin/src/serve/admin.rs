@@ -36,6 +36,9 @@ pub(crate) trait AdminService: Send + Sync + 'static {
     /// Returns the node's health.
     fn health(&self) -> Health;
 
+    /// Returns why an orchestrator must still wait for a node that serves.
+    fn unready_reason(&self) -> impl Future<Output = Option<String>> + Send;
+
     /// Returns the health of each capability that is in use.
     fn capabilities(&self) -> Vec<Capability>;
 
@@ -114,6 +117,8 @@ async fn index(headers: HeaderMap) -> Response {
 #[derive(Deserialize)]
 struct HealthQuery {
     capability: Option<String>,
+    #[serde(default)]
+    complete: bool,
 }
 
 async fn health<S: AdminService>(
@@ -121,6 +126,11 @@ async fn health<S: AdminService>(
     Query(query): Query<HealthQuery>,
 ) -> Response {
     let mut health = service.health();
+    if query.complete && health.serving {
+        health.reason = service.unready_reason().await;
+        health.serving = health.reason.is_none();
+    }
+
     if let Some(name) = query.capability.map(|name| name.to_ascii_lowercase()) {
         if !capabilities::NAMES.contains(&name.as_str()) {
             let advice = format!("ask for one of: {}", capabilities::NAMES.join(", "));
@@ -213,6 +223,10 @@ mod tests {
             Health { serving: self.serving, reason, withdrawn: false, forming: false, warnings: Vec::new() }
         }
 
+        async fn unready_reason(&self) -> Option<String> {
+            Some("it is catching up".into())
+        }
+
         fn capabilities(&self) -> Vec<Capability> {
             Vec::new()
         }
@@ -252,6 +266,12 @@ mod tests {
             served.unwrap();
             answers
         })
+    }
+
+    #[test]
+    fn only_the_complete_check_waits_for_the_data() {
+        let answers = ask(true, ["/health", "/health?complete=true"]);
+        assert_eq!(answers.map(|answer| answer.status.as_u16()), [200, 503]);
     }
 
     #[test]

@@ -40,6 +40,7 @@ const WITH_UNCONFIRMED_VOTERS: &str = "start the voters that are down, and try a
 /// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
+        .route_for_everybody("/peer", get(peer_state))
         .route(View, "/v1/cluster", get(members))
         .route(Operate, "/v1/cluster/stage", post(stage))
         .route(Operate, "/v1/cluster/clear", post(clear))
@@ -198,7 +199,9 @@ async fn plan(State(node): State<Arc<NodeAdmin>>) -> Answer<Plan> {
     let cluster = running(&node)?;
     let plan = refused(&node, cluster, cluster.plan().await).await?;
     let register_loss = registers::loss(&node, cluster, cluster.planned_register_loss().await);
-    let mut plan = Plan { register_loss, ..Names::of_members(cluster).plan(&plan) };
+    let names = Names::of_members(cluster);
+    let lacks_room = cluster.planned_lack_of_room().await.map(|node| names.of(node));
+    let mut plan = Plan { register_loss, lacks_room, ..names.plan(&plan) };
     plan.staged.extend(ring_wishes(cluster).await);
     Ok(Json(plan))
 }
@@ -254,6 +257,10 @@ pub(super) async fn explained<T>(
         },
         None => ChangeError::Undecided(why).into(),
     })
+}
+
+async fn peer_state(State(node): State<Arc<NodeAdmin>>) -> Json<crate::api::peers::PeerState> {
+    Json(node.peer_state.borrow().clone())
 }
 
 async fn token(State(node): State<Arc<NodeAdmin>>) -> Answer<Token> {
@@ -464,6 +471,7 @@ impl Names {
             under_replicated: plan.under_replicated as u64,
             sharing_zones: plan.sharing_zones as u64,
             register_loss: None,
+            lacks_room: None,
         }
     }
 }

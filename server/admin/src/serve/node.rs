@@ -84,6 +84,7 @@ pub(crate) struct NodeAdmin {
     group_search: GroupSearch,
     s3_backlogs: BacklogCache,
     pub(super) network: NetworkProber,
+    pub(super) peer_state: watch::Sender<crate::api::peers::PeerState>,
     /// Held while the node answers `/may-stop`.
     pub(super) stop_probe: tokio::sync::Mutex<Option<super::availability::StopSurvey>>,
     /// The members for which a hints gauge has been published.
@@ -138,6 +139,7 @@ impl NodeAdmin {
             group_search: GroupSearch::default(),
             s3_backlogs: BacklogCache::default(),
             network: NetworkProber::default(),
+            peer_state: watch::Sender::default(),
             stop_probe: tokio::sync::Mutex::default(),
             hinted: Mutex::default(),
             recorder,
@@ -406,6 +408,9 @@ impl AdminService for NodeAdmin {
 
     fn health(&self) -> Health {
         match self.cluster() {
+            Some(cluster) if cluster.departure().is_some() => {
+                Health { reason: Some("it has left its cluster".into()), ..health(&NodeState::Stopped) }
+            }
             Some(cluster) => {
                 let mut health = health(&cluster.state().borrow());
                 // The node still forwards requests, but any that reads its disk may hang too.
@@ -417,6 +422,10 @@ impl AdminService for NodeAdmin {
             }
             None => starting(&self.phase.borrow()),
         }
+    }
+
+    async fn unready_reason(&self) -> Option<String> {
+        self.cluster()?.readiness().await.err().map(|error| error.to_string())
     }
 
     fn capabilities(&self) -> Vec<crate::api::capabilities::Capability> {

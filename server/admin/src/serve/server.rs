@@ -18,7 +18,7 @@ use super::{
     quotas, s3, search, security,
     status_rpc::StatusCache,
 };
-use crate::rules::LINK_LAG_MAX_S_DEFAULT;
+use crate::{api::peers::PeerState, rules::LINK_LAG_MAX_S_DEFAULT};
 use axum::{Router, extract::connect_info::Connected, middleware::from_fn_with_state, serve::IncomingStream};
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
@@ -198,6 +198,12 @@ impl AdminServer {
         let context = (status, self.node.clone(), cluster.clone());
         env.worker("status-report").spawn(context, |(status, node, cluster)| status.keep(node, cluster));
         open_socket(&env, &self.authorizer, self.routes.clone(), self.stop.subscribe());
+    }
+
+    /// Returns the sender that sets the answer of `/peer`.
+    #[must_use]
+    pub fn peer_state(&self) -> watch::Sender<PeerState> {
+        self.node.peer_state.clone()
     }
 
     /// Returns a function that renders all metrics of the node in Prometheus' text format.

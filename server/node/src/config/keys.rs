@@ -165,6 +165,21 @@ pub const KEYS: &[Key] = &[
                 cluster yet.",
     },
     Key {
+        name: "cluster.peers",
+        kind: Kind::Seeds,
+        default: "",
+        about: "All nodes of the cluster, including this one, each with the port of its listen.admin. A name may have \
+            several addresses. A node without data joins their cluster by itself. If all are empty and cluster.founders \
+            is set, one of them founds the cluster.",
+    },
+    Key {
+        name: "cluster.auto_rebalance",
+        kind: Kind::Choice(&["false", "true"]),
+        default: "false",
+        about: "Whether new members get their share of the data without `rondel cluster commit`, and members without a \
+            zone get their configured one. It takes effect once all members have it.",
+    },
+    Key {
         name: "cluster.seed",
         kind: Kind::Seeds,
         default: "",

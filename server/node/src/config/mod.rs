@@ -7,6 +7,7 @@ mod filter;
 mod key_file;
 mod keys;
 mod layers;
+mod peers;
 mod s3_remotes;
 mod value;
 mod webhooks;
@@ -73,6 +74,9 @@ pub struct Config {
     pub(crate) join: Option<Join>,
     /// The hosts at which this node looks for members that have moved.
     pub(crate) seeds: Vec<HostPort>,
+    /// The admin listeners at which a node without data looks for its cluster.
+    pub(crate) peers: Vec<HostPort>,
+    pub(crate) auto_rebalance: bool,
     /// The name of a new cluster.
     pub(crate) cluster_name: String,
     /// The number of initial members of a new cluster.
@@ -282,10 +286,9 @@ impl Config {
                 Some(path) => Join::File(PathBuf::from(path)),
                 None => Join::Token(text),
             }),
-            seeds: layers
-                .get("cluster.seed")
-                .and_then(|(value, _)| HostPort::parse_list(&value.to_string()).ok())
-                .unwrap_or_default(),
+            seeds: peers::seeds(&layers),
+            peers: peers::peers(&layers),
+            auto_rebalance: text(&layers, "cluster.auto_rebalance").as_deref() == Some("true"),
             cluster_name: text(&layers, "cluster.name").unwrap_or_default(),
             founders: number(&layers, "cluster.founders"),
             founders_said: is_said(&layers, "cluster.founders"),
@@ -409,7 +412,11 @@ fn check_together(layers: &mut Layers) {
     layers.require_in_sections("s3_remotes.", &["urls", "credentials_file"]);
     key_file::check(layers);
     advertise::check(layers);
-    if text(layers, "cluster.join").is_some() && number::<u64>(layers, "cluster.founders") > 1 {
+    peers::check(layers);
+    if text(layers, "cluster.join").is_some()
+        && number::<u64>(layers, "cluster.founders") > 1
+        && peers::peers(layers).is_empty()
+    {
         let text = "is set, and so is cluster.join; a node either starts a cluster or joins one";
         layers.complain_about("cluster.founders", text.into());
     }

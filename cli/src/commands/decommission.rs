@@ -1,0 +1,175 @@
+//! `rondel cluster decommission`: stages, plans and commits the leaving of nodes, and waits for it. It can be repeated.
+
+use super::cluster::{change, get};
+use crate::{
+    failure::{Kind, failure_of, kind},
+    output::{Output, Report, message},
+    rt,
+    targets::AdminHosts,
+};
+use clap::Args;
+use rondel_admin::api::{
+    cluster::{Commit, Member, Members, Plan, PlannedMember, Wish},
+    status::{DOWN, Status},
+};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+    time::Duration,
+};
+
+const POLL_EVERY: Duration = Duration::from_secs(1);
+const MEMBERS_PATH: &str = "/v1/cluster";
+
+#[derive(Args, Debug)]
+pub(crate) struct DecommissionOptions {
+    /// The names of the nodes
+    #[arg(required = true)]
+    nodes: Vec<String>,
+    /// Skip the names that no member has, such as those of nodes that have left
+    #[arg(long)]
+    ignore_missing: bool,
+    #[command(flatten)]
+    hosts: AdminHosts,
+}
+
+#[derive(Serialize)]
+struct DecommissionReport {
+    left: Vec<String>,
+}
+
+impl DecommissionOptions {
+    pub(super) async fn run(self, output: Output) -> anyhow::Result<()> {
+        let cluster: Members = get(&self.hosts, MEMBERS_PATH).await?;
+        let is_missing = |name: &&String| !cluster.members.iter().any(|member| member.name == **name);
+        if let Some(name) = self.nodes.iter().find(is_missing).filter(|_| !self.ignore_missing) {
+            let advice =
+                "`rondel cluster members` lists the names; if the node has left, add --ignore-missing";
+            return Err(failure_of(Kind::NotFound, format!("there is no member `{name}`"), advice));
+        }
+
+        let status: Status = get(&self.hosts, "/v1/status").await?;
+        if self.nodes.contains(&status.node.name) && self.hosts.resolve()?.len() <= 1 {
+            let problem = format!("{} can't report on its own removal", status.node.name);
+            return Err(failure_of(Kind::Usage, problem, "ask a node that stays, with --admin"));
+        }
+
+        let leavers: Vec<&Member> =
+            cluster.members.iter().filter(|member| self.nodes.contains(&member.name)).collect();
+        let wishes: Vec<Wish> = leavers
+            .iter()
+            .filter(|member| !matches!(member.status.as_str(), "leaving" | "exiting"))
+            .map(|member| Wish::Leave { node: member.name.clone(), forced: false })
+            .collect();
+        if !wishes.is_empty() {
+            refuse_other_changes(&cluster.staged, &wishes)?;
+            check_members_are_up(&status)?;
+            if let Err(error) = self.commit(&wishes, &cluster.staged, output).await {
+                // Otherwise the next commit of an operator would remove the nodes after all.
+                if self.unstage(&wishes).await.is_err() {
+                    output.warn("the nodes may still be staged to leave: see `rondel cluster members`");
+                }
+                return Err(error);
+            }
+        }
+
+        self.wait_until_gone(&leavers, output).await?;
+        Ok(output.report(&DecommissionReport {
+            left: leavers.iter().map(|member| member.name.clone()).collect(),
+        })?)
+    }
+
+    async fn commit(&self, wishes: &[Wish], staged: &[Wish], output: Output) -> anyhow::Result<()> {
+        for wish in wishes.iter().filter(|wish| !staged.contains(wish)) {
+            change::<Value>(&self.hosts, "/v1/cluster/stage", wish).await?;
+        }
+        let plan: Plan = change(&self.hosts, "/v1/cluster/plan", &json!({})).await?;
+        refuse_other_changes(&plan.staged, wishes)?;
+        if let Some(name) = &plan.lacks_room {
+            return Err(failure_of(
+                Kind::Conflict,
+                format!("the disk of {name} has too little room for its new data; nothing was changed"),
+                "enlarge the remaining disks first",
+            ));
+        }
+
+        let zones_after = count_zones(&plan, |member| member.slots_after);
+        if zones_after < count_zones(&plan, |member| member.slots_before).min(plan.replicas.into()) {
+            output.warn("the remaining nodes are in fewer zones than a key has replicas");
+        }
+        change::<Value>(&self.hosts, "/v1/cluster/commit", &Commit { plan: Some(plan.plan) }).await?;
+        Ok(())
+    }
+
+    async fn unstage(&self, wishes: &[Wish]) -> anyhow::Result<()> {
+        let staged = get::<Members>(&self.hosts, MEMBERS_PATH).await?.staged;
+        refuse_other_changes(&staged, wishes)?;
+        if !staged.is_empty() {
+            change::<Value>(&self.hosts, "/v1/cluster/clear", &json!({})).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_until_gone(&self, leavers: &[&Member], output: Output) -> anyhow::Result<()> {
+        let mut last_progress = String::new();
+        loop {
+            let progress = match get::<Members>(&self.hosts, MEMBERS_PATH).await {
+                Ok(Members { mut members, .. }) => {
+                    members.retain(|member| leavers.iter().any(|leaver| leaver.id == member.id));
+                    if members.is_empty() {
+                        return Ok(());
+                    }
+                    let slots: u64 = members.iter().map(|member| member.leaving).sum();
+                    format!("nodes that have yet to leave: {}; slots to hand off: {slots}", members.len())
+                }
+                Err(error) if kind(&error) == Kind::Unavailable => message(&error),
+                Err(error) => return Err(error),
+            };
+
+            if progress != last_progress {
+                output.note(format_args!("waiting: {progress}"));
+                last_progress = progress;
+            }
+            rt::sleep(POLL_EVERY).await;
+        }
+    }
+}
+
+impl Report for DecommissionReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        match &self.left[..] {
+            [] => writeln!(out, "none of these nodes is a member"),
+            names => writeln!(out, "decommissioned: {}", names.join(", ")),
+        }
+    }
+}
+
+fn check_members_are_up(status: &Status) -> anyhow::Result<()> {
+    match status.members.iter().find(|member| member.state == DOWN) {
+        Some(member) => Err(failure_of(
+            Kind::Conflict,
+            format!("{} is down, so the handoff could not finish; nothing was changed", member.name),
+            "start it, or remove it with `rondel cluster leave --force` if it is permanently lost",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// A commit would also apply whatever else is staged.
+fn refuse_other_changes(staged: &[Wish], own: &[Wish]) -> anyhow::Result<()> {
+    match staged.iter().find(|wish| !own.contains(wish)) {
+        Some(other) => Err(failure_of(
+            Kind::Conflict,
+            format!("another change is staged: {other}"),
+            "commit it, or discard it with `rondel cluster clear`",
+        )),
+        None => Ok(()),
+    }
+}
+
+fn count_zones(plan: &Plan, slots_of: fn(&PlannedMember) -> u64) -> usize {
+    let owners = plan.members.iter().filter(|member| slots_of(member) > 0);
+    owners.map(|member| &member.zone).collect::<BTreeSet<_>>().len()
+}
