@@ -132,7 +132,8 @@ impl Delivery {
         while let Some(slice) = rows.next().await? {
             let hints = slice.into_iter().filter_map(|(row, value)| walk.hint(row, value));
             let reach = walk.reach();
-            if !reach.up(self.node) {
+            // A node whose release lacks this service must still get the hints of the others.
+            if !reach.up(self.node) && !reach.knows_nothing_of_it(self.node) {
                 return Ok(false);
             }
 
