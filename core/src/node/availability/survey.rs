@@ -4,8 +4,11 @@ use super::replicas::{MemberFaults, ReplicaFault};
 use crate::{
     consensus::DecidedState,
     dispatch::StoreCondition,
-    node::{Node, NodeState, reports::transfers::bytes_to_receive},
-    reply::FailureCode,
+    node::{
+        Node, NodeState,
+        reports::transfers::{AskReport, bytes_to_receive},
+    },
+    reply::{Failure, FailureCode},
     ring::Placement,
     topology::Topology,
 };
@@ -114,20 +117,29 @@ impl Node {
 
     pub(super) async fn survey_conditions(self: &Arc<Self>, topology: &Topology) -> ConditionSurvey {
         let others = topology.members.keys().copied().filter(|node| *node != self.shared.me);
-        let replies =
-            join_all(others.map(|node| async move { (node, self.ask(node, &AskCondition {}).await) })).await;
+        let replies = join_all(others.map(|node| async move { (node, self.condition_of(node).await) })).await;
 
         let mut survey =
             ConditionSurvey { conditions: BTreeMap::new(), faults: self.member_faults(topology) };
         survey.add(self.shared.me, self.condition());
         for (node, reply) in replies {
             match reply {
-                Ok(condition) => survey.add(node, condition),
-                // Gossip is all that is known of an earlier release.
-                Err(failure) if failure.code == FailureCode::Unsupported => {}
+                Ok(Some(condition)) => survey.add(node, condition),
+                Ok(None) => {}
                 Err(_) => survey.blame(node, ReplicaFault::Down),
             }
         }
         survey
+    }
+
+    /// Returns `None` for a running member of an earlier release, of which only its gossip is known.
+    async fn condition_of(&self, node: NodeId) -> Result<Option<MemberCondition>, Failure> {
+        match self.ask(node, &AskCondition {}).await {
+            // This refusal comes from the handshake, and does not show that the member still runs.
+            Err(failure) if failure.code == FailureCode::Unsupported => {
+                self.ask(node, &AskReport {}).await.map(|_| None)
+            }
+            reply => reply.map(Some),
+        }
     }
 }
