@@ -92,13 +92,17 @@ impl Acceptor {
 
     /// Returns the record to persist before the next reply, if it has changed since the last call.
     pub(super) fn take_changed(&mut self) -> Option<Record> {
-        std::mem::take(&mut self.changed).then(|| Record {
+        std::mem::take(&mut self.changed).then(|| self.record())
+    }
+
+    pub(super) fn record(&self) -> Record {
+        Record {
             owner: self.me,
             state: DecidedState::clone(self.chain.state()),
             root: self.chain.root(),
             promised: self.promised,
             accepted: self.accepted.clone(),
-        })
+        }
     }
 
     pub(super) fn prepare(&mut self, ask: &Prepare) -> PrepareReply {

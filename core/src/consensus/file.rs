@@ -17,7 +17,7 @@ use super::{
     state::Root,
 };
 use crate::{
-    durable::{Durable, DurableError},
+    durable::{Durable, DurableError, is_missing_or_truncated},
     env::Disk,
     membership::DataDirError,
     ring::Occupant,
@@ -114,6 +114,28 @@ impl DecidedFile {
             Ok(false) => self.write(record),
             Err(error) => Err(DataDirError::of_file(self.snapshot.path(), error)),
         }
+    }
+
+    /// Whether another program has deleted or truncated the snapshot or its log.
+    pub(crate) fn is_lost(&self) -> bool {
+        is_missing_or_truncated(&*self.disk, self.snapshot.path())
+            || self.log.as_ref().is_some_and(Log::is_lost)
+    }
+
+    /// Writes both files anew, unless a later record than this one is durable.
+    pub(crate) fn restore(&mut self, record: &Record) -> Result<(), DurableError> {
+        if self.last.is_some_and(|last| last != (record.root, id_of(record))) {
+            return Ok(());
+        }
+
+        // An empty log beside the earlier snapshot would forget votes, so the snapshot comes first.
+        self.last = None;
+        self.snapshot = Durable::create(self.disk.clone(), self.snapshot.path(), record)?;
+        if self.log.as_ref().is_some_and(Log::is_lost) {
+            self.log = Some(Log::create(&*self.disk, &log_path(self.snapshot.path()))?);
+        }
+        self.continue_from(record);
+        Ok(())
     }
 
     /// Returns false if the record needs a snapshot.

@@ -133,6 +133,11 @@ impl Replica {
         self.acceptor.chain().state()
     }
 
+    /// Returns the current state and votes.
+    pub(crate) fn record(&self) -> Record {
+        self.acceptor.record()
+    }
+
     /// The hash of the last state that the node has learnt.
     #[must_use]
     pub fn root(&self) -> super::Root {

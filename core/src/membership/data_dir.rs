@@ -15,7 +15,7 @@ pub use error::DataDirError;
 pub use verify::{StateFileReport, verify_state_files};
 
 use crate::{
-    durable::{Durable, draft_of},
+    durable::{Durable, DurableError, draft_of, is_missing_or_truncated},
     env::{Disk, Env},
     membership::certificate::{Certificate, KEY_SEED_BYTES},
     store::{RowKey, Store, TableId},
@@ -175,17 +175,24 @@ impl DataDir {
         self.path.join(SAFEGUARDS)
     }
 
-    /// Returns the names of the state files that exist. A node never deletes one of them. Blocks on the disk.
-    pub(crate) fn state_files(&self) -> io::Result<Vec<&'static str>> {
-        let mut present = Vec::new();
-        for name in [IDENTITY, BOOT, DECIDED, DECIDED_LOG, LAYOUTS, SAFEGUARDS] {
-            match self.disk.open(&self.path.join(name), false) {
-                Ok(_) => present.push(name),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
+    /// Writes the identity and the boot record anew if their files are lost, and returns whether any was. Blocks on the disk.
+    pub(crate) fn restore_files(&self) -> Result<bool, DurableError> {
+        let lost =
+            |name| Some(self.path.join(name)).filter(|path| is_missing_or_truncated(&*self.disk, path));
+        let identity_path = lost(IDENTITY);
+        let boot_path = lost(BOOT);
+        if identity_path.is_none() && boot_path.is_none() {
+            return Ok(false);
         }
-        Ok(present)
+
+        let mut boot = self.boot();
+        if let Some(path) = identity_path {
+            Durable::create(self.disk(), &path, &self.identity)?;
+        }
+        if let Some(path) = boot_path {
+            boot.0 = Durable::create(self.disk(), &path, &boot.1)?;
+        }
+        Ok(true)
     }
 
     /// The node that the directory belongs to.

@@ -578,6 +578,7 @@ impl Node {
         }
         self.shared.master.end().await;
         self.consensus.driver.end().await;
+        self.restore_state_files().await;
         self.data.release();
         tracing::info!(node = %self.shared.me, "the node has stopped");
     }

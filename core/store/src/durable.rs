@@ -189,6 +189,15 @@ pub fn is_intact(disk: &dyn Disk, path: &Path) -> Result<bool, DurableError> {
     Ok(Contents::read(&*file, path)?.is_intact())
 }
 
+/// Returns whether a record file is missing, or has lost its end.
+#[must_use]
+pub fn is_missing_or_truncated(disk: &dyn Disk, path: &Path) -> bool {
+    match disk.open(path, false).and_then(|file| file.len()) {
+        Ok(len) => capacity_of_file(len).is_none(),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
 /// Fills `out` from `offset`, and returns `false` if a bad block prevents that. Transient errors are retried.
 ///
 /// # Errors

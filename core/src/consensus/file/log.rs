@@ -41,7 +41,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Durably creates an empty log. No snapshot that needs a log may be on disk.
+    /// Durably creates an empty log. The snapshot on disk must not depend on an existing one.
     pub(super) fn create(disk: &dyn Disk, path: &Path) -> Result<Self, DurableError> {
         let created = || {
             let file = disk.open(path, true)?;
@@ -65,6 +65,11 @@ impl Log {
 
         let Contents { file, records, end, .. } = contents;
         Ok((Self { file, path: path.to_owned(), next: Some((snapshot, end)) }, records))
+    }
+
+    /// Whether another program has deleted or truncated the file.
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.file.is_at(&self.path), Ok(false)) || self.file.len().is_ok_and(|len| len < FILE_BYTES)
     }
 
     /// Continues a new snapshot, which must be durable.

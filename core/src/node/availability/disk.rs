@@ -1,12 +1,11 @@
 //! Watches this node's disk and store, and publishes their condition.
 
 use crate::{
-    cause::Cause,
     dispatch::StoreCondition,
     membership::data_dir::MARK_TABLE,
     node::{Cluster, Node},
     store::{Admission, RangeQuery},
-    vnode::service::items_table,
+    vnode::{schema::layout_book::LayoutBook, service::items_table},
 };
 use rondel_proto::id::Position;
 use std::{
@@ -24,6 +23,8 @@ const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct DiskMonitor {
     reserve_bytes: u64,
+    /// The schema versions at the node's start. Later changes only forget versions, so this copy can replace a lost file.
+    pub(super) layouts: Arc<LayoutBook>,
     /// The writes of state files. On an idle node, only they reveal a hung sync.
     pub(in crate::node) writes: OperationCounter,
     probes: OperationCounter,
@@ -46,8 +47,13 @@ struct StallDetector {
 }
 
 impl DiskMonitor {
-    pub(in crate::node) fn new(reserve_bytes: u64) -> Self {
-        Self { reserve_bytes, writes: OperationCounter::default(), probes: OperationCounter::default() }
+    pub(in crate::node) fn new(reserve_bytes: u64, layouts: LayoutBook) -> Self {
+        Self {
+            reserve_bytes,
+            layouts: Arc::new(layouts),
+            writes: OperationCounter::default(),
+            probes: OperationCounter::default(),
+        }
     }
 }
 
@@ -129,19 +135,12 @@ impl Node {
         }
     }
 
-    /// Reveals what no write does: blocked reader threads, and deleted state files, without which the node can't restart.
+    /// Reveals what no write does: blocked reader threads, and lost state files.
     pub(in crate::node) async fn run_disk_probe(self: Arc<Self>) {
         let env = &self.shared.env;
-        let mut state_files: Vec<&str> = Vec::new();
         loop {
-            let data = self.data.clone();
-            if let Ok(Ok(present)) = self.disk.probes.watch(env.block(move || data.state_files())).await {
-                if let Some(name) = state_files.iter().find(|name| !present.contains(name)) {
-                    self.fail(&format!("{}: its file `{name}` was deleted", Cause::DirectoryUnwritable));
-                }
-                state_files = present;
-            }
             env.sleep(PROBE_EVERY).await;
+            self.disk.probes.watch(self.restore_state_files()).await;
 
             // The range is empty, so the read only waits for a reader thread.
             let empty = RangeQuery {

@@ -5,4 +5,5 @@ pub(super) mod readiness;
 pub(super) mod replacement;
 pub(super) mod replicas;
 pub(super) mod safe_stop;
+mod state_files;
 pub(super) mod survey;

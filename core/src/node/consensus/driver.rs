@@ -11,6 +11,7 @@ use crate::{
         AnyDelta, AnyProposal, ChangeId, Decided, DecidedFile, DecidedState, Delta, Effect, LearnError,
         Record, Recovery, Replica, Reply, Report, Request, Root, StatePull, StatePullReply,
     },
+    durable::DurableError,
     env::Rng,
     membership::DataDirError,
     node::Node,
@@ -92,6 +93,26 @@ impl ConsensusDriver {
     /// Returns the message that brings a peer at epoch `since` up to date.
     pub(crate) async fn news(&self, since: Epoch) -> Decided {
         self.driver.lock().await.replica.news(since)
+    }
+
+    /// Writes the consensus state anew if its files are lost, and returns whether they were.
+    pub(crate) async fn restore_files(&self, node: &Node) -> Result<bool, DurableError> {
+        let env = &node.shared.env;
+        let file = self.driver.lock().await.file.clone();
+        if !env
+            .block(move || file.lock().unwrap_or_else(PoisonError::into_inner).is_lost())
+            .await
+            .unwrap_or(false)
+        {
+            return Ok(false);
+        }
+
+        let driver = self.driver.lock().await;
+        let file = driver.file.clone();
+        let record = driver.replica.record();
+        let restore =
+            move || file.lock().unwrap_or_else(PoisonError::into_inner).restore(&record).map(|()| true);
+        env.block(restore).await.unwrap_or(Ok(false))
     }
 
     /// Stops taking part in consensus.

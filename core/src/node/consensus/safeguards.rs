@@ -53,7 +53,8 @@ pub(crate) struct Branch {
 /// The safeguards of a running node.
 pub(crate) struct SafeguardsFile {
     current: watch::Sender<Arc<Safeguards>>,
-    writing: Mutex<()>,
+    /// Held while the file is written.
+    pub(in crate::node) writing: Mutex<()>,
 }
 
 impl SafeguardsFile {

@@ -19,14 +19,14 @@ use rondel_proto::id::Position;
 use std::{io, sync::Arc};
 
 /// Checks the services against the schema versions in the data directory and the cluster state, and records new
-/// versions.
+/// versions. Returns the directory's record.
 pub(crate) async fn enter(
     env: &Env,
     data: &DataDir,
     store: &Arc<dyn Store>,
     services: &mut [ErasedService],
     decided: &DecidedState,
-) -> Result<(), StartError> {
+) -> Result<LayoutBook, StartError> {
     let (disk, path) = (data.disk(), data.layouts_path());
     let of_file = |error| DataDirError::of_file(&path, error);
     let open = {
@@ -54,16 +54,18 @@ pub(crate) async fn enter(
     reindex::outdate_other_builds(&**store, services).await?;
     former::number(services, |service| decided.layouts_of(service));
     if book == before {
-        return Ok(());
+        return Ok(book);
     }
     let written = {
+        let book = book.clone();
         let path = path.clone();
         env.block(move || match file {
             Some(mut file) => file.write(&book),
             None => Durable::create(disk, &path, &book).map(drop),
         })
     };
-    Ok(written.await?.map_err(of_file)?)
+    written.await?.map_err(of_file)?;
+    Ok(book)
 }
 
 /// Records that all rows of a service have this schema version, so that later builds need not know the others.

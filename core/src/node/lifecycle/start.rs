@@ -363,7 +363,7 @@ impl Builder {
         let (replica, file) =
             take_part(&env, &config, &data, &safeguards, [&transport, &bulk], &phase, peers.as_deref())
                 .await?;
-        schema_check::enter(&env, &data, &durable, &mut services, replica.state()).await?;
+        let layouts = schema_check::enter(&env, &data, &durable, &mut services, replica.state()).await?;
         let (hello, services) = (hello_of(&data, &services), Arc::new(services));
         let token = joining::token_of(&env, &data, replica.state()).await?;
         let hints = Arc::new(HintLedger::default());
@@ -430,7 +430,7 @@ impl Builder {
         let node = Arc::new(Node {
             shared: Arc::new(Shared::new(parts)),
             life: Life::default(),
-            disk: crate::node::availability::disk::DiskMonitor::new(config.store.disk_reserve_bytes),
+            disk: crate::node::availability::disk::DiskMonitor::new(config.store.disk_reserve_bytes, layouts),
             reluctance: Reluctance::new(&env, data.started_often()),
             time,
             peer_times: PeerTimes::default(),

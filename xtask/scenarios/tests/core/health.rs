@@ -2,8 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
-use super::releases::{assert_says, wait};
+use super::releases::{assert_says, upgrade, wait};
 use rondel_core::{
+    consensus::RingChange,
     node::{ReplicaFault, UnsafeStopError},
     prelude::*,
     register::Register,
@@ -300,19 +301,60 @@ fn a_disk_whose_reads_hang_is_reported() {
 }
 
 #[test]
-fn a_node_whose_state_file_is_deleted_stops_counting_as_a_replica() {
-    for name in ["identity", "decided"] {
+fn all_nodes_restart_after_their_state_files_were_deleted_or_truncated() {
+    for (truncates, stops_at_once) in [(false, false), (true, false), (false, true)] {
         run(3, async |cluster, node| {
-            let sick = cluster.node(2).await;
-            wait(cluster, 6).await;
-            sick.env().disk().remove(&Path::new(DATA_DIR).join(name)).unwrap();
+            // This raises the cluster's format to one with a consensus log.
+            node.stage_ring_change(RingChange::Partitions(16)).await.unwrap();
+            wait(cluster, 1).await;
 
-            wait(cluster, 10).await;
-            assert_eq!(causes(&node), ["node-2 is down"]);
-            assert_says(
-                &sick.table::<Tally>().add("key").await.unwrap_err(),
-                &format!("`{name}` was deleted"),
-            );
+            for number in 0..3 {
+                let disk = cluster.node(number).await.env().disk();
+                for name in ["identity", "boot", "decided", "decided.log", "layouts"] {
+                    let path = Path::new(DATA_DIR).join(name);
+                    let harmed = if truncates {
+                        disk.open(&path, false).unwrap().set_len(0)
+                    } else {
+                        disk.remove(&path)
+                    };
+                    harmed.unwrap();
+                }
+            }
+            node.set_maintenance(true).await.unwrap();
+
+            for number in 0..3 {
+                if stops_at_once { cluster.stop(number).await } else { wait(cluster, 2).await }
+            }
+            (0..3).for_each(|number| cluster.restart(number));
+            wait(cluster, 15).await;
+            let node = cluster.node(0).await;
+            assert!(node.replacement_policy().is_maintenance);
+            assert_whole(&node, 1).await;
         });
     }
+}
+
+#[wire]
+struct Novelty {}
+
+impl Register for Novelty {
+    const NAME: &'static str = "novelties";
+}
+
+#[test]
+fn a_node_whose_release_lacks_a_service_gets_the_hints_of_the_others() {
+    run(3, async |cluster, _| {
+        upgrade(cluster, &[0, 1], |node| {
+            node.register::<Novelty>().table::<Tally>(Durable).register::<Flag>()
+        })
+        .await;
+        cluster.stop(2).await;
+        let node = cluster.node(0).await;
+        write_all(&node).await;
+
+        cluster.start(2);
+        wait(cluster, 20).await;
+        assert_eq!(node.status().members.iter().map(|member| member.hints).sum::<u64>(), 0);
+        assert_eq!(node.may_stop(node.node()).await, Ok(()));
+    });
 }
