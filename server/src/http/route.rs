@@ -42,7 +42,8 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     let is_poll = matches!(route, Some(Route::Feed(FeedResource::Next(_))));
 
     let mut observed = http.guard.slow_log().observe(Api::Http, kind, began, Some(&head.headers));
-    if is_poll {
+    // A health check that fails is no failed request.
+    if is_poll || matches!(route, Some(Route::Riak(Resource::Ping))) {
         observed.exempt();
     }
 

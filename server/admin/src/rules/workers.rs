@@ -2,13 +2,18 @@
 
 use super::{
     Finding,
-    Severity::{Critical, Warning},
+    Severity::{Critical, Note, Warning},
     sentence,
 };
 use crate::api::{
     status::NodeStatus,
     workers::{FAILING, RESTARTED, STOPPED, WorkerReport},
 };
+
+/// The errors of these workers say why the cluster does not act, which an operator must know before acting in its place.
+const AUTOMATIC_CHANGES: [&str; 2] = ["auto-replace", "auto-rebalance"];
+/// They try again within this time, so an older error is over.
+const RETRY_WITHIN_S: u64 = 35;
 
 pub(super) fn findings(node: &NodeStatus) -> impl Iterator<Item = Finding> {
     // On a node that is out of service, errors are only a consequence.
@@ -49,6 +54,12 @@ fn finding(node: &str, worker: &WorkerReport) -> Option<Finding> {
             panic,
             "restart the node, and report the bug with the node's log",
         ),
+        _ if AUTOMATIC_CHANGES.contains(&name.as_str()) && age_s < RETRY_WITHIN_S => Finding::new(
+            (Note, "automation-waits"),
+            failure,
+            format!("The worker {name} of {node} has found this {age_s} s ago."),
+            "remove the cause; the cluster then goes on by itself",
+        ),
         _ => return None,
     };
     Some(finding)
@@ -58,6 +69,21 @@ fn finding(node: &str, worker: &WorkerReport) -> Option<Finding> {
 mod tests {
     use super::*;
     use crate::api::workers::HEALTHY;
+
+    #[test]
+    fn a_recent_refusal_to_replace_a_member_is_reported_at_once() {
+        let found = [5, 60].map(|age_s| {
+            let failure = Some("n4 is not replaced".to_owned());
+            let worker = WorkerReport {
+                name: "auto-replace".into(),
+                failure,
+                failure_age_s: Some(age_s),
+                ..Default::default()
+            };
+            finding("node1", &worker).map(|found| found.what)
+        });
+        assert_eq!(found, [Some("n4 is not replaced".into()), None]);
+    }
 
     #[test]
     fn each_unhealthy_state_has_a_rule_that_quotes_the_failure() {
