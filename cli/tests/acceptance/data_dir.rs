@@ -415,10 +415,10 @@ fn flip_first_record(segment: &Path) {
     corrupt_beyond_repair(segment, RECORDS_AT);
 }
 
-/// Corrupts a byte of a log segment, and the same one in the next two pages. A start would repair a single page.
+/// Corrupts a byte of a log segment, and the same one in the next four pages, which defeats parity and tail copy.
 pub(crate) fn corrupt_beyond_repair(segment: &Path, offset: usize) {
     let mut bytes = fs::read(segment).unwrap();
-    for (byte, mask) in bytes.iter_mut().skip(offset).step_by(4096).zip([0xff, 0x0f, 0x33]) {
+    for (byte, mask) in bytes.iter_mut().skip(offset).step_by(4096).zip([0xff, 0x0f, 0x33, 0x55, 0x11]) {
         *byte ^= mask;
     }
     fs::write(segment, bytes).unwrap();

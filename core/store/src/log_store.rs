@@ -82,6 +82,8 @@ struct Log {
     waits: AtomicBool,
     /// Whether `waits` is due to a full disk, as opposed to a lack of file descriptors.
     lacks_room: AtomicBool,
+    /// Held while the log task runs.
+    writing: tokio::sync::Mutex<()>,
     /// Serializes folds.
     folding: tokio::sync::Mutex<()>,
     collector: Collector,
@@ -199,6 +201,7 @@ impl LogStore {
             pause_owed_us: AtomicU64::new(0),
             waits: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
+            writing: tokio::sync::Mutex::default(),
             folding: tokio::sync::Mutex::default(),
             collector: Collector::new(files.live_values()),
             flush_asked: AtomicBool::new(false),
@@ -241,47 +244,64 @@ impl LogStore {
 
 /// The log task.
 impl Log {
-    async fn write(self: Arc<Self>, mut writer: Writer) {
+    async fn write(self: Arc<Self>, writer: Writer) {
+        let _writing = self.writing.lock().await;
+        if let Err(error) = self.write_until_closed(writer).await {
+            self.serving.fail(error);
+        }
+        self.written.notify_waiters();
+    }
+
+    async fn write_until_closed(&self, mut writer: Writer) -> Result<(), StoreError> {
+        let env = &self.serving.env;
         let mut courtesy = Courtesy::default();
         loop {
             // Check the state before the queue: a batch applied in between leaves a pending wakeup.
             let taking = self.serving.view.taking();
             if taking == Taking::Stopped {
-                break;
+                return Ok(());
             }
-            let rests_until = self.queue().rests_until(self.serving.config.lazy_sync_within);
-            if let Some(until) =
-                rests_until.filter(|until| taking == Taking::Yes && self.serving.env.now() < *until)
-            {
-                // The next iteration handles both a wakeup and a timeout.
-                let _ = self.serving.env.timeout_at(until, self.write.notified()).await;
+            if writer.copy_due().is_some_and(|due| due <= env.now()) {
+                writer = self.copy_tail(writer).await?;
                 continue;
             }
-            courtesy.give_way(&self.serving.env, || self.queue().rows());
+
+            let rests_until = self.queue().rests_until(self.serving.config.lazy_sync_within);
+            if let Some(until) = rests_until.filter(|until| taking == Taking::Yes && env.now() < *until) {
+                // The next iteration handles both a wakeup and a timeout.
+                let _ = env.timeout_at(until, self.write.notified()).await;
+                continue;
+            }
+
+            courtesy.give_way(env, || self.queue().rows());
             let group = self.queue().take_group();
             let Some(last) = group.last().map(|batch| batch.number) else {
                 if taking == Taking::Closed {
-                    break;
+                    return self.copy_tail(writer).await.map(drop);
                 }
-                self.write.notified().await;
+                match writer.copy_due() {
+                    Some(due) => _ = env.timeout_at(due, self.write.notified()).await,
+                    None => self.write.notified().await,
+                }
                 continue;
             };
+
             let batches = group.len() as u64;
-            match self.append(writer, group).await {
-                Ok((back, written)) => {
-                    writer = back;
-                    self.note_written(batches, &written);
-                    // Report the group only after its fsync, or a power failure could undo an acknowledged write.
-                    self.serving.publish_durable(Lsn(last - self.base));
-                    self.written.notify_waiters();
-                }
-                Err(error) => {
-                    self.serving.fail(error);
-                    break;
-                }
-            }
+            let written;
+            (writer, written) = self.append(writer, group).await?;
+            self.note_written(batches, &written);
+            // Report the group only after its fsync, or a power failure could undo an acknowledged write.
+            self.serving.publish_durable(Lsn(last - self.base));
+            self.written.notify_waiters();
         }
-        self.written.notify_waiters();
+    }
+
+    async fn copy_tail(&self, mut writer: Writer) -> Result<Writer, StoreError> {
+        let copy = move || writer.copy_tail().map(|bytes| (writer, bytes)).map_err(append_error);
+        let (writer, bytes) = self.serving.block_thread(copy).await?;
+
+        self.serving.counts.written_bytes.fetch_add(bytes, Relaxed);
+        Ok(writer)
     }
 
     /// Commits a group. While disk space or file descriptors are lacking it retries, and all later groups wait.

@@ -5,9 +5,10 @@ use super::{
     parity,
     record::{self, Seed},
     segment::{PAGE_BYTES, RECORDS_AT, SegmentFile},
+    tail_copy::TailCopy,
 };
 use crate::reading::{is_of_place, reading};
-use std::{io, ops::Range};
+use std::{collections::BTreeSet, io, ops::Range};
 
 /// After this many bad pages the rest of a segment counts as unreadable, since each may take the disk seconds.
 const BAD_PAGES_MAX: usize = 16;
@@ -21,13 +22,15 @@ pub(super) struct SegmentImage<'a> {
     pub(super) bytes: Vec<u8>,
     /// The indexes of the unreadable pages, in order.
     bad_pages: Vec<usize>,
+    /// The indexes of the pages that are repaired in `bytes`, but not yet in the file.
+    repaired_pages: BTreeSet<usize>,
 }
 
 impl<'a> SegmentImage<'a> {
     pub(super) fn read(file: &'a SegmentFile) -> io::Result<Self> {
         match file.records() {
             Err(error) if is_of_place(&error) => Self::read_by_page(file),
-            bytes => Ok(Self { file, bytes: bytes?, bad_pages: Vec::new() }),
+            bytes => Ok(Self { file, bytes: bytes?, bad_pages: Vec::new(), repaired_pages: BTreeSet::new() }),
         }
     }
 
@@ -51,17 +54,42 @@ impl<'a> SegmentImage<'a> {
         if !bad_pages.is_empty() {
             tracing::error!(file = %file.path().display(), "the log has unreadable sectors; the disk may be failing");
         }
-        Ok(Self { file, bytes, bad_pages })
+        Ok(Self { file, bytes, bad_pages, repaired_pages: BTreeSet::new() })
     }
 
-    /// Repairs `records` as [`parity::repair`] does, and in the file, to which value pointers will refer. Returns
-    /// whether it could.
-    pub(super) fn repair(&mut self, codec: (Seed, &Dictionary), records: Range<usize>) -> io::Result<bool> {
-        let Some(changed) = parity::repair(&mut self.bytes, codec, records) else { return Ok(false) };
+    /// Repairs `records` in memory, as [`parity::repair`] does. Returns whether it could.
+    pub(super) fn repair(&mut self, codec: (Seed, &Dictionary), records: Range<usize>) -> bool {
+        let Some(changed) = parity::repair(&mut self.bytes, codec, records) else { return false };
 
-        self.rewrite(changed.start / PAGE_BYTES..changed.end.div_ceil(PAGE_BYTES))?;
+        self.repaired_pages.extend(changed.start / PAGE_BYTES..changed.end.div_ceil(PAGE_BYTES));
+        true
+    }
+
+    /// Restores the records of `copy` in memory.
+    pub(super) fn restore(&mut self, copy: &TailCopy) {
+        let records = &mut self.bytes[copy.end - copy.records.len()..copy.end];
+        if *records != *copy.records {
+            records.copy_from_slice(&copy.records);
+            self.repaired_pages.insert(copy.end / PAGE_BYTES);
+        }
+    }
+
+    /// Writes the repaired pages to the file, without a sync. Returns whether there were any.
+    pub(super) fn write_repairs(&mut self) -> io::Result<bool> {
+        if self.repaired_pages.is_empty() {
+            return Ok(false);
+        }
+
+        while let Some(page) = self.repaired_pages.pop_first() {
+            self.rewrite(page)?;
+        }
         tracing::error!(file = %self.file.path().display(), "repaired a block of the log; the disk may be failing");
         Ok(true)
+    }
+
+    /// Returns whether the disk could read the page of the offset `at`.
+    pub(super) fn is_readable(&self, at: usize) -> bool {
+        !self.bad_pages.contains(&(at / PAGE_BYTES))
     }
 
     /// Rewrites the unreadable pages before `end`, up to which all records have passed their checksums. A page that
@@ -70,7 +98,8 @@ impl<'a> SegmentImage<'a> {
         while let Some(&page) = self.bad_pages.first()
             && (page + 1) * PAGE_BYTES <= end
         {
-            self.rewrite(page..page + 1)?;
+            self.rewrite(page)?;
+            self.file.bytes.sync()?;
         }
         Ok(())
     }
@@ -82,11 +111,11 @@ impl<'a> SegmentImage<'a> {
         page * PAGE_BYTES < padding.end || self.bytes[padding].iter().any(|byte| *byte != 0)
     }
 
-    /// Writes whole pages, which makes the disk remap a bad sector. A partial write would have to read it.
-    fn rewrite(&mut self, pages: Range<usize>) -> io::Result<()> {
-        let start = pages.start * PAGE_BYTES;
-        self.file.bytes.write_at(RECORDS_AT + start as u64, &self.bytes[start..pages.end * PAGE_BYTES])?;
-        self.bad_pages.retain(|page| !pages.contains(page));
-        self.file.bytes.sync()
+    /// Writes a whole page, which makes the disk remap a bad sector. A partial write would have to read it.
+    fn rewrite(&mut self, page: usize) -> io::Result<()> {
+        let start = page * PAGE_BYTES;
+        self.file.bytes.write_at(RECORDS_AT + start as u64, &self.bytes[start..start + PAGE_BYTES])?;
+        self.bad_pages.retain(|bad| *bad != page);
+        Ok(())
     }
 }

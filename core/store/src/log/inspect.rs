@@ -4,6 +4,7 @@ use super::{
     record::{self, Body},
     recovery::io_error,
     segment::{Header, RECORDS_AT, SegmentFile, Segments},
+    tail_copy::TailCopy,
     walk::SegmentRecords,
 };
 use crate::{
@@ -23,7 +24,7 @@ pub(crate) struct InspectedSegment {
 pub(crate) struct SegmentEnd {
     /// The offset after the last complete group.
     pub(crate) offset: u64,
-    /// The highest batch that any seal after `offset` reports as durable.
+    /// The highest batch that any seal or tail copy after `offset` reports as durable.
     pub(crate) claim: Option<u64>,
 }
 
@@ -91,6 +92,7 @@ impl InspectedSegment {
             }
         }
         let claim = record::greatest_claim(bytes.get(end..).unwrap_or_default(), seed);
+        let claim = claim.max(TailCopy::find(&bytes, end, seed).map(|copy| copy.last));
         Ok(SegmentEnd { offset: RECORDS_AT + end as u64, claim })
     }
 }

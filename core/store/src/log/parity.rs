@@ -48,6 +48,11 @@ impl Parity {
     pub(super) fn page(&self) -> &[u8] {
         &self.page
     }
+
+    /// Returns the records after the last full page, which the parity does not cover.
+    pub(super) fn pending(&self) -> &[u8] {
+        &self.pending
+    }
 }
 
 /// Repairs `records`, which reach from the first unreadable record in `bytes` through the last seal. Returns the range
@@ -103,7 +108,7 @@ fn is_intact(mut records: &[u8], codec: (Seed, &Dictionary)) -> bool {
 }
 
 /// XORs two slices of the same length, by words so that unoptimized builds keep up.
-fn xor(into: &mut [u8], from: &[u8]) {
+pub(super) fn xor(into: &mut [u8], from: &[u8]) {
     let (into_words, into_rest) = into.as_chunks_mut();
     let (from_words, from_rest) = from.as_chunks();
     for (into, from) in into_words.iter_mut().zip(from_words) {

@@ -213,11 +213,18 @@ fn read_plain(bytes: &[u8], seed: Seed) -> Option<Record<'_>> {
 pub(super) fn syndrome(bytes: &[u8], (seed, dictionary): (Seed, &Dictionary)) -> Option<(u32, usize)> {
     let (checksum, checked) = split_u32(bytes)?;
     let (fields, _) = split_u32(checked)?;
-    let (seed, len) = match fields & COMPRESSED {
-        0 => (seed, HEADER_BYTES + fields as usize),
-        _ => (dictionary.seed(seed), 8 + (fields as usize & COMPRESSIBLE_BYTES_MAX)),
-    };
+    let seed = if fields & COMPRESSED == 0 { seed } else { dictionary.seed(seed) };
+    let len = claimed_bytes(bytes)?;
     Some((checksum ^ seed.checksum(bytes.get(4..len)?), len))
+}
+
+/// Returns the unverified size of the record at the start of `bytes`, from its first eight bytes.
+pub(super) fn claimed_bytes(bytes: &[u8]) -> Option<usize> {
+    let (fields, _) = split_u32(bytes.get(4..)?)?;
+    Some(match fields & COMPRESSED {
+        0 => HEADER_BYTES + fields as usize,
+        _ => 8 + (fields as usize & COMPRESSIBLE_BYTES_MAX),
+    })
 }
 
 /// A seal that follows an unreadable record.

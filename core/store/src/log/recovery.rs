@@ -4,8 +4,8 @@
 //! record. That is normally the torn tail of an unacknowledged write. It is a [`Loss`] of acknowledged batches if there
 //! is evidence that a later batch was durable: a later seal, a later segment (started only when all earlier batches are
 //! durable), or a data file that has the batch. The whole ring is then marked lost, and rebuilt from other replicas.
-//! Before that, recovery tries to get past the record: it repairs a bad block from the segment's parity, skips flushed
-//! groups, and corrects single flipped bits.
+//! Before that, recovery tries to get past the record: it repairs a bad block from the segment's parity or tail copy,
+//! skips flushed groups, and corrects single flipped bits. A tail copy is also evidence that its batches were durable.
 //!
 //! Either way, recovery starts a new segment and never appends to the old one. The replayed rows normally become the
 //! oldest memtable, and their segments stay needed until it is flushed. Recovery writes them to the data files itself
@@ -23,6 +23,7 @@ use super::{
     needed::{self, Needed},
     record::{self, Body, Seed},
     segment::{Header, LiveValues, RECORDS_AT, SegmentFile, Segments},
+    tail_copy::TailCopy,
     values,
     walk::SegmentRecords,
 };
@@ -291,7 +292,7 @@ struct Groups {
     end: usize,
     /// The first batch after these groups.
     next: u64,
-    /// The highest batch that a seal after an unreadable record reports as durable, or 0.
+    /// The highest batch that a seal or tail copy after an unreadable record reports as durable, or 0.
     claim: u64,
     /// Whether bad sectors may hide further groups.
     may_continue: bool,
@@ -359,15 +360,29 @@ impl<'a> LogReplay<'a> {
         let mut groups = Groups { newest: 0, end: 0, next: header.first, claim: 0, may_continue: false };
         let mut unreadable = self.read_groups(header, &image.bytes, codec, &mut groups);
 
-        let seals: Vec<_> = record::find_seals(&image.bytes, groups.end, header.seed()).collect();
-        groups.claim = seals.iter().map(|seal| seal.durable).max().unwrap_or(0);
-
         // A torn group must stay torn once the next segment has reused its batch numbers.
         let missing = self.next..following.map_or(u64::MAX, |following| following.first);
-        if let Some(seal) = seals.last().filter(|seal| missing.contains(&seal.last) && seal.end > unreadable)
-            && image.repair(codec, unreadable..seal.end)?
+        let copy = TailCopy::find(&image.bytes, groups.end, header.seed())
+            .filter(|copy| missing.contains(&copy.last));
+        // A bad sector may hide groups that are newer than the copy. Only a following segment would reveal their loss.
+        if let Some(copy) = copy.as_ref().filter(|copy| following.is_some() || image.is_readable(copy.end)) {
+            image.restore(copy);
+            unreadable = self.read_groups(header, &image.bytes, codec, &mut groups);
+        }
+
+        let seals: Vec<_> = record::find_seals(&image.bytes, groups.end, header.seed()).collect();
+        let claims = seals.iter().map(|seal| seal.durable).chain(copy.as_ref().map(|copy| copy.last));
+        groups.claim = claims.max().unwrap_or(0);
+
+        let sealed_end = seals.last().filter(|seal| missing.contains(&seal.last)).map(|seal| seal.end);
+        if let Some(end) = sealed_end.max(copy.map(|copy| copy.end)).filter(|end| *end > unreadable)
+            && image.repair(codec, unreadable..end)
         {
             unreadable = self.read_groups(header, &image.bytes, codec, &mut groups);
+        }
+        // Value pointers will refer to the records in the file.
+        if image.write_repairs()? {
+            file.bytes.sync()?;
         }
         image.remap_before(groups.end)?;
 

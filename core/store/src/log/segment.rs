@@ -11,7 +11,9 @@
 //! speed up only a few fsyncs, so the file grows instead. `fallocate` would not help, since the first write to an
 //! allocated extent also waits for the file system's journal.
 
-use super::{dictionary::Dictionary, needed::Needed, record::Seed, recovery::Tail};
+use super::{
+    dictionary::Dictionary, needed::Needed, record::Seed, recovery::Tail, tail_copy::TRAILER_BYTES_MAX,
+};
 use crate::{
     deleted::{DeletedError, NamedFile},
     reading::{is_of_place, reading},
@@ -43,6 +45,14 @@ const EXCESS_BYTES_MAX: u64 = 256 * LARGE_GROUP_BYTES;
 const READ_BYTES: usize = 256 << 10;
 /// Maximum length of the free list. A log of the default size never has more segments than this in use.
 pub(crate) const FREE_MAX: usize = 32;
+
+/// Smaller segments keep no room for their parity and tail copy, and their files may grow by them.
+const TRAILER_ROOM_FROM_BYTES: u64 = 1 << 20;
+
+/// Returns the bytes that a segment keeps after its records. On a full disk, its file can't grow.
+pub(super) fn trailer_room(segment_bytes: u64) -> u64 {
+    if segment_bytes >= TRAILER_ROOM_FROM_BYTES { TRAILER_BYTES_MAX } else { 0 }
+}
 
 /// A segment header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -505,11 +515,12 @@ impl Segments {
         let used_bytes_max = self.segment_bytes - self.segment_bytes / UNUSED_SHARE;
         // A segment of an earlier incarnation may have live values beyond the point at which recovery stopped.
         let written_here = self.next_number >> 32 << 32..first_needed;
+        let trailer_bytes = trailer_room(self.segment_bytes);
 
         self.live
             .iter()
             .filter(|segment| written_here.contains(&segment.number) && live.contains_key(&segment.number))
-            .map(|segment| (Arc::clone(&segment.file.bytes), RECORDS_AT + segment.bytes))
+            .map(|segment| (Arc::clone(&segment.file.bytes), RECORDS_AT + segment.bytes + trailer_bytes))
             .filter(|(_, used_bytes)| *used_bytes < used_bytes_max)
             .collect()
     }

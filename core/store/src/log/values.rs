@@ -5,6 +5,7 @@ use super::{
     dictionary::Dictionary,
     record::{self, Body, Record, record_bytes},
     recovery::io_error,
+    repair::{is_within_records, repair_retained},
     segment::{Header, OpenSegment, RECORDS_AT, SegmentFile, Segments},
     walk::SegmentRecords,
 };
@@ -24,6 +25,7 @@ use quick_cache::{
 use rondel_env::{Disk, give_way};
 use rustc_hash::FxBuildHasher;
 use std::{
+    collections::BTreeSet,
     fmt, io,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -52,6 +54,8 @@ pub(crate) struct Values {
     segments: Arc<Mutex<Segments>>,
     log: u128,
     open: Cache<u64, OpenSegment, UnitWeighter, FxBuildHasher>,
+    /// The segments whose repair was tried, or `None` if the files must not be changed.
+    repairs: Option<Mutex<BTreeSet<u64>>>,
 }
 
 impl fmt::Debug for Values {
@@ -70,28 +74,61 @@ impl Values {
             .build()
             .expect("every required option is set");
         let open = Cache::with_options(options, UnitWeighter, FxBuildHasher, DefaultLifecycle::default());
-        Self { disk, segments, log, open }
+        Self { disk, segments, log, open, repairs: Some(Mutex::default()) }
     }
 
     /// Opens the value log of a stopped store.
     pub(crate) fn of_stopped(disk: &Arc<dyn Disk>, directory: &Path, log: u128) -> Result<Self, StoreError> {
         let segments =
             Segments::find(Arc::clone(disk), directory, 0, log, |_| true, |_| true).map_err(io_error)?;
-        Ok(Self::new(Arc::clone(disk), Arc::new(Mutex::new(segments)), log))
+        Ok(Self { repairs: None, ..Self::new(Arc::clone(disk), Arc::new(Mutex::new(segments)), log) })
     }
 
     /// Reads the value of `key` at `place`. Returns `None` if the record there is invalid or belongs to another key.
+    /// A bad block of a retained segment is repaired first, if possible.
     ///
     /// # Errors
     /// I/O errors. A missing file, a short file or an unreadable sector yields `None` instead.
     pub(crate) fn read(&self, key: &[u8], place: Place) -> Result<Option<Bytes>, StoreError> {
-        let Some(OpenSegment { file, dictionary }) = self.open(place.segment)? else { return Ok(None) };
+        let Some(segment) = self.open(place.segment)? else { return Ok(None) };
+        match self.read_from(&segment, key, place)? {
+            None if self.try_repair(&segment, place) => self.read_from(&segment, key, place),
+            value => Ok(value),
+        }
+    }
+
+    /// Returns whether the record at `place` may have been repaired, by this reader or a concurrent one.
+    fn try_repair(&self, segment: &OpenSegment, place: Place) -> bool {
+        let Some(repairs) = &self.repairs else { return false };
+        if !self.segments().kept().contains_key(&place.segment) {
+            return false;
+        }
+
+        // The lock makes other readers of the block wait, and keeps at most one segment in memory.
+        let mut tried = repairs.lock().unwrap_or_else(PoisonError::into_inner);
+        if !tried.contains(&place.segment)
+            && !is_within_records(segment, self.header(place.segment).seed(), place)
+        {
+            tried.insert(place.segment);
+            if let Err(error) = repair_retained(&*self.disk, &self.segments, place.segment) {
+                tracing::warn!(%error, segment = place.segment, "cannot repair a log segment");
+            }
+        }
+        true
+    }
+
+    fn read_from(
+        &self,
+        segment: &OpenSegment,
+        key: &[u8],
+        place: Place,
+    ) -> Result<Option<Bytes>, StoreError> {
         let mut bytes = vec![0; place.bytes as usize];
-        match reading(|| file.read_at(u64::from(place.offset), &mut bytes)) {
+        match reading(|| segment.file.read_at(u64::from(place.offset), &mut bytes)) {
             Err(error) if is_gone(&error) => return Ok(None),
             read => read.map_err(io_error)?,
         }
-        Ok(self.value(key, place, &dictionary, bytes))
+        Ok(self.value(key, place, &segment.dictionary, bytes))
     }
 
     /// Like [`Values::read`] for each pointer, with overlapping disk reads.
@@ -131,8 +168,8 @@ impl Values {
     fn read_cached(&self, segment: &OpenSegment, key: &[u8], place: Place) -> Result<Option<Bytes>, NotNow> {
         let mut bytes = vec![0; place.bytes as usize];
         match segment.file.read_now(u64::from(place.offset), &mut bytes) {
-            Ok(true) => Ok(self.value(key, place, &segment.dictionary, bytes)),
-            // The blocking read that follows handles errors.
+            Ok(true) => self.value(key, place, &segment.dictionary, bytes).map(Some).ok_or(NotNow),
+            // The blocking read that follows handles errors, as it does corruption.
             Ok(false) | Err(_) => Err(NotNow),
         }
     }

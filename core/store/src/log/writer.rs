@@ -8,14 +8,15 @@ use super::{
     parity::Parity,
     record,
     recovery::Tail,
-    segment::{PAGE_BYTES, RECORDS_AT, Segments},
+    segment::{PAGE_BYTES, RECORDS_AT, Segments, trailer_room},
+    tail_copy::TailCopy,
 };
 use crate::memtable::Change;
-use rondel_env::Env;
+use rondel_env::{Env, is_shortage};
 use std::{
     io,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// A batch queued for the log.
@@ -27,8 +28,8 @@ pub(crate) struct Batch {
 /// While groups are small, the writer leaves a growing file for a preallocated one after writing `1 / GROWING_SHARE` of
 /// a segment.
 const GROWING_SHARE: u64 = 32;
-/// Smaller segments keep no room for the parity page, and their files may grow by it.
-const PARITY_ROOM_FROM_BYTES: u64 = 1 << 20;
+/// How long records stay in a partly filled page before it is copied. A busy log fills the page sooner.
+const COPY_TAIL_AFTER: Duration = Duration::from_secs(1);
 
 /// Appends groups. One per log.
 pub(crate) struct Writer {
@@ -38,6 +39,8 @@ pub(crate) struct Writer {
     tail: Tail,
     /// The parity of the tail's segment.
     parity: Parity,
+    /// When to copy the last page, or `None` if it has no new records.
+    copy_due: Option<Instant>,
     /// Whether the tail's file was not preallocated, and so grows with each write.
     growing: bool,
     /// The last batch that is durable.
@@ -85,6 +88,7 @@ impl Writer {
             segments,
             config,
             parity: Parity::new(tail.header.seed()),
+            copy_due: None,
             tail,
             growing,
             durable,
@@ -111,13 +115,17 @@ impl Writer {
         let changes = || group.iter().flat_map(|batch| &batch.changes);
         let patches = self.bases.as_ref().map(|bases| bases.patches(changes())).unwrap_or_default();
         let bytes_max = record::group_bytes(changes(), &patches);
+        let trailer_bytes = trailer_room(self.config.segment_bytes);
         // A group larger than a segment gets one to itself, whose file grows.
-        let is_full = self.tail.at > RECORDS_AT && self.tail.at + bytes_max > self.records_end_max();
+        let is_full =
+            self.tail.at > RECORDS_AT && self.tail.at + bytes_max + trailer_bytes > self.config.segment_bytes;
         let rolled = is_full || self.torn || self.can_leave_growing();
+        let copied_bytes = if rolled && trailer_bytes > 0 { self.copy_tail()? } else { 0 };
         if rolled {
             let dictionary = self.encoder.begin_segment(self.config.segment_bytes);
             let tail = self.lock().begin(first.number, dictionary)?;
             self.parity = Parity::new(tail.header.seed());
+            self.copy_due = None;
             self.tail = tail;
             self.growing = is_growing(&self.segments, &self.tail);
             self.torn = false;
@@ -172,11 +180,52 @@ impl Writer {
         let next_wanted = self.advance(bytes);
         self.durable = last.number;
         let saved_bytes = bytes_max.saturating_sub(bytes);
-        Ok(Written { bytes: padded_bytes, saved_bytes, start, lengths, patches, sync, rolled, next_wanted })
+        Ok(Written {
+            bytes: copied_bytes + padded_bytes,
+            saved_bytes,
+            start,
+            lengths,
+            patches,
+            sync,
+            rolled,
+            next_wanted,
+        })
+    }
+
+    /// Returns when [`Writer::copy_tail`] should be called, if it has anything to do.
+    pub(crate) fn copy_due(&self) -> Option<Instant> {
+        self.copy_due
+    }
+
+    /// Writes and syncs a [`TailCopy`] if there are new records, and returns the bytes written. Blocks.
+    ///
+    /// # Errors
+    /// I/O errors, which are fatal. A full disk only leaves the page without a copy.
+    pub(crate) fn copy_tail(&mut self) -> io::Result<u64> {
+        // After a torn write, the parity has records that are not durable.
+        if self.copy_due.take().is_none() || self.torn {
+            return Ok(0);
+        }
+
+        let end = usize::try_from(self.tail.at - RECORDS_AT).map_err(io::Error::other)?;
+        let copy = TailCopy { end, last: self.durable, records: self.parity.pending().to_vec() };
+        let bytes = copy.encode(self.tail.header.seed());
+        match self.tail.file.bytes.write_at(RECORDS_AT + copy.offset() as u64, &bytes) {
+            Err(error) if is_shortage(&error) => return Ok(0),
+            written => written?,
+        }
+
+        self.tail.file.commit()?;
+        Ok(bytes.len() as u64)
     }
 
     /// Moves the tail past a durable group, and returns whether the next segment's file should now be prepared.
     fn advance(&mut self, bytes: u64) -> bool {
+        let fills_page = self.tail.at % PAGE_BYTES as u64 + bytes >= PAGE_BYTES as u64;
+        if fills_page || self.copy_due.is_none() {
+            self.copy_due = Some(self.env.now() + COPY_TAIL_AFTER);
+        }
+
         let was_due = self.tail.at >= self.next_wanted_at();
         self.tail.at += bytes;
         let is_due = self.tail.at >= self.next_wanted_at();
@@ -186,14 +235,6 @@ impl Writer {
         segments.note_written(bytes);
         // A file that was prepared for large groups is empty, and small groups need it filled.
         is_due && (!was_due || (had_large_groups && !segments.has_large_groups()))
-    }
-
-    /// Returns the offset up to which records leave room for padding and parity. On a full disk, the file can't grow.
-    fn records_end_max(&self) -> u64 {
-        match self.config.segment_bytes {
-            bytes @ PARITY_ROOM_FROM_BYTES.. => bytes - 2 * PAGE_BYTES as u64,
-            bytes => bytes,
-        }
     }
 
     /// Returns the offset at which the next segment should be preallocated.

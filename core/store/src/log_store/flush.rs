@@ -107,6 +107,8 @@ impl Log {
         if let Err(error) = self.restore_deleted(&files).await {
             self.serving.fail(error);
         }
+        // A tail copy must not reach a file that the next incarnation has reused.
+        drop(self.writing.lock().await);
         self.serving.close_files(files).await;
     }
 

@@ -414,6 +414,7 @@ fn not_denied(store: &LogStore, numbers: Range<u64>) -> usize {
     numbers.filter(|number| store.peek(&numbered(*number, None).at) != Peek::Known(None)).count()
 }
 
+mod bad_blocks;
 mod compression;
 mod deleted_files;
 mod filters;

@@ -145,7 +145,10 @@ fn a_bulk_load_is_compacted_once_and_only_after_the_store_has_become_idle() {
         // Values stay in the log, and each flush changes nearly every page of the data file.
         let mut config =
             StoreConfig { cache_bytes: 0, backlog_bytes_max: 512 << 10, ..StoreConfig::default() };
-        (config.filter_bytes, config.log.store_files, config.log.segment_bytes) = (16 << 10, 1, 1 << 20);
+        config.filter_bytes = 16 << 10;
+        config.log.store_files = 1;
+        // The load fills four segments. A nearly empty fifth would be collected after the restart, and grow the file.
+        config.log.segment_bytes = 1070 << 10;
         config.log.compact_file_bytes_min = 1100 << 10;
         let open = || LogStore::open(&env, Path::new("/data"), config.clone());
         let store = open().await.unwrap();

@@ -2,6 +2,7 @@
 
 use super::{bad_sector::BadSector, *};
 use rondel_env::Rng;
+use std::ops::ControlFlow;
 
 const PAGE: u64 = PAGE_BYTES as u64;
 
@@ -29,6 +30,21 @@ impl FilledLog {
 
         let last_page = life.writer.position() / PAGE * PAGE;
         Self { machine, rows, last_page }
+    }
+
+    /// Writes one group of `bytes` and its tail copy, and then runs `then`.
+    fn with_tail_copy(bytes: u64, then: impl FnOnce(&mut Life)) -> Self {
+        let mut machine = Machine::new();
+        machine.config.segment_bytes = 1 << 20;
+        machine.config.store_files = 1;
+        let mut life = machine.open();
+
+        let len = usize::try_from(bytes - record_bytes(key(b'a').len(), SEAL)).unwrap();
+        life.append(&[(b'a', len)]);
+        life.writer.copy_tail().unwrap();
+        then(&mut life);
+
+        Self { machine, rows: vec![('a', len)], last_page: RECORDS_AT + bytes / PAGE * PAGE }
     }
 
     fn overwrite(&self, offset: u64, bytes: &[u8]) {
@@ -166,4 +182,69 @@ fn a_torn_group_is_not_repaired_once_its_numbers_are_reused() {
 
     toggle_parity();
     assert_eq!(machine.open().rows(), [('a', ROW), ('c', ROW)]);
+}
+
+/// The ends include a copy of two pages, an empty one, and a seal across a page boundary.
+#[test]
+fn with_a_tail_copy_any_one_page_may_be_zeroed() {
+    for end in [500, PAGE - 1, PAGE, PAGE + 10, 2 * PAGE + 500] {
+        for page in 0..end / PAGE + 4 {
+            let log = FilledLog::with_tail_copy(end, |_| {});
+            assert_eq!(record::find_seals(&log.machine.bytes(0), 0, Seed::new(77, 1 << 32)).count(), 1);
+
+            log.overwrite(RECORDS_AT + page * PAGE, &[0; PAGE_BYTES]);
+            log.assert_complete(&log.machine.open(), end);
+        }
+    }
+}
+
+#[test]
+fn a_tail_copy_proves_the_loss_of_what_it_cannot_restore() {
+    let log = FilledLog::with_tail_copy(2 * PAGE + 500, |_| {});
+    log.overwrite(RECORDS_AT, &[0; 3 * PAGE_BYTES]);
+
+    let segments = crate::log::segments_of(&log.machine.env.disk(), Path::new("/data/log")).unwrap();
+    assert_eq!(segments[0].walk(&mut |_| ControlFlow::Continue(())).unwrap().claim, Some(1));
+    assert_eq!(log.machine.open().loss(), Some(Loss { from: 1, durable: 1 }));
+}
+
+#[test]
+fn a_torn_group_or_a_torn_tail_copy_is_no_loss() {
+    for is_copy_torn in [false, true] {
+        let log = FilledLog::with_tail_copy(500, |life| life.append(&[(b'b', ROW)]));
+        log.machine.damage(0, RECORDS_AT + 520);
+        if is_copy_torn {
+            log.machine.damage(0, RECORDS_AT + 3 * PAGE + 1);
+        }
+
+        log.assert_complete(&log.machine.open(), u64::from(is_copy_torn));
+    }
+}
+
+#[test]
+fn a_tail_copy_is_ignored_once_its_numbers_are_reused() {
+    let log = FilledLog::with_tail_copy(500, |life| {
+        life.append(&[(b'b', ROW)]);
+        life.writer.copy_tail().unwrap();
+    });
+    let toggle_copy = || log.machine.damage(0, RECORDS_AT + 3 * PAGE + 100);
+    log.machine.damage(0, RECORDS_AT + 520);
+    toggle_copy();
+    log.machine.open().append(&[(b'c', ROW)]);
+
+    toggle_copy();
+    assert_eq!(log.machine.open().rows(), [log.rows[0], ('c', ROW)]);
+}
+
+#[test]
+fn an_unreadable_last_page_is_restored_only_if_a_segment_follows() {
+    for (len, is_lost) in [(ROW, true), (1 << 20, false)] {
+        let log = FilledLog::with_tail_copy(500, |life| {
+            life.append(&[(b'b', ROW)]);
+            life.append(&[(b'c', len)]);
+        });
+
+        let life = log.machine.open_on(log.with_bad_sector(log.last_page)).unwrap();
+        assert_eq!(life.loss().is_some(), is_lost);
+    }
 }

@@ -1,0 +1,96 @@
+//! A bad block in the log of a whole store.
+
+use super::*;
+
+const ROWS: u64 = 40;
+const PAGE: u64 = 4096;
+
+#[test]
+fn a_bad_last_block_is_restored_after_a_kill_even_if_writes_trickle_in() {
+    for trickles in [false, true] {
+        let sim = Sim::new(1);
+        let (store, last_page) = sim.run_until(async {
+            let store = open_plain(&sim.node_env(0)).await;
+            let last_page = write_rows(&store).await;
+            for _ in 0..4 {
+                sim.sleep(Duration::from_millis(400)).await;
+                if trickles {
+                    settle(&store, store.apply(vec![numbered(ROWS, None)]).unwrap()).await;
+                }
+            }
+            (store, last_page)
+        });
+        sim.kill(0);
+        drop(store);
+
+        let env = sim.node_env(0);
+        zero_page(&env, last_page);
+        sim.run_until(async { assert_complete(&open_plain(&env).await).await });
+    }
+}
+
+#[test]
+fn an_idle_log_stops_writing() {
+    let sim = Sim::new(2);
+    sim.run_until(async {
+        let store = open_plain(&sim.node_env(0)).await;
+        write_rows(&store).await;
+        // The store also preallocates its next segment in this time.
+        sim.sleep(Duration::from_secs(30)).await;
+
+        let written_bytes = store.stats().written_bytes;
+        sim.sleep(Duration::from_secs(20)).await;
+        assert_eq!(store.stats().written_bytes, written_bytes);
+    });
+}
+
+#[test]
+fn a_read_repairs_a_bad_block_of_a_retained_segment() {
+    for pages_back in 0..4 {
+        let sim = Sim::new(3);
+        let env = sim.node_env(0);
+        sim.run_until(async {
+            let store = open_plain(&env).await;
+            let last_page = write_rows(&store).await;
+            store.close().await.unwrap();
+            drop(store);
+
+            zero_page(&env, last_page - pages_back * PAGE);
+            assert_complete(&open_plain(&env).await).await;
+        });
+    }
+}
+
+async fn open_plain(env: &Env) -> LogStore {
+    let log = LogConfig { segment_bytes: 1 << 20, store_files: 1, ..LogConfig::default() };
+    let config = StoreConfig { log, filter_bytes: 1 << 10, ..StoreConfig::default() };
+    open_as(env, config, Compression::Off).await
+}
+
+fn item(number: u64) -> Write {
+    let at = numbered(number, None).at;
+    let row = Row { tag: RowTag::ITEM, n_val: 3, mine: None, body: Body::Item(vec![7; 280].into()) };
+    Write { value: Some(row.encode(&at)), at }
+}
+
+/// Returns the offset of the page in which the records end.
+async fn write_rows(store: &LogStore) -> u64 {
+    for number in 0..ROWS {
+        settle(store, store.apply(vec![item(number)]).unwrap()).await;
+    }
+    store.log.segments().needed_ends()[0].1 / PAGE * PAGE
+}
+
+fn zero_page(env: &Env, offset: u64) {
+    let file = env.disk().open(Path::new("/data/log/log-000000"), false).unwrap();
+    file.write_at(offset, &[0; 4096]).unwrap();
+    file.sync().unwrap();
+}
+
+async fn assert_complete(store: &LogStore) {
+    assert_eq!(store.recovery().loss, None);
+    for number in 0..ROWS {
+        let Write { at, value } = item(number);
+        assert!(store.read(vec![at]).await.unwrap() == [value], "row {number}");
+    }
+}
