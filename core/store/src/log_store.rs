@@ -424,9 +424,11 @@ impl LogStore {
     ) -> Result<Lsn, StoreError> {
         let (log, bytes, mut look) = (&self.log, bytes_of(&batch), false);
         let has_rows = batch.iter().any(|write| write.at.table.holds_rows());
+        let replaced = log.serving.findings.replaced_by(&batch);
         let lsn = log.serving.view.apply(batch, counts, |lsn, changes| {
             look = queue(&mut log.queue(), log.batch(lsn, changes));
         })?;
+        log.serving.findings.forget(&replaced);
         log.serving.space.took(bytes);
         if has_rows {
             log.has_unflushed_rows.store(true, Relaxed);

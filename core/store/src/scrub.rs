@@ -10,7 +10,7 @@
 mod checkpoint;
 
 use super::{
-    RowKey, StoreError,
+    RowKey, StoreError, Write,
     files::Snapshots,
     key,
     patch::patched,
@@ -25,8 +25,12 @@ use checkpoint::Checkpoint;
 use futures_util::future::join;
 use rondel_env::give_way;
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -41,12 +45,18 @@ const ROWS_PER_TURN: usize = 16;
 const LOGGED_MAX: u64 = 100;
 /// The scrubber pauses while this many corrupt rows await repair.
 const WAITING_MAX: usize = 4096;
+/// Corrupt rows tracked by key per pass. Further ones are only counted.
+const TRACKED_MAX: usize = 4 * WAITING_MAX;
 /// Polling interval while the scrubber is paused.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The known corrupt rows.
 #[derive(Default)]
-pub(super) struct Findings(Mutex<KnownDamage>);
+pub(super) struct Findings {
+    known: Mutex<KnownDamage>,
+    /// Whether the current or the previous pass has findings. It spares writers the lock.
+    is_any: AtomicBool,
+}
 
 #[derive(Default)]
 struct KnownDamage {
@@ -56,6 +66,24 @@ struct KnownDamage {
     in_round: u64,
     repaired: u64,
     waiting: Vec<RowKey>,
+    /// The rows found in the current pass.
+    current: DistinctRows,
+    /// The rows found in the previous pass, and not again since.
+    previous: DistinctRows,
+}
+
+/// Corrupt rows that have not been replaced.
+#[derive(Default)]
+struct DistinctRows {
+    keys: BTreeSet<RowKey>,
+    /// Findings without a key, or beyond [`TRACKED_MAX`].
+    untracked: u64,
+}
+
+impl DistinctRows {
+    fn count(&self) -> u64 {
+        self.keys.len() as u64 + self.untracked
+    }
 }
 
 impl Findings {
@@ -73,7 +101,33 @@ impl Findings {
 
     /// Returns the number of unrepaired corrupt rows.
     pub(super) fn damaged(&self) -> u64 {
-        self.lock().damaged
+        // Either count can be too high: a row may be reported many times, and may be repaired without a write.
+        let known = self.lock();
+        known.damaged.min(known.current.count() + known.previous.count())
+    }
+
+    /// Returns the corrupt rows that `batch` removes, or replaces with complete ones.
+    pub(super) fn replaced_by(&self, batch: &[Write]) -> Vec<RowKey> {
+        if !self.is_any.load(Relaxed) {
+            return Vec::new();
+        }
+
+        let known = self.lock();
+        batch
+            .iter()
+            .filter(|write| known.current.keys.contains(&write.at) || known.previous.keys.contains(&write.at))
+            .filter(|write| write.value.as_ref().is_none_or(|row| is_sound_at(&write.at, row)))
+            .map(|write| write.at.clone())
+            .collect()
+    }
+
+    /// Stops counting `rows`. They stay queued, since a repair also reconciles their index entries.
+    pub(super) fn forget(&self, rows: &[RowKey]) {
+        for at in rows {
+            let mut known = self.lock();
+            known.current.keys.remove(at);
+            known.previous.keys.remove(at);
+        }
     }
 
     /// Takes the rows found since the last call.
@@ -91,6 +145,15 @@ impl Findings {
     /// Records a finding, and returns the count for this pass. A finding without a key is counted but not queued.
     fn add(&self, at: Option<RowKey>) -> u64 {
         let mut known = self.lock();
+        self.is_any.store(true, Relaxed);
+        match &at {
+            Some(at) if known.current.keys.len() < TRACKED_MAX => {
+                known.previous.keys.remove(at);
+                known.current.keys.insert(at.clone());
+            }
+            _ => known.current.untracked += 1,
+        }
+
         known.in_round += 1;
         known.damaged = known.damaged.max(known.in_round.saturating_sub(known.repaired));
         known.waiting.extend(at);
@@ -102,10 +165,13 @@ impl Findings {
         let mut known = self.lock();
         known.damaged = known.in_round.saturating_sub(known.repaired);
         (known.in_round, known.repaired) = (0, 0);
+
+        known.previous = std::mem::take(&mut known.current);
+        self.is_any.store(known.previous.count() > 0, Relaxed);
     }
 
     fn lock(&self) -> MutexGuard<'_, KnownDamage> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -141,8 +207,11 @@ pub(super) struct Scrubbed {
 
 /// Returns whether a row passes its checksum and is not partial. Values of non-row tables have no checksum, and pass.
 pub(super) fn is_sound(key: &Bytes, row: &[u8]) -> bool {
-    key::decode(key)
-        .is_some_and(|at| !at.table.holds_rows() || (Row::is_sound(&at, row) && !Row::is_partial(row)))
+    key::decode(key).is_some_and(|at| is_sound_at(&at, row))
+}
+
+fn is_sound_at(at: &RowKey, row: &[u8]) -> bool {
+    !at.table.holds_rows() || (Row::is_sound(at, row) && !Row::is_partial(row))
 }
 
 /// Resolves a value pointer, or returns `None` if the value is unreadable.

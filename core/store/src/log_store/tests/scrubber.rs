@@ -78,3 +78,30 @@ fn the_scrubber_leaves_no_damaged_row_to_the_next_round() {
         store.close().await.unwrap();
     });
 }
+
+/// Every read of a corrupt register reported it again, and its one repair left the other reports counted.
+#[test]
+fn a_corrupt_row_counts_once_until_it_is_replaced_or_removed() {
+    let sim = Sim::new(15);
+    sim.run_until(async {
+        let store = LogStore::open(&sim.node_env(0), Path::new("/data"), tight(1)).await.unwrap();
+        for number in [1, 2, 1, 2, 1] {
+            store.note_damaged(numbered(number, None).at);
+            assert_eq!(store.found_damaged().len(), 1);
+        }
+        assert_eq!(store.stats().damaged_rows, 2);
+
+        for (is_partial, damaged_rows) in [(true, 2), (false, 1)] {
+            let at = numbered(1, None).at;
+            let tag = RowTag::ITEM.with_partial(is_partial);
+            let row = Row { tag, n_val: 3, mine: None, body: Body::Item("item".into()) };
+            store.apply(vec![Write { value: Some(row.encode(&at)), at }]).unwrap();
+            assert_eq!(store.stats().damaged_rows, damaged_rows);
+        }
+        store.note_repaired();
+        assert_eq!(store.stats().damaged_rows, 1);
+
+        store.apply(vec![numbered(2, None)]).unwrap();
+        assert_eq!(store.stats().damaged_rows, 0);
+    });
+}
