@@ -14,11 +14,13 @@ name: rondel
 
 x-node: &node
   image: rondel
+  pull_policy: never
   entrypoint: [rondel-member]
   command: []
   environment: {FOUNDERS: 3}
   networks: [nodes]
   restart: unless-stopped
+  stop_grace_period: 1m
   ulimits:
     nofile: 65536
 
@@ -28,6 +30,7 @@ services:
     build:
       context: ../..
       dockerfile: deploy/container/Containerfile
+      args: [SOURCE_COMMIT]
     hostname: rondel-0
     ports: ["127.0.0.1:8087:8087", "127.0.0.1:8098:8098", "127.0.0.1:8093:8093"]
     volumes: ["data-0:/var/lib/rondel"]

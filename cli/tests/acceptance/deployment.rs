@@ -43,6 +43,14 @@ fn the_chart_lists_every_configuration_key() {
     assert_eq!(listed.lines().collect::<Vec<_>>(), keys, "update deploy/helm/rondel/keys.txt");
 }
 
+/// A chart can read only the files in its own directory.
+#[test]
+fn the_chart_has_the_current_alerts() {
+    let copy = fs::read_to_string(format!("{CHART}/files/alerts.yml")).unwrap();
+    let is_current = copy == include_str!("../../../deploy/prometheus/alerts.yml");
+    assert!(is_current, "copy deploy/prometheus/alerts.yml to deploy/helm/rondel/files");
+}
+
 #[test]
 fn nested_and_dotted_chart_settings_reach_the_node_and_wrong_ones_fail() {
     if !has_helm() {
@@ -68,6 +76,7 @@ fn nested_and_dotted_chart_settings_reach_the_node_and_wrong_ones_fail() {
         set.map(|key| (key["key"].as_str().unwrap(), key["value"].as_str().unwrap())).collect();
     let expected = [
         ("buckets.default.allow_mult", "false"),
+        ("cluster.auto_rebalance", "true"),
         ("log.level", "debug"),
         ("store.cache_bytes", "536870912"),
         ("store.filter_bytes", "1000000000"),
@@ -78,6 +87,9 @@ fn nested_and_dotted_chart_settings_reach_the_node_and_wrong_ones_fail() {
     for (settings, cause) in [
         ("settings: {store: {cache: 1GiB}}", "unknown key store.cache"),
         ("settings: {log: {level: info}, log.level: debug}", "log.level twice"),
+        ("settings: {listen.admin: '0.0.0.0:9000'}", "must keep the port 8093"),
+        ("replicaCount: 5", "replicaCount"),
+        ("backup: {schedule: '@daily'}", "backup.url"),
     ] {
         let error = self::environment(settings).unwrap_err();
         assert!(error.contains(cause), "{error}");

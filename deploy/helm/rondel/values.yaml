@@ -5,11 +5,16 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The number of nodes. Nodes added later own no data until `rondel cluster commit`. Decommission a node before you scale
-# down: `rondel cluster leave rondel-3`.
+# The number of nodes. New pods get their share of the data, and pods hand it off before they are removed. 0 pauses the cluster.
 replicas: 3
-# The number of initial members. Do not change it after the installation.
+# Deprecated and ignored: a new cluster begins with all its pods.
 founders: 3
+
+zones:
+  # Before Kubernetes 1.35, a pod learns its zone only by reading its Node. This creates a ClusterRole for that.
+  readNodes: false
+  # Whether a pod stays pending rather than crowd a zone. All machines must then have a zone.
+  required: false
 
 storage:
   size: 20Gi
@@ -28,9 +33,9 @@ tls:
   secretName: ""
   clientCertificates: false     # whether users authenticate with certificates of the CA in the secret's ca.crt
 
-# A secret with username, password and ca.crt. In enforcing mode, a node needs it to join, or to rejoin after losing its volume.
-# The user needs `rondel.view` and `rondel.administer`. ca.crt is the output of `rondel security ca`, or the CA that issued
-# tls.crt. Omit the secret for a new cluster, which has no users yet.
+# A secret with username, password and ca.crt. Once security is on, a new or emptied pod needs it to join, and so do the chart's jobs.
+# The user needs `rondel.view`, `rondel.administer` and, to scale down, `rondel.operate`. ca.crt is the output of `rondel security ca`,
+# or the CA that issued tls.crt. Omit the secret for a new cluster, which has no users yet.
 login:
   secretName: ""
 
@@ -51,7 +56,7 @@ settings: {}
 # Additional environment variables for the nodes.
 env: []
 
-# Until `rondel security` is on, any client of an admin listener can change the cluster. So only the nodes can reach it, and
+# Until `rondel security` is on, any client of an admin listener can change the cluster. So only the nodes and jobs can reach it, and
 # the peers listed here in NetworkPolicy syntax, such as Prometheus.
 networkPolicy:
   enabled: true
@@ -60,6 +65,50 @@ networkPolicy:
   # If the list is empty, every pod can.
   clientsFrom: []
 
+backup:
+  schedule: ""                  # in cron syntax, such as "0 * * * *"; no backups if empty
+  url: ""                       # s3://BUCKET/PREFIX, or else:
+  claimName: ""                 # an existing volume claim, for this release alone
+  keep: 30d
+  envSecretName: ""             # a secret with AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+  keySecretName: ""             # a secret with backup.keys, from `rondel backup key generate`
+  restore: false                # suspends the schedule, and restores the latest backup
+  extraVolumes: []              # such as one for AWS_CA_BUNDLE
+  extraVolumeMounts: []
+
+# Resources for Prometheus's operator.
+prometheus:
+  podMonitor: false
+  rules: false                  # they cover all clusters that a Prometheus scrapes, so enable them in one release
+  labels: {}                    # the labels by which your Prometheus selects both
+  loginSecretName: ""           # like login.secretName, for a user with `rondel.view`
+
+# The pods that scale down, back up, restore and test.
+jobs:
+  scaleDown: true               # if false, decommission pods yourself before you lower `replicas`
+  podLabels: {}                 # such as one that keeps a service mesh's sidecar away
+  resources: {}                 # if empty, they request 100m and 128Mi, and are limited to 1Gi
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# How long your Services and load balancers need to notice that a pod has come or gone.
+drainSeconds: 5
+# A stopping pod may spend all but a minute of this time waiting for another pod to receive its data.
+terminationGracePeriodSeconds: 600
+
+podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
+affinity: {}                    # pods avoid each other's machines unless this has a podAntiAffinity
+topologySpreadConstraints: []   # replaces the spreading over zones
+extraVolumes: []
+extraVolumeMounts: []
+
+# Each replaces its default, which meets the Pod Security Standard "restricted" with the user and group 10001. On OpenShift, set
+# `podSecurityContext: {runAsNonRoot: true}`.
+podSecurityContext: {}
+securityContext: {}

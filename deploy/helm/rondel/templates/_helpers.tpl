@@ -1,5 +1,8 @@
 {{- define "rondel.name" -}}
 {{- $name := ternary .Release.Name (printf "%s-rondel" .Release.Name) (contains "rondel" .Release.Name) -}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]*$" $name) }}
+{{- fail "the release's name must begin with a letter and have no dot, because Services are named after it" }}
+{{- end -}}
 {{- $name | trunc 40 | trimSuffix "-" -}}
 {{- end }}
 
@@ -43,4 +46,16 @@ becomes its items with commas between them. A node ignores a variable that names
     {{- $_ := set $.into (print "RONDEL_" $name) (join "," $items) }}
   {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* Prints a map of labels or annotations, whose values must be text. */}}
+{{- define "rondel.strings" -}}
+{{- range $key, $value := . }}
+{{ $key | quote }}: {{ include "rondel.text" $value | quote }}
+{{- end }}
+{{- end }}
+
+{{- /* A wildcard certificate matches only names with at least two labels after the first. */}}
+{{- define "rondel.domain" -}}
+.{{ include "rondel.name" . }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}

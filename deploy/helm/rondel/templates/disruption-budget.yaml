@@ -1,4 +1,4 @@
-# Evict one node at a time. With three replicas, every key stays available.
+# Evict one node at a time. A pod is ready only once it has its data, so every key keeps a majority.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

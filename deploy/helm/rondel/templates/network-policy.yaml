@@ -23,6 +23,10 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "rondel.selector" . | nindent 14 }}
+    - ports: [{port: admin}, {port: pb}]
+      from:
+        - podSelector:
+            matchLabels: {{- include "rondel.jobSelector" . | nindent 14 }}
     {{- with .Values.networkPolicy.adminFrom }}
     - ports: [{port: admin}]
       from: {{- toYaml . | nindent 8 }}

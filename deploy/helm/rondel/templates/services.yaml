@@ -4,7 +4,11 @@ kind: Service
 metadata:
   name: {{ include "rondel.name" . }}
   labels: {{- include "rondel.labels" . | nindent 4 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{- include "rondel.strings" . | indent 4 }}
+  {{- end }}
 spec:
+  type: {{ (.Values.service).type | default "ClusterIP" }}
   selector: {{- include "rondel.selector" . | nindent 4 }}
   ports:
     - {name: pb, port: 8087, targetPort: pb}
@@ -26,10 +30,21 @@ spec:
   ports:
     - {name: pb, port: 8087, targetPort: pb}
     - {name: admin, port: 8093, targetPort: admin}
+---
+# Its name tells a starting pod how many peers it has.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "rondel.name" . }}-size-{{ int .Values.replicas }}
+  labels: {{- include "rondel.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "rondel.selector" . | nindent 4 }}
+  ports:
+    - {name: http, port: 8098, targetPort: http}
 {{- range $number := until (int .Values.replicas) }}
 ---
 # A fixed address for each member, so that restarted pods meet without waiting for DNS caches. If these Services are created
-# again with other addresses, the members find each other by their pods' names, which rondel-member sets as seeds.
+# again with other addresses, the members find each other by their pods' names.
 apiVersion: v1
 kind: Service
 metadata:

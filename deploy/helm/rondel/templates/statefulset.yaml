@@ -1,5 +1,39 @@
-{{- if lt (int .Values.replicas) (int .Values.founders) }}
-{{- fail "replicas must be at least founders: the cluster serves once so many nodes have joined" }}
+{{- $name := include "rondel.name" . }}
+{{- $grace := int (.Values.terminationGracePeriodSeconds | default 600) }}
+{{- $drain := int (.Values.drainSeconds | default 5) }}
+
+{{- /* The chart's own variables give way to `settings`, and both to `env`. */}}
+{{- $variables := dict }}
+{{- include "rondel.variables" (dict "settings" .Values.settings "prefix" "" "into" $variables "files" .Files) }}
+{{- $own := dict "SERVICE" $name "NAMESPACE" .Release.Namespace "DOMAIN" (include "rondel.domain" .) "RONDEL_CLUSTER_AUTO_REBALANCE" "true" }}
+{{- if (.Values.login).secretName }}
+  {{- $_ := set $own "RONDEL_PASSWORD_FILE" "/etc/rondel/login/password" }}
+  {{- /* An operator's certificate is not valid for 127.0.0.1, so commands in the pod must not use TLS. */}}
+  {{- $_ := set $own (ternary "RONDEL_CA" "JOIN_CA" (empty .Values.tls.secretName)) "/etc/rondel/login/ca.crt" }}
+{{- end }}
+{{- if .Values.tls.secretName }}
+  {{- /* FALLBACK_DOMAIN is for a certificate that lists each pod by its short name. */}}
+  {{- $_ := merge $own (dict "FALLBACK_DOMAIN" (printf ".%s-nodes" $name) "RONDEL_TLS_CERT" "/etc/rondel/tls/tls.crt" "RONDEL_TLS_KEY" "/etc/rondel/tls/tls.key") }}
+  {{- if .Values.tls.clientCertificates }}
+    {{- $_ := set $own "RONDEL_TLS_CLIENT_CA" "/etc/rondel/tls/ca.crt" }}
+  {{- end }}
+{{- end }}
+{{- if (.Values.s3).enabled }}
+  {{- $_ := set $own "RONDEL_LISTEN_S3" "0.0.0.0:8080" }}
+{{- end }}
+{{- if (.Values.s3).keySecretName }}
+  {{- $_ := set $own "RONDEL_S3_KEY_FILE" "/etc/rondel/s3-keys/s3.keys" }}
+{{- end }}
+{{- $_ := merge $variables $own }}
+{{- range .Values.env }}
+  {{- $_ := unset $variables .name }}
+{{- end }}
+
+{{- range $listener, $port := dict "admin" 8093 "cluster" 8099 "bulk" 8100 }}
+  {{- $listen := get $variables (print "RONDEL_LISTEN_" (upper $listener)) }}
+  {{- if and $listen (not (hasSuffix (print ":" $port) $listen)) }}
+    {{- fail (printf "listen.%s must keep the port %d, which the probes and Services use" $listener $port) }}
+  {{- end }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -11,99 +45,76 @@ spec:
   serviceName: {{ include "rondel.name" . }}-nodes
   # The initial members become ready only when all of them are running.
   podManagementPolicy: Parallel
+  # Services need a moment to use a pod that has become ready.
+  minReadySeconds: {{ $drain }}
   selector:
     matchLabels: {{- include "rondel.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "rondel.labels" . | nindent 8 }}
+      labels:
+        {{- include "rondel.labels" . | nindent 8 }}
+        {{- include "rondel.strings" .Values.podLabels | indent 8 }}
       {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
+      annotations: {{- include "rondel.strings" . | indent 8 }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
-      # Service link variables would look like configuration keys.
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: 90
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- include "rondel.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ $grace }}
+      {{- if (.Values.zones).readNodes }}
+      serviceAccountName: {{ $name }}
       {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints: {{- toYaml . | nindent 8 }}
+      {{- else }}
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: {{ if (.Values.zones).required }}DoNotSchedule{{ else }}ScheduleAnyway{{ end }}
           labelSelector:
             matchLabels: {{- include "rondel.selector" . | nindent 14 }}
+      {{- end }}
+      affinity:
+        {{- with .Values.affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
+        # A second constraint would not do: the scheduler ignores all of them on machines without a zone.
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "rondel.selector" . | nindent 20 }}
+        {{- end }}
       containers:
         - name: rondel
-          image: "{{ .Values.image.repository }}:{{ include "rondel.text" .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "rondel.container" . | nindent 10 }}
           command: [sh, -euc]
           args:
-            - |
-              host=$(uname -n)
-              until address=$(getent hosts "$host-address"); do
-                echo "waiting for the Service $host-address, which Helm creates for each of its replicas" >&2
-                sleep 1
-              done
-              # Given the name, the node would first wait for it to resolve to the pod's own address.
-              export RONDEL_ADVERTISE_HOST="${address%% *}"
-              # Count the hosts that have such an address. A number in this template would restart all nodes whenever it changed.
-              # Stop at a repeated address, since wildcard DNS resolves every name to the same one.
-              domain=${address##*"$host-address"}
-              export MEMBERS="$FOUNDERS"
-              before=
-              while address=$(getent hosts "${host%-*}-$MEMBERS-address${domain:+$domain.}") && [ "${address%% *}" != "$before" ]; do
-                before=${address%% *}
-                MEMBERS=$((MEMBERS + 1))
-              done
-              # Clients and other nodes verify the certificate against these names.
-              node="$host.$SERVICE-nodes"
-              export RONDEL_TLS_NAMES="$node,$node.$NAMESPACE.svc,$SERVICE,$SERVICE.$NAMESPACE.svc${RONDEL_TLS_NAMES:+,$RONDEL_TLS_NAMES}"
-              # Ring-aware clients connect to each pod by a name that its certificate has.
-              export RONDEL_ADVERTISE_PB="${RONDEL_ADVERTISE_PB:-$node.$NAMESPACE.svc:8087}"
-              exec rondel-member
+            - | {{- include "rondel.script" (dict "files" .Files "name" "start.sh") | nindent 14 }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - | {{- include "rondel.script" (dict "files" .Files "name" "pre-stop.sh") | nindent 20 }}
+                  - pre-stop
+                  # The node keeps a minute for its own shutdown.
+                  - {{ sub $grace (add 60 $drain) | quote }}
+                  - {{ $drain | quote }}
           env:
-            - {name: FOUNDERS, value: {{ .Values.founders | quote }}}
-            # A wildcard certificate matches only names with at least two labels after the first.
-            - {name: DOMAIN, value: .{{ include "rondel.name" . }}-nodes.{{ .Release.Namespace }}.svc}
-            - {name: SERVICE, value: {{ include "rondel.name" . }}}
-            - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
+            - name: OWN_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- if (.Values.zones).readNodes }}
+            - name: MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- end }}
             {{- with (.Values.login).secretName }}
             - name: RONDEL_USER
               valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: username}}
-            - {name: RONDEL_PASSWORD_FILE, value: /etc/rondel/login/password}
-            - {name: RONDEL_CA, value: /etc/rondel/login/ca.crt}
             {{- end }}
-            {{- if .Values.tls.secretName }}
-            # For a certificate that lists each pod by its short name.
-            - {name: FALLBACK_DOMAIN, value: .{{ include "rondel.name" . }}-nodes}
-            - {name: RONDEL_TLS_CERT, value: /etc/rondel/tls/tls.crt}
-            - {name: RONDEL_TLS_KEY, value: /etc/rondel/tls/tls.key}
-            {{- if .Values.tls.clientCertificates }}
-            - {name: RONDEL_TLS_CLIENT_CA, value: /etc/rondel/tls/ca.crt}
-            {{- end }}
-            {{- end }}
-            {{- if (.Values.s3).enabled }}
-            - {name: RONDEL_LISTEN_S3, value: "0.0.0.0:8080"}
-            {{- end }}
-            {{- if (.Values.s3).keySecretName }}
-            - {name: RONDEL_S3_KEY_FILE, value: /etc/rondel/s3-keys/s3.keys}
-            {{- end }}
-            {{- $variables := dict }}
-            {{- include "rondel.variables" (dict "settings" .Values.settings "prefix" "" "into" $variables "files" .Files) }}
             {{- range $name, $value := $variables }}
             - name: {{ $name }}
               value: {{ $value | quote }}
@@ -120,27 +131,32 @@ spec:
             - {name: admin, containerPort: 8093}
             - {name: cluster, containerPort: 8099, protocol: UDP}
             - {name: bulk, containerPort: 8100, protocol: UDP}
-          # A pod has no listener while it looks for its cluster.
+          # A pod has no listener while it waits for DNS.
           startupProbe:
             httpGet: {path: /live, port: admin}
-            periodSeconds: 5
-            failureThreshold: 120
+            periodSeconds: 2
+            failureThreshold: 300
           livenessProbe:
             httpGet: {path: /live, port: admin}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /health, port: admin}
-            periodSeconds: 5
+            httpGet: {path: "/health?complete=true", port: admin}
+            # A node that leaves serves for 15 s after this probe has begun to fail.
+            periodSeconds: 2
+            failureThreshold: 3
             timeoutSeconds: 3
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/rondel}
+            - {name: tmp, mountPath: /tmp}
+            {{- if (.Values.zones).readNodes }}
+            - {name: kubernetes, mountPath: /etc/rondel/kubernetes, readOnly: true}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
             {{- if .Values.tls.secretName }}
             - {name: tls, mountPath: /etc/rondel/tls, readOnly: true}
             {{- end }}
@@ -153,8 +169,18 @@ spec:
             {{- if (.Values.s3).keySecretName }}
             - {name: s3-keys, mountPath: /etc/rondel/s3-keys, readOnly: true}
             {{- end }}
-      {{- if or .Values.tls.secretName (.Values.s3).keySecretName (.Values.login).secretName (.Values.webhooks).secretName }}
       volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- if (.Values.zones).readNodes }}
+        - name: kubernetes
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- with (.Values.s3).keySecretName }}
         - name: s3-keys
           # A missing secret must not keep the key-value store from starting.
@@ -172,7 +198,6 @@ spec:
         - name: login
           secret: {secretName: {{ . | quote }}, defaultMode: 0440}
         {{- end }}
-      {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

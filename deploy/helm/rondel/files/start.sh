@@ -1,0 +1,62 @@
+host=$(uname -n)
+base=${host%-*}
+
+# As PID 1, the shell gets only the signals that it handles.
+trap 'exit 0' TERM INT
+told=
+wait_for() {
+  [ "$1" = "$told" ] || echo "waiting for $1" >&2
+  told=$1
+  sleep 1
+}
+
+until record=$(getent hosts "$host-address"); do
+  wait_for "the Service $host-address: scale with helm upgrade --set replicas=N, which creates it"
+done
+# Given the name, the node would first wait for it to resolve to the pod's own address.
+set -- $record
+export RONDEL_ADVERTISE_HOST="$1"
+suffix=${2#"$host-address"}
+
+# A number in this template would restart all pods whenever it changed, so the name of a Service has it. A failed lookup
+# must not shorten the list of peers.
+exists() { getent hosts "$1${suffix:+$suffix.}" > /dev/null; }
+export MEMBERS=$((${host##*-} + 1))
+until exists "$base-size-$MEMBERS"; do
+  if exists "$base-$MEMBERS-address"; then
+    MEMBERS=$((MEMBERS + 1))
+  else
+    MEMBERS=$((${host##*-} + 1))
+    wait_for "the Service $base-size-N, which tells the number of pods"
+  fi
+done
+export FOUNDERS="$MEMBERS"
+
+case $RONDEL_ADVERTISE_HOST in *:*)
+  for name in PB HTTP S3 ADMIN CLUSTER BULK; do
+    listen=$(printenv "RONDEL_LISTEN_$name") || continue
+    case $listen in 0.0.0.0:*) export "RONDEL_LISTEN_$name=[::]:${listen##*:}" ;; esac
+  done
+esac
+
+# A member keeps its zone, so it starts even while the API server is down.
+account=/etc/rondel/kubernetes
+if [ -z "${OWN_ZONE:-}" ] && [ -n "${MACHINE:-}" ]; then
+  until machine=$(printf 'Authorization: Bearer %s' "$(cat $account/token)" | curl --fail --silent --show-error --max-time 5 \
+    --header @- --cacert $account/ca.crt "https://kubernetes.default.svc/api/v1/nodes/$MACHINE") || [ -e "$RONDEL_NODE_DIR/decided" ]; do
+    wait_for "Kubernetes to tell the zone of $MACHINE"
+  done
+  OWN_ZONE=$(printf '%s' "$machine" | sed -n 's|.*"topology.kubernetes.io/zone": *"\([^"]*\)".*|\1|p' | head -n 1)
+fi
+[ -z "${OWN_ZONE:-}" ] || export RONDEL_NODE_ZONE="${RONDEL_NODE_ZONE:-$OWN_ZONE}"
+
+# Clients and other nodes verify the certificate against these names.
+names=${RONDEL_TLS_NAMES:-}
+for name in "$SERVICE" "$SERVICE-nodes" "$host.$SERVICE-nodes"; do
+  names="$name,$name.$NAMESPACE,$name.$NAMESPACE.svc,$name$suffix${names:+,$names}"
+done
+export RONDEL_TLS_NAMES="$names"
+# Ring-aware clients connect to each pod by a name that its certificate has.
+export RONDEL_ADVERTISE_PB="${RONDEL_ADVERTISE_PB:-$host$DOMAIN:8087}"
+[ -z "${JOIN_CA:-}" ] || export RONDEL_CA="$JOIN_CA"
+exec rondel-member
