@@ -29,8 +29,11 @@ const COLLECTED_AT_ONCE: usize = 32;
 /// Collects tombstones for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>) {
     shared.until_registers_are_used().await;
+
+    // All nodes get here together. An owner that reads during another's removal would write the tombstone back.
+    let stagger = Duration::from_micros((shared.me.0 % 1_000_000) as u64);
     loop {
-        shared.env.sleep(PASS_EVERY).await;
+        shared.env.sleep(PASS_EVERY.saturating_sub(stagger)).await;
 
         let mut outcome = Ok(());
         for service in shared.master.register_services() {
