@@ -261,11 +261,6 @@ impl Log {
             if taking == Taking::Stopped {
                 return Ok(());
             }
-            if writer.copy_due().is_some_and(|due| due <= env.now()) {
-                writer = self.copy_tail(writer).await?;
-                continue;
-            }
-
             let rests_until = self.queue().rests_until(self.serving.config.lazy_sync_within);
             if let Some(until) = rests_until.filter(|until| taking == Taking::Yes && env.now() < *until) {
                 // The next iteration handles both a wakeup and a timeout.
@@ -279,7 +274,9 @@ impl Log {
                 if taking == Taking::Closed {
                     return self.copy_tail(writer).await.map(drop);
                 }
+                // Waiting batches go first: on a slow disk, the copy's sync would double their latency.
                 match writer.copy_due() {
+                    Some(due) if due <= env.now() => writer = self.copy_tail(writer).await?,
                     Some(due) => _ = env.timeout_at(due, self.write.notified()).await,
                     None => self.write.notified().await,
                 }
