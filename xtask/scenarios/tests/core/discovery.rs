@@ -11,7 +11,7 @@ use rondel_core::{
         JoinToken,
         discovery::{EmptyNode, PeerAnswer, PeerSurvey},
     },
-    node::{Founding, Origin, PeerDirectory, ReplicaFault, UnreadyError},
+    node::{Founding, Origin, PeerDirectory},
     prelude::*,
     register::Register,
     ring::Bits,
@@ -189,7 +189,6 @@ fn late_absent_and_emptied_nodes_never_found_a_second_cluster() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
 fn many_random_starts() {
     random_starts(0..1_000);
 }
@@ -210,9 +209,10 @@ fn an_emptied_founder_waits_for_its_peers_and_is_ready_only_with_its_data() {
         cluster.node(1).await.confirm_voters().await.unwrap();
         let node = cluster.node(0).await;
         node.serving().await.unwrap();
-        assert_eq!(node.readiness().await, Err(UnreadyError::Incomplete(ReplicaFault::Unfilled)));
+        node.readiness().await.unwrap_err();
 
         until_ready(cluster, 0..1).await;
+        assert_eq!(node.replica_health().degraded, 0);
         cluster.stop(1).await;
         assert!(node.registers::<Flag>().get("key").await.unwrap().is_some());
     });

@@ -411,9 +411,10 @@ fn a_corrupt_row_stays_queued_when_the_rebuild_worker_panics() {
         assert_eq!(scrubs_and_corrupt_rows(), (1, 1));
 
         nodes.control().crash_workers(0);
-        start(&nodes, 1).await;
-        start(&nodes, 2).await;
-        nodes.control().sleep(Duration::from_secs(6)).await;
+        nodes.start(1);
+        nodes.start(2);
+        // The restarted scrubber rests for ten seconds.
+        nodes.control().sleep(Duration::from_secs(9)).await;
         assert_eq!(scrubs_and_corrupt_rows(), (1, 0), "no second scrub may be needed");
         assert_has_alone(&nodes, 0, |number| vec![value(number)]).await;
     });

@@ -57,6 +57,7 @@ fn a_corrupt_index_is_rebuilt() {
                 assert!(!disk.spoil(how, filter).is_empty());
                 cluster.start(0);
                 node = Node::start(cluster, 0).await;
+                node.cluster.serving().await.unwrap();
                 assert_eq!(node.find("tag_s:books").await.len(), 30, "{how:?}");
             }
         }
