@@ -37,6 +37,7 @@ rondel cluster commit --give-up-consistent
 rondel cluster clear
 rondel cluster leave node2
 rondel cluster leave node2 --force
+rondel cluster decommission node4 node5
 rondel cluster replace node3 node5
 rondel cluster capacity node2 200
 rondel cluster zone node2 east

@@ -56,29 +56,39 @@ impl DecommissionOptions {
             return Err(failure_of(Kind::Usage, problem, "ask a node that stays, with --admin"));
         }
 
-        let leavers: Vec<&Member> =
-            cluster.members.iter().filter(|member| self.nodes.contains(&member.name)).collect();
+        // One of the named nodes may join only while the others hand off their data.
+        let mut left = Vec::new();
+        loop {
+            let Members { mut members, staged, .. } = get(&self.hosts, MEMBERS_PATH).await?;
+            members.retain(|member| self.nodes.contains(&member.name));
+            if members.is_empty() {
+                return Ok(output.report(&DecommissionReport { left })?);
+            }
+
+            self.begin(&members, &staged, output).await?;
+            self.wait_until_gone(&members, output).await?;
+            left.extend(members.into_iter().map(|member| member.name));
+        }
+    }
+
+    async fn begin(&self, leavers: &[Member], staged: &[Wish], output: Output) -> anyhow::Result<()> {
         let wishes: Vec<Wish> = leavers
             .iter()
             .filter(|member| !matches!(member.status.as_str(), "leaving" | "exiting"))
             .map(|member| Wish::Leave { node: member.name.clone(), forced: false })
             .collect();
-        if !wishes.is_empty() {
-            refuse_other_changes(&cluster.staged, &wishes)?;
-            check_members_are_up(&status)?;
-            if let Err(error) = self.commit(&wishes, &cluster.staged, output).await {
-                // Otherwise the next commit of an operator would remove the nodes after all.
-                if self.unstage(&wishes).await.is_err() {
-                    output.warn("the nodes may still be staged to leave: see `rondel cluster members`");
-                }
-                return Err(error);
-            }
+        if wishes.is_empty() {
+            return Ok(());
         }
+        refuse_other_changes(staged, &wishes)?;
+        check_members_are_up(&get(&self.hosts, "/v1/status").await?)?;
 
-        self.wait_until_gone(&leavers, output).await?;
-        Ok(output.report(&DecommissionReport {
-            left: leavers.iter().map(|member| member.name.clone()).collect(),
-        })?)
+        let committed = self.commit(&wishes, staged, output).await;
+        // Otherwise the next commit of an operator would remove the nodes after all.
+        if committed.is_err() && self.unstage(&wishes).await.is_err() {
+            output.warn("the nodes may still be staged to leave: see `rondel cluster members`");
+        }
+        committed
     }
 
     async fn commit(&self, wishes: &[Wish], staged: &[Wish], output: Output) -> anyhow::Result<()> {
@@ -112,7 +122,7 @@ impl DecommissionOptions {
         Ok(())
     }
 
-    async fn wait_until_gone(&self, leavers: &[&Member], output: Output) -> anyhow::Result<()> {
+    async fn wait_until_gone(&self, leavers: &[Member], output: Output) -> anyhow::Result<()> {
         let mut last_progress = String::new();
         loop {
             let progress = match get::<Members>(&self.hosts, MEMBERS_PATH).await {
