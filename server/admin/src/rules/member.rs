@@ -86,7 +86,8 @@ fn address_taken(MemberStatus { name, address, .. }: &MemberStatus) -> Finding {
         (Critical, "address-taken"),
         format!("another process answers at the address of {name}, {address}"),
         "Nodes authenticate each other by certificate, so no data is sent there. Fallback nodes take its requests.",
-        "find which process listens there, and stop it or give it another address; then start the member with \
+        "if the member has lost its disk and waits to rejoin, leave it running: its log says what it needs. Otherwise \
+         find which process listens there, and stop it or give it another address; then start the member with \
          the data directory that it joined with",
     )
 }

@@ -100,7 +100,8 @@ impl Finding {
     /// Returns the finding for a node that has no status yet, because it is starting or waits to join.
     pub fn still_starting(host: &str, health: &Health) -> Self {
         let remedy = if health.forming {
-            "start the members that the join token names, and allow UDP in both directions on the ports of \
+            "start the nodes that `cluster.peers` or the join token names. If one refuses this node, run `rondel doctor` and any \
+             other command there. If a running member does not answer, allow UDP in both directions on the ports of \
              `listen.cluster` and `listen.bulk`, with an MTU of at least 1,280: a firewall that admits only TCP blocks them"
         } else {
             "wait, or see its log"
