@@ -23,6 +23,7 @@ pub struct EmptyNode {
 
 /// What is found at a peer's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum PeerAnswer {
     /// Nothing answers, for this reason.
     Silent(String),
