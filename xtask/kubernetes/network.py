@@ -79,6 +79,11 @@ def disconnect(ip: str) -> None:
     run(f"ip -n {ip} link set eth0 down")
 
 
+def use_client_ports(ports: str) -> None:
+    """Sets the range of the clients' source ports, which by default begins at 32768."""
+    Path("/proc/sys/net/ipv4/ip_local_port_range").write_text(ports)
+
+
 def _endpoints(service: Object, pods: list[Object]) -> list[Object]:
     selector = service["spec"].get("selector")
     return [

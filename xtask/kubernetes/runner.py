@@ -4,6 +4,7 @@ import argparse
 import os
 import pickle
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -28,11 +29,13 @@ def main() -> int:
     if os.geteuid() != 0:
         sys.exit("error: run this as root, which it needs to run the pods as their own user")
 
+    # An exception makes `subprocess.run` end the sandbox.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     if options.run:
         stdin = os.dup(0)
         os.set_inheritable(stdin, True)
         job = partial(by_hand.run, builds, not options.no_topology_labels, options.run, Path.cwd(), stdin)
-        return 0 if _run("by-hand", job) else 1
+        return 0 if _run(f"by-hand-{os.getpid()}", job) else 1
 
     passed = [_run(name, partial(TESTS[name], builds)) for name in options.tests or IN_CI]
     return 0 if all(passed) else 1

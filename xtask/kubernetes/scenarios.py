@@ -6,6 +6,7 @@ from .clients import Clients
 from .control_plane import NAMESPACE, is_ready
 from .image import NEW_TAG, OLD_TAG, Build
 from .machines import ZONES
+from .network import use_client_ports
 from .programs import attempt, run
 from .release import STEP_MAX_S, WAIT, Release, wait_for
 
@@ -39,6 +40,10 @@ def lifecycle(builds: dict[str, Build]) -> None:
     clients.assert_nothing_lost()
     assert not clients.failed_steps, f"requests have failed in {clients.failed_steps}"
     _assert_restarts(release, crashed)
+
+    _pause_and_resume(release, builds[NEW_TAG])
+    clients.connect(release.address())
+    clients.assert_nothing_lost()
 
 
 def backup(builds: dict[str, Build]) -> None:
@@ -149,6 +154,9 @@ def _lose_zone(release: Release, clients: Clients) -> list[str]:
             "the lost pods are unready", lambda: sum(map(is_ready, release.pods().values())) == len(survivors)
         )
         wait_for("all survivors have detected the failure", lambda: all(map(has_noticed, survivors)))
+
+    # The lost pods have closed no flow, so a connection that reused the port of one would lead to them.
+    use_client_ports("12000 32767")
     clients.assert_available()
     clients.assert_nothing_lost()
 
@@ -170,6 +178,21 @@ def _scale_too_far(release: Release, build: Build) -> None:
     cluster = json.loads(run("pod-exec rondel-0 rondel cluster members --format=json"))
     assert [member["status"] for member in cluster["members"]] == ["valid"] * len(before), cluster
     assert not cluster["staged"], cluster
+
+
+def _pause_and_resume(release: Release, build: Build) -> None:
+    """A cold start of all pods. Helm refuses values that would leave a member behind, or fail halfway."""
+    size = len(release.pods())
+    release.upgrade("replicas=0")
+    wait_for("all pods have stopped", lambda: not release.pods())
+
+    for value, reason in ((f"replicas={size - 1}", "was paused"), ("storage.size=40Gi", "must stay")):
+        refused = attempt(f"helm upgrade --reuse-values --set={value} rondel", build.chart)
+        assert reason in refused.stderr, refused
+
+    release.upgrade(f"replicas={size}")
+    release.wait_until_settled(size)
+    assert "paused-size" not in run("kubectl get statefulset rondel --output=yaml")
 
 
 def _assert_restarts(release: Release, expected: list[str]) -> None:

@@ -20,7 +20,7 @@ fn run(dir: &Path, script: &mut Command) -> (String, String) {
 fn script(path: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-u").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(path));
-    shell.envs([("DOMAIN", ".n"), ("NAMESPACE", "db"), ("SERVICE", "rondel"), ("OWN_IP", "192.0.2.1")]);
+    shell.envs([("DOMAIN", ".n"), ("NAMESPACE", "db"), ("SERVICE", "rondel")]);
     shell
 }
 
@@ -49,13 +49,13 @@ fn the_wrapper_lists_all_hosts_as_peers_and_leaves_a_configured_address_alone() 
 }
 
 #[test]
-fn a_failed_lookup_does_not_shorten_the_list_of_peers() {
+fn neither_failed_lookups_nor_a_leftover_size_shorten_the_list_of_peers() {
     let host = host();
     program(host.path(), "rondel-member", "echo $MEMBERS $RONDEL_ADVERTISE_HOST $RONDEL_LISTEN_PB");
     let dns = "case $2 in
         rondel-0-address) echo 'fd00::9  rondel-0-address.db.svc.example';;
-        rondel-3-address.*) [ -e $0.failed ] || { touch $0.failed; exit 2; };;
-        rondel-[124]-address.db.svc.example. | rondel-size-5.db.svc.example.) ;;
+        rondel-3-address.*) echo >> $0.calls; [ $(wc -l < $0.calls) -gt 2 ];;
+        rondel-[0124]-address.db.svc.example. | rondel-size-[45].db.svc.example.) ;;
         *) exit 2;;
     esac";
     program(host.path(), "getent", dns);
@@ -81,7 +81,7 @@ fn a_stopping_pod_waits_for_a_peer_that_catches_up_but_not_for_one_that_is_down(
 }
 
 #[test]
-fn a_scale_down_decommissions_the_removed_pods_that_have_not_left() {
+fn a_scale_down_decommissions_the_removed_pods_unless_all_have_left() {
     let host = host();
     let dns = "case $2 in
         kubernetes.default) echo '10.0.0.1  kubernetes.default.svc.example';;
@@ -92,11 +92,12 @@ fn a_scale_down_decommissions_the_removed_pods_that_have_not_left() {
     program(
         host.path(),
         "rondel",
-        "case $* in status*rondel-4.*) echo it has left its cluster;; *) echo $*;; esac",
+        "case $* in status*rondel-5.*) echo it has left its cluster;; *) echo $*;; esac",
     );
     let scaled_to =
         |replicas| run(host.path(), script("helm/rondel/files/scale-down.sh").env("REPLICAS", replicas)).0;
 
-    assert_eq!(scaled_to("3"), "cluster decommission --ignore-missing rondel-3 rondel-5");
+    assert_eq!(scaled_to("3"), "cluster decommission --ignore-missing rondel-3 rondel-4 rondel-5");
+    assert_eq!(scaled_to("5"), "");
     assert_eq!(scaled_to("6"), "");
 }

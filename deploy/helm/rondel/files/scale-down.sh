@@ -7,26 +7,34 @@ done
 set -- $record
 suffix=.$NAMESPACE${2#kubernetes.default}.
 
-# One lost answer must not pass for a missing pod.
+# A name is missing only if three lookups say so while DNS answers for another name.
 exists() {
-  for _ in 1 2 3; do
-    getent hosts "$1$suffix" > /dev/null && return
+  misses=0
+  until getent hosts "$1$suffix" > /dev/null; do
+    if getent hosts kubernetes.default > /dev/null; then misses=$((misses + 1)); else misses=0; fi
+    [ $misses -lt 3 ] || return 1
     sleep 1
   done
-  return 1
 }
 
+# This needs no login, so an operator can also decommission the pods by hand.
+health() { env -u RONDEL_CA rondel status --health --admin "$SERVICE-$1$DOMAIN:8093" 2>&1 || true; }
+
 number=$REPLICAS
+have_left=true
 set --
 while exists "$SERVICE-$number-address"; do
-  # This check needs no login, so an operator can also decommission the pods by hand.
-  case $(env -u RONDEL_CA rondel status --health --admin "$SERVICE-$number$DOMAIN:8093" 2>&1) in
-    *'has left its cluster'*) ;;
-    *) set -- "$@" "$SERVICE-$number" ;;
-  esac
+  case $(health "$number") in *'has left its cluster'*) ;; *) have_left=false ;; esac
+  set -- "$@" "$SERVICE-$number"
   number=$((number + 1))
 done
+! $have_left || exit 0
 
-[ $# -gt 0 ] || exit 0
+case $(health 0) in *'may have a cluster, but does not answer'*)
+  echo "error: the running pods are empty, and the others may hold the data. If the cluster has never formed, uninstall" \
+    "the release, and install it with fewer replicas" >&2
+  exit 1
+esac
+
 rondel cluster decommission --ignore-missing "$@" &
 wait $!

@@ -18,17 +18,21 @@ set -- $record
 export RONDEL_ADVERTISE_HOST="$1"
 suffix=${2#"$host-address"}
 
-# A number in this template would restart all pods whenever it changed, so the name of a Service has it. A failed lookup
-# must not shorten the list of peers.
+# A number in this template would restart all pods whenever it changed, so count the pods' Services. The count must reach a
+# size Service, since a failed lookup must not shorten the list of peers. A failed upgrade can leave smaller ones behind.
 exists() { getent hosts "$1${suffix:+$suffix.}" > /dev/null; }
-export MEMBERS=$((${host##*-} + 1))
-until exists "$base-size-$MEMBERS"; do
-  if exists "$base-$MEMBERS-address"; then
+count_members() {
+  export MEMBERS=$((${host##*-} + 1))
+  has_size=false
+  while :; do
+    exists "$base-size-$MEMBERS" && has_size=true
+    exists "$base-$MEMBERS-address" || exists "$base-$MEMBERS-address" || break
     MEMBERS=$((MEMBERS + 1))
-  else
-    MEMBERS=$((${host##*-} + 1))
-    wait_for "the Service $base-size-N, which tells the number of pods"
-  fi
+  done
+  $has_size && exists "$host-address"
+}
+until count_members; do
+  wait_for "the Service $base-size-N, which tells the number of pods"
 done
 export FOUNDERS="$MEMBERS"
 

@@ -35,11 +35,29 @@
     {{- fail (printf "listen.%s must keep the port %d, which the probes and Services use" $listener $port) }}
   {{- end }}
 {{- end }}
+
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $paused_size := int (dig "metadata" "annotations" "rondel/paused-size" 0 $installed) }}
+{{- if and (gt (int .Values.replicas) 0) (lt (int .Values.replicas) $paused_size) }}
+  {{- fail (printf "the cluster was paused with %d pods: resume it with as many, and scale down afterwards" $paused_size) }}
+{{- end }}
+
+{{- /* Kubernetes would refuse this only after a scale-down has moved the data. It keeps the spelling of such sizes. */}}
+{{- range dig "spec" "volumeClaimTemplates" list $installed }}
+  {{- $sizes := list .spec.resources.requests.storage (toString $.Values.storage.size) | uniq }}
+  {{- if regexMatch "^[1-9][0-9]{0,2}[GT]i [1-9][0-9]{0,2}[GT]i$" (join " " $sizes) }}
+    {{- fail (printf "storage.size must stay %s: see \"Growing the volumes\" in docs/operating/kubernetes.md" (first $sizes)) }}
+  {{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "rondel.name" . }}
   labels: {{- include "rondel.labels" . | nindent 4 }}
+  {{- if eq (int .Values.replicas) 0 }}
+  annotations:
+    rondel/paused-size: {{ max $paused_size (dig "spec" "replicas" 0 $installed) | quote }}
+  {{- end }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "rondel.name" . }}-nodes
