@@ -144,6 +144,7 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut steps = vec![
         Step::new("slow-processes", processes).expecting(TestCount::Exactly(slow_tests::processes().count())),
         script("openapi", built, "xtask/openapi-check", &[])?,
+        script("kubernetes", built, "xtask/kubernetes/check", &[])?,
         script("python-newest", built, "client/python/check", &["--newest"])?,
         Step::new("slow-scenarios", scenarios).expecting(TestCount::Exactly(slow_tests::scenarios().count())),
         Step::new("docs", doc::command(&["--workspace"])?).in_background(),
