@@ -14,7 +14,7 @@ const VOTERS_MIN: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnreadyError {
-    /// The node is about to stop for good.
+    /// The node has handed off its slots, and is about to leave.
     #[error("it is leaving its cluster")]
     Leaving,
     /// The node's replicas are not healthy yet.
