@@ -50,7 +50,8 @@ impl LayoutBook {
     }
 
     pub(super) fn set_beside(&mut self, service: &str, Beside { aside, ahead }: Beside) {
-        let (name, mut shapes) = (Beside::name(service), vec![aside]);
+        let name = Beside::name(service);
+        let mut shapes = vec![aside];
         shapes.extend(ahead.into_iter().flat_map(|(number, shape)| [number, shape]));
         self.set(name, shapes);
     }
