@@ -105,7 +105,8 @@ def _as_user(context: Object, variables: dict[str, str]) -> list[str]:
 def _variables(api: ControlPlane, pod: Object, container: Object) -> dict[str, str]:
     variables: dict[str, str] = {}
     for source in container.get("envFrom", []):
-        entries = volumes.read(api, pod, "secret", source["secretRef"])
+        [(kind, reference)] = source.items()
+        entries = volumes.read(api, pod, kind.removesuffix("Ref"), reference)
         variables |= {name: value.decode() for name, value in entries.items()}
 
     for variable in container.get("env", []):

@@ -23,6 +23,7 @@ suffix=${2#"$host-address"}
 exists() { getent hosts "$1${suffix:+$suffix.}" > /dev/null; }
 count_members() {
   export MEMBERS=$((${host##*-} + 1))
+  [ "$MEMBERS" -ge "${MEMBERS_MIN:-0}" ] || MEMBERS=$MEMBERS_MIN
   has_size=false
   while :; do
     exists "$base-size-$MEMBERS" && has_size=true

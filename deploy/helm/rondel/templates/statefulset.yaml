@@ -122,6 +122,8 @@ spec:
                   # The node keeps a minute for its own shutdown.
                   - {{ sub $grace (add 60 $drain) | quote }}
                   - {{ $drain | quote }}
+          envFrom:
+            - configMapRef: {name: {{ $name }}-size}
           env:
             - name: OWN_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
