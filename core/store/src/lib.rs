@@ -50,7 +50,7 @@ pub use hash_tree::{CellSums, SumChange, cell_of, range_of_cell};
 pub use log::{LogConfig, Loss, Recovery};
 pub use log_store::LogStore;
 pub use memory::MemoryStore;
-pub use meters::{StoreMeters, ValueLogStats};
+pub use meters::{RunStats, StoreMeters, ValueLogStats};
 #[doc(hidden)]
 #[expect(deprecated, reason = "the name is released")]
 pub use mutant::Mutant;
@@ -335,7 +335,7 @@ pub struct StoreConfig {
     /// Rate limit for rebuilding lost rows from other owners, in bytes per second. It grows in proportion to a store of
     /// more than 2 TiB. Default 16 MiB.
     pub refill_bytes_per_s: u64,
-    /// Maximum number of concurrent disk reads. Default 4.
+    /// Maximum number of concurrent disk reads. Default 64.
     pub readers_max: usize,
     /// Configuration of the write-ahead log.
     pub log: LogConfig,
@@ -363,7 +363,7 @@ impl Default for StoreConfig {
             scrub_bytes_per_s: 4 << 20,
             scrub_pause: Duration::from_secs(3600),
             refill_bytes_per_s: 16 << 20,
-            readers_max: 4,
+            readers_max: 64,
             log: LogConfig::default(),
             families: Families::default(),
             meters: StoreMeters::default(),
@@ -583,8 +583,20 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(async move { slice.await.map(ScanSlice::from) })
     }
 
+    /// Like [`Store::range`], but may omit the rows whose timestamp is before `since_ms`, without reading them. An item's
+    /// timestamp is the time of its latest write, and an index entry's is its expiry time.
+    fn range_since(&self, query: RangeQuery, since_ms: u64) -> BoxFuture<Result<Slice, StoreError>> {
+        let _ = since_ms;
+        self.range(query)
+    }
+
     /// Returns whether the store admits new client writes.
     fn admission(&self) -> Admission;
+
+    /// Returns the delay for a client write under [`Admission::Slow`]. It grows as flushes or merges fall behind.
+    fn write_delay(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Returns whether the store accepts rows with tails, and writes only the tail while a row's base is unchanged.
     fn writes_patches(&self) -> bool {
@@ -675,6 +687,11 @@ pub trait Store: Send + Sync + 'static {
     /// Returns statistics of the value log. They are all 0 for a store without one.
     fn value_log_stats(&self) -> ValueLogStats {
         ValueLogStats::default()
+    }
+
+    /// Returns statistics of the sorted runs. They are all 0 for a store without a log.
+    fn run_stats(&self) -> RunStats {
+        RunStats::default()
     }
 
     /// Makes all applied batches durable and closes the files. Later calls return [`StoreError::Closed`].

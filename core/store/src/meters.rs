@@ -1,4 +1,4 @@
-//! Metrics of group commits and of the value log. The others are in [`StoreStats`](super::StoreStats).
+//! Metrics of group commits, sorted runs and the value log. The others are in [`StoreStats`](super::StoreStats).
 
 use metrics::Histogram;
 use std::time::Duration;
@@ -15,6 +15,41 @@ pub struct ValueLogStats {
     pub pointer_cache_misses: u64,
     /// Bytes by which compression has shortened the records written.
     pub compression_saved_bytes: u64,
+}
+
+/// Statistics of the sorted runs and their merges. Counts start when the store is opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RunStats {
+    /// The most runs in any data file. See [`RunStats::SLOW_RUNS`] and [`RunStats::FULL_RUNS`].
+    pub runs_max: u64,
+    /// The files of all runs. Each takes a file descriptor.
+    pub run_files: u64,
+    /// Estimated disk space of the replaced and removed rows that merges have yet to drop.
+    pub garbage_bytes: u64,
+    /// Merges completed.
+    pub merges: u64,
+    /// Bytes that merges have written.
+    pub merged_bytes: u64,
+    /// Whether a merge or a conversion is due, but lacks disk space or file descriptors.
+    pub is_blocked: bool,
+    /// Data files that keep their rows in a B-tree instead of runs.
+    pub btree_files: u64,
+    /// Whether the store is converting its B-trees to runs.
+    pub is_converting: bool,
+    /// The memory that all block indexes and filters would take.
+    pub index_bytes: u64,
+    /// The capacity of the cache for block indexes and filters.
+    pub index_cache_bytes: u64,
+    /// Block indexes and filters that lookups have read from disk.
+    pub index_reads: u64,
+}
+
+impl RunStats {
+    /// Client writes are delayed while a data file has more runs than this.
+    pub const SLOW_RUNS: u64 = 32;
+    /// Client writes are refused while a data file has this many runs.
+    pub const FULL_RUNS: u64 = 96;
 }
 
 /// Histograms that record each group commit. The default discards the samples.

@@ -12,6 +12,10 @@ pub struct StoreOptions {
     /// Whether small changes of large rows are written as patches. By default a new compressed store writes them, and an
     /// existing one keeps its format. That format includes compression, and release 0.1.3 can't open it.
     pub patches: Option<bool>,
+    /// Whether the data files keep their rows in sorted runs instead of B-trees. By default a new store does unless
+    /// compression or patches are off, and an existing one keeps its format. `true` converts an existing store in the
+    /// background, permanently: release 0.1.4 can't open it.
+    pub runs: Option<bool>,
 }
 
 impl StoreOptions {
