@@ -54,6 +54,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Any I/O error.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
+    /// Returns how many files the process may have open.
+    fn open_files_max(&self) -> u64 {
+        512
+    }
+
     /// Locks a directory exclusively until the guard is dropped or the process exits.
     ///
     /// # Errors
@@ -111,6 +116,9 @@ pub trait File: Send + Sync + Debug + 'static {
     fn read_here(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.read_at(offset, out)
     }
+
+    /// Asks the operating system to read only what is requested, for a file whose readers do their own read-ahead.
+    fn disable_read_ahead(&self) {}
 
     /// Writes all of `bytes` at `offset`, extending the file if necessary.
     ///

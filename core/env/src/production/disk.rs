@@ -74,6 +74,10 @@ impl Disk for FileSystem {
         fs4::available_space(path)
     }
 
+    fn open_files_max(&self) -> u64 {
+        rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = open(&path.join(LOCK_FILE), true)?;
         match file.try_lock() {
@@ -179,6 +183,12 @@ impl File for OpenFile {
             true => block_in_place(|| self.read_at(offset, out)),
             false => self.read_at(offset, out),
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn disable_read_ahead(&self) {
+        // Advice that a file system rejects costs only speed.
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::Random);
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
