@@ -17,8 +17,11 @@ use std::{
 
 /// Memory per entry beyond its key and value: the cache's slots and two reference counts.
 const ENTRY_OVERHEAD_BYTES: u64 = 160;
-/// Number of independently locked shards. Fixed, so that eviction is the same on all machines.
-const SHARDS: usize = 8;
+/// The number of independently locked shards follows the cache's size instead of the CPU count, so that a simulation
+/// evicts alike on all machines.
+const SHARDS_MIN: usize = 8;
+const SHARDS_MAX: usize = 256;
+const SHARD_BYTES: u64 = 32 << 20;
 /// Only sizes the list of recently evicted keys.
 const TYPICAL_ROW_BYTES: u64 = 1024;
 /// Slot memory that a shard may keep, however few rows it holds.
@@ -47,7 +50,7 @@ type Shard = Cache<Bytes, Option<Bytes>, Weight, FxBuildHasher>;
 
 /// Maps encoded keys to rows. `None` marks a row known to be absent.
 pub(super) struct RowCache {
-    shards: [RwLock<Shard>; SHARDS],
+    shards: Box<[RwLock<Shard>]>,
     /// The options of each shard.
     options: Options,
     bytes_max: u64,
@@ -57,7 +60,9 @@ pub(super) struct RowCache {
 
 impl RowCache {
     pub(super) fn new(bytes_max: u64) -> Self {
-        let shard_bytes = bytes_max.div_ceil(SHARDS as u64);
+        let shards =
+            usize::try_from(bytes_max / SHARD_BYTES).unwrap_or(SHARDS_MAX).clamp(SHARDS_MIN, SHARDS_MAX);
+        let shard_bytes = bytes_max.div_ceil(shards as u64);
         let items = usize::try_from(shard_bytes / TYPICAL_ROW_BYTES).unwrap_or(usize::MAX).max(32);
         let options = OptionsBuilder::new()
             .weight_capacity(shard_bytes)
@@ -65,7 +70,7 @@ impl RowCache {
             .build()
             .expect("every required option is set");
         Self {
-            shards: std::array::from_fn(|_| RwLock::new(shard(&options))),
+            shards: (0..shards).map(|_| RwLock::new(shard(&options))).collect(),
             options,
             bytes_max,
             refused: Mutex::default(),
@@ -151,7 +156,7 @@ impl RowCache {
 
     fn shard_of(&self, key: &[u8]) -> &RwLock<Shard> {
         // Use the middle bits: each shard indexes by the lowest and highest bits of the same hash.
-        &self.shards[(FxBuildHasher.hash_one(key) >> 32) as usize % SHARDS]
+        &self.shards[(FxBuildHasher.hash_one(key) >> 32) as usize % self.shards.len()]
     }
 }
 
@@ -244,7 +249,11 @@ mod tests {
             cache.replace(&key(n), None);
         }
         cache.tidy_up();
-        assert!(slot_bytes() <= SLOT_BYTES_MIN * SHARDS as u64, "{} of {full} bytes are left", slot_bytes());
+        assert!(
+            slot_bytes() <= SLOT_BYTES_MIN * SHARDS_MIN as u64,
+            "{} of {full} bytes are left",
+            slot_bytes()
+        );
         assert!((0..10).all(|n| cache.get(&key(n)) == Some(Some(value.clone()))));
         assert_eq!(cache.get(&key(10)), None);
     }

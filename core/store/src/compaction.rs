@@ -1,4 +1,4 @@
-//! Compaction: rewrites a data file into a smaller one with full pages. [`policy`] decides when. It also converts
+//! Compaction: rewrites a B-tree into a smaller one with full pages. [`policy`] decides when. It also converts
 //! the file to the store's layout.
 //!
 //! redb reuses the pages of removed rows but seldom releases them. Compaction copies rows in key order, one slice at a
@@ -6,21 +6,27 @@
 //! When the copy is complete, the new file is synced and renamed over the old one. Until then nothing depends on it,
 //! and the next open deletes whatever a crash left of it.
 
+mod conversion;
 pub(super) mod policy;
 
 use super::{
     OpenError, StoreError,
     files::StoreFiles,
     memtable::Folded,
-    stored::Encoded,
-    tables::{Rows, Tables},
+    serving::Serving,
+    stored::{Encoded, InFile},
+    tables::{Layout, Rows, Tables},
 };
 use bytes::Bytes;
+use conversion::ConvertedRows;
 use rondel_env::Disk;
-use std::{ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 /// Rows occupy at most twice their size: leaves are at least half full, and page sizes are powers of two.
 const PAGES_PER_BYTE_MAX: u64 = 2;
+
+/// The default size below which values move from the log into sorted runs.
+const INLINE_BYTES: u64 = 1024;
 
 /// A compaction of one data file, in progress.
 pub(super) struct Compaction {
@@ -30,6 +36,7 @@ pub(super) struct Compaction {
     new: Tables,
     /// The last key copied to the new file.
     copied: Option<Bytes>,
+    converted: ConvertedRows,
 }
 
 /// Why a compaction was abandoned.
@@ -53,7 +60,13 @@ impl Compaction {
     ) -> Result<Option<Self>, CompactionError> {
         let old = Arc::clone(&files.all()[number]);
         // redb grows a file by doubling it.
-        let pages = old.live_bytes().map_or(old.file_bytes(), |live| 2 * PAGES_PER_BYTE_MAX * live);
+        let mut pages = old.live_bytes().map_or(old.file_bytes(), |live| 2 * PAGES_PER_BYTE_MAX * live);
+        if files.layout() == Layout::Runs {
+            let mut values = BTreeMap::new();
+            old.add_live_values(&mut values);
+            let inlined = values.values().sum::<u64>().min(old.row_count()?.saturating_mul(INLINE_BYTES));
+            pages = old.live_bytes().unwrap_or(old.file_bytes()) + inlined;
+        }
         let free = files.free_bytes(disk)?;
         // On a full disk, deletes free space only through compaction, so a nearly empty file may use the reserve.
         let frees_full_disk = free < reserve_bytes && pages <= old.file_bytes() / 4;
@@ -62,11 +75,13 @@ impl Compaction {
         }
         files.remove_unfinished(disk, number)?;
         let new = files.successor(disk, number)?;
-        Ok(Some(Self { number, old, new, copied: None }))
+        Ok(Some(Self { number, old, new, copied: None, converted: ConvertedRows::default() }))
     }
 
     /// Copies one slice of rows, and returns whether more may remain. Blocks.
-    pub(super) fn copy(&mut self, rows_max: usize, bytes_max: u64) -> Result<bool, StoreError> {
+    pub(super) fn copy(&mut self, rows_max: usize, serving: &Serving) -> Result<bool, StoreError> {
+        let bytes_max = serving.config.log.flush_slice_bytes;
+        let converts = self.new.layout() == Layout::Runs;
         let snapshot = self.old.snapshot()?;
         let after = self.copied.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut rows = self.old.noted(Rows::new(&snapshot, after, Bound::Unbounded))?;
@@ -80,27 +95,47 @@ impl Compaction {
                     .noted(Err(StoreError::Damaged("it has a key that was never written".to_owned())));
             }
             bytes += (key.len() + value.len()) as u64;
+            if converts {
+                bytes += value
+                    .with(|stored| InFile::decode(&key, stored).place())
+                    .map_or(0, |place| u64::from(place.bytes));
+            }
             slice.push((key, value.copy()));
         }
         let Some((last, _)) = slice.last() else { return Ok(false) };
-        let last = last.clone();
+        drop(rows);
+        self.copied = Some(last.clone());
+        // Charge the rate limit without waiting for it, because flushes wait for this task.
+        serving.config.background.charge(&serving.env, bytes);
+
+        if converts {
+            self.converted.extend(slice, &serving.view, &serving.config)?;
+            if self.converted.bytes >= self.new.shelf().folder.file_bytes_max(0) {
+                self.converted.write(&self.new)?;
+            }
+            return Ok(true);
+        }
+
         let part = self.new.begin_part()?;
         // Copy verbatim: value pointers stay valid.
         part.change(slice.iter().map(|(key, stored)| (key, Some(Encoded::Plain(stored)))))?;
         part.commit()?;
-        self.copied = Some(last);
+
         Ok(true)
     }
 
     /// Applies a flushed memtable to the range that has already been copied. Blocks.
-    pub(super) fn follow(&self, files: &StoreFiles, moved: &Folded) -> Result<(), StoreError> {
+    pub(super) fn follow(&mut self, files: &StoreFiles, moved: &Folded) -> Result<(), StoreError> {
         let Some(copied) = &self.copied else { return Ok(()) };
+        self.converted.write(&self.new)?;
         let moved = moved.of_file(self.number, files.all().len(), None);
-        self.new.change_in_parts(moved.take_while(|(key, _)| *key <= copied), files.part_rows())
+        self.new.change_in_parts(moved.take_while(|(key, _)| *key <= copied), files.part_rows())?;
+        conversion::merge_followers(&self.new)
     }
 
     /// Syncs and truncates the new file, after all rows have been copied. Blocks.
-    pub(super) fn finish(self, disk: &dyn Disk, files: &StoreFiles) -> Result<Tables, CompactionError> {
+    pub(super) fn finish(mut self, disk: &dyn Disk, files: &StoreFiles) -> Result<Tables, CompactionError> {
+        self.converted.write(&self.new)?;
         self.new.take_marks(&self.old)?;
         // Closing the file truncates its free tail.
         drop(self.new);

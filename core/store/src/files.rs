@@ -12,7 +12,10 @@ use super::{
     gaps::FileLoss,
     hash_tree::Sums,
     key::position_bits,
+    reading::ReadMode,
     redb_file::Writing,
+    runs::{RunFolder, ScanMode},
+    stamp::Stamp,
     tables::{self, FileSetup, KeptTotals, Layout, Rows, Snapshot, Tables, Value},
     totals::ByClass,
 };
@@ -44,19 +47,33 @@ pub(super) struct StoreFiles {
     files: Vec<Arc<Tables>>,
     directory: PathBuf,
     setup: FileSetup,
+    run_folder: Arc<RunFolder>,
     part_rows: usize,
     set_aside: Vec<PathBuf>,
 }
 
 impl StoreFiles {
-    fn unopened(directory: &Path, count: u32, config: &StoreConfig) -> Self {
+    fn unopened(directory: &Path, count: u32, config: &StoreConfig, run_folder: &Arc<RunFolder>) -> Self {
         let [page_cache_bytes, filter_bytes] =
             [config.page_cache_bytes, config.filter_bytes].map(|bytes| bytes / count as usize);
         let part_rows = (page_cache_bytes / 4 / PAGE_BYTES).max(PART_ROWS_MIN);
         let directory = directory.to_owned();
-        let (families, writing) = (config.families.clone(), Writing::default());
-        let setup = FileSetup { page_cache_bytes, filter_bytes, families, writing, ..FileSetup::default() };
-        Self { files: Vec::new(), directory, setup, part_rows, set_aside: Vec::new() }
+        let setup = FileSetup {
+            page_cache_bytes,
+            filter_bytes,
+            families: config.families.clone(),
+            writing: run_folder.writing.clone(),
+            run_folder: Some(Arc::clone(run_folder)),
+            ..FileSetup::default()
+        };
+        Self {
+            files: Vec::new(),
+            directory,
+            setup,
+            run_folder: Arc::clone(run_folder),
+            part_rows,
+            set_aside: Vec::new(),
+        }
     }
 
     /// Returns whether the store's format allows patches.
@@ -71,7 +88,12 @@ impl StoreFiles {
     /// Returns the open files with their paths, except for corrupt ones, which may have been set aside.
     pub(super) fn named(&self) -> impl Iterator<Item = NamedFile> {
         let intact = self.files.iter().enumerate().filter(|(_, file)| !file.is_damaged());
-        intact.filter_map(|(number, file)| Some(NamedFile { path: self.path(number), file: file.handle()? }))
+        // A manifest follows its runs: restored without them, it would give their rows up.
+        intact.flat_map(|(number, file)| {
+            let mut named: Vec<_> = file.runs().unwrap_or_default().files().map(|run| run.named()).collect();
+            named.extend(file.handle().map(|file| NamedFile { path: self.path(number), file }));
+            named
+        })
     }
 
     fn path(&self, number: usize) -> PathBuf {
@@ -141,6 +163,7 @@ impl StoreFiles {
 
         let Some(new) = new else { return Ok(None) };
         files.files[number] = Arc::new(new);
+        files.remove_unlisted_runs(number)?;
         Ok(Some(files))
     }
 
@@ -268,9 +291,31 @@ impl Snapshots {
         Ok(true)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    pub(super) fn get<E: ReadMode>(&self, key: &[u8]) -> Result<Option<Bytes>, E> {
         let of = &self.0[file_of(key, self.0.len())];
-        of.file.noted(tables::get(&of.rows, key))
+        let Some(runs) = &of.rows.runs else {
+            // redb has no reads that fail instead of waiting.
+            E::may_block()?;
+            return Ok(of.file.noted(tables::get(&of.rows, key))?);
+        };
+
+        let found = runs.get::<E>(key);
+        if let Some(error) = found.as_ref().err().and_then(E::cause) {
+            of.file.noted(Err(error.clone()))?;
+        }
+        found
+    }
+
+    pub(super) fn layout(&self, number: usize) -> Layout {
+        self.0[number].file.layout()
+    }
+
+    /// Returns the bytes of live values in each log segment, except for the files whose pointers have no checksum.
+    pub(super) fn checksummed_values(&self) -> BTreeMap<u64, u64> {
+        let mut live = BTreeMap::new();
+        let files = self.0.iter().filter(|of| of.file.layout() != Layout::Plain);
+        files.for_each(|of| of.file.add_live_values(&mut live));
+        live
     }
 
     /// Checks that no corrupt key hides `key`, which a lookup has not found.
@@ -287,9 +332,13 @@ impl Snapshots {
         self.0.iter().any(|of| of.file.is_damaged())
     }
 
-    /// Returns whether the Bloom filter rules out `key`. This also covers rows committed after the snapshot.
+    /// Returns whether the filters in memory rule out `key`.
     pub(super) fn deny(&self, key: &[u8]) -> bool {
-        self.0[file_of(key, self.0.len())].file.filter().is_some_and(|filter| filter.denies(key))
+        let of = &self.0[file_of(key, self.0.len())];
+        match &of.rows.runs {
+            Some(runs) => runs.denies(key),
+            None => of.file.filter().is_some_and(|filter| filter.denies(key)),
+        }
     }
 
     /// Marks the file that holds `key` as corrupt, and returns the error.
@@ -333,6 +382,7 @@ impl Snapshots {
         let mut rows = FileRows {
             lower,
             upper: Bound::Unbounded,
+            mode: ScanMode::Verify,
             rows: None,
             waiting: std::slice::from_ref(file).iter(),
         };
@@ -340,10 +390,16 @@ impl Snapshots {
         Ok(Some(rows))
     }
 
-    /// The rows of one table between the bounds, in order.
-    pub(super) fn rows<'a>(&'a self, lower: Bound<&'a [u8]>, upper: Bound<&'a [u8]>) -> FileRows<'a> {
+    /// The rows of one table between the bounds, in order. Those before `since` may be omitted.
+    pub(super) fn rows<'a>(
+        &'a self,
+        lower: Bound<&'a [u8]>,
+        upper: Bound<&'a [u8]>,
+        since: Stamp,
+    ) -> FileRows<'a> {
+        let mode = ScanMode::Query(since);
         let (Bound::Included(from) | Bound::Excluded(from)) = lower else {
-            return FileRows { lower, upper, rows: None, waiting: self.0.iter() };
+            return FileRows { lower, upper, mode, rows: None, waiting: self.0.iter() };
         };
         let last = match upper {
             Bound::Included(to) | Bound::Excluded(to) if to.get(..4) == from.get(..4) => {
@@ -352,7 +408,13 @@ impl Snapshots {
             // The upper bound is at or beyond the end of the table.
             _ => self.0.len() - 1,
         };
-        FileRows { lower, upper, rows: None, waiting: self.0[file_of(from, self.0.len())..=last].iter() }
+        FileRows {
+            lower,
+            upper,
+            mode,
+            rows: None,
+            waiting: self.0[file_of(from, self.0.len())..=last].iter(),
+        }
     }
 }
 
@@ -360,6 +422,7 @@ impl Snapshots {
 pub(super) struct FileRows<'a> {
     lower: Bound<&'a [u8]>,
     upper: Bound<&'a [u8]>,
+    mode: ScanMode,
     rows: Option<(&'a Tables, Rows<'a>)>,
     waiting: std::slice::Iter<'a, FileSnapshot>,
 }
@@ -378,10 +441,15 @@ impl<'a> FileRows<'a> {
         }
     }
 
+    /// Returns the bytes read from the current file's runs.
+    pub(super) fn run_bytes(&self) -> u64 {
+        self.rows.as_ref().map_or(0, |(_, rows)| rows.run_bytes())
+    }
+
     /// Advances to the next file, and returns whether there is one.
     fn begin_next(&mut self) -> Result<bool, StoreError> {
         let Some(next) = self.waiting.next() else { return Ok(false) };
-        let rows = next.file.noted(Rows::new(&next.rows, self.lower, self.upper))?;
+        let rows = next.file.noted(Rows::with_mode(&next.rows, self.lower, self.upper, self.mode))?;
         self.rows = Some((&*next.file, rows));
         Ok(true)
     }
@@ -404,6 +472,7 @@ pub(super) fn first_key_of_file(table: u32, number: usize, files: usize) -> [u8;
 }
 
 mod finding;
+mod run_files;
 mod salvaging;
 
 pub(super) use finding::number_of;

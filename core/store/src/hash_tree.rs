@@ -8,7 +8,10 @@
 //! ([`KeptSums`]), so a crash never requires a recount. Deltas are supplied by writers and last only until the flush,
 //! which derives the file's sums from the rows themselves.
 
+mod journal;
+
 use super::{RowKey, TableId, row::Share};
+use journal::SumJournal;
 use redb::{Database, ReadableDatabase as _, TableDefinition};
 use rondel_proto::id::Position;
 use std::{
@@ -181,9 +184,21 @@ pub(super) struct KeptSums {
     sums: Sums,
     /// Groups that the next commit must persist. That includes partial commits, which closing the file makes durable.
     changed: BTreeSet<u64>,
+    /// The persisted form in a manifest, which has no table of groups.
+    journal: Option<SumJournal>,
 }
 
 impl KeptSums {
+    pub(super) fn load_journal(database: &Database) -> Result<Self, redb::Error> {
+        let journal = SumJournal::load(database)?;
+        Ok(Self { sums: journal.sums.clone(), changed: BTreeSet::new(), journal: Some(journal) })
+    }
+
+    pub(super) fn add(&mut self, deltas: &Sums) {
+        self.sums.add(deltas);
+        self.changed.extend(deltas.0.keys());
+    }
+
     pub(super) fn change(&mut self, changes: impl IntoIterator<Item = SumChange>) {
         for change in changes {
             let group = self.sums.change(change);
@@ -213,6 +228,11 @@ impl KeptSums {
         if self.changed.is_empty() {
             return Ok(());
         }
+        if let Some(journal) = &mut self.journal {
+            self.changed.clear();
+            return journal.keep(&self.sums, transaction);
+        }
+
         let mut kept = transaction.open_table(SUMS)?;
         for number in std::mem::take(&mut self.changed) {
             let Some(group) = self.sums.0.get(&number) else { continue };
@@ -238,7 +258,7 @@ impl KeptSums {
                 }
             }
         }
-        Ok(Self { sums, changed: BTreeSet::new() })
+        Ok(Self { sums, ..Self::default() })
     }
 }
 
@@ -246,7 +266,7 @@ impl KeptSums {
 fn encode(group: &Group) -> Vec<u8> {
     let some = || (0u8..=u8::MAX).zip(group).filter(|(_, sum)| **sum != 0);
     if some().count() * NUMBERED_BYTES < GROUP_BYTES {
-        return some().flat_map(|(cell, sum)| [&[cell], &sum.to_le_bytes()[..]].concat()).collect();
+        return some().flat_map(|(cell, sum)| [cell].into_iter().chain(sum.to_le_bytes())).collect();
     }
     group.map(u64::to_le_bytes).as_flattened().to_vec()
 }

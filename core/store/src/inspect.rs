@@ -170,7 +170,7 @@ impl Inspection {
         let at = self.store();
         if self.backend == Backend::Redb {
             let report =
-                rows::verify(&*self.disk, &at, None, None).map_err(|error| self.failed(&at, error))?;
+                rows::verify(&self.disk, &at, None, None).map_err(|error| self.failed(&at, error))?;
             done(report);
             return Ok(());
         }
@@ -183,7 +183,7 @@ impl Inspection {
         let count = files.last().map_or(1, |(last, _)| (last + 1).next_power_of_two());
         for (number, path) in &files {
             let place = Some((*number as usize, count as usize));
-            let report = rows::verify(&*self.disk, path, place, values.as_ref());
+            let report = rows::verify(&self.disk, path, place, values.as_ref());
             done(report.map_err(|error| self.failed(path, error))?);
         }
         Ok(())
@@ -208,7 +208,7 @@ impl Inspection {
         let recorded = record_loss(&store, lacking > 0);
         store.close().await.and(recorded).map_err(|error| self.failed(&at, error))?;
 
-        let files = StoreFiles::open(&*self.disk, &at, &StoreConfig::default(), StoreOptions::default())?;
+        let files = StoreFiles::open(&self.disk, &at, &StoreConfig::default(), StoreOptions::default())?;
         let accepted = files.all().iter().try_for_each(|file| {
             let FileLoss { parts: 1.., salvaged, .. } = file.loss()? else { return Ok(()) };
             let transaction = file.begin()?;

@@ -36,10 +36,12 @@ mod redb_file;
 mod redb_store;
 pub mod row;
 mod row_reader;
+mod runs;
 mod scan;
 mod scrub;
 mod serving;
 mod space;
+mod stamp;
 mod stored;
 mod tables;
 mod totals;
@@ -59,7 +61,7 @@ pub use redb_store::RedbStore;
 pub use row_reader::RowReader;
 pub use scan::{ScanSlice, ScannedRow, ValueFilter};
 pub use tables::FORMAT_MAX;
-pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, weigh};
+pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, WriteTimeOf, weigh};
 
 use bytes::Bytes;
 use rondel_env::{BoxFuture, Disk, Pace, is_shortage};
@@ -88,6 +90,11 @@ impl TableId {
     #[must_use]
     pub const fn holds_rows(self) -> bool {
         self.0 & 0xF == 0
+    }
+
+    /// Returns whether the table's values are index entries, which end with a [`row::entry_checksum`].
+    pub(crate) const fn holds_entries(self) -> bool {
+        self.0 & 0xF == 3
     }
 }
 
@@ -186,7 +193,7 @@ pub struct StoreStats {
     pub log_bytes: u64,
     /// Bytes of rows held in the cache.
     pub cache_bytes: u64,
-    /// Bytes of Bloom filters.
+    /// Bytes of Bloom filters, and of the cached indexes and filters of sorted runs.
     pub filter_bytes: u64,
     /// Peeks answered from memory.
     pub hits: u64,
@@ -309,7 +316,8 @@ pub struct StoreConfig {
     pub backend: Backend,
     /// Size of the row cache, in bytes, and by default of the value pointer cache ([`StoreOptions`]). Default 64 MiB.
     pub cache_bytes: u64,
-    /// Size of the data files' page cache, in bytes. Default 64 MiB.
+    /// Size of the data files' page cache, in bytes. Sorted runs use it and `filter_bytes` as one cache for their indexes
+    /// and filters. Default 64 MiB.
     pub page_cache_bytes: usize,
     /// Total size of the Bloom filters, in bytes. They let the first write of a key skip the disk read. Ten bits per
     /// row give about 1% false positives. Only with [`Backend::Log`]; 0 disables them. Default 16 MiB.
@@ -542,15 +550,15 @@ pub trait Store: Send + Sync + 'static {
     /// Looks up a row in memory. Never blocks.
     fn peek(&self, at: &RowKey) -> Peek;
 
-    /// Reads a row whose value pointer is in memory and whose value is in the operating system's page cache. Never waits
-    /// for the disk. `None` says nothing about the row.
+    /// Reads a small row from the operating system's page cache. Never waits for the disk. `None` says nothing about the
+    /// row.
     fn read_now(&self, at: &RowKey) -> Option<Bytes> {
         let _ = at;
         None
     }
 
-    /// Looks up a row on the calling thread, which often succeeds from the operating system's page cache. Returns
-    /// `None` if the row must go through the reader pool.
+    /// Looks up a row in memory and in the operating system's page cache. Never waits for the disk. Returns `None` if the
+    /// row must go through the reader pool.
     fn look(&self, at: &RowKey) -> Option<Option<Bytes>> {
         let _ = at;
         None

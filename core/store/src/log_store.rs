@@ -7,13 +7,14 @@
 //! * The flush task writes a full folded memtable to the data files in sorted slices. One transaction per file commits
 //!   them with the last applied batch number, after which recovery no longer needs their segments. Flushes compete with
 //!   requests for CPU, so they are paced by how full the memtables are.
+//! * Merge tasks keep the number of sorted runs low (`merging`).
 //! * The log garbage collector frees segments that hold few live values.
 //!
 //! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
-    Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, ScanSlice, Slice, Store,
-    StoreConfig, StoreError, StoreOptions, StoreStats, TableId, ValueFilter, ValueLogStats, Write,
+    Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, RunStats, ScanSlice, Slice,
+    Store, StoreConfig, StoreError, StoreOptions, StoreStats, TableId, ValueFilter, ValueLogStats, Write,
     deleted::DeletedError,
     files::StoreFiles,
     gaps::{Gap, Gaps},
@@ -30,9 +31,11 @@ use super::{
     },
     memtable::Change,
     pointer_cache::PointerCache,
+    runs::RunFolder,
     scrub,
     serving::Serving,
     space::bytes_of,
+    stamp::Stamp,
     tables::Layout,
     totals::{ByClass, Counts},
     view::Taking,
@@ -87,6 +90,10 @@ struct Log {
     /// Serializes folds.
     folding: tokio::sync::Mutex<()>,
     collector: Collector,
+    run_folder: Arc<RunFolder>,
+    run_stats: Mutex<RunStats>,
+    /// A copy of [`RunStats::runs_max`], which every write checks.
+    runs_max: AtomicU64,
     /// Whether a flush was requested before the memtable is full.
     flush_asked: AtomicBool,
     /// Whether a row was written or removed since the last flush began, which may have left a dead value in the log.
@@ -155,15 +162,24 @@ impl LogStore {
         options: StoreOptions,
     ) -> Result<Self, OpenError> {
         let began = env.now();
-        let (disk, at, with, new_log) = (env.disk(), directory.to_owned(), config.clone(), env.random_u128());
+        let disk = env.disk();
+        let at = directory.to_owned();
+        let mut with = config;
+        let new_log = env.random_u128();
         let opened = env.block(move || {
-            let mut files = StoreFiles::open(&*disk, &at, &with, options)?;
+            let mut files = StoreFiles::open(&disk, &at, &with, options)?;
+            if files.layout() != Layout::Runs {
+                with.log.adapt_to_btrees();
+            }
+
             loop {
                 let opened = recover(Arc::clone(&disk), &at.join("log"), &files, &with, new_log)
                     .and_then(|recovered| Ok((files.snapshots()?, Gaps::new(files.gaps()?), recovered)));
                 match (opened, files.first_corrupt()) {
                     (Ok((snapshots, gaps, recovered)), _) => {
-                        return Ok((Arc::new(files), snapshots, gaps, recovered));
+                        // Recovery has committed to every data file, so a power cut can't bring an older list of runs back.
+                        (0..files.all().len()).try_for_each(|number| files.remove_unlisted_runs(number))?;
+                        return Ok((Arc::new(files), snapshots, gaps, recovered, with));
                     }
                     (Err(error @ StoreError::Damaged(_)), Some(lost)) => {
                         let replaced = files.replace_corrupt(&*disk, lost, &error)?;
@@ -173,7 +189,7 @@ impl LogStore {
                 }
             }
         });
-        let (files, snapshots, gaps, recovered) =
+        let (files, snapshots, gaps, recovered, config) =
             opened.await.map_err(|lost| OpenError::lost(directory, lost))??;
         let Recovered { recovery, last, rows, segments, log, tail } = recovered;
 
@@ -185,9 +201,9 @@ impl LogStore {
         let tables = (snapshots, files.writing().clone(), Some((values, pointers)));
         let serving = Serving::new(env, &directory.join("log"), config.clone(), tables, wakes, true).await;
         serving.counts.file_bytes.store(files.bytes(), Relaxed);
-        serving.counts.filter_bytes.store(files.filter_bytes(), Relaxed);
+
         let left = (!rows.is_empty()).then(|| serving.view.take_back(rows));
-        let compresses = files.layout() == Layout::Blocks && options.compression != Compression::Off;
+        let compresses = files.layout() != Layout::Plain && options.compression != Compression::Off;
         let bases = (files.allows_patches() && options.patches != Some(false)).then(Bases::default);
         let writer = Writer::new(env.clone(), Arc::clone(&segments), config.log, tail, last, compresses)
             .with_bases(bases.clone());
@@ -204,6 +220,9 @@ impl LogStore {
             writing: tokio::sync::Mutex::default(),
             folding: tokio::sync::Mutex::default(),
             collector: Collector::new(files.live_values()),
+            run_folder: Arc::clone(files.run_folder()),
+            run_stats: Mutex::default(),
+            runs_max: AtomicU64::new(0),
             flush_asked: AtomicBool::new(false),
             has_unflushed_rows: AtomicBool::new(false),
             idle_until_bytes: AtomicU64::new(0),
@@ -522,7 +541,14 @@ impl Store for LogStore {
     }
 
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
-        self.log.read_past_corruption(query.table.holds_rows(), move |log| log.serving.range(query.clone()))
+        self.range_since(query, 0)
+    }
+
+    fn range_since(&self, query: RangeQuery, since_ms: u64) -> BoxFuture<Result<Slice, StoreError>> {
+        let since = Stamp::from_ms(since_ms);
+        self.log.read_past_corruption(query.table.holds_rows(), move |log| {
+            log.serving.range(query.clone(), since)
+        })
     }
 
     fn scan(&self, query: RangeQuery, needs_value: ValueFilter) -> BoxFuture<Result<ScanSlice, StoreError>> {
@@ -539,7 +565,25 @@ impl Store for LogStore {
             true => Admission::Full,
             false => serving.space.admission(self.log.log_bytes(), self.log.log_bytes_max()),
         };
-        memory.max(log)
+        let runs = match self.log.runs_max.load(Relaxed) {
+            ..=RunStats::SLOW_RUNS => Admission::Open,
+            RunStats::FULL_RUNS.. => Admission::Full,
+            _ => Admission::Slow,
+        };
+        memory.max(log).max(runs)
+    }
+
+    fn write_delay(&self) -> Duration {
+        self.log.write_delay()
+    }
+
+    fn run_stats(&self) -> RunStats {
+        let folder = &self.log.run_folder;
+        RunStats {
+            index_cache_bytes: folder.cache_capacity(),
+            index_reads: folder.index_reads.load(Relaxed),
+            ..*self.log.run_stats()
+        }
     }
 
     fn writes_patches(&self) -> bool {
@@ -626,6 +670,8 @@ impl Store for LogStore {
             value_bytes: self.log.collector.live_bytes(),
             gap_ppm: self.log.gaps.share_ppm(),
             opening: self.opening,
+            filter_bytes: self.log.serving.counts.filter_bytes.load(Relaxed)
+                + self.log.run_folder.cached_bytes(),
             recovered_batches: self.recovery.batches,
             ..self.log.serving.stats()
         }
@@ -659,6 +705,7 @@ mod flush;
 mod fold;
 mod idle;
 mod mending;
+mod merging;
 mod presence;
 mod queue;
 mod upkeep;

@@ -228,7 +228,7 @@ mod tests {
         table.put(key.clone(), here(b"v"));
         assert_eq!(table.bytes, 4 + ENTRY_OVERHEAD_BYTES);
         let place = Place { segment: 1, offset: 2, bytes: 3, saved: 0 };
-        table.put(key.clone(), Some(Stored::There(place, Share::Nothing)));
+        table.put(key.clone(), Some(Stored::There(place, Share::Nothing, crate::stamp::Stamp::UNKNOWN)));
         table.put(key, None);
         assert_eq!(table.bytes, 3 + ENTRY_OVERHEAD_BYTES);
         table.reaches(Lsn(2), 2);

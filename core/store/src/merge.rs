@@ -7,7 +7,8 @@ use super::{
     memtable::{Entry, Folded, Fresh},
     patch::{Patch, patched},
     row::Share,
-    stored::{InFile, Place, Stored},
+    stamp::Stamp,
+    stored::{Place, Stored},
     tables::Value,
 };
 use bytes::Bytes;
@@ -38,6 +39,7 @@ pub(super) fn slice(
     lower: Bound<&[u8]>,
     upper: Bound<&[u8]>,
     query: &RangeQuery,
+    since: Stamp,
     needs_value: &dyn Fn(u8, u64) -> bool,
     resolve: Resolve<'_>,
 ) -> Result<Option<(ScanSlice, u64)>, StoreError> {
@@ -50,7 +52,9 @@ pub(super) fn slice(
     for moving in captured.moving.iter().rev() {
         sources.push(Source::memtable(moving.range(lower, upper))?);
     }
-    sources.push(Source::new(Rest::Tables(Box::new(captured.tables.rows(lower, upper))))?);
+    // A scan that skips most rows would otherwise search far beyond the slice, once for each slice.
+    let upper = captured.stop.as_deref().map_or(upper, Bound::Included);
+    sources.push(Source::new(Rest::Tables(Box::new(captured.tables.rows(lower, upper, since))))?);
     let mut slice = ScanSlice::default();
     let mut bytes = 0;
     // The slice's value pointers, and the indexes and patches of their rows.
@@ -65,8 +69,9 @@ pub(super) fn slice(
         }
         let stored = match found {
             FoundRow::Memory(None) => continue,
+            FoundRow::Memory(Some(Stored::There(.., stamp))) if stamp < since => continue,
             FoundRow::Memory(Some(stored)) => stored,
-            FoundRow::Tables(stored) => stored.with(|stored| InFile::decode(&key, stored).copy()),
+            FoundRow::Tables(stored) => stored.into_stored(&key),
         };
         let at = key::decode(&key).ok_or_else(|| captured.tables.blame(&key, "a key is too short"))?;
         bytes += key.len() as u64;
@@ -77,7 +82,7 @@ pub(super) fn slice(
                 slice.rows.push((at, ScannedRow::Value(value)));
                 continue;
             }
-            Stored::There(place, share) => (place, share, place.value_bytes(&key)),
+            Stored::There(place, share, _) => (place, share, place.value_bytes(&key)),
             Stored::Patched(place, ref patch) => (place, Patch(patch).share(), Patch(patch).row_bytes()),
         };
         bytes += value_bytes;

@@ -31,12 +31,29 @@ struct Writes {
     bytes: AtomicU64,
     /// Serializes writeback across files.
     turn: Mutex<()>,
+    /// Whether writers wait for the flush.
+    is_hurried: AtomicBool,
 }
 
 impl Writing {
     /// Bytes written so far.
     pub(super) fn bytes(&self) -> u64 {
         self.0.bytes.load(Relaxed)
+    }
+
+    pub(super) fn count(&self, bytes: u64) {
+        self.0.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    pub(super) fn set_hurried(&self, is_hurried: bool) {
+        self.0.is_hurried.store(is_hurried, Relaxed);
+    }
+
+    /// Yields the CPU to requests, unless they wait for the flush.
+    pub(super) fn give_way(&self) {
+        if !self.0.is_hurried.load(Relaxed) {
+            rondel_env::give_way();
+        }
     }
 }
 
@@ -91,6 +108,10 @@ impl RedbFile {
         Arc::clone(&self.0.file)
     }
 
+    pub(super) fn writing(&self) -> Writing {
+        self.0.writing.clone()
+    }
+
     /// Returns the file's corruption flag.
     pub(super) fn flaw(&self) -> Arc<Flaw> {
         Arc::clone(&self.0.flaw)
@@ -127,7 +148,7 @@ impl StorageBackend for RedbFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        reading(|| self.0.file.read_here(offset, out)).map_err(|error| {
+        reading(|| self.0.file.read_at(offset, out)).map_err(|error| {
             if !is_of_place(&error) {
                 return error;
             }
@@ -149,7 +170,7 @@ impl StorageBackend for RedbFile {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.check()?;
         let bytes = data.len() as u64;
-        self.0.writing.0.bytes.fetch_add(bytes, Relaxed);
+        self.0.writing.count(bytes);
         self.0.file.write_at(offset, data)?;
         if self.0.burst.fetch_add(bytes, Relaxed) + bytes < BURST_BYTES { Ok(()) } else { self.write_back() }
     }
@@ -184,7 +205,7 @@ impl Untouched {
         let mut piece = vec![0; as_len(PIECE_BYTES)?];
         let there = self.file_bytes.saturating_sub(number * PIECE_BYTES).min(PIECE_BYTES);
         if there > 0 {
-            self.file.read_at(number * PIECE_BYTES, &mut piece[..as_len(there)?])?;
+            reading(|| self.file.read_at(number * PIECE_BYTES, &mut piece[..as_len(there)?]))?;
         }
         Ok(piece)
     }
@@ -222,7 +243,7 @@ impl StorageBackend for Untouched {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if changes.pieces.is_empty() && offset + out.len() as u64 <= self.file_bytes {
-            return self.file.read_at(offset, out);
+            return reading(|| self.file.read_at(offset, out));
         }
         let mut done = 0;
         for (number, begin, step) in pieces(offset, out.len()) {

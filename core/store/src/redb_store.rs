@@ -13,6 +13,7 @@ use super::{
     redb_file::Writing,
     serving::Serving,
     space::bytes_of,
+    stamp::Stamp,
     tables::{FileSetup, Layout, Tables, make_directory},
     totals::{ByClass, Counts},
     view::Taking,
@@ -52,6 +53,7 @@ impl RedbStore {
             writing: writing.clone(),
             layout: Layout::Plain,
             allows_patches: false,
+            run_folder: None,
         };
         let opened = env.block(move || {
             // A killed process may have renamed the file without syncing the directory.
@@ -171,7 +173,7 @@ impl Store for RedbStore {
     }
 
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
-        self.serving.range(query)
+        self.serving.range(query, Stamp::OLDEST)
     }
 
     fn admission(&self) -> Admission {

@@ -13,9 +13,9 @@
 //! first replica to respond may have less than was lost, so the row is *partial* until all other owners have been
 //! asked. The highest bit of the tag marks a partial row.
 
-use super::RowKey;
+use super::{RowKey, TableId, key};
 use bytes::{BufMut as _, Bytes, BytesMut};
-use rondel_proto::id::{Actor, Incarnation};
+use rondel_proto::id::{Actor, Incarnation, Position};
 use twox_hash::{xxhash3_64, xxhash3_128};
 
 const CHECKSUM_BYTES: usize = 16;
@@ -312,6 +312,42 @@ impl Share {
     }
 }
 
+/// Returns the checksum that ends an index entry. `fields` are the item's `n_val` (1) and position (8), and the entry's
+/// expiry time (8). Sorted runs recompute it instead of storing it, so it must never change.
+#[doc(hidden)]
+#[must_use]
+pub fn entry_checksum(key: &[u8], fields: &[u8]) -> u64 {
+    xxhash3_64::Hasher::oneshot_with_seed(xxhash3_64::Hasher::oneshot(key), fields)
+}
+
+/// Returns the fields of an index entry whose checksum is valid.
+pub(super) fn entry_fields<'a>(key: &[u8], entry: &'a [u8]) -> Option<&'a [u8]> {
+    let (fields, sum) = entry.split_last_chunk()?;
+    (entry_checksum(key, fields) == u64::from_le_bytes(*sum)).then_some(fields)
+}
+
+/// Returns the tag and the other fields of a row whose checksum is valid for an encoded key.
+pub(super) fn without_checksum<'a>(key: &[u8], row: &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let (&tag, rest) = row.split_first()?;
+    let (sum, fields) = rest.split_first_chunk()?;
+    (checksum_under(key, tag, fields)? == *sum).then_some((tag, fields))
+}
+
+/// Restores a row from its tag, followed by its other fields.
+pub(super) fn with_checksum(key: &[u8], bare: &[u8]) -> Option<Bytes> {
+    let (&tag, fields) = bare.split_first()?;
+    Some([&[tag][..], &checksum_under(key, tag, fields)?, fields].concat().into())
+}
+
+fn checksum_under(encoded_key: &[u8], tag: u8, fields: &[u8]) -> Option<[u8; CHECKSUM_BYTES]> {
+    let (table, position) = key::table_and_position(encoded_key)?;
+    Some(checksum_of(table, position, &encoded_key[key::PREFIX_BYTES..], tag, fields))
+}
+
+fn checksum(at: &RowKey, tag: u8, fields: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    checksum_of(at.table, at.position, &at.key, tag, fields)
+}
+
 fn split_actor(bytes: &[u8]) -> Option<(Actor, &[u8])> {
     let (incarnation, rest) = bytes.split_first_chunk()?;
     let (birth, rest) = rest.split_first_chunk()?;
@@ -321,22 +357,28 @@ fn split_actor(bytes: &[u8]) -> Option<(Actor, &[u8])> {
 
 /// Computes the checksum over the full key and the fields. The key's length is included, so that moving a byte from key
 /// to body changes it.
-fn checksum(at: &RowKey, tag: u8, fields: &[u8]) -> [u8; CHECKSUM_BYTES] {
+fn checksum_of(
+    table: TableId,
+    position: Position,
+    key: &[u8],
+    tag: u8,
+    fields: &[u8],
+) -> [u8; CHECKSUM_BYTES] {
     let mut place = [0; 21];
-    place[..4].copy_from_slice(&at.table.0.to_le_bytes());
-    place[4..12].copy_from_slice(&at.position.0.to_le_bytes());
-    place[12..20].copy_from_slice(&(at.key.len() as u64).to_le_bytes());
+    place[..4].copy_from_slice(&table.0.to_le_bytes());
+    place[4..12].copy_from_slice(&position.0.to_le_bytes());
+    place[12..20].copy_from_slice(&(key.len() as u64).to_le_bytes());
     place[20] = tag;
     if RowTag(tag).with_partial(false) == RowTag::ITEM_OF_FIRST_BUILDS {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&place).update(&at.key).update(fields);
+        hasher.update(&place).update(key).update(fields);
         let mut sum = [0; CHECKSUM_BYTES];
         sum.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_BYTES]);
         return sum;
     }
     // Seed each hash with the previous one, to cover all parts without concatenating them.
     let place = xxhash3_64::Hasher::oneshot(&place);
-    let key = xxhash3_64::Hasher::oneshot_with_seed(place, &at.key);
+    let key = xxhash3_64::Hasher::oneshot_with_seed(place, key);
     xxhash3_128::Hasher::oneshot_with_seed(key, fields).to_le_bytes()
 }
 

@@ -4,10 +4,11 @@
 //! and queued for repair from other owners ([`Findings`]). A file with corrupt pages is replaced if the store can
 //! continue without it. Otherwise it is only reported, and the store stops when a request needs it.
 //!
-//! redb does not verify page checksums on reads, so the scrubber also looks up each key. One corrupt key can hide
+//! redb does not verify page checksums on reads, so in a B-tree the scrubber also looks up the keys. One corrupt key can hide
 //! others, which would then appear absent.
 
 mod checkpoint;
+mod segments;
 
 use super::{
     RowKey, StoreError, Write,
@@ -17,13 +18,15 @@ use super::{
     row::Row,
     scaled_rate,
     serving::Serving,
-    stored::{self, InFile},
+    stored::{self, Stored},
+    tables::Layout,
     view::Taking,
 };
 use bytes::Bytes;
 use checkpoint::Checkpoint;
 use futures_util::future::join;
 use rondel_env::give_way;
+pub(super) use segments::VerifiedSegments;
 use std::{
     collections::BTreeSet,
     path::PathBuf,
@@ -38,6 +41,8 @@ pub(super) const WORKER: &str = "scrubber";
 
 /// Bytes verified per slice, which occupies a reader for a few milliseconds.
 const SLICE_BYTES: u64 = 256 << 10;
+/// The least that a random read takes from the disk.
+const PAGE_BYTES: u64 = 4096;
 const SLICE_ROWS_MAX: usize = 4096;
 /// Rows verified before yielding the CPU; some tens of microseconds of work.
 const ROWS_PER_TURN: usize = 16;
@@ -217,49 +222,62 @@ fn is_sound_at(at: &RowKey, row: &[u8]) -> bool {
 /// Resolves a value pointer, or returns `None` if the value is unreadable.
 type ValueAt<'a> = &'a dyn Fn(&[u8], stored::Place) -> Result<Option<Bytes>, StoreError>;
 
-/// Verifies one slice of rows, resolving value pointers with `value_at`. Blocks.
+/// Verifies one slice of rows, and reads the values that `verified` does not cover with `value_at`. Blocks.
 pub(super) fn scrub(
     tables: &Snapshots,
     place: ScrubPlace,
+    verified: Option<&VerifiedSegments>,
     value_at: ValueAt<'_>,
 ) -> Result<Scrubbed, StoreError> {
     let mut scrubbed = Scrubbed { rows: 0, bytes: 0, damaged: Vec::new(), next: None };
     let Some(mut rows) = tables.rows_of_file(place.file, place.after.as_deref())? else {
         return Ok(scrubbed);
     };
+    let layout = tables.layout(place.file);
+    // Without a block's checksum, a pointer may be corrupt although all segments are intact.
+    let verified = verified.filter(|_| layout != Layout::Plain);
     let mut after = place.after.clone();
+    let mut starts_entry = true;
     for number in 0..SLICE_ROWS_MAX {
         if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
             give_way();
         }
-        let Some((bytes, value)) = rows.next()? else {
-            scrubbed.next = Some(ScrubPlace { file: place.file + 1, after: None });
-            return Ok(scrubbed);
+        let Some((key, value)) = rows.next()? else {
+            after = None;
+            break;
         };
-        tables.check_order(place.file, after.as_deref(), &bytes)?;
-        let found = value.with(|stored| match InFile::decode(&bytes, stored) {
-            InFile::Here(row) => Ok((is_sound(&bytes, row), row.len())),
-            InFile::There(place, _) => Err((place, None)),
-            InFile::Patched(place, patch) => Err((place, Some(Bytes::copy_from_slice(patch)))),
-        });
-        let (sound, row_bytes) = match found {
-            Ok(found) => found,
-            Err((place, patch)) => {
-                let row = value_at(&bytes, place)?.map(|value| patched(value, patch.as_ref()));
-                row.map_or((false, 0), |row| (is_sound(&bytes, &row), row.len()))
+
+        // A lookup that finds the first and the last row of a block finds the others too.
+        let entry_bytes = value.entry_bytes(&key).unsigned_abs();
+        let is_btree = layout != Layout::Runs;
+        if is_btree && (starts_entry || entry_bytes > 0) {
+            tables.check_order(place.file, after.as_deref(), &key)?;
+        }
+        starts_entry = entry_bytes > 0;
+
+        let stored = value.into_stored(&key);
+        let sound = match &stored {
+            Stored::Here(row) => is_sound(&key, row),
+            Stored::There(place, ..) if verified.is_some_and(|verified| verified.covers(*place)) => true,
+            Stored::There(place, ..) | Stored::Patched(place, _) => {
+                scrubbed.bytes += u64::from(place.bytes).max(PAGE_BYTES);
+                value_at(&key, *place)?.is_some_and(|value| is_sound(&key, &patched(value, stored.patch())))
             }
         };
-        scrubbed.rows += 1;
-        scrubbed.bytes += (bytes.len() + row_bytes) as u64;
-        if !sound || tables.deny(&bytes) {
-            scrubbed.damaged.push(bytes.clone());
+        if !sound || (is_btree && tables.deny(&key)) {
+            scrubbed.damaged.push(key.clone());
         }
-        after = Some(bytes);
-        if scrubbed.bytes >= SLICE_BYTES {
+
+        scrubbed.rows += 1;
+        scrubbed.bytes += entry_bytes;
+        after = Some(key);
+        if scrubbed.bytes + rows.run_bytes() >= SLICE_BYTES {
             break;
         }
     }
-    scrubbed.next = Some(ScrubPlace { file: place.file, after });
+
+    scrubbed.bytes += rows.run_bytes();
+    scrubbed.next = Some(ScrubPlace { file: place.file + usize::from(after.is_none()), after });
     Ok(scrubbed)
 }
 
@@ -268,7 +286,7 @@ const FIRST_PAUSE: Duration = Duration::from_secs(10);
 
 /// Scrubs until the store closes. The first pass starts early, to find corruption from while the node was down. With
 /// `at_once`, when corruption is already known, it starts immediately.
-pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, at_once: bool) {
+pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, mut at_once: bool) {
     let (bytes_per_s, pause) = (serving.config.scrub_bytes_per_s, serving.config.scrub_pause);
     if bytes_per_s == 0 {
         return;
@@ -280,9 +298,23 @@ pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, at_once: bool
 
         // A resumed pass skips rows that may have been corrupted while the node was down, so the next follows at once.
         let resumed = checkpoint.load().await;
-        rest = if resumed.is_some() { pause.min(FIRST_PAUSE) } else { pause };
+        let mut verified = checkpoint.load_segments().await;
+        rest = if at_once || resumed.is_some() || !verified.0.is_empty() {
+            pause.min(FIRST_PAUSE)
+        } else {
+            pause
+        };
         let bytes_per_s = scaled_rate(bytes_per_s, serving.counts.flushed_data_bytes.load(Relaxed));
-        let outcome = round(&serving, bytes_per_s, resumed.unwrap_or_default(), &mut checkpoint).await;
+        let outcome = async {
+            if std::mem::take(&mut at_once) {
+                verified = VerifiedSegments::all_but_missing(&serving);
+            } else {
+                verified.complete(&serving, bytes_per_s, &mut checkpoint).await?;
+            }
+            round(&serving, bytes_per_s, resumed.unwrap_or_default(), &Arc::new(verified), &mut checkpoint)
+                .await
+        };
+        let outcome = outcome.await;
         if serving.view.taking() != Taking::Yes {
             return;
         }
@@ -294,8 +326,12 @@ pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, at_once: bool
 const REPLACEMENT_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Verifies one slice. If its file is corrupt, verifies the slice again in the file's replacement.
-async fn scrub_past_corruption(serving: &Serving, at: ScrubPlace) -> Result<Scrubbed, StoreError> {
-    match serving.scrub(at.clone()).await {
+async fn scrub_past_corruption(
+    serving: &Serving,
+    at: ScrubPlace,
+    verified: &Arc<VerifiedSegments>,
+) -> Result<Scrubbed, StoreError> {
+    match serving.scrub(at.clone(), Some(Arc::clone(verified))).await {
         Err(StoreError::Damaged(_)) => {}
         result => return result,
     }
@@ -304,29 +340,38 @@ async fn scrub_past_corruption(serving: &Serving, at: ScrubPlace) -> Result<Scru
     while serving.view.has_corrupt_file() && serving.env.now() < deadline {
         serving.env.sleep(LOOK_EVERY).await;
     }
-    serving.scrub(at).await
+    serving.scrub(at, Some(Arc::clone(verified))).await
+}
+
+/// Counts `bytes` of disk reads, and waits for the scrubber's own and the shared rate limit.
+async fn pace(serving: &Serving, bytes: u64, bytes_per_s: u64) {
+    serving.counts.scrubbed_bytes.fetch_add(bytes, Relaxed);
+    let own = serving.env.sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64));
+    join(own, serving.config.background.take(&serving.env, bytes)).await;
 }
 
 async fn round(
     serving: &Arc<Serving>,
     bytes_per_s: u64,
     start: ScrubPlace,
+    verified: &Arc<VerifiedSegments>,
     checkpoint: &mut Checkpoint,
 ) -> Result<(), StoreError> {
     let (counts, findings) = (&serving.counts, &serving.findings);
     let mut place = Some(start);
     while let Some(at) = place.take() {
         let file = at.file;
-        let Scrubbed { rows, bytes, damaged: found, next } = match scrub_past_corruption(serving, at).await {
-            Ok(scrubbed) => scrubbed,
-            Err(StoreError::Damaged(detail)) => {
-                tracing::error!(file, %detail, "cannot read the rest of a data file");
-                findings.add(None);
-                place = Some(ScrubPlace { file: file + 1, after: None });
-                continue;
-            }
-            Err(error) => return Err(error),
-        };
+        let Scrubbed { rows, bytes, damaged: found, next } =
+            match scrub_past_corruption(serving, at, verified).await {
+                Ok(scrubbed) => scrubbed,
+                Err(StoreError::Damaged(detail)) => {
+                    tracing::error!(file, %detail, "cannot read the rest of a data file");
+                    findings.add(None);
+                    place = Some(ScrubPlace { file: file + 1, after: None });
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
         for key in found {
             let at = key::decode(&key);
             if findings.add(at.clone()) <= LOGGED_MAX {
@@ -340,9 +385,7 @@ async fn round(
             checkpoint.advance(next).await;
         }
         counts.scrubbed_rows.fetch_add(rows, Relaxed);
-        counts.scrubbed_bytes.fetch_add(bytes, Relaxed);
-        let own = serving.env.sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64));
-        join(own, serving.config.background.take(&serving.env, bytes)).await;
+        pace(serving, bytes, bytes_per_s).await;
         place = next;
     }
     checkpoint.clear().await;

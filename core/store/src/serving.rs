@@ -8,12 +8,14 @@ use super::{
     pointer_cache::PointerCache,
     readers::Readers,
     redb_file::Writing,
-    scrub::{Findings, ScrubPlace, Scrubbed},
+    scrub::{Findings, ScrubPlace, Scrubbed, VerifiedSegments},
     space::Space,
+    stamp::Stamp,
     totals::ByClass,
     view::{Figures, View},
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rondel_env::{BoxFuture, Env, WorkLost};
 use std::{
     fmt,
@@ -21,15 +23,15 @@ use std::{
     path::Path,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     thread,
     time::Duration,
 };
 use tokio::sync::{Notify, watch};
 
-/// Maximum concurrent inline lookups, which may block on a page of keys. Further ones use the reader pool.
-const LOOKS_MAX: usize = 16;
+/// The most readers among which one call divides its rows.
+const READERS_PER_CALL_MAX: usize = 32;
 
 /// The part of a store that serves requests. Background tasks make batches durable, and exit when the view stops
 /// accepting them.
@@ -52,8 +54,6 @@ pub(super) struct Serving {
     closed: watch::Sender<bool>,
     /// Whether a recount of the leaf hashes has been requested.
     pub(super) recount: AtomicBool,
-    /// The number of inline lookups in progress.
-    looking: AtomicUsize,
 }
 
 /// Corruption encountered by a read.
@@ -111,7 +111,6 @@ impl Serving {
             wakes,
             closed: watch::Sender::new(false),
             recount: AtomicBool::new(false),
-            looking: AtomicUsize::new(0),
         })
     }
 
@@ -187,7 +186,25 @@ impl Serving {
         rows: Vec<RowKey>,
     ) -> BoxFuture<Result<Vec<Option<Bytes>>, StoreError>> {
         let this = Arc::clone(self);
-        Box::pin(async move { this.judge(Arc::clone(&this.readers).run(move |view| view.read(&rows)).await) })
+        Box::pin(async move {
+            let share = rows.len().div_ceil(READERS_PER_CALL_MAX).max(1);
+            let shares = rows.chunks(share).map(<[RowKey]>::to_vec);
+            let reads: Vec<_> = shares.map(|rows| this.in_reader(move |view| view.read(&rows))).collect();
+
+            let mut values = Vec::with_capacity(rows.len());
+            for read in join_all(reads).await {
+                values.extend(read?);
+            }
+            Ok(values)
+        })
+    }
+
+    /// Runs a read in the reader pool.
+    pub(super) async fn in_reader<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.judge(Arc::clone(&self.readers).run(read).await)
     }
 
     pub(super) fn read_within(
@@ -203,18 +220,18 @@ impl Serving {
     /// Looks up a row inline, or returns `None` if that may need disk I/O. Errors also yield `None`: the reader pool
     /// repeats the read and handles them.
     pub(super) fn look(&self, at: &RowKey) -> Option<Option<Bytes>> {
-        // The limit is reached only when lookups block on the disk.
-        let is_free = self.looking.fetch_add(1, Relaxed) < LOOKS_MAX;
-        let found = is_free.then(|| self.view.look(at).ok()).flatten();
-        self.looking.fetch_sub(1, Relaxed);
-        found
+        self.view.look(at).ok()
     }
 
-    pub(super) fn range(self: &Arc<Self>, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
+    pub(super) fn range(
+        self: &Arc<Self>,
+        query: RangeQuery,
+        since: Stamp,
+    ) -> BoxFuture<Result<Slice, StoreError>> {
         let this = Arc::clone(self);
-        Box::pin(
-            async move { this.judge(Arc::clone(&this.readers).run(move |view| view.range(&query)).await) },
-        )
+        Box::pin(async move {
+            this.judge(Arc::clone(&this.readers).run(move |view| view.range(&query, since)).await)
+        })
     }
 
     pub(super) fn scan(
@@ -223,14 +240,19 @@ impl Serving {
         needs_value: ValueFilter,
     ) -> BoxFuture<Result<ScanSlice, StoreError>> {
         let this = Arc::clone(self);
-        let scan = move |view: &View| view.scan(&query, &*needs_value);
+        let scan = move |view: &View| view.scan(&query, Stamp::OLDEST, &*needs_value);
         Box::pin(async move { this.judge(Arc::clone(&this.readers).run(scan).await) })
     }
 
     /// Verifies one slice of rows. Corruption does not stop the store: the scrubber reports it, and the file is
     /// replaced if possible.
-    pub(super) async fn scrub(&self, place: ScrubPlace) -> Result<Scrubbed, StoreError> {
-        let scrubbed = Arc::clone(&self.readers).run(move |view| view.scrub(place)).await;
+    pub(super) async fn scrub(
+        &self,
+        place: ScrubPlace,
+        verified: Option<Arc<VerifiedSegments>>,
+    ) -> Result<Scrubbed, StoreError> {
+        let scrubbed =
+            Arc::clone(&self.readers).run(move |view| view.scrub(place, verified.as_deref())).await;
         match scrubbed {
             Err(StoreError::Io(error)) => self.judge(Err(StoreError::Io(error))),
             Err(error @ StoreError::Damaged(_)) => {

@@ -33,6 +33,8 @@ struct Room {
     /// Whether more than half of the reserve is free.
     last: AtomicBool,
     look: Notify,
+    /// The free space that merges need beyond the configured reserve.
+    merge_bytes: AtomicU64,
 }
 
 impl Space {
@@ -41,7 +43,14 @@ impl Space {
         // If the check fails, do not assume that the disk is full.
         let (taken, open) = (AtomicU64::new(0), || AtomicU64::new(u64::MAX));
         let last = AtomicBool::new(true);
-        let room = Arc::new(Room { taken, full_at: open(), look_at: open(), last, look: Notify::new() });
+        let room = Arc::new(Room {
+            taken,
+            full_at: open(),
+            look_at: open(),
+            last,
+            look: Notify::new(),
+            merge_bytes: AtomicU64::new(0),
+        });
         let directory = path.parent().unwrap_or(Path::new(".")).to_owned();
         let look = Look {
             env: env.clone(),
@@ -60,6 +69,10 @@ impl Space {
             }
         });
         Self { room, task }
+    }
+
+    pub(super) fn reserve_for_merges(&self, bytes: u64) {
+        self.room.merge_bytes.store(bytes, Relaxed);
     }
 
     /// Records `bytes` of accepted writes.
@@ -168,7 +181,9 @@ impl Look {
 
     fn allow(&self, taken: u64, free: u64, was_full: bool) -> bool {
         // Memtables still have to be flushed. New writes count twice: once in the log and once in the data files.
-        let left = free.saturating_sub(self.reserve).saturating_sub(self.view.memtable_bytes());
+        let left = free
+            .saturating_sub(self.reserve)
+            .saturating_sub(self.view.memtable_bytes() + self.room.merge_bytes.load(Relaxed));
         let full = left == 0;
         self.room.last.store(free > self.reserve / 2, Relaxed);
         self.room.full_at.store(if full { 0 } else { taken + left / 2 }, Relaxed);

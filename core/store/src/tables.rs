@@ -1,4 +1,5 @@
-//! A data file: a redb B-tree with the rows of one range of positions.
+//! A data file: a redb database for one range of positions. It is the [`manifest`] of sorted runs, or in earlier formats
+//! holds the rows in a B-tree.
 //!
 //! A commit is durable, and lets the file open immediately after a crash (redb's quick repair). A partial commit
 //! ([`Tables::begin_part`]) is not: it becomes durable atomically with the next full commit. redb does not verify what
@@ -10,6 +11,7 @@ mod counting;
 mod layout;
 mod live_values;
 mod loss;
+mod manifest;
 mod pages;
 mod salvage;
 mod snapshot;
@@ -19,24 +21,26 @@ use super::{
     OpenError, StoreError,
     filter::KeptFilter,
     gaps::FileLoss,
-    hash_tree::{KeptSums, SumChange},
-    memtable::Entry,
+    hash_tree::KeptSums,
+    memtable::Entry as _,
     redb_file::{Flaw, RedbFile, Untouched, Writing},
-    stored::{Encoded, InFile},
+    runs::{RunFolder, RunSet, RunShelf},
+    stored::{Encoded, Stored},
     totals::Families,
 };
 use bytes::Bytes;
 use closing::Closing;
-use counting::share_of;
+use counting::RowDeltas;
 pub(super) use layout::Layout;
 use layout::ROWS_MARK;
 use live_values::LiveValues;
-pub(super) use pages::Pages;
+use manifest::CurrentRuns;
+pub(super) use pages::{Pages, correct_bit};
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
     TableDefinition,
 };
-use rondel_env::{Disk, File, give_way};
+use rondel_env::{Disk, File};
 pub(super) use salvage::CorruptFile;
 #[cfg(feature = "testing")]
 pub use salvage::locate_block;
@@ -68,8 +72,10 @@ const FORMAT: u128 = 4;
 const COMPRESSED_FORMAT: u128 = 5;
 /// The format of a compressed store whose log and data files may have patches.
 const PATCHED_FORMAT: u128 = 6;
+/// The format of a store with patches whose data files may have sorted runs.
+const RUNS_FORMAT: u128 = 7;
 /// The newest format of data files that this release reads.
-pub const FORMAT_MAX: u128 = PATCHED_FORMAT;
+pub const FORMAT_MAX: u128 = RUNS_FORMAT;
 /// Earlier formats: 1 has all values inline, 2 has BLAKE3 row checksums, and 3 lacks digests and leaf hashes. This
 /// release reads them unchanged, and computes the leaf hashes.
 const EARLIER_FORMATS: [u128; 3] = [1, 2, 3];
@@ -91,12 +97,15 @@ pub(super) struct FileSetup {
     pub(super) layout: Layout,
     /// Whether the store's format allows patches.
     pub(super) allows_patches: bool,
+    /// `None` in a store that can have no runs.
+    pub(super) run_folder: Option<Arc<RunFolder>>,
 }
 
 impl FileSetup {
     /// Returns the format version of new files.
     pub(super) fn format(&self) -> u128 {
         match self.layout {
+            Layout::Runs => RUNS_FORMAT,
             _ if self.allows_patches => PATCHED_FORMAT,
             Layout::Blocks => COMPRESSED_FORMAT,
             Layout::Plain => FORMAT,
@@ -108,6 +117,8 @@ impl FileSetup {
 pub(super) struct Tables {
     database: Closing<Database>,
     layout: Layout,
+    /// `None` if the rows are in a B-tree.
+    runs: Option<CurrentRuns>,
     /// `None` during offline inspection.
     file: Option<RedbFile>,
     filter: Option<Arc<KeptFilter>>,
@@ -146,15 +157,32 @@ impl Tables {
         };
         let open = || Self::open_file(file, setup.page_cache_bytes, &setup.writing);
         let opened = guarded(open).and_then(|mut tables| {
+            let has_runs = tables.layout == Layout::Runs;
+            if has_runs {
+                tables.verify_manifest()?;
+            }
             tables.check_format()?;
+            if has_runs {
+                let folder = setup
+                    .run_folder
+                    .as_ref()
+                    .ok_or_else(|| unreadable("it belongs to another backend".to_owned()))?;
+                tables.open_runs(RunShelf::of(folder, path))?;
+            }
+
+            let load_sums = if has_runs { KeptSums::load_journal } else { KeptSums::load };
             *tables.live_values() = guarded(|| LiveValues::load(&tables.database))?;
-            *lock(&tables.sums) = guarded(|| KeptSums::load(&tables.database))?;
+            *lock(&tables.sums) = guarded(|| load_sums(&tables.database))?;
             tables.families = setup.families.clone();
-            let is_empty = guarded(|| Ok(tables.snapshot_table()?.table.is_empty()?))?;
+            let is_empty = match tables.runs() {
+                // A program without the key prefixes may have removed all rows, and left their totals.
+                Some(runs) => runs.count() == 0 && tables.mark(TOTALS_MARK)?.is_none(),
+                None => guarded(|| Ok(tables.snapshot_table()?.table.is_empty()?))?,
+            };
             tables.knows_totals.store(guarded(|| tables.has_totals(is_empty))?, Relaxed);
             match setup.filter_bytes {
-                0 => Ok(tables),
-                bytes => guarded(|| tables.with_filter(bytes)),
+                bytes @ 1.. if !has_runs => guarded(|| tables.with_filter(bytes)),
+                _ => Ok(tables),
             }
         });
         opened.map(Some).map_err(|error| OpenError::from_store(path, error))
@@ -195,6 +223,9 @@ impl Tables {
         let tables = Self::with_cache(Arc::clone(file), 0, &setup.writing)?;
         let transaction = tables.transaction()?;
         transaction.open_table(setup.layout.table())?;
+        if setup.layout == Layout::Runs {
+            manifest::write_list(&transaction, &RunSet::default())?;
+        }
         for (name, mark) in marks.iter().chain(&[(FORMAT_KEY, setup.format())]) {
             transaction.open_table(META)?.insert(name, mark)?;
         }
@@ -244,6 +275,11 @@ impl Tables {
         Ok(self.mark(FORMAT_KEY)? >= Some(PATCHED_FORMAT))
     }
 
+    /// Returns whether the file's format version allows sorted runs.
+    pub(super) fn allows_runs(&self) -> Result<bool, StoreError> {
+        Ok(self.mark(FORMAT_KEY)? >= Some(RUNS_FORMAT))
+    }
+
     /// Raises the format version, so that earlier releases refuse the file. Blocks.
     pub(super) fn raise_format(&self, format: u128) -> Result<(), StoreError> {
         if self.mark(FORMAT_KEY)? >= Some(format) {
@@ -279,6 +315,7 @@ impl Tables {
             layout: Layout::of(&database)?,
             database,
             file,
+            runs: None,
             filter: None,
             live_bytes,
             is_counted,
@@ -345,6 +382,7 @@ impl Tables {
             families: self.families.clone(),
             knows_totals: Arc::clone(&self.knows_totals),
             is_part: false,
+            writing: self.file.as_ref().map(RedbFile::writing).unwrap_or_default(),
             flaw: Arc::clone(&self.flaw),
         }
     }
@@ -362,12 +400,18 @@ impl Tables {
         Ok(Transaction { is_part: true, ..self.begun(redb) })
     }
 
-    /// Writes memtable rows in partial commits of up to `rows_max` rows. See [`Tables::begin_part`]. Blocks.
-    pub(super) fn change_in_parts<'a, E: Entry + 'a>(
+    /// Writes memtable rows as a new run, or to the B-tree in partial commits of up to `rows_max` rows. Blocks.
+    pub(super) fn change_in_parts<'a>(
         &self,
-        rows: impl Iterator<Item = (&'a Bytes, &'a E)>,
+        rows: impl Iterator<Item = (&'a Bytes, &'a Option<Stored>)>,
         rows_max: usize,
     ) -> Result<(), StoreError> {
+        let mut rows = rows.peekable();
+        if self.layout == Layout::Runs && rows.peek().is_some() {
+            let staged = self.stage_run(rows)?;
+            return self.commit_run(self.begin()?, staged);
+        }
+
         let mut rows = rows.map(|(key, entry)| (key, entry.encode(key))).peekable();
         while rows.peek().is_some() {
             let part = self.begin_part()?;
@@ -450,15 +494,21 @@ impl Tables {
         Ok(())
     }
 
-    fn row_count(&self) -> Result<u64, StoreError> {
+    /// Returns the number of rows in the B-tree.
+    pub(super) fn row_count(&self) -> Result<u64, StoreError> {
         match self.layout {
             Layout::Plain => self.noted(guarded(|| Ok(self.snapshot_table()?.table.len()?))),
-            Layout::Blocks => Ok(u64::try_from(self.mark(ROWS_MARK)?.unwrap_or(0)).unwrap_or(u64::MAX)),
+            Layout::Blocks | Layout::Runs => {
+                Ok(u64::try_from(self.mark(ROWS_MARK)?.unwrap_or(0)).unwrap_or(u64::MAX))
+            }
         }
     }
 
     /// Bytes of keys and values as stored, if they have been counted.
     pub(super) fn live_bytes(&self) -> Option<u64> {
+        if let Some(runs) = self.runs() {
+            return Some(runs.bytes() - runs.garbage_bytes());
+        }
         let counted = self.filter.is_some() && self.is_counted.load(Relaxed);
         counted.then(|| u64::try_from(self.live_bytes.load(Relaxed)).unwrap_or(0))
     }
@@ -496,14 +546,16 @@ impl Tables {
         transaction.commit()
     }
 
-    /// Bytes that the file occupies.
+    /// Bytes that the file and its runs occupy.
     pub(super) fn file_bytes(&self) -> u64 {
         self.file.as_ref().and_then(|file| redb::StorageBackend::len(file).ok()).unwrap_or(0)
+            + self.runs().map_or(0, |runs| runs.bytes())
     }
 
     fn snapshot_table(&self) -> Result<Snapshot, redb::Error> {
         Ok(Snapshot {
             table: self.database.begin_read()?.open_table(self.layout.table())?,
+            runs: self.runs(),
             layout: self.layout,
         })
     }
@@ -559,6 +611,7 @@ pub(super) struct Transaction {
     families: Families,
     knows_totals: Arc<AtomicBool>,
     is_part: bool,
+    writing: Writing,
     flaw: Arc<Flaw>,
 }
 
@@ -567,25 +620,12 @@ impl Transaction {
         &self,
         changes: impl IntoIterator<Item = (&'a Bytes, Option<Encoded<'a>>)>,
     ) -> Result<(), StoreError> {
+        let mut deltas = RowDeltas::new(&self.families);
         self.flaw.noted(guarded(|| {
-            let mut values = BTreeMap::<u64, i64>::new();
-            let mut sums = Vec::new();
-            let mut totals = self.counts_totals().then(|| Counted::new(&self.families));
-            let mut count = |key: &[u8], stored: &[u8], sign: i64| {
-                if let Some(place) = InFile::decode(key, stored).place() {
-                    *values.entry(place.segment).or_default() += sign * i64::from(place.bytes);
-                }
-                let signed = |by: u64| if sign < 0 { by.wrapping_neg() } else { by };
-                sums.extend(
-                    share_of(key, stored).map(|change| SumChange { by: signed(change.by), ..change }),
-                );
-                if let Some(totals) = &mut totals {
-                    totals.count(key, stored, sign > 0);
-                }
-            };
+            let mut count = |key: &[u8], stored: &[u8], sign: i64| deltas.count(key, stored, sign);
             let changes = changes.into_iter().enumerate().map(|(number, (key, value))| {
                 if number % ROWS_PER_TURN == 0 {
-                    give_way();
+                    self.writing.give_way();
                 }
                 if let (Some(filter), Some(_)) = (&self.filter, &value) {
                     filter.add(key);
@@ -594,11 +634,9 @@ impl Transaction {
             });
             let growth = self.layout.write(&self.redb, changes, &mut count)?;
             self.live_bytes.fetch_add(growth, Relaxed);
-            let mut live = self.live_values();
-            values.into_iter().for_each(|(segment, growth)| live.change(segment, growth));
-            lock(&self.sums).change(sums);
-            totals.map_or(Ok(()), |totals| totals.keep(&self.redb))
-        }))
+            Ok(())
+        }))?;
+        self.apply(deltas)
     }
 
     fn counts_totals(&self) -> bool {

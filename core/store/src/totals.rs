@@ -9,34 +9,56 @@ use super::{
     hash_tree::SumChange,
     key::{PREFIX_BYTES, table_and_position},
     patch::Patch,
-    row::{Share, class_of_found},
+    row::{Row, Share, class_of_found},
     stored::InFile,
 };
 use bytes::Bytes;
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, fmt, ops::Bound, panic::AssertUnwindSafe, sync::Arc};
 
 /// Returns the length of a key's prefix in bytes, or 0 if it has none.
 pub type FamilyOf = fn(&[u8]) -> usize;
 
-/// Defines the key prefixes of each table that has them.
-#[derive(Debug, Clone, Default)]
-pub struct Families(Arc<BTreeMap<TableId, FamilyOf>>);
+/// Returns the time of the latest write to a row's item in Unix milliseconds, if it is known.
+pub type WriteTimeOf = Arc<dyn Fn(&Row) -> Option<u64> + Send + Sync>;
+
+/// Defines the key prefixes and write times of each table that has them.
+#[derive(Clone, Default)]
+pub struct Families {
+    prefixes: Arc<BTreeMap<TableId, FamilyOf>>,
+    write_times: Arc<AssertUnwindSafe<BTreeMap<TableId, WriteTimeOf>>>,
+}
+
+impl fmt::Debug for Families {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("Families").field("prefixes", &self.prefixes).finish_non_exhaustive()
+    }
+}
 
 impl Families {
     /// Creates the definition from one prefix function per table.
     #[must_use]
     pub fn of(tables: impl IntoIterator<Item = (TableId, FamilyOf)>) -> Self {
-        Self(Arc::new(tables.into_iter().collect()))
+        Self { prefixes: Arc::new(tables.into_iter().collect()), write_times: Arc::default() }
+    }
+
+    /// Sets the functions by which [`Store::range_since`](crate::Store::range_since) skips items.
+    #[must_use]
+    pub fn with_write_times(self, tables: impl IntoIterator<Item = (TableId, WriteTimeOf)>) -> Self {
+        Self { write_times: Arc::new(AssertUnwindSafe(tables.into_iter().collect())), ..self }
+    }
+
+    pub(super) fn write_time_of(&self, table: TableId) -> Option<&WriteTimeOf> {
+        self.write_times.get(&table)
     }
 
     /// Returns the length of the key's prefix in bytes, or `None` if it has none.
     #[must_use]
     pub fn name_bytes(&self, table: TableId, key: &[u8]) -> Option<usize> {
-        Some(self.0.get(&table)?(key)).filter(|bytes| (1..=key.len()).contains(bytes))
+        Some(self.prefixes.get(&table)?(key)).filter(|bytes| (1..=key.len()).contains(bytes))
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.prefixes.is_empty()
     }
 }
 

@@ -20,11 +20,15 @@ use super::{
     deleted::NamedFile,
     files::Snapshots,
     key,
-    log::values::Values,
+    log::{
+        segment::KeptSegment,
+        values::{NotNow, Values},
+    },
     memtable::{Change, Entry, Folded, Fresh, Memtable, Whole},
     merge::{self, Captured},
     pointer_cache::PointerCache,
-    scrub::{self, Scrubbed},
+    scrub::{self, Scrubbed, VerifiedSegments},
+    stamp::Stamp,
     stored::{InFile, Place, Stored, is_of_rows},
     totals::Counts,
 };
@@ -396,10 +400,21 @@ impl View {
         drop(before);
     }
 
+    /// Returns the segments that the scrubber verifies in storage order, each with its file unless that is missing.
+    pub(super) fn value_segments(&self) -> Vec<(u64, Option<KeptSegment>)> {
+        let tables = self.read_state().tables.clone();
+        let (Some(tables), Some(values)) = (tables, &self.values) else { return Vec::new() };
+        tables.checksummed_values().into_keys().map(|number| (number, values.extent(number))).collect()
+    }
+
     /// Verifies one slice of the data files. Blocks.
-    pub(super) fn scrub(&self, place: scrub::ScrubPlace) -> Result<Scrubbed, StoreError> {
+    pub(super) fn scrub(
+        &self,
+        place: scrub::ScrubPlace,
+        verified: Option<&VerifiedSegments>,
+    ) -> Result<Scrubbed, StoreError> {
         let tables = self.read_state().tables.clone().ok_or(StoreError::Closed)?;
-        let mut scrubbed = scrub::scrub(&tables, place, &|key, place| self.value_at(key, place))?;
+        let mut scrubbed = scrub::scrub(&tables, place, verified, &|key, place| self.value_at(key, place))?;
         // Recheck each finding: a repair may not be flushed yet, or the value may have moved.
         let mut damaged = Vec::new();
         for key in std::mem::take(&mut scrubbed.damaged) {
@@ -412,7 +427,7 @@ impl View {
                 continue;
             }
             // The key exists but was never written, so it is a corrupted key that hides another row.
-            if is_unheard_of && now.get(&key)?.is_some() {
+            if is_unheard_of && now.get::<StoreError>(&key)?.is_some() {
                 return Err(now.blame(&key, "it has a key that was never written"));
             }
             if !self
@@ -434,15 +449,25 @@ impl View {
             let in_memtables: Vec<_> = rows.iter().map(|(key, _)| state.memtables(key)).collect();
             (in_memtables, state.tables.clone().ok_or(StoreError::Closed)?, state.last)
         };
+        // Start all disk reads before waiting for the first.
+        let start = |((key, _), found): (&(Bytes, Place), &Option<InMemory>)| {
+            if found.is_some() { Ok(None) } else { tables.get::<NotNow>(key) }
+        };
+        let started: Vec<_> = rows.iter().zip(&in_memtables).map(start).collect();
+
         let mut live = LiveRows { rows: Vec::new(), patches: BTreeMap::new(), since };
-        for (index, ((key, place), in_memtables)) in rows.iter().zip(in_memtables).enumerate() {
+        for (index, (((key, place), in_memtables), started)) in
+            rows.iter().zip(in_memtables).zip(started).enumerate()
+        {
             if index % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 give_way();
             }
             let own = match in_memtables {
                 Some(InMemory::Elsewhere(place, patch)) => Some((place, patch)),
                 Some(InMemory::Row(_)) => None,
-                None => tables.get(key)?.and_then(|stored| InFile::decode(key, &stored).pointer()),
+                None => started
+                    .or_else(|NotNow| tables.get::<StoreError>(key))?
+                    .and_then(|stored| InFile::decode(key, &stored).pointer()),
             };
             if let Some((_, patch)) = own.filter(|(own, _)| own == place) {
                 live.rows.push(index);
@@ -501,14 +526,15 @@ impl View {
     }
 
     /// A slice of rows, as of some moment of the call. Blocks.
-    pub(super) fn range(&self, query: &RangeQuery) -> Result<Slice, StoreError> {
-        self.scan(query, &|_, _| true).map(ScanSlice::into_values)
+    pub(super) fn range(&self, query: &RangeQuery, since: Stamp) -> Result<Slice, StoreError> {
+        self.scan(query, since, &|_, _| true).map(ScanSlice::into_values)
     }
 
     /// Like [`View::range`], but resolves only the value pointers that `needs_value` accepts. Blocks.
     pub(super) fn scan(
         &self,
         query: &RangeQuery,
+        since: Stamp,
         needs_value: &dyn Fn(u8, u64) -> bool,
     ) -> Result<ScanSlice, StoreError> {
         let Some((mut lower, upper)) = key::bounds(query) else {
@@ -526,6 +552,7 @@ impl View {
                 lower.as_ref().map(Bytes::as_ref),
                 upper,
                 query,
+                since,
                 needs_value,
                 &resolve,
             )?;
@@ -655,7 +682,7 @@ impl ViewState {
         Some(match stored {
             None => InMemory::Row(None),
             Some(Stored::Here(value)) => InMemory::Row(Some(value.clone())),
-            Some(Stored::There(place, _)) => InMemory::Elsewhere(*place, None),
+            Some(Stored::There(place, ..)) => InMemory::Elsewhere(*place, None),
             Some(Stored::Patched(place, patch)) => InMemory::Elsewhere(*place, Some(patch.clone())),
         })
     }

@@ -5,6 +5,7 @@ use crate::{
     Compression, OpenError, StoreConfig, StoreError, StoreOptions,
     gaps::{ALL_GAPS, GAPS_MARK},
     log::recovery::{LOG_MARK, marks_of},
+    runs::{self, RunFolder},
     tables::{APPLIED_MARK, Layout, Tables},
 };
 use rondel_env::Disk;
@@ -25,21 +26,29 @@ impl StoreFiles {
     /// # Errors
     /// [`OpenError`]. No file is emptied unless an intact one remains and all remaining files belong to one store.
     pub(crate) fn open(
-        disk: &dyn Disk,
+        shared_disk: &Arc<dyn Disk>,
         directory: &Path,
         config: &StoreConfig,
         options: StoreOptions,
     ) -> Result<Self, OpenError> {
+        let disk = &**shared_disk;
         salvaging::resume(disk, directory)?;
         let names = Names::in_directory(disk, directory)?;
+        if names.last_run.is_some() {
+            // A killed process may have replaced a data file without syncing the directory, and its old runs will be deleted.
+            disk.sync_dir(directory)
+                .map_err(|source| OpenError::Io { path: directory.to_owned(), source })?;
+        }
+
+        let folder = RunFolder::new(Arc::clone(shared_disk), directory, config, names.last_run.unwrap_or(0));
         let asked = config.log.store_files.clamp(1, FILES_MAX).next_power_of_two();
         // This guess is too low if the highest-numbered files are missing.
         let guess = names.numbers.last().map_or(asked, |last| (last + 1).next_power_of_two());
-        let mut found = FoundFiles::open(disk, Self::unopened(directory, guess, config), &names)?;
+        let mut found = FoundFiles::open(disk, Self::unopened(directory, guess, config, &folder), &names)?;
         let count = found.count()?.unwrap_or(asked);
         if count != guess {
             drop(found);
-            found = FoundFiles::open(disk, Self::unopened(directory, count, config), &names)?;
+            found = FoundFiles::open(disk, Self::unopened(directory, count, config, &folder), &names)?;
         }
         found.choose_format(options).map_err(|error| OpenError::from_store(directory, error))?;
         found.complete(disk, count as usize, Names::in_directory(disk, directory)?.aside)
@@ -69,6 +78,7 @@ impl StoreFiles {
             "a data file is lost: its rows will be rebuilt from the other replicas"
         );
         self.set_aside.extend(aside);
+        self.set_runs_aside(disk, self.run_paths(number)?)?;
         let marks = [identity, vec![(GAPS_MARK, ALL_GAPS)]].concat();
         Tables::make(disk, &self.path(number), &marks, &self.setup)?;
         self.open_file(disk, &self.path(number))
@@ -132,6 +142,8 @@ struct Names {
     /// The numbers of the data files, sorted.
     numbers: Vec<u32>,
     aside: Vec<PathBuf>,
+    /// The highest id of a run file.
+    last_run: Option<u64>,
 }
 
 impl Names {
@@ -141,9 +153,11 @@ impl Names {
         let mut numbers: Vec<u32> = paths.iter().filter_map(|path| number_of(path)).collect();
         numbers.sort_unstable();
         let is_aside = |path: &PathBuf| {
-            name(path).split_once(SUFFIX).is_some_and(|(_, end)| end[1.min(end.len())..].starts_with(ASIDE))
+            name(path).starts_with(PREFIX)
+                && path.extension().is_some_and(|end| end.to_string_lossy().starts_with(ASIDE))
         };
-        Ok(Self { numbers, aside: paths.into_iter().filter(is_aside).collect() })
+        let last_run = paths.iter().filter_map(|path| runs::id_of(path)).max();
+        Ok(Self { numbers, last_run, aside: paths.into_iter().filter(is_aside).collect() })
     }
 }
 
@@ -186,7 +200,7 @@ impl FoundFiles {
                 Err(error) => return Err(error),
             }
         }
-        if names.numbers.is_empty() && !names.aside.is_empty() {
+        if names.numbers.is_empty() && (!names.aside.is_empty() || names.last_run.is_some()) {
             damaged.insert(0, files.missing(0));
         }
         Ok(Self { files, sound, damaged })
@@ -200,13 +214,21 @@ impl FoundFiles {
             Compression::Off => false,
         };
         let mut patches = options.patches.unwrap_or(compresses && self.sound.is_empty());
+        let mut runs = options.runs.unwrap_or(patches && self.sound.is_empty());
         for file in self.sound.values() {
+            runs |= file.allows_runs()?;
             compresses |= file.allows_compression()?;
             patches |= file.allows_patches()?;
         }
 
-        self.files.setup.layout = if compresses || patches { Layout::Blocks } else { Layout::Plain };
-        self.files.setup.allows_patches = patches;
+        self.files.setup.layout = if runs {
+            Layout::Runs
+        } else if compresses || patches {
+            Layout::Blocks
+        } else {
+            Layout::Plain
+        };
+        self.files.setup.allows_patches = patches || runs;
         Ok(())
     }
 

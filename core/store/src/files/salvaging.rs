@@ -9,7 +9,10 @@ use crate::{
     tables::{CorruptFile, FileSetup, Pages, Tables},
 };
 use rondel_env::Disk;
-use std::{fmt, io, path::Path};
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+};
 
 /// The extension of a complete copy.
 const SALVAGED: &str = "salvaged";
@@ -26,17 +29,22 @@ impl StoreFiles {
     ) -> Result<Option<Tables>, OpenError> {
         self.remove_unfinished(disk, number)?;
         let copied = self.copy_readable(disk, number, identity);
-        if !matches!(copied, Ok(true)) {
+        let Ok(Some(corrupt_runs)) = copied else {
             self.remove_unfinished(disk, number)?;
             return copied.map(|_| None);
-        }
+        };
 
         let path = self.path(number);
         let copy = path.with_added_extension(SALVAGED);
         rename(disk, &self.successor_path(number), &copy)?;
         let aside = self.move_aside(disk, number)?;
         rename(disk, &copy, &path)?;
-        self.set_aside.extend(aside);
+        if self.set_runs_aside(disk, corrupt_runs)? {
+            // The old manifest is no evidence of the corruption.
+            aside.iter().for_each(|manifest| self.run_folder.remove(manifest));
+        } else {
+            self.set_aside.extend(aside);
+        }
 
         let file = self.open_file(disk, &path)?;
         let lost_key_ranges = file.loss().map_err(|error| OpenError::from_store(&path, error))?.keys.len();
@@ -44,31 +52,31 @@ impl StoreFiles {
         Ok(Some(file))
     }
 
-    /// Writes the copy in the place of a compaction's output. Returns whether there is one.
+    /// Writes the copy in the place of a compaction's output. If there is one, returns the corrupt run files.
     fn copy_readable(
         &self,
         disk: &dyn Disk,
         number: usize,
         identity: Option<&[(&str, u128)]>,
-    ) -> Result<bool, OpenError> {
+    ) -> Result<Option<Vec<PathBuf>>, OpenError> {
         let path = self.path(number);
         let io_failed = |source| OpenError::Io { path: path.clone(), source };
         let failed = |error| OpenError::from_store(&path, error);
         let file = match disk.open(&path, false) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened.map_err(io_failed)?,
         };
 
         let read_at = |offset: u64, out: &mut [u8]| file.read_at(offset, out);
         let Some(pages) = Pages::open(&read_at, file.len().map_err(io_failed)?).map_err(failed)? else {
-            return Ok(false);
+            return Ok(None);
         };
-        let Some(corrupt) = CorruptFile::open(pages, identity).map_err(failed)? else { return Ok(false) };
+        let Some(corrupt) = CorruptFile::open(pages, identity).map_err(failed)? else { return Ok(None) };
         let count = corrupt.marks.get(COUNT_MARK).and_then(|count| usize::try_from(*count).ok());
         let Some(count) = count
             .filter(|count| count.is_power_of_two() && (number + 1..=FILES_MAX as usize).contains(count))
         else {
-            return Ok(false);
+            return Ok(None);
         };
 
         let filter = self.files.get(number).and_then(|open| open.filter());
@@ -76,8 +84,7 @@ impl StoreFiles {
             |key: &[u8]| file_of(key, count) == number && filter.is_none_or(|filter| !filter.denies(key));
         let setup = FileSetup { layout: corrupt.layout, ..self.setup.clone() };
         let new = Tables::open(disk, &self.successor_path(number), &setup)?;
-        corrupt.copy_to(&new, (number, count), &is_plausible).map_err(failed)?;
-        Ok(true)
+        corrupt.copy_to(&new, (number, count), &is_plausible).map(Some).map_err(failed)
     }
 }
 

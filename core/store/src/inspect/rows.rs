@@ -2,15 +2,16 @@
 
 use super::{FINDINGS_MAX, FileKind, FileReport};
 use crate::{
-    StoreError,
+    StoreConfig, StoreError,
     files::file_of,
     key,
     log::{io_error, values::Values},
     patch::Patch,
     redb_file::Untouched,
     row::Row,
+    runs::{self, RunFolder, RunShelf},
     stored::{InFile, Stored},
-    tables::{Rows, Tables},
+    tables::{Layout, Rows, Tables},
 };
 use rondel_env::Disk;
 use std::{ops::Bound, path::Path, sync::Arc};
@@ -18,7 +19,7 @@ use std::{ops::Bound, path::Path, sync::Arc};
 /// Verifies the checksums of the file's pages and rows. `place` is the file's number and the file count. `values`
 /// resolves value pointers.
 pub(super) fn verify(
-    disk: &dyn Disk,
+    disk: &Arc<dyn Disk>,
     path: &Path,
     place: Option<(usize, usize)>,
     values: Option<&Values>,
@@ -33,7 +34,8 @@ pub(super) fn verify(
     }
     // Start afresh: a node would not see the repairs that the page check made in memory.
     let untouched = Untouched::new(file).map_err(io_error)?;
-    match check_rows(untouched, place, values, &mut report) {
+    let folder = RunFolder::new(Arc::clone(disk), path.parent().unwrap_or(path), &StoreConfig::default(), 0);
+    match check_rows(untouched, RunShelf::of(&folder, path), place, values, &mut report) {
         Err(StoreError::Io(error)) => return Err(StoreError::Io(error)),
         Err(other) => report.find(other.to_string()),
         Ok(()) => {}
@@ -50,11 +52,22 @@ fn check_pages(file: Untouched, report: &mut FileReport) -> Result<(), StoreErro
 
 fn check_rows(
     file: Untouched,
+    shelf: RunShelf,
     place: Option<(usize, usize)>,
     values: Option<&Values>,
     report: &mut FileReport,
 ) -> Result<(), StoreError> {
-    let tables = Tables::inspect(file)?;
+    let mut tables = Tables::inspect(file)?;
+    if tables.layout() == Layout::Runs {
+        let findings = runs::verify(&shelf, &tables.listed_runs()?)?;
+        if !findings.is_empty() {
+            findings.into_iter().for_each(|finding| report.find(finding));
+            return Ok(());
+        }
+        tables.open_runs(shelf)?;
+        report.bytes += tables.file_bytes();
+    }
+
     let snapshot = tables.snapshot()?;
     let mut rows = Rows::new(&snapshot, Bound::Unbounded, Bound::Unbounded)?;
     let mut failures_in_a_row = 0;
@@ -79,7 +92,7 @@ fn check_rows(
         let stored = value.with(|stored| InFile::decode(&bytes, stored).copy());
         let row = match (stored, values) {
             (Stored::Here(row), _) => Some(row),
-            (Stored::There(place, _), Some(values)) => values.read(&bytes, place)?,
+            (Stored::There(place, ..), Some(values)) => values.read(&bytes, place)?,
             (Stored::Patched(place, patch), Some(values)) => {
                 values.read(&bytes, place)?.map(|base| Patch(&patch).apply(&base))
             }

@@ -24,7 +24,12 @@ fn row(number: u64) -> Write {
 
 fn config() -> StoreConfig {
     StoreConfig {
-        log: LogConfig { segment_bytes: 24 << 10, store_files: 2, ..LogConfig::default() },
+        log: LogConfig {
+            segment_bytes: 24 << 10,
+            store_files: 2,
+            value_bytes_min: 64,
+            ..LogConfig::default()
+        },
         filter_bytes: 1 << 10,
         ..StoreConfig::default()
     }
@@ -39,7 +44,7 @@ fn filled_with(sim: &Sim, config: StoreConfig, compression: Compression) -> Env 
     let config = || config.clone();
     let env = sim.node_env(0);
     sim.run_until(async {
-        let options = StoreOptions { compression, ..StoreOptions::default() };
+        let options = StoreOptions { compression, runs: Some(false), ..StoreOptions::default() };
         let store = LogStore::open_with(&env, Path::new("/data/store"), config(), options).await.unwrap();
         for number in 0..ROWS {
             settle(&store, store.apply(vec![row(number)]).unwrap()).await;
@@ -199,6 +204,31 @@ fn a_flipped_bit_is_found_in_every_kind_of_file() {
 
     flip(&env, &segment, 4096 + 30);
     assert!(damaged(&env, &segment).contains("1 of the 2 copies"));
+}
+
+#[test]
+fn a_corrupt_or_missing_run_file_is_named() {
+    let sim = Sim::new(7);
+    let env = sim.node_env(0);
+    sim.run_until(async {
+        let store = LogStore::open(&env, Path::new("/data/store"), config()).await.unwrap();
+        store.apply((0..ROWS).map(row).collect()).unwrap();
+        store.close().await.unwrap();
+    });
+    let of_rows = || reports(&env).into_iter().filter(|report| report.kind == FileKind::Rows);
+    assert_eq!(of_rows().filter(FileReport::is_sound).map(|report| report.checked).sum::<u64>(), ROWS);
+
+    let runs = sim.disk(0).read_files(|path| path.extension().is_some_and(|it| it == "run"));
+    flip(&env, &runs[0].0, 20);
+    env.disk().remove(&runs[1].0).unwrap();
+    let findings: Vec<_> = of_rows().flat_map(|report| report.findings).collect();
+    assert_eq!(
+        findings,
+        [
+            format!("a checksum does not match at byte 0 of {}", runs[0].0.display()),
+            format!("{} is missing", runs[1].0.display())
+        ]
+    );
 }
 
 #[test]

@@ -23,6 +23,7 @@ pub(super) mod segment;
 mod tail_copy;
 pub(super) mod truncation;
 pub(super) mod values;
+pub(super) mod verification;
 mod walk;
 pub(super) mod writer;
 
@@ -47,7 +48,7 @@ pub struct LogConfig {
     /// Minimum size in bytes of a data file to compact. Default 4 MiB.
     pub compact_file_bytes_min: u64,
     /// Values of at least this many bytes stay in the value log, so they are written only once. Shorter values are
-    /// stored inline with their keys. Default 64.
+    /// stored inline with their keys. Default 1 KiB, which a store without sorted runs replaces by 64.
     pub value_bytes_min: usize,
     /// Log garbage collection starts when the dead values exceed both this many bytes and the live values. Default 256
     /// MiB.
@@ -59,6 +60,19 @@ pub struct LogConfig {
     pub mutant: Option<crate::Mutant>,
 }
 
+const VALUE_BYTES_MIN: usize = 1024;
+/// A flush rewrites whole pages of a B-tree, so they should hold little but keys.
+const BTREE_VALUE_BYTES_MIN: usize = 64;
+
+impl LogConfig {
+    /// Adapts the defaults to a store whose rows are in B-trees.
+    pub(crate) fn adapt_to_btrees(&mut self) {
+        if self.value_bytes_min == VALUE_BYTES_MIN {
+            self.value_bytes_min = BTREE_VALUE_BYTES_MIN;
+        }
+    }
+}
+
 impl Default for LogConfig {
     fn default() -> Self {
         Self {
@@ -67,7 +81,7 @@ impl Default for LogConfig {
             store_files: 16,
             flush_slice_bytes: 1 << 20,
             compact_file_bytes_min: 4 << 20,
-            value_bytes_min: 64,
+            value_bytes_min: VALUE_BYTES_MIN,
             garbage_bytes_min: 256 << 20,
             #[cfg(feature = "testing")]
             #[expect(deprecated, reason = "the field is released")]

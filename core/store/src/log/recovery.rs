@@ -33,6 +33,7 @@ use crate::{
     gaps::{FileLoss, GAPS_MARK},
     memtable::Folded,
     row::Share,
+    stamp::Stamp,
     stored::{InFile, Stored},
     tables::{APPLIED_MARK, Tables, make_directory},
 };
@@ -438,7 +439,11 @@ impl<'a> LogReplay<'a> {
                     let stored = value.map(|value| {
                         let place = values::place(header, at, &record);
                         match place.filter(|_| self.config.log.keeps_in_log(key, value)) {
-                            Some(place) => Stored::There(place, Share::of(value)),
+                            Some(place) => {
+                                let stamp =
+                                    Stamp::of(&self.config.families, key, &Bytes::copy_from_slice(value));
+                                Stored::There(place, Share::of(value), stamp)
+                            }
                             None => Stored::Here(Bytes::copy_from_slice(value)),
                         }
                     });

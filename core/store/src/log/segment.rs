@@ -393,6 +393,13 @@ impl Segments {
         }
     }
 
+    /// Returns the path and the durable bytes of a needed or retained segment.
+    pub(super) fn extent(&self, number: u64) -> Option<KeptSegment> {
+        let live = self.live.iter().find(|live| live.number == number);
+        live.map(|live| KeptSegment { path: live.file.path.clone(), bytes: live.bytes })
+            .or_else(|| self.kept.get(&number).cloned())
+    }
+
     pub(super) fn free(&self) -> &[SegmentFile] {
         &self.free
     }

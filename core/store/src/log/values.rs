@@ -6,14 +6,14 @@ use super::{
     record::{self, Body, Record, record_bytes},
     recovery::io_error,
     repair::{is_within_records, repair_retained},
-    segment::{Header, OpenSegment, RECORDS_AT, SegmentFile, Segments},
+    segment::{Header, KeptSegment, OpenSegment, RECORDS_AT, SegmentFile, Segments},
     walk::SegmentRecords,
 };
 use crate::{
     StoreError,
     deleted::NamedFile,
     memtable::Change,
-    reading::{is_of_place, open_error, reading},
+    reading::{READS_IN_FLIGHT, is_of_place, open_error, reading},
     row,
     stored::{Place, is_of_rows},
 };
@@ -33,10 +33,9 @@ use std::{
 
 /// Records scanned before yielding the CPU; some tens of microseconds of work.
 const RECORDS_PER_TURN: usize = 64;
-/// Maximum number of retained segments kept open.
-const OPEN_MAX: usize = 128;
-/// Disk reads that one scan keeps in flight. Client reads queue behind them.
-const READS_IN_FLIGHT: usize = 32;
+/// Retained segments may take `1 / OPEN_SHARE` of the limit on open files. Runs and clients need the rest.
+const OPEN_SHARE: u64 = 4;
+const OPEN_MAX: usize = 1 << 20;
 
 /// A non-blocking read failed: the data needs disk I/O, or is unreadable.
 #[derive(Debug)]
@@ -66,11 +65,13 @@ impl fmt::Debug for Values {
 
 impl Values {
     pub(crate) fn new(disk: Arc<dyn Disk>, segments: Arc<Mutex<Segments>>, log: u128) -> Self {
+        let open_max =
+            usize::try_from(disk.open_files_max() / OPEN_SHARE).unwrap_or(OPEN_MAX).clamp(1, OPEN_MAX);
         // Use one shard, so that eviction does not depend on the number of CPUs.
         let options = OptionsBuilder::new()
             .shards(1)
-            .weight_capacity(OPEN_MAX as u64)
-            .estimated_items_capacity(OPEN_MAX)
+            .weight_capacity(open_max as u64)
+            .estimated_items_capacity(open_max)
             .build()
             .expect("every required option is set");
         let open = Cache::with_options(options, UnitWeighter, FxBuildHasher, DefaultLifecycle::default());
@@ -200,9 +201,14 @@ impl Values {
         open.collect()
     }
 
-    /// Closes cached files. A deleted file does not release its space while it is open.
+    /// Closes the files of freed segments. A deleted file does not release its space while it is open.
     pub(crate) fn close_files(&self) {
-        self.open.clear();
+        let kept: Vec<u64> = self.segments().kept().keys().copied().collect();
+        self.open.retain(|number, _| kept.binary_search(number).is_ok());
+    }
+
+    pub(crate) fn extent(&self, segment: u64) -> Option<KeptSegment> {
+        self.segments().extent(segment)
     }
 
     fn open(&self, segment: u64) -> Result<Option<OpenSegment>, StoreError> {

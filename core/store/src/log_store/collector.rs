@@ -95,6 +95,11 @@ impl Collector {
         (state.live, state.flushed) = (live, last);
     }
 
+    /// Records the live value bytes after values have moved into sorted runs.
+    pub(super) fn converted(&self, live: LiveValues) {
+        self.lock().live = live;
+    }
+
     /// Returns the bytes of live values in the log, as of the last flush.
     pub(super) fn live_bytes(&self) -> u64 {
         self.lock().live.values().sum()

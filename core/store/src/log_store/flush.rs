@@ -1,6 +1,6 @@
 //! Memtable flush: writes folded memtables to the data files.
 
-use super::{Log, Taking, upkeep::Upkeep};
+use super::{Log, SHORTAGE_PAUSE, Taking, upkeep::Upkeep};
 use crate::{
     StoreError,
     files::StoreFiles,
@@ -11,6 +11,7 @@ use crate::{
     memtable::{Entry as _, Folded},
     serving::Damage,
     space::slow_at,
+    tables::{Layout, Tables, Transaction},
     view::View,
 };
 use bytes::Bytes;
@@ -28,6 +29,10 @@ const FOLDED_SHARE: u64 = 3;
 pub(super) const FREE_MAX_WHEN_FULL: usize = 2;
 /// Data files flushed concurrently: one updates pages while the disk writes the other's.
 const FLUSHES_AT_ONCE: usize = 2;
+/// The same, while the memtables fill faster than they are flushed.
+const HURRIED_FLUSHES_AT_ONCE: usize = 8;
+/// A flush hurries below this percentage of room.
+const HURRY_BELOW_PERCENT: u32 = 25;
 /// Shorter pauses are accumulated, because a timer takes at least a millisecond.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
 /// The longest pause between two slices of a flush.
@@ -62,6 +67,15 @@ impl Log {
                 }
                 continue;
             }
+            if taking == Taking::Yes
+                && let Err(error) = self.tend_merges(&files, &mut upkeep.merges).await
+                && let Err(error) = self.mend(&mut files, &mut upkeep, error).await
+            {
+                self.serving.fail(error);
+                break;
+            }
+            self.run_stats().is_blocked = upkeep.merges.is_blocked || upkeep.is_conversion_blocked;
+
             if taking == Taking::Yes && left.is_none() && !self.is_flush_due() {
                 match self.keep_up(&mut files, &mut upkeep).await {
                     Ok(true) => {}
@@ -96,7 +110,8 @@ impl Log {
         self.shut_down(files, upkeep).await;
     }
 
-    async fn shut_down(self: &Arc<Self>, files: Arc<StoreFiles>, upkeep: Upkeep) {
+    async fn shut_down(self: &Arc<Self>, files: Arc<StoreFiles>, mut upkeep: Upkeep) {
+        std::mem::take(&mut upkeep.merges).join().await;
         // Wait for the collector, which reads the files. It exits once it sees that the store is closed.
         let _collecting = self.collecting.lock().await;
         // A failure means that the node is shutting down. The next start cleans up.
@@ -168,7 +183,9 @@ impl Log {
         let flush = |number| self.flush_file(files, number, moving, applied, mark);
         // Await all files even if one fails: a write that outlived the next flush would resurrect old rows.
         let numbers = futures_util::stream::iter(0..files.all().len());
-        let flushed: Vec<_> = numbers.map(flush).buffer_unordered(FLUSHES_AT_ONCE).collect().await;
+        let at_once = if self.is_flush_hurried() { HURRIED_FLUSHES_AT_ONCE } else { FLUSHES_AT_ONCE };
+        let flushed: Vec<_> = numbers.map(flush).buffer_unordered(at_once).collect().await;
+        files.writing().set_hurried(false);
         flushed.into_iter().collect::<Result<(), _>>()?;
         let (view, of, moved) = (Arc::clone(&self.serving.view), Arc::clone(files), Arc::clone(moving));
         let retire = move || {
@@ -195,10 +212,12 @@ impl Log {
         let rows: u64 =
             files.all().iter().map(|file| file.live_bytes().unwrap_or_else(|| file.file_bytes())).sum();
         self.serving.counts.flushed_data_bytes.store(rows + self.collector.live_bytes(), Relaxed);
+        self.serving.counts.filter_bytes.store(files.filter_bytes(), Relaxed);
+        self.count_runs(files);
     }
 
     /// Frees the segments that recovery does not need and that hold no live values.
-    async fn trim(&self, first_needed: u64, live: LiveValues) -> Result<(), StoreError> {
+    pub(super) async fn trim(&self, first_needed: u64, live: LiveValues) -> Result<(), StoreError> {
         let (segments, disk) = (Arc::clone(&self.segments), self.serving.env.disk());
         let view = Arc::clone(&self.serving.view);
         let free_max = if self.serving.space.is_full() { FREE_MAX_WHEN_FULL } else { FREE_MAX };
@@ -240,8 +259,20 @@ impl Log {
         applied: u64,
         needed: u128,
     ) -> Result<(), StoreError> {
+        let begin = move |file: &Tables| {
+            let transaction = file.begin()?;
+            // Record the last batch with the Bloom filter's additions, or a restart would not find the flushed rows.
+            transaction.mark_applied(u128::from(applied))?;
+            transaction.mark(FIRST_MARK, needed)?;
+            Ok(transaction)
+        };
+        if files.all()[number].layout() == Layout::Runs {
+            return self.flush_run(files, number, moving, begin).await;
+        }
+
         let mut after = None;
         loop {
+            files.writing().set_hurried(self.is_flush_hurried());
             let slice = FlushSlice {
                 files: Arc::clone(files),
                 number,
@@ -258,14 +289,48 @@ impl Log {
             self.pause(self.serving.env.now() - began, self.room()).await;
         }
         let file = Arc::clone(&files.all()[number]);
-        let finish = move || {
-            let transaction = file.begin()?;
-            // Record the last batch with the Bloom filter's additions, or a restart would not find the flushed rows.
-            transaction.mark_applied(u128::from(applied))?;
-            transaction.mark(FIRST_MARK, needed)?;
-            transaction.commit()
-        };
-        self.serving.block(finish).await
+        self.serving.block(move || begin(&file)?.commit()).await
+    }
+
+    /// Writes one file's rows as a new run, and commits it in the transaction from `begin`. Like the log, it waits while
+    /// disk space or file descriptors are lacking.
+    async fn flush_run(
+        &self,
+        files: &Arc<StoreFiles>,
+        number: usize,
+        moving: &Arc<Folded>,
+        begin: impl Fn(&Tables) -> Result<Transaction, StoreError> + Copy + Send + 'static,
+    ) -> Result<(), StoreError> {
+        let mut has_waited = false;
+        loop {
+            files.writing().set_hurried(self.is_flush_hurried());
+            let file = Arc::clone(&files.all()[number]);
+            let file_count = files.all().len();
+            let rows = Arc::clone(moving);
+            let flush = move || match file.stage_run(rows.of_file(number, file_count, None)) {
+                Err(error) if error.is_shortage() => Ok(Some(error)),
+                staged => file.commit_run(begin(&file)?, staged?).map(|()| None),
+            };
+
+            let began = self.serving.env.now();
+            let Some(error) = self.serving.block(flush).await? else {
+                self.pause(self.serving.env.now() - began, self.room()).await;
+                return Ok(());
+            };
+            if self.serving.view.taking() != Taking::Yes {
+                return Err(error);
+            }
+
+            if !std::mem::replace(&mut has_waited, true) {
+                tracing::warn!(%error, "cannot write a sorted run; the flush waits until it can");
+            }
+            self.run_stats().is_blocked = true;
+            self.serving.env.sleep(SHORTAGE_PAUSE).await;
+        }
+    }
+
+    fn is_flush_hurried(&self) -> bool {
+        self.room() < HURRY_BELOW_PERCENT || self.serving.view.taking() != Taking::Yes
     }
 
     /// Yields the CPU to requests. Sleeps for twice `work` at 100% `room`, and proportionally less down to no pause at

@@ -34,7 +34,7 @@ impl LogStore {
         let mut report = DiscardReport::default();
         while let Some(at) = place.take() {
             let file = at.file();
-            let Scrubbed { damaged, next, .. } = match self.log.serving.scrub(at).await {
+            let Scrubbed { damaged, next, .. } = match self.log.serving.scrub(at, None).await {
                 // Salvage finds what this file has lost. The node must first try to rebuild that.
                 Err(StoreError::Damaged(_)) => {
                     report.corrupt_files += 1;
@@ -147,6 +147,7 @@ impl Log {
         let Some((loss, new)) = self.serving.block(replace).await? else { return Ok(false) };
 
         self.gaps.replace(number, loss);
+        self.count_runs(&new);
         self.serving.counts.file_bytes.store(new.bytes(), Relaxed);
         *self.aside.lock().unwrap_or_else(PoisonError::into_inner) = new.aside().to_vec();
 

@@ -21,6 +21,7 @@ fn tight(store_files: u32) -> StoreConfig {
         flush_slice_bytes: 2 << 10,
         compact_file_bytes_min: 0,
         garbage_bytes_min: 12 << 10,
+        value_bytes_min: 64,
         ..LogConfig::default()
     };
     StoreConfig {
@@ -125,7 +126,8 @@ fn crash_in_every_mode(seeds: Range<u64>) -> CrashReport {
                 config.log.segment_bytes = 12 << 10;
                 config.backlog_bytes_max = 16 << 10;
                 let compression = if seed % 4 == 3 { Compression::Off } else { Compression::Auto };
-                let options = StoreOptions { compression, ..StoreOptions::default() };
+                let options =
+                    StoreOptions { compression, runs: Some(seed % 4 < 2), ..StoreOptions::default() };
                 let store = LogStore::open_with(&env, Path::new("/data"), config, options).await?;
                 assert_eq!(store.recovery().loss, None);
                 Ok(Arc::new(store) as Arc<dyn Store>)
@@ -404,9 +406,15 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
     std::iter::repeat_with(|| rng.u64().to_le_bytes()).flatten().take(len).collect()
 }
 
+/// Opens a store that keeps its rows in B-trees, unless it already has runs.
 async fn open_as(env: &Env, config: StoreConfig, compression: Compression) -> LogStore {
-    let options = StoreOptions { compression, ..StoreOptions::default() };
+    let options = StoreOptions { compression, runs: Some(false), ..StoreOptions::default() };
     LogStore::open_with(env, Path::new("/data"), config, options).await.unwrap()
+}
+
+async fn open_btrees(env: &Env, config: StoreConfig) -> Result<LogStore, OpenError> {
+    let options = StoreOptions { runs: Some(false), ..StoreOptions::default() };
+    LogStore::open_with(env, Path::new("/data"), config, options).await
 }
 
 /// Counts the rows that `peek` does not report as absent.
@@ -423,6 +431,7 @@ mod large_values;
 mod lost_files;
 mod patches;
 mod room;
+mod runs;
 mod salvage;
 mod scrubber;
 mod values;

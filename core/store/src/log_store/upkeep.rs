@@ -1,7 +1,7 @@
 //! Background maintenance between flushes: persists lost ranges, rebuilds Bloom filters, recounts leaf hashes and
 //! compacts data files.
 
-use super::Log;
+use super::{Log, merging::Merges};
 use crate::{
     StoreError,
     compaction::{
@@ -29,6 +29,9 @@ pub(super) struct Upkeep {
     counting: Option<usize>,
     /// The compaction policy of each file.
     policies: Vec<Policy>,
+    pub(super) merges: Merges,
+    /// Whether a conversion to sorted runs lacks disk space, or has failed.
+    pub(super) is_conversion_blocked: bool,
 }
 
 impl Upkeep {
@@ -120,12 +123,11 @@ impl Log {
             .resize(files.all().len(), Policy::new(self.serving.config.log.compact_file_bytes_min));
         let Some(mut compaction) = upkeep.compaction.take() else { return self.begin(files, upkeep).await };
         let number = compaction.number;
-        let (rows_max, bytes_max) = (files.part_rows(), self.serving.config.log.flush_slice_bytes);
-        // Charge the rate limit without waiting for it, because flushes wait for this task.
-        self.serving.config.background.charge(&self.serving.env, bytes_max);
+        let rows_max = files.part_rows();
+        let serving = Arc::clone(&self.serving);
         let began = self.serving.env.now();
         let step = move || {
-            let more = compaction.copy(rows_max, bytes_max);
+            let more = compaction.copy(rows_max, &serving);
             Ok(more.map(|more| (compaction, more)))
         };
         match self.serving.block(step).await? {
@@ -144,7 +146,9 @@ impl Log {
         let is_due = |(policy, file): (&mut Policy, &Arc<Tables>)| {
             let size = |live_bytes| FileSize { file_bytes: file.file_bytes(), live_bytes };
             let converts = file.layout() != files.layout() && !policy.is_disabled();
-            converts || file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load))
+            converts
+                || file.layout() != Layout::Runs
+                    && file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load))
         };
         let Some(number) = upkeep.policies.iter_mut().zip(files.all()).position(is_due) else {
             return Ok(false);
@@ -155,6 +159,7 @@ impl Log {
             Ok(compaction) => upkeep.compaction = compaction,
             Err(error) => self.give_up(files, upkeep, number, &error).await?,
         }
+        upkeep.is_conversion_blocked = files.layout() == Layout::Runs && upkeep.compaction.is_none();
         Ok(upkeep.compaction.is_some())
     }
 
@@ -192,6 +197,14 @@ impl Log {
         if converts && files.all().iter().all(|file| file.layout() == Layout::Blocks) {
             tracing::info!("all data files are compressed");
         }
+        if files.layout() == Layout::Runs {
+            // Small values have left the log, and without writes no flush would free their segments.
+            let live = files.live_values();
+            self.collector.converted(live.clone());
+            self.trim(0, live).await?;
+            self.count_data(files);
+            tracing::info!(remaining = self.run_stats().btree_files, "converted a data file to sorted runs");
+        }
         Ok(())
     }
 
@@ -202,7 +215,7 @@ impl Log {
         upkeep: &mut Upkeep,
         moved: &Arc<Folded>,
     ) -> Result<(), StoreError> {
-        let Some(compaction) = upkeep.compaction.take() else { return Ok(()) };
+        let Some(mut compaction) = upkeep.compaction.take() else { return Ok(()) };
         let (number, of, moved) = (compaction.number, Arc::clone(files), Arc::clone(moved));
         let follow = move || Ok(compaction.follow(&of, &moved).map(|()| compaction));
         match self.serving.block(follow).await? {
@@ -221,6 +234,7 @@ impl Log {
         error: &CompactionError,
     ) -> Result<(), StoreError> {
         tracing::warn!(number, %error, "cannot compact a data file; the next start tries again");
+        upkeep.is_conversion_blocked = files.layout() == Layout::Runs;
         // The policies are reset when another file is lost, which can happen during a compaction.
         if let Some(policy) = upkeep.policies.get_mut(number) {
             policy.disable();
@@ -245,7 +259,7 @@ impl Log {
         let (disk, of) = (self.serving.env.disk(), Arc::clone(files));
         let remove = move || {
             close();
-            Ok(of.remove_unfinished(&*disk, number))
+            Ok(of.remove_unfinished(&*disk, number).and_then(|()| of.remove_unlisted_runs(number)))
         };
         if let Err(error) = self.serving.block(remove).await? {
             tracing::warn!(%error, "cannot remove the partial new file; the next start tries again");

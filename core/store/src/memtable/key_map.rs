@@ -9,8 +9,10 @@ use twox_hash::xxhash3_64;
 
 /// A map gets its filter at this many keys. The tree of a smaller one stays in the CPU's cache.
 const FILTER_FROM_KEYS: usize = 8_192;
-/// 512 KiB: about 1 % false positives for the 300,000 keys that a memtable of the default size holds.
-const FILTER_WORDS: usize = 1 << 16;
+/// The filter is rebuilt at four times its size beyond this many keys per word, or about 1 % false positives.
+const KEYS_PER_WORD_MAX: usize = 5;
+/// 512 KiB, which serve a memtable of the default size.
+const FILTER_WORDS_MIN: usize = 1 << 16;
 
 /// A map from encoded keys, in their byte order.
 #[derive(Debug)]
@@ -30,20 +32,21 @@ impl<V> KeyMap<V> {
     /// Inserts a value, and returns the one that it replaces.
     pub(super) fn insert(&mut self, key: Bytes, value: V) -> Option<V> {
         if self.tree.len() >= FILTER_FROM_KEYS {
-            if self.filter.is_empty() {
-                self.filter = vec![0; FILTER_WORDS];
-                for (word, bits) in self.tree.keys().map(|key| probe(&key.bytes)) {
+            if self.tree.len() > self.filter.len() * KEYS_PER_WORD_MAX {
+                let words = (4 * self.filter.len()).max(FILTER_WORDS_MIN);
+                self.filter = vec![0; words];
+                for (word, bits) in self.tree.keys().map(|key| probe(&key.bytes, words)) {
                     self.filter[word] |= bits;
                 }
             }
-            let (word, bits) = probe(&key);
+            let (word, bits) = probe(&key, self.filter.len());
             self.filter[word] |= bits;
         }
         self.tree.insert(PrefixedKey::new(key), value)
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&V> {
-        let (word, bits) = probe(key);
+        let (word, bits) = probe(key, self.filter.len());
         if self.filter.get(word).is_some_and(|word| word & bits != bits) {
             return None;
         }
@@ -97,10 +100,13 @@ fn prefix_of(key: &[u8]) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or(0)))
 }
 
-/// Returns a key's word in the filter, and its bits in that word.
-fn probe(key: &[u8]) -> (usize, u64) {
-    let [low, high, bits @ .., _, _] = xxhash3_64::Hasher::oneshot(key).to_le_bytes();
-    (usize::from(u16::from_le_bytes([low, high])), bits.iter().fold(0, |all, bit| all | 1 << (bit % 64)))
+/// Returns a key's word in a filter of `words`, a power of two, and its bits in that word.
+fn probe(key: &[u8], words: usize) -> (usize, u64) {
+    let [a, b, c, d, bits @ ..] = xxhash3_64::Hasher::oneshot(key).to_le_bytes();
+    (
+        u32::from_le_bytes([a, b, c, d]) as usize & words.wrapping_sub(1),
+        bits.iter().fold(0, |all, bit| all | 1 << (bit % 64)),
+    )
 }
 
 #[cfg(test)]

@@ -4,10 +4,12 @@
 //! CRC32 of the rest u32 | data file u32 | last verified key
 //! ```
 //!
-//! Integers are little-endian. The file exists only during a pass, and is never synced: a lost or torn checkpoint only
+//! A second file has a record for each verified segment: `CRC32 of the rest u32 | segment u64 | intact end u32`.
+//!
+//! Integers are little-endian. The files exist only during a pass, and are never synced: a lost or torn checkpoint only
 //! repeats work.
 
-use super::ScrubPlace;
+use super::{ScrubPlace, VerifiedSegments};
 use bytes::{Buf, Bytes};
 use rondel_env::{Disk, Env};
 use std::{
@@ -18,8 +20,11 @@ use std::{
 
 /// Minimum pause between two checkpoints. A shorter pass writes none.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
-/// Longer than any checkpoint, since a key has at most 64 KiB.
-const FILE_BYTES_MAX: u64 = 1 << 17;
+/// Fits the records of a million segments.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The extension of the file of verified segments.
+const SEGMENTS: &str = "segments";
+const RECORD_BYTES: usize = 16;
 
 /// The checkpoint file of one store.
 pub(super) struct Checkpoint {
@@ -28,11 +33,19 @@ pub(super) struct Checkpoint {
     /// When to save next, or `None` between passes.
     due_at: Option<Instant>,
     may_exist: bool,
+    /// The records that are not yet in the file of segments.
+    unsaved_segments: Vec<u8>,
 }
 
 impl Checkpoint {
     pub(super) fn new(env: &Env, directory: &Path) -> Self {
-        Self { env: env.clone(), path: directory.join("scrub.checkpoint"), due_at: None, may_exist: false }
+        Self {
+            env: env.clone(),
+            path: directory.join("scrub.checkpoint"),
+            due_at: None,
+            may_exist: false,
+            unsaved_segments: Vec::new(),
+        }
     }
 
     /// Returns the place at which the last pass was interrupted.
@@ -42,14 +55,51 @@ impl Checkpoint {
         decode(bytes)
     }
 
-    /// Records the scrubber's next place if a checkpoint is due.
-    pub(super) async fn advance(&mut self, place: &ScrubPlace) {
+    /// Returns the segments that an interrupted pass has verified.
+    pub(super) async fn load_segments(&mut self) -> VerifiedSegments {
+        let records = self.on_disk(|disk, path| read(disk, &path.with_extension(SEGMENTS))).await;
+        self.may_exist |= records.is_some();
+
+        let decode = |mut record: &[u8]| {
+            (record.get_u32_le() == crc32fast::hash(record))
+                .then(|| (record.get_u64_le(), record.get_u32_le()))
+        };
+        VerifiedSegments(records.unwrap_or_default().chunks_exact(RECORD_BYTES).filter_map(decode).collect())
+    }
+
+    /// Records that a segment is intact up to `end`.
+    pub(super) async fn add_segment(&mut self, number: u64, end: u32) {
+        let fields = [&number.to_le_bytes()[..], &end.to_le_bytes()].concat();
+        self.unsaved_segments.extend(crc32fast::hash(&fields).to_le_bytes());
+        self.unsaved_segments.extend(fields);
+        self.save_segments_if_due().await;
+    }
+
+    /// Returns whether a checkpoint was due.
+    async fn save_segments_if_due(&mut self) -> bool {
         let now = self.env.now();
         if now < *self.due_at.get_or_insert(now + SAVE_EVERY) {
-            return;
+            return false;
         }
         self.due_at = Some(now + SAVE_EVERY);
         self.may_exist = true;
+
+        let records = std::mem::take(&mut self.unsaved_segments);
+        if !records.is_empty() {
+            self.on_disk(move |disk, path| {
+                let file = disk.open(&path.with_extension(SEGMENTS), true)?;
+                file.write_at(file.len()?.next_multiple_of(RECORD_BYTES as u64), &records)
+            })
+            .await;
+        }
+        true
+    }
+
+    /// Records the scrubber's next place if a checkpoint is due.
+    pub(super) async fn advance(&mut self, place: &ScrubPlace) {
+        if !self.save_segments_if_due().await {
+            return;
+        }
 
         let bytes = encode(place);
         self.on_disk(move |disk, path| {
@@ -63,7 +113,9 @@ impl Checkpoint {
     /// Records that the pass is complete.
     pub(super) async fn clear(&mut self) {
         self.due_at = None;
+        self.unsaved_segments.clear();
         if std::mem::take(&mut self.may_exist) {
+            self.on_disk(|disk, path| disk.remove(&path.with_extension(SEGMENTS))).await;
             self.on_disk(|disk, path| disk.remove(path)).await;
         }
     }

@@ -1,4 +1,4 @@
-//! The two layouts of a data file's rows, and how changes are written to each.
+//! The layouts of a data file's rows, and how changes are written to a B-tree.
 
 use super::{META, block, snapshot::verify_block_before};
 use crate::stored::Encoded;
@@ -24,21 +24,28 @@ pub(crate) enum Layout {
     Plain,
     /// One B-tree entry per compressed [`block`].
     Blocks,
+    /// Sorted runs in files of their own. The B-tree holds their list.
+    Runs,
 }
 
 impl Layout {
     pub(super) fn of(database: &Database) -> Result<Self, redb::Error> {
-        match database.begin_read()?.open_table(Self::Blocks.table()) {
-            Ok(_) => Ok(Self::Blocks),
-            Err(redb::TableError::TableDoesNotExist(_)) => Ok(Self::Plain),
-            Err(error) => Err(error.into()),
+        let transaction = database.begin_read()?;
+        for layout in [Self::Runs, Self::Blocks] {
+            match transaction.open_table(layout.table()) {
+                Ok(_) => return Ok(layout),
+                Err(redb::TableError::TableDoesNotExist(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
+        Ok(Self::Plain)
     }
 
     pub(super) const fn table(self) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
         TableDefinition::new(match self {
             Self::Plain => "rows",
             Self::Blocks => "blocks",
+            Self::Runs => "runs",
         })
     }
 
@@ -55,6 +62,7 @@ impl Layout {
             match self {
                 Self::Plain => writer.write_row(change)?,
                 Self::Blocks => writer.rewrite_block(change, &mut changes)?,
+                Self::Runs => unreachable!("runs are never changed in place"),
             }
         }
         if writer.rows != 0 {

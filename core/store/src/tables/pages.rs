@@ -145,7 +145,7 @@ impl<'a> Pages<'a> {
 }
 
 /// Returns whether `bytes` are intact, after flipping one bit if that makes them so.
-pub(super) fn correct_bit(bytes: &mut [u8], is_intact: impl Fn(&[u8]) -> bool) -> bool {
+pub(crate) fn correct_bit(bytes: &mut [u8], is_intact: impl Fn(&[u8]) -> bool) -> bool {
     if is_intact(bytes) {
         return true;
     }

@@ -6,17 +6,19 @@
 use super::{
     FORMAT_KEY, FORMAT_MAX, Layout, META, Tables, block,
     loss::{self, LOST_KEYS},
+    manifest::LISTS,
     pages::{Leaf, LeafEntry, Pages, correct_bit},
 };
 use crate::{
     RowKey, StoreError,
     gaps::{FileLoss, GAPS_MARK, SALVAGED_MARK},
     key,
+    runs::{self, ListedRun, RepairedRuns},
     stored::Encoded,
 };
 use bytes::Bytes;
 use redb::TableHandle as _;
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
 /// Bytes of rows per partial commit.
 const PART_BYTES: usize = 256 << 10;
@@ -31,6 +33,8 @@ pub(crate) struct CorruptFile<'a> {
     pub(crate) marks: BTreeMap<String, u128>,
     /// What the file had lost before this corruption.
     loss: FileLoss,
+    /// Empty if the rows are in a B-tree.
+    runs: Vec<ListedRun>,
 }
 
 impl<'a> CorruptFile<'a> {
@@ -41,10 +45,13 @@ impl<'a> CorruptFile<'a> {
         identity: Option<&[(&str, u128)]>,
     ) -> Result<Option<Self>, StoreError> {
         let layout = layout_of(&pages);
+        let runs = if layout == Layout::Runs { read_run_list(&pages)? } else { Some(Vec::new()) };
+        let Some(runs) = runs else { return Ok(None) };
+
         let Some(stored) = read_table(&pages, META.name(), Some(size_of::<u128>()))? else {
             let marks =
                 identity.map(|marks| marks.iter().map(|(name, mark)| ((*name).to_owned(), *mark)).collect());
-            return Ok(marks.map(|marks| Self { pages, layout, marks, loss: FileLoss::ALL }));
+            return Ok(marks.map(|marks| Self { pages, layout, marks, loss: FileLoss::ALL, runs }));
         };
 
         let decode = |(name, mark): &(Bytes, Bytes)| {
@@ -57,17 +64,41 @@ impl<'a> CorruptFile<'a> {
 
         let keys = read_table(&pages, LOST_KEYS.name(), None)?;
         let loss = loss::decode(marks.get(GAPS_MARK).copied(), marks.get(SALVAGED_MARK).copied(), keys);
-        Ok(Some(Self { pages, layout, marks, loss }))
+        Ok(Some(Self { pages, layout, marks, loss, runs }))
     }
 
     /// Durably fills the empty file `new`, which is file `number` of `files`. `is_plausible` rejects keys that were
-    /// never written to the file. Blocks for a long time.
+    /// never written to the file. Returns the corrupt run files. Blocks for a long time.
     pub(crate) fn copy_to(
         mut self,
         new: &Tables,
         (number, files): (usize, usize),
         is_plausible: &dyn Fn(&[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Vec<PathBuf>, StoreError> {
+        let (lost, corrupt) = if self.layout == Layout::Runs {
+            let RepairedRuns { runs, lost, corrupt } = runs::repair(new.shelf(), &self.runs)?;
+            new.adopt_runs(runs)?;
+            (lost, corrupt)
+        } else {
+            (self.copy_tree(new, is_plausible)?, Vec::new())
+        };
+
+        for keys in lost {
+            self.loss.add(keys, number, files);
+        }
+        if let Some(format) = self.marks.get(FORMAT_KEY) {
+            new.raise_format(*format)?;
+        }
+        new.adopt_marks(self.marks, &self.loss)?;
+        Ok(corrupt)
+    }
+
+    /// Copies the readable rows of a B-tree, and returns the key ranges of the others.
+    fn copy_tree(
+        &self,
+        new: &Tables,
+        is_plausible: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Vec<Range<RowKey>>, StoreError> {
         let mut copier = RowCopier {
             new,
             is_plausible,
@@ -79,18 +110,12 @@ impl<'a> CorruptFile<'a> {
         };
         self.pages.walk(self.layout.table().name(), None, &mut |leaf| match self.layout {
             Layout::Plain => copier.take_rows(&leaf),
-            Layout::Blocks => copier.take_blocks(&leaf),
+            Layout::Blocks | Layout::Runs => copier.take_blocks(&leaf),
         })?;
         copier.close_hole(RowKey::MAX);
         copier.write()?;
 
-        for keys in copier.lost {
-            self.loss.add(keys, number, files);
-        }
-        if let Some(format) = self.marks.get(FORMAT_KEY) {
-            new.raise_format(*format)?;
-        }
-        new.adopt_marks(self.marks, &self.loss)
+        Ok(copier.lost)
     }
 }
 
@@ -98,6 +123,10 @@ impl<'a> CorruptFile<'a> {
 #[cfg(feature = "testing")]
 #[must_use]
 pub fn locate_block(file: &[u8], at: &RowKey) -> Option<Range<u64>> {
+    if let Some(block) = runs::locate_block(file, &key::encode(at)) {
+        return Some(block);
+    }
+
     let read_at = |offset: u64, out: &mut [u8]| {
         let mut rest = usize::try_from(offset).ok().and_then(|offset| file.get(offset..)).unwrap_or_default();
         std::io::Read::read_exact(&mut rest, out)
@@ -107,6 +136,7 @@ pub fn locate_block(file: &[u8], at: &RowKey) -> Option<Range<u64>> {
     let key = key::encode(at);
     let holds_row = |entry: &&LeafEntry<'_>| match layout {
         Layout::Plain => key == entry.key,
+        Layout::Runs => false,
         Layout::Blocks => block::decode(entry.key, entry.value)
             .is_ok_and(|rows| block::split_at_key(&rows, &key).1.is_some()),
     };
@@ -239,7 +269,20 @@ fn expand(entry: &LeafEntry<'_>) -> Option<Run> {
 }
 
 fn layout_of(pages: &Pages<'_>) -> Layout {
-    if pages.has_table(Layout::Blocks.table().name()) { Layout::Blocks } else { Layout::Plain }
+    [Layout::Runs, Layout::Blocks]
+        .into_iter()
+        .find(|layout| pages.has_table(layout.table().name()))
+        .unwrap_or_default()
+}
+
+fn read_run_list(pages: &Pages<'_>) -> Result<Option<Vec<ListedRun>>, StoreError> {
+    for table in LISTS {
+        let entries = read_table(pages, table.name(), None)?.unwrap_or_default();
+        if let Some(runs) = entries.first().and_then(|(_, list)| ListedRun::decode_all(list)) {
+            return Ok(Some(runs));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the entries of a small table, or `None` if it is missing or corrupt.

@@ -1,18 +1,27 @@
-//! Lookups and scans in a snapshot of one data file, in either layout.
+//! Lookups and scans in a snapshot of one data file, in any layout.
 
 use super::{
     block, guarded,
     layout::{Layout, entry_bytes},
 };
-use crate::StoreError;
+use crate::{
+    StoreError,
+    runs::{MergedRows, PackedRow, RunSet, ScanMode},
+    stored::{InFile, Stored},
+};
 use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadableTable};
-use std::ops::{Bound, RangeBounds};
+use std::{
+    ops::{Bound, RangeBounds},
+    sync::Arc,
+};
 
 /// The rows as of one commit. Holding it keeps that commit's pages from reuse.
 pub(crate) struct Snapshot {
     pub(super) table: ReadOnlyTable<&'static [u8], &'static [u8]>,
     pub(super) layout: Layout,
+    /// The rows, unless `table` has them.
+    pub(crate) runs: Option<Arc<RunSet>>,
 }
 
 /// Returns the row, if there is one.
@@ -26,9 +35,12 @@ pub(crate) fn has(snapshot: &Snapshot, key: &[u8]) -> Result<bool, StoreError> {
 }
 
 fn look_up<T>(snapshot: &Snapshot, key: &[u8], take: fn(&[u8]) -> T) -> Result<Option<T>, StoreError> {
+    if let Some(runs) = &snapshot.runs {
+        return Ok(runs.get::<StoreError>(key)?.as_deref().map(take));
+    }
     guarded(|| match snapshot.layout {
         Layout::Plain => Ok(snapshot.table.get(key)?.map(|value| take(value.value()))),
-        Layout::Blocks => {
+        Layout::Blocks | Layout::Runs => {
             if let Some((last, block)) = snapshot.table.range::<&[u8]>(key..)?.next().transpose()? {
                 let rows = block::decode(last.value(), block.value())?;
                 match block::split_at_key(&rows, key) {
@@ -58,7 +70,7 @@ pub(super) fn verify_block_before(
 /// Returns the keys on both sides of an absent key in an uncompressed file. If a corrupt key hides the row, it is one
 /// of them. Returns none for blocks, whose checksums cover their keys.
 pub(crate) fn neighbors(snapshot: &Snapshot, key: &[u8]) -> Result<Vec<Vec<u8>>, StoreError> {
-    if snapshot.layout == Layout::Blocks {
+    if snapshot.layout != Layout::Plain {
         return Ok(Vec::new());
     }
     guarded(|| {
@@ -77,7 +89,56 @@ fn misplaced() -> redb::Error {
 }
 
 /// An ordered scan. Values are copied only on request.
-pub(crate) struct Rows<'a> {
+pub(crate) enum Rows<'a> {
+    Tree(Box<TreeRows<'a>>),
+    Runs(MergedRows, PackedRow),
+}
+
+impl<'a> Rows<'a> {
+    pub(crate) fn new(
+        snapshot: &'a Snapshot,
+        lower: Bound<&'a [u8]>,
+        upper: Bound<&'a [u8]>,
+    ) -> Result<Self, StoreError> {
+        Self::with_mode(snapshot, lower, upper, ScanMode::Copy)
+    }
+
+    pub(crate) fn with_mode(
+        snapshot: &'a Snapshot,
+        lower: Bound<&'a [u8]>,
+        upper: Bound<&'a [u8]>,
+        mode: ScanMode,
+    ) -> Result<Self, StoreError> {
+        Ok(match &snapshot.runs {
+            Some(runs) => Self::Runs(MergedRows::new(runs, lower, upper, mode)?, PackedRow::default()),
+            None => Self::Tree(Box::new(TreeRows::new(snapshot, lower, upper)?)),
+        })
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Value<'a>)>, StoreError> {
+        let (rows, row) = match self {
+            Self::Tree(rows) => return rows.next(),
+            Self::Runs(rows, row) => (rows, row),
+        };
+        while rows.next(row)? {
+            if let Some(value) = row.unpack() {
+                return Ok(Some((Bytes::copy_from_slice(&row.key), Value::Unpacked(value))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the bytes that a scan of runs has read so far.
+    pub(crate) fn run_bytes(&self) -> u64 {
+        match self {
+            Self::Tree(_) => 0,
+            Self::Runs(rows, _) => rows.read_bytes(),
+        }
+    }
+}
+
+/// An ordered scan of a B-tree.
+pub(crate) struct TreeRows<'a> {
     entries: redb::Range<'a, &'static [u8], &'static [u8]>,
     layout: Layout,
     lower: Bound<&'a [u8]>,
@@ -91,6 +152,8 @@ pub(crate) enum Value<'a> {
     InPage(redb::AccessGuard<'a, &'static [u8]>),
     /// With the size of the block's B-tree entry if this is its last row, and otherwise 0.
     InBlock(Bytes, i64),
+    /// From a run, in a buffer of its own.
+    Unpacked(Bytes),
 }
 
 impl Value<'_> {
@@ -101,7 +164,7 @@ impl Value<'_> {
     pub(crate) fn with<T>(&self, look: impl FnOnce(&[u8]) -> T) -> T {
         match self {
             Self::InPage(value) => look(value.value()),
-            Self::InBlock(value, _) => look(value),
+            Self::InBlock(value, _) | Self::Unpacked(value) => look(value),
         }
     }
 
@@ -109,17 +172,27 @@ impl Value<'_> {
         self.with(Bytes::copy_from_slice)
     }
 
+    pub(crate) fn into_stored(self, key: &[u8]) -> Stored {
+        match self {
+            Self::Unpacked(value) if matches!(InFile::decode(key, &value), InFile::Here(row) if row.len() == value.len()) => {
+                Stored::Here(value)
+            }
+            other => other.with(|stored| InFile::decode(key, stored).copy()),
+        }
+    }
+
     /// Returns the size of the B-tree entry under the row's key, or 0 if there is none.
-    pub(super) fn entry_bytes(&self, key: &[u8]) -> i64 {
+    pub(crate) fn entry_bytes(&self, key: &[u8]) -> i64 {
         match self {
             Self::InPage(value) => entry_bytes(key, value.value()),
             Self::InBlock(_, bytes) => *bytes,
+            Self::Unpacked(_) => 0,
         }
     }
 }
 
-impl<'a> Rows<'a> {
-    pub(crate) fn new(
+impl<'a> TreeRows<'a> {
+    fn new(
         snapshot: &'a Snapshot,
         lower: Bound<&'a [u8]>,
         upper: Bound<&'a [u8]>,
@@ -135,7 +208,7 @@ impl<'a> Rows<'a> {
         Ok(Self { entries, layout, lower, upper, block: Default::default() })
     }
 
-    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, Value<'a>)>, StoreError> {
+    fn next(&mut self) -> Result<Option<(Bytes, Value<'a>)>, StoreError> {
         guarded(|| {
             loop {
                 let (rows, bytes) = &self.block;

@@ -7,6 +7,7 @@ use crate::{
     key,
     log::values::NotNow,
     patch::patched,
+    reading::{READS_IN_FLIGHT, ReadMode},
     row::Row,
     row_reader::take_within,
     stored::{InFile, Place},
@@ -31,15 +32,39 @@ impl View {
         rows: &[RowKey],
         bytes_max: usize,
     ) -> Result<Vec<Option<Bytes>>, StoreError> {
-        take_within(rows.iter().map(|at| self.read_one(at)), bytes_max)
+        if let [only] = rows {
+            return Ok(vec![self.read_one(only)?]);
+        }
+
+        let overlapped = rows.chunks(READS_IN_FLIGHT).flat_map(|some| {
+            let started: Vec<_> = some.iter().map(|at| self.start_read(at)).collect();
+            some.iter().zip(started).map(|(at, row)| row.or_else(|NotNow| self.read_one(at)))
+        });
+        take_within(overlapped, bytes_max)
+    }
+
+    /// Returns a small row if it is in memory or in the page cache, and otherwise starts its disk read.
+    fn start_read(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
+        let key = key::encode(at);
+        if let Some(row) = self.in_memory(&key) {
+            return Ok(row);
+        }
+
+        let Some((since, row)) = self.without_waiting(at, READ_NOW_BYTES_MAX)? else { return Ok(None) };
+        self.fill(key, &Some(row.clone()), since);
+        Ok(Some(row))
+    }
+
+    fn in_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        if let Some(InMemory::Row(row)) = self.read_state().memtables(key) {
+            return Some(row);
+        }
+        self.cache.get(key)
     }
 
     fn read_one(&self, at: &RowKey) -> Result<Option<Bytes>, StoreError> {
         let key = key::encode(at);
-        if let Some(InMemory::Row(row)) = self.read_state().memtables(&key) {
-            return Ok(row);
-        }
-        if let Some(row) = self.cache.get(&key) {
+        if let Some(row) = self.in_memory(&key) {
             return Ok(row);
         }
         if let Some((since, row)) = self.by_pointer(at, |key, place| self.value_at(key, place))? {
@@ -56,10 +81,9 @@ impl View {
         Ok(Some(row))
     }
 
-    /// Reads the current row if that needs neither a data file nor the disk.
+    /// Reads the current row if it is small, and in the page cache.
     pub(crate) fn read_now(&self, at: &RowKey) -> Option<Bytes> {
-        let values = self.values.as_ref()?;
-        self.by_pointer(at, |key, place| values.read_now(key, place)).ok()?.map(|(_, row)| row)
+        self.without_waiting(at, READ_NOW_BYTES_MAX).ok()?.map(|(_, row)| row)
     }
 
     /// Returns a verified row through a pointer in memory, and the LSN as of which it was read.
@@ -100,23 +124,25 @@ impl View {
         }
     }
 
-    /// Reads the current row if its value is in the page cache. May block on a page of keys, but never on the value
-    /// log.
-    pub(crate) fn look(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
+    /// Returns a verified row from the page cache, unless its value is a log record of more than `bytes_max`.
+    fn without_waiting(&self, at: &RowKey, bytes_max: u32) -> Result<Option<(Lsn, Bytes)>, NotNow> {
         let values = self.values.as_ref().ok_or(NotNow)?;
-        let (since, row) = match self.by_pointer(at, |key, place| values.read_now(key, place))? {
-            Some(found) => found,
-            None => {
-                let key = key::encode(at);
-                match self.stored_row(&key, |place| values.read_now(&key, place))? {
-                    None => return Ok(None),
-                    Some((_, row)) if at.table.holds_rows() && !Row::is_sound(at, &row) => {
-                        return Err(NotNow);
-                    }
-                    Some(found) => found,
-                }
-            }
-        };
+        if let Some(found) = self.by_pointer(at, |key, place| values.read_now(key, place))? {
+            return Ok(Some(found));
+        }
+
+        let key = key::encode(at);
+        let value_at =
+            |place: Place| if place.bytes <= bytes_max { values.read_now(&key, place) } else { Err(NotNow) };
+        match self.stored_row(&key, value_at)? {
+            Some((_, row)) if at.table.holds_rows() && !Row::is_sound(at, &row) => Err(NotNow),
+            found => Ok(found),
+        }
+    }
+
+    /// Reads the current row if it is in the page cache.
+    pub(crate) fn look(&self, at: &RowKey) -> Result<Option<Bytes>, NotNow> {
+        let Some((since, row)) = self.without_waiting(at, u32::MAX)? else { return Ok(None) };
         // Sampling caches hot rows quickly, while cold rows evict little.
         if self.looks.fetch_add(1, Relaxed).is_multiple_of(LOOKS_TO_CACHE) {
             self.fill(key::encode(at), &Some(row.clone()), since);
@@ -125,7 +151,7 @@ impl View {
     }
 
     /// Returns the current row, and the LSN as of which it was read. Blocks.
-    pub(super) fn stored_row<E: From<StoreError>>(
+    pub(super) fn stored_row<E: ReadMode>(
         &self,
         key: &Bytes,
         value_at: impl Fn(Place) -> Result<Option<Bytes>, E>,
@@ -137,6 +163,7 @@ impl View {
                 let state = self.read_state();
                 (state.memtables(key), state.tables.clone().ok_or(StoreError::Closed)?, state.last)
             };
+            let is_flushed = found.is_none();
             let (place, patch) = match found {
                 Some(InMemory::Row(row)) => return Ok(row.map(|row| (since, row))),
                 Some(InMemory::Elsewhere(place, patch)) => (place, patch),
@@ -144,22 +171,22 @@ impl View {
                     if tables.deny(key) {
                         return Ok(None);
                     }
-                    let Some(stored) = self.look_up(&tables, key)? else {
+                    let Some(stored) = self.look_up::<E>(&tables, key)? else {
                         self.fill(key.clone(), &None, since);
                         return Ok(None);
                     };
                     match InFile::decode(key, &stored) {
                         InFile::Here(value) => return Ok(Some((since, stored.slice_ref(value)))),
-                        InFile::There(place, _) => {
-                            self.pointer_misses.fetch_add(1, Relaxed);
-                            self.cache_pointer(key, place, &tables);
-                            (place, None)
-                        }
+                        InFile::There(place, _) => (place, None),
                         InFile::Patched(place, patch) => (place, Some(stored.slice_ref(patch))),
                     }
                 }
             };
             if let Some(value) = value_at(place)? {
+                if is_flushed && patch.is_none() {
+                    self.pointer_misses.fetch_add(1, Relaxed);
+                    self.cache_pointer(key, place, &tables);
+                }
                 return Ok(Some((since, patched(value, patch.as_ref()))));
             }
             if before == Some(place) {
@@ -184,10 +211,7 @@ impl View {
         &self,
         pointers: &[(Bytes, Place)],
     ) -> Result<Option<Vec<Bytes>>, StoreError> {
-        let read = match &self.values {
-            Some(values) => values.read_all(pointers)?,
-            None => vec![None; pointers.len()],
-        };
+        let read = self.values_at(pointers)?;
         let checked = pointers.iter().zip(read).map(|(pointer, value)| {
             if value.is_some() {
                 return Ok(value);
@@ -198,8 +222,15 @@ impl View {
         checked.collect()
     }
 
-    fn look_up(&self, tables: &Snapshots, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let stored = tables.get(key)?;
+    /// Reads values from the log, with `None` for each unreadable one. Blocks.
+    pub(crate) fn values_at(&self, pointers: &[(Bytes, Place)]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        self.values
+            .as_ref()
+            .map_or_else(|| Ok(vec![None; pointers.len()]), |values| values.read_all(pointers))
+    }
+
+    fn look_up<E: ReadMode>(&self, tables: &Snapshots, key: &[u8]) -> Result<Option<Bytes>, E> {
+        let stored = tables.get::<E>(key)?;
         if stored.is_none() {
             tables.check_absence(key)?;
         }

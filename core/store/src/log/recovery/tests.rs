@@ -11,7 +11,6 @@ use crate::{
         segment::PAGE_BYTES,
         writer::{Batch, Writer},
     },
-    stored::Encoded,
 };
 use rondel_env::Env;
 use rondel_proto::id::Position;
@@ -65,7 +64,7 @@ impl Machine {
             backlog_bytes_max: self.backlog_bytes_max,
             ..StoreConfig::default()
         };
-        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, StoreOptions::default())
+        let files = StoreFiles::open(&disk, Path::new("/data"), &config, StoreOptions::default())
             .map_err(|error| StoreError::Damaged(error.to_string()))?;
         let recovered = recover(disk, Path::new("/data/log"), &files, &config, 77)?;
         let Recovered { recovery, last, rows: left, segments, tail, .. } = recovered;
@@ -122,10 +121,10 @@ impl Life {
         let row = |name: u8| match self.left.get(&key(name)) {
             Some(None) => None,
             Some(Some(Stored::Here(row))) => Some(row.clone()),
-            Some(Some(Stored::There(place, _) | Stored::Patched(place, _))) => {
+            Some(Some(Stored::There(place, ..) | Stored::Patched(place, _))) => {
                 panic!("a value of a table without rows is at {place:?}")
             }
-            None => tables.get(&key(name)).unwrap(),
+            None => tables.get::<StoreError>(&key(name)).unwrap(),
         };
         (b'a'..=b'z').filter_map(|name| Some((char::from(name), row(name)?.len()))).collect()
     }
@@ -490,8 +489,8 @@ fn a_file_with_everything_does_not_take_older_versions_again() {
         let ahead = life.files.of(&key(b'a'));
         assert_eq!(ahead, 1);
         let file = &life.files.all()[ahead];
+        file.change_in_parts([(&key(b'a'), &Some(Stored::Here("newer".into())))].into_iter(), 1).unwrap();
         let transaction = file.begin().unwrap();
-        transaction.change([(&key(b'a'), Some(Encoded::Plain(b"newer")))]).unwrap();
         transaction.mark(APPLIED_MARK, 2).unwrap();
         transaction.commit().unwrap();
         drop(life);
@@ -638,7 +637,7 @@ impl Machine {
     fn named(&self) -> Vec<u64> {
         let disk = self.env.disk();
         let config = StoreConfig { log: self.config.clone(), ..StoreConfig::default() };
-        let files = StoreFiles::open(&*disk, Path::new("/data"), &config, StoreOptions::default()).unwrap();
+        let files = StoreFiles::open(&disk, Path::new("/data"), &config, StoreOptions::default()).unwrap();
         let named = Needed::of_marks(files.marks(FIRST_MARK).unwrap()).unwrap();
         named.into_iter().map(Needed::first).collect()
     }

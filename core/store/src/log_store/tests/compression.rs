@@ -36,7 +36,7 @@ async fn wrong_rows(store: &LogStore) -> usize {
 /// Returns the layout of each data file of a closed store, and whether its format allows compression.
 fn formats(env: &Env) -> Vec<(Layout, bool)> {
     let files =
-        StoreFiles::open(&*env.disk(), Path::new("/data"), &config(), StoreOptions::default()).unwrap();
+        StoreFiles::open(&env.disk(), Path::new("/data"), &config(), StoreOptions::default()).unwrap();
     files.all().iter().map(|file| (file.layout(), file.allows_compression().unwrap())).collect()
 }
 

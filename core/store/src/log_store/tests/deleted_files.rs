@@ -134,6 +134,12 @@ fn a_truncated_segment_stops_the_store_and_the_next_start_knows_the_loss() {
         let sim = Sim::new(6);
         sim.run_until(async {
             let store = filled(&sim).await;
+            // The write below must not start a new segment.
+            let segments = || store.log.segments().needed_files().count();
+            let before = segments();
+            while segments() == before {
+                settle(&store, store.apply(vec![sound(0)]).unwrap()).await;
+            }
             let segment = store.log.segments().needed_files().nth_back(age).unwrap();
             segment.file.set_len(len).unwrap();
             segment.file.sync().unwrap();

@@ -23,7 +23,7 @@ fn a_key_that_was_never_written_costs_no_read() {
         let sim = Sim::new(8);
         let env = sim.node_env(0);
         sim.run_until(async {
-            let open = || LogStore::open(&env, Path::new("/data"), with_filter(files, 16 << 10));
+            let open = || open_btrees(&env, with_filter(files, 16 << 10));
             let store = open().await.unwrap();
             for first in (0..3000).step_by(50) {
                 let batch = (first..first + 50).map(|number| numbered(number, Some("a value"))).collect();
@@ -46,7 +46,7 @@ fn rows_that_were_written_without_the_filter_are_never_denied() {
     let sim = Sim::new(9);
     let env = sim.node_env(0);
     sim.run_until(async {
-        let open = |bytes| LogStore::open(&env, Path::new("/data"), with_filter(2, bytes));
+        let open = |bytes| open_btrees(&env, with_filter(2, bytes));
         // With a filter, without one, with the first again, and with one of another size.
         for (round, bytes) in [(0, 8 << 10), (1, 0), (2, 8 << 10), (3, 16 << 10)] {
             let store = open(bytes).await.unwrap();
@@ -70,7 +70,7 @@ fn a_filter_that_is_dense_with_removed_rows_is_made_anew() {
     let sim = Sim::new(10);
     let env = sim.node_env(0);
     sim.run_until(async {
-        let store = LogStore::open(&env, Path::new("/data"), with_filter(1, 1 << 10)).await.unwrap();
+        let store = open_btrees(&env, with_filter(1, 1 << 10)).await.unwrap();
         // Write enough keys to saturate a filter that kept them all. It becomes dense repeatedly.
         let answers = || not_denied(&store, 1_000_000..1_000_100) < 20;
         let mut first = 0;

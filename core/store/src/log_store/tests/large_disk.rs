@@ -125,9 +125,9 @@ fn the_scrubber_completes_a_pass_that_is_longer_than_any_uptime() {
         let mut rows = 0;
         let mut passes = Vec::new();
         for _ in 0..3 {
-            // A pass takes 50 s, and starts 10 s after the store has opened.
+            // A pass takes 50 s, resumes with a whole segment of 10 s, and starts 10 s after the store has opened.
             let store = restart(&sim, StoreConfig { scrub_bytes_per_s: 100_000, ..config() }).await;
-            sim.sleep(Duration::from_secs(29)).await;
+            sim.sleep(Duration::from_secs(33)).await;
             rows += store.stats().scrubbed_rows;
             passes.push(store.stats().scrub_rounds);
         }

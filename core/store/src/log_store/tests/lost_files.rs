@@ -3,9 +3,10 @@
 use super::*;
 use rondel_sim::SimDisk;
 
+/// Selects a data file together with its runs.
 fn is_file(number: u32) -> impl Fn(&Path) -> bool {
-    let name = format!("rows-{number:03}.redb");
-    move |path| path.file_name().is_some_and(|file| file == name.as_str())
+    let name = format!("rows-{number:03}");
+    move |path| path.file_name().is_some_and(|file| file.to_string_lossy().starts_with(&name))
 }
 
 /// Writes rows across the whole ring.
@@ -50,7 +51,7 @@ fn any_file_can_be_lost_and_what_the_log_has_of_it_is_there_at_once() {
             let store = open(&env).await;
             settle(&store, store.apply(vec![numbered(3, Some("new"))]).unwrap()).await;
             env = restart();
-            assert_eq!(sim.disk(0).spoil(how, is_file(lost)).len(), 1);
+            assert_eq!(sim.disk(0).spoil(how, is_file(lost)).len(), 2);
             // One cut may remove only free pages, and then every row is salvaged.
             if how == Spoil::Cut {
                 (0..4).for_each(|_| drop(sim.disk(0).spoil(how, is_file(lost))));
@@ -62,7 +63,7 @@ fn any_file_can_be_lost_and_what_the_log_has_of_it_is_there_at_once() {
                 assert_eq!(look(&store, "new").await, (vec![3], vec![]), "file {lost}, opening {opening}");
                 let (held, _) = look(&store, "old").await;
                 assert!((20..40).contains(&held.len()), "{held:?}");
-                assert_eq!(store.set_aside().len(), usize::from(how != Spoil::Remove));
+                assert_eq!(store.set_aside().len(), 2 * usize::from(how != Spoil::Remove));
                 env = restart();
             }
             let store = open(&env).await;
@@ -145,13 +146,13 @@ fn replace_in_use(break_file: fn(SimDisk) -> Vec<PathBuf>) {
         sim.kill(0);
         env = sim.node_env(0);
         let store = open(&env).await;
-        assert_eq!(break_file(sim.disk(0)).len(), 1);
+        let broken = break_file(sim.disk(0)).len();
         for number in 0..40 {
             let _ = store.read(vec![numbered(number, None).at]).await;
         }
         sim.sleep(Duration::from_secs(1)).await;
         assert_eq!(store.progress().borrow().failed.as_ref().map(ToString::to_string), None);
-        assert_eq!((store.stats().gap_ppm, store.set_aside().len()), (250_000, 1));
+        assert_eq!((store.stats().gap_ppm, store.set_aside().len()), (250_000, broken));
         let (held, absent) = look(&store, old).await;
         assert!((20..40).contains(&held.len()) && absent.is_empty());
         fill_evenly(&store, new).await;
@@ -176,7 +177,7 @@ fn a_file_that_the_disk_can_not_read_at_a_start_is_replaced() {
         env = sim.node_env(0);
         sim.disk(0).wear_out(is_file(1));
         let store = LogStore::open(&env, Path::new("/data"), tight(4)).await.unwrap();
-        assert_eq!((store.stats().gap_ppm, store.set_aside().len()), (250_000, 1));
+        assert_eq!((store.stats().gap_ppm, store.set_aside().len()), (250_000, 2));
         assert!(look(&store, "old").await.1.is_empty());
     });
 }

@@ -33,7 +33,7 @@ fn a_store_at_rest_forgets_which_rows_are_absent() {
     let sim = Sim::new(13);
     let env = sim.node_env(0);
     sim.run_until(async {
-        let store = LogStore::open(&env, Path::new("/data"), with_values_in_files(1)).await.unwrap();
+        let store = open_btrees(&env, with_values_in_files(1)).await.unwrap();
         let value = Bytes::from(vec![7; 1000]);
         let come_and_go = async |numbers: std::ops::Range<u64>| {
             for value in [Some(value.clone()), None] {
@@ -62,7 +62,7 @@ fn the_room_of_removed_rows_is_given_back_while_writes_go_on() {
             let mut config =
                 StoreConfig { cache_bytes: 0, page_cache_bytes: 4 << 20, ..with_values_in_files(files) };
             config.log.compact_file_bytes_min = 256 << 10;
-            let open = |config: &StoreConfig| LogStore::open(&env, Path::new("/data"), config.clone());
+            let open = |config: &StoreConfig| open_btrees(&env, config.clone());
             let mut store = open(&config).await.unwrap();
             let value = Bytes::from(vec![7; 1000]);
             let put = |number| Write { value: Some(value.clone()), ..numbered(number, None) };
@@ -113,7 +113,7 @@ fn a_file_that_was_compacted_is_compacted_again_once_fewer_rows_are_left() {
         let mut config = StoreConfig { cache_bytes: 0, page_cache_bytes: 4 << 20, ..with_values_in_files(1) };
         // The first compaction must leave the file above this size.
         config.log.compact_file_bytes_min = 64 << 10;
-        let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
+        let store = open_btrees(&env, config).await.unwrap();
         let value = Bytes::from(vec![7; 1000]);
         let put = |number| Write { value: Some(value.clone()), ..numbered(number, None) };
         for first in (0..4000).step_by(20) {
@@ -150,7 +150,7 @@ fn a_bulk_load_is_compacted_once_and_only_after_the_store_has_become_idle() {
         // The load fills four segments. A nearly empty fifth would be collected after the restart, and grow the file.
         config.log.segment_bytes = 1070 << 10;
         config.log.compact_file_bytes_min = 1100 << 10;
-        let open = || LogStore::open(&env, Path::new("/data"), config.clone());
+        let open = || open_btrees(&env, config.clone());
         let store = open().await.unwrap();
         for first in (0..ROWS).step_by(100) {
             settle(&store, store.apply((first..first + 100).map(sound).collect()).unwrap()).await;
@@ -183,7 +183,7 @@ fn a_compaction_that_closing_cuts_off_leaves_nothing_behind() {
     sim.run_until(async {
         let mut config = StoreConfig { cache_bytes: 0, page_cache_bytes: 4 << 20, ..with_values_in_files(1) };
         config.log.compact_file_bytes_min = 256 << 10;
-        let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
+        let store = open_btrees(&env, config).await.unwrap();
         let value = Bytes::from(vec![7; 1000]);
         let put = |number| Write { value: Some(value.clone()), ..numbered(number, None) };
         let mut batches = (0..4000).step_by(20).map(|first| (first..first + 20).map(put).collect::<Vec<_>>());
@@ -208,7 +208,7 @@ fn without_room_on_the_disk_a_compaction_is_put_off() {
     sim.run_until(async {
         let mut config = StoreConfig { cache_bytes: 0, ..tight(1) };
         config.disk_reserve_bytes = u64::MAX;
-        let store = LogStore::open(&env, Path::new("/data"), config).await.unwrap();
+        let store = open_btrees(&env, config).await.unwrap();
         for number in 0..200 {
             settle(&store, store.apply(vec![numbered(number, Some("a value"))]).unwrap()).await;
         }
@@ -235,9 +235,11 @@ fn a_few_deletes_of_large_values_free_a_full_disk() {
             sim.sleep(Duration::from_millis(100)).await;
             rows += 1;
         }
+        // Giving up its spare log files must not be enough.
+        sim.control().disk(0).set_capacity(56 << 20);
         settle(&store, store.apply((0..rows).map(|number| numbered(number, None)).collect()).unwrap()).await;
         sim.sleep(Duration::from_secs(20)).await;
-        assert!(env.disk().free_bytes(Path::new("/data")).unwrap() > 54 << 20, "{:?}", store.stats());
+        assert!(env.disk().free_bytes(Path::new("/data")).unwrap() > 50 << 20, "{:?}", store.stats());
         assert_eq!(store.admission(), crate::Admission::Open);
         store.close().await.unwrap();
     });

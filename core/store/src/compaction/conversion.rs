@@ -1,0 +1,88 @@
+//! The part of a compaction that is particular to converting a B-tree to sorted runs.
+//!
+//! The copied rows form the oldest run, and each flush during the copy adds a newer one. Every value is read once from
+//! the log: a small one moves into the run, and a large one yields the timestamp for its pointer.
+
+use crate::{
+    StoreConfig, StoreError,
+    patch::base_of,
+    runs::{
+        MergeStep,
+        policy::{MergeGoal, tier_from},
+    },
+    stamp::Stamp,
+    stored::{InFile, Stored},
+    tables::Tables,
+    view::View,
+};
+use bytes::Bytes;
+
+/// The copied rows that are not yet in a run file.
+#[derive(Default)]
+pub(super) struct ConvertedRows {
+    rows: Vec<(Bytes, Option<Stored>)>,
+    pub(super) bytes: u64,
+}
+
+impl ConvertedRows {
+    /// Adds entries of a B-tree. Blocks.
+    pub(super) fn extend(
+        &mut self,
+        entries: Vec<(Bytes, Bytes)>,
+        view: &View,
+        config: &StoreConfig,
+    ) -> Result<(), StoreError> {
+        let pointer = |(key, stored): &(Bytes, Bytes)| match InFile::decode(key, stored) {
+            InFile::There(place, _) => Some((key.clone(), place)),
+            InFile::Here(_) | InFile::Patched(..) => None,
+        };
+        let pointers: Vec<_> = entries.iter().filter_map(pointer).collect();
+        let mut values = view.values_at(&pointers)?.into_iter();
+
+        for (key, stored) in entries {
+            let mut stored = InFile::decode(&key, &stored).copy();
+            // An unreadable value keeps its pointer, for the scrubber to find.
+            if let Stored::There(place, share, _) = stored
+                && let Some(value) = values.next().flatten()
+            {
+                // A later patch may refer to the record of a row with a tail, so its segment must stay alive.
+                stored = match config.log.keeps_in_log(&key, &value) || base_of(&value).is_some() {
+                    true => Stored::There(place, share, Stamp::of(&config.families, &key, &value)),
+                    false => Stored::Here(value),
+                };
+            }
+            self.bytes += key.len() as u64 + stored.bytes();
+            self.rows.push((key, Some(stored)));
+        }
+        Ok(())
+    }
+
+    /// Moves the rows to the oldest run of `new`. Blocks.
+    pub(super) fn write(&mut self, new: &Tables) -> Result<(), StoreError> {
+        let Self { rows, .. } = std::mem::take(self);
+        if rows.is_empty() {
+            return Ok(());
+        }
+        new.commit_appended(new.stage_run(rows.iter().map(|(key, stored)| (key, stored)))?)
+    }
+}
+
+/// Merges the runs that flushes have added to `new`. After a long conversion, their number would stop writes. Blocks.
+pub(super) fn merge_followers(new: &Tables) -> Result<(), StoreError> {
+    let Some(mut inputs) = new.runs().and_then(|runs| tier_from(&runs, 1, MergeGoal::Throughput)) else {
+        return Ok(());
+    };
+
+    // The first step inserts the output below the inputs.
+    let later_inputs = inputs.start + 1..inputs.end + 1;
+    loop {
+        let mut step = MergeStep::begin(new.shelf(), &new.runs().unwrap_or_default(), inputs)?;
+        step.advance(u64::MAX, false)?;
+        let output = step.finish()?;
+        new.commit_merge(&output)?;
+        if output.is_last() {
+            return Ok(());
+        }
+        inputs = later_inputs.clone();
+    }
+}

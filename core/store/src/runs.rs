@@ -1,0 +1,35 @@
+//! Sorted runs: the rows of a data file as a log-structured merge tree with size-tiered compaction. [LSM]
+//!
+//! A flush writes a new run, and merges replace adjacent runs by one. The newest run that has a key decides its row.
+//! A run consists of immutable files with disjoint key ranges, and the data file's redb database lists them
+//! (docs/internals/sorted-runs.md).
+//!
+//! Invariant: a run file is durable before a list names it, and is deleted only after a list without it is durable.
+
+mod block;
+mod columns;
+mod cursor;
+mod encoding;
+mod file;
+mod folder;
+mod index;
+mod merge;
+mod packing;
+pub(crate) mod policy;
+mod repair;
+mod set;
+mod writer;
+
+pub(crate) use cursor::{MergedRows, ScanMode};
+pub(crate) use file::RunFile;
+#[cfg(feature = "testing")]
+pub(crate) use file::locate_block;
+pub(crate) use folder::{RunFolder, RunShelf, id_of};
+pub(crate) use merge::{MergeOutput, MergeStep};
+pub(crate) use packing::PackedRow;
+pub(crate) use repair::{RepairedRuns, repair, verify};
+pub(crate) use set::{ListedRun, RunSet, SortedLookup};
+pub(crate) use writer::RunWriter;
+
+#[cfg(test)]
+mod tests;

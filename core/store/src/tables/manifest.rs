@@ -1,0 +1,197 @@
+//! A data file whose rows are in [sorted runs](crate::runs). Its database is then a manifest: it holds the list of runs,
+//! and everything that is derived from their rows.
+//!
+//! A flush looks up the row that each write replaces. The leaf hashes, totals and live values are therefore exact
+//! whatever writers report, and replaying a write changes nothing. Filters answer for new keys, and the block of an
+//! overwritten row is usually in the page cache, because the writer has just read it.
+
+use super::{Layout, Tables, Transaction, counting::RowDeltas, guarded, lock};
+use crate::{
+    StoreError,
+    key::table_and_position,
+    log::{io_error, values::NotNow},
+    reading::{READS_IN_FLIGHT, is_of_place},
+    redb_file::Untouched,
+    runs::{ListedRun, MergeOutput, PackedRow, RunFile, RunSet, RunShelf, RunWriter, SortedLookup},
+    stored::Stored,
+};
+use bytes::Bytes;
+use redb::{ReadableDatabase as _, TableDefinition, WriteTransaction};
+use std::sync::{Arc, Mutex};
+
+/// Two tables, and so two pages, hold the list of runs under [`LIST_KEY`]. Without the list, all rows would be lost.
+pub(super) const LISTS: [TableDefinition<'static, &[u8], &[u8]>; 2] =
+    [Layout::Runs.table(), TableDefinition::new("runs, spare")];
+const LIST_KEY: &[u8] = b"list";
+
+/// The runs of an open data file. Only the flush task changes them.
+pub(super) struct CurrentRuns {
+    shelf: RunShelf,
+    set: Mutex<Arc<RunSet>>,
+}
+
+/// Durable run files that the manifest does not list yet, and their effect on it.
+pub(crate) struct StagedRun<'a> {
+    files: Vec<Arc<RunFile>>,
+    garbage_bytes: u64,
+    deltas: RowDeltas<'a>,
+}
+
+impl Tables {
+    /// Reads the list of runs. Blocks.
+    pub(crate) fn listed_runs(&self) -> Result<Vec<ListedRun>, StoreError> {
+        let listed = guarded(|| {
+            let list = self.database.begin_read()?.open_table(LISTS[0])?.get(LIST_KEY)?;
+            Ok(list.and_then(|list| ListedRun::decode_all(list.value())))
+        });
+        listed?.ok_or_else(|| StoreError::Damaged("its list of runs is corrupt".to_owned()))
+    }
+
+    /// Opens the listed run files. Blocks.
+    pub(crate) fn open_runs(&mut self, shelf: RunShelf) -> Result<(), StoreError> {
+        let set = RunSet::open(&shelf, &self.listed_runs()?)?;
+        self.runs = Some(CurrentRuns { shelf, set: Mutex::new(Arc::new(set)) });
+        Ok(())
+    }
+
+    /// Verifies the checksums of the manifest's pages, which redb does not do when it reads them. Blocks.
+    pub(crate) fn verify_manifest(&self) -> Result<(), StoreError> {
+        let Some(file) = self.handle() else { return Ok(()) };
+        let checked =
+            Untouched::new(file).map_err(io_error).and_then(Self::inspect).and_then(Self::check_pages);
+        self.noted(match checked {
+            Ok(true) => Ok(()),
+            Err(StoreError::Io(error)) if !is_of_place(&error) => Err(StoreError::Io(error)),
+            Ok(false) | Err(_) => Err(StoreError::Damaged("a page of its manifest is corrupt".to_owned())),
+        })
+    }
+
+    /// Returns the runs as of the last commit, or `None` if the rows are in a B-tree.
+    pub(crate) fn runs(&self) -> Option<Arc<RunSet>> {
+        self.runs.as_ref().map(|runs| Arc::clone(&lock(&runs.set)))
+    }
+
+    /// # Panics
+    /// If the rows are in a B-tree.
+    pub(crate) fn shelf(&self) -> &RunShelf {
+        &self.current_runs().shelf
+    }
+
+    fn current_runs(&self) -> &CurrentRuns {
+        self.runs.as_ref().expect("the caller has checked the layout")
+    }
+
+    /// Writes sorted rows to new run files. An error leaves no trace, so the call can be repeated. Blocks.
+    pub(crate) fn stage_run<'a>(
+        &self,
+        rows: impl Iterator<Item = (&'a Bytes, &'a Option<Stored>)>,
+    ) -> Result<StagedRun<'_>, StoreError> {
+        let shelf = self.shelf();
+        let runs = self.runs().unwrap_or_default();
+        let mut lookup = SortedLookup::new(&runs);
+        let mut writer = RunWriter::new(shelf, shelf.folder.file_bytes_max(runs.bytes()));
+        let mut deltas = RowDeltas::new(&self.families);
+        let mut garbage_bytes = 0;
+        let mut row = PackedRow::default();
+
+        for some in rows.collect::<Vec<_>>().chunks(READS_IN_FLIGHT) {
+            shelf.folder.writing.give_way();
+            for ((key, stored), old) in some.iter().zip(self.noted(replaced_rows(&mut lookup, some))?) {
+                if let Some(old) = &old {
+                    deltas.count(key, &old.unpack().unwrap_or_default(), -1);
+                    garbage_bytes += old.bytes();
+                }
+                match stored {
+                    Some(stored) => {
+                        let encoded = stored.encode(key);
+                        deltas.count(key, encoded.as_ref(), 1);
+                        row.pack(key, Some((encoded.as_ref(), stored.stamp(&self.families, key))));
+                    }
+                    None if old.is_some() => {
+                        row.pack(key, None);
+                        garbage_bytes += row.bytes();
+                    }
+                    None => continue,
+                }
+                writer.push(&mut row)?;
+            }
+        }
+        Ok(StagedRun { files: writer.finish()?, garbage_bytes, deltas })
+    }
+
+    /// Commits `transaction` with a new newest run. Blocks.
+    pub(crate) fn commit_run(
+        &self,
+        transaction: Transaction,
+        staged: StagedRun<'_>,
+    ) -> Result<(), StoreError> {
+        if staged.files.is_empty() {
+            return transaction.commit();
+        }
+        transaction.apply(staged.deltas)?;
+        self.commit_change(transaction, |runs| runs.push(staged.files, staged.garbage_bytes))
+    }
+
+    /// Commits rows whose keys are above all others, as a part of the oldest run. Blocks.
+    pub(crate) fn commit_appended(&self, staged: StagedRun<'_>) -> Result<(), StoreError> {
+        let transaction = self.begin()?;
+        transaction.apply(staged.deltas)?;
+        self.commit_change(transaction, |runs| runs.extend_oldest(staged.files))
+    }
+
+    /// Commits a merge step, and deletes the files that it has replaced. Blocks.
+    pub(crate) fn commit_merge(&self, output: &MergeOutput) -> Result<(), StoreError> {
+        for obsolete in self.commit_change(self.begin()?, |runs| output.apply(runs))? {
+            self.shelf().folder.remove(&obsolete.path);
+        }
+        Ok(())
+    }
+
+    /// Gives an empty manifest existing runs, and derives the rest from their rows. Blocks for a long time.
+    pub(super) fn adopt_runs(&self, adopted: RunSet) -> Result<(), StoreError> {
+        self.commit_change(self.begin()?, |runs| *runs = adopted)?;
+
+        let transaction = self.begin()?;
+        transaction.apply(self.count_rows()?)?;
+        transaction.commit()
+    }
+
+    fn commit_change<T>(
+        &self,
+        transaction: Transaction,
+        change: impl FnOnce(&mut RunSet) -> T,
+    ) -> Result<T, StoreError> {
+        let current = &self.current_runs().set;
+        let mut runs = RunSet::clone(&lock(current));
+        let outcome = change(&mut runs);
+
+        self.noted(guarded(|| write_list(&transaction.redb, &runs)))?;
+        transaction.commit()?;
+        *lock(current) = Arc::new(runs);
+        Ok(outcome)
+    }
+}
+
+pub(super) fn write_list(transaction: &WriteTransaction, runs: &RunSet) -> Result<(), redb::Error> {
+    let list = runs.encode();
+    for table in LISTS {
+        transaction.open_table(table)?.insert(LIST_KEY, list.as_slice())?;
+    }
+    Ok(())
+}
+
+/// Returns the rows that `writes` replace, with overlapping disk reads. Blocks.
+fn replaced_rows(
+    lookup: &mut SortedLookup,
+    writes: &[(&Bytes, &Option<Stored>)],
+) -> Result<Vec<Option<PackedRow>>, StoreError> {
+    // Nothing is derived from index entries, so their filters need no memory until one is removed.
+    let start = |(key, stored): &(&Bytes, &Option<Stored>)| match table_and_position(key) {
+        Some((table, _)) if table.holds_entries() && stored.is_some() => Ok(None),
+        _ => lookup.get::<NotNow>(key),
+    };
+    let started: Vec<_> = writes.iter().map(start).collect();
+
+    let found = writes.iter().zip(started).map(|((key, _), row)| row.or_else(|NotNow| lookup.get(key)));
+    found.map(|row| row.map(|row| row.filter(|row| !row.is_removal()))).collect()
+}
