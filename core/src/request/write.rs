@@ -95,7 +95,7 @@ pub(crate) async fn coordinate(
 ) -> Result<Written, RequestError> {
     match shared.admits_writes(spec.service, spec.frees_room) {
         Ok(Admitted::Now) => {}
-        Ok(Admitted::Later) => shared.env.sleep(SLOW_DOWN).await,
+        Ok(Admitted::Later) => shared.env.sleep(SLOW_DOWN + shared.durable.write_delay()).await,
         Err(code) => return Err(RequestError::of(Failure::new(code))),
     }
     shared.requests.hedge_budget.earn();

@@ -32,8 +32,9 @@ impl TestCluster {
     /// Like [`TestCluster::corrupt_block`], for a row of any table.
     pub fn corrupt_block_at(&self, node: u32, at: &RowKey, bits: u32) -> bool {
         let disk = self.control().disk(node);
-        let files = disk.read_files(|path| path.extension().is_some_and(|it| it == "redb"));
-        let found = files.iter().find_map(|(path, bytes)| Some((path, locate_block(bytes, at)?)));
+        let files = disk.read_files(|path| path.extension().is_some_and(|it| it == "redb" || it == "run"));
+        // The run file with the highest id usually has the newest version.
+        let found = files.iter().rev().find_map(|(path, bytes)| Some((path, locate_block(bytes, at)?)));
         let Some((path, block)) = found else { return false };
 
         block.skip(2).take(bits as usize).for_each(|offset| disk.flip_bit_at(path, offset));

@@ -10,12 +10,11 @@
 use super::service::entries_table;
 use crate::{
     env::panic_text,
-    store::{RangeQuery, RowKey, Store, TableId},
+    store::{RangeQuery, RowKey, Store, TableId, row::entry_checksum as checksum},
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use rondel_proto::id::Position;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use twox_hash::xxhash3_64;
 
 /// The number of shards, unless the store has more data files.
 const SHARDS_MIN: usize = 64;
@@ -347,10 +346,6 @@ fn take_part(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
             }
         }
     }
-}
-
-fn checksum(at: &[u8], said: &[u8]) -> u64 {
-    xxhash3_64::Hasher::oneshot_with_seed(xxhash3_64::Hasher::oneshot(at), said)
 }
 
 #[cfg(test)]

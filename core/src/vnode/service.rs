@@ -21,8 +21,8 @@ use crate::{
     reply::{Failure, FailureCode},
     ring::Partition,
     store::{
-        Families, FamilyOf, RowKey, TableId,
-        row::{Row, RowError},
+        Families, FamilyOf, RowKey, TableId, WriteTimeOf,
+        row::{Body, Row, RowError, RowTag},
     },
 };
 use bytes::Bytes;
@@ -83,10 +83,25 @@ pub(crate) fn marks_table(code: u32) -> TableId {
     TableId(code | 8)
 }
 
-/// Returns the key prefix functions of all services.
+/// Returns the key prefix and write time functions of all services.
 pub(crate) fn families(services: &[ErasedService]) -> Families {
     let services = services.iter().filter(|service| !service.is_former());
+    // The store opens before the numbers of the schema versions are known.
+    let write_times = services
+        .clone()
+        .filter(|service| service.layouts.has_one_version())
+        .map(|service| (items_table(service.code), write_time(service)));
     Families::of(services.map(|service| (items_table(service.code), service.family)))
+        .with_write_times(write_times)
+}
+
+/// Rows of another schema version, and rows with a tail of deltas, have no known write time.
+fn write_time(service: &ErasedService) -> WriteTimeOf {
+    let written_ms = Arc::clone(&service.written_ms);
+    Arc::new(move |row| match &row.body {
+        Body::Item(item) if row.tag == RowTag::ITEM => written_ms(item),
+        _ => None,
+    })
 }
 
 /// Set in a service's index version if it has timers, which are index entries too.

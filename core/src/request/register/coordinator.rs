@@ -70,6 +70,12 @@ pub(super) fn submit(shared: &Arc<Shared>, service: usize, at: RowKey, mut queue
 /// Runs a key's rounds, one at a time, until no operation waits.
 async fn run_rounds(shared: Arc<Shared>, service: usize, at: RowKey) {
     loop {
+        // A store that falls behind slows its writers before it refuses them.
+        let delay = shared.durable.write_delay();
+        if !delay.is_zero() {
+            shared.env.sleep(delay).await;
+        }
+
         let mut queued = shared.registers.next_batch(&at);
         if queued.is_empty() {
             return;
