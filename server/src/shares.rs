@@ -3,6 +3,9 @@
 //! An idle node serves requests as they arrive. Once its tasks are scheduled late, it limits the requests in flight and
 //! serves clients round-robin, however many connections each has. Clients are distinguished by user, and guests by
 //! address.
+//!
+//! Only CPU time is shared this way. The limit falls with each late tick, and rises with each punctual one, so requests
+//! that wait for disks or peers soon have all the room that they need.
 
 use rondel_access::Principal;
 use rondel_core::{env::Env, node::RequestTrace};
@@ -18,10 +21,11 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// The most requests in flight while the node is overloaded. Some of them wait for other nodes.
-const UNDER_WAY_MAX: usize = 32;
-/// The limit while there is only one client. It fits a batch, whose writes then share datagrams and syncs.
-const UNDER_WAY_ALONE_MAX: usize = 256;
+/// The lowest limit on requests in flight. Some of them wait for other nodes.
+const LIMIT_MIN: usize = 32;
+/// The limit when overload begins, and the lowest while there is only one client. It fits a batch, whose writes then
+/// share datagrams and syncs.
+const LIMIT_INITIAL: usize = 256;
 /// A client counts as the only one this many ticks after the last request of another: at least ten seconds.
 const ALONE_AFTER: usize = 2_000;
 /// A request counts as in flight for this many ticks. An older one is waiting for a failing disk or node, and would
@@ -60,6 +64,8 @@ pub(crate) struct Shares(Arc<Inner>);
 struct Inner {
     env: Env,
     is_busy: AtomicBool,
+    /// The limit on requests in flight under overload.
+    limit: AtomicUsize,
     /// The number of ticks so far.
     looks: AtomicUsize,
     under_way: [AtomicUsize; LOOKS],
@@ -95,6 +101,7 @@ impl Shares {
         let shares = Self(Arc::new(Inner {
             env: env.clone(),
             is_busy: AtomicBool::new(false),
+            limit: AtomicUsize::new(LIMIT_INITIAL),
             looks: AtomicUsize::new(0),
             under_way: std::array::from_fn(|_| AtomicUsize::new(0)),
             waiting: Mutex::default(),
@@ -108,14 +115,16 @@ impl Shares {
                 let Some(shares) = watched.upgrade().map(Self) else { return };
                 let now = env_of_task.now();
                 let is_late = now.saturating_duration_since(due) > LATE;
-                shares.0.looks.fetch_add(1, Ordering::Relaxed);
-                if shares.next() || is_late {
+                if shares.tick(is_late) || is_late {
                     calm_since = None;
                 }
                 let calm_since = *calm_since.get_or_insert(now);
                 let is_calm = now.saturating_duration_since(calm_since) >= CALM_AFTER;
                 if is_late || is_calm {
                     shares.0.is_busy.store(is_late, Ordering::Relaxed);
+                }
+                if is_calm {
+                    shares.0.limit.store(LIMIT_INITIAL, Ordering::Relaxed);
                 }
             }
         });
@@ -141,9 +150,27 @@ impl Shares {
         RequestTrace::queued(&self.0.env, turn).await.unwrap_or_else(|_| self.begin())
     }
 
+    /// Adapts the limit, and starts the requests that then fit. Returns whether any were queued.
+    fn tick(&self, is_late: bool) -> bool {
+        let limit = self.0.limit.load(Ordering::Relaxed);
+        // The two steps cancel out, so the limit falls only while most ticks are late. A burst or a pause is not enough.
+        let adapted = if is_late {
+            (limit - limit / 5).max(LIMIT_MIN)
+        } else if limit < LIMIT_INITIAL || !self.lock().turns.is_empty() {
+            limit + limit / 4
+        } else {
+            limit
+        };
+
+        self.0.limit.store(adapted, Ordering::Relaxed);
+        self.0.looks.fetch_add(1, Ordering::Relaxed);
+        self.next()
+    }
+
     fn has_room(&self, waiting: &RequestQueues) -> bool {
         let is_alone = self.0.looks.load(Ordering::Relaxed) >= waiting.alone_from;
-        self.under_way() < if is_alone { UNDER_WAY_ALONE_MAX } else { UNDER_WAY_MAX }
+        let limit = self.0.limit.load(Ordering::Relaxed);
+        self.under_way() < if is_alone { limit.max(LIMIT_INITIAL) } else { limit }
     }
 
     fn under_way(&self) -> usize {
@@ -217,11 +244,50 @@ mod tests {
         Principal { from: Some(([10, 0, 0, last], 1).into()), ..Principal::default() }
     }
 
+    /// Returns the queue of a node whose ticks have all been late.
+    fn saturated(sim: &Sim) -> Shares {
+        let shares = Shares::new(&sim.node_env(0));
+        shares.0.is_busy.store(true, Ordering::Relaxed);
+        for _ in 0..20 {
+            shares.tick(true);
+        }
+        shares
+    }
+
+    /// Models a client with 1,000 requests beside a light one. `is_late` gets the tick and the requests in flight.
+    /// Returns the fewest and the most in flight once the limit has settled.
+    fn settled(shares: &Shares, is_late: impl Fn(usize, usize) -> bool) -> (usize, usize) {
+        let heavy = guest(1);
+        let mut admitted = Vec::new();
+        for tick in 0..100 {
+            drop(shares.turn(&guest(2)).now_or_never());
+            let turns: Vec<Turn> = (0..1000).map_while(|_| shares.turn(&heavy).now_or_never()).collect();
+            shares.tick(is_late(tick, turns.len()));
+            admitted.push(turns.len());
+        }
+
+        let settled = &admitted[70..];
+        (*settled.iter().min().unwrap(), *settled.iter().max().unwrap())
+    }
+
+    #[test]
+    fn the_limit_rises_while_requests_wait_for_disks_and_falls_when_they_need_the_cpu() {
+        let sim = Sim::new(1);
+        let shares = saturated(&sim);
+
+        assert_eq!(settled(&shares, |_, _| false), (1000, 1000));
+        let (fewest, _) = settled(&shares, |tick, _| tick % 3 == 0);
+        assert!(fewest >= 800, "{fewest} despite idle CPUs between bursts");
+
+        let (fewest, most) = settled(&shares, |_, in_flight| in_flight > 60);
+        assert!(fewest >= 48 && most <= 75, "{fewest} to {most}");
+        assert_eq!(settled(&shares, |_, _| true), (LIMIT_MIN, LIMIT_MIN));
+    }
+
     #[test]
     fn whoever_asks_for_one_thing_waits_for_one_of_somebody_who_asks_for_a_thousand() {
         let sim = Sim::new(1);
-        let shares = Shares::new(&sim.node_env(0));
-        shares.0.is_busy.store(true, Ordering::Relaxed);
+        let shares = saturated(&sim);
         let (greedy, modest) = (guest(1), guest(2));
         drop(shares.turn(&modest).now_or_never());
         let mut waiting: Vec<BoxFuture<'_, Turn>> = Vec::new();
@@ -233,7 +299,7 @@ mod tests {
                 None => waiting.push(turn),
             }
         }
-        assert_eq!(under_way.len(), UNDER_WAY_MAX);
+        assert_eq!(under_way.len(), LIMIT_MIN);
         let mut turn = shares.turn(&modest).boxed();
         assert!((&mut turn).now_or_never().is_none());
         under_way.pop();
@@ -249,26 +315,24 @@ mod tests {
     #[test]
     fn a_client_gets_the_higher_limit_only_while_no_other_is_active() {
         let sim = Sim::new(1);
-        let shares = Shares::new(&sim.node_env(0));
-        shares.0.is_busy.store(true, Ordering::Relaxed);
+        let shares = saturated(&sim);
         let admitted = |who: Principal| {
             let turns: Vec<Turn> = (0..1000).map_while(|_| shares.turn(&who).now_or_never()).collect();
             turns.len()
         };
-        assert_eq!(admitted(guest(1)), UNDER_WAY_ALONE_MAX);
-        assert_eq!((admitted(guest(2)), admitted(guest(1))), (UNDER_WAY_MAX, UNDER_WAY_MAX));
+        assert_eq!(admitted(guest(1)), LIMIT_INITIAL);
+        assert_eq!((admitted(guest(2)), admitted(guest(1))), (LIMIT_MIN, LIMIT_MIN));
         shares.0.looks.fetch_add(ALONE_AFTER, Ordering::Relaxed);
-        assert_eq!(admitted(guest(1)), UNDER_WAY_ALONE_MAX);
+        assert_eq!(admitted(guest(1)), LIMIT_INITIAL);
     }
 
     #[test]
     fn requests_that_wait_for_a_node_that_fails_hold_up_nobody_for_long() {
         let sim = Sim::new(1);
-        let shares = Shares::new(&sim.node_env(0));
-        shares.0.is_busy.store(true, Ordering::Relaxed);
+        let shares = saturated(&sim);
         let (slow, quick) = (guest(1), guest(2));
-        let held: Vec<Turn> = (0..UNDER_WAY_MAX).filter_map(|_| shares.turn(&slow).now_or_never()).collect();
-        assert_eq!(held.len(), UNDER_WAY_MAX);
+        let held: Vec<Turn> = (0..LIMIT_MIN).filter_map(|_| shares.turn(&slow).now_or_never()).collect();
+        assert_eq!(held.len(), LIMIT_MIN);
         let mut turn = shares.turn(&quick).boxed();
         assert!((&mut turn).now_or_never().is_none());
         shares.0.looks.fetch_add(COUNTS_FOR, Ordering::Relaxed);
