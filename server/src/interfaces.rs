@@ -41,6 +41,8 @@ pub struct ListenerContext<'a> {
     pub read_metrics: Arc<dyn Fn() -> String + Send + Sync>,
     /// The connection limit of one listener.
     pub connections_max: usize,
+    /// Lowers one listener's memory for large bodies, on a small machine. The largest body always fits.
+    pub buffer_bytes_max: usize,
 }
 
 impl<'a> ListenerContext<'a> {
@@ -51,7 +53,7 @@ impl<'a> ListenerContext<'a> {
         read_metrics: Arc<dyn Fn() -> String + Send + Sync>,
         connections_max: usize,
     ) -> Self {
-        Self { node, recorder, read_metrics, connections_max }
+        Self { node, recorder, read_metrics, connections_max, buffer_bytes_max: usize::MAX }
     }
 }
 

@@ -7,6 +7,7 @@ use crate::{
     rt,
 };
 use clap::{Args, Subcommand};
+use rondel_core::node::Resources;
 use rondel_node::config::{Config, ConfigPlace, KEYS, Key, Kind, Layers};
 use serde::Serialize;
 use std::{
@@ -59,7 +60,9 @@ fn check(flags: &Flags, output: Output) -> anyhow::Result<()> {
 }
 
 fn show(flags: &Flags, output: Output) -> anyhow::Result<()> {
-    let layers = config::read(flags)?;
+    let mut layers = config::read(flags)?;
+    layers.size_for(Resources::detect());
+
     output.report(&ConfigReport { keys: KEYS.iter().flat_map(|key| shown(key, &layers)).collect() })?;
     for problem in layers.problems() {
         output.note(format!("ignored as invalid: {problem}"));

@@ -11,6 +11,7 @@ use crate::{
     settings::{Settings, Unread, is_member},
     socket,
 };
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rondel_core::{
     Cluster,
     env::Env,
@@ -152,6 +153,7 @@ impl App {
         }
         check_args(&program, declared_args, &settings).await?;
         log(&program, &settings.log)?;
+        raise_open_files_limit();
         let mut signals = Signals::new()?;
         let told = Told::new(program.clone());
         let recorder = recorder::create()?;
@@ -169,7 +171,7 @@ impl App {
         let dir = settings.node.data_dir.clone();
         let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder.clone());
         let builder = builder.worker("operator-gauges", move |node| gauges::run(node, recorder.clone()));
-        let builder = builder.seed_hosts(settings.seeds);
+        let builder = builder.seed_hosts(settings.seeds).store_options(settings.store_options);
         let builder = self.parts.into_iter().fold(builder, |node, part| part(node));
         let cluster = tokio::select! {
             biased;
@@ -219,6 +221,14 @@ async fn beside_node<T>(program: impl Future<Output = T>) -> T {
         program.as_mut().poll(context)
     });
     poll.await
+}
+
+/// The store keeps its files open, and soon outgrows the usual soft limit of 1,024.
+fn raise_open_files_limit() {
+    let files = Resource::RLIMIT_NOFILE;
+    if let Err(error) = getrlimit(files).and_then(|(_, hard)| setrlimit(files, hard, hard)) {
+        tracing::debug!(%error, "cannot raise the limit on open files");
+    }
 }
 
 fn program() -> Program {

@@ -4,7 +4,8 @@ use crate::{advertise::AdvertisedHosts, commands, flag::AnyFlag, program::Progra
 use clap::{Arg, ArgMatches, Command, parser::ValueSource};
 use rondel_core::{
     membership::JoinToken,
-    node::{Founding, Host, HostPort, NodeConfig, Origin},
+    node::{Founding, Host, HostPort, NodeConfig, Origin, Resources},
+    store::StoreOptions,
     vnode::BoxError,
 };
 use std::{
@@ -43,10 +44,21 @@ const SETTINGS: [(&str, &str, &str); 14] = [
     ("config", "FILE", "A TOML file with these settings"),
 ];
 
+/// Settings that are younger than some programs. A program that has a flag of the same name keeps it.
+const STORE_SETTINGS: [(&str, &str, &str); 2] = [
+    (
+        "node-memory-mib",
+        "MIB",
+        "Memory to size the node's caches for [default: the machine's or container's]",
+    ),
+    ("store-runs", "auto|on|off", "Sorted runs; `on` converts existing data permanently [default: auto]"),
+];
+
 /// A program's resolved settings.
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
+    pub(crate) store_options: StoreOptions,
     pub(crate) http: Option<SocketAddr>,
     /// `None` if `node` needs no advertised addresses, or has them already.
     pub(crate) advertised: Option<AdvertisedHosts>,
@@ -85,6 +97,7 @@ impl Settings {
     pub(crate) fn of(node: NodeConfig) -> Self {
         Self {
             node,
+            store_options: StoreOptions::default(),
             http: None,
             advertised: None,
             seeds: Vec::new(),
@@ -123,7 +136,8 @@ impl Settings {
             }
         }
         let mut settings = layers.settings(program)?;
-        if offers_restore(own_flags) && layers.parsed(FOR_RESTORE)? == Some(true) {
+        layers.size_store(own_flags, &mut settings)?;
+        if offers(own_flags, FOR_RESTORE) && layers.parsed(FOR_RESTORE)? == Some(true) {
             settings.node.found_for_restore();
         }
         Ok(Self { words, are_words_escaped, ..settings })
@@ -140,8 +154,16 @@ pub(crate) fn names(own_flags: &[Box<dyn AnyFlag>]) -> impl Iterator<Item = &'st
     SETTINGS.iter().map(|(name, ..)| *name).chain(own_flags.iter().map(|flag| flag.name()))
 }
 
-fn offers_restore(own_flags: &[Box<dyn AnyFlag>]) -> bool {
-    own_flags.iter().all(|flag| flag.name() != FOR_RESTORE)
+/// Whether the program leaves this name to the node.
+fn offers(own_flags: &[Box<dyn AnyFlag>], name: &str) -> bool {
+    own_flags.iter().all(|flag| flag.name() != name)
+}
+
+/// Returns the node's settings that take a value.
+fn offered(
+    own_flags: &[Box<dyn AnyFlag>],
+) -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    SETTINGS.into_iter().chain(STORE_SETTINGS).filter(|(name, ..)| offers(own_flags, name))
 }
 
 /// Whether a data directory belongs to a cluster already.
@@ -164,7 +186,7 @@ impl CommandLine {
         let mut line = Self { flags: args.next().into_iter().collect(), ..Self::default() };
         while let Some(arg) = args.next() {
             let name = arg.strip_prefix("--").and_then(|flag| flag.split('=').next());
-            let is_setting = SETTINGS.iter().any(|(setting, _, _)| name == Some(setting));
+            let is_setting = offered(own_flags).any(|(setting, _, _)| name == Some(setting));
             let is_in_command = line.words.first().is_some_and(|word| word == commands::GROUP);
             // A command has flags of its own, such as `--force`, which the program's must not shadow.
             let own = own_flags.iter().find(|flag| name == Some(flag.name()) && !is_in_command);
@@ -199,10 +221,11 @@ fn command(program: &Program, own_args: Option<&[String]>, own_flags: &[Box<dyn 
     };
     let switch =
         |arg: Arg| arg.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true");
-    let for_restore = offers_restore(own_flags).then(|| {
+    let for_restore = offers(own_flags, FOR_RESTORE).then(|| {
         switch(arg(FOR_RESTORE))
             .help("With --found: hold the program back on all nodes until a backup is restored")
     });
+    let settings = offered(own_flags).map(|(name, value, help)| arg(name).value_name(value).help(help));
     let own_flags = own_flags.iter().map(|flag| {
         let arg = arg(flag.name()).help(flag.help());
         match flag.is_switch() {
@@ -210,7 +233,7 @@ fn command(program: &Program, own_args: Option<&[String]>, own_flags: &[Box<dyn 
             false => arg.value_name("VALUE").allow_negative_numbers(true),
         }
     });
-    let flags = own_flags.chain(SETTINGS.map(|(name, value, help)| arg(name).value_name(value).help(help)));
+    let flags = own_flags.chain(settings);
 
     let own_args = own_args.map_or_else(|| "[ARG]...".to_owned(), |names| names.join(" "));
     let starts = format!("{program} [OPTIONS] {own_args}");
@@ -227,8 +250,9 @@ fn read_file(name: &str, own_flags: &[Box<dyn AnyFlag>]) -> Result<BTreeMap<Stri
     table
         .into_iter()
         .map(|(key, value)| {
-            if key == "config" || !names(own_flags).chain([FOR_RESTORE]).any(|name| name == key) {
-                let known: Vec<&str> = names(own_flags).filter(|it| *it != "config").collect();
+            let known = || names(own_flags).chain(STORE_SETTINGS.map(|(name, ..)| name));
+            if key == "config" || !known().chain([FOR_RESTORE]).any(|name| name == key) {
+                let known: Vec<&str> = known().filter(|it| *it != "config").collect();
                 return Err(format!(
                     "{name}: `{key}` is not a setting; valid settings: {}",
                     known.join(", ")
@@ -306,6 +330,30 @@ impl Layers {
         })
     }
 
+    /// Sizes the lanes and the store for the machine, and applies [`STORE_SETTINGS`].
+    fn size_store(&self, own_flags: &[Box<dyn AnyFlag>], settings: &mut Settings) -> Result<(), BoxError> {
+        let mut resources = Resources::detect();
+        if offers(own_flags, "node-memory-mib")
+            && let Some(mib) = self.parsed::<u32>("node-memory-mib")?
+        {
+            resources.memory_bytes = Some(u64::from(mib) << 20);
+        }
+        settings.node.lanes = resources.threads();
+        settings.node.store = resources.store();
+        settings.store_options.pointer_cache_bytes = Some(resources.pointer_cache_bytes());
+
+        settings.store_options.runs = match self
+            .given("store-runs")
+            .filter(|_| offers(own_flags, "store-runs"))
+        {
+            None | Some(("auto", _)) => None,
+            Some(("on", _)) => Some(true),
+            Some(("off", _)) => Some(false),
+            Some((value, place)) => return Err(format!("{place} is `{value}`: give auto, on or off").into()),
+        };
+        Ok(())
+    }
+
     fn settings(&self, program: &Program) -> Result<Settings, BoxError> {
         let port = self.parsed::<u16>("port")?.unwrap_or(PORT);
         let after = |more: u16| match port {
@@ -326,7 +374,6 @@ impl Layers {
         );
         node.listen = SocketAddr::new(listen, port);
         node.bulk_listen = SocketAddr::new(listen_bulk, after(1)?);
-        node.lanes = std::thread::available_parallelism().map_or(1, |count| count.get().min(8));
         if let Some((zone, _)) = self.given("zone") {
             zone.clone_into(&mut node.zone);
         }
@@ -441,6 +488,17 @@ mod tests {
         let own = Flag::new(FOR_RESTORE, 0, "");
         let settings = read_with(&crate::app().flag(&own).flags, &["--for-restore", "7"]).unwrap();
         assert_eq!((own.get(), settings.node.founding_properties.len()), (7, 0));
+    }
+
+    #[test]
+    fn store_settings_apply_unless_the_program_has_such_a_flag() {
+        let settings = read(&["--store-runs", "on", "--node-memory-mib", "512"]).unwrap();
+        assert_eq!((settings.store_options.runs, settings.node.store.cache_bytes), (Some(true), 32 << 20));
+        assert!(read(&["--store-runs", "yes"]).unwrap_err().contains("give auto, on or off"));
+
+        let own = Flag::new("store-runs", String::new(), "");
+        let settings = read_with(&crate::app().flag(&own).flags, &["--store-runs", "on"]).unwrap();
+        assert_eq!((own.get(), settings.store_options.runs), ("on".to_owned(), None));
     }
 
     #[test]

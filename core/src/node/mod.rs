@@ -21,6 +21,7 @@ pub(crate) mod peers;
 mod properties;
 mod registers;
 mod reports;
+mod resources;
 mod salvage;
 mod upgrades;
 
@@ -66,6 +67,7 @@ pub use reports::{
     staleness::{Observation, Probe},
     status::{MemberState, MemberStatus, NodeStatus, StartPhase, StoreState, is_disk_failure},
 };
+pub use resources::Resources;
 pub use salvage::{SalvageError, Salvaged};
 pub use upgrades::Upgrade;
 

@@ -7,7 +7,7 @@ use crate::{
 };
 use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
-    node::{Host, NodeConfig},
+    node::{Host, NodeConfig, Resources},
     store::{LogConfig, StoreConfig},
 };
 use rondel_kv::Props;
@@ -41,7 +41,11 @@ pub(crate) fn node_config(config: &Config, read_text: ReadText) -> Result<NodeCo
         backlog_bytes_max: config.store_backlog_bytes_max,
         disk_reserve_bytes: config.store_disk_reserve_bytes,
         refill_bytes_per_s: config.store_refill_bytes_per_s,
-        log: LogConfig { store_files: config.store_files, ..LogConfig::default() },
+        log: LogConfig {
+            store_files: config.store_files,
+            ..Resources::log_for_backlog(config.store_backlog_bytes_max)
+        },
+        readers_max: config.store_readers,
         ..StoreConfig::default()
     };
     config.default_type.found_with(&mut node).map_err(NodeError::DefaultType)?;
@@ -96,6 +100,23 @@ mod tests {
         let memory = [store.cache_bytes, store.page_cache_bytes as u64, store.filter_bytes as u64];
         assert_eq!(memory, [1 << 20, 2 << 20, 3 << 20]);
         assert_eq!((store.backlog_bytes_max, store.log.store_files), (64 << 20, 4));
+    }
+
+    #[test]
+    fn unset_sizes_follow_the_memory_and_the_log_follows_the_backlog() {
+        let mut layers = Layers::defaults();
+        for setting in
+            ["node.memory_bytes=512MiB", "store.backlog_bytes_max=2GiB", "store.readers=9", "store.runs=on"]
+        {
+            layers.assignment(setting);
+        }
+        let config = Config::from_layers(layers).unwrap();
+        let store = node_config(&config, |path| std::fs::read_to_string(path)).unwrap().store;
+
+        assert_eq!((store.cache_bytes, store.page_cache_bytes), (32 << 20, 64 << 20));
+        assert_eq!((config.buffer_bytes_max, config.s3.memory_bytes), (64 << 20, 64 << 20));
+        assert_eq!((store.log.log_bytes_max, store.readers_max), (8 << 30, 9));
+        assert_eq!(config.store_options.runs, Some(true));
     }
 
     #[test]

@@ -266,8 +266,9 @@ impl StartingNode {
         let outbox = (s3_store.clone(), Arc::new(transport));
         env.worker("s3-outbox").spawn(outbox, |(store, transport)| store.deliver_outbox(transport));
 
-        let context =
+        let mut context =
             ListenerContext::new(node, &*self.recorder, admin.metrics_reader(), self.connections_max);
+        context.buffer_bytes_max = config.buffer_bytes_max;
         let open = |key: &str| match key {
             "listen.pb" => rondel_server::pbc::open_with(&context),
             "listen.http" => rondel_server::http::open_with(&context),

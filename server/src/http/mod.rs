@@ -108,7 +108,9 @@ impl Default for HttpLimits {
 
 /// Prepares the HTTP interface of a node, and returns the function that serves it.
 pub fn open_with(context: &ListenerContext<'_>) -> Serve {
-    let limits = HttpLimits { connections_max: context.connections_max, ..HttpLimits::default() };
+    let mut limits = HttpLimits { connections_max: context.connections_max, ..HttpLimits::default() };
+    limits.bodies_bytes_max = limits.bodies_bytes_max.min(context.buffer_bytes_max);
+
     let metrics = HttpMetrics::new(context.recorder);
     let read_metrics = Arc::clone(&context.read_metrics);
 

@@ -349,7 +349,9 @@ struct Shared<S> {
 
 /// Prepares the Protocol Buffers interface of a node, and returns the function that serves it.
 pub fn open_with(context: &ListenerContext<'_>) -> Serve {
-    let limits = PbLimits { connections_max: context.connections_max, ..PbLimits::default() };
+    let mut limits = PbLimits { connections_max: context.connections_max, ..PbLimits::default() };
+    limits.frames_bytes_max = limits.frames_bytes_max.min(context.buffer_bytes_max);
+
     let metrics = PbMetrics::new(context.recorder);
     let node = context.node.clone();
 

@@ -366,6 +366,7 @@ impl Supervisor {
         let mut child = Command::new(&self.program)
             .args(self.arguments(node))
             .envs(self.key_file_variable.clone())
+            .envs(self.memory_variable())
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -383,6 +384,16 @@ impl Supervisor {
             this.note_end(&name, status);
         });
         Ok(())
+    }
+
+    /// Returns a node's share of this machine's memory. It is no flag, which a downgraded node would refuse.
+    fn memory_variable(&self) -> Option<(&'static str, String)> {
+        const NAME: &str = "RONDEL_NODE_MEMORY_BYTES";
+        const SHARE_MIB_MIN: u64 = 128;
+
+        let memory_mib = rondel_core::node::Resources::detect().memory_bytes? >> 20;
+        let share_mib = (memory_mib / self.nodes().len().max(1) as u64).max(SHARE_MIB_MIN);
+        env::var_os(NAME).is_none().then(|| (NAME, format!("{share_mib}MiB")))
     }
 
     fn arguments(&self, node: &Node) -> Vec<String> {

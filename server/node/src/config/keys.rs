@@ -71,17 +71,24 @@ pub const KEYS: &[Key] = &[
         about: "This node's share of the data, as a weight relative to the capacities of the other nodes.",
     },
     Key {
+        name: "node.memory_bytes",
+        kind: Kind::Bytes { min: 128 << 20 },
+        default: "",
+        about: "The memory from which the default sizes of caches and buffers follow; not a hard limit. Defaults to \
+            that of the machine or container. Set it if the node shares its machine.",
+    },
+    Key {
         name: "node.lanes",
         kind: Kind::Count { min: 1, max: 256 },
         default: "",
-        about: "Number of lanes, the threads or tasks that run the vnodes of a service. Defaults to one per CPU core, at most 8.",
+        about: "Number of lanes, the threads or tasks that run the vnodes of a service. Defaults to one per CPU core and 128 MiB of memory, at most 64.",
     },
     Key {
         name: "node.workers",
         kind: Kind::Count { min: 1, max: 256 },
         default: "",
         about: "Number of network threads, for connections of clients and other nodes. As many again serve bulk \
-            transfers. Defaults to one per CPU core, at most 8.",
+            transfers. Defaults to one per CPU core and 128 MiB of memory, at most 64.",
     },
     Key {
         name: "listen.pb",
@@ -243,6 +250,21 @@ pub const KEYS: &[Key] = &[
             `redb` engine ignores it.",
     },
     Key {
+        name: "store.runs",
+        kind: Kind::Choice(&["auto", "on", "off"]),
+        default: "auto",
+        about: "Whether the data files keep their rows in sorted runs instead of B-trees. `auto` does so in a new data \
+            directory unless compression or patches are off, and leaves the format of an existing one alone. `on` \
+            converts an existing one permanently, in the background. `off` creates directories with B-trees. The \
+            `redb` engine ignores it.",
+    },
+    Key {
+        name: "store.readers",
+        kind: Kind::Count { min: 1, max: rondel_core::node::Resources::READERS_MAX as u64 },
+        default: "",
+        about: "Maximum number of concurrent disk reads. Defaults to 8 per CPU core, and at least 64.",
+    },
+    Key {
         name: "store.files",
         kind: Kind::Count { min: 1, max: 256 },
         default: "16",
@@ -267,28 +289,33 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "store.cache_bytes",
         kind: Kind::Bytes { min: 1 << 20 },
-        default: "64MiB",
-        about: "Size of the row cache.",
+        default: "",
+        about: "Size of the row cache. \
+            Defaults to 1/16 of the memory.",
     },
     Key {
         name: "store.pointer_cache_bytes",
         kind: Kind::Bytes { min: 0 },
-        default: "64MiB",
+        default: "",
         about: "Size of the cache of value pointers, at 12 bytes per row. It is allocated once the rows outgrow \
-            the row cache. 0 disables it.",
+            the row cache. 0 disables it. \
+            Defaults to 1/32 of the memory, at most 1 GiB.",
     },
     Key {
         name: "store.page_cache_bytes",
         kind: Kind::Bytes { min: 1 << 20 },
-        default: "64MiB",
-        about: "Size of the page cache for the data files.",
+        default: "",
+        about: "Size of the page cache for the data files. \
+            With sorted runs it holds block indexes and filters, which need about 3 bytes per object. \
+            Defaults to 1/8 of the memory.",
     },
     Key {
         name: "store.filter_bytes",
         kind: Kind::Bytes { min: 0 },
-        default: "16MiB",
+        default: "",
         about: "Memory for Bloom filters, which spare the first write of a key a disk read. 1.25 bytes per row \
-            give 1% false positives.",
+            give 1% false positives. \
+            With sorted runs it is added to the page cache. Defaults to 1/32 of the memory, at most 16 MiB.",
     },
     Key {
         name: "store.scrub_bytes_per_s",
@@ -300,10 +327,11 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "store.backlog_bytes_max",
         kind: Kind::Bytes { min: 1 << 20 },
-        default: "160MiB",
+        default: "",
         about: "Memory for writes that are in the write-ahead log but not yet in the data files. More memory \
             reduces write amplification. Client writes are throttled when it is 80% full, and refused when it \
-            is full.",
+            is full. \
+            The log may hold four times as much, and at least 1 GiB. Defaults to 1/12 of the memory, at most 512 MiB.",
     },
     Key {
         name: "store.disk_reserve_bytes",
@@ -511,8 +539,9 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "s3.memory_bytes",
         kind: Kind::Bytes { min: 16 << 20 },
-        default: "256MiB",
-        about: "Memory for the data of S3 uploads and downloads on this node. Further transfers use temporary files.",
+        default: "",
+        about: "Memory for the data of S3 uploads and downloads on this node. Further transfers use temporary files. \
+            Defaults to 1/8 of the memory, at most 256 MiB.",
     },
     Key {
         name: "s3.key_file",

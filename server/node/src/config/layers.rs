@@ -197,6 +197,11 @@ impl Layers {
         self.complain(place, format!("{name} {text}"));
     }
 
+    /// Sets a key that no layer has set.
+    pub(super) fn default_to(&mut self, name: &str, number: u64) {
+        self.values.entry(name.to_owned()).or_insert((Value::Number(number), ConfigPlace::Default));
+    }
+
     fn complain(&mut self, place: ConfigPlace, text: String) {
         self.problems.push(Problem { place, text });
     }

@@ -9,6 +9,7 @@ mod keys;
 mod layers;
 mod peers;
 mod s3_remotes;
+mod sizing;
 mod value;
 mod webhooks;
 
@@ -21,7 +22,7 @@ pub use value::{Kind, Value, parse_bytes, parse_rate};
 use ipnet::IpNet;
 use rondel_admin::{api::security::networks, serve::KeyFile};
 use rondel_core::{
-    node::{Host, HostPort},
+    node::{Host, HostPort, Resources},
     store::{Backend, Compression, StoreOptions},
 };
 use rondel_kv::{PropsChange, SyncOnWrite};
@@ -55,6 +56,8 @@ pub struct Config {
     pub(crate) lanes: usize,
     /// The number of threads that the async runtime should have.
     pub workers: usize,
+    /// The most memory that the machine affords the large bodies of one listener.
+    pub(crate) buffer_bytes_max: usize,
     /// The listener of each client interface.
     pub(crate) clients: Vec<ClientListener>,
     /// The address of the admin listener.
@@ -97,6 +100,8 @@ pub struct Config {
     pub(crate) store_options: StoreOptions,
     /// The number of data files in a new data directory.
     pub(crate) store_files: u32,
+    /// The most concurrent disk reads.
+    pub(crate) store_readers: usize,
     /// The rate limit for rebuilding lost rows.
     pub(crate) store_refill_bytes_per_s: u64,
     /// Seconds after which tombstones and expired values are garbage collected.
@@ -263,6 +268,7 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] with every problem.
     pub fn from_layers(mut layers: Layers) -> Result<Self, ConfigError> {
+        layers.size_for(Resources::detect());
         check_together(&mut layers);
         if !layers.problems().is_empty() {
             return Err(ConfigError(layers.problems().to_vec()));
@@ -272,8 +278,9 @@ impl Config {
             dir: path(&layers, "node.dir"),
             zone: text(&layers, "node.zone").unwrap_or_default(),
             capacity: number(&layers, "node.capacity"),
-            lanes: maybe_number(&layers, "node.lanes").unwrap_or_else(cores),
-            workers: maybe_number(&layers, "node.workers").unwrap_or_else(cores),
+            lanes: number(&layers, "node.lanes"),
+            workers: number(&layers, "node.workers"),
+            buffer_bytes_max: sizing::buffer_bytes_max(&layers),
             clients: clients(&layers),
             admin: address(&layers, "listen.admin"),
             cluster: address(&layers, "listen.cluster"),
@@ -301,6 +308,7 @@ impl Config {
                 _ => Backend::Log,
             },
             store_options: store_options(&layers),
+            store_readers: number(&layers, "store.readers"),
             store_files: number(&layers, "store.files"),
             store_refill_bytes_per_s: number(&layers, "store.refill_bytes_per_s"),
             store_reap_after_s: number(&layers, "store.reap_after_s"),
@@ -506,18 +514,17 @@ fn maybe_number<N: TryFrom<u64>>(layers: &Layers, name: &str) -> Option<N> {
     }
 }
 
-/// More lanes or workers than this only compete with each other.
-const THREADS_DEFAULT_MAX: usize = 8;
-
-/// Returns the default number of lanes and workers: the machine's cores, at most 8.
+/// Returns the default number of lanes and workers on this machine.
 pub fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_DEFAULT_MAX))
+    Resources::detect().threads()
 }
 
 fn store_options(layers: &Layers) -> StoreOptions {
+    let switch = |name| text(layers, name).filter(|choice| choice != "auto").map(|choice| choice == "on");
+
     let mut options = StoreOptions::default();
-    options.patches =
-        text(layers, "store.patches").filter(|choice| choice != "auto").map(|choice| choice == "on");
+    options.patches = switch("store.patches");
+    options.runs = switch("store.runs");
     options.compression = match text(layers, "store.compression").as_deref() {
         Some("on") => Compression::On,
         Some("off") => Compression::Off,

@@ -1,0 +1,31 @@
+//! The defaults that follow the machine's CPUs and memory.
+
+use super::{Layers, maybe_number};
+use rondel_core::node::Resources;
+
+impl Layers {
+    /// Gives the unset numbers of threads and sizes of caches their defaults for `resources`, or for
+    /// `node.memory_bytes` if that is set. Call it after the last layer.
+    pub fn size_for(&mut self, mut resources: Resources) {
+        resources.memory_bytes = maybe_number(self, "node.memory_bytes").or(resources.memory_bytes);
+        if let Some(bytes) = resources.memory_bytes {
+            self.default_to("node.memory_bytes", bytes);
+        }
+
+        let store = resources.store();
+        self.default_to("node.lanes", resources.threads() as u64);
+        self.default_to("node.workers", resources.threads() as u64);
+        self.default_to("store.readers", store.readers_max as u64);
+        self.default_to("store.cache_bytes", store.cache_bytes);
+        self.default_to("store.pointer_cache_bytes", resources.pointer_cache_bytes());
+        self.default_to("store.page_cache_bytes", store.page_cache_bytes as u64);
+        self.default_to("store.filter_bytes", store.filter_bytes as u64);
+        self.default_to("store.backlog_bytes_max", store.backlog_bytes_max);
+        self.default_to("s3.memory_bytes", buffer_bytes_max(self).clamp(16 << 20, 256 << 20) as u64);
+    }
+}
+
+/// Returns the most memory that the machine affords the transfers of one API.
+pub(super) fn buffer_bytes_max(layers: &Layers) -> usize {
+    maybe_number(layers, "node.memory_bytes").map_or(usize::MAX, |bytes: usize| bytes / 8)
+}
