@@ -5,6 +5,7 @@
 
 mod feeds;
 mod relay;
+mod runs;
 mod time;
 mod transactions;
 mod value_log;
@@ -17,6 +18,7 @@ use metrics::{
     gauge, histogram,
 };
 use relay::RelayMetrics;
+use runs::RunMetrics;
 use std::{sync::Arc, time::Duration};
 use time::TimeMetrics;
 use transactions::TransactionMetrics;
@@ -89,6 +91,7 @@ pub(crate) struct Metrics {
     pub(crate) services: Vec<ServiceMetrics>,
     pub(crate) registers: RegisterMetrics,
     pub(crate) value_log: ValueLogMetrics,
+    pub(crate) runs: RunMetrics,
     pub(crate) relay: RelayMetrics,
     pub(crate) workers: WorkerMetrics,
     pub(crate) feeds: FeedMetrics,
@@ -185,6 +188,7 @@ impl Metrics {
                 services: services.iter().map(|service| of_service(service)).collect(),
                 registers: of_registers(),
                 value_log: ValueLogMetrics::register(),
+                runs: RunMetrics::register(),
                 relay: RelayMetrics::register(),
                 workers: WorkerMetrics::register(recorder),
                 feeds: FeedMetrics::register(),

@@ -800,6 +800,20 @@ tests:
         exp_samples:
           - { labels: '{alertname="RondelTransactionsConflict"}', value: 1 }
 
+  - name: merges fall behind on one node and are blocked on another, and both recover
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_store_runs{job="rondel", instance="a"}', values: 40x14 32x10 }
+      - { series: 'rondel_core_store_merges_blocked{job="rondel", instance="b"}', values: 1x14 0x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="RondelMergesBehind"}', value: 2 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
   - name: a key file disappears, its node restarts, and the file is restored
     interval: 1m
     input_series:

@@ -294,6 +294,7 @@ impl Node {
         metrics.relay.publish([&self.shared.transport, &self.shared.bulk]);
         metrics.workers.publish(&self.shared.env);
         metrics.value_log.publish(self.shared.durable.value_log_stats());
+        metrics.runs.publish(self.shared.durable.run_stats(), self.shared.durable.write_delay());
         metrics.store_backlog_bytes.set(stats.backlog_bytes as f64);
         metrics.store_frozen_bytes.set(stats.frozen_bytes as f64);
         metrics.store_log_bytes.set(stats.log_bytes as f64);

@@ -258,6 +258,17 @@ groups:
           description: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free."
           runbook: docs/operating/monitoring.md#a-disk-is-nearly-full
 
+      - alert: RondelMergesBehind
+        expr: |
+          (rondel_core_store_runs > 32 or rondel_core_store_merges_blocked == 1)
+            unless on (job, instance) rondel_disk_full == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Writes to one node are delayed or soon will be, and may then be refused.
+          description: "The merges of {{ $labels.instance }} are behind, or lack disk space or file descriptors."
+          runbook: docs/operating/operations.md#merges-are-behind
+
       - alert: RondelStoreStopped
         expr: rondel_core_store_failed == 1
         labels: { severity: warning }

@@ -67,6 +67,27 @@ pub struct Vitals {
     pub backup_age_s: Option<u64>,
     /// Recent errors and anomalies.
     pub lately: RecentEvents,
+    /// The state of the data files. All 0 from older releases.
+    pub data_files: DataFiles,
+}
+
+/// The format of a node's data files, and the state of their merges.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DataFiles {
+    /// Their total size, without the values in the log.
+    pub bytes: u64,
+    /// The most sorted runs in any data file.
+    pub runs_max: u64,
+    /// Whether a merge or a conversion lacks disk space or file descriptors.
+    pub is_blocked: bool,
+    /// Whether they are B-trees, and no conversion to sorted runs is under way.
+    pub is_unconverted: bool,
+    /// The memory that all block indexes and filters would take.
+    pub index_bytes: u64,
+    /// The capacity of the cache for block indexes and filters.
+    pub index_cache_bytes: u64,
 }
 
 /// Recent errors and anomalies on a node.
@@ -100,6 +121,12 @@ pub struct RecentEvents {
     pub jobs_failed: u64,
     /// The fewest writes that have waited for post-commit hooks at any time in the last minute.
     pub hook_backlog: u64,
+    /// Block indexes and filters that lookups have read from disk in the last five minutes.
+    pub index_reads: u64,
+    /// Lookups of absent keys that a Bloom filter has answered in the last five minutes.
+    pub filter_negatives: u64,
+    /// Lookups of absent keys that have read the disk in the last five minutes.
+    pub filter_false_positives: u64,
     /// The load of the last five minutes. None until the node has run that long, and from older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica_load: Option<ReplicaLoad>,

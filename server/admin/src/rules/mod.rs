@@ -5,6 +5,7 @@
 mod clocks;
 mod cluster;
 mod credentials;
+mod data_files;
 mod delegations;
 pub(crate) mod exposure;
 mod feeds;
@@ -135,6 +136,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     let of_member = |member| member::findings(member, of(&member.name), &speaking, &status.members);
     found.extend(status.members.iter().flat_map(of_member));
     found.extend(speaking.iter().flat_map(|node| node::findings(node, &status.members, &speaking)));
+    found.extend(speaking.iter().flat_map(|node| data_files::findings(node)));
     found.extend(registers::findings(status));
     found.extend(speaking.iter().filter_map(|node| scripts::finding(node)));
     found.extend(speaking.iter().filter_map(|node| spool::finding(node)));
@@ -409,6 +411,7 @@ mod tests {
             include_str!("mod.rs").split("#[cfg(test)]").next().unwrap(),
             include_str!("cluster.rs"),
             include_str!("credentials.rs"),
+            include_str!("data_files.rs"),
             include_str!("delegations.rs"),
             include_str!("exposure.rs"),
             include_str!("load.rs"),

@@ -1,7 +1,7 @@
 //! Self-monitoring: a node samples its own metrics every few seconds, and keeps an hour of history.
 
 use crate::{
-    api::vitals::{NodeHistory, RecentEvents, ReplicaLoad, Vitals},
+    api::vitals::{DataFiles, NodeHistory, RecentEvents, ReplicaLoad, Vitals},
     rates::{Rate, Sample},
 };
 use metrics_exporter_prometheus::PrometheusHandle;
@@ -9,7 +9,7 @@ use nix::{
     sys::resource::{Resource, getrlimit},
     time::{ClockId, clock_gettime},
 };
-use rondel_core::Cluster;
+use rondel_core::{Cluster, node::Resources};
 use rondel_server::{
     admission::{Api, RequestKind},
     snapshot::MetricsSnapshot,
@@ -98,6 +98,9 @@ struct Point {
     hot_key_refusals: u64,
     jobs_ok: u64,
     jobs_failed: u64,
+    index_reads: u64,
+    filter_negatives: u64,
+    filter_false_positives: u64,
 }
 
 impl Watch {
@@ -208,6 +211,7 @@ impl WatchState {
             link_lag_max_s: self.vitals.link_lag_max_s,
             hottest: self.vitals.hottest,
             lately: self.vitals.lately.clone(),
+            data_files: data_files(metrics),
             ..Vitals::default()
         };
     }
@@ -268,11 +272,27 @@ impl WatchState {
             compared: counted(&["rondel_core_compared_partitions_total"]),
             replica_operations: counted(&["rondel_core_replica_operations_total"]),
             hot_key_refusals: counted(&["rondel_core_hot_key_refusals_total"]),
+            index_reads: counted(&["rondel_core_store_index_reads_total"]),
+            filter_negatives: counted(&["rondel_core_store_denied_total"]),
+            filter_false_positives: counted(&["rondel_core_store_vain_reads_total"]),
         });
         while self.points.len() > POINTS_MAX {
             self.points.pop_front();
         }
         self.vitals.lately = lately(&self.points);
+    }
+}
+
+fn data_files(metrics: &MetricsSnapshot<'_>) -> DataFiles {
+    let gauge = |name| count(metrics.sum(name));
+    DataFiles {
+        bytes: gauge("rondel_core_store_file_bytes"),
+        runs_max: gauge("rondel_core_store_runs"),
+        is_blocked: gauge("rondel_core_store_merges_blocked") > 0,
+        is_unconverted: gauge("rondel_core_store_btree_files") > 0
+            && gauge("rondel_core_store_converting") == 0,
+        index_bytes: gauge("rondel_core_store_index_bytes"),
+        index_cache_bytes: gauge("rondel_core_store_index_cache_bytes"),
     }
 }
 
@@ -311,6 +331,9 @@ fn lately(points: &VecDeque<Point>) -> RecentEvents {
         hot_key_refusals: grown(|point| point.hot_key_refusals, 5),
         jobs: grown(|point| point.jobs_ok + point.jobs_failed, 5),
         jobs_failed: grown(|point| point.jobs_failed, 5),
+        index_reads: grown(|point| point.index_reads, 5),
+        filter_negatives: grown(|point| point.filter_negatives, 5),
+        filter_false_positives: grown(|point| point.filter_false_positives, 5),
         hook_backlog: last(1).map(|point| point.hook_backlog).min().unwrap_or(0),
         replica_load: replica_load(points),
     }
@@ -345,7 +368,7 @@ impl Machine {
             processor_time: clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID)
                 .map_or(Duration::ZERO, Duration::from),
             memory_bytes: kibibytes("/proc/self/status", "VmRSS:"),
-            machine_memory_bytes: kibibytes("/proc/meminfo", "MemTotal:").min(memory_max()),
+            machine_memory_bytes: Resources::detect().memory_bytes.unwrap_or(0),
             disk_bytes,
             disk_free_bytes,
         }
@@ -355,12 +378,6 @@ impl Machine {
 /// Returns the size and the free space of a file system.
 fn space(dir: &Path) -> (u64, u64) {
     (fs4::total_space(dir).unwrap_or(0), fs4::available_space(dir).unwrap_or(0))
-}
-
-/// Returns the memory limit of the process's cgroup.
-fn memory_max() -> u64 {
-    let text = fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
-    text.trim().parse().unwrap_or(u64::MAX)
 }
 
 /// Reads a field of a file such as `/proc/meminfo`. Returns 0 if there is none, as on macOS.

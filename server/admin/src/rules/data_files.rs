@@ -1,0 +1,121 @@
+//! Diagnostic rules for a node's data files: merges, the index cache, and B-trees that have outgrown memory.
+
+use super::{
+    Finding,
+    Severity::{Note, Warning},
+};
+use crate::api::{status::NodeStatus, vitals::Vitals};
+use indicatif::HumanBytes;
+use rondel_core::store::RunStats;
+
+/// Fewer avoidable disk reads in five minutes do no harm.
+const READS_MIN: u64 = 10_000;
+/// A Bloom filter is full at ten times the rate of false positives that it is sized for.
+const FALSE_POSITIVES_PERCENT: u64 = 10;
+/// About three million small objects, from which sorted runs write less than B-trees.
+const LARGE_BYTES: u64 = 1 << 30;
+
+pub(super) fn findings(node: &NodeStatus) -> Vec<Finding> {
+    let Some(vitals) = &node.vitals else { return Vec::new() };
+    let found = [merges, index_cache, unconverted].into_iter().filter_map(|rule| rule(&node.name, vitals));
+    found.map(|finding| finding.about(&node.name)).collect()
+}
+
+fn merges(name: &str, vitals: &Vitals) -> Option<Finding> {
+    let files = &vitals.data_files;
+    if files.is_blocked {
+        return Some(Finding::new(
+            (Warning, "merges-blocked"),
+            format!("{name} lacks disk space or file descriptors to merge or convert its data files"),
+            "Deleted data keeps its space. As sorted runs pile up, writes are delayed and then refused.",
+            "free disk space, or raise the open file limit (`ulimit -n`, LimitNOFILE) and restart the node",
+        ));
+    }
+
+    (files.runs_max > RunStats::SLOW_RUNS).then(|| {
+        Finding::new(
+            (Warning, "merges-behind"),
+            format!("{name}: merges are behind, with {} sorted runs in a data file", files.runs_max),
+            format!("Writes are delayed, and refused at {} runs.", RunStats::FULL_RUNS),
+            "lower the write rate, raise `store.backlog_bytes_max`, give it a faster disk, or add nodes",
+        )
+    })
+}
+
+fn index_cache(name: &str, vitals: &Vitals) -> Option<Finding> {
+    let files = &vitals.data_files;
+    let missing_bytes = files.index_bytes.saturating_sub(files.index_cache_bytes);
+
+    (missing_bytes > 0 && vitals.lately.index_reads >= READS_MIN).then(|| {
+        Finding::new(
+            (Warning, "index-cache-small"),
+            format!(
+                "{name}: {} of block indexes and filters exceed their cache",
+                HumanBytes(files.index_bytes)
+            ),
+            "A lookup takes several disk reads instead of one.",
+            format!("raise `store.page_cache_bytes` by at least {}, or add nodes", HumanBytes(missing_bytes)),
+        )
+    })
+}
+
+fn unconverted(name: &str, vitals: &Vitals) -> Option<Finding> {
+    let files = Some(vitals.data_files).filter(|files| files.is_unconverted)?;
+    let false_positives = vitals.lately.filter_false_positives;
+    let absent = false_positives.saturating_add(vitals.lately.filter_negatives);
+
+    let what = if false_positives >= READS_MIN.max(absent / 100 * FALSE_POSITIVES_PERCENT) {
+        format!("{name}: the Bloom filter of its B-trees is full")
+    } else if files.bytes >= LARGE_BYTES {
+        format!("{name} keeps {} in B-trees", HumanBytes(files.bytes))
+    } else {
+        return None;
+    };
+    Some(Finding::new(
+        (Note, "store-unconverted"),
+        what,
+        "Sorted runs need less disk space and fewer reads, and their filters grow with the data.",
+        "set `store.runs=on` and restart the node; this rules out a downgrade to 0.1.4",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::status::tests::sample;
+    use serde_json::{Value, json};
+
+    fn rules(files: &Value, lately: &Value) -> String {
+        let mut node = sample().node;
+        node.vitals = serde_json::from_value(json!({ "data_files": files, "lately": lately })).unwrap();
+        findings(&node).into_iter().map(|finding| finding.rule).collect()
+    }
+
+    #[test]
+    fn blocked_merges_explain_why_they_are_behind() {
+        let idle = json!({});
+        assert_eq!(rules(&json!({ "runs_max": 32 }), &idle), "");
+        assert_eq!(rules(&json!({ "runs_max": 33 }), &idle), "merges-behind");
+        assert_eq!(rules(&json!({ "runs_max": 33, "is_blocked": true }), &idle), "merges-blocked");
+    }
+
+    #[test]
+    fn a_small_index_cache_matters_only_if_lookups_miss_it() {
+        let cache = |bytes: u64| json!({ "index_bytes": 9, "index_cache_bytes": bytes });
+        let misses = json!({ "index_reads": READS_MIN });
+        assert_eq!(rules(&cache(8), &misses), "index-cache-small");
+        assert_eq!(rules(&cache(9), &misses), "");
+        assert_eq!(rules(&cache(8), &json!({})), "");
+    }
+
+    #[test]
+    fn large_btrees_or_a_full_filter_call_for_conversion() {
+        let btrees = |bytes: u64| json!({ "is_unconverted": true, "bytes": bytes });
+        let filter =
+            |negatives: u64| json!({ "filter_false_positives": 20_000, "filter_negatives": negatives });
+        assert_eq!(rules(&btrees(1), &filter(2_000_000)), "");
+        assert_eq!(rules(&btrees(1), &filter(20_000)), "store-unconverted");
+        assert_eq!(rules(&btrees(LARGE_BYTES), &json!({})), "store-unconverted");
+        assert_eq!(rules(&json!({ "bytes": LARGE_BYTES }), &filter(0)), "");
+    }
+}
