@@ -12,6 +12,7 @@ pub(crate) mod cluster;
 mod consistent;
 mod deletes;
 mod interfaces;
+mod large;
 mod lists;
 pub(crate) mod machine;
 mod many;
@@ -106,6 +107,8 @@ enum Part {
     Transactions(consistent::Options),
     /// Large S3 objects beside Garage, joins, imports, large sets, and small gets beside uploads
     Bulk(bulk::Options),
+    /// Data far larger than memory, beside RocksDB; backups, MapReduce and a replaced node at that size
+    Large(large::Options),
     /// Pages of indexes, listings and exports of a large bucket
     Lists(lists::Options),
     /// Tombstone garbage collection of many objects that were deleted while a node was down
@@ -130,6 +133,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Some(Part::Consistent(options)) => return consistent::run(options),
         Some(Part::Transactions(options)) => return transactions::run(options),
         Some(Part::Bulk(options)) => return bulk::run(options),
+        Some(Part::Large(options)) => return large::run(options),
         Some(Part::Lists(options)) => return lists::run(options),
         Some(Part::Deletes(options)) => return deletes::run(options),
         Some(Part::Repairs(options)) => return repairs::run(options),

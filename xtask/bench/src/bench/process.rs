@@ -21,6 +21,8 @@ pub(crate) struct Usage {
     pub(crate) written_bytes: u64,
     /// Bytes returned by read calls, whether from the disk or from the page cache.
     pub(crate) read_bytes: u64,
+    /// Read calls, including those that declined to wait for the disk.
+    pub(crate) read_calls: u64,
     /// Page faults that needed no disk.
     pub(crate) page_faults: u64,
     /// Current resident memory.
@@ -43,9 +45,17 @@ impl Usage {
         let cpu = cpu_in_stat(&stat).context("/proc/PID/stat is not as expected")?;
         let page_faults = stat_field(&stat, MINFLT).context("/proc/PID/stat is not as expected")?.parse()?;
         let read_bytes = labelled(&io, "rchar:").context("no rchar in /proc/PID/io")?;
+        let read_calls = labelled(&io, "syscr:").context("no syscr in /proc/PID/io")?;
         let written_bytes = labelled(&io, "wchar:").context("no wchar in /proc/PID/io")?;
         let resident_kib = labelled(&read("status")?, "VmRSS:").context("no VmRSS in /proc/PID/status")?;
-        Ok(Self { cpu, written_bytes, read_bytes, page_faults, resident_bytes: resident_kib << 10 })
+        Ok(Self {
+            cpu,
+            written_bytes,
+            read_bytes,
+            read_calls,
+            page_faults,
+            resident_bytes: resident_kib << 10,
+        })
     }
 
     /// Sums the usage of several processes.
@@ -54,11 +64,13 @@ impl Usage {
     /// [`Usage::of`] fails for any of the processes.
     pub(crate) fn of_all(pids: &[u32]) -> anyhow::Result<Self> {
         pids.iter().try_fold(Self::default(), |sum, pid| {
-            let Self { cpu, written_bytes, read_bytes, page_faults, resident_bytes } = Self::of(*pid)?;
+            let Self { cpu, written_bytes, read_bytes, read_calls, page_faults, resident_bytes } =
+                Self::of(*pid)?;
             Ok(Self {
                 cpu: sum.cpu + cpu,
                 written_bytes: sum.written_bytes + written_bytes,
                 read_bytes: sum.read_bytes + read_bytes,
+                read_calls: sum.read_calls + read_calls,
                 page_faults: sum.page_faults + page_faults,
                 resident_bytes: sum.resident_bytes + resident_bytes,
             })

@@ -19,7 +19,7 @@ pub(crate) const NODES: u16 = 3;
 #[derive(Args, Debug, Clone)]
 pub(crate) struct Testbed {
     /// Measure this binary instead of building one
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "binary", value_name = "FILE")]
     program: Option<PathBuf>,
     /// Where the nodes keep their data meanwhile [default: target/bench]
     #[arg(long, value_name = "DIR")]
