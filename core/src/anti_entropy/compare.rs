@@ -4,8 +4,8 @@
 //! ([`missing_here`]), or reports which of them it lacks itself ([`missing_there`]). An empty store thus receives
 //! everything and a stale one only the difference, and neither side has to persist its progress.
 //!
-//! [`missing_here`] takes the digests from value pointers, so both sides read only the rows that differ. The responder
-//! to [`missing_there`] verifies every value, because the requester may delete its own replica on that answer.
+//! [`missing_here`] takes the digests from value pointers and row headers, so both sides decode only the rows that differ.
+//! The responder to [`missing_there`] verifies every value, because the requester may delete its own replica on that answer.
 
 use crate::{
     caspaxos::Item,
@@ -18,7 +18,7 @@ use crate::{
     ring::{Occupant, Partition, REPLICAS_MAX},
     store::{
         Gap, RangeQuery, RowKey, ScanSlice, ScannedRow, StoreError, ValueFilter,
-        row::{Body, Row, RowError},
+        row::{Body, Row, RowError, Share},
     },
     topology::Topology,
     vnode::{
@@ -117,7 +117,7 @@ pub(crate) async fn missing_here(
     Ok(difference)
 }
 
-/// Drops the copies that were sent only because a local pointer has a wrong digest. Anti-entropy recomputes digests
+/// Drops the copies that were sent only because a local row has a wrong stored digest. Anti-entropy recomputes digests
 /// once hashes differ although no row is missing.
 async fn without_held(
     shared: &Shared,
@@ -209,7 +209,7 @@ async fn own_rows(
     size: SliceSize,
 ) -> Result<(Vec<(RowKey, ScannedRow)>, Option<RowPlace>), Failure> {
     let ScanSlice { rows, end } =
-        rows(shared, part, after.cloned(), last, size, Arc::new(|_, _| false)).await.map_err(store_failed)?;
+        rows_to_compare(shared, part, after.cloned(), last, size, Arc::new(|_, _| false)).await?;
     let behind = || last.0.checked_add(1).map(|next| (Position(next), Bytes::new()));
     let upto = match end {
         true => behind().filter(|_| last != part.partition.last()),
@@ -237,11 +237,48 @@ pub(crate) async fn rows(
         bytes_max,
     };
 
-    // A corrupt register must not vote, and a row's digest changes when it is converted from an earlier schema version.
-    let trusts_pointers = !service.holds_registers()
-        && shared.maintenance.migrated.is_whole(&shared.master.services, part.service);
-    let needs_value: ValueFilter = if trusts_pointers { needs_value } else { Arc::new(|_, _| true) };
+    let needs_value: ValueFilter =
+        if trusts_stored_digests(shared, part) { needs_value } else { Arc::new(|_, _| true) };
     shared.store(service.storage).scan(query, needs_value).await
+}
+
+/// Like [`rows`], but also skips the unneeded values that the store had at hand, so that nobody decodes and hashes them.
+async fn rows_to_compare(
+    shared: &Shared,
+    part: Part,
+    after: Option<RowPlace>,
+    last: Position,
+    size: SliceSize,
+    needs_value: ValueFilter,
+) -> Result<ScanSlice, Failure> {
+    let mut slice = rows(shared, part, after, last, size, needs_value.clone()).await.map_err(store_failed)?;
+    if trusts_stored_digests(shared, part) {
+        for (at, row) in &mut slice.rows {
+            if let Some((n_val, digest)) = stored_digest(at, row)
+                && !needs_value(n_val, digest)
+            {
+                *row = ScannedRow::Skipped { n_val, digest };
+            }
+        }
+    }
+    Ok(slice)
+}
+
+/// A corrupt register must not vote, and a row's digest changes when it is converted from an earlier schema version.
+fn trusts_stored_digests(shared: &Shared, part: Part) -> bool {
+    let services = &shared.master.services;
+    !services[part.service].holds_registers() && shared.maintenance.migrated.is_whole(services, part.service)
+}
+
+/// Returns the `n_val` and digest with which a row was written, unless it has none or is visibly corrupt.
+pub(super) fn stored_digest(at: &RowKey, row: &ScannedRow) -> Option<(u8, u64)> {
+    match row {
+        ScannedRow::Skipped { n_val, digest } => Some((*n_val, *digest)),
+        ScannedRow::Value(bytes) => match Share::of(bytes) {
+            Share::Digest { n, digest } if Row::is_sound(at, bytes) => Some((n, digest)),
+            _ => None,
+        },
+    }
 }
 
 /// Returns the position of a service's first row from `first` through `last`, without reading its value.
@@ -373,8 +410,7 @@ async fn rows_beyond(
         let known = Arc::clone(&known);
         move |n_val, digest| n_val > part.slot && !known.contains(&digest)
     });
-    let ScanSlice { rows, mut end } =
-        rows(shared, part, after, last, size, is_wanted).await.map_err(store_failed)?;
+    let ScanSlice { rows, mut end } = rows_to_compare(shared, part, after, last, size, is_wanted).await?;
     if lacks() {
         return Err(Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows"));
     }

@@ -14,7 +14,7 @@
 
 use super::{
     compare::{Part, Source},
-    roots,
+    roots, split,
 };
 use crate::{
     dispatch::{Outgoing, Shared},
@@ -349,7 +349,7 @@ impl Exchange {
             own_slots: slots.written_slots(me, REPLICAS_MAX),
             why: TransferKind::Exchange,
         };
-        transfer.run().await
+        split::fetch(&transfer).await
     }
 
     /// Adds digests to the rows of these partitions that have none.

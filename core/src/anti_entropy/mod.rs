@@ -1,8 +1,10 @@
 //! Anti-entropy: finds and repairs differences between the owners of a partition [Dynamo §4.7].
 //!
 //! It runs continuously, and catches whatever hinted handoff and read repair have missed. [`exchange`] compares hash
-//! trees to find the ranges that differ. [`compare`] compares the rows of a range; handoff and garbage collection use it too.
+//! trees to find the ranges that differ, and [`split`] narrows the large ones. [`compare`] compares the rows of a range;
+//! handoff and garbage collection use it too.
 
 pub(crate) mod compare;
 pub(crate) mod exchange;
 pub(crate) mod roots;
+pub(crate) mod split;

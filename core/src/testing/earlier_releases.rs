@@ -18,7 +18,7 @@ impl Builder {
         self.without_message(core_message::LISTEN)
     }
 
-    fn without_message(mut self, id: u16) -> Self {
+    pub(crate) fn without_message(mut self, id: u16) -> Self {
         for service in &mut self.services {
             service.table.retain(|message| message.id != id);
         }

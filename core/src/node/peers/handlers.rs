@@ -9,7 +9,7 @@ pub(crate) use table::{Port, ServiceRequest};
 
 use super::{control::owned, time_polls::AskTime};
 use crate::{
-    anti_entropy::{compare, exchange, roots::CompareRoots},
+    anti_entropy::{compare, exchange, roots::CompareRoots, split},
     consensus::{Accept, Decided, Prepare, StatePull},
     dispatch::{AskClock, write_batches},
     gc::tombstones,
@@ -279,6 +279,9 @@ fn anti_entropy(table: &mut ServiceTable) {
     // The hash trees are in memory.
     table.inline(core_message::EXCHANGE, |request| {
         exchange::serve(&request.shared, &request.topology, request.service, request.body)
+    });
+    table.spawned(core_message::SPLIT_LEAF, "split-leaf-serve", |request| async move {
+        split::serve(&request.shared, request.service, &request.head, request.body).await
     });
     table.spawned(core_message::COMPARE, "compare-serve", |request| async move {
         let ServiceRequest { shared, topology, service, head, body, .. } = request;

@@ -30,6 +30,8 @@ pub(crate) const HAND_OVER: u16 = 0xFF0A;
 pub(crate) const LOWER: u16 = 0xFF0B;
 /// Which of the given keys an owner has no row for. See `handoff::load`.
 pub(crate) const ABSENT: u16 = 0xFF0C;
+/// Anti-entropy: the hashes of the parts of a large leaf. See `anti_entropy::split`.
+pub(crate) const SPLIT_LEAF: u16 = 0xFF0F;
 
 /// The replica writes of many keys, of any partitions. See `dispatch::write_batches`.
 pub(crate) const ABSORB_BATCH: u16 = 0xFF10;
@@ -66,7 +68,7 @@ pub(crate) const DELTAS: u16 = 0xFF80;
 /// An empty request with an empty reply. See `transaction::coordinator::crashes`.
 pub(crate) const PING: u16 = 0xFF2D;
 
-pub(crate) const ALL: [(u16, &str); 26] = [
+pub(crate) const ALL: [(u16, &str); 27] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -80,6 +82,7 @@ pub(crate) const ALL: [(u16, &str); 26] = [
     (HAND_OVER, "hand-over"),
     (LOWER, "lower"),
     (ABSENT, "absent"),
+    (SPLIT_LEAF, "split-leaf"),
     (ABSORB_BATCH, "absorb-batch"),
     (TOTALS, "totals"),
     (QUERY_SINCE, "query-since"),
@@ -110,6 +113,7 @@ pub(crate) fn concerns_items(message: u16) -> bool {
             | RANGE
             | COMPARE
             | EXCHANGE
+            | SPLIT_LEAF
             | SETTLE
             | HAND_OVER
             | LOWER
