@@ -39,8 +39,9 @@ pub(crate) async fn scan(
     drain_lanes(shared).await?;
 
     // Mark every existing row. An unmarked row would falsely prove that the consumer has acknowledged it.
+    // A lane reads each covered row, from the blocks that this scan has just brought into the page cache.
     let mut pages = TablePages::new(items_table(code), (first, last));
-    while let Some(rows) = pages.next(shared, &shared.durable).await.map_err(store_failed)? {
+    while let Some(items) = pages.next_keys(shared, &shared.durable).await.map_err(store_failed)? {
         while matches!(shared.durable.admission(), Admission::Slow | Admission::Full) {
             shared.env.sleep(BACKPRESSURE_PAUSE).await;
         }
@@ -55,7 +56,7 @@ pub(crate) async fn scan(
         }
 
         let mut marked = Vec::new();
-        for (item, _) in rows {
+        for item in items {
             let covering = live.iter().filter(|owner| owner.feed.covers(&item));
             marked.extend(covering.map(|owner| owner.mark(item.clone())));
         }
@@ -118,5 +119,62 @@ async fn sweep_shard(shared: &Shared, table: TableId, position: Position) -> Res
         while matches!(shared.durable.admission(), Admission::Slow | Admission::Full) {
             shared.env.sleep(BACKPRESSURE_PAUSE).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        feed::FeedDefinition,
+        request::feed::Poll,
+        testing::{Shape, Sim, TestCluster},
+        vnode::fixture::placed::{self, LEAF, Placed, spread},
+    };
+    use std::time::Duration;
+
+    /// Returns the bytes that a restarted node reads to scan and deliver a new feed of `covered` small rows, beside
+    /// `others` rows of 16 KiB.
+    fn bytes_read_by_a_new_feed(covered: usize, others: usize) -> u64 {
+        let sim = Sim::new(1);
+        let cluster = TestCluster::with_config(
+            &sim,
+            Shape::of(1),
+            |node| node.service::<Placed>(()),
+            |_, config| config.store.scrub_bytes_per_s = 0,
+        );
+        sim.run_until(async {
+            cluster.form().await;
+            placed::write(&cluster, 0, &spread(covered), 100).await;
+            placed::write(&cluster, 0, &vec![0; others], 16 << 10).await;
+            cluster.settle().await.unwrap();
+            cluster.node(0).await.shutdown().await;
+            cluster.kill(0);
+            cluster.restart(0);
+            let node = cluster.node(0).await;
+            sim.sleep(Duration::from_secs(30)).await;
+
+            let before = sim.disk(0).read_bytes();
+            let definition =
+                FeedDefinition { prefix: LEAF.to_be_bytes()[..2].into(), ..FeedDefinition::new("placed") };
+            node.feeds().create("feed", &definition).await.unwrap();
+            let feed = node.feeds().get("feed").unwrap();
+
+            let mut poll = Poll { wait: Duration::from_secs(60), ..Poll::default() };
+            let mut delivered = 0;
+            while delivered < covered {
+                let page = feed.next(&poll).await.unwrap();
+                assert!(!page.changes.is_empty());
+                delivered += page.changes.len();
+                poll.receipts = page.changes.into_iter().map(|change| change.receipt).collect();
+                poll.cursor = Some(page.cursor);
+            }
+            sim.disk(0).read_bytes() - before
+        })
+    }
+
+    #[test]
+    fn a_new_feed_reads_no_large_value_outside_its_prefix() {
+        let bytes = bytes_read_by_a_new_feed(1, 128);
+        assert!(bytes < 128 * (16 << 10) / 4, "{bytes}");
     }
 }

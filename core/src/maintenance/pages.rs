@@ -32,16 +32,49 @@ impl TablePages {
         shared: &Shared,
         store: &Arc<dyn Store>,
     ) -> Result<Option<Vec<(RowKey, Bytes)>>, StoreError> {
-        let Some(query) = self.query.take() else { return Ok(None) };
+        let Some(query) = self.pause(shared).await else { return Ok(None) };
+        let slice = store.range(query.clone()).await?;
+        Ok(self.advance(shared, query, slice.rows, slice.end))
+    }
+
+    /// Like [`TablePages::next`], without reading the value log. The unread values still bound the size of a page.
+    pub(super) async fn next_keys(
+        &mut self,
+        shared: &Shared,
+        store: &Arc<dyn Store>,
+    ) -> Result<Option<Vec<RowKey>>, StoreError> {
+        let Some(query) = self.pause(shared).await else { return Ok(None) };
+        let slice = store.scan(query.clone(), Arc::new(|_, _| false)).await?;
+        let rows = self.advance(shared, query, slice.rows, slice.end);
+        Ok(rows.map(|rows| rows.into_iter().map(|(at, _)| at).collect()))
+    }
+
+    /// Omits the sleep before the next page, for a caller that has spent the time on other paced work.
+    pub(super) fn skip_pause(&mut self) {
+        self.given = None;
+    }
+
+    /// Returns the query for the next page once that is due.
+    async fn pause(&mut self, shared: &Shared) -> Option<RangeQuery> {
+        let query = self.query.take()?;
         if let Some(given) = self.given {
             shared.env.sleep(shared.env.now() - given).await;
         }
-        let slice = store.range(query.clone()).await?;
-        let rows = slice.rows;
-        if let Some((last, _)) = rows.last().filter(|_| !slice.end) {
+        Some(query)
+    }
+
+    fn advance<T>(
+        &mut self,
+        shared: &Shared,
+        query: RangeQuery,
+        rows: Vec<(RowKey, T)>,
+        is_end: bool,
+    ) -> Option<Vec<(RowKey, T)>> {
+        let (last, _) = rows.last()?;
+        if !is_end {
             self.query = Some(RangeQuery { after: Some((last.position, last.key.clone())), ..query });
         }
         self.given = Some(shared.env.now());
-        Ok((!rows.is_empty()).then_some(rows))
+        Some(rows)
     }
 }

@@ -8,10 +8,13 @@
 //! against their items when this release first opens it, after a rebuild, the repair of a corrupt row or an ownership
 //! handoff onto existing rows, and routinely. Until then, queries check the items themselves.
 
+mod suspects;
+
 use super::pages::TablePages;
 use crate::{
     anti_entropy::compare::first_position,
     dispatch::Shared,
+    env::{Env, Pace},
     reply::ReplyTo,
     store::{
         RowKey, Store, StoreError, Write,
@@ -29,6 +32,7 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::id::Position;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
+use suspects::{PORTION_BYTES_MAX, Suspects};
 use tokio::sync::mpsc;
 
 /// Timeout for indexing one row.
@@ -299,17 +303,18 @@ impl<'a> Indexing<'a> {
     async fn index_items(&self) -> Result<u64, StoreError> {
         let mut pages = TablePages::new(items_table(self.of().code), self.range);
         let mut count = 0;
-        while let Some(rows) = pages.next(self.shared, self.store()).await? {
-            count += rows.len() as u64;
-            self.index(rows.into_iter().map(|(at, _)| (at, None)).collect()).await?;
+        while let Some(items) = pages.next_keys(self.shared, self.store()).await? {
+            count += items.len() as u64;
+            self.index(items.into_iter().map(|at| (at, None)).collect()).await?;
         }
         Ok(count)
     }
 
     /// Removes the shard's orphaned entries, and returns their number.
     async fn compare(&self) -> Result<u64, StoreError> {
-        let (mut pages, mut count) = (TablePages::new(entries_table(self.of().code), self.range), 0);
-        while let Some(entries) = pages.next(self.shared, self.store()).await? {
+        let mut suspects = Suspects::new(self, PORTION_BYTES_MAX);
+        let mut count = 0;
+        while let Some(entries) = suspects.next().await? {
             let strays = self.strays(entries).await?;
             count += strays.len() as u64;
             self.index(strays).await?;
@@ -325,17 +330,19 @@ impl<'a> Indexing<'a> {
         &self,
         entries: Vec<(RowKey, Bytes)>,
     ) -> Result<Vec<(RowKey, Option<Bytes>)>, StoreError> {
-        // Queries are slow while a shard is in doubt, so only the routine verification waits for the rate limit.
-        let indexed = &self.shared.maintenance.indexed;
-        let shard = indexed.shards(self.service).index_of(self.range.0);
-        let is_routine = !indexed.is_in_doubt(self.service, shard);
-        let rate_limit = is_routine.then_some((&self.shared.handoff.transfer_limit, &self.shared.env));
-
-        let items = items_of(self.of(), self.store(), &entries, rate_limit).await?;
+        let items = items_of(self.of(), self.store(), &entries, self.rate_limit()).await?;
         let stray = |((item, stands), (at, _)): ((Option<RowKey>, bool), (RowKey, Bytes))| {
             item.filter(|_| !stands).map(|item| (item, Some(at.key)))
         };
         Ok(items.into_iter().zip(entries).filter_map(stray).collect())
+    }
+
+    /// Queries are slow while a shard is in doubt, so only the routine verification has a rate limit.
+    fn rate_limit(&self) -> Option<(&Pace, &Env)> {
+        let indexed = &self.shared.maintenance.indexed;
+        let shard = indexed.shards(self.service).index_of(self.range.0);
+        let is_routine = !indexed.is_in_doubt(self.service, shard);
+        is_routine.then_some((&self.shared.handoff.transfer_limit, &self.shared.env))
     }
 
     async fn is_corrupt(&self, entry: &RowKey) -> Result<bool, StoreError> {
