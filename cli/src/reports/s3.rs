@@ -109,8 +109,7 @@ fn backlog_row(backlog: &Backlog) -> [String; 6] {
 fn collector(node: &NodeReport) -> String {
     match (&node.gc_error, node.gc_lag_ms / 1000) {
         (Some(error), seconds) => format!("failing for {seconds} s: {}", one_line(error)),
-        (None, 0) if node.is_leader => "up to date".into(),
-        (None, 0) => "standby".into(),
+        (None, 0) => "up to date".into(),
         (None, seconds) => format!("running for {seconds} s"),
     }
 }

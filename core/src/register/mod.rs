@@ -263,6 +263,18 @@ impl<R: Register> Registers<R> {
         self.service.query_candidates(&IndexQuery { n: query.n.or(self.n), ..query.clone() }).await
     }
 
+    /// Returns a page of this node's own entries, in the partitions whose first live owner it is. It sends no message,
+    /// and divides background work among the members.
+    ///
+    /// The entries are only hints. The replica may be outdated, partitions with lost rows are left out, and around a
+    /// failure or a handoff two nodes or none may list a key.
+    ///
+    /// # Errors
+    /// [`RequestError::Uncovered`] if the store fails, or a partition changes during the read.
+    pub async fn query_first_owned(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
+        self.service.first_owned_page(&IndexQuery { n: query.n.or(self.n), ..query.clone() }).await
+    }
+
     /// Returns the number and size of the values under each key prefix, as [`Service::totals`] does.
     ///
     /// # Errors

@@ -9,6 +9,7 @@
 //! even after the ring has changed.
 
 mod fields;
+mod first_owned;
 mod unfit;
 mod within;
 
@@ -77,6 +78,22 @@ pub struct IndexQuery {
     pub limit: usize,
     /// The replication factor of the items; see [`Service::scan_of`]. The default is that of other requests.
     pub n: Option<u8>,
+}
+
+impl IndexQuery {
+    /// Returns the replication factor, if a ring with `replicas` slots per partition allows it.
+    fn n_within(&self, replicas: u8) -> Result<u8, RequestError> {
+        let n = self.n.unwrap_or(super::N_DEFAULT.min(replicas));
+        if n == 0 || n > replicas { Err(RequestError::TooFewReplicas { n, replicas }) } else { Ok(n) }
+    }
+
+    /// Returns the exclusive bounds of the index keys that match and follow the entry `after`.
+    fn bounds(&self, after: Option<&IndexEntry>) -> (Vec<u8>, Vec<u8>) {
+        let Self { field, from, to, .. } = self;
+        let after = after.map_or_else(|| bound(field, from), |last| place(field, &last.term, &last.key));
+        let before = to.as_ref().map_or_else(|| end_of(field), |to| bound(field, to));
+        (after.into(), before.into())
+    }
 }
 
 /// A match of a secondary index query.
@@ -167,11 +184,7 @@ impl<V: Vnode> Service<V> {
         within: Option<Position>,
     ) -> Result<CandidatePage, RequestError> {
         let topology = self.topology()?;
-        let replicas = topology.replicas();
-        let n = query.n.unwrap_or(super::N_DEFAULT.min(replicas));
-        if n == 0 || n > replicas {
-            return Err(RequestError::TooFewReplicas { n, replicas });
-        }
+        let n = query.n_within(topology.replicas())?;
         let limit = if query.limit == 0 { PAGE_ENTRIES_MAX } else { query.limit.min(PAGE_ENTRIES_MAX) };
         let (shared, started) = (&self.shared, self.shared.env.now());
         let (service, after, until) = (self.index, query.after.clone(), started + PAGE_DEADLINE);
@@ -332,14 +345,8 @@ impl Asking<'_> {
     ) -> Result<Answer, Failure> {
         self.check_field(node, until).await?;
 
-        let IndexQuery { field, from, to, .. } = self.query;
-        let after = self
-            .after
-            .as_ref()
-            .map_or_else(|| bound(field, from), |last| place(field, &last.term, &last.key));
-        let before = to.as_ref().map_or_else(|| end_of(field), |to| bound(field, to));
+        let (after, before) = self.query.bounds(self.after.as_ref());
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        let (after, before) = (after.to_vec(), before.to_vec());
         let asked = Ask { after, before, limit, n: self.n, now_ms, partitions };
         let outcome = if if_current {
             let body = AskSince { entries: self.entries, ask: asked }.encode();

@@ -7,11 +7,13 @@ use crate::{
     object::Content,
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use rondel_core::request::IndexQuery;
+use rondel_core::request::{IndexPage, IndexQuery};
 use std::collections::BTreeSet;
 
 /// A put that has been open for this long is aborted.
 const PUT_AGE_MAX_MS: u64 = 86_400_000;
+/// How long the leader leaves due garbage to its head's first owner.
+const OVERDUE_AFTER_MS: u64 = 30_000;
 const HEADS_PER_QUERY: usize = 1_000;
 const HEADS_AT_ONCE: usize = 8;
 const DELETES_AT_ONCE: usize = 16;
@@ -21,6 +23,15 @@ const DELETES_AT_ONCE: usize = 16;
 pub struct Collected {
     /// The number of deleted chunks.
     pub chunks: u64,
+}
+
+/// The heads that a pass covers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Heads {
+    /// Those whose first live owner this node is, according to its own index.
+    FirstOwned,
+    /// All, by a coverage query.
+    All,
 }
 
 /// The pieces of an upload that its head needs. Once a piece is not needed, it never is again.
@@ -41,11 +52,35 @@ impl Needed {
 
 impl Store {
     /// Deletes the garbage that is due. With `without_delay` that includes objects that were only just replaced, whose
-    /// running downloads may fail. The cluster calls this every few seconds.
+    /// running downloads may fail. The cluster does the same by itself every few seconds.
     ///
     /// # Errors
     /// The first error. Other keys are processed regardless.
     pub async fn collect_garbage(&self, without_delay: bool) -> Result<Collected, Error> {
+        self.collect_all(if without_delay { u64::MAX } else { self.garbage_due_ms() }).await
+    }
+
+    /// Deletes this node's share of the garbage that is due.
+    pub(super) async fn collect_first_owned(&self) -> Result<(), Error> {
+        let due_ms = self.garbage_due_ms();
+        let collect = |key| self.collect_head(key, due_ms);
+        self.for_each_due(Heads::FirstOwned, Field::Garbage, due_ms, collect).await.map(drop)
+    }
+
+    /// Deletes the garbage that first owners have left, because they run an earlier release or have missed a write.
+    pub(super) async fn collect_overdue(&self) -> Result<(), Error> {
+        self.collect_all(self.garbage_due_ms().saturating_sub(OVERDUE_AFTER_MS)).await.map(drop)
+    }
+
+    /// Returns the time of the newest garbage entry that is due.
+    fn garbage_due_ms(&self) -> u64 {
+        let keep_ms = u64::try_from(self.0.config.keep_replaced.as_millis()).unwrap_or(u64::MAX);
+        // Garbage is already deleted for clients. Waiting for `passed_ms` would let it fill the disks after an outage.
+        self.env().unix_ms().saturating_sub(keep_ms)
+    }
+
+    /// Aborts old puts, and deletes the garbage through `due_ms`, in the whole cluster.
+    async fn collect_all(&self, due_ms: u64) -> Result<Collected, Error> {
         let stale_ms = self.env().passed_ms().saturating_sub(PUT_AGE_MAX_MS);
         let abort = |key: HeadKey| async move {
             // A lost write may have committed the put.
@@ -54,13 +89,10 @@ impl Store {
             }
             self.edit_head(&key, Change::AbortPutsBefore(stale_ms)).await.map(|_| 0)
         };
-        let aborted = self.for_each_due(Field::Puts, stale_ms, abort).await;
+        let aborted = self.for_each_due(Heads::All, Field::Puts, stale_ms, abort).await;
 
-        // Garbage is already deleted for clients. Waiting for `passed_ms` would let it fill the disks after an outage.
-        let now_ms = self.env().unix_ms();
-        let keep_ms = u64::try_from(self.0.config.keep_replaced.as_millis()).unwrap_or(u64::MAX);
-        let due_ms = if without_delay { u64::MAX } else { now_ms.saturating_sub(keep_ms) };
-        let chunks = self.for_each_due(Field::Garbage, due_ms, |key| self.collect_head(key, due_ms)).await?;
+        let collect = |key| self.collect_head(key, due_ms);
+        let chunks = self.for_each_due(Heads::All, Field::Garbage, due_ms, collect).await?;
         aborted.map(|_| Collected { chunks })
     }
 
@@ -69,12 +101,13 @@ impl Store {
         let collect = |key: HeadKey| async move {
             if buckets.contains(&key.bucket()) { self.collect_head(key, u64::MAX).await } else { Ok(0) }
         };
-        self.for_each_due(Field::Garbage, u64::MAX, collect).await.map(drop)
+        self.for_each_due(Heads::All, Field::Garbage, u64::MAX, collect).await.map(drop)
     }
 
     /// Runs `work` on each head whose time in `field` is at most `due_ms`, and sums the results.
     async fn for_each_due<F: Future<Output = Result<u64, Error>> + Send>(
         &self,
+        heads: Heads,
         field: Field,
         due_ms: u64,
         work: impl Fn(HeadKey) -> F + Send + Sync,
@@ -84,9 +117,9 @@ impl Store {
             IndexQuery { field: field.name(), to, limit: HEADS_PER_QUERY, ..IndexQuery::default() };
         let (mut sum, mut failure) = (0, None);
         loop {
-            let mut page = self.heads()?.query_candidates(&query).await?;
+            let mut page = self.query_heads(heads, &query).await?;
             let keys: Option<Vec<HeadKey>> =
-                page.candidates.iter().map(|found| HeadKey::decode(&found.entry.key)).collect();
+                page.entries.iter().map(|entry| HeadKey::decode(&entry.key)).collect();
             let mut outcomes = stream::iter(keys.ok_or_else(malformed_entry)?)
                 .map(&work)
                 .buffer_unordered(HEADS_AT_ONCE)
@@ -97,9 +130,20 @@ impl Store {
                     Err(error) => failure = failure.or(Some(error)),
                 }
             }
-            query.after = page.candidates.pop().map(|found| found.entry);
+            query.after = page.entries.pop();
             if !page.more {
                 return failure.map_or(Ok(sum), Err);
+            }
+        }
+    }
+
+    async fn query_heads(&self, heads: Heads, query: &IndexQuery) -> Result<IndexPage, Error> {
+        match heads {
+            Heads::FirstOwned => Ok(self.heads()?.query_first_owned(query).await?),
+            Heads::All => {
+                let page = self.heads()?.query_candidates(query).await?;
+                let entries = page.candidates.into_iter().map(|found| found.entry).collect();
+                Ok(IndexPage { entries, more: page.more })
             }
         }
     }

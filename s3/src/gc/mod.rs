@@ -1,7 +1,8 @@
 //! Garbage collection, and the schedule of background work.
 //!
-//! The first owner of a fixed key that is up does the work for the cluster. Every step is safe to repeat, so it does no
-//! harm if two nodes believe that they are this owner.
+//! Each node collects the garbage of the heads whose first live owner it is. The leader, the first live owner of a fixed
+//! key, collects what they leave and does the other work. Every step is decided by a linearizable read of the head and
+//! is safe to repeat, so it does no harm if two nodes work on one key.
 
 mod collector;
 mod expiry;
@@ -13,19 +14,22 @@ pub use collector::Collected;
 pub use lost_found::LostFound;
 pub use sweep::SweepReport;
 
-use crate::{Store, chunk::ChunkVnode, head::HeadKey};
+use crate::{Error, Store, chunk::ChunkVnode, head::HeadKey};
+use collector::Heads;
 use rondel_core::{node::Properties, store::Admission};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::{Duration, Instant},
 };
 
 const WORKER: &str = "s3-gc";
 
-/// The key whose first owner does the background work.
+/// The key whose first live owner is the leader.
 const LEADER_KEY: &[u8] = b"gc";
 const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between the leader's searches for overdue garbage.
+const OVERDUE_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval between passes of the lifecycle rules and the sweep.
 const PASS_INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// How soon a pass begins after a start, a change of the leader or a failed pass.
@@ -34,7 +38,7 @@ const PASS_RETRY: Duration = Duration::from_secs(600);
 /// What this node knows of the health of S3 data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Status {
-    /// Whether this node runs the cluster's garbage collection.
+    /// Whether this node runs the lifecycle rules and the sweep, and collects the garbage that other nodes leave.
     pub is_leader: bool,
     /// How long this node has been trying to collect garbage without completing a pass.
     pub gc_lag: Duration,
@@ -52,10 +56,16 @@ pub(crate) struct State(Mutex<Progress>);
 #[derive(Default)]
 struct Progress {
     status: Status,
-    /// When the first pass began that has not been followed by a complete one.
-    behind_since: Option<Instant>,
+    /// The kinds of pass that are running or have failed.
+    unfinished: BTreeMap<Heads, UnfinishedPass>,
     /// The buckets whose garbage the next pass collects without delay.
     urgent: BTreeSet<u64>,
+}
+
+struct UnfinishedPass {
+    /// When the first attempt began.
+    since: Instant,
+    error: Option<String>,
 }
 
 impl Store {
@@ -63,8 +73,10 @@ impl Store {
     #[must_use]
     pub fn status(&self) -> Status {
         let progress = self.progress();
-        let gc_lag = progress.behind_since.map(|since| self.env().now().saturating_duration_since(since));
-        Status { gc_lag: gc_lag.unwrap_or_default(), ..progress.status.clone() }
+        let now = self.env().now();
+        let gc_lag = progress.unfinished.values().map(|pass| now.saturating_duration_since(pass.since)).max();
+        let gc_error = progress.unfinished.values().find_map(|pass| pass.error.clone());
+        Status { gc_lag: gc_lag.unwrap_or_default(), gc_error, ..progress.status.clone() }
     }
 
     /// Makes this node collect a bucket's replaced and deleted objects within seconds, because a quota is full. Running
@@ -88,26 +100,35 @@ impl Store {
         slots.iter().find(|slot| slot.is_owner).is_some_and(|slot| slot.node == self.0.cluster.node())
     }
 
-    /// Collects what is due if this node is the leader, and without delay what a full disk or quota calls for.
-    async fn collect_once(&self) {
+    /// Collects this node's share of what is due, and without delay what a full disk or quota calls for.
+    async fn collect_once(&self) -> Result<(), Error> {
         let is_leader = self.is_leader();
-        let is_full = self.0.cluster.status().store.admission == Admission::DiskFull;
-        let urgent = {
-            let mut progress = self.progress();
-            progress.status.is_leader = is_leader;
-            progress.behind_since.get_or_insert(self.env().now());
-            std::mem::take(&mut progress.urgent)
+        self.progress().status.is_leader = is_leader;
+        let urgent = std::mem::take(&mut self.progress().urgent);
+
+        let outcome = match self.0.cluster.status().store.admission {
+            Admission::DiskFull => self.collect_garbage(true).await.map(drop),
+            // A node that is not ready has no share.
+            _ if self.replicas().is_err() => Ok(()),
+            _ => self.collect_first_owned().await,
         };
-        let mut outcome = Ok(());
-        if is_leader || is_full {
-            outcome = self.collect_garbage(is_full).await.map(drop);
-        }
-        if !urgent.is_empty() {
-            outcome = outcome.and(self.collect_buckets(&urgent).await);
-        }
-        let mut progress = self.progress();
-        progress.behind_since = progress.behind_since.filter(|_| outcome.is_err());
-        progress.status.gc_error = outcome.err().map(|error| error.to_string());
+        if urgent.is_empty() { outcome } else { outcome.and(self.collect_buckets(&urgent).await) }
+    }
+
+    /// Runs a pass of the collector, records it for [`Store::status`], and returns whether it has succeeded.
+    async fn track(&self, heads: Heads, pass: impl Future<Output = Result<(), Error>>) -> bool {
+        let begun = UnfinishedPass { since: self.env().now(), error: None };
+        let since = self.progress().unfinished.entry(heads).or_insert(begun).since;
+
+        let outcome = pass.await;
+        match &outcome {
+            Ok(()) => self.progress().unfinished.remove(&heads),
+            Err(error) => self
+                .progress()
+                .unfinished
+                .insert(heads, UnfinishedPass { since, error: Some(error.to_string()) }),
+        };
+        outcome.is_ok()
     }
 
     /// Applies the lifecycle rules and sweeps if this node is the leader, and returns whether both have succeeded.
@@ -138,9 +159,18 @@ pub(crate) fn start(store: &Store, properties: Properties) {
         }
         let collect = async {
             while let Some(store) = alive(&shared) {
-                store.collect_once().await;
+                store.track(Heads::FirstOwned, Box::pin(store.collect_once())).await;
                 drop(store);
                 env.sleep(COLLECT_INTERVAL).await;
+            }
+        };
+        // A loop of its own, so that the backlog of other nodes does not hold up the leader's share.
+        let collect_overdue = async {
+            while let Some(store) = alive(&shared) {
+                let pass = async { if store.is_leader() { store.collect_overdue().await } else { Ok(()) } };
+                let has_succeeded = store.track(Heads::All, Box::pin(pass)).await;
+                drop(store);
+                env.sleep(if has_succeeded { OVERDUE_INTERVAL } else { COLLECT_INTERVAL }).await;
             }
         };
         let passes = async {
@@ -169,6 +199,7 @@ pub(crate) fn start(store: &Store, properties: Properties) {
         tokio::select! {
             biased;
             () = collect => {}
+            () = collect_overdue => {}
             () = passes => {}
             () = publish => {}
         }

@@ -107,7 +107,7 @@ pub struct Bucket {
 pub struct NodeReport {
     /// The node's name.
     pub node: String,
-    /// Whether the node runs the cluster's garbage collection.
+    /// Whether the node runs the lifecycle rules and the sweep, and collects the garbage that other nodes leave.
     pub is_leader: bool,
     /// How long the node has been trying to collect garbage without completing a pass.
     pub gc_lag_ms: u64,

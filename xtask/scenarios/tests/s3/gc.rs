@@ -1,7 +1,7 @@
 //! The collector, the sweep and lifecycle rules.
 
 use super::*;
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, future::join_all};
 use rondel_core::testing::RowKind;
 use rondel_s3::{Expiry, LifecycleRule, Versioning};
 
@@ -26,6 +26,83 @@ fn replaced_data_stays_readable_for_a_while() {
         let usage = client.store.usage(&[client.bucket.id]).await.unwrap()[0];
         assert_eq!((usage.items, usage.bytes), (0, 0));
     });
+}
+
+/// Writes 40 keys twice, which leaves 40 chunks in use and 40 as garbage.
+async fn replace_40_keys(client: &Client) {
+    for round in 0..2 {
+        let put = async |key: u32| client.put(&key.to_string(), &data(round, CHUNK)).await.unwrap();
+        join_all((0..40).map(put)).await;
+    }
+}
+
+/// Returns the number of the leader's node.
+async fn leader(cluster: &TestCluster, clients: &[Client]) -> usize {
+    cluster.control().sleep(Duration::from_secs(6)).await;
+    clients.iter().position(|client| client.store.status().is_leader).unwrap()
+}
+
+#[test]
+fn each_node_collects_only_its_share_and_needs_no_leader() {
+    simulate(10, 3, &config(), async |cluster, mut clients| {
+        clients.remove(leader(cluster, &clients).await);
+        replace_40_keys(&clients[0]).await;
+        cluster.control().sleep(3 * COLLECTED).await;
+        let left = clients[0].chunks().await - 40;
+        assert!((5..=22).contains(&left), "about a third is the leader's share: {left}");
+    });
+}
+
+#[test]
+fn the_leader_collects_for_owners_that_do_not_as_in_an_earlier_release() {
+    simulate(11, 3, &config(), async |cluster, mut clients| {
+        let client = clients.remove(leader(cluster, &clients).await);
+        drop(clients);
+        replace_40_keys(&client).await;
+        cluster.control().sleep(COLLECTED).await;
+        assert!((41..80).contains(&client.chunks().await));
+        cluster.control().sleep(2 * COLLECTED).await;
+        assert_eq!(client.chunks().await, 40);
+    });
+}
+
+#[test]
+fn the_next_owners_collect_the_share_of_a_node_that_is_down() {
+    simulate(12, 4, &config(), async |cluster, clients| {
+        replace_40_keys(&clients[0]).await;
+        cluster.control().sleep(Duration::from_secs(3)).await;
+        cluster.kill(3);
+        cluster.control().sleep(COLLECTED).await;
+        assert_eq!(clients[0].chunks().await, 40);
+    });
+}
+
+#[test]
+fn a_collector_that_resumes_after_others_took_over_deletes_no_live_data() {
+    for seed in [0, 3] {
+        simulate(seed, 3, &config(), async |cluster, clients| {
+            let control = cluster.control();
+            replace_40_keys(&clients[0]).await;
+
+            // Pause node 2 in a pass over all keys.
+            clients[2].store.expedite(clients[2].bucket.id);
+            let until = control.elapsed() + KEEP_REPLACED;
+            while clients[2].store.status().gc_lag < Duration::from_millis(15 + 7 * seed) {
+                assert!(control.elapsed() < until, "no pass has lasted that long");
+                control.sleep(Duration::from_millis(1)).await;
+            }
+            cluster.pause(2);
+            control.sleep(COLLECTED).await;
+            replace_40_keys(&clients[0]).await;
+
+            cluster.resume(2);
+            control.sleep(3 * COLLECTED).await;
+            assert_eq!(clients[0].chunks().await, 40);
+            for key in 0..40 {
+                assert_eq!(clients[1].get(&key.to_string()).await.unwrap(), data(1, CHUNK));
+            }
+        });
+    }
 }
 
 #[test]
