@@ -10,6 +10,8 @@
 //!   write. Otherwise the coordinator reads the item from a majority of its owners, and runs the stage itself.
 //! * **The reader sets the pace.** Nothing is requested while it does not poll, and dropping the stream cancels it.
 //!
+//! For a large share of all items, [`StageHandle::scan`] is faster, because it reads them in storage order.
+//!
 //! A stage may run more than once for a key, so it must have no side effects. `core/app/examples/words.rs` counts words.
 
 use crate::vnode::{Refusal, Vnode};
@@ -18,7 +20,7 @@ use futures_util::{Stream, stream};
 use rondel_proto::{Message, Msg, Wire};
 
 pub use crate::dispatch::{JobLost, JobThreads};
-pub use crate::request::pipe::{PAGE_INPUTS_MAX, StageHandle};
+pub use crate::request::pipe::{PAGE_INPUTS_MAX, StageHandle, StageScan, Unscanned};
 
 /// A function that runs on the owner of an item. The message holds its parameters, and its reply is the output for one
 /// key. A stage's id must differ from those of the service's other stages.
@@ -32,7 +34,7 @@ pub trait Stage<V: Vnode>: Message {
     fn run(stage: &Msg<Self>, input: &Loaded<V::Item>) -> Result<Self::Reply, Refusal>;
 
     /// Shortens the outputs of several keys on the node that computed them. Only
-    /// [`StageHandle::pipe_combined`] calls it.
+    /// [`StageHandle::pipe_combined`] and scans call it.
     #[doc(alias = "pre-reduce")]
     fn combine(stage: &Msg<Self>, outputs: Vec<Self::Reply>) -> Vec<Self::Reply> {
         let _ = stage;

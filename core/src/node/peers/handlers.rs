@@ -239,6 +239,9 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::PIPE, "pipe-serve", |request| {
         pipe::owner::serve(request.shared, request.service, request.body, request.deadline)
     });
+    table.spawned(core_message::PIPE_RANGE, "pipe-serve", |request| {
+        pipe::range::serve(request.shared, request.service, request.body, request.deadline)
+    });
     table.spawned(core_message::COVER, "cover-serve", |request| {
         crate::request::coverage::serve(request.shared, request.service, request.body, request.deadline)
     });

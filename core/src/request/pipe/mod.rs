@@ -5,6 +5,10 @@
 
 pub(crate) mod owner;
 mod page;
+pub(crate) mod range;
+mod scan;
+
+pub use scan::{StageScan, Unscanned};
 
 use super::{IndexQuery, RequestError, Service, decode};
 use crate::{
@@ -108,21 +112,24 @@ impl<V: Vnode, S: Message> StageHandle<V, S> {
         self.start(inputs, stage, true)
     }
 
+    fn route(&self, stage: &S, combines: bool) -> Arc<Route> {
+        Arc::new(Route {
+            shared: self.service.shared.clone(),
+            service: self.service.index,
+            id: self.id,
+            run: self.run.clone(),
+            stage: stage.encode(),
+            combines,
+        })
+    }
+
     fn start<E: From<RequestError> + Send + 'static>(
         &self,
         inputs: impl Stream<Item = Result<Vec<Input>, E>> + Send + 'static,
         stage: &S,
         combines: bool,
     ) -> BoxStream<'static, Result<Vec<S::Reply>, E>> {
-        let (shared, service) = (self.service.shared.clone(), self.service.index);
-        let route = Arc::new(Route {
-            shared,
-            service,
-            id: self.id,
-            run: self.run.clone(),
-            stage: stage.encode(),
-            combines,
-        });
+        let route = self.route(stage, combines);
         let pages = inputs.map_ok(|inputs| stream::iter(paginate(inputs).into_iter().map(Ok))).try_flatten();
         // Only a page's first round runs ahead of the reader, which bounds the outputs that wait.
         let begun = pages.map(move |inputs: Result<Vec<Input>, E>| {

@@ -5,7 +5,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome},
     ring::Partition,
     store::{
-        Gap, Peek,
+        Gap, RowReader,
         row::{Body, Row},
     },
     topology::Topology,
@@ -18,13 +18,15 @@ use std::{
 };
 
 /// An answer ends after this much work, or this many bytes of outputs. The coordinator asks again for the rest.
-const WORK_MAX: Duration = Duration::from_millis(250);
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
+pub(super) const WORK_MAX: Duration = Duration::from_millis(250);
+pub(super) const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// One call of a stage gets at most this many inputs, and no more once their items have this many bytes.
 pub(super) const CALL_INPUTS_MAX: usize = 512;
 pub(super) const CALL_BYTES_MAX: usize = 1 << 20;
 /// A job thread yields after this many rows. Its low priority alone would let it finish its time slice first.
-const YIELD_EVERY: usize = 8;
+pub(super) const YIELD_EVERY: usize = 8;
+/// The number of keys whose disk reads overlap.
+const READS_AT_ONCE: usize = 64;
 
 /// The inputs of a page that one owner answers for.
 #[wire(crate = rondel_proto, released = none)]
@@ -79,11 +81,11 @@ pub(super) async fn answer(
     on_job_thread(shared, service, async move { run_batch(&owner, service, &*run, batch).await }).await
 }
 
-pub(super) async fn on_job_thread(
+pub(super) async fn on_job_thread<T: Send + 'static>(
     shared: &Shared,
     service: usize,
-    work: impl Future<Output = Result<RawOutputs, Failure>> + Send + 'static,
-) -> Result<RawOutputs, Failure> {
+    work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> Result<T, Failure> {
     let callback = shared.env.callback(shared.master.services[service].name, "stage");
     let outcome = shared.stages.threads.run(callback.guard(None, Box::pin(work))).await;
     let outcome = outcome.map_err(|lost| Failure::because(FailureCode::Refused, lost))?;
@@ -123,7 +125,7 @@ async fn run_batch(
 }
 
 /// Fails unless this node holds all rows of the batch's partitions, at the coordinator's versions.
-fn check(shared: &Shared, service: usize, fences: &[Fence]) -> Result<(), Failure> {
+pub(super) fn check(shared: &Shared, service: usize, fences: &[Fence]) -> Result<(), Failure> {
     let gaps = shared.store(shared.master.services[service].storage).gaps();
     let holds = |topology: &Topology, fence: &Fence| {
         Partition::at(fence.partition, topology.placement().bits).is_some_and(|at| {
@@ -142,33 +144,35 @@ fn check(shared: &Shared, service: usize, fences: &[Fence]) -> Result<(), Failur
 /// Loads the items for one call of the stage. It stops before a row that is corrupt or incomplete.
 async fn load(shared: &Shared, service: usize, inputs: &[(Bytes, Bytes)]) -> Result<Vec<RawInput>, Failure> {
     let of = &shared.master.services[service];
-    let (store, now_ms) = (shared.store(of.storage), shared.env.unix_ms());
-    let (mut loaded, mut bytes) = (Vec::new(), 0);
-    for (key, data) in inputs.iter().take(CALL_INPUTS_MAX) {
-        if loaded.len() % YIELD_EVERY == 0 {
-            crate::env::give_way();
-        }
-        let at = shared.master.row(service, (of.position)(key), key.clone());
-        let (stored, is_trusted) = match store.peek(&at) {
-            Peek::Known(stored) => (stored, true),
-            Peek::Unknown => match store.look(&at) {
-                Some(stored) => (stored, false),
-                None => {
-                    let read = store.read(vec![at.clone()]).await;
-                    let read = read.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
-                    (read.into_iter().next().flatten(), false)
+    let store = shared.store(of.storage);
+    let now_ms = shared.env.unix_ms();
+    let row_key = |(key, _): &(Bytes, Bytes)| shared.master.row(service, (of.position)(key), key.clone());
+
+    let mut loaded = Vec::new();
+    let mut bytes = 0;
+    for inputs in inputs.chunks(READS_AT_ONCE).take(CALL_INPUTS_MAX / READS_AT_ONCE) {
+        let keys: Vec<_> = inputs.iter().map(row_key).collect();
+        let mut rows = RowReader::new(&**store, &keys);
+        for (at, (key, data)) in keys.iter().zip(inputs) {
+            if loaded.len() % YIELD_EVERY == 0 {
+                crate::env::give_way();
+            }
+
+            let stored = rows.next_row().await;
+            let stored = stored.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+            bytes += stored.as_ref().map_or(0, Bytes::len);
+            let item = match stored.map(|stored| of.row(at, &stored, false)) {
+                None => None,
+                Some(Ok(Row { tag, body: Body::Item(item), .. })) if !tag.is_partial() => {
+                    of.shown(item, now_ms)
                 }
-            },
-        };
-        let item = match stored.map(|stored| of.row(&at, &stored, is_trusted)) {
-            None => None,
-            Some(Ok(Row { tag, body: Body::Item(item), .. })) if !tag.is_partial() => of.shown(item, now_ms),
-            Some(_) => break,
-        };
-        bytes += item.as_ref().map_or(0, Bytes::len);
-        loaded.push(RawInput { key: key.clone(), data: data.clone(), item });
-        if bytes >= CALL_BYTES_MAX {
-            break;
+                Some(_) => return Ok(loaded),
+            };
+
+            loaded.push(RawInput { key: key.clone(), data: data.clone(), item });
+            if bytes >= CALL_BYTES_MAX {
+                return Ok(loaded);
+            }
         }
     }
     Ok(loaded)

@@ -28,7 +28,7 @@ use std::{
 };
 
 /// How long an owner may take for a batch, and how long the coordinator retries owners that are overloaded.
-const BATCH_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(60);
 /// The timeout of one quorum read.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
 const READS_AT_ONCE: usize = 16;
@@ -260,7 +260,7 @@ impl Page {
 }
 
 impl Route {
-    fn topology(&self) -> Result<Arc<Topology>, RequestError> {
+    pub(super) fn topology(&self) -> Result<Arc<Topology>, RequestError> {
         self.shared.topology_for_requests().map_err(RequestError::NotServing)
     }
 
@@ -296,7 +296,7 @@ impl Route {
     }
 }
 
-fn replication_factor(topology: &Topology, n: Option<u8>) -> Result<u8, RequestError> {
+pub(super) fn replication_factor(topology: &Topology, n: Option<u8>) -> Result<u8, RequestError> {
     let replicas = topology.replicas();
     match n.unwrap_or(N_DEFAULT.min(replicas)) {
         n if n == 0 || n > replicas => Err(RequestError::TooFewReplicas { n, replicas }),

@@ -56,6 +56,8 @@ pub(crate) const LISTEN: u16 = 0xFF30;
 pub(crate) const PIPE: u16 = 0xFF60;
 /// A question for a responder. See `request::coverage`.
 pub(crate) const COVER: u16 = 0xFF61;
+/// A range of rows for a stage. See `request::pipe::range`.
+pub(crate) const PIPE_RANGE: u16 = 0xFF62;
 
 /// A request about the marks of a change feed. See `request::feed`.
 pub(crate) const FEED: u16 = 0xFF70;
@@ -68,7 +70,7 @@ pub(crate) const DELTAS: u16 = 0xFF80;
 /// An empty request with an empty reply. See `transaction::coordinator::crashes`.
 pub(crate) const PING: u16 = 0xFF2D;
 
-pub(crate) const ALL: [(u16, &str); 27] = [
+pub(crate) const ALL: [(u16, &str); 28] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -93,6 +95,7 @@ pub(crate) const ALL: [(u16, &str); 27] = [
     (LISTEN, "listen"),
     (PIPE, "pipe"),
     (COVER, "cover"),
+    (PIPE_RANGE, "pipe-range"),
     (FEED, "feed"),
     (FEED_DEFERRAL, "feed-deferral"),
     (PING, "ping"),

@@ -5,8 +5,9 @@
 use crate::core::counter::{Add, Count};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rondel_core::{
+    env::Rng,
     message,
-    pipe::{self, Input, Loaded, Stage},
+    pipe::{self, Input, Loaded, Stage, StageRunner},
     proto::Msg,
     request::RequestError,
     table::{Keyed, Read as _},
@@ -21,6 +22,7 @@ use std::{
     time::Duration,
 };
 
+const SCAN_SEEDS: u64 = 6;
 const KEYS: u64 = 120;
 
 /// Returns a key's total and this many bytes of padding. It refuses the total 13, and panics at 666.
@@ -170,5 +172,78 @@ fn a_reader_that_stops_stops_the_pipe() {
         cluster.control().sleep(Duration::from_secs(120)).await;
         assert!(taken.load(Relaxed) <= 5, "{taken:?} pages were taken");
         assert_eq!(pages.next().await.unwrap().unwrap(), [(101, vec![])]);
+    });
+}
+
+/// Returns a key, with so much padding that an owner answers for only three.
+#[message(id = 2, reply = (Vec<u8>, String))]
+struct PaddedKey {}
+
+impl StageRunner<Keyed<Count>> for PaddedKey {
+    type Stage = Self;
+
+    async fn run(&self, _: &Msg<Self>, inputs: &[Loaded<Count>]) -> Result<Vec<(Vec<u8>, String)>, Refusal> {
+        Ok(vec![(inputs[0].key.to_vec(), " ".repeat(350_000))])
+    }
+}
+
+/// The model is a set: whenever a scan ends, each key was either returned once or is unscanned.
+#[test]
+fn each_key_is_scanned_once_or_unscanned_whatever_interrupts_the_scan() {
+    run(&[], async |cluster| {
+        add(cluster, "other".into(), 1).await;
+        // Node 3 lacks the stage.
+        for node in 1..3 {
+            cluster.node(node).await.table::<Count>().stage_with(PaddedKey {});
+        }
+        let stage = cluster.node(0).await.table::<Count>().stage_with(PaddedKey {});
+
+        for seed in 0..SCAN_SEEDS {
+            let interrupt_at = 1 + Rng::from_seed(seed).below(12);
+            let mut scan = match seed {
+                0 | 2 => stage.scan_after(None, "key-".into(), 3, &PaddedKey {}),
+                _ => stage.scan("key-".into(), 3, &PaddedKey {}),
+            };
+            let mut found = Vec::new();
+            for page in 0.. {
+                if page == interrupt_at {
+                    match seed {
+                        0 | 1 => break,
+                        2 => {
+                            scan = stage.scan_after(
+                                found.last().map(String::as_bytes),
+                                "key-".into(),
+                                3,
+                                &PaddedKey {},
+                            )
+                        }
+                        3 => {
+                            cluster.split(32).await.unwrap();
+                            cluster.settle().await.unwrap();
+                            cluster.control().sleep(Duration::from_secs(30)).await;
+                        }
+                        4 => cluster.kill(1),
+                        _ => {}
+                    }
+                }
+                let Some(outputs) = scan.next().await.unwrap() else { break };
+                found.extend(outputs.into_iter().map(|(key, _)| String::from_utf8(key).unwrap()));
+            }
+            assert_eq!(
+                found.is_empty(),
+                seed == 5,
+                "seed {seed}: only a member that is down prevents a scan"
+            );
+
+            let unscanned = scan.into_unscanned();
+            assert_eq!(unscanned.is_none(), matches!(seed, 2 | 3), "seed {seed}");
+            let mut all: Vec<_> = (0..KEYS).map(key).collect();
+            if let Some(unscanned) = unscanned {
+                found.extend(all.iter().filter(|key| unscanned.contains(key.as_bytes())).cloned());
+            }
+            found.sort();
+            all.sort();
+            assert_eq!(found, all, "seed {seed}");
+        }
     });
 }
