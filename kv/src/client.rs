@@ -5,6 +5,7 @@ use crate::{
     hooks::{Hooks, PostCommitLedger},
     pattern::PatternPool,
     prefetch::Prefetch,
+    scan::ReadScanned,
     vnode::KvVnode,
 };
 use rondel_buckets::{Bucket, Buckets, Located, NameError, Props, PropsChange};
@@ -65,6 +66,7 @@ pub struct Client {
     pub(crate) patterns: PatternPool,
     pub(crate) post_commit_ledger: Arc<PostCommitLedger>,
     pub(crate) prefetch: Arc<StageHandle<KvVnode, Prefetch>>,
+    pub(crate) scan: Arc<StageHandle<KvVnode, ReadScanned>>,
     pub(crate) has_bulk_puts: bool,
 }
 
@@ -103,6 +105,7 @@ impl Client {
             buckets: Buckets::new(cluster, config.default_type.clone(), check),
             patterns: PatternPool::new(cluster.env()),
             post_commit_ledger: Arc::default(),
+            scan: Arc::new(cluster.service::<KvVnode>().stage()),
             prefetch: Arc::new(cluster.service::<KvVnode>().stage()),
             config,
             has_bulk_puts: false,

@@ -50,6 +50,7 @@ mod prefetch;
 mod properties;
 mod put;
 mod restore;
+mod scan;
 mod vnode;
 
 pub use backup::{Whole, WholeObjects};
@@ -80,6 +81,7 @@ pub use rondel_buckets::{
     Writes,
 };
 pub use rondel_core::request::{Need, RequestError, Requirement};
+pub use scan::ObjectScan;
 pub use vnode::{KvVnode, VnodeConfig};
 
 /// Compiles the example of the manual.

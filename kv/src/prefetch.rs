@@ -4,7 +4,7 @@
 //! can't read cheaply, and the caller then gets that key. So errors, large objects and unusual quorums have one
 //! implementation, in [`Client::get`].
 //!
-//! A scan in ring order, as in a backup, would read the rows of all buckets and lose the order of the keys.
+//! If the order of the keys does not matter, [`Client::scan_objects`] is faster for a large bucket.
 
 use crate::{client::Client, get::Fetched, object::Object, vnode::KvVnode};
 use bytes::Bytes;
@@ -28,8 +28,7 @@ const OBJECT_BYTES_MAX: usize = 16 << 10;
 /// Prefetching stops once it has missed more than this many keys, if they are also the majority: the owners would read
 /// most objects twice.
 const MISSES_MAX: usize = 16;
-/// Prefetching stops if a batch takes longer. Stages run at low priority and read their rows one after the other, so gets
-/// are faster on a saturated CPU or a slow disk.
+/// Prefetching stops if a batch takes longer. Stages run at low priority, so gets are faster on a saturated CPU.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A key, with its live object if that was prefetched. `None` says nothing about the key.
@@ -84,7 +83,7 @@ impl Client {
 }
 
 /// Whether a bucket holds mergeable objects, and any majority of replicas satisfies its reads.
-fn is_read_by_majority(props: &Props) -> bool {
+pub(crate) fn is_read_by_majority(props: &Props) -> bool {
     let n = props.n_val;
     let is_plain = props.datatype.is_none() && !props.is_consistent();
     is_plain && props.r.of(n) <= n / 2 + 1 && props.pr.of(n) == 0 && props.node_confirms <= 1

@@ -95,6 +95,15 @@ impl Operation for KeysFrom {
     }
 }
 
+/// Returns whether a bucket has keys other than those of objects, such as legacy counters.
+pub(super) async fn has_other_keys(on: &Services, bucket: &Bucket) -> Result<bool, Error> {
+    let mut entries = Entries::of_keys(on, bucket);
+    entries.services.retain(|registered| registered.rank != KV_RANK);
+
+    let options = QueryOptions { limit: Some(1), ..QueryOptions::default() };
+    Ok(!on.kv.keys_from_in(&entries, bucket, &[], options).await?.matches.is_empty())
+}
+
 /// The merged key indexes of the services that serve a bucket.
 struct Entries {
     services: Vec<RegistryEntry>,

@@ -509,6 +509,11 @@ impl<'a, S: PbService> Connection<'a, S> {
         let mut parts = pin!(shared.service.objects(&who, request));
         while let Some(part) = self.while_connected(parts.next()).await?.transpose()? {
             self.put(&part)?;
+            let is_keepalive = part.objects.is_empty() && !part.done();
+            if is_keepalive {
+                self.is_streaming = true;
+                self.send().await?;
+            }
             self.flush_if_full().await?;
         }
         Ok(())

@@ -7,9 +7,11 @@
 //! after the read, so the first large objects among small ones may exceed the budget. A client can resume after any
 //! key, on any node.
 
+mod unordered;
+
 use super::{contents::contents, index::refuse_coverage};
 use crate::{
-    admission::Metered as _,
+    admission::{Metered as _, RequestContext},
     operations::{Error, Fetch, FoundValue, Get, KeysFrom, Prefetch, Principal, Server},
     riak::{RawReadQuorums, bucket, timeout},
 };
@@ -44,35 +46,14 @@ pub(super) fn objects(
     who: &Principal,
     request: RpbCSBucketReq,
 ) -> impl Stream<Item = Result<RpbCSBucketResp, RiakError>> + Send + use<> {
-    let left = request.max_results.and_then(|most| usize::try_from(most).ok());
     match Reader::new(server, who, &request) {
-        Ok(reader) => {
-            let entries = reader.clone().entries(&request);
-            let read = move |entry: Result<Entry, RiakError>| match entry {
-                Ok(Entry::Prefetched(key, fetched)) => {
-                    ready(Ok(Some((index_object(key, fetched), None)))).left_future()
-                }
-                Ok(Entry::Unread(key)) => {
-                    let reader = reader.clone();
-                    async move { reader.read(key).await }.boxed().right_future()
-                }
-                Ok(Entry::Counter(key)) => {
-                    let reader = reader.clone();
-                    async move { reader.counter(key).await }.boxed().right_future()
-                }
-                Err(error) => ready(Err(error)).left_future(),
-            };
-            let found = entries.map(read).buffered(AHEAD_MAX).try_filter_map(async |object| Ok(object));
-            let pages = ObjectPages { found: found.boxed(), left, last: None };
-            stream::try_unfold(Some(pages), async |pages| match pages {
-                Some(pages) => pages.next().await.map(Some),
-                None => Ok(None),
-            })
-            .left_stream()
-        }
-        Err(error) => stream::iter([Err(error.into())]).right_stream(),
+        Ok(reader) if unordered::last_scanned(&request).is_some() => unordered::fold(reader, request),
+        Ok(reader) => reader.in_key_order(&request),
+        Err(error) => stream::iter([Err(error.into())]).boxed(),
     }
 }
+
+type ResponseParts = BoxStream<'static, Result<RpbCSBucketResp, RiakError>>;
 
 /// An entry of the key index.
 enum Entry {
@@ -137,6 +118,8 @@ struct Reader {
     also_counters: bool,
     /// Whether the client wants all objects, and has not asked for a quorum of its own.
     may_prefetch: bool,
+    /// An unordered fold has delivered the keys up to this one in storage order.
+    last_scanned: Option<Bytes>,
     room: Arc<Semaphore>,
     /// The estimated size of the next object.
     next_kib: Arc<AtomicU32>,
@@ -144,8 +127,13 @@ struct Reader {
 
 impl Reader {
     fn new(server: &Server, who: &Principal, request: &RpbCSBucketReq) -> Result<Self, Error> {
-        refuse_coverage(request.cover_context.as_ref())?;
+        let last_scanned = unordered::last_scanned(request);
+        if last_scanned.is_none() {
+            refuse_coverage(request.cover_context.as_ref())?;
+        }
+
         Ok(Self {
+            last_scanned: last_scanned.filter(|key| !key.is_empty()),
             server: server.clone(),
             who: who.clone(),
             bucket: bucket(request.r#type.clone(), request.bucket.clone())?,
@@ -163,6 +151,45 @@ impl Reader {
             // Read few objects at once until their size is known.
             next_kib: Arc::new(AtomicU32::new(AHEAD_KIB / 4)),
         })
+    }
+
+    fn in_key_order(self, request: &RpbCSBucketReq) -> ResponseParts {
+        let left = request.max_results.and_then(|most| usize::try_from(most).ok());
+        self.clone().parts(self.entries(request).boxed(), left)
+    }
+
+    /// Streams the objects of these entries, at most `left`.
+    fn parts(
+        self,
+        entries: BoxStream<'static, Result<Entry, RiakError>>,
+        left: Option<usize>,
+    ) -> ResponseParts {
+        let read = move |entry: Result<Entry, RiakError>| match entry {
+            Ok(Entry::Prefetched(key, fetched)) => {
+                ready(Ok(Some((index_object(key, fetched), None)))).left_future()
+            }
+            Ok(Entry::Unread(key)) => {
+                let reader = self.clone();
+                async move { reader.read(key).await }.boxed().right_future()
+            }
+            Ok(Entry::Counter(key)) => {
+                let reader = self.clone();
+                async move { reader.counter(key).await }.boxed().right_future()
+            }
+            Err(error) => ready(Err(error)).left_future(),
+        };
+        let found = entries.map(read).buffered(AHEAD_MAX).try_filter_map(async |object| Ok(object));
+        let pages = ObjectPages { found: found.boxed(), left, last: None };
+        stream::try_unfold(Some(pages), async |pages| match pages {
+            Some(pages) => pages.next().await.map(Some),
+            None => Ok(None),
+        })
+        .boxed()
+    }
+
+    /// Whether objects may be read in bulk now. A rate limit must refuse a read before it has cost anything.
+    fn reads_in_bulk(&self) -> bool {
+        self.may_prefetch && !self.server.guard().quotas().is_rate_limited(&self.who)
     }
 
     /// Streams the entries of the requested keys.
@@ -186,7 +213,7 @@ impl Reader {
                 let wanted = keys.partition_point(|key| end.as_ref().is_none_or(|end| key < end));
                 let next = next.filter(|_| wanted == keys.len());
                 keys.truncate(wanted);
-                Ok::<_, RiakError>(Some((keys, next)))
+                Ok::<_, RiakError>(Some((this.without_scanned(keys)?, next)))
             }
         });
         let batches = pages.and_then(move |keys| self.clone().prefetch(keys)).try_flatten();
@@ -202,30 +229,16 @@ impl Reader {
         })
     }
 
-    /// Streams a page of keys in batches, with the objects that were prefetched. Each of those is metered like a get.
+    /// Streams a page of keys in batches, with the objects that were prefetched.
     async fn prefetch(
         self,
         keys: Vec<Bytes>,
     ) -> Result<BoxStream<'static, Result<Vec<Prefetched>, RiakError>>, RiakError> {
-        // A rate limit must refuse a read before it has cost anything.
-        if !self.may_prefetch
-            || keys.len() < PREFETCH_KEYS_MIN
-            || self.server.guard().quotas().is_rate_limited(&self.who)
-        {
+        if keys.len() < PREFETCH_KEYS_MIN || !self.reads_in_bulk() {
             return Ok(stream::iter([Ok(keys.into_iter().map(|key| (key, None)).collect())]).boxed());
         }
         let (batches, meter) = self.server.ask(&self.who, Prefetch { bucket: self.bucket, keys }).await?;
-        let metered = batches.map(move |batch| {
-            meter.check_grants().map_err(Error::from)?;
-            // The second entry of a key stands for its counter, which has a read of its own.
-            let entries = batch.chunk_by(|one, other| one.0 == other.0);
-            let objects = entries.filter_map(|entries| entries.first()?.1.as_ref());
-            meter.count_items(objects.clone().count() as u64);
-            meter.count_sent(objects.map(value_bytes).sum::<usize>() as u64);
-            meter.settle();
-            Ok(batch)
-        });
-        Ok(metered.boxed())
+        Ok(batches.map(move |batch| metered(batch, &meter)).boxed())
     }
 
     /// Returns a page of keys, from a start key or a continuation, with the continuation for the next page.
@@ -273,6 +286,18 @@ impl Reader {
         let ((_, counter), _) = self.server.ask(&self.who, asked).await?;
         Ok(counter.map(|_| (object, None)))
     }
+}
+
+/// Meters each object of a batch like a get.
+fn metered(batch: Vec<Prefetched>, meter: &RequestContext) -> Result<Vec<Prefetched>, RiakError> {
+    meter.check_grants().map_err(Error::from)?;
+    // The second entry of a key stands for its counter, which has a read of its own.
+    let entries = batch.chunk_by(|one, other| one.0 == other.0);
+    let objects = entries.filter_map(|entries| entries.first()?.1.as_ref());
+    meter.count_items(objects.clone().count() as u64);
+    meter.count_sent(objects.map(value_bytes).sum::<usize>() as u64);
+    meter.settle();
+    Ok(batch)
 }
 
 fn index_object(key: Bytes, fetched: Fetched) -> RpbIndexObject {

@@ -227,11 +227,20 @@ fn stream(contents: &Contents, request: &RpbCSBucketReq, out: &mut BytesMut) -> 
     let first = (request.bucket.clone(), request.start_key.clone());
     let from = if request.start_incl() { Bound::Included(first) } else { Bound::Excluded(first) };
     let left = contents.objects.range((from, Bound::Unbounded));
-    let left: Vec<_> = left.take_while(|((bucket, _), _)| *bucket == request.bucket).collect();
+    let mut left: Vec<_> = left.take_while(|((bucket, _), _)| *bucket == request.bucket).collect();
+
+    // The storage order of this server is the reverse of the key order.
+    let scanned = request.cover_context.as_ref().and_then(|it| it.strip_prefix(RpbCSBucketReq::UNORDERED));
+    if let Some(last) = scanned {
+        left.retain(|((_, key), _)| last.is_empty() || &key[..] < last);
+        left.reverse();
+    }
+
     for ((_, key), (_, siblings)) in left.iter().take(most) {
         let object = RpbGetResp { content: siblings.clone(), ..RpbGetResp::default() };
         let objects = vec![RpbIndexObject { key: key.clone(), object }];
-        pbc::put(out, &RpbCSBucketResp { objects, ..RpbCSBucketResp::default() }).unwrap();
+        let continuation = scanned.map(|_| [RpbCSBucketReq::UNORDERED, &key[..]].concat().into());
+        pbc::put(out, &RpbCSBucketResp { objects, continuation, done: None }).unwrap();
     }
     if left.len() > most {
         return ControlFlow::Break(());

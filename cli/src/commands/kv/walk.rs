@@ -1,4 +1,4 @@
-//! An ordered scan of a bucket's objects or keys. If a server fails, the scan resumes after the last key at another.
+//! A scan of a bucket's objects or keys. If a server fails, the scan resumes after the last key at another.
 
 use super::Connection;
 use bytes::Bytes;
@@ -44,12 +44,17 @@ impl BucketWalk {
     ) -> anyhow::Result<WalkOutcome> {
         loop {
             let (request, mut last, mut taken) = (&self.request, None, Ok(()));
+            let mut context = None;
             let outcome = self.client.converse(async |connection, _| {
                 let mut found = connection.objects(request).await?;
                 loop {
                     match found.next().await {
+                        Ok(Some(part)) if part.objects.is_empty() => {}
                         Ok(Some(part)) => {
-                            last = part.objects.last().map(|object| object.key.clone()).or(last.take());
+                            match part.continuation.filter(|_| request.cover_context.is_some()) {
+                                Some(scanned) => context = Some(scanned),
+                                None => last = part.objects.last().map(|object| object.key.clone()),
+                            }
                             taken = take(part.objects);
                             if taken.is_err() {
                                 return Ok(Some(WalkOutcome::Whole));
@@ -60,7 +65,7 @@ impl BucketWalk {
                             return Ok(Some(WalkOutcome::Throttled));
                         }
                         // The scan made progress, so resume it with a fresh set of attempts.
-                        Err(_) if last.is_some() => return Ok(None),
+                        Err(_) if last.is_some() || context.is_some() => return Ok(None),
                         Err(error) => return Err(error),
                     }
                 }
@@ -68,15 +73,26 @@ impl BucketWalk {
             let outcome = outcome.await;
             taken?;
 
-            if let Some(last) = last {
-                (self.request.start_key, self.request.start_incl) = (last, Some(false));
+            if last.is_some() || context.is_some() {
                 let persistence = RetryPolicy { attempts: ATTEMPTS, despite_refusals: true };
                 self.client = self.client.clone().persisting(persistence);
             }
+            if let Some(last) = last {
+                self.request.start_key = last;
+                self.request.start_incl = Some(false);
+            }
+            self.request.cover_context = context.or(self.request.cover_context.take());
+
             match outcome {
                 Ok(Some(outcome)) => return Ok(outcome),
                 Ok(None) => {}
-                Err(error) if error.is_refusal() => return Ok(WalkOutcome::Refused),
+                Err(error) if error.is_refusal() => match self.request.cover_context.as_deref() {
+                    None => return Ok(WalkOutcome::Refused),
+                    // An earlier release knows only key order.
+                    Some(RpbCSBucketReq::UNORDERED) => self.request.cover_context = None,
+                    // A listing could not tell which keys have been delivered.
+                    Some(_) => return Err(super::gave_up(error)),
+                },
                 Err(error) => return Err(super::gave_up(error)),
             }
         }

@@ -164,6 +164,12 @@ pub struct RpbCSBucketReq {
     pub only_keys: Option<bool>,
 }
 
+impl RpbCSBucketReq {
+    /// Rondel extension: the `cover_context` that asks for the objects in any order. To resume after a response with a
+    /// `continuation`, send that as the `cover_context`. After any other, also start behind its last key.
+    pub const UNORDERED: &'static [u8] = b"unordered:";
+}
+
 /// A batch of objects.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RpbCSBucketResp {

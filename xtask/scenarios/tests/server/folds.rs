@@ -63,6 +63,15 @@ fn request() -> RpbCSBucketReq {
     RpbCSBucketReq { bucket: "b".into(), only_keys: Some(false), ..RpbCSBucketReq::default() }
 }
 
+fn unordered() -> RpbCSBucketReq {
+    RpbCSBucketReq { cover_context: Some(RpbCSBucketReq::UNORDERED.into()), ..request() }
+}
+
+fn sorted(mut objects: Vec<RpbIndexObject>) -> Vec<RpbIndexObject> {
+    objects.sort_by(|one, other| one.key.cmp(&other.key));
+    objects
+}
+
 impl Node {
     async fn set_props(&self, props: serde_json::Value) {
         let change = PropsChange::from_json(&props).unwrap();
@@ -121,6 +130,8 @@ fn a_fold_returns_what_gets_return_and_gets_only_large_objects_and_counters() {
         assert_eq!(by_gets[1].object.content.len(), 2);
         assert_eq!(node.fold(request()).await.unwrap(), (by_gets.clone(), 2));
 
+        assert_eq!(node.fold(unordered()).await.unwrap().0, by_gets, "a scan would miss the counters");
+
         let range = RpbCSBucketReq { start_key: key(10).into(), end_key: Some(key(290).into()), ..request() };
         assert_eq!(node.fold(range).await.unwrap(), (by_gets[10..290].to_vec(), 0));
         let few = RpbCSBucketReq { start_key: key(10).into(), end_key: Some(key(20).into()), ..request() };
@@ -178,17 +189,50 @@ fn a_fold_is_billed_authorized_and_rate_limited_like_gets() {
         assert!(once[0] > KEYS as u64, "{once:?}");
         assert_eq!(node.fold(RpbCSBucketReq { r: Some(2), ..request() }).await.unwrap().1, KEYS);
         assert_eq!(billed().await, once.map(|count| 2 * count));
+        node.fold(unordered()).await.unwrap();
+        assert_eq!(billed().await[0], 2 * once[0] + KEYS as u64);
 
         let limited = Limited::User("guest".into());
         node.access.set_quota(&limited, Quota { requests: Some(20), ..Quota::default() }).await.unwrap();
         settle().await;
         let refusal = node.fold(request()).await.unwrap_err();
         assert!(refusal.contains("20"), "{refusal}");
+        node.fold(unordered()).await.unwrap_err();
 
         node.access.set_quota(&limited, Quota::default()).await.unwrap();
         node.access.revoke(&[Permission::Get], &Target::Any, &guest).await.unwrap();
         settle().await;
         let refusal = node.fold(request()).await.unwrap_err();
         assert!(refusal.starts_with("Security is enabled"), "a guest is told to log in: {refusal}");
+        assert_eq!(node.fold(unordered()).await.unwrap_err(), refusal);
+    });
+}
+
+#[test]
+fn an_unordered_fold_returns_each_object_once_when_it_is_resumed_or_a_node_dies() {
+    run(async |cluster, node| {
+        let who = Principal::default();
+        node.put(1, Content::text("sibling")).await;
+        node.put(2, Content::text("x".repeat(1 << 20))).await;
+        let delete = RpbDelReq { bucket: "b".into(), key: key(4).into(), ..RpbDelReq::default() };
+        node.pb.delete(&who, delete).await.unwrap();
+
+        let (expected, _) = node.fold(request()).await.unwrap();
+        let (scanned, gets) = node.fold(unordered()).await.unwrap();
+        assert_eq!(gets, 1);
+        assert!(scanned != expected && sorted(scanned.clone()) == expected);
+
+        let mut parts = Box::pin(node.pb.objects(&who, unordered()));
+        let first = parts.try_next().await.unwrap().unwrap();
+        let left = &scanned[first.objects.len()..];
+        let resumed = RpbCSBucketReq { cover_context: first.continuation, ..request() };
+        assert!(node.fold(resumed.clone()).await.unwrap().0 == left);
+
+        let left = sorted(left.to_vec());
+        let listed = RpbCSBucketReq { start_key: left[9].key.clone(), start_incl: Some(false), ..resumed };
+        assert!(node.fold(listed).await.unwrap().0 == left[10..]);
+
+        cluster.kill(1);
+        assert!(sorted(parts.map_ok(|part| part.objects).try_concat().await.unwrap()) == left);
     });
 }

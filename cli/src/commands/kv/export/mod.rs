@@ -1,8 +1,7 @@
 //! `rondel kv export`: writes a bucket's objects as JSON Lines or CSV, one record per sibling, with all metadata.
 //! Tombstones are omitted. CRDTs cannot be exported, and cause an error that names an alternative.
 //!
-//! The server streams the objects in key order ([`BucketWalk`]). If it cannot, the export lists the keys and then reads
-//! each object.
+//! The server streams the objects ([`BucketWalk`]). If it cannot, the export lists the keys and then reads each object.
 
 mod writer;
 
@@ -59,6 +58,9 @@ pub(crate) struct Options {
     /// Write CSV instead of JSON Lines [default: if --output ends in .csv]
     #[arg(long)]
     csv: bool,
+    /// Write the objects in any order, which is faster for a large bucket [default: key order]
+    #[arg(long)]
+    unordered: bool,
     /// Number of concurrent reads, for servers that cannot stream objects
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
@@ -154,6 +156,7 @@ async fn write_objects(
         r#type: bucket_type(options.bucket_type.as_ref()),
         r: options.r.map(QuorumArg::to_wire),
         timeout: options.connection.timeout_ms(),
+        cover_context: options.unordered.then_some(Bytes::from_static(RpbCSBucketReq::UNORDERED)),
         // This also reports counters.
         only_keys: Some(false),
         ..RpbCSBucketReq::default()
@@ -400,6 +403,25 @@ mod tests {
         assert_eq!(export(&server), all, "in a stream");
         server.stream_objects(1);
         assert_eq!(export(&server), all, "in streams that break off");
+    }
+
+    #[test]
+    fn an_unordered_export_resumes_from_the_continuation() {
+        let server = TestServer::start_in_background();
+        for key in ["1", "2", "3"] {
+            server.store("b", key, &["v"]);
+        }
+        server.stream_objects(1);
+
+        let words = ["export", "b", "--hosts", &server.address(), "--unordered"];
+        let options = CommandLine::parse_from(words).options;
+        let bucket = Bytes::from("b");
+        let mut out = Vec::new();
+        let exporting = super::export(&options, &bucket, &mut out, Output::new(Format::Json));
+        rt::single_threaded().unwrap().block_on(exporting).unwrap();
+
+        out.retain(u8::is_ascii_digit);
+        assert_eq!(out, b"321");
     }
 
     #[test]
