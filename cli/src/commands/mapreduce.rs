@@ -48,6 +48,9 @@ pub(crate) struct Options {
     /// A file with a whole job in Riak's JSON format, or - for standard input
     #[arg(long, value_name = "FILE")]
     job: Option<PathBuf>,
+    /// Read the objects in any order, which is faster for a large bucket [default: if the results are the same]
+    #[arg(long)]
+    unordered: bool,
     /// Fail if the job takes longer: seconds, or a duration such as 90s or 5m [default: the job's own, or 1h]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     timeout: Option<u64>,
@@ -121,6 +124,9 @@ impl Options {
         }
         if self.timeout.is_some() || job["timeout"].is_null() {
             job["timeout"] = self.timeout.unwrap_or(TIMEOUT_DEFAULT_S).saturating_mul(1_000).into();
+        }
+        if self.unordered {
+            job["ordered"] = false.into();
         }
         // The reports also show that a node is alive while a long job has no results.
         job["progress"] = true.into();

@@ -38,6 +38,8 @@ pub struct Job {
     pub(crate) phases: Vec<Phase>,
     pub(crate) timeout: Duration,
     pub(crate) reports_progress: bool,
+    /// Whether the inputs must be read in order. `None` leaves that to the phases.
+    pub(crate) is_ordered: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -202,7 +204,7 @@ fn parse_except<'a, const N: usize>(
 fn parse(json: &[u8]) -> Result<Job, String> {
     let text: Box<RawValue> = read_json(json)?;
     let (job, [input_text, query]) = parse_except(&text, ["inputs", "query"])?;
-    let job = Fields::of(&job, &["inputs", "query", "timeout", "progress"])?;
+    let job = Fields::of(&job, &["inputs", "query", "timeout", "progress", "ordered"])?;
     let input_text = input_text.ok_or("the field `inputs` is missing")?;
 
     let query = query.ok_or("the field `query` is missing")?;
@@ -220,6 +222,7 @@ fn parse(json: &[u8]) -> Result<Job, String> {
         phases: phases.collect::<Result<_, _>>()?,
         timeout: timeout.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX),
         reports_progress: job.flag("progress")?.unwrap_or(false),
+        is_ordered: job.flag("ordered")?,
     })
 }
 

@@ -59,6 +59,10 @@ impl KeyFilter {
         Parser { is_text: true, steps_left: &mut { STEPS_MAX } }.filter(steps)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn matches(&self, key: &[u8]) -> bool {
         self.0.is_empty() || self.holds(Term::Text(String::from_utf8_lossy(key).into_owned()))
     }

@@ -19,6 +19,7 @@ mod order;
 mod permissions;
 mod phases;
 mod reduce;
+mod scan;
 mod script_bucket;
 mod workers;
 
@@ -38,12 +39,12 @@ use futures_util::{
     future::ready,
     stream::{self, BoxStream},
 };
-use map::{Map, MapRunner};
+use map::{MapRunner, MapStages};
 use permissions::UsedPermissions;
 use phases::Execution;
 use rondel_access::{Denied, Permission};
-use rondel_core::{Cluster, env::BoxFuture, pipe::StageHandle};
-use rondel_kv::{Bucket, Client, KvVnode};
+use rondel_core::{Cluster, env::BoxFuture};
+use rondel_kv::{Bucket, Client};
 use rondel_search::{
     Search,
     scheduler::{ClientId, Scheduler},
@@ -93,7 +94,7 @@ pub struct MapReduce {
     cluster: Cluster,
     client: Client,
     scripts: Scripts,
-    stage: StageHandle<KvVnode, Map>,
+    stages: MapStages,
     jobs: Jobs,
     scheduler: Scheduler,
     search: Option<Search>,
@@ -104,9 +105,9 @@ impl MapReduce {
     #[must_use]
     pub fn new(cluster: &Cluster, client: Client, scripts: Scripts) -> Self {
         let scheduler = Scheduler::new(cluster.env(), cluster.job_threads().count());
-        let stage = MapRunner::register(cluster, &scripts, &scheduler);
+        let stages = MapRunner::register(cluster, &scripts, &scheduler);
         let jobs = Jobs::new(cluster.env(), scripts.metrics().clone());
-        Self { cluster: cluster.clone(), client, scripts, stage, jobs, scheduler, search: None }
+        Self { cluster: cluster.clone(), client, scripts, stages, jobs, scheduler, search: None }
     }
 
     /// Lets jobs take their inputs from a full-text search. By default such jobs are refused.
@@ -114,8 +115,8 @@ impl MapReduce {
     pub fn with_search(self, search: Search) -> Self {
         // A client has one share for its jobs and searches together.
         let scheduler = search.scheduler().clone();
-        let stage = MapRunner::register(&self.cluster, &self.scripts, &scheduler);
-        Self { stage, scheduler, search: Some(search), ..self }
+        let stages = MapRunner::register(&self.cluster, &self.scripts, &scheduler);
+        Self { stages, scheduler, search: Some(search), ..self }
     }
 
     /// Returns the jobs that this node coordinates.

@@ -36,6 +36,21 @@ pub(crate) struct Map {
     pub(crate) arg: String,
 }
 
+/// A first phase that reads its bucket in storage order. An output is a number of live objects, and their values as in
+/// [`Map`]. Its id must change whenever that of [`Map`] does.
+#[message(id = 4, reply = (u64, Vec<u8>), released = none)]
+pub(crate) struct MapScanned {
+    pub(crate) map: Map,
+    pub(crate) keeps_siblings: bool,
+}
+
+/// The stages of map phases on this node.
+#[derive(Clone)]
+pub(crate) struct MapStages {
+    pub(crate) by_key: StageHandle<KvVnode, Map>,
+    pub(crate) scanned: StageHandle<KvVnode, MapScanned>,
+}
+
 #[wire(released = none)]
 pub(crate) enum MapFunction {
     Identity,
@@ -101,6 +116,7 @@ fn path(arg: &Value) -> &[Value] {
     arg.as_array().map_or(std::slice::from_ref(arg), Vec::as_slice)
 }
 
+#[derive(Clone)]
 pub(crate) struct MapRunner {
     env: Env,
     scripts: Scripts,
@@ -117,15 +133,37 @@ struct Subject {
 }
 
 impl MapRunner {
-    /// Registers the stage on this node, in place of any earlier runner.
-    pub(crate) fn register(
-        cluster: &Cluster,
-        scripts: &Scripts,
-        scheduler: &Scheduler,
-    ) -> StageHandle<KvVnode, Map> {
+    /// Registers the stages on this node, in place of any earlier runners.
+    pub(crate) fn register(cluster: &Cluster, scripts: &Scripts, scheduler: &Scheduler) -> MapStages {
         let runner =
             Self { env: cluster.env().clone(), scripts: scripts.clone(), scheduler: scheduler.clone() };
-        cluster.service::<KvVnode>().stage_with(runner)
+        let service = cluster.service::<KvVnode>();
+        MapStages {
+            by_key: service.stage_with(runner.clone()),
+            scanned: service.stage_with(ScanRunner(runner)),
+        }
+    }
+
+    fn subjects(
+        &self,
+        inputs: &[Loaded<Object>],
+        context: impl Fn(&Loaded<Object>) -> Option<KeyContext>,
+    ) -> Result<Vec<Subject>, Refusal> {
+        let now_ms = self.env.unix_ms();
+        let subjects = yielding(inputs).map(|input| Subject::of(input, context(input)?, now_ms));
+        subjects
+            .collect::<Option<_>>()
+            .ok_or_else(|| Refusal::Because("an input of the phase is malformed".into()))
+    }
+
+    /// Returns the outputs of the first subjects.
+    async fn outputs(&self, map: Map, subjects: Vec<Subject>) -> Result<Vec<Vec<u8>>, Refusal> {
+        if let MapFunction::Script(code) = &map.function {
+            return self.call(&map, code, &subjects).await;
+        }
+
+        let outputs = self.scheduler.run(JobId(map.job).client(), move || run_built_in(&map, &subjects));
+        outputs.await.map_err(|lost| Refusal::Because(lost.to_string()))?
     }
 
     /// Calls a script for the objects that exist, and returns the outputs of the first subjects.
@@ -159,17 +197,41 @@ impl StageRunner<KvVnode> for MapRunner {
     type Stage = Map;
 
     async fn run(&self, map: &Msg<Map>, inputs: &[Loaded<Object>]) -> Result<Vec<Vec<u8>>, Refusal> {
-        let (map, now_ms) = (map.to_owned(), self.env.unix_ms());
-        let subjects = yielding(inputs).map(|input| Subject::of(input, now_ms)).collect::<Option<Vec<_>>>();
-        let subjects =
-            subjects.ok_or_else(|| Refusal::Because("an input of the phase is malformed".into()))?;
-        if let MapFunction::Script(code) = &map.function {
-            return self.call(&map, code, &subjects).await;
-        }
-
-        let outputs = self.scheduler.run(JobId(map.job).client(), move || run_built_in(&map, &subjects));
-        outputs.await.map_err(|lost| Refusal::Because(lost.to_string()))?
+        let context =
+            |input: &Loaded<Object>| Some(Msg::<KeyContext>::from_bytes(input.data.clone()).ok()?.to_owned());
+        self.outputs(map.to_owned(), self.subjects(inputs, context)?).await
     }
+}
+
+struct ScanRunner(MapRunner);
+
+impl StageRunner<KvVnode> for ScanRunner {
+    type Stage = MapScanned;
+
+    async fn run(
+        &self,
+        stage: &Msg<MapScanned>,
+        inputs: &[Loaded<Object>],
+    ) -> Result<Vec<(u64, Vec<u8>)>, Refusal> {
+        let MapScanned { map, keeps_siblings } = stage.to_owned();
+        let context = KeyContext { keeps_siblings, is_listed: true, data: None, included: None };
+        let subjects = self.0.subjects(inputs, |_| Some(context.clone()))?;
+
+        let counts: Vec<u64> = subjects.iter().map(|subject| subject.exists().into()).collect();
+        Ok(counts.into_iter().zip(self.0.outputs(map, subjects).await?).collect())
+    }
+
+    fn combine(&self, _: &Msg<MapScanned>, outputs: Vec<(u64, Vec<u8>)>) -> Vec<(u64, Vec<u8>)> {
+        let (objects, values) = join_scanned(&outputs);
+        vec![(objects, values.elements().to_vec())]
+    }
+}
+
+/// Adds up outputs of [`MapScanned`].
+pub(crate) fn join_scanned(outputs: &[(u64, Vec<u8>)]) -> (u64, Values) {
+    let mut values = Values::default();
+    outputs.iter().for_each(|(_, elements)| values.extend(elements));
+    (outputs.iter().map(|(objects, _)| objects).sum(), values)
 }
 
 /// Returns the outputs of a built-in function for the first subjects.
@@ -198,9 +260,8 @@ fn yielding<T>(items: &[T]) -> impl Iterator<Item = &T> {
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 impl Subject {
-    fn of(input: &Loaded<Object>, now_ms: u64) -> Option<Self> {
-        let context = Msg::<KeyContext>::from_bytes(input.data.clone()).ok()?;
-        let KeyContext { keeps_siblings, is_listed, data, included } = context.to_owned();
+    fn of(input: &Loaded<Object>, context: KeyContext, now_ms: u64) -> Option<Self> {
+        let KeyContext { keeps_siblings, is_listed, data, included } = context;
         let stored =
             || input.item.as_ref().and_then(|item| Fetched::from_object(item, now_ms, keeps_siblings)).into();
         Some(Self {

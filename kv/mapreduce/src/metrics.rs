@@ -6,6 +6,7 @@ const JOBS: &str = "rondel_mapreduce_jobs_total";
 const JOBS_RUNNING: &str = "rondel_mapreduce_jobs_running";
 const JOBS_WAITING: &str = "rondel_mapreduce_jobs_waiting";
 const KEYS: &str = "rondel_mapreduce_keys_total";
+const SCANNED_KEYS: &str = "rondel_mapreduce_scanned_keys_total";
 const WORKERS_STARTED: &str = "rondel_script_workers_started_total";
 const WORKERS_LOST: &str = "rondel_script_workers_lost_total";
 const HOOK_CALLS: &str = "rondel_script_hook_calls_total";
@@ -21,6 +22,7 @@ pub(crate) struct Metrics {
     pub(crate) jobs_running: Gauge,
     pub(crate) jobs_waiting: Gauge,
     pub(crate) keys: Counter,
+    pub(crate) scanned_keys: Counter,
     pub(crate) workers_started: Counter,
     pub(crate) workers_lost: Counter,
     pub(crate) hooks_ok: Counter,
@@ -45,6 +47,10 @@ impl Metrics {
             describe_gauge!(JOBS_RUNNING, "MapReduce jobs that this node is coordinating");
             describe_gauge!(JOBS_WAITING, "MapReduce jobs that wait for others to end");
             describe_counter!(KEYS, "Input keys of the jobs that this node has coordinated");
+            describe_counter!(
+                SCANNED_KEYS,
+                "Input keys that were read in storage order instead of looked up"
+            );
             describe_counter!(WORKERS_STARTED, "Worker processes that were started for scripts");
             describe_counter!(
                 WORKERS_LOST,
@@ -61,6 +67,7 @@ impl Metrics {
                 jobs_running: gauge!(JOBS_RUNNING),
                 jobs_waiting: gauge!(JOBS_WAITING),
                 keys: counter!(KEYS),
+                scanned_keys: counter!(SCANNED_KEYS),
                 workers_started: counter!(WORKERS_STARTED),
                 workers_lost: counter!(WORKERS_LOST),
                 hooks_ok: counter!(HOOK_CALLS, "outcome" => "ok"),

@@ -51,7 +51,10 @@ pub(crate) fn unquoted(value: &RawValue) -> Cow<'_, str> {
 #[derive(Default)]
 pub(crate) struct Sum {
     integers: BigInt,
-    floats: Option<f64>,
+    floats: f64,
+    /// What rounding has taken from `floats`.
+    compensation: f64,
+    has_float: bool,
     has_number: bool,
     has_missing_value: bool,
 }
@@ -69,7 +72,7 @@ impl Sum {
         self.has_number |= number.is_some();
         match number {
             Some(Number { integer: Some(integer), .. }) => self.integers += integer,
-            Some(Number { nearest, .. }) => *self.floats.get_or_insert(0.0) += nearest,
+            Some(Number { nearest, .. }) => self.add_float(nearest),
             None if MISSING.iter().any(|marker| marker.eq_ignore_ascii_case(text.trim())) => {
                 self.has_missing_value = true
             }
@@ -81,6 +84,17 @@ impl Sum {
     pub(crate) fn add_integer(&mut self, integer: i128) {
         self.integers += integer;
         self.has_number = true;
+    }
+
+    /// Neumaier's compensated summation. Without it, the last digits would vary with the order of a scan.
+    fn add_float(&mut self, term: f64) {
+        let sum = self.floats + term;
+        self.compensation += match self.floats.abs() >= term.abs() {
+            true => (self.floats - sum) + term,
+            false => (term - sum) + self.floats,
+        };
+        self.floats = sum;
+        self.has_float = true;
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
@@ -95,7 +109,10 @@ impl Serialize for Sum {
         }
 
         let digits = self.integers.to_string();
-        match self.floats.map(|floats| floats + digits.parse().unwrap_or(f64::INFINITY)) {
+        match self
+            .has_float
+            .then(|| self.floats + self.compensation + digits.parse().unwrap_or(f64::INFINITY))
+        {
             None => RawValue::from_string(digits).map_err(S::Error::custom)?.serialize(out),
             Some(sum) if sum.is_finite() => out.serialize_f64(sum),
             Some(_) => Err(S::Error::custom("the sum overflows")),

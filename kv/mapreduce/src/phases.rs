@@ -11,11 +11,12 @@ use crate::{
     workers::Invocation,
 };
 use futures_util::{
-    StreamExt as _, TryStreamExt as _,
+    FutureExt as _, StreamExt as _, TryStreamExt as _,
     future::ready,
     stream::{self, BoxStream},
 };
 use rondel_access::Permission::Get;
+use rondel_core::env::BoxFuture;
 use rondel_kv::GetOptions;
 use rondel_script::CODE_BYTES_MAX;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -34,12 +35,12 @@ pub(crate) struct Execution {
 }
 
 /// Some inputs of a phase.
-enum Page {
+pub(crate) enum Page {
     Keys(Vec<Key>),
     Values(Values),
 }
 
-type Flow<T> = BoxStream<'static, Result<T, JobError>>;
+pub(crate) type Flow<T> = BoxStream<'static, Result<T, JobError>>;
 
 impl Page {
     fn into_values(self) -> Values {
@@ -55,18 +56,10 @@ impl Page {
 }
 
 impl Execution {
-    pub(crate) async fn run(self: Arc<Self>, Job { inputs, phases, .. }: Job) -> Result<(), JobError> {
-        let execution = self.clone();
-        let keys = self.keys(inputs).and_then(move |keys| {
-            execution.progress.keys.fetch_add(keys.len() as u64, Relaxed);
-            execution.node.scripts.metrics().keys.increment(keys.len() as u64);
-            let turn = execution.requester.turn();
-            async move {
-                turn.await;
-                Ok(Page::Keys(keys))
-            }
-        });
-        let mut flow: Flow<Page> = keys.boxed();
+    pub(crate) async fn run(self: Arc<Self>, job: Job) -> Result<(), JobError> {
+        let mut to_scan = job.bucket_to_scan().cloned();
+        let Job { inputs, phases, .. } = job;
+        let mut flow = self.admit_pages(self.keys(inputs));
         if phases.is_empty() {
             flow = self.outputs(0, true, flow.map_ok(Page::into_values).boxed());
         }
@@ -74,11 +67,19 @@ impl Execution {
         // No input is read before all functions have compiled, since the streams are lazy.
         for (number, Phase { work, arg, keep }) in (0..).zip(phases) {
             let is_field = matches!(work, Work::Map(MapFunction::Field));
+            let scanned = to_scan.take();
+            let map = |function, arg, inputs| {
+                let map = Map { job: self.id.0, phase: number, now_ms: self.now_ms, function, arg };
+                match scanned {
+                    Some(bucket) => self.map_bucket(bucket, map),
+                    None => self.map(&map, inputs),
+                }
+            };
             let outputs = match work {
-                Work::Map(function) => self.map(number, function, arg, flow),
+                Work::Map(function) => map(function, arg, flow),
                 Work::MapScript(source) => {
                     let (code, _) = self.compile(number, source, &arg).await?;
-                    self.map(number, MapFunction::Script(code), arg, flow)
+                    map(MapFunction::Script(code), arg, flow)
                 }
                 Work::Reduce(BuiltInReduce::CountInputs) if follows_field => {
                     self.reduce(number, Reducer::built_in(BuiltInReduce::CountFields), flow)
@@ -95,6 +96,19 @@ impl Execution {
             follows_field = is_field;
         }
         flow.try_for_each(|_| ready(Ok(()))).await
+    }
+
+    /// Passes each page of input keys through [`Self::admit`].
+    pub(crate) fn admit_pages(self: &Arc<Self>, pages: Flow<Vec<Key>>) -> Flow<Page> {
+        let execution = self.clone();
+        pages.and_then(move |keys| execution.admit(keys.len() as u64).map(|()| Ok(Page::Keys(keys)))).boxed()
+    }
+
+    /// Counts input keys, and waits until the node has capacity for the client's next page.
+    pub(crate) fn admit(&self, keys: u64) -> BoxFuture {
+        self.progress.keys.fetch_add(keys, Relaxed);
+        self.node.scripts.metrics().keys.increment(keys);
+        self.requester.turn()
     }
 
     /// Runs a computation within the client's fair share.
@@ -140,13 +154,8 @@ impl Execution {
         Ok((code, invocation))
     }
 
-    fn map(
-        self: &Arc<Self>,
-        phase: u32,
-        function: MapFunction,
-        arg: String,
-        inputs: Flow<Page>,
-    ) -> Flow<Values> {
+    pub(crate) fn map(self: &Arc<Self>, map: &Map, inputs: Flow<Page>) -> Flow<Values> {
+        let phase = map.phase;
         let execution = self.clone();
         let inputs = inputs.and_then(move |page| {
             let execution = execution.clone();
@@ -160,13 +169,12 @@ impl Execution {
                 execution.pipe_inputs(keys)
             }
         });
-        let map = Map { job: self.id.0, phase, now_ms: self.now_ms, function, arg };
         let joined = |outputs: Vec<Vec<u8>>| {
             let mut values = Values::default();
             outputs.iter().for_each(|output| values.extend(output));
             values
         };
-        self.node.stage.pipe(inputs.try_flatten(), &map).map_ok(joined).boxed()
+        self.node.stages.by_key.pipe(inputs.try_flatten(), map).map_ok(joined).boxed()
     }
 
     /// Sends a phase's outputs to the client if it is kept, and passes them on.

@@ -6,6 +6,7 @@ mod faults;
 mod hooks;
 mod jobs;
 mod owners;
+mod scans;
 
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use metrics::NoopRecorder;
