@@ -40,7 +40,8 @@ fn a_job_sees_each_acknowledged_object_once() {
         simulate(seed, NODES, async |cluster, node| {
             let (control, is_over) = (cluster.control(), Cell::new(false));
             // The writer repeats a key until it is acknowledged, so the keys below this count exist.
-            let acknowledged = Cell::new(0_u64);
+            let is_ordered = seed % 2 == 0;
+            let acknowledged = Cell::new(if is_ordered { 0 } else { scans::fill(&node, "b").await });
             let write = async {
                 while !is_over.get() {
                     let (key, options) = (acknowledged.get().to_string(), PutOptions::default());
@@ -51,7 +52,7 @@ fn a_job_sees_each_acknowledged_object_once() {
                 }
             };
             let count = async {
-                let job = json!({ "inputs": "b", "query": [{ "map": { "source": "(v) => [+v.key]" } }] });
+                let job = json!({ "inputs": "b", "ordered": is_ordered, "query": [{ "map": { "source": "(v) => [+v.key]" } }] });
                 let mut outcomes = [0, 0];
                 while !is_over.get() {
                     let before = acknowledged.get();
