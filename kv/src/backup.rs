@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rondel_core::{
     message,
     proto::Msg,
-    request::{RequestError, Rows},
+    request::{EncodedRows, RequestError, Rows, ScanPlan},
     vnode::Scan,
 };
 
@@ -23,6 +23,10 @@ pub struct Whole {
 impl Scan<KvVnode> for Whole {
     fn row(query: &Msg<Self>, _: &[u8], item: &Msg<Object>) -> Option<Object> {
         (latest(item).0 >> 16 >= query.since_ms.to_native()).then(|| item.to_owned())
+    }
+
+    fn written_since_ms(query: &Msg<Self>) -> u64 {
+        query.since_ms.to_native()
     }
 }
 
@@ -50,5 +54,13 @@ impl Client {
     /// [`RequestError`]: this node can't start the scan.
     pub fn whole_objects(&self, n: u8, since_ms: u64) -> Result<WholeObjects, RequestError> {
         Ok(WholeObjects(self.service.scan_of(n, &Whole { since_ms })?))
+    }
+
+    /// As [`Client::whole_objects`], for the objects that `plan` covers.
+    ///
+    /// # Errors
+    /// As [`ScanPlan::start`].
+    pub fn whole_objects_in(&self, plan: ScanPlan, since_ms: u64) -> Result<EncodedRows, RequestError> {
+        plan.start(&self.service, &Whole { since_ms })
     }
 }

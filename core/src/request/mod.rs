@@ -43,6 +43,7 @@ pub use crate::{quorum::Achieved, store::Total};
 pub use calls::{ReadCall, Sent};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
 pub use query::{Candidate, CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX};
+pub use scan::plan::{EncodedRows, ScanPlan};
 pub use watch::Watch;
 
 /// The earlier name of [`ReadCall`].

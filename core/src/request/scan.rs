@@ -5,11 +5,15 @@
 //! owners that are up answer. Their rows are merged in ring order, and a quorum read resolves any disagreement. An
 //! owner with a lost range contributes its remaining rows alongside a complete owner.
 //!
+//! A [`ScanPlan`] may have several replication factors. Each gets its own cover. An owner is read once for all covers
+//! that include it, and counts only for their rows.
+//!
 //! After a ring split, the scan of a partition resumes by position and continues through the partition's children.
 //!
 //! Pages stream with back-pressure. Anything that can't be read, even one row, is an error in the stream and never a
 //! silent omission. The error for a corrupt row names its key, and the other rows of its partition follow.
 
+pub(super) mod plan;
 mod quorum_read;
 pub(crate) mod stored;
 
@@ -31,12 +35,13 @@ use crate::{
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use plan::ScanPlan;
 use rondel_proto::{
     frame::{Head, flags},
     id::{NodeId, Position, Ver},
 };
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -57,6 +62,9 @@ const READ_AT_ONCE: usize = 32;
 /// A result row: its key and the encoded reply.
 pub(crate) type RawRow = (Bytes, Bytes);
 
+/// Rows, or the reason why some are missing.
+type RawPage = Result<Vec<RawRow>, RequestError>;
+
 /// The progress of a scan in a partition: the last row examined.
 type Cursor = Option<(Position, Bytes)>;
 
@@ -65,6 +73,10 @@ type Located<'a> = (&'a Topology, Partition);
 
 /// The retry state of one partition.
 struct Tried {
+    /// The replication factors that have not been given up.
+    n_vals: BTreeSet<u8>,
+    /// The lowest of those that the last failure has affected.
+    failed_n: Option<u8>,
     unfit: Unfit,
     /// The timeout for one owner while another could answer instead.
     patience: Duration,
@@ -110,12 +122,32 @@ struct Page {
 /// The rows of one owner, page by page.
 struct OwnerWalk {
     node: NodeId,
-    slots: u16,
+    /// The replication factors for which the owner answers, each with its slots.
+    slots: BTreeMap<u8, u16>,
+    /// The timeout for a page.
+    patience: Duration,
+    /// Whether a retry should do without this owner after any failure.
+    is_replaceable: bool,
     rows: VecDeque<ScannedRow>,
     reached: Cursor,
     end: bool,
     /// The owner has a lost range in the partition, and returns only its remaining rows.
     partial: bool,
+}
+
+impl OwnerWalk {
+    fn new(node: NodeId, reached: Cursor) -> Self {
+        Self {
+            node,
+            slots: BTreeMap::new(),
+            patience: PATIENCE,
+            is_replaceable: false,
+            rows: VecDeque::new(),
+            reached,
+            end: false,
+            partial: false,
+        }
+    }
 }
 
 /// Starts a scan, and returns the channel of its pages. A partition that can't be read yields an error.
@@ -125,31 +157,14 @@ pub(crate) fn start(
     (service, n): (usize, u8),
     message: u16,
     query: Bytes,
-) -> mpsc::Receiver<Result<Vec<RawRow>, RequestError>> {
-    let (sender, pages) = mpsc::channel(PAGES_AHEAD);
-    let scan = Arc::new(Scan {
-        shared: shared.clone(),
-        topology: Mutex::new(topology.clone()),
-        ahead: Mutex::default(),
-        service,
-        n,
-        message,
-        query,
-    });
-    shared.env.spawn("scan", async move {
-        let partitions: Vec<Partition> = scan.topology().placement().iter().map(|(at, _)| at).collect();
-        stream::iter(partitions)
-            .for_each_concurrent(PARTITIONS_AT_ONCE, |partition| {
-                let (scan, sender) = (scan.clone(), sender.clone());
-                async move { scan.range(partition, sender).await }
-            })
-            .await;
-        if message == stored::MESSAGE {
-            // No other page is empty. A closed channel could also mean that this task has panicked or was aborted.
-            let _ = sender.send(Ok(Vec::new())).await;
-        }
-    });
-    pages
+) -> mpsc::Receiver<RawPage> {
+    let plan = ScanPlan::new([n].into(), move |_| Some(n));
+    Scan::new(shared, topology, service, plan, message, query).spawn(message == stored::MESSAGE)
+}
+
+/// The error for a channel that has closed before the end marker.
+fn aborted() -> RequestError {
+    RequestError::NotServing("its scan was aborted: see the node's log".into())
 }
 
 struct Scan {
@@ -158,18 +173,56 @@ struct Scan {
     /// The last node that refused a page for a stale partition version.
     ahead: Mutex<Option<NodeId>>,
     service: usize,
-    /// The minimum replication factor of the scanned items.
-    n: u8,
+    plan: ScanPlan,
     message: u16,
     query: Bytes,
 }
 
 impl Scan {
-    /// Scans the positions of a partition of the ring at the scan's start.
-    async fn range(&self, range: Partition, sender: mpsc::Sender<Result<Vec<RawRow>, RequestError>>) {
+    fn new(
+        shared: &Arc<Shared>,
+        topology: &Arc<Topology>,
+        service: usize,
+        plan: ScanPlan,
+        message: u16,
+        query: Bytes,
+    ) -> Self {
+        let topology = Mutex::new(topology.clone());
+        Self { shared: shared.clone(), topology, ahead: Mutex::default(), service, plan, message, query }
+    }
+
+    /// Runs the scan in a task. With `marks_end`, an empty page follows the last.
+    fn spawn(self, marks_end: bool) -> mpsc::Receiver<RawPage> {
+        let (sender, pages) = mpsc::channel(PAGES_AHEAD);
+        let env = self.shared.env.clone();
+        env.spawn("scan", async move {
+            let ranges: Vec<Partition> = match self.plan.range {
+                Some(range) => vec![range],
+                None => self.topology().placement().iter().map(|(at, _)| at).collect(),
+            };
+            stream::iter(ranges)
+                .for_each_concurrent(PARTITIONS_AT_ONCE, |range| self.range(range, sender.clone()))
+                .await;
+
+            if marks_end {
+                // No other page is empty. A closed channel could also mean that this task has panicked or was aborted.
+                let _ = sender.send(Ok(Vec::new())).await;
+            }
+        });
+        pages
+    }
+
+    fn first_cursor(&self) -> Cursor {
+        let position = self.shared.master.services[self.service].position;
+        self.plan.after.clone().map(|key| (position(&key), key))
+    }
+
+    /// Scans the positions of a partition of the current ring, or of a smaller one.
+    async fn range(&self, range: Partition, sender: mpsc::Sender<RawPage>) {
+        let mut after = self.first_cursor();
         let mut next = Some(range.first());
         while let Some(first) = next.filter(|first| *first <= range.last() && !sender.is_closed()) {
-            match self.partition(first, &sender).await {
+            match self.partition(first, after.take(), &sender).await {
                 // After a split, the scanned partition is only one child of the range, and the others follow.
                 Ok(scanned) => next = scanned.end(),
                 Err(error) => return drop(sender.send(Err(error)).await),
@@ -177,15 +230,22 @@ impl Scan {
         }
     }
 
-    /// Scans from `first` to the end of a partition, and returns that partition. After a split it is the child with the
-    /// last returned row.
+    /// Scans from `given`, or else from `first`, to the end of a partition, and returns that partition. After a split it is
+    /// the child with the last returned row.
     async fn partition(
         &self,
         first: Position,
-        sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
+        mut given: Cursor,
+        sender: &mpsc::Sender<RawPage>,
     ) -> Result<Partition, RequestError> {
-        let (mut given, env): (Cursor, _) = (None, &self.shared.env);
-        let mut tried = Tried { unfit: Unfit::new(), patience: PATIENCE, store_failure: None };
+        let env = &self.shared.env;
+        let mut tried = Tried {
+            n_vals: self.plan.n_vals.clone(),
+            failed_n: None,
+            unfit: Unfit::new(),
+            patience: PATIENCE,
+            store_failure: None,
+        };
         let (mut reached, mut passes_by) = (None, env.now() + PASSING_MAX);
         // Each retry resumes after the last row returned.
         loop {
@@ -212,7 +272,11 @@ impl Scan {
                 None => may_pass(&failure) && env.now() < passes_by,
             };
             if !goes_on {
-                return Err(RequestError::Uncovered { partition: partition.index(), failure });
+                let Some(n) = tried.failed_n.take().filter(|n| (self.plan.may_omit)(*n)) else {
+                    return Err(RequestError::Uncovered { partition: partition.index(), failure });
+                };
+                tried.n_vals.remove(&n);
+                passes_by = env.now() + PASSING_MAX;
             }
             env.sleep(LOOK_AGAIN).await;
         }
@@ -230,24 +294,48 @@ impl Scan {
         (topology, partition): Located<'_>,
         tried: &mut Tried,
         given: &mut Cursor,
-        sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
+        sender: &mpsc::Sender<RawPage>,
     ) -> Result<Walked, Failure> {
-        let of = (self.service, self.n);
+        let mut walks: Vec<OwnerWalk> = Vec::new();
+        for n in tried.n_vals.clone() {
+            let Cover { owners, one_is_enough } = self.cover((topology, partition), n, tried).await?;
+            let patience = if owners.len() > 1 { tried.patience } else { PAGE_DEADLINE };
+            // One owner would not reveal the stored rows that have fewer replicas.
+            let asked = if one_is_enough && self.message != stored::MESSAGE { &owners[..1] } else { &owners };
+
+            for &(node, slots) in asked {
+                let index = walks.iter().position(|walk| walk.node == node).unwrap_or_else(|| {
+                    walks.push(OwnerWalk::new(node, given.clone()));
+                    walks.len() - 1
+                });
+                let walk = &mut walks[index];
+                walk.slots.insert(n, slots);
+                walk.patience = walk.patience.max(patience);
+                walk.is_replaceable |= asked.len() == 1 || self.is_of_registers();
+            }
+        }
+
+        self.walk((topology, partition), walks, tried, given, sender).await
+    }
+
+    async fn cover(
+        &self,
+        (topology, partition): Located<'_>,
+        n: u8,
+        tried: &mut Tried,
+    ) -> Result<Cover, Failure> {
+        let of = (self.service, n);
         let cover = if self.is_of_registers() {
             MajorityCovers::look(&self.shared, topology, of, &[partition], &tried.unfit).await.of(partition)
         } else {
             Covers::look(&self.shared, topology, of, &[partition], &tried.unfit).await.of(partition)
         };
-        if cover.is_err() {
-            tried.unfit.clear();
-        }
-        let Cover { owners, one_is_enough } =
-            cover.map_err(|why| tried.store_failure.take().unwrap_or(why))?;
 
-        let patience = if owners.len() > 1 { tried.patience } else { PAGE_DEADLINE };
-        // One owner would not reveal the stored rows that have fewer replicas.
-        let asked = if one_is_enough && self.message != stored::MESSAGE { &owners[..1] } else { &owners };
-        self.walk((topology, partition), asked, patience, tried, given, sender).await
+        cover.map_err(|why| {
+            tried.unfit.clear();
+            tried.failed_n = Some(n);
+            tried.store_failure.take().unwrap_or(why)
+        })
     }
 
     fn is_of_registers(&self) -> bool {
@@ -265,81 +353,82 @@ impl Scan {
         known.clone()
     }
 
-    /// Merges the rows of `owners`, starting after `given`. Fails if any owner fails, since it may hold rows that the
+    /// Merges the rows of the owners, starting after `given`. Fails if any owner fails, since it may hold rows that the
     /// others lack.
     async fn walk(
         &self,
         partition: Located<'_>,
-        owners: &[(NodeId, u16)],
-        patience: Duration,
+        mut walks: Vec<OwnerWalk>,
         tried: &mut Tried,
         given: &mut Cursor,
-        sender: &mpsc::Sender<Result<Vec<RawRow>, RequestError>>,
+        sender: &mpsc::Sender<RawPage>,
     ) -> Result<Walked, Failure> {
-        let walk = |&(node, slots): &(NodeId, u16)| OwnerWalk {
-            node,
-            slots,
-            rows: VecDeque::new(),
-            reached: given.clone(),
-            end: false,
-            partial: false,
-        };
-        let mut walks: Vec<OwnerWalk> = owners.iter().map(walk).collect();
         loop {
             if sender.is_closed() {
                 return Ok(Walked::ReaderGone);
             }
             for index in 0..walks.len() {
                 while walks[index].rows.is_empty() && !walks[index].end {
-                    let page = self.next_page(partition, &mut walks, index, patience).await;
+                    let page = self.next_page(partition, &mut walks, index).await;
                     page.inspect_err(|failure| {
-                        let is_replaceable = owners.len() == 1 || self.is_of_registers();
-                        tried.note(owners[index].0, partition.1, failure, is_replaceable);
+                        let walk = &walks[index];
+                        tried.failed_n = walk.slots.keys().next().copied();
+                        tried.note(walk.node, partition.1, failure, walk.is_replaceable);
                     })?;
                 }
             }
-            let rows = merge(&mut walks);
-            let Some(last) = rows.last().map(|row| row.at.clone()) else { return Ok(Walked::ToTheEnd) };
-
-            let (rows, corrupt_keys) = self.resolve(rows).await?;
-            if !rows.is_empty() && sender.send(Ok(rows)).await.is_err() {
-                return Ok(Walked::ReaderGone);
+            let (rows, last) = merge(&mut walks, &*self.plan.n_of);
+            if last.is_none() {
+                return Ok(Walked::ToTheEnd);
             }
-            for key in corrupt_keys {
-                if sender.send(Err(RequestError::corrupt_row(partition.1.index(), &key))).await.is_err() {
+
+            for page in self.resolve(partition.1, rows, tried).await? {
+                if sender.send(page).await.is_err() {
                     return Ok(Walked::ReaderGone);
                 }
             }
-            *given = Some(last);
+            *given = last;
         }
     }
 
-    /// Resolves the rows without an agreed reply by quorum reads. Returns the results, and the keys of corrupt rows.
-    async fn resolve(&self, rows: Vec<MergedRow>) -> Result<(Vec<RawRow>, Vec<Bytes>), Failure> {
-        let replies = stream::iter(rows).map(async |MergedRow { at: (position, key), reply, disputed }| {
-            let reply = match reply {
-                None if self.message == stored::MESSAGE => {
-                    self.reconcile(position, &key, disputed).await.map(Some)
+    /// Resolves the rows without an agreed reply by quorum reads. Returns the results in order, with an error in place of
+    /// each corrupt row.
+    async fn resolve(
+        &self,
+        partition: Partition,
+        rows: Vec<MergedRow>,
+        tried: &mut Tried,
+    ) -> Result<Vec<RawPage>, Failure> {
+        let replies =
+            stream::iter(rows).map(async |MergedRow { at: (position, key), n, reply, disputed }| {
+                let reply = match reply {
+                    None if self.message == stored::MESSAGE => {
+                        self.reconcile(position, &key, n, disputed).await.map(Some)
+                    }
+                    Some(reply) => Ok(Some(reply)),
+                    None => self.read(position, &key, n).await,
+                };
+                match reply {
+                    Err(failure) if failure.code != FailureCode::Corrupt => Err((n, failure)),
+                    reply => Ok((key, reply)),
                 }
-                Some(reply) => Ok(Some(reply)),
-                None => self.read(position, &key).await,
-            };
-            match reply {
-                Err(failure) if failure.code != FailureCode::Corrupt => Err(failure),
-                reply => Ok((key, reply)),
-            }
-        });
-        let replies: Vec<_> = replies.buffered(READ_AT_ONCE).try_collect().await?;
+            });
+        let replies: Vec<_> =
+            replies.buffered(READ_AT_ONCE).try_collect().await.map_err(|(n, failure)| {
+                tried.failed_n = Some(n);
+                failure
+            })?;
 
-        let mut resolved = Vec::with_capacity(replies.len());
-        let mut corrupt_keys = Vec::new();
+        let mut pages: Vec<RawPage> = Vec::new();
         for (key, reply) in replies {
-            match reply {
-                Ok(reply) => resolved.extend(reply.map(|reply| (key, reply))),
-                Err(_) => corrupt_keys.push(key),
+            match (reply, pages.last_mut()) {
+                (Ok(None), _) => {}
+                (Ok(Some(reply)), Some(Ok(page))) => page.push((key, reply)),
+                (Ok(Some(reply)), _) => pages.push(Ok(vec![(key, reply)])),
+                (Err(_), _) => pages.push(Err(RequestError::corrupt_row(partition.index(), &key))),
             }
         }
-        Ok((resolved, corrupt_keys))
+        Ok(pages)
     }
 
     /// Fetches an owner's next page. An owner with a lost range may return partial results while another is complete.
@@ -348,14 +437,17 @@ impl Scan {
         partition: Located<'_>,
         walks: &mut [OwnerWalk],
         index: usize,
-        patience: Duration,
     ) -> Result<(), Failure> {
         let started = self.shared.env.now();
-        let mut page = self.page(partition, &walks[index], patience).await;
+        let mut page = self.page(partition, &walks[index]).await;
         let lacks = matches!(&page, Err(failure) if failure.code == FailureCode::NotReady);
-        if lacks && !self.is_of_registers() && !walks[index].partial && can_do_without(walks, index, self.n) {
+        if lacks
+            && !self.is_of_registers()
+            && !walks[index].partial
+            && walks[index].slots.keys().all(|n| can_do_without(walks, index, *n))
+        {
             walks[index].partial = true;
-            page = self.page(partition, &walks[index], patience).await;
+            page = self.page(partition, &walks[index]).await;
         }
         let took = self.shared.env.now() - started;
         self.shared.metrics.services[self.service].scan.finished(page.is_ok(), took);
@@ -366,13 +458,8 @@ impl Scan {
         Ok(())
     }
 
-    async fn page(
-        &self,
-        (topology, partition): Located<'_>,
-        walk: &OwnerWalk,
-        patience: Duration,
-    ) -> Result<Page, Failure> {
-        let &OwnerWalk { node, slots, partial, .. } = walk;
+    async fn page(&self, (topology, partition): Located<'_>, walk: &OwnerWalk) -> Result<Page, Failure> {
+        let &OwnerWalk { node, patience, partial, .. } = walk;
         let mut body = BytesMut::with_capacity(9 + self.query.len());
         let after = walk.reached.as_ref();
         body.put_u8(u8::from(after.is_some()));
@@ -381,7 +468,7 @@ impl Scan {
         body.put_slice(&self.query);
         let head = Head {
             flags: if partial { flags::PARTIAL } else { 0 },
-            slots,
+            slots: walk.slots.values().fold(0, |all, slots| all | slots),
             ver: topology.ver(partition),
             position: partition.first(),
             ..self.shared.head(self.service, core_message::SCAN)
@@ -405,7 +492,7 @@ impl Scan {
 fn can_do_without(walks: &[OwnerWalk], index: usize, n: u8) -> bool {
     let slots = |of: &dyn Fn(usize, &OwnerWalk) -> bool| {
         let asked = walks.iter().enumerate().filter(|(number, walk)| of(*number, walk));
-        asked.fold(0, |slots, (_, walk)| slots | walk.slots).count_ones()
+        asked.filter_map(|(_, walk)| walk.slots.get(&n)).fold(0_u16, |all, slots| all | slots).count_ones()
     };
     let (all, n) = (slots(&|_, _| true), u32::from(n));
     let whole = slots(&|number, walk| number != index && !walk.partial);
@@ -469,7 +556,10 @@ pub(crate) async fn serve(
         rows_max: PAGE_ROWS_MAX,
         bytes_max: PAGE_BYTES_MAX,
     };
-    let slice = shared.store(of.storage).range(query).await;
+    let slice = match of.scan_cutoff_ms(message, &body)? {
+        0 => shared.store(of.storage).range(query).await,
+        since_ms => shared.store(of.storage).range_since(query, since_ms).await,
+    };
     let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
     if lacks() {
         return Err(lacking());
@@ -483,7 +573,8 @@ pub(crate) async fn serve(
     out.put_u8(u8::from(slice.end));
     match slice.rows.last() {
         Some((at, _)) => put_row(&mut out, at.position, &at.key, None),
-        None => put_row(&mut out, partition.last(), &[], None),
+        None if slice.end => put_row(&mut out, partition.last(), &[], None),
+        None => return Err(Failure::because(FailureCode::StoreFailed, "a slice has no row to resume after")),
     }
     let now_ms = shared.env.unix_ms();
     for (at, bytes) in &slice.rows {
@@ -565,34 +656,45 @@ fn take_row(body: &mut Bytes) -> Option<ScannedRow> {
 #[derive(Debug, PartialEq, Eq)]
 struct MergedRow {
     at: (Position, Bytes),
+    /// The replication factor with which the row is read.
+    n: u8,
     /// `None` if the owners disagree, one can't read the row, or a complete owner lacks it.
     reply: Option<Bytes>,
     /// Without an agreed reply, those of the owners that have the row.
     disputed: Vec<Option<Bytes>>,
 }
 
-/// Merges the rows that the buffered pages cover.
-fn merge(walks: &mut [OwnerWalk]) -> Vec<MergedRow> {
+/// Merges the rows that the buffered pages cover, each from the owners that answer for its replication factor. Also returns
+/// the last row examined.
+fn merge(walks: &mut [OwnerWalk], n_of: &dyn Fn(&[u8]) -> Option<u8>) -> (Vec<MergedRow>, Cursor) {
     let mut merged = Vec::new();
+    let mut last = None;
     while walks.iter().all(|walk| walk.end || !walk.rows.is_empty()) {
         let Some(at) = walks.iter().filter_map(|walk| walk.rows.front()).map(|row| &row.at).min().cloned()
         else {
             break;
         };
-        let (mut replies, mut all_agree) = (Vec::with_capacity(walks.len()), true);
+        let n = n_of(&at.1);
+        last = Some(at.clone());
+
+        let mut replies = Vec::with_capacity(walks.len());
+        let mut all_agree = true;
         for walk in walks.iter_mut() {
-            if walk.rows.front().is_some_and(|row| row.at == at) {
-                replies.extend(walk.rows.pop_front().map(|row| row.reply));
-            } else {
-                all_agree &= walk.partial;
+            let has_row = walk.rows.front().is_some_and(|row| row.at == at);
+            let row = if has_row { walk.rows.pop_front() } else { None };
+            if n.is_some_and(|n| walk.slots.contains_key(&n)) {
+                all_agree &= has_row || walk.partial;
+                replies.extend(row.map(|row| row.reply));
             }
         }
+        let Some(n) = n.filter(|_| !replies.is_empty()) else { continue };
+
         all_agree &= replies.windows(2).all(|two| two[0] == two[1]);
         let reply = replies.last().cloned().flatten().filter(|_| all_agree);
         let disputed = if reply.is_some() { Vec::new() } else { replies };
-        merged.push(MergedRow { at, reply, disputed });
+        merged.push(MergedRow { at, n, reply, disputed });
     }
-    merged
+    (merged, last)
 }
 
 #[cfg(test)]
@@ -606,18 +708,54 @@ mod tests {
             reply: reply.map(|reply| Bytes::from_static(reply.as_bytes())),
         };
         OwnerWalk {
-            node: NodeId(0),
-            slots: 1,
+            slots: [(3, 1)].into(),
             rows: rows.iter().map(row).collect(),
-            reached: None,
             end,
-            partial: false,
+            ..OwnerWalk::new(NodeId(0), None)
+        }
+    }
+
+    fn merge(walks: &mut [OwnerWalk]) -> Vec<MergedRow> {
+        super::merge(walks, &|_| Some(3)).0
+    }
+
+    /// An owner with random covers and rows. A row's replication factor is the length of its key.
+    fn random_owner(seed: u64) -> OwnerWalk {
+        let mut rng = crate::env::Rng::from_seed(seed);
+        let row = |(position, key)| match rng.below(6) {
+            0 => None,
+            1 => Some((position, key, None)),
+            2 => Some((position, key, Some("old"))),
+            _ => Some((position, key, Some("new"))),
+        };
+        let rows: Vec<_> =
+            (0..20).zip(["a", "bb", "ccc", "dddd"].into_iter().cycle()).filter_map(row).collect();
+
+        let slots = (1..=3).filter(|_| rng.below(3) > 0).map(|n| (n, 1)).collect();
+        OwnerWalk { slots, partial: rng.below(4) == 0, ..walk(true, &rows) }
+    }
+
+    #[test]
+    fn one_pass_has_the_rows_of_separate_passes_for_each_replication_factor() {
+        for seed in 0..500 {
+            let owners = || (0..3).map(|owner| random_owner(3 * seed + owner));
+            let mut separate = Vec::new();
+            for n in 1..=3 {
+                let mut cover: Vec<_> = owners().filter(|walk| walk.slots.contains_key(&n)).collect();
+                let (rows, _) = super::merge(&mut cover, &|_| Some(n));
+                separate.extend(rows.into_iter().filter(|row| row.at.1.len() == usize::from(n)));
+            }
+            separate.sort_by_key(|row| row.at.0);
+
+            let (joint, _) =
+                super::merge(&mut owners().collect::<Vec<_>>(), &|key| key.len().try_into().ok());
+            assert_eq!(joint, separate, "seed {seed}");
         }
     }
 
     #[test]
     fn an_owner_that_has_lost_rows_is_done_without_if_the_others_are_sure_to_have_them() {
-        let owner = |slots, partial| OwnerWalk { slots, partial, ..walk(true, &[]) };
+        let owner = |slots, partial| OwnerWalk { slots: [(3, slots)].into(), partial, ..walk(true, &[]) };
         let goes = |walks: &[OwnerWalk]| can_do_without(walks, 0, 3);
         let lost = || owner(1, false);
         assert!(goes(&[lost(), owner(2, false), owner(4, false)]));

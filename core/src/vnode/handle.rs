@@ -115,10 +115,24 @@ impl From<Refusal> for Failure {
 pub trait Scan<V: Vnode>: Message {
     /// Returns the result for one item, or `None` to skip it. It must be pure.
     fn row(query: &Msg<Self>, key: &[u8], item: &Msg<V::Item>) -> Option<Self::Reply>;
+
+    /// Returns a Unix time in milliseconds. Replicas may skip, unread, the items whose [`State::written_ms`] is earlier,
+    /// so [`row`](Self::row) **must** return `None` for those. The default of 0 skips nothing.
+    fn written_since_ms(query: &Msg<Self>) -> u64 {
+        let _ = query;
+        0
+    }
 }
 
 pub(crate) type HandleFn<V> = fn(&mut V, Bytes, &mut Ctx<'_, <V as State>::Item>) -> Result<Bytes, Failure>;
-pub(crate) type ScanFn = fn(&Bytes, &RowKey, &Bytes) -> Result<Option<Bytes>, Failure>;
+type RowFn = fn(&Bytes, &RowKey, &Bytes) -> Result<Option<Bytes>, Failure>;
+
+/// The functions of a [`Scan`], on encoded queries and items.
+#[derive(Clone, Copy)]
+pub(crate) struct ScanFn {
+    pub(crate) row: RowFn,
+    pub(crate) written_since_ms: fn(&Bytes) -> u64,
+}
 
 /// The registry of a service's messages.
 pub struct Registry<V: State> {
@@ -198,7 +212,9 @@ impl<V: Vnode> Registry<V> {
     /// As [`Registry::on`].
     pub fn scan<Q: Scan<V>>(&mut self) -> &mut Self {
         self.enter::<Q>();
-        self.scans.insert(Q::ID, run_scan::<V, Q>);
+        let written_since_ms =
+            |query: &Bytes| Msg::from_bytes(query.clone()).map_or(0, |query| Q::written_since_ms(&query));
+        self.scans.insert(Q::ID, ScanFn { row: run_scan::<V, Q>, written_since_ms });
         self
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rondel_core::{
     causal::{Dot, Entries as _, VersionVector},
     proto::Msg,
-    request::{Need, Options, RequestError, Rows},
+    request::{EncodedRows, Need, Options, RequestError, Rows, ScanPlan},
 };
 use std::time::Duration;
 
@@ -40,6 +40,14 @@ impl Client {
     /// [`RequestError`]: this node can't start the scan.
     pub fn whole_values(&self, n: u8) -> Result<WholeValues, RequestError> {
         Ok(WholeValues(self.service.scan_of(n, &Whole { with_removed: true })?))
+    }
+
+    /// As [`Client::whole_values`], for the values that `plan` covers.
+    ///
+    /// # Errors
+    /// As [`ScanPlan::start`].
+    pub fn whole_values_in(&self, plan: ScanPlan) -> Result<EncodedRows, RequestError> {
+        plan.start(&self.service, &Whole { with_removed: true })
     }
 
     /// Restores a value if the key has none or `replace` is set. Returns whether it was restored, or `None` if the

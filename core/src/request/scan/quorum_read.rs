@@ -16,17 +16,22 @@ use rondel_proto::id::Position;
 
 impl Scan {
     /// Evaluates the scan on the result of a quorum read. Fails with `Corrupt` if too few replicas are intact for a quorum.
-    pub(super) async fn read(&self, position: Position, key: &Bytes) -> Result<Option<Bytes>, Failure> {
+    pub(super) async fn read(
+        &self,
+        position: Position,
+        key: &Bytes,
+        n: u8,
+    ) -> Result<Option<Bytes>, Failure> {
         let of = &self.shared.master.services[self.service];
-        let need = self.n / 2 + 1;
+        let need = n / 2 + 1;
         let at = self.shared.master.row(self.service, position, key.clone());
-        let found = match self.read_replicas(&at, need).await {
+        let found = match self.read_replicas(&at, n, need).await {
             Ok(found) => found,
             Err(error) => {
                 // In a cluster of one or two nodes, the first corrupt replica already ends a quorum read.
                 let corrupt = error.corrupt_replicas();
-                let is_corrupt = corrupt > usize::from(self.n - need)
-                    || corrupt > 0 && self.is_corrupt_on_all_owners(&at).await;
+                let is_corrupt = corrupt > usize::from(n - need)
+                    || corrupt > 0 && self.is_corrupt_on_all_owners(&at, n).await;
                 return Err(Failure::because(
                     if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady },
                     error,
@@ -38,23 +43,25 @@ impl Scan {
         item.map_or(Ok(None), |item| of.scan(self.message, &self.query, &at, &item))
     }
 
-    async fn is_corrupt_on_all_owners(&self, at: &RowKey) -> bool {
-        let Err(error) = self.read_replicas(at, 1).await else { return false };
+    async fn is_corrupt_on_all_owners(&self, at: &RowKey, n: u8) -> bool {
+        let Err(error) = self.read_replicas(at, n, 1).await else { return false };
 
         let topology = self.topology();
-        let owners = topology.preference_list(topology.partition(at.position)).strict(
-            self.n.into(),
-            Use::Read,
-            |_| true,
-        );
+        let owners =
+            topology.preference_list(topology.partition(at.position)).strict(n.into(), Use::Read, |_| true);
         owners.unserved() == 0 && owners.entries().iter().all(|owner| error.is_corrupt_on(owner.node))
     }
 
-    pub(super) async fn read_replicas(&self, at: &RowKey, need: u8) -> Result<read::RawFound, RequestError> {
+    pub(super) async fn read_replicas(
+        &self,
+        at: &RowKey,
+        n: u8,
+        need: u8,
+    ) -> Result<read::RawFound, RequestError> {
         let spec = ReadSpec {
             service: self.service,
             at: at.clone(),
-            quorum: Quorum { n: self.n, need, durable: need, owners: 0, nodes: 0, strict: false },
+            quorum: Quorum { n, need, durable: need, owners: 0, nodes: 0, strict: false },
             rule: ReadRule { notfound_ok: true, basic_quorum: false },
             deadline: self.shared.env.now() + PAGE_DEADLINE,
         };

@@ -3,7 +3,7 @@
 //! All available owners answer. Their items are merged, and their keys united. A replica of a register does not know
 //! whether its value was chosen, so the caller must read each key.
 
-use super::{RawRow, Scan};
+use super::{RawRow, Scan, aborted};
 use crate::{
     caspaxos::Item,
     dispatch::Shared,
@@ -54,7 +54,6 @@ impl StoredScan {
         if self.is_complete {
             return Ok(None);
         }
-        let aborted = || RequestError::NotServing("its scan was aborted: see the node's log".into());
         let page = self.pages.recv().await.ok_or_else(aborted)?.map_err(explained)?;
         if page.is_empty() {
             self.is_complete = true;
@@ -137,6 +136,7 @@ impl Scan {
         &self,
         position: Position,
         key: &Bytes,
+        scanned_n: u8,
         replies: Vec<Option<Bytes>>,
     ) -> Result<Bytes, Failure> {
         let corrupt = || Failure::new(FailureCode::Corrupt);
@@ -144,7 +144,7 @@ impl Scan {
             // A register must never be read with another replication factor than its own.
             let has_this_n =
                 replies.iter().any(Option::is_some) || self.topology().register_n_vals().count() == 1;
-            return has_this_n.then(|| absorb_body(self.n, &[])).ok_or_else(corrupt);
+            return has_this_n.then(|| absorb_body(scanned_n, &[])).ok_or_else(corrupt);
         }
 
         let has_unreadable = replies.contains(&None);
@@ -153,7 +153,7 @@ impl Scan {
         if has_unreadable {
             // The unreadable replica may have been the only one among these with the latest write.
             let at = self.shared.master.row(self.service, position, key.clone());
-            let found = self.read_replicas(&at, self.n / 2 + 1).await;
+            let found = self.read_replicas(&at, scanned_n, scanned_n / 2 + 1).await;
             let found = found.map_err(|error| Failure::because(FailureCode::NotReady, error))?;
             if found.service != self.service {
                 return Err(other_layout());
