@@ -10,6 +10,7 @@ mod dependencies;
 mod feeds;
 mod old_writes;
 mod origin;
+mod range;
 mod rows;
 pub mod s3;
 mod skipped;
@@ -17,6 +18,7 @@ mod snapshot;
 
 pub use consistent::TOKEN_MARGIN;
 pub(crate) use origin::Origin;
+pub use range::RingRange;
 pub use rows::{Gap, Rows};
 pub use skipped::Skipped;
 

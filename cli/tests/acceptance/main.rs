@@ -9,6 +9,7 @@ mod admission;
 mod alerts;
 mod audit_log;
 mod backup;
+mod backup_resume;
 mod backup_s3;
 mod bad_start;
 mod batches;

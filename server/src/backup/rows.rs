@@ -1,22 +1,31 @@
 //! The backup scan: reads the rows of all services.
 //!
-//! A scan is complete only for rows that are replicated to as many slots as it asks. So there is one scan for each `n_val`
-//! in use, and each keeps only the rows of the buckets with that `n_val`. Consistent objects have a single scan,
-//! because a transaction may span bucket types.
+//! A scan is complete only for rows that are replicated to as many slots as it asks. Objects and CRDTs each take one pass,
+//! whose [`ScanPlan`] knows the `n_val` of each bucket. Consistent objects have a single scan too, because a transaction may
+//! span bucket types. Any other service has one scan for each `n_val` in use, which keeps only the rows with that `n_val`.
 
-use super::{Holds, Row, Skipped, snapshot};
-use crate::services::{BucketService, RowStream, ServiceRegistry};
+use super::{Holds, RingRange, Row, Skipped, snapshot};
+use crate::services::{BucketService, DataTypes, RowStream, ServiceRegistry};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use rondel_buckets::{escaped, unescaped};
-use rondel_core::{node::MemberState, register::Register as _, request::RequestError};
-use rondel_kv::ConsistentObject;
+use rondel_buckets::{escaped, parts, unescaped};
+use rondel_core::{
+    node::MemberState,
+    register::Register as _,
+    request::{RequestError, ScanPlan},
+    vnode::Vnode as _,
+};
+use rondel_dt::DtVnode;
+use rondel_kv::{ConsistentObject, KvVnode};
 use rondel_proto::boxed;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt, mem,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicU8, Ordering},
+    },
 };
 
 /// An error names at most this many buckets.
@@ -26,14 +35,15 @@ const NAMES_MAX: usize = 5;
 pub struct Rows {
     registry: ServiceRegistry,
     since_ms: u64,
-    slots: SlotCounts,
-    /// The scans that have not begun, the next one last: a service and its [`Scan::n`].
-    left: Vec<(Arc<dyn BucketService>, Option<u8>)>,
+    slots: Arc<SlotCounts>,
+    /// `None` for the whole ring.
+    range: Option<RingRange>,
+    /// The scans that have not begun, the next one last.
+    left: Vec<(Arc<dyn BucketService>, Pass)>,
     current: Option<Scan>,
     /// The members that were down when the backup began, if buckets with a single replica may have gaps.
     tolerated: Vec<String>,
-    /// Whether a partition of the buckets with a single replica could not be read.
-    has_gap: bool,
+    uncovered: Arc<Uncovered>,
     /// The types and buckets with a single replica of which a row was found.
     non_empty: BTreeSet<Scope>,
     /// The damaged keys that the caller has not taken yet. `None` if such a key fails the backup.
@@ -43,10 +53,41 @@ pub struct Rows {
 /// A running scan of one service.
 struct Scan {
     service: Arc<dyn BucketService>,
-    /// The fewest slots of the rows that the scan covers. `None` for the scan of all consistent objects.
-    n: Option<u8>,
+    pass: Pass,
     /// Never locked: the mutex only makes [`Rows`] `Sync`.
     pages: Mutex<RowStream>,
+}
+
+/// The rows that one scan covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    Objects,
+    DataTypes,
+    Consistent,
+    /// The rows of another service that have this many slots.
+    Other(u8),
+}
+
+/// What the scans could not read. Their tasks record it before they return a later page.
+#[derive(Default)]
+struct Uncovered {
+    /// Whether the buckets with a single replica were left out of a partition.
+    has_gap: AtomicBool,
+    /// The number of slots for which a scan has failed, or 0.
+    failed_n: AtomicU8,
+}
+
+impl Uncovered {
+    /// Records that rows with `n` slots can't be read, and returns whether the backup continues.
+    fn record(&self, n: u8, allows_gaps: bool) -> bool {
+        let is_gap = allows_gaps && n == 1;
+        if is_gap {
+            self.has_gap.store(true, Ordering::SeqCst);
+        } else {
+            self.failed_n.store(n, Ordering::SeqCst);
+        }
+        is_gap
+    }
 }
 
 /// A bucket type, and one of its buckets if that has its own number of slots.
@@ -72,24 +113,42 @@ pub struct Gap {
 impl Rows {
     pub(super) fn new(registry: &ServiceRegistry, since_ms: u64) -> Self {
         let slots = SlotCounts::of(registry);
-        let counts: BTreeSet<u8> = slots.scopes().map(|(_, n)| n).collect();
+        let counts = slots.counts();
         let mut services: Vec<_> = registry.all().collect();
         services.sort_by_key(|service| Holds::of_service(service.as_ref()));
         let scans = services.into_iter().rev().flat_map(|service| match service.name() {
-            ConsistentObject::NAME => vec![(service.clone(), None)],
-            _ => counts.iter().map(|n| (service.clone(), Some(*n))).collect(),
+            KvVnode::NAME => vec![(service.clone(), Pass::Objects)],
+            DtVnode::NAME => vec![(service.clone(), Pass::DataTypes)],
+            ConsistentObject::NAME => vec![(service.clone(), Pass::Consistent)],
+            _ => counts.iter().map(|n| (service.clone(), Pass::Other(*n))).collect(),
         });
         Self {
             registry: registry.clone(),
             since_ms,
             left: scans.collect(),
-            slots,
+            slots: Arc::new(slots),
+            range: None,
             current: None,
             tolerated: Vec::new(),
-            has_gap: false,
+            uncovered: Arc::default(),
             non_empty: BTreeSet::new(),
             skipped: None,
         }
+    }
+
+    /// Keeps only the objects and CRDTs of a range. After an error, the rows so far are valid, and the range can be resumed.
+    #[must_use]
+    pub fn in_range(mut self, range: RingRange) -> Self {
+        self.left
+            .retain(|(_, pass)| *pass == Pass::DataTypes || *pass == Pass::Objects && !range.past_objects);
+        Self { range: Some(range), ..self }
+    }
+
+    /// Keeps only the rows that no [range](Self::in_range) has: consistent keys, and those of further services.
+    #[must_use]
+    pub fn outside_ranges(mut self) -> Self {
+        self.left.retain(|(_, pass)| !matches!(pass, Pass::Objects | Pass::DataTypes));
+        self
     }
 
     /// Lets the backup go on where a bucket's only replica is down, provided that other buckets have more replicas. The
@@ -123,29 +182,38 @@ impl Rows {
     #[boxed]
     pub async fn next(&mut self) -> Option<Result<Vec<Row>, RequestError>> {
         loop {
-            let Some(Scan { service, n, pages }) = &mut self.current else {
-                let (service, n) = self.left.pop()?;
-                // All rows, not only the changed ones, show whether a bucket with a gap is empty.
-                let since_ms = if n == Some(1) && !self.tolerated.is_empty() { 0 } else { self.since_ms };
-                let pages = match n {
-                    Some(n) => service.back_up(n, since_ms),
-                    None => Ok(snapshot::scan(self.registry.clone())),
-                };
-                match pages {
-                    Ok(pages) => self.current = Some(Scan { service, n, pages: Mutex::new(pages) }),
+            let Some(Scan { service, pass, pages }) = &mut self.current else {
+                let (service, pass) = self.left.pop()?;
+                match self.start(service.as_ref(), pass) {
+                    Ok(pages) => self.current = Some(Scan { service, pass, pages: Mutex::new(pages) }),
                     Err(error) => return Some(Err(error)),
                 }
                 continue;
             };
-            let may_have_gap = *n == Some(1) && !self.tolerated.is_empty();
-            let is_meant = |row: &Row| n.is_none() || self.slots.of_row(row).map(|(.., slots)| slots) == *n;
-            match pages.get_mut().unwrap_or_else(PoisonError::into_inner).next().await {
+            let page = pages.get_mut().unwrap_or_else(PoisonError::into_inner).next().await;
+
+            // Surplus replicas may have been removed from the slots that the scan has asked. The pages of a range are kept
+            // even if it fails later, so each one is checked.
+            if (page.is_none() || self.range.is_some())
+                && SlotCounts::of(&self.registry).has_fewer_than(&self.slots)
+            {
+                self.current = None;
+                return Some(Err(RequestError::NotServing("an n_val was lowered during the backup".into())));
+            }
+
+            let may_have_gap = !self.tolerated.is_empty();
+            let is_meant = |row: &Row| match *pass {
+                Pass::Other(n) => self.slots.of_row(row).is_some_and(|(.., slots)| slots == n),
+                _ => true,
+            };
+            match page {
                 Some(Ok(page)) => {
                     let rows =
                         page.into_iter().map(|(row, item)| Row::of_service(service.as_ref(), row, item));
                     let rows: Vec<Row> = rows.filter(is_meant).collect();
                     if may_have_gap {
-                        let scopes = rows.iter().filter_map(|row| self.slots.of_row(row));
+                        let scopes =
+                            rows.iter().filter_map(|row| self.slots.of_row(row)).filter(|(.., n)| *n == 1);
                         self.non_empty
                             .extend(scopes.map(|(kind, bucket, _)| (kind.clone(), bucket.cloned())));
                     }
@@ -157,20 +225,14 @@ impl Rows {
                         skipped.extend(Skipped::of_row(&row).filter(|_| is_meant(&row)));
                         return Some(Ok(Vec::new()));
                     }
-                    None if may_have_gap && matches!(error, RequestError::Uncovered { .. }) => {
-                        self.has_gap = true
+                    None => {
+                        let allows_gaps = may_have_gap && matches!(error, RequestError::Uncovered { .. });
+                        if !matches!(*pass, Pass::Other(n) if self.uncovered.record(n, allows_gaps)) {
+                            return Some(Err(error));
+                        }
                     }
-                    None => return Some(Err(error)),
                 },
-                None => {
-                    self.current = None;
-                    // Surplus replicas may have been removed from the slots that the scan has asked.
-                    if SlotCounts::of(&self.registry).has_fewer_than(&self.slots) {
-                        return Some(Err(RequestError::NotServing(
-                            "an n_val was lowered during the backup".into(),
-                        )));
-                    }
-                }
+                None => self.current = None,
             }
         }
     }
@@ -184,19 +246,21 @@ impl Rows {
             nodes: self.tolerated.clone(),
             has_rows: self.non_empty.contains(&scope),
         };
-        self.slots.scopes().filter(|(_, n)| self.has_gap && *n == 1).map(gap).collect()
+        let has_gap = self.uncovered.has_gap.load(Ordering::SeqCst);
+        self.slots.scopes().filter(|(_, n)| has_gap && *n == 1).map(gap).collect()
     }
 
     /// Describes an error of [`next`](Self::next) for an operator: which buckets cannot be read, and which nodes are down.
     #[must_use]
     pub fn explain(&self, error: &RequestError) -> String {
+        let n = self.uncovered.failed_n.load(Ordering::SeqCst);
         let mut text = match &self.current {
-            Some(Scan { n: None, .. }) => match error {
+            Some(Scan { pass: Pass::Consistent, .. }) => match error {
                 RequestError::NotServing(reason) => format!("the consistent keys cannot be read: {reason}"),
                 error => format!("the consistent keys cannot be read: {error}"),
             },
-            Some(Scan { n: Some(n), .. }) => {
-                let scopes = self.slots.scopes().filter(|(_, slots)| slots == n);
+            Some(_) if n > 0 => {
+                let scopes = self.slots.scopes().filter(|(_, slots)| *slots == n);
                 let name = |((kind, bucket), _): (Scope, u8)| {
                     describe(&escaped(&kind), bucket.as_deref().map(escaped).as_deref())
                 };
@@ -207,13 +271,39 @@ impl Rows {
                 }
                 format!("{} (n_val {n}) cannot be read: {error}", names.join(", "))
             }
-            None => error.to_string(),
+            _ => error.to_string(),
         };
         let down = self.members_down();
         if !down.is_empty() {
             text += &format!("; down: {}", down.join(", "));
         }
         text
+    }
+
+    fn start(&mut self, service: &dyn BucketService, pass: Pass) -> Result<RowStream, RequestError> {
+        let registry = self.registry.clone();
+        match pass {
+            Pass::Objects => registry.kv().whole_objects_in(self.next_plan()?, self.since_ms),
+            Pass::DataTypes => {
+                let values = DataTypes::new(registry.cluster(), registry.kv().buckets().clone());
+                values.client.whole_values_in(self.next_plan()?)
+            }
+            Pass::Consistent => Ok(snapshot::scan(registry)),
+            Pass::Other(n) => service.back_up(n, self.since_ms),
+        }
+    }
+
+    fn next_plan(&mut self) -> Result<ScanPlan, RequestError> {
+        let slots = self.slots.clone();
+        let uncovered = self.uncovered.clone();
+        let allows_gaps = !self.tolerated.is_empty();
+        let plan = ScanPlan::new(slots.counts(), move |key| slots.of_key(key).map(|(.., n)| n))
+            .on_uncovered(move |n| uncovered.record(n, allows_gaps));
+
+        let Some(range) = &mut self.range else { return Ok(plan) };
+        // The cursor applies only to the first pass.
+        let after = mem::take(&mut range.after);
+        plan.range(range.index, (!after.is_empty()).then(|| after.into()))
     }
 
     fn members_down(&self) -> Vec<String> {
@@ -229,7 +319,11 @@ impl SlotCounts {
 
     /// The type of a row, its bucket if that differs from the type, and its number of slots. `None` for an unknown type.
     fn of_row(&self, row: &Row) -> Option<(&Bytes, Option<&Bytes>, u8)> {
-        let [kind, bucket, _] = row.names()?;
+        self.of_key(row.service_and_key().1)
+    }
+
+    fn of_key(&self, key: &[u8]) -> Option<(&Bytes, Option<&Bytes>, u8)> {
+        let [kind, bucket, _] = parts(key)?;
         let (kind, (n, buckets)) = self.0.get_key_value(kind)?;
         Some(buckets.get_key_value(bucket).map_or((kind, None, *n), |(bucket, n)| (kind, Some(bucket), *n)))
     }
@@ -237,6 +331,10 @@ impl SlotCounts {
     fn of_scope(&self, (kind, bucket): &Scope) -> Option<u8> {
         let (n, buckets) = self.0.get(kind)?;
         Some(*bucket.as_ref().and_then(|bucket| buckets.get(bucket)).unwrap_or(n))
+    }
+
+    fn counts(&self) -> BTreeSet<u8> {
+        self.scopes().map(|(_, n)| n).collect()
     }
 
     fn scopes(&self) -> impl Iterator<Item = (Scope, u8)> {

@@ -64,7 +64,7 @@ pub(super) async fn find(
     on_event: &mut impl FnMut(CreateEvent),
 ) -> Result<Option<Base>, CreateError> {
     let Some(name) = directory.newest_base()? else { return Ok(None) };
-    let (chain, values, s3) = match load(directory, &name) {
+    let (chain, values, s3) = match load(directory, &name, settings.now_ms) {
         Ok(loaded) => loaded,
         Err(error) => {
             on_event(CreateEvent::CorruptBase { name, error });
@@ -121,9 +121,13 @@ fn has_tombstones_since(settings: &Settings, since_ms: u64) -> bool {
 }
 
 /// Loads a backup's chain, the hashes of its values and its S3 versions, after checking the files of the chain.
-fn load(directory: &Directory, name: &str) -> Result<(Vec<Manifest>, ValueHashes, S3Base), DirectoryError> {
+fn load(
+    directory: &Directory,
+    name: &str,
+    now_ms: u64,
+) -> Result<(Vec<Manifest>, ValueHashes, S3Base), DirectoryError> {
     let chain = directory.chain(name)?;
-    directory.check_base(&chain)?;
+    directory.check_base(name, &chain, now_ms)?;
     let values = value_hashes(directory, &chain[0])?;
     let s3 = S3Base::load(directory, &chain)?;
     Ok((chain, values, s3))
@@ -205,15 +209,41 @@ mod tests {
             (writer.finish().unwrap(), directory.put_settings(&settings(1).into()).unwrap());
         directory.commit("1", &Manifest { files, settings: settings.clone(), ..copy(1) }).unwrap();
         directory.commit("2", &Manifest { after: Some("1".into()), settings, ..copy(2) }).unwrap();
-        assert_eq!(load(&directory, "1").unwrap().1.len(), 1);
+        assert_eq!(load(&directory, "1", 3).unwrap().1.len(), 1);
         for file in std::fs::read_dir(dir.path().join("files")).unwrap() {
             let file = file.unwrap().path();
             let intact = std::fs::read(&file).unwrap();
             std::fs::write(&file, [&[intact[0] ^ 1], &intact[1..]].concat()).unwrap();
-            assert!(load(&directory, "2").unwrap_err().to_string().contains("corrupt"));
+            assert!(load(&directory, "2", 25 * HOUR_MS).unwrap_err().to_string().contains("corrupt"));
             std::fs::write(&file, intact).unwrap();
         }
-        load(&directory, "2").unwrap();
+        load(&directory, "2", 25 * HOUR_MS).unwrap();
+    }
+
+    #[test]
+    fn a_file_of_the_base_is_hashed_once_a_day_unless_its_time_or_size_has_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open_or_create(dir.path()).unwrap();
+        let row = Row { holds: Holds::Object, row: Bytes::new(), item: Bytes::new() };
+        crate::directory::tests::copy(&directory, 1, None, vec![row]);
+        let manifest = directory.manifest("1").unwrap();
+
+        let path = dir.path().join("files").join(&manifest.files[0].name);
+        let written = path.metadata().unwrap().modified().unwrap();
+        let zeros = vec![0; std::fs::read(&path).unwrap().len()];
+        let hourly_failures = |content: &[u8], modified| {
+            std::fs::write(&path, content).unwrap();
+            std::fs::File::open(&path).unwrap().set_modified(modified).unwrap();
+            let fails = |hour: &u64| {
+                let chain = [Manifest { began_ms: hour * HOUR_MS, ..manifest.clone() }];
+                directory.check_base("1", &chain, (hour + 1) * HOUR_MS).is_err()
+            };
+            (0..48).filter(fails).count()
+        };
+
+        assert_eq!(hourly_failures(&zeros, written), 2);
+        assert_eq!(hourly_failures(&zeros[1..], written), 48);
+        assert_eq!(hourly_failures(&zeros, written + Duration::from_millis(HOUR_MS)), 48);
     }
 
     /// Cross-cluster replication preserves timestamps. Tombstones that old may be collected before the next backup, and

@@ -1,31 +1,23 @@
-//! Streams the rows of a backup from one node into data files.
+//! Downloads the rows of a backup through one node, and continues at the next node after a failure.
 //!
-//! All rows come from a single response. If it breaks off, the download restarts at the next node.
+//! Objects and CRDTs come in one response for each range of the ring, all at once, and each range resumes after its last
+//! row. The other rows follow in a single response, which starts over, because consistent keys need one snapshot. A node of
+//! an earlier release sends all rows in that way.
 
-use super::{CreateError, CreateEvent, base::Base};
-use crate::{
-    Cluster, ClusterError,
-    directory::{DataFile, Directory, DirectoryError, RowWriter},
-    runtime,
+use super::{
+    CreateError, CreateEvent,
+    base::Base,
+    receive::{Downloaded, RowSink},
 };
-use bytes::BytesMut;
-use rondel_admin::{api::backup::Notice, client::AdminClient};
-use rondel_server::backup::{BadFrame, Frame, Gap, Row, Skipped};
-use std::{collections::BTreeSet, time::Duration};
+use crate::{Cluster, ClusterError, directory::Directory, runtime};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use hyper::StatusCode;
+use rondel_server::backup::RingRange;
+use std::time::Duration;
 
-/// The attempts over all nodes. With [`RETRY_DELAY`] they outlast a failover, which takes seconds.
+/// The attempts without progress, over all nodes. With [`RETRY_DELAY`] they outlast a failover, which takes seconds.
 pub(super) const ATTEMPTS_MAX: usize = 10;
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(3);
-
-/// The result of a complete download.
-pub(super) struct Downloaded {
-    pub(super) files: Vec<DataFile>,
-    /// `None` from a node of an earlier release, which does not report gaps.
-    pub(super) gaps: Option<Vec<Gap>>,
-    /// The highest fencing token among the consistent keys, if there are any.
-    pub(super) highest_token: Option<u64>,
-    pub(super) skipped: BTreeSet<Skipped>,
-}
 
 /// Downloads the rows that have changed since `base`, or all rows without one.
 pub(super) async fn rows(
@@ -34,145 +26,91 @@ pub(super) async fn rows(
     base: Option<&Base>,
     on_event: &mut (impl FnMut(CreateEvent) + Send),
 ) -> Result<Downloaded, CreateError> {
-    let mut attempts = 0;
-    loop {
-        let (client, address) = cluster.endpoint(attempts)?;
-        attempts += 1;
-        // The files of aborted attempts would fill the disk. An error here recurs, and is reported, when old backups are
-        // removed after the commit.
-        let _ = directory.collect_garbage();
-        match Download::new(directory, base, on_event).run(&client, address).await {
-            Err(CreateError::Cluster(error)) if attempts < ATTEMPTS_MAX && error.is_transient() => {
-                on_event(CreateEvent::Retrying(error));
-                runtime::sleep(RETRY_DELAY).await;
-            }
-            result => return result,
-        }
+    let since_ms = base.map_or(0, |base| base.since_ms);
+    let mut download = Download { directory, cluster, base, on_event, attempt: 0 };
+
+    let in_parts = async {
+        let ranges = download.ranges(&format!("/v1/backup/range?since_ms={since_ms}")).await?;
+        download.single(&format!("/v1/backup/rest?since_ms={since_ms}"), &ranges, CreateEvent::Resuming).await
+    };
+    match in_parts.await {
+        Err(CreateError::Cluster(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. })) => {}
+        result => return result,
     }
+
+    let path =
+        format!("/v1/backup/rows?notices=true&consistent=true&s3=true&skip_damaged=true&since_ms={since_ms}");
+    download.single(&path, &Downloaded::default(), CreateEvent::Retrying).await
 }
 
-/// One attempt to download the rows.
 struct Download<'a> {
+    directory: &'a Directory,
+    cluster: &'a Cluster<'a>,
     base: Option<&'a Base>,
-    writer: RowWriter<'a>,
     on_event: &'a mut (dyn FnMut(CreateEvent) + Send),
-    /// The received part of an incomplete frame.
-    buffer: BytesMut,
-    rows: u64,
-    has_end_marker: bool,
-    gaps: Option<Vec<Gap>>,
-    highest_token: Option<u64>,
-    skipped: BTreeSet<Skipped>,
-    /// The node's reason for ending the response early.
-    failure: Option<String>,
-    /// Kept apart from the errors of the transfer, because a retry at another node would not help.
-    write_error: Option<DirectoryError>,
+    /// Selects the node.
+    attempt: usize,
 }
 
-/// A reason to abort the response.
-#[derive(Debug, thiserror::Error)]
-enum StreamError {
-    #[error(transparent)]
-    Frame(#[from] BadFrame),
-    #[error("{received} of {sent} rows were received")]
-    RowCount { received: u64, sent: u64 },
-    #[error("cannot write to the disk")]
-    Write,
-}
-
-impl<'a> Download<'a> {
-    fn new(
-        directory: &'a Directory,
-        base: Option<&'a Base>,
-        on_event: &'a mut (dyn FnMut(CreateEvent) + Send),
-    ) -> Self {
-        let (writer, buffer) = (RowWriter::new(directory), BytesMut::new());
-        Self {
-            base,
-            writer,
-            on_event,
-            buffer,
-            rows: 0,
-            has_end_marker: false,
-            gaps: None,
-            highest_token: None,
-            skipped: BTreeSet::new(),
-            failure: None,
-            write_error: None,
-        }
-    }
-
-    async fn run(mut self, client: &AdminClient, address: String) -> Result<Downloaded, CreateError> {
-        let since_ms = self.base.map_or(0, |base| base.since_ms);
-        let path = format!(
-            "/v1/backup/rows?notices=true&consistent=true&s3=true&skip_damaged=true&since_ms={since_ms}"
-        );
-        (self.on_event)(CreateEvent::DownloadStarted);
-        let answer = client.stream(&address, &path, &mut |chunk| Ok(self.receive(&chunk)?)).await;
-        (self.on_event)(CreateEvent::DownloadEnded);
-        if let Some(error) = self.write_error {
-            return Err(CreateError::WriteRow(error));
-        }
-        if let Some(reason) = self.failure {
-            return Err(ClusterError::ScanFailed(reason).into());
-        }
-        let answer = answer.map_err(ClusterError::Transfer)?;
-        match answer.status.is_success() {
-            true if self.has_end_marker => Ok(Downloaded {
-                files: self.writer.finish()?,
-                gaps: self.gaps,
-                highest_token: self.highest_token,
-                skipped: self.skipped,
-            }),
-            true => Err(ClusterError::IncompleteDownload(address).into()),
-            false => Err(ClusterError::refused(address, answer).into()),
-        }
-    }
-
-    fn receive(&mut self, chunk: &[u8]) -> Result<(), StreamError> {
-        self.buffer.extend_from_slice(chunk);
+impl Download<'_> {
+    /// Downloads all ranges. If one fails, all move to the next node.
+    async fn ranges(&mut self, path: &str) -> Result<Downloaded, CreateError> {
+        let sink = RowSink::new(self.directory, self.base, Downloaded::default(), self.on_event);
+        let mut ranges: Vec<Option<RingRange>> = RingRange::all().map(Some).collect();
+        let mut failures = 0;
         loop {
-            if self.buffer.first() == Some(&Notice::TAG) {
-                match Notice::take(&mut self.buffer)? {
-                    Some(Notice::Gaps(gaps)) => self.gaps = Some(gaps),
-                    Some(Notice::Failed(reason)) => self.failure = Some(reason),
-                    None => return Ok(()),
-                }
-                continue;
+            let (client, address) = self.cluster.endpoint(self.attempt)?;
+            let pending = FuturesUnordered::new();
+            for range in ranges.iter_mut().filter(|range| range.is_some()) {
+                pending.push(async {
+                    let before = range.clone();
+                    let fetched = sink.fetch(&client, &address, path, range.as_mut()).await;
+                    range.take_if(|_| fetched.is_ok());
+                    fetched.err().map(|error| (error, *range != before))
+                });
             }
-            if self.buffer.first() == Some(&Skipped::TAG) {
-                let Some(skipped) = Skipped::take(&mut self.buffer)? else { return Ok(()) };
-                if let Some(row) = self.base.and_then(|base| base.last_good_copy(&skipped)) {
-                    self.write(row)?;
-                }
-                self.skipped.insert(skipped);
-                continue;
-            }
-            let Some(frame) = Frame::take(&mut self.buffer)? else { return Ok(()) };
-            match frame {
-                Frame::End(sent) if sent != self.rows => {
-                    return Err(StreamError::RowCount { received: self.rows, sent });
-                }
-                Frame::End(_) => self.has_end_marker = true,
-                Frame::Alive => {}
-                Frame::Row(row) => {
-                    self.rows += 1;
-                    (self.on_event)(CreateEvent::Downloaded(self.rows));
-                    self.highest_token = self.highest_token.max(row.token());
-                    let row = match self.base {
-                        Some(base) => base.deduplicate(row),
-                        None => row,
-                    };
-                    self.write(row)?;
-                }
-            }
+
+            sink.report(CreateEvent::DownloadStarted);
+            let failure = pending.filter_map(std::future::ready).next().await;
+            sink.report(CreateEvent::DownloadEnded);
+
+            let Some((error, has_advanced)) = failure else { return sink.finish() };
+            failures = if has_advanced { 1 } else { failures + 1 };
+            sink.report(CreateEvent::Resuming(retriable(error, failures)?));
+            self.attempt += 1;
+            runtime::sleep(RETRY_DELAY).await;
         }
     }
 
-    fn write(&mut self, row: Row) -> Result<(), StreamError> {
-        self.writer.put(row).map_err(|error| {
-            self.write_error = Some(error);
-            StreamError::Write
-        })
+    /// Adds the rows of one complete response to `earlier`.
+    async fn single(
+        &mut self,
+        path: &str,
+        earlier: &Downloaded,
+        retry_event: fn(ClusterError) -> CreateEvent,
+    ) -> Result<Downloaded, CreateError> {
+        let mut failures = 0;
+        loop {
+            let (client, address) = self.cluster.endpoint(self.attempt)?;
+            let sink = RowSink::new(self.directory, self.base, earlier.clone(), self.on_event);
+
+            sink.report(CreateEvent::DownloadStarted);
+            let fetched = sink.fetch(&client, &address, path, None).await;
+            sink.report(CreateEvent::DownloadEnded);
+
+            let Err(error) = fetched else { return sink.finish() };
+            failures += 1;
+            sink.report(retry_event(retriable(error, failures)?));
+            self.attempt += 1;
+            runtime::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Returns the cause of a failure that deserves another attempt, and fails with any other.
+fn retriable(error: CreateError, failures: usize) -> Result<ClusterError, CreateError> {
+    match error {
+        CreateError::Cluster(error) if failures < ATTEMPTS_MAX && error.is_transient() => Ok(error),
+        error => Err(error),
     }
 }

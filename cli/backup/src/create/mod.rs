@@ -5,19 +5,20 @@
 
 mod base;
 mod download;
+mod receive;
 mod s3;
 
 use crate::{
     Cluster, ClusterError, Summary,
     cluster::{BACKUPS_PATH, ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
     directory::{
-        Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, Manifest, SettingsFile,
-        date_of, name_after, name_at,
+        DataFile, Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, Manifest,
+        SettingsFile, date_of, name_after, name_at,
     },
     runtime,
 };
-use download::Downloaded;
 use hyper::StatusCode;
+use receive::Downloaded;
 use rondel_admin::api::backup::{BackupHistory, CompletedBackup, Members, OwnOrigin, Tokens};
 use rondel_server::backup::{Gap, Setting, Settings};
 use std::time::Duration;
@@ -49,13 +50,13 @@ pub enum CreateEvent {
     },
     /// An attempt to download the rows begins, or the download of S3 versions, which count as rows, from zero.
     DownloadStarted,
-    /// The current attempt has received this many rows. Sent for every row.
+    /// The download has this many rows. Sent for every row.
     Downloaded(u64),
     /// The current attempt has ended, successfully or not.
     DownloadEnded,
     /// The attempt failed, and the download restarts from the first row after a pause.
     Retrying(ClusterError),
-    /// A request for S3 data failed, and the download continues from the same key after a pause.
+    /// A request failed, and the download continues after a pause. Only consistent keys are read again.
     Resuming(ClusterError),
     /// The backup is complete, but the cluster could not be told, and still reports the age of the previous one.
     Unreported(ClusterError),
@@ -136,7 +137,7 @@ pub async fn create(
     let (s3, s3_format) = s3.unzip();
     let format = format.max(s3_format.unwrap_or(0));
     // Without a readable earlier backup, the rows of the reachable nodes are the only evidence.
-    let _ = mark_known_rows(directory, &mut gaps);
+    let _ = mark_known_rows(directory, &files, &mut gaps);
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
     // Without an answer, the absent nodes are unknown, and the next backup reaches further back.
     let members = cluster.members(runtime::now().saturating_duration_since(started) + ROUNDING_MARGIN).await;
@@ -232,13 +233,23 @@ async fn settings_file(
     Ok(SettingsFile { settings, uses_transactions: true })
 }
 
-/// Sets [`Gap::has_rows`] where the newest backup without gaps has rows, which the unreachable nodes may hold alone.
-fn mark_known_rows(directory: &Directory, gaps: &mut [Gap]) -> Result<(), DirectoryError> {
-    if gaps.iter().all(|gap| gap.has_rows) {
+/// Sets [`Gap::has_rows`] where the `new` files have rows, perhaps from a range without a gap. So it does where the newest
+/// backup without gaps has rows, which the unreachable nodes may hold alone.
+fn mark_known_rows(directory: &Directory, new: &[DataFile], gaps: &mut [Gap]) -> Result<(), DirectoryError> {
+    if gaps.is_empty() {
         return Ok(());
     }
+    mark_rows_of(directory, new, gaps)?;
+
     let Some(name) = directory.newest_base()? else { return Ok(()) };
-    for file in directory.chain(&name)?.iter().flat_map(|manifest| &manifest.files) {
+    directory.chain(&name)?.iter().try_for_each(|manifest| mark_rows_of(directory, &manifest.files, gaps))
+}
+
+fn mark_rows_of(directory: &Directory, files: &[DataFile], gaps: &mut [Gap]) -> Result<(), DirectoryError> {
+    for file in files {
+        if gaps.iter().all(|gap| gap.has_rows) {
+            break;
+        }
         for row in directory.rows(file)? {
             if let Some([bucket_type, bucket, _]) = row?.names() {
                 gaps.iter_mut().for_each(|gap| {
@@ -287,7 +298,7 @@ mod tests {
             serde_json::from_value::<Gap>(gap).unwrap()
         };
         let mut gaps = [gap("cache"), gap("empty")];
-        mark_known_rows(&directory, &mut gaps).unwrap();
+        mark_known_rows(&directory, &[], &mut gaps).unwrap();
         assert_eq!(gaps.map(|gap| gap.has_rows), [true, false]);
     }
 }

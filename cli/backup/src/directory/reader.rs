@@ -17,6 +17,8 @@ use zstd::stream::read::Decoder;
 const READ_BYTES: usize = 1 << 20;
 /// More than any file of rows has, including one that was copied from a local directory into a bucket.
 const FILE_BYTES_MAX: u64 = 512 << 20;
+/// How often incremental backups hash each file of their base.
+const CHECK_PERIOD_MS: u64 = 24 * 3600 * 1000;
 
 type Decompressor = Decoder<'static, BufReader<FileReader<'static>>>;
 
@@ -43,13 +45,29 @@ impl Directory {
             .try_for_each(|name| self.check_hash(name))
     }
 
-    /// Checks a chain before a backup builds on it. Packs, and all files in a bucket, are only checked for their sizes:
-    /// reading them for each incremental backup would cost as much as a full one.
-    pub(crate) fn check_base(&self, chain: &[Manifest]) -> Result<(), DirectoryError> {
-        if self.bucket.is_none() {
-            chain.iter().try_for_each(|manifest| self.check_files(manifest))?;
+    /// Checks the chain of the backup `name` before another builds on it, at the cluster's time `now_ms`.
+    ///
+    /// Reading all files would cost as much as a full backup, so most are only checked for their sizes. A local file other
+    /// than a pack is also hashed once a day, and if it was modified after that backup.
+    pub(crate) fn check_base(
+        &self,
+        name: &str,
+        chain: &[Manifest],
+        now_ms: u64,
+    ) -> Result<(), DirectoryError> {
+        self.check_sizes(chain.iter())?;
+        let Some(newest) = chain.first().filter(|_| self.bucket.is_none()) else { return Ok(()) };
+
+        let committed = self.manifest_path(name).metadata()?.modified()?;
+        for manifest in chain {
+            for file in manifest.files.iter().map(|file| &file.name).chain([&manifest.settings]) {
+                let is_modified = self.file_path(file).metadata()?.modified()? > committed;
+                if is_modified || check_period(file, newest.began_ms) != check_period(file, now_ms) {
+                    self.check_hash(file)?;
+                }
+            }
         }
-        self.check_sizes(chain.iter().filter(|manifest| self.bucket.is_some() || manifest.s3.is_some()))
+        Ok(())
     }
 
     /// Checks that the files of these manifests exist, and have the sizes that the manifests state.
@@ -111,6 +129,13 @@ impl Directory {
         let path = self.file_path(name);
         |source| DirectoryError::UnreadableFile { path, source }
     }
+}
+
+/// Numbers the periods between the checks of a file. Its name shifts them, which spreads the checks over the day without
+/// any record of earlier ones.
+fn check_period(name: &str, unix_ms: u64) -> u64 {
+    let shift_ms = name.get(..12).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(0);
+    unix_ms.saturating_add(shift_ms) / CHECK_PERIOD_MS
 }
 
 /// Streams the rows of one data file, and checks their number against the manifest.

@@ -1,18 +1,26 @@
 //! Retention of old backups, and garbage collection of the files that no manifest names.
 //!
-//! Only the process that holds the write lock may call these methods, and only while it writes no backup. If a manifest is
+//! Only the process that holds the write lock may call these methods, and only while it has no open draft. If a manifest is
 //! unreadable, the files that it needs are unknown: the methods then remove only drafts, and fail.
 
-use super::{DRAFT, Directory, DirectoryError, FILES, MANIFESTS, Manifest};
+use super::{DRAFT, DataFile, Directory, DirectoryError, FILES, MANIFESTS, Manifest};
 use std::collections::BTreeSet;
 
 impl Directory {
     /// Removes the files that belong to no backup, such as those of an aborted attempt.
     pub(crate) fn collect_garbage(&self) -> Result<(), DirectoryError> {
+        self.collect_garbage_except(&[])
+    }
+
+    /// As [`Directory::collect_garbage`], but keeps these files of the backup in progress.
+    pub(crate) fn collect_garbage_except(&self, kept: &[DataFile]) -> Result<(), DirectoryError> {
         self.remove_files(|name| name.starts_with(DRAFT))?;
         let manifests = self.manifests()?;
-        let needed: BTreeSet<&str> =
-            manifests.iter().flat_map(|(_, manifest)| manifest.file_names()).collect();
+        let needed: BTreeSet<&str> = manifests
+            .iter()
+            .flat_map(|(_, manifest)| manifest.file_names())
+            .chain(kept.iter().map(|file| &*file.name))
+            .collect();
         self.remove_files(|name| is_hash(name) && !needed.contains(name))
     }
 

@@ -112,7 +112,8 @@ pub(crate) struct S3RestoreQuery {
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::exhaustive_enums, reason = "a client must handle every notice that it asks for")]
 pub enum Notice {
-    /// The buckets in which the rows are incomplete, if any. The end marker follows.
+    /// The buckets in which the rows are incomplete, if any. It precedes the end marker, and in a range also the rows
+    /// that follow a gap.
     Gaps(Vec<Gap>),
     /// The scan has failed for this reason. No end marker follows.
     Failed(String),
@@ -148,7 +149,7 @@ impl Notice {
     }
 }
 
-/// The query of `GET /v1/backup/belated`.
+/// The query of `GET /v1/backup/belated`, `/v1/backup/range` and `/v1/backup/rest`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Since {
     /// The earliest time of interest, in milliseconds since 1970; 0 for everything.

@@ -24,7 +24,7 @@ use rondel_access::Permission::Administer;
 use rondel_core::{env::Env, request::RequestError};
 use rondel_kv::Restored;
 use rondel_server::{
-    backup::{Backups, Frame, Row, Rows, Settings},
+    backup::{Backups, Frame, RingRange, Row, Rows, Settings},
     links::consistent_types,
     services::RestoreOptions,
 };
@@ -45,6 +45,9 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/belated", get(belated))
         .route(Administer, "/v1/backup/members", get(members))
         .route(Administer, "/v1/backup/rows", get(rows))
+        // Earlier releases would ignore a parameter of `rows`, and send everything.
+        .route(Administer, "/v1/backup/range", get(range))
+        .route(Administer, "/v1/backup/rest", get(rest))
         .route(Administer, "/v1/backup/rows", post(restore))
         // Earlier releases ignore `keep_history`, and lack this route. So a client that depends on it posts here.
         .route(Administer, "/v1/backup/history", post(restore))
@@ -161,7 +164,32 @@ async fn rows(
     }
     let rows = if notices { rows.with_gaps() } else { rows };
     let rows = if skip_damaged { rows.skipping_damaged() } else { rows };
-    let sending = BackupStream { rows, notices, sent: 0, env: running(&node)?.env().clone() };
+    let env = running(&node)?.env().clone();
+    Ok(respond(BackupStream { rows, notices, announces_gap: false, sent: 0, env }))
+}
+
+/// As [`rows`], for the objects and CRDTs of one range of the ring.
+async fn range(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(Since { since_ms }): Query<Since>,
+    range: Result<Json<RingRange>, JsonRejection>,
+) -> Result<Response, ErrorResponse> {
+    let rows = backups(&node)?.rows(since_ms).in_range(range?.0).with_gaps().skipping_damaged();
+    let env = running(&node)?.env().clone();
+    Ok(respond(BackupStream { rows, notices: true, announces_gap: true, sent: 0, env }))
+}
+
+/// As [`rows`], for those that no [`range`] has.
+async fn rest(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(Since { since_ms }): Query<Since>,
+) -> Result<Response, ErrorResponse> {
+    let rows = backups(&node)?.rows(since_ms).outside_ranges().with_gaps().skipping_damaged();
+    let env = running(&node)?.env().clone();
+    Ok(respond(BackupStream { rows, notices: true, announces_gap: false, sent: 0, env }))
+}
+
+fn respond(sending: BackupStream) -> Response {
     let pieces = stream::unfold(Some(sending), move |sending: Option<BackupStream>| async move {
         let mut sending = sending?;
         let reason = match sending.piece().await {
@@ -169,14 +197,14 @@ async fn rows(
             Err(error) => sending.rows.explain(&error),
         };
         tracing::warn!(error = reason, "the backup cannot continue");
-        if !notices {
+        if !sending.notices {
             return Some((Err(io::Error::other(reason)), None));
         }
         let mut notice = BytesMut::new();
         Notice::Failed(reason).put(&mut notice);
         Some((Ok(notice.freeze()), None))
     });
-    Ok(Body::from_stream(Box::pin(pieces)).into_response())
+    Body::from_stream(Box::pin(pieces)).into_response()
 }
 
 /// A backup stream in progress.
@@ -184,6 +212,8 @@ struct BackupStream {
     rows: Rows,
     /// Whether the client understands a [`Notice`].
     notices: bool,
+    /// Whether the next gap must precede the rows after it, because the client may resume behind them.
+    announces_gap: bool,
     sent: u64,
     env: Env,
 }
@@ -204,6 +234,11 @@ impl BackupStream {
                 return Ok((out.freeze(), false));
             };
             let page = page?;
+            if self.announces_gap && !self.rows.gaps().is_empty() {
+                Notice::Gaps(self.rows.gaps()).put(&mut out);
+                self.announces_gap = false;
+            }
+
             self.sent += page.len() as u64;
             page.into_iter().for_each(|row| Frame::Row(row).put(&mut out));
             self.rows.take_skipped().iter().for_each(|skipped| out.extend_from_slice(&skipped.encode()));
