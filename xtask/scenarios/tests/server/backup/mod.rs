@@ -5,6 +5,7 @@ mod consistent;
 mod damage;
 mod links;
 mod locality;
+mod ranges;
 mod repeated;
 mod search;
 mod transactions;
