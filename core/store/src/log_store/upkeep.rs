@@ -203,7 +203,9 @@ impl Log {
             self.collector.converted(live.clone());
             self.trim(0, live).await?;
             self.count_data(files);
-            tracing::info!(remaining = self.run_stats().btree_files, "converted a data file to sorted runs");
+            if self.run_stats().btree_files == 0 {
+                tracing::info!("all data files have sorted runs");
+            }
         }
         Ok(())
     }

@@ -21,10 +21,11 @@ use crate::{
 };
 use rondel_env::File;
 use std::{
+    collections::BTreeSet,
     io,
     ops::Range,
     path::PathBuf,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
 };
 
 const PAGE_BYTES: u64 = 4096;
@@ -87,6 +88,8 @@ pub(crate) struct RunFile {
     pub(super) sections: Vec<Section>,
     /// The size of the rows before compression.
     pub(super) row_bytes: u64,
+    /// The offsets of the blocks that may be in the cache, which they must leave with the file.
+    pub(super) cached_blocks: Mutex<BTreeSet<u64>>,
 }
 
 impl RunFile {
@@ -103,7 +106,15 @@ impl RunFile {
         })?;
         handle.disable_read_ahead();
 
-        let mut file = Self { folder, handle, path, layout, sections: Vec::new(), row_bytes: 0 };
+        let mut file = Self {
+            folder,
+            handle,
+            path,
+            layout,
+            sections: Vec::new(),
+            row_bytes: 0,
+            cached_blocks: Mutex::default(),
+        };
         file.sections = file.read::<_, StoreError>(layout.list(copy), Section::decode_all)?;
         file.row_bytes = file.sections.iter().map(|section| section.row_bytes).sum();
         Ok(file)
@@ -182,6 +193,7 @@ impl RunFile {
         }
 
         let block = Arc::new(load()?);
+        self.cached_blocks.lock().unwrap_or_else(PoisonError::into_inner).insert(offset);
         self.folder.cache.insert((self.layout.id, offset), CachedFrame::Block(Arc::clone(&block)));
         Ok(block)
     }
@@ -227,6 +239,9 @@ impl Drop for RunFile {
     fn drop(&mut self) {
         for section in &self.sections {
             self.folder.cache.remove(&self.index_key(section));
+        }
+        for offset in &*self.cached_blocks.get_mut().unwrap_or_else(PoisonError::into_inner) {
+            self.folder.cache.remove(&(self.layout.id, *offset));
         }
     }
 }

@@ -10,7 +10,10 @@ use super::{
 };
 use crate::{StoreError, key::table_and_position, log::io_error, reading::open_error};
 use rondel_env::File;
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
 
 /// The compressed size that blocks aim at. A lookup reads and expands one block.
 const BLOCK_BYTES: u64 = 4096;
@@ -226,8 +229,15 @@ impl DraftFile {
 
         let row_bytes = sections.iter().map(|section| section.row_bytes).sum();
         let path = self.shelf.path(self.id);
-        let file =
-            RunFile { folder: self.shelf.folder, handle: self.handle, path, layout, sections, row_bytes };
+        let file = RunFile {
+            folder: self.shelf.folder,
+            handle: self.handle,
+            path,
+            layout,
+            sections,
+            row_bytes,
+            cached_blocks: Mutex::default(),
+        };
         // Every write probes the filters, except for those of index entries.
         for (section, [index, _]) in file.sections.iter().zip(&indexes) {
             if table_and_position(&section.first).is_some_and(|(table, _)| !table.holds_entries())
