@@ -130,7 +130,14 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
              `rondel backup restore BACKUPS`",
         ));
     }
-    for file in &store.set_aside {
+    // A lost data file takes all its run files with it.
+    let is_run = |file: &String| file.ends_with(".run.damaged");
+    let (runs, mut files): (Vec<_>, Vec<_>) = store.set_aside.iter().cloned().partition(is_run);
+    match &runs[..] {
+        [first, _, ..] => files.push(format!("{first}, and {} more named *.run.damaged", runs.len() - 1)),
+        _ => files.extend(runs),
+    }
+    for file in files {
         found.push(Finding::new(
             (Note, "file-set-aside"),
             format!("{name} has set aside a corrupt file: {file}"),
