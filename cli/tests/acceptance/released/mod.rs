@@ -121,7 +121,7 @@ fn a_cluster_of_a_released_build_opens_whole_and_grows() {
     dev.add();
     dev.settle();
     read_all(&dev, "node4", &expected);
-    compress(&mut dev);
+    convert_to_runs(&mut dev);
     dev.steer("kill", "node1").ok();
     read_all(&dev, "node4", &expected);
 }
@@ -147,7 +147,7 @@ fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
     assert_eq!((expected.values.len(), expected.types.len(), expected.index.len()), (4002, 196, 3));
     dev.settle();
     assert_contents(&dev, "node4", &expected, Vec::dedup);
-    compress(&mut dev);
+    convert_to_runs(&mut dev);
     assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
@@ -157,12 +157,14 @@ fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
 fn a_cluster_of_1249768_opens_with_the_data_of_every_service() {
     let _ports = SHARED_PORTS.lock();
     let mut expected = Expected::default();
-    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(R1249768, dir)).unwrap());
+    let mut dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(R1249768, dir)).unwrap());
     assert_eq!((expected.values.len(), expected.types.len(), expected.plain.len()), (4002, 196, 304));
     assert_eq!((expected.search.len(), expected.refused.len(), expected.s3.is_some()), (1, 1, true));
 
     dev.settle();
     assert_contents(&dev, "node4", &expected, Vec::dedup);
+    convert_to_runs(&mut dev);
+    assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
 }
@@ -171,11 +173,13 @@ fn a_cluster_of_1249768_opens_with_the_data_of_every_service() {
 fn a_cluster_of_e978518_opens_with_its_locks_and_the_backlog_of_its_feed() {
     let _ports = SHARED_PORTS.lock();
     let mut expected = Expected::default();
-    let dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(E978518, dir)).unwrap());
+    let mut dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(E978518, dir)).unwrap());
     assert_eq!((expected.plain.len(), expected.vault.as_ref().unwrap().versions.len()), (344, 202));
 
     dev.settle();
     assert_contents(&dev, "node4", &expected, Vec::dedup);
+    convert_to_runs(&mut dev);
+    assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
 
     let FeedBacklog { name, pending } = expected.feed.unwrap();
@@ -221,15 +225,23 @@ fn assert_restores(dev: &Dev, archive: &[u8]) {
     assert_login(dev, &login, &run(dev, &["security", "ca"]));
 }
 
-/// Restarts the cluster with compression on, and waits until three nodes have converted their data files.
 #[track_caller]
 fn compress(dev: &mut Dev) {
-    let converted = |dev: &Dev| {
-        ["node1", "node2", "node3"].map(|name| dev.log(name).contains("all data files are compressed"))
-    };
+    convert(dev, "store.compression=on", "all data files are compressed");
+}
+
+#[track_caller]
+fn convert_to_runs(dev: &mut Dev) {
+    convert(dev, "store.runs=on", "all data files have sorted runs");
+}
+
+/// Restarts the cluster with a setting, and waits until three nodes have logged that they have converted their data files.
+#[track_caller]
+fn convert(dev: &mut Dev, setting: &str, message: &str) {
+    let converted = |dev: &Dev| ["node1", "node2", "node3"].map(|name| dev.log(name).contains(message));
     dev.interrupt();
     assert_eq!(converted(dev), [false; 3]);
-    dev.start_again_with("store.compression=on");
+    dev.start_again_with(setting);
     eventually("converted data files", || (converted(dev) == [true; 3]).then_some(()));
     dev.settle();
 }

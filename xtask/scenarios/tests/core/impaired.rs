@@ -100,7 +100,7 @@ fn all_notes() -> IndexQuery {
 }
 
 fn is_data_file(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "redb")
+    path.extension().is_some_and(|extension| extension == "redb" || extension == "run")
 }
 
 /// Runs a scenario on three nodes whose rebuilds never end, and whose reads go to the disk.

@@ -139,7 +139,7 @@ impl Plan {
             few_durable: 0.0,
         };
         let mut of_values = Rng::from_seed(seed ^ 0x7A_1E_5E_75);
-        plan.value_bytes_min = [64, 64, 300, usize::MAX][of_values.index(4)];
+        plan.value_bytes_min = [64, 1024, 300, usize::MAX][of_values.index(4)];
         plan.garbage_bytes_min = [256 << 20, 256 << 10, 32 << 10][of_values.index(3)];
         plan.draw_replicas(&mut Rng::from_seed(seed ^ 0x5107_0F0F));
         theme::add(&mut plan, &mut rng);

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use rondel_core::{
     env::{CallbackFaults, Rng},
     node::NodeConfig,
+    store::StoreOptions,
     testing::{Control, Shape, TestCluster, ip},
 };
 use std::{
@@ -177,12 +178,20 @@ impl Site {
         let focus = run.scenario.focus.clone();
         let shared = run.clone();
         let outbox = run.scenario.episodes.contains(&Episode::UpgradeApplication).then(|| run.outbox.clone());
+        // In a quarter of the runs, the founders start with B-trees, and convert them at their next start.
+        let btree_starts = if run.plan.seed % 4 == 1 { shape.nodes } else { 0 };
+        let starts = AtomicU32::new(0);
         let cluster = TestCluster::with_config(
             &run.control,
             shape,
-            move |builder| match &outbox {
-                Some(outbox) => Release::First.add_to(Node::add_vnodes(builder, &focus), outbox),
-                None => Node::add_vnodes(builder, &focus),
+            move |builder| {
+                let mut options = StoreOptions::default();
+                options.runs = Some(starts.fetch_add(1, Ordering::Relaxed) >= btree_starts);
+                let builder = Node::add_vnodes(builder.store_options(options), &focus);
+                match &outbox {
+                    Some(outbox) => Release::First.add_to(builder, outbox),
+                    None => builder,
+                }
             },
             move |node, config| shared.configure(shape, node, config),
         )

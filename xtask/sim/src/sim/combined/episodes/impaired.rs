@@ -23,7 +23,11 @@ impl Driver {
         let disk = self.control.disk(impaired);
         if self.rng.chance(0.8) {
             let file = self.pick_data_file();
-            disk.spoil(self.pick(&Spoil::ALL), |path| path.ends_with(file));
+            let runs = disk.read_files(|path| path.extension().is_some_and(|it| it == "run"));
+            let run = runs.get(self.rng.index(2 * runs.len() + 1));
+            disk.spoil(self.pick(&Spoil::ALL), |path| {
+                run.map_or(path.ends_with(file), |(run, _)| run == path)
+            });
         }
         lock(&self.run.overrides).entry(impaired).or_default().refill_bytes_per_s = Some(SLOW_BYTES_PER_S);
         self.site.start(restarted);
