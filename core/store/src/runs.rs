@@ -28,7 +28,7 @@ pub(crate) use folder::{RunFolder, RunShelf, id_of};
 pub(crate) use merge::{MergeOutput, MergeStep};
 pub(crate) use packing::PackedRow;
 pub(crate) use repair::{RepairedRuns, repair, verify};
-pub(crate) use set::{ListedRun, RunSet, SortedLookup};
+pub(crate) use set::{ListedRun, RunSet};
 pub(crate) use writer::RunWriter;
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use super::{
     file::RunFile,
     index::{BlockIndex, Section},
     packing::PackedRow,
-    set::{Run, RunSet, SortedLookup},
+    set::{Run, RunSet, find_in},
 };
 use crate::{StoreError, reading::ReadMode as _, stamp::Stamp, stored::is_of_rows};
 use bytes::Bytes;
@@ -41,8 +41,7 @@ impl ScanMode {
 pub(crate) struct MergedRows {
     /// Newest first.
     cursors: Vec<RunCursor>,
-    /// Finds the newer versions that cursors have skipped for their timestamps.
-    skipped: Option<SortedLookup>,
+    mode: ScanMode,
     /// The uncompressed size of the older versions that the scan has passed.
     pub(super) hidden_bytes: u64,
 }
@@ -67,8 +66,8 @@ impl MergedRows {
         };
 
         let cursors = runs.0.iter().rev().map(|run| RunCursor::new(run, &start, end.clone(), mode));
-        let skipped = (mode.since() > Stamp::OLDEST).then(|| SortedLookup::new(runs));
-        Ok(Self { cursors: cursors.collect::<Result<_, _>>()?, skipped, hidden_bytes: 0 })
+
+        Ok(Self { cursors: cursors.collect::<Result<_, _>>()?, mode, hidden_bytes: 0 })
     }
 
     /// Returns the lowest key that the scan has not passed.
@@ -93,8 +92,9 @@ impl MergedRows {
                 }
             }
 
-            let Some(skipped) = &mut self.skipped else { return Ok(true) };
-            if skipped.get_in_newest::<StoreError>(age, &row.key)?.is_none() {
+            // A cursor may have skipped a newer version for its timestamp.
+            let newer = self.cursors[..age].iter().map(|cursor| &cursor.run);
+            if self.mode.since() == Stamp::OLDEST || find_in::<StoreError>(newer, &row.key)?.is_none() {
                 return Ok(true);
             }
         }

@@ -178,7 +178,7 @@ impl RunFile {
         self.read(self.layout.index(copy, section), BlockIndex::decode)
     }
 
-    /// Returns the block at `offset` from the cache, or else from `load`. Blocks of items are not cached.
+    /// Returns the block at `offset` from a cache, or else from `load`.
     pub(super) fn block<E>(
         &self,
         section: &Section,
@@ -186,7 +186,7 @@ impl RunFile {
         load: impl FnOnce() -> Result<Block, E>,
     ) -> Result<Arc<Block>, E> {
         if is_of_rows(&section.first) {
-            return load().map(Arc::new);
+            return self.folder.recent_block((self.layout.id, offset), load);
         }
         if let Some(CachedFrame::Block(block)) = self.folder.cache.get(&(self.layout.id, offset)) {
             return Ok(block);

@@ -9,10 +9,11 @@ use quick_cache::{
 use rondel_env::Disk;
 use rustc_hash::FxBuildHasher;
 use std::{
+    hash::BuildHasher as _,
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -23,6 +24,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 /// The cache's shards follow its size instead of the CPU count, so that a simulation evicts alike on all machines.
 const SHARD_BYTES: usize = 8 << 20;
 const SHARDS_MAX: usize = 256;
+const RECENT_BLOCKS: usize = 256;
+const RECENT_BLOCK_BYTES_MAX: usize = 32 << 10;
 /// Run files grow once a data file has this many, to save file descriptors.
 const FILES_PER_DATA_FILE: u64 = 256;
 /// The factor by which they grow at most. A merge needs free space for a few of them.
@@ -35,11 +38,16 @@ pub(crate) struct RunFolder {
     pub(crate) writing: Writing,
     /// Keyed by file id and offset.
     pub(super) cache: Cache<(u64, u64), CachedFrame, FrameWeight, FxBuildHasher>,
+    /// A small direct-mapped cache of the blocks of items, so that lookups in storage order read each block once.
+    recent_blocks: Box<[Mutex<Option<RecentBlock>>]>,
     pub(super) next_id: AtomicU64,
     /// Block indexes that lookups have read from disk.
     pub(crate) index_reads: AtomicU64,
     file_bytes_min: u64,
 }
+
+/// A block, with the id of its file and its offset.
+type RecentBlock = ((u64, u64), Arc<Block>);
 
 /// A decoded part of a run file. Blocks of items are left to the row cache and the operating system.
 #[derive(Clone)]
@@ -82,6 +90,7 @@ impl RunFolder {
             directory: directory.to_owned(),
             writing: Writing::default(),
             cache: Cache::with_options(options, FrameWeight, FxBuildHasher, DefaultLifecycle::default()),
+            recent_blocks: (0..RECENT_BLOCKS).map(|_| Mutex::default()).collect(),
             next_id: AtomicU64::new(last_id + 1),
             index_reads: AtomicU64::new(0),
             file_bytes_min: (config.log.segment_bytes / 2).max(1),
@@ -91,6 +100,26 @@ impl RunFolder {
     /// Returns the size at which a run file is complete, in a data file whose runs take `total_bytes`.
     pub(crate) fn file_bytes_max(&self, total_bytes: u64) -> u64 {
         (total_bytes / FILES_PER_DATA_FILE).clamp(self.file_bytes_min, self.file_bytes_min * GROWTH_MAX)
+    }
+
+    /// Returns the block at a file's id and offset if it was read recently, and otherwise the result of `load`.
+    pub(super) fn recent_block<E>(
+        &self,
+        address: (u64, u64),
+        load: impl FnOnce() -> Result<Block, E>,
+    ) -> Result<Arc<Block>, E> {
+        let slot = &self.recent_blocks[(FxBuildHasher.hash_one(address) >> 32) as usize % RECENT_BLOCKS];
+        if let Some((known, block)) = &*slot.lock().unwrap_or_else(PoisonError::into_inner)
+            && *known == address
+        {
+            return Ok(Arc::clone(block));
+        }
+
+        let block = Arc::new(load()?);
+        if block.memory_bytes() <= RECENT_BLOCK_BYTES_MAX {
+            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, Arc::clone(&block)));
+        }
+        Ok(block)
     }
 
     pub(crate) fn cache_capacity(&self) -> u64 {

@@ -28,8 +28,6 @@ pub(crate) struct Run {
     pub(super) skipped_bytes: Arc<AtomicU64>,
 }
 
-/// The last block that a lookup has read in a run, with its file's id and its offset.
-type LastBlock = Option<((u64, u64), Arc<Block>)>;
 /// The only block of a run that may have a key.
 type CandidateBlock<'a> = (&'a RunFile, &'a Section, Range<u64>);
 
@@ -68,19 +66,9 @@ impl Run {
         Ok(index.filter(block).contains(&fingerprint).then(|| (file, section, index.extent(section, block))))
     }
 
-    fn get<E: ReadMode>(
-        &self,
-        key: &[u8],
-        fingerprint: u16,
-        last: &mut LastBlock,
-    ) -> Result<Option<PackedRow>, E> {
+    fn get<E: ReadMode>(&self, key: &[u8], fingerprint: u16) -> Result<Option<PackedRow>, E> {
         let Some((file, section, extent)) = self.candidate::<E>(key, fingerprint)? else { return Ok(None) };
-        let address = (file.layout.id, extent.start);
-        let block = match last.take() {
-            Some((known, block)) if known == address => block,
-            _ => file.block(section, extent.start, || file.read::<_, E>(extent, Block::decode))?,
-        };
-        Ok(last.insert((address, block)).1.get(key))
+        Ok(file.block(section, extent.start, || file.read::<_, E>(extent, Block::decode))?.get(key))
     }
 }
 
@@ -175,13 +163,12 @@ impl RunSet {
 
     /// Returns the value of `key`, as encoded for a data file.
     pub(crate) fn get<E: ReadMode>(&self, key: &[u8]) -> Result<Option<Bytes>, E> {
-        let [fingerprint, _] = fingerprints(key);
-        for run in self.0.iter().rev() {
-            if let Some(row) = run.get::<E>(key, fingerprint, &mut None)? {
-                return Ok(row.unpack());
-            }
-        }
-        Ok(None)
+        Ok(self.find::<E>(key)?.and_then(|row| row.unpack()))
+    }
+
+    /// Returns the newest version of a row, which may be a removal marker.
+    pub(crate) fn find<E: ReadMode>(&self, key: &[u8]) -> Result<Option<PackedRow>, E> {
+        find_in(self.0.iter().rev(), key)
     }
 
     /// Returns whether the filters in memory rule out `key`. Never reads.
@@ -206,31 +193,16 @@ impl RunSet {
     }
 }
 
-/// Point lookups in ascending order, which read a block once for all of its keys.
-#[derive(Default)]
-pub(crate) struct SortedLookup(Vec<(Run, LastBlock)>);
-
-impl SortedLookup {
-    pub(crate) fn new(runs: &RunSet) -> Self {
-        Self(runs.0.iter().rev().map(|run| (run.clone(), None)).collect())
-    }
-
-    /// Returns the newest version of a row, which may be a removal marker.
-    pub(crate) fn get<E: ReadMode>(&mut self, key: &[u8]) -> Result<Option<PackedRow>, E> {
-        self.get_in_newest(self.0.len(), key)
-    }
-
-    pub(super) fn get_in_newest<E: ReadMode>(
-        &mut self,
-        runs: usize,
-        key: &[u8],
-    ) -> Result<Option<PackedRow>, E> {
-        let [fingerprint, _] = fingerprints(key);
-        for (run, last) in &mut self.0[..runs] {
-            if let Some(row) = run.get::<E>(key, fingerprint, last)? {
-                return Ok(Some(row));
-            }
+/// Returns the row from the first of `runs` that has its key.
+pub(super) fn find_in<'a, E: ReadMode>(
+    runs: impl Iterator<Item = &'a Run>,
+    key: &[u8],
+) -> Result<Option<PackedRow>, E> {
+    let [fingerprint, _] = fingerprints(key);
+    for run in runs {
+        if let Some(row) = run.get::<E>(key, fingerprint)? {
+            return Ok(Some(row));
         }
-        Ok(None)
     }
+    Ok(None)
 }

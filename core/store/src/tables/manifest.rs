@@ -12,7 +12,7 @@ use crate::{
     log::{io_error, values::NotNow},
     reading::{READS_IN_FLIGHT, is_of_place},
     redb_file::Untouched,
-    runs::{ListedRun, MergeOutput, PackedRow, RunFile, RunSet, RunShelf, RunWriter, SortedLookup},
+    runs::{ListedRun, MergeOutput, PackedRow, RunFile, RunSet, RunShelf, RunWriter},
     stored::Stored,
 };
 use bytes::Bytes;
@@ -88,7 +88,7 @@ impl Tables {
     ) -> Result<StagedRun<'_>, StoreError> {
         let shelf = self.shelf();
         let runs = self.runs().unwrap_or_default();
-        let mut lookup = SortedLookup::new(&runs);
+
         let mut writer = RunWriter::new(shelf, shelf.folder.file_bytes_max(runs.bytes()));
         let mut deltas = RowDeltas::new(&self.families);
         let mut garbage_bytes = 0;
@@ -96,7 +96,7 @@ impl Tables {
 
         for some in rows.collect::<Vec<_>>().chunks(READS_IN_FLIGHT) {
             shelf.folder.writing.give_way();
-            for ((key, stored), old) in some.iter().zip(self.noted(replaced_rows(&mut lookup, some))?) {
+            for ((key, stored), old) in some.iter().zip(self.noted(replaced_rows(&runs, some))?) {
                 if let Some(old) = &old {
                     deltas.count(key, &old.unpack().unwrap_or_default(), -1);
                     garbage_bytes += old.bytes();
@@ -182,16 +182,16 @@ pub(super) fn write_list(transaction: &WriteTransaction, runs: &RunSet) -> Resul
 
 /// Returns the rows that `writes` replace, with overlapping disk reads. Blocks.
 fn replaced_rows(
-    lookup: &mut SortedLookup,
+    runs: &RunSet,
     writes: &[(&Bytes, &Option<Stored>)],
 ) -> Result<Vec<Option<PackedRow>>, StoreError> {
     // Nothing is derived from index entries, so their filters need no memory until one is removed.
     let start = |(key, stored): &(&Bytes, &Option<Stored>)| match table_and_position(key) {
         Some((table, _)) if table.holds_entries() && stored.is_some() => Ok(None),
-        _ => lookup.get::<NotNow>(key),
+        _ => runs.find::<NotNow>(key),
     };
     let started: Vec<_> = writes.iter().map(start).collect();
 
-    let found = writes.iter().zip(started).map(|((key, _), row)| row.or_else(|NotNow| lookup.get(key)));
+    let found = writes.iter().zip(started).map(|((key, _), row)| row.or_else(|NotNow| runs.find(key)));
     found.map(|row| row.map(|row| row.filter(|row| !row.is_removal()))).collect()
 }
