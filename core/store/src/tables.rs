@@ -35,7 +35,7 @@ pub(super) use layout::Layout;
 use layout::ROWS_MARK;
 use live_values::LiveValues;
 use manifest::CurrentRuns;
-pub(super) use pages::{Pages, correct_bit};
+pub(super) use pages::{Pages, search_flipped_bit};
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
     TableDefinition,
@@ -563,7 +563,10 @@ impl Tables {
     fn transaction(&self) -> Result<redb::WriteTransaction, redb::Error> {
         let mut transaction = self.database.begin_write()?;
         transaction.set_durability(Durability::Immediate)?;
-        transaction.set_quick_repair(true);
+        // With one phase, redb would take a corrupt page for a torn commit, and fall back to the previous one.
+        transaction.set_two_phase_commit(true);
+        // A manifest is so small that a full repair costs less than saving the allocator's state in every commit.
+        transaction.set_quick_repair(self.layout != Layout::Runs);
         Ok(transaction)
     }
 

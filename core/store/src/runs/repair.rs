@@ -16,13 +16,17 @@ use super::{
     set::{ListedRun, RunSet},
     writer::RunWriter,
 };
-use crate::{RowKey, StoreError, key, reading::ReadMode as _, tables::correct_bit};
+use crate::{RowKey, StoreError, key, reading::ReadMode as _, tables::search_flipped_bit};
 use bytes::Bytes;
 use std::{
     ops::{Bound, Range},
     path::PathBuf,
     sync::Arc,
 };
+
+/// The bytes of a file's blocks in which a flipped bit is searched for in vain. Wider damage has another cause, and the
+/// search would hold up flushes.
+const SEARCHED_BYTES_MAX: usize = 32 << 10;
 
 /// The result of [`repair`].
 #[derive(Default)]
@@ -57,8 +61,13 @@ pub(crate) fn repair(shelf: &RunShelf, listed: &[ListedRun]) -> Result<RepairedR
 
             repaired.corrupt.push(shelf.path(layout.id));
             let writer = RunWriter::new(shelf, shelf.folder.file_bytes_max(repaired.runs.bytes()));
-            let mut copy =
-                FileRepair { writer, floor: &run.floor, repaired: &mut repaired, garbage_bytes: 0 };
+            let mut copy = FileRepair {
+                writer,
+                floor: &run.floor,
+                repaired: &mut repaired,
+                garbage_bytes: 0,
+                searched_bytes: 0,
+            };
             match file {
                 Some(file) => {
                     file.sections.iter().try_for_each(|section| copy.copy_section(file, section))?
@@ -122,6 +131,7 @@ struct FileRepair<'a> {
     floor: &'a [u8],
     repaired: &'a mut RepairedRuns,
     garbage_bytes: u64,
+    searched_bytes: usize,
 }
 
 impl FileRepair<'_> {
@@ -135,7 +145,7 @@ impl FileRepair<'_> {
 
         let mut row = PackedRow::default();
         for number in 0..index.len() {
-            let Some(block) = read_corrected(file, index.extent(section, number))? else {
+            let Some(block) = self.read_corrected(file, index.extent(section, number))? else {
                 let start = index.bound(number).max(&section.first);
                 let end = if number + 1 < index.len() { index.bound(number + 1) } else { &section_end };
                 let rows = index.filter(number).len();
@@ -177,15 +187,21 @@ impl FileRepair<'_> {
         }
         Ok(())
     }
-}
 
-/// Returns a block, unless it is unreadable or more than one of its bits is flipped.
-fn read_corrected(file: &RunFile, extent: Range<u64>) -> Result<Option<Block>, StoreError> {
-    let Some(mut frame) = unless_corrupt(StoreError::read(&*file.handle, extent.clone()))? else {
-        return Ok(None);
-    };
-    correct_bit(&mut frame, |frame| open_frame(file.layout.id, extent.start, frame).is_some());
-    unless_corrupt(file.decode(extent.start, &frame, Block::decode))
+    /// Returns a block, unless it is unreadable or more than one of its bits is flipped.
+    fn read_corrected(&mut self, file: &RunFile, extent: Range<u64>) -> Result<Option<Block>, StoreError> {
+        let Some(mut frame) = unless_corrupt(StoreError::read(&*file.handle, extent.clone()))? else {
+            return Ok(None);
+        };
+        let is_intact = |frame: &[u8]| open_frame(file.layout.id, extent.start, frame).is_some();
+        if !is_intact(&frame)
+            && self.searched_bytes + frame.len() <= SEARCHED_BYTES_MAX
+            && !search_flipped_bit(&mut frame, is_intact)
+        {
+            self.searched_bytes += frame.len();
+        }
+        unless_corrupt(file.decode(extent.start, &frame, Block::decode))
+    }
 }
 
 /// Returns whether one of a block's `rows` has the fingerprints of `key` in all readable copies of the index.

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The compressed size that blocks aim at. A lookup reads and expands one block.
-const BLOCK_BYTES: u64 = 4096;
+const BLOCK_BYTES: u64 = 7 << 10;
 /// Bounds the expanded size of a block whose rows compress well.
 const BLOCK_ROW_BYTES_MAX: u64 = 24 << 10;
 /// A section ends at this size of its index, or of its blocks.
@@ -48,7 +48,7 @@ impl RunWriter {
             rows: Vec::new(),
             row_count: 0,
             row_bytes: 0,
-            row_bytes_max: 2 * BLOCK_BYTES,
+            row_bytes_max: 3 * BLOCK_BYTES / 2,
             draft: None,
             complete: Vec::new(),
             created: Vec::new(),

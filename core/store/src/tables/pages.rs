@@ -145,14 +145,12 @@ impl<'a> Pages<'a> {
 }
 
 /// Returns whether `bytes` are intact, after flipping one bit if that makes them so.
-pub(crate) fn correct_bit(bytes: &mut [u8], is_intact: impl Fn(&[u8]) -> bool) -> bool {
-    if is_intact(bytes) {
-        return true;
-    }
-    if bytes.len() > CORRECTED_BYTES_MAX {
-        return false;
-    }
+pub(super) fn correct_bit(bytes: &mut [u8], is_intact: impl Fn(&[u8]) -> bool) -> bool {
+    is_intact(bytes) || (bytes.len() <= CORRECTED_BYTES_MAX && search_flipped_bit(bytes, is_intact))
+}
 
+/// Flips the one bit that makes `bytes` intact, and returns whether there is one. Takes quadratic time.
+pub(crate) fn search_flipped_bit(bytes: &mut [u8], is_intact: impl Fn(&[u8]) -> bool) -> bool {
     for bit in 0..bytes.len() * 8 {
         bytes[bit / 8] ^= 1 << (bit % 8);
         if is_intact(bytes) {

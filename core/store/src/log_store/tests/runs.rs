@@ -185,6 +185,40 @@ fn a_corrupt_block_of_a_new_run_costs_neither_other_rows_nor_a_removal() {
 }
 
 #[test]
+fn one_flipped_bit_anywhere_in_a_run_file_costs_no_row_even_if_the_power_fails_during_the_repair() {
+    let sim = Sim::new(12);
+    sim.run_until(async {
+        let store = restart(&sim).await;
+        flush(&sim, &store, versions(0..10, 1)).await;
+        store.close().await.unwrap();
+        let (path, bytes) = run_files(&sim).remove(0);
+        let image = sim.disk(0).snapshot();
+
+        let mut repairs = 0;
+        for (operations, mode) in (1..120).zip(CrashMode::ALL.into_iter().cycle()) {
+            sim.kill(0);
+            sim.disk(0).restore(&image);
+            sim.disk(0).flip_bit_at(&path, operations * 541 % bytes.len() as u64);
+            let scan = restart(&sim).await;
+            let rows = scan.range(everything());
+            sim.node_env(0).spawn("scan", async { drop(rows.await) });
+            sim.cut_power_after(0, operations, mode);
+            sim.sleep(Duration::from_secs(2)).await;
+            sim.cut_power_after(0, u64::MAX, mode);
+
+            let store = restart(&sim).await;
+            assert_eq!(
+                (dump(&store).await.len(), store.has_gaps()),
+                (10, false),
+                "after {operations} operations"
+            );
+            repairs += store.set_aside().len().min(1);
+        }
+        assert!(repairs > 40, "{repairs}");
+    });
+}
+
+#[test]
 fn a_destroyed_page_of_the_manifest_costs_no_row_unless_it_locates_all_tables() {
     let sim = Sim::new(4);
     let path = Path::new("/data/rows-000.redb");
