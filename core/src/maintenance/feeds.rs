@@ -173,6 +173,12 @@ mod tests {
     }
 
     #[test]
+    fn a_new_feed_reads_far_less_than_a_block_per_small_row() {
+        let bytes = bytes_read_by_a_new_feed(2_000, 0);
+        assert!((100..1_000).contains(&(bytes / 2_000)), "{bytes}");
+    }
+
+    #[test]
     fn a_new_feed_reads_no_large_value_outside_its_prefix() {
         let bytes = bytes_read_by_a_new_feed(1, 128);
         assert!(bytes < 128 * (16 << 10) / 4, "{bytes}");
