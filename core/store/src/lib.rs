@@ -598,6 +598,11 @@ pub trait Store: Send + Sync + 'static {
         self.range(query)
     }
 
+    /// Completes once the running disk reads make progress. It stays pending while the disk hangs.
+    fn read_progress(&self) -> BoxFuture<()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Returns whether the store admits new client writes.
     fn admission(&self) -> Admission;
 

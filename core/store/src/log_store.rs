@@ -544,6 +544,10 @@ impl Store for LogStore {
         self.range_since(query, 0)
     }
 
+    fn read_progress(&self) -> BoxFuture<()> {
+        Box::pin(Arc::clone(&self.log.serving.readers).progress())
+    }
+
     fn range_since(&self, query: RangeQuery, since_ms: u64) -> BoxFuture<Result<Slice, StoreError>> {
         let since = Stamp::from_ms(since_ms);
         self.log.read_past_corruption(query.table.holds_rows(), move |log| {

@@ -5,13 +5,16 @@
 use super::{StoreError, view::View};
 use rondel_env::Env;
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio::sync::{Notify, oneshot};
 
 /// Maximum jobs that a reader takes at once. Batching saves wakeups; the limit bounds queueing delay.
 const JOBS_PER_TURN: usize = 8;
+
+/// A disk counts as stalled only while this many readers are blocked. Fewer may just be running long scans.
+const STALLED_READERS_MIN: usize = 4;
 
 type Job = Box<dyn FnOnce(&View) + Send>;
 
@@ -23,6 +26,8 @@ pub(super) struct Readers {
     queue: Mutex<Queue>,
     /// Notified when the last reader ends.
     idle: Notify,
+    /// Notified when a reader finishes a turn.
+    progress: Notify,
 }
 
 #[derive(Default)]
@@ -30,12 +35,22 @@ struct Queue {
     jobs: VecDeque<Job>,
     readers: usize,
     closed: bool,
+    /// The number of the next turn.
+    next_turn: u64,
+    running_turns: BTreeSet<u64>,
 }
 
 impl Readers {
     pub(super) fn new(env: Env, view: Arc<View>, readers_max: usize) -> Arc<Self> {
         let readers_max = readers_max.max(1);
-        Arc::new(Self { env, view, readers_max, queue: Mutex::default(), idle: Notify::new() })
+        Arc::new(Self {
+            env,
+            view,
+            readers_max,
+            queue: Mutex::default(),
+            idle: Notify::new(),
+            progress: Notify::new(),
+        })
     }
 
     /// Runs `read` on one of the readers, in the order of the calls.
@@ -68,15 +83,18 @@ impl Readers {
     }
 
     async fn serve(self: Arc<Self>) {
-        while let Some(jobs) = self.turn() {
+        while let Some((turn, jobs)) = self.turn() {
             let view = Arc::clone(&self.view);
             // If the work is lost, its jobs are dropped and their callers get an error.
             let _ = self.env.block(move || jobs.into_iter().for_each(|job| job(&view))).await;
+
+            self.lock().running_turns.remove(&turn);
+            self.progress.notify_waiters();
         }
     }
 
-    /// Takes the next jobs. If there are none, deregisters the reader and returns `None`.
-    fn turn(&self) -> Option<Vec<Job>> {
+    /// Takes the next jobs, with the number of their turn. If there are none, deregisters the reader and returns `None`.
+    fn turn(&self) -> Option<(u64, Vec<Job>)> {
         let mut queue = self.lock();
         if queue.jobs.is_empty() {
             queue.readers -= 1;
@@ -87,7 +105,28 @@ impl Readers {
         }
         // Spread jobs across readers, so that none waits behind seven others while another reader is available.
         let take = queue.jobs.len().div_ceil(self.readers_max).min(JOBS_PER_TURN);
-        Some(queue.jobs.drain(..take).collect())
+
+        let turn = queue.next_turn;
+        queue.next_turn += 1;
+        queue.running_turns.insert(turn);
+        Some((turn, queue.jobs.drain(..take).collect()))
+    }
+
+    /// Waits until one of the oldest running turns finishes. Newer turns prove nothing, because caches may serve them.
+    pub(super) async fn progress(self: Arc<Self>) {
+        let count = STALLED_READERS_MIN.min(self.readers_max);
+        let oldest: BTreeSet<u64> = self.lock().running_turns.iter().copied().take(count).collect();
+        if oldest.len() < count {
+            return;
+        }
+
+        loop {
+            let finished = self.progress.notified();
+            if !oldest.is_subset(&self.lock().running_turns) {
+                return;
+            }
+            finished.await;
+        }
     }
 
     /// Refuses new jobs, and waits for the accepted ones.

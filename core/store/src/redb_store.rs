@@ -156,6 +156,10 @@ impl Store for RedbStore {
         self.serving.progress.subscribe()
     }
 
+    fn read_progress(&self) -> BoxFuture<()> {
+        Box::pin(Arc::clone(&self.serving.readers).progress())
+    }
+
     fn peek(&self, at: &RowKey) -> Peek {
         self.serving.view.peek(at)
     }

@@ -43,7 +43,7 @@ pub(super) struct Serving {
     pub(super) progress: watch::Sender<Progress>,
     pub(super) counts: Counts,
     pub(super) findings: Findings,
-    readers: Arc<Readers>,
+    pub(super) readers: Arc<Readers>,
     /// Counts writes to the data files.
     pub(super) writing: Writing,
     /// Corruption reported by reads. `None` if the store can't replace a file. See [`Serving::take_damage`].

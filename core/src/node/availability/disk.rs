@@ -2,12 +2,10 @@
 
 use crate::{
     dispatch::StoreCondition,
-    membership::data_dir::MARK_TABLE,
     node::{Cluster, Node},
-    store::{Admission, RangeQuery},
+    store::Admission,
     vnode::{schema::layout_book::LayoutBook, service::items_table},
 };
-use rondel_proto::id::Position;
 use std::{
     sync::{
         Arc,
@@ -141,17 +139,7 @@ impl Node {
         loop {
             env.sleep(PROBE_EVERY).await;
             self.disk.probes.watch(self.restore_state_files()).await;
-
-            // The range is empty, so the read only waits for a reader thread.
-            let empty = RangeQuery {
-                table: MARK_TABLE,
-                first: Position(1),
-                last: Position(0),
-                after: None,
-                rows_max: 1,
-                bytes_max: 1,
-            };
-            _ = self.disk.probes.watch(self.shared.durable.range(empty)).await;
+            self.disk.probes.watch(self.shared.durable.read_progress()).await;
         }
     }
 

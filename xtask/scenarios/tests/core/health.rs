@@ -5,7 +5,7 @@
 use super::releases::{assert_says, upgrade, wait};
 use rondel_core::{
     consensus::RingChange,
-    node::{ReplicaFault, UnsafeStopError},
+    node::{Builder, ReplicaFault, UnsafeStopError},
     prelude::*,
     register::Register,
     request::Options,
@@ -47,7 +47,10 @@ impl Register for Flag {
 fn run(nodes: u32, scenario: impl AsyncFnOnce(&TestCluster, Cluster)) {
     let sim = Sim::new(1);
     let shape = Shape { bits: rondel_core::ring::Bits::of_count(8).unwrap(), ..Shape::of(nodes) };
-    let cluster = TestCluster::new(&sim, shape, |node| node.table::<Tally>(Durable).register::<Flag>());
+    let application = |node: Builder| node.table::<Tally>(Durable).register::<Flag>();
+    // The few keys share a block, so only values in the log make each read reach the disk.
+    let cluster =
+        TestCluster::with_config(&sim, shape, application, |_, config| config.store.log.value_bytes_min = 64);
     sim.run_until(async {
         cluster.form().await;
         let node = cluster.node(0).await;
