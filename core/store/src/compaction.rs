@@ -110,7 +110,8 @@ impl Compaction {
 
         if converts {
             self.converted.extend(slice, &serving.view, &serving.config)?;
-            if self.converted.bytes >= self.new.shelf().folder.file_bytes_max(0) {
+            let written_bytes = self.new.runs().unwrap_or_default().bytes();
+            if self.converted.bytes >= self.new.shelf().folder.file_bytes_max(written_bytes) {
                 self.converted.write(&self.new)?;
             }
             return Ok(true);
