@@ -289,7 +289,10 @@ fn a_row_that_was_damaged_is_not_found_by_what_it_said_before() {
         &sim,
         Shape::of(3),
         |node| node.table::<Person>(Storage::Durable),
-        |_, config| (config.store.cache_bytes, config.store.page_cache_bytes) = (0, 0),
+        |_, config| {
+            (config.store.cache_bytes, config.store.page_cache_bytes) = (0, 0);
+            config.store.log.value_bytes_min = 64;
+        },
     );
     sim.run_until(async {
         cluster.form().await;

@@ -197,12 +197,11 @@ fn a_sampled_write_waits_for_the_disks_and_a_hinted_one_is_reported_apart() {
     sim.run_until(async {
         let (cluster, nodes) = start(&sim).await;
         let counts = nodes[0].table::<Count>();
-        // A sync takes at least two seconds.
-        [1, 2].iter().for_each(|node| sim.disk(*node).set_slowness(25_000.0));
+        [1, 2].iter().for_each(|node| sim.disk(*node).set_sync_delay(Duration::from_secs(2)));
         let update = counts.update("slow", Add { amount: 1 }).strict().into_future();
         let mut update = std::pin::pin!(update);
         assert!(nodes[0].env().timeout(Duration::from_secs(1), &mut update).await.is_err());
-        [1, 2].iter().for_each(|node| sim.disk(*node).set_slowness(1.0));
+        [1, 2].iter().for_each(|node| sim.disk(*node).set_sync_delay(Duration::ZERO));
         update.await.unwrap();
         cluster.settle().await.unwrap();
         sim.sleep(Duration::from_secs(20)).await;

@@ -214,7 +214,7 @@ fn a_member_with_a_slow_disk_is_known_for_it_until_the_disk_is_well() {
             panic!("{:?} are slow, and not {wanted:?}", slow());
         };
         until(&[]).await;
-        cluster.control().disk(2).set_slowness(5_000.0);
+        cluster.control().disk(2).set_slowness(2_000.0);
         until(&["node-2"]).await;
         cluster.control().disk(2).set_slowness(1.0);
         until(&[]).await;

@@ -44,6 +44,11 @@ pub(crate) fn with_stores<F: Future<Output = ()>>(
     with_all(seed, Shape::of(nodes), move |config| set_up(&mut config.store), test);
 }
 
+/// Keeps small values in the log, where a flipped bit costs one row. A run file would correct the bit.
+pub(crate) fn values_in_log(config: &mut StoreConfig) {
+    config.log.value_bytes_min = 64;
+}
+
 /// As [`with_nodes`], with nodes that are set up as the test wants them.
 pub(crate) fn with_config<F: Future<Output = ()>>(
     seed: u64,

@@ -84,7 +84,7 @@ fn a_block_lost_on_all_owners_is_reported_until_one_accepts_the_loss() {
     with_nodes(2, 3, |nodes| async move {
         damage_all(&nodes, |node, rows| assert!(nodes.corrupt_block(node, &rows[50], 2))).await;
         let (absent, lost) = absent_and_lost(&nodes).await;
-        assert!(absent == 0 && (1..45).contains(&lost), "{absent} absent, {lost} lost");
+        assert!(absent == 0 && (1..110).contains(&lost), "{absent} absent, {lost} lost");
         assert_eq!((reporting_nodes(&nodes), listed(&nodes).await), (3, None));
 
         nodes.accept_loss(1).await;

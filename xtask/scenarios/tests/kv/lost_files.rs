@@ -1,6 +1,8 @@
 //! Lost data files: their keys are unknown, never "not found", until they are rebuilt from the other owners.
 
-use crate::kv::harness::{Nodes, all, alone_texts, bucket, put, texts, with_nodes, with_stores};
+use crate::kv::harness::{
+    Nodes, all, alone_texts, bucket, put, texts, values_in_log, with_nodes, with_stores,
+};
 use rondel_core::{store::StoreConfig, testing::Spoil};
 use rondel_kv::{
     Client, Content, DeleteOptions, Fetched, GetError, GetOptions, ListError, ListOptions, Need, PutOptions,
@@ -61,6 +63,19 @@ fn is_file(number: u32) -> impl Fn(&Path) -> bool {
 pub(crate) fn spoil(nodes: &Nodes, node: u32, number: u32, how: Spoil) {
     let spoilt = nodes.control().disk(node).spoil(how, is_file(number));
     assert_eq!(spoilt.len(), 1, "file {number} of node {node} is there");
+}
+
+/// Garbles a data file's manifest and all of its runs.
+fn garble_with_runs(nodes: &Nodes, node: u32, number: u32) {
+    let stem = format!("rows-{number:03}");
+    let spoilt =
+        nodes.control().disk(node).spoil(Spoil::Garble, |path| path.to_string_lossy().contains(&stem));
+    assert!(spoilt.len() > 1, "{spoilt:?}");
+}
+
+fn manifests_set_aside(nodes: &Nodes, node: u32) -> usize {
+    let set_aside = nodes.running(node).unwrap().status().store.set_aside;
+    set_aside.iter().filter(|path| Path::new(path).to_string_lossy().contains(".redb")).count()
 }
 
 async fn lose(nodes: &Nodes, node: u32, number: u32, how: Spoil) {
@@ -139,8 +154,7 @@ fn a_file_that_is_lost_comes_back_from_the_other_owners() {
             assert_eq!(listed, keys());
             nodes.come_to_rest().await;
             assert_eq!(lacks(&nodes, 0), 0);
-            let aside = nodes.running(0).unwrap().status().store.set_aside;
-            assert_eq!(aside.len(), usize::from(how != Spoil::Remove), "{aside:?}");
+            assert_eq!(manifests_set_aside(&nodes, 0), usize::from(how != Spoil::Remove));
             assert_has_alone(&nodes, 0, |number| vec![value(number)]).await;
         });
     }
@@ -320,7 +334,7 @@ fn a_file_that_is_damaged_while_its_node_serves_is_replaced_and_filled() {
         load(&nodes).await;
         stop(&nodes, 0).await;
         let client = start(&nodes, 0).await;
-        spoil(&nodes, 0, 1, Spoil::Garble);
+        garble_with_runs(&nodes, 0, 1);
         let all_owners = GetOptions { r: Some(Need::All), pr: Some(Need::All), ..GetOptions::default() };
         for number in 0..KEYS {
             // It fails until the node has got the key back.
@@ -330,7 +344,7 @@ fn a_file_that_is_damaged_while_its_node_serves_is_replaced_and_filled() {
         }
         assert_eq!(nodes.refusal(0), None);
         assert_all_have_all(&nodes).await;
-        assert_eq!(nodes.running(0).unwrap().status().store.set_aside.len(), 1);
+        assert!(!nodes.running(0).unwrap().status().store.set_aside.is_empty());
         nodes.restart(0);
         assert_all_have_all(&nodes).await;
     });
@@ -347,11 +361,11 @@ fn rows_that_only_memory_has_left_are_written_anew() {
         for number in 0..KEYS {
             read_one(&client, number).await.unwrap();
         }
-        spoil(&nodes, 0, 1, Spoil::Garble);
-        // A walk reads the file, whatever memory has; it fails, or is answered by others.
-        let _ = all(client.list_keys(&bucket(), ListOptions::default())).await;
+        garble_with_runs(&nodes, 0, 1);
+        // The scrubber begins after ten seconds, and bypasses the caches.
+        nodes.control().sleep(Duration::from_secs(16)).await;
         assert_all_have_all(&nodes).await;
-        assert_eq!(nodes.running(0).unwrap().status().store.set_aside.len(), 1);
+        assert!(!nodes.running(0).unwrap().status().store.set_aside.is_empty());
         nodes.restart(0);
         assert_has_alone(&nodes, 0, |number| vec![value(number)]).await;
     });
@@ -379,7 +393,10 @@ fn a_node_that_has_lost_every_file_stays_out() {
 /// Only the scrubber reads the row.
 #[test]
 fn a_row_that_rots_unread_is_found_and_filled() {
-    let diligent = |config: &mut StoreConfig| config.scrub_pause = Duration::from_secs(60);
+    let diligent = |config: &mut StoreConfig| {
+        values_in_log(config);
+        config.scrub_pause = Duration::from_secs(60);
+    };
     with_stores(69, 3, diligent, |nodes| async move {
         load(&nodes).await;
         stop(&nodes, 0).await;
@@ -394,7 +411,7 @@ fn a_row_that_rots_unread_is_found_and_filled() {
 
 #[test]
 fn a_corrupt_row_stays_queued_when_the_rebuild_worker_panics() {
-    with_nodes(69, 3, |nodes| async move {
+    with_stores(69, 3, values_in_log, |nodes| async move {
         let scrubs_and_corrupt_rows = || {
             let stats = nodes.running(0).unwrap().status().store.stats;
             (stats.scrub_rounds, stats.damaged_rows)
@@ -423,7 +440,7 @@ fn a_corrupt_row_stays_queued_when_the_rebuild_worker_panics() {
 /// Each is back only when it is on disk, which takes a while; they do not wait for each other.
 #[test]
 fn many_rows_that_rot_come_back_together() {
-    with_nodes(71, 3, |nodes| async move {
+    with_stores(71, 3, values_in_log, |nodes| async move {
         load(&nodes).await;
         stop(&nodes, 0).await;
         for number in 0..KEYS {
@@ -443,6 +460,7 @@ fn many_rows_that_rot_come_back_together() {
 #[test]
 fn a_row_that_rots_while_memory_has_it_is_written_anew() {
     let forgetful = |config: &mut StoreConfig| {
+        values_in_log(config);
         config.scrub_pause = Duration::from_secs(60);
         config.page_cache_bytes = 0;
     };
@@ -471,6 +489,7 @@ fn values_that_are_lost_with_a_file_of_the_log_are_unknown_until_they_have_come_
     for how in Spoil::ALL {
         // The scrubber is at once there for a file that is missing, and in its turn for one that is damaged.
         let short_log = |config: &mut StoreConfig| {
+            values_in_log(config);
             config.log.segment_bytes = 16 << 10;
             config.scrub_pause = Duration::from_secs(60);
         };
@@ -543,7 +562,10 @@ fn is_of_store(path: &Path) -> bool {
 /// concurrent write through the third.
 #[test]
 fn a_damaged_row_is_not_whole_again_with_the_first_copy_that_comes() {
-    let forgetful = |config: &mut StoreConfig| (config.cache_bytes, config.page_cache_bytes) = (0, 0);
+    let forgetful = |config: &mut StoreConfig| {
+        values_in_log(config);
+        (config.cache_bytes, config.page_cache_bytes) = (0, 0);
+    };
     with_stores(75, 3, forgetful, |nodes| async move {
         nodes.kill(2);
         nodes.control().sleep(GIVEN_UP).await;

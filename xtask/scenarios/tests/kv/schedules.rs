@@ -2,7 +2,8 @@
 //! faults of `cargo xtask sim` hit these schedules only by chance.
 
 use crate::kv::harness::{
-    Nodes, all, all_texts, alone_texts, bucket, get, insist, put, texts, try_put, with_nodes, with_shape,
+    Nodes, all, all_texts, alone_texts, bucket, get, insist, put, texts, try_put, values_in_log, with_nodes,
+    with_shape, with_stores,
 };
 use futures_util::future::join_all;
 use rondel_core::{
@@ -393,7 +394,7 @@ fn what_two_dead_nodes_had_is_not_denied_by_an_owner_that_it_was_on_its_way_to()
 /// The owner that is asked can't read its row: it may not write on it as if it were empty.
 #[test]
 fn a_row_that_rots_is_not_written_on_until_it_is_filled() {
-    with_nodes(53, 3, |nodes| async move {
+    with_stores(53, 3, values_in_log, |nodes| async move {
         put(&nodes.client(0).await, "a", None).await.unwrap();
         nodes.come_to_rest().await;
         rot(&nodes, 0).await;
@@ -410,7 +411,7 @@ fn a_row_that_rots_is_not_written_on_until_it_is_filled() {
 /// The item becomes corrupt on the only node with a hint for it. The hint's target gets the other replicas' item.
 #[test]
 fn a_hint_whose_item_rots_is_not_kept_for_ever() {
-    with_nodes(54, 3, |nodes| async move {
+    with_stores(54, 3, values_in_log, |nodes| async move {
         nodes.kill(2);
         nodes.control().sleep(GIVEN_UP).await;
         put(&nodes.client(0).await, "a", None).await.unwrap();
@@ -432,7 +433,7 @@ fn a_hint_whose_item_rots_is_not_kept_for_ever() {
 /// up.
 #[test]
 fn a_stray_copy_that_rots_is_not_kept_for_ever() {
-    with_nodes(55, 4, |nodes| async move {
+    with_stores(55, 4, values_in_log, |nodes| async move {
         let (outsider, owners) = (nodes.outsiders_of(position())[0], nodes.owners_of(position()));
         nodes.kill(owners[0]);
         write_alone(&nodes, outsider, "a").await;

@@ -22,7 +22,7 @@ const MOVED: Duration = Duration::from_secs(30);
 /// Returns the number of rows that a schedule leaves missing. Anti-entropy would repair what the handoff omits.
 fn missing<F: Future<Output = usize>>(nodes: u32, schedule: impl Fn(TestCluster) -> F) -> usize {
     let sim = Sim::new(71);
-    // One schedule finds rows in the data files by their bytes.
+    // One schedule finds rows on disk by their bytes.
     let mut options = StoreOptions::default();
     options.compression = Compression::Off;
     let cluster = TestCluster::with_config(
@@ -34,7 +34,8 @@ fn missing<F: Future<Output = usize>>(nodes: u32, schedule: impl Fn(TestCluster)
             config.store.cache_bytes = 0;
             // Only the handoff may find the corruption.
             config.store.scrub_bytes_per_s = 0;
-            config.store.log.value_bytes_min = usize::MAX;
+            // A flipped bit then costs one row.
+            config.store.log.value_bytes_min = 0;
         },
     );
     let missing = sim.run_until(async {

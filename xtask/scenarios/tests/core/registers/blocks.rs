@@ -6,7 +6,9 @@ use super::*;
 /// are unreadable afterwards.
 fn unreadable_after(damaged_rows: [usize; 3]) -> usize {
     run(3, async |cluster| {
-        let keys = (0..).map(|index| format!("{index:0200}"));
+        // Long keys that do not compress spread the registers over many blocks.
+        let noise = |seed: u32| format!("{:x}", Number::position(&seed.to_le_bytes()).0);
+        let keys = (0..).step_by(60).map(|first| (first..first + 60).map(noise).collect::<String>());
         let keys: Vec<_> =
             keys.filter(|key| Number::position(key.as_bytes()).0 >> 60 == 1).take(50).collect();
         for key in &keys {

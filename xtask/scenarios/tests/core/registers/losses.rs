@@ -70,7 +70,7 @@ fn a_wiped_owner_is_rebuilt_from_a_majority() {
 
 #[test]
 fn a_corrupt_row_does_not_count_as_absent_and_is_repaired() {
-    run(3, async |cluster| {
+    run_with_values_in_log(3, async |cluster| {
         const VALUE: u64 = 0x5eed_f00d_cafe_d00d;
         let ([a, b, c], control) = (owners(cluster), cluster.control());
         cluster.node(a).await.enable_registers(3).await.unwrap();

@@ -88,8 +88,28 @@ fn run_with<T>(
     set_up: fn(Builder) -> Builder,
     scenario: impl AsyncFnOnce(&TestCluster) -> T,
 ) -> T {
+    run_configured(nodes, set_up, |_, _| (), scenario)
+}
+
+/// As [`run`], with values in the log, where a flipped bit costs one row. A run file would correct the bit.
+fn run_with_values_in_log<T>(nodes: u32, scenario: impl AsyncFnOnce(&TestCluster) -> T) -> T {
+    run_configured(
+        nodes,
+        Builder::without_anti_entropy,
+        |_, config| config.store.log.value_bytes_min = 64,
+        scenario,
+    )
+}
+
+fn run_configured<T>(
+    nodes: u32,
+    set_up: fn(Builder) -> Builder,
+    configure: fn(u32, &mut rondel_core::node::NodeConfig),
+    scenario: impl AsyncFnOnce(&TestCluster) -> T,
+) -> T {
     let sim = Sim::new(1);
-    let cluster = TestCluster::new(&sim, Shape::of(nodes), move |node| set_up(node.register::<Number>()));
+    let application = move |node: Builder| set_up(node.register::<Number>());
+    let cluster = TestCluster::with_config(&sim, Shape::of(nodes), application, configure);
     let outcome = sim.run_until(async {
         cluster.form().await;
         scenario(&cluster).await

@@ -80,7 +80,7 @@ fn a_ballot_from_before_a_move_loses_to_later_ones() {
 /// The new version is what ends the ballots that count the lost vote. Tokens show it in their upper half.
 #[test]
 fn a_repair_raises_the_partition_version() {
-    run(3, async |cluster| {
+    run_with_values_in_log(3, async |cluster| {
         const VALUE: u64 = 0x5eed_f00d_cafe_d00d;
         let [a, b, _] = owners(cluster);
         let before = set(cluster, a, VALUE).await;
