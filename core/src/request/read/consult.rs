@@ -67,7 +67,8 @@ impl Reading {
             keepers.push(self.shared.me);
         }
         let named = keepers.len();
-        keepers.extend(self.heard_of(node, &keepers, self.asked[index].state == ReplicaState::Absent));
+        let is_absent = self.asked[index].state == ReplicaState::Absent;
+        keepers.extend(self.heard_of(node, &keepers, is_absent));
         let mut trust = match (is_unsure, is_uncompared) {
             (true, _) => Trust::Unsure,
             (false, true) => Trust::Uncompared,
@@ -78,7 +79,8 @@ impl Reading {
             match self.hear(keeper) {
                 ConsultStatus::NotYet => wait = true,
                 // Only gossip named this holder, and the owner's own report takes precedence.
-                ConsultStatus::Failed if at >= named => {}
+                ConsultStatus::Failed
+                    if at >= named && !(is_absent && self.is_reconnecting(keeper, node)) => {}
                 ConsultStatus::Failed => {
                     gone.insert(keeper);
                 }
@@ -116,6 +118,17 @@ impl Reading {
         let asked = self.consulted.0.keys().copied().filter(|node| is_absent && peers.contains_key(node));
         let keepers: BTreeSet<NodeId> = holders.chain(asked).filter(|node| !known.contains(node)).collect();
         keepers.into_iter().collect()
+    }
+
+    /// Returns whether only the connection failed to a member that is up and has gossiped hints for `owner`. The read then
+    /// retries until the member responds or is marked down.
+    fn is_reconnecting(&self, keeper: NodeId, owner: NodeId) -> bool {
+        let Some(Some(Err(failure))) = self.consulted.0.get(&keeper) else { return false };
+        let has_hints = |peer: &PeerStatus| peer.up && peer.keeps_for().any(|node| node == owner);
+
+        matches!(failure.code, FailureCode::Disconnected | FailureCode::Unreachable)
+            && self.reach.up(keeper)
+            && self.shared.peers().get(&keeper).is_some_and(has_hints)
     }
 
     /// Returns the state of the read from a hint holder, and starts that read if needed.
