@@ -178,7 +178,7 @@ impl LogStore {
                 match (opened, files.first_corrupt()) {
                     (Ok((snapshots, gaps, recovered)), _) => {
                         // Recovery has committed to every data file, so a power cut can't bring an older list of runs back.
-                        (0..files.all().len()).try_for_each(|number| files.remove_unlisted_runs(number))?;
+                        files.clear_unlisted_runs(&*disk)?;
                         return Ok((Arc::new(files), snapshots, gaps, recovered, with));
                     }
                     (Err(error @ StoreError::Damaged(_)), Some(lost)) => {

@@ -27,7 +27,7 @@ pub(crate) use file::locate_block;
 pub(crate) use folder::{RunFolder, RunShelf, id_of};
 pub(crate) use merge::{MergeOutput, MergeStep};
 pub(crate) use packing::PackedRow;
-pub(crate) use repair::{RepairedRuns, repair, verify};
+pub(crate) use repair::{RepairedRuns, ReplacedRuns, repair, verify};
 pub(crate) use set::{ListedRun, RunSet};
 pub(crate) use writer::RunWriter;
 

@@ -323,7 +323,11 @@ impl FoundFiles {
             return Err(self.damaged.remove(first).unwrap_or_else(|| self.files.missing(*first)));
         }
         for number in lost {
-            let why = self.damaged.remove(number).unwrap_or_else(|| self.files.missing(*number));
+            // The advice in the full error is for a store that can't open.
+            let why = match self.damaged.remove(number) {
+                Some(OpenError::Damaged { detail, .. }) => detail,
+                _ => "it is missing".to_owned(),
+            };
             let identity = identity_beside(*number, count, self.sound.values())
                 .map_err(|error| OpenError::from_store(&path, error))?;
             let file = self.files.replace(disk, *number, identity, &why)?;

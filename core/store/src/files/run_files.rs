@@ -3,6 +3,7 @@
 use super::{ASIDE, StoreFiles};
 use crate::{
     OpenError,
+    gaps::FileLoss,
     runs::{RunFolder, RunShelf},
 };
 use rondel_env::Disk;
@@ -23,12 +24,28 @@ impl StoreFiles {
         paths.map_err(|source| OpenError::Io { path: self.directory.clone(), source })
     }
 
-    /// Deletes the run files that data file `number` does not list. Its list must be durable. Blocks.
-    pub(crate) fn remove_unlisted_runs(&self, number: usize) -> Result<(), OpenError> {
+    fn unlisted_runs(&self, number: usize) -> Result<Vec<PathBuf>, OpenError> {
         let runs = self.files[number].runs().unwrap_or_default();
         let listed: BTreeSet<_> = runs.files().map(|file| &file.path).collect();
-        for path in self.run_paths(number)?.iter().filter(|path| !listed.contains(path)) {
-            self.run_folder.remove(path);
+        Ok(self.run_paths(number)?.into_iter().filter(|path| !listed.contains(path)).collect())
+    }
+
+    /// Deletes the run files that data file `number` does not list. Its list must be durable. Blocks.
+    pub(crate) fn remove_unlisted_runs(&self, number: usize) -> Result<(), OpenError> {
+        self.unlisted_runs(number)?.iter().for_each(|path| self.run_folder.remove(path));
+        Ok(())
+    }
+
+    /// Deletes the unlisted run files of all data files. Where rows are lost, the files may hold them, and are set aside
+    /// instead. The lists must be durable. Blocks.
+    pub(crate) fn clear_unlisted_runs(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
+        let losses = self.gaps().map_err(|error| OpenError::from_store(&self.directory, error))?;
+        for (number, loss) in losses.into_iter().enumerate() {
+            if loss == FileLoss::default() {
+                self.remove_unlisted_runs(number)?;
+            } else {
+                self.set_runs_aside(disk, self.unlisted_runs(number)?)?;
+            }
         }
         Ok(())
     }

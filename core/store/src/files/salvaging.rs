@@ -6,13 +6,11 @@
 use super::{COUNT_MARK, FILES_MAX, StoreFiles, file_of, number_of};
 use crate::{
     OpenError,
+    runs::ReplacedRuns,
     tables::{CorruptFile, FileSetup, Pages, Tables},
 };
 use rondel_env::Disk;
-use std::{
-    fmt, io,
-    path::{Path, PathBuf},
-};
+use std::{fmt, io, path::Path};
 
 /// The extension of a complete copy.
 const SALVAGED: &str = "salvaged";
@@ -29,7 +27,7 @@ impl StoreFiles {
     ) -> Result<Option<Tables>, OpenError> {
         self.remove_unfinished(disk, number)?;
         let copied = self.copy_readable(disk, number, identity);
-        let Ok(Some(corrupt_runs)) = copied else {
+        let Ok(Some(replaced)) = copied else {
             self.remove_unfinished(disk, number)?;
             return copied.map(|_| None);
         };
@@ -39,7 +37,7 @@ impl StoreFiles {
         rename(disk, &self.successor_path(number), &copy)?;
         let aside = self.move_aside(disk, number)?;
         rename(disk, &copy, &path)?;
-        if self.set_runs_aside(disk, corrupt_runs)? {
+        if self.set_runs_aside(disk, replaced.paths)? && !replaced.is_all {
             // The old manifest is no evidence of the corruption.
             aside.iter().for_each(|manifest| self.run_folder.remove(manifest));
         } else {
@@ -52,13 +50,13 @@ impl StoreFiles {
         Ok(Some(file))
     }
 
-    /// Writes the copy in the place of a compaction's output. If there is one, returns the corrupt run files.
+    /// Writes the copy in the place of a compaction's output. If there is one, returns the run files that it replaces.
     fn copy_readable(
         &self,
         disk: &dyn Disk,
         number: usize,
         identity: Option<&[(&str, u128)]>,
-    ) -> Result<Option<Vec<PathBuf>>, OpenError> {
+    ) -> Result<Option<ReplacedRuns>, OpenError> {
         let path = self.path(number);
         let io_failed = |source| OpenError::Io { path: path.clone(), source };
         let failed = |error| OpenError::from_store(&path, error);

@@ -3,7 +3,7 @@
 //! A lost row must not uncover an older version of itself. That could bring back deleted data, or let the node issue a
 //! dot that covers a write which it no longer has. So the rewritten file has a removal marker for each older row that
 //! the lost block may have hidden. The block's fingerprints identify those rows. Without any index, all older rows in the
-//! file's key range are given up.
+//! file's key range are given up. The intact files are then rewritten too, so that merges can't destroy the only evidence.
 
 use super::{
     block::Block,
@@ -16,7 +16,11 @@ use super::{
     set::{ListedRun, RunSet},
     writer::RunWriter,
 };
-use crate::{RowKey, StoreError, key, reading::ReadMode as _, tables::search_flipped_bit};
+use crate::{
+    RowKey, StoreError, key,
+    reading::{ReadMode as _, open_error},
+    tables::search_flipped_bit,
+};
 use bytes::Bytes;
 use std::{
     ops::{Bound, Range},
@@ -34,8 +38,15 @@ pub(crate) struct RepairedRuns {
     pub(crate) runs: RunSet,
     /// The key ranges in which rows may be missing.
     pub(crate) lost: Vec<Range<RowKey>>,
-    /// The files that were replaced, or are missing.
-    pub(crate) corrupt: Vec<PathBuf>,
+    pub(crate) replaced: ReplacedRuns,
+}
+
+/// The run files that a repair no longer uses.
+#[derive(Default)]
+pub(crate) struct ReplacedRuns {
+    pub(crate) paths: Vec<PathBuf>,
+    /// A whole file was unreadable, so `paths` has all former files, listed or not.
+    pub(crate) is_all: bool,
 }
 
 /// Verifies the listed files, and writes replacements for the corrupt ones. Blocks for a long time.
@@ -45,6 +56,11 @@ pub(crate) fn repair(shelf: &RunShelf, listed: &[ListedRun]) -> Result<RepairedR
     let opened: Vec<Vec<_>> = listed.iter().map(open_all).collect::<Result<_, _>>()?;
 
     let mut repaired = RepairedRuns::default();
+    let replaces_all = opened.iter().flatten().any(Option::is_none);
+    if replaces_all {
+        repaired.replaced = ReplacedRuns { paths: shelf.paths().map_err(open_error)?, is_all: true };
+    }
+
     for (number, (run, opened)) in listed.iter().zip(opened).enumerate() {
         // The output of an unfinished merge must stay below the keys that later steps append.
         let inputs = listed.get(number + 1).filter(|next| run.floor.is_empty() && !next.floor.is_empty());
@@ -53,13 +69,14 @@ pub(crate) fn repair(shelf: &RunShelf, listed: &[ListedRun]) -> Result<RepairedR
         let mut garbage_bytes = 0;
         for (index, (layout, file)) in run.files.iter().zip(&opened).enumerate() {
             if let Some(file) = file
+                && !replaces_all
                 && unless_corrupt(verify_file(file))?.is_some()
             {
                 files.push(Arc::clone(file));
                 continue;
             }
 
-            repaired.corrupt.push(shelf.path(layout.id));
+            repaired.replaced.paths.extend((!replaces_all).then(|| shelf.path(layout.id)));
             let writer = RunWriter::new(shelf, shelf.folder.file_bytes_max(repaired.runs.bytes()));
             let mut copy = FileRepair {
                 writer,

@@ -13,12 +13,12 @@ use crate::{
     RowKey, StoreError,
     gaps::{FileLoss, GAPS_MARK, SALVAGED_MARK},
     key,
-    runs::{self, ListedRun, RepairedRuns},
+    runs::{self, ListedRun, RepairedRuns, ReplacedRuns},
     stored::Encoded,
 };
 use bytes::Bytes;
 use redb::TableHandle as _;
-use std::{collections::BTreeMap, ops::Range, path::PathBuf};
+use std::{collections::BTreeMap, ops::Range};
 
 /// Bytes of rows per partial commit.
 const PART_BYTES: usize = 256 << 10;
@@ -68,19 +68,19 @@ impl<'a> CorruptFile<'a> {
     }
 
     /// Durably fills the empty file `new`, which is file `number` of `files`. `is_plausible` rejects keys that were
-    /// never written to the file. Returns the corrupt run files. Blocks for a long time.
+    /// never written to the file.  Blocks for a long time.
     pub(crate) fn copy_to(
         mut self,
         new: &Tables,
         (number, files): (usize, usize),
         is_plausible: &dyn Fn(&[u8]) -> bool,
-    ) -> Result<Vec<PathBuf>, StoreError> {
-        let (lost, corrupt) = if self.layout == Layout::Runs {
-            let RepairedRuns { runs, lost, corrupt } = runs::repair(new.shelf(), &self.runs)?;
+    ) -> Result<ReplacedRuns, StoreError> {
+        let (lost, replaced) = if self.layout == Layout::Runs {
+            let RepairedRuns { runs, lost, replaced } = runs::repair(new.shelf(), &self.runs)?;
             new.adopt_runs(runs)?;
-            (lost, corrupt)
+            (lost, replaced)
         } else {
-            (self.copy_tree(new, is_plausible)?, Vec::new())
+            (self.copy_tree(new, is_plausible)?, ReplacedRuns::default())
         };
 
         for keys in lost {
@@ -90,7 +90,7 @@ impl<'a> CorruptFile<'a> {
             new.raise_format(*format)?;
         }
         new.adopt_marks(self.marks, &self.loss)?;
-        Ok(corrupt)
+        Ok(replaced)
     }
 
     /// Copies the readable rows of a B-tree, and returns the key ranges of the others.

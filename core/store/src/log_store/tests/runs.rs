@@ -185,6 +185,33 @@ fn a_corrupt_block_of_a_new_run_costs_neither_other_rows_nor_a_removal() {
 }
 
 #[test]
+fn a_missing_run_file_destroys_no_other_file_nor_itself_when_it_returns() {
+    let sim = Sim::new(13);
+    let away = Path::new("/data/away");
+    sim.run_until(async {
+        let store = restart(&sim).await;
+        flush(&sim, &store, versions(0..ROWS, 1)).await;
+        flush(&sim, &store, versions(0..5, 2)).await;
+        store.close().await.unwrap();
+        let originals = run_files(&sim);
+        let (newest, _) = originals.last().unwrap();
+
+        for (from, to) in [(&**newest, away), (away, newest)] {
+            sim.node_env(0).disk().rename(from, to).unwrap();
+            let store = restart(&sim).await;
+            sim.sleep(Duration::from_secs(10)).await;
+            assert!(store.has_gaps() && store.set_aside().contains(&"/data/rows-000.redb.damaged".into()));
+            store.close().await.unwrap();
+        }
+
+        let files = sim.disk(0).read_files(|_| true);
+        for (path, bytes) in originals {
+            assert!(files.contains(&(path.with_added_extension("damaged"), bytes)), "{}", path.display());
+        }
+    });
+}
+
+#[test]
 fn one_flipped_bit_anywhere_in_a_run_file_costs_no_row_even_if_the_power_fails_during_the_repair() {
     let sim = Sim::new(12);
     sim.run_until(async {
