@@ -14,6 +14,7 @@ mod compaction;
 pub mod conformance;
 mod deleted;
 pub mod durable;
+mod error;
 mod files;
 mod filter;
 mod gaps;
@@ -47,6 +48,7 @@ mod tables;
 mod totals;
 mod view;
 
+pub use error::{OpenError, StoreError};
 pub use gaps::Gap;
 pub use hash_tree::{CellSums, SumChange, cell_of, range_of_cell};
 pub use log::{LogConfig, Loss, Recovery};
@@ -64,13 +66,12 @@ pub use tables::FORMAT_MAX;
 pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, WriteTimeOf, weigh};
 
 use bytes::Bytes;
-use rondel_env::{BoxFuture, Disk, Pace, is_shortage};
+use rondel_env::{BoxFuture, Disk, Pace};
 use rondel_proto::id::Position;
 use std::{
-    fmt, io,
+    fmt,
     ops::Range,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 use tokio::sync::watch;
@@ -245,38 +246,6 @@ pub struct StoreStats {
     pub gap_ppm: u64,
 }
 
-/// An error from a store operation. [`Progress::failed`] reports whether the store has stopped permanently (fail-stop).
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum StoreError {
-    /// An I/O error. Writes that were not yet durable may be lost.
-    #[error("the disk failed: {0}")]
-    Io(Arc<std::io::Error>),
-    /// The store's files are corrupt.
-    #[error("the store's files are corrupt: {0}")]
-    Damaged(String),
-    /// The process is out of file descriptors. No data is lost, and a retry may succeed.
-    #[error("too many files are open, allow the process more: {0}")]
-    TooManyFiles(Arc<std::io::Error>),
-    /// The store has stopped after an earlier error.
-    #[error("the store has stopped after an earlier error")]
-    Stopped,
-    /// The store is being closed.
-    #[error("the store is closed")]
-    Closed,
-}
-
-impl StoreError {
-    /// Returns whether the error is a temporary shortage of disk space or file descriptors. No durable data is lost.
-    #[must_use]
-    pub fn is_shortage(&self) -> bool {
-        match self {
-            Self::Io(error) => is_shortage(error),
-            Self::TooManyFiles(_) => true,
-            Self::Damaged(_) | Self::Stopped | Self::Closed => false,
-        }
-    }
-}
-
 /// The on-disk storage backend. It is fixed when the data directory is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Backend {
@@ -388,54 +357,6 @@ pub const IF_LOST: &str = "; if they are lost, start the node under its old name
 /// The row that tells a node at its next start that an operator has accepted a loss of rows. No service has this table.
 #[doc(hidden)]
 pub const ACCEPTED_LOSS: RowKey = RowKey { table: TableId(8), position: Position(0), key: Bytes::new() };
-
-/// Why a store could not be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The disk reported an error.
-    #[error("can't open the store at {}: {source}", path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The error from the operating system.
-        source: io::Error,
-    },
-    /// The file is corrupt.
-    #[error(
-        "the store at {} is corrupt ({detail}): put the node's files back as they were when it last \
-         ran{IF_LOST}",
-        path.display()
-    )]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// A description of the corruption.
-        detail: String,
-    },
-}
-
-impl From<OpenError> for StoreError {
-    fn from(error: OpenError) -> Self {
-        match error {
-            OpenError::Io { source, .. } => Self::Io(Arc::new(source)),
-            OpenError::Damaged { detail, .. } => Self::Damaged(detail),
-        }
-    }
-}
-
-impl OpenError {
-    fn from_store(path: &Path, error: StoreError) -> Self {
-        let path = path.to_owned();
-        match error {
-            StoreError::Damaged(detail) => Self::Damaged { path, detail },
-            StoreError::Io(source) | StoreError::TooManyFiles(source) => {
-                let source = Arc::try_unwrap(source).unwrap_or_else(io::Error::other);
-                Self::Io { path, source }
-            }
-            StoreError::Stopped | StoreError::Closed => Self::Io { path, source: io::Error::other(error) },
-        }
-    }
-}
 
 /// Returns the rate of scrubbing or rebuilding for a store of `data_bytes`. Beyond 2 TiB the configured rate grows with
 /// the store, so that the time that corruption stays unrepaired does not.

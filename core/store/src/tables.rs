@@ -8,6 +8,7 @@
 mod block;
 mod closing;
 mod counting;
+mod errors;
 mod layout;
 mod live_values;
 mod loss;
@@ -31,6 +32,7 @@ use super::{
 use bytes::Bytes;
 use closing::Closing;
 use counting::RowDeltas;
+use errors::{guarded, unreadable};
 pub(super) use layout::Layout;
 use layout::ROWS_MARK;
 use live_values::LiveValues;
@@ -47,12 +49,8 @@ pub use salvage::locate_block;
 pub(super) use snapshot::{Rows, Snapshot, Value, get, has, neighbors};
 use std::{
     collections::BTreeMap,
-    io::{
-        self,
-        ErrorKind::{InvalidData, UnexpectedEof, Unsupported},
-    },
+    io,
     ops::Bound,
-    panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -687,33 +685,6 @@ impl Transaction {
 
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Runs a redb operation, and converts its errors and its panics on corrupt files.
-fn guarded<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, StoreError> {
-    match catch_unwind(AssertUnwindSafe(work)) {
-        Ok(result) => result.map_err(|error| match error {
-            // redb uses these kinds for a foreign or truncated file, and `RedbFile` for a bad sector.
-            redb::Error::Io(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
-                StoreError::Damaged(error.to_string())
-            }
-            redb::Error::Io(error) => StoreError::Io(Arc::new(error)),
-            redb::Error::PreviousIo => StoreError::Stopped,
-            error @ redb::Error::UpgradeRequired(_) => unreadable(error.to_string()),
-            other => StoreError::Damaged(other.to_string()),
-        }),
-        Err(panic) => Err(StoreError::Damaged(panic_text(panic.as_ref()))),
-    }
-}
-
-/// Returns the error for an intact file in an unsupported format.
-fn unreadable(why: String) -> StoreError {
-    StoreError::Io(Arc::new(io::Error::new(Unsupported, why)))
-}
-
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-    format!("redb cannot parse it: {}", text.unwrap_or("no reason given"))
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ use super::{
     totals::Counts,
 };
 use bytes::Bytes;
+use look_up::InMemory;
 use rondel_env::give_way;
 use rustc_hash::FxHasher;
 use std::{
@@ -649,14 +650,6 @@ impl View {
 /// The value returned for a row whose value is unreadable. The row counts as present, and always fails its checksum.
 const UNREADABLE: Bytes = Bytes::from_static(b"");
 
-/// The result of a memtable lookup.
-enum InMemory {
-    /// The value, or `None` if the row was removed.
-    Row(Option<Bytes>),
-    /// A value pointer, and the patch that applies to its value.
-    Elsewhere(Place, Option<Bytes>),
-}
-
 impl ViewState {
     /// The row, if the newest of its versions is in a memtable that has not been folded.
     fn fresh(&self, key: &[u8]) -> Option<&Whole> {
@@ -671,20 +664,6 @@ impl ViewState {
     fn let_go(&mut self, frozen: &Arc<Fresh>) {
         self.frozen.retain(|other| !Arc::ptr_eq(other, frozen));
         self.folded_upto = frozen.last;
-    }
-
-    fn memtables(&self, key: &[u8]) -> Option<InMemory> {
-        if let Some(whole) = self.fresh(key) {
-            return Some(InMemory::Row(whole.value.clone()));
-        }
-        let moving = || self.moving.iter().rev().find_map(|table| table.get(key));
-        let stored = self.folded.get(key).or_else(moving)?;
-        Some(match stored {
-            None => InMemory::Row(None),
-            Some(Stored::Here(value)) => InMemory::Row(Some(value.clone())),
-            Some(Stored::There(place, ..)) => InMemory::Elsewhere(*place, None),
-            Some(Stored::Patched(place, patch)) => InMemory::Elsewhere(*place, Some(patch.clone())),
-        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Point lookups through the memtables, caches, data files and value log.
 
-use super::{InMemory, UNREADABLE, View};
+use super::{UNREADABLE, View, ViewState};
 use crate::{
     Lsn, RowKey, StoreError, ValueLogStats,
     files::Snapshots,
@@ -10,7 +10,7 @@ use crate::{
     reading::{READS_IN_FLIGHT, ReadMode},
     row::Row,
     row_reader::take_within,
-    stored::{InFile, Place},
+    stored::{InFile, Place, Stored},
 };
 use bytes::Bytes;
 use std::sync::{Arc, atomic::Ordering::Relaxed};
@@ -19,6 +19,30 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 const LOOKS_TO_CACHE: u64 = 8;
 /// The longest record that [`View::read_now`] copies and verifies on its caller's thread.
 const READ_NOW_BYTES_MAX: u32 = 64 << 10;
+
+/// The result of a memtable lookup.
+pub(super) enum InMemory {
+    /// The value, or `None` if the row was removed.
+    Row(Option<Bytes>),
+    /// A value pointer, and the patch that applies to its value.
+    Elsewhere(Place, Option<Bytes>),
+}
+
+impl ViewState {
+    pub(super) fn memtables(&self, key: &[u8]) -> Option<InMemory> {
+        if let Some(whole) = self.fresh(key) {
+            return Some(InMemory::Row(whole.value.clone()));
+        }
+        let moving = || self.moving.iter().rev().find_map(|table| table.get(key));
+        let stored = self.folded.get(key).or_else(moving)?;
+        Some(match stored {
+            None => InMemory::Row(None),
+            Some(Stored::Here(value)) => InMemory::Row(Some(value.clone())),
+            Some(Stored::There(place, ..)) => InMemory::Elsewhere(*place, None),
+            Some(Stored::Patched(place, patch)) => InMemory::Elsewhere(*place, Some(patch.clone())),
+        })
+    }
+}
 
 impl View {
     /// Reads the current rows, from disk if necessary. Blocks.
