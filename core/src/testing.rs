@@ -52,6 +52,8 @@ mod data_dir;
 mod earlier_releases;
 mod laws;
 pub mod nemesis;
+#[cfg(test)]
+pub(crate) mod placed;
 mod rows;
 mod schemas;
 

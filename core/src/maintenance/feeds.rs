@@ -127,8 +127,10 @@ mod tests {
     use crate::{
         feed::FeedDefinition,
         request::feed::Poll,
-        testing::{Shape, Sim, TestCluster},
-        vnode::fixture::placed::{self, LEAF, Placed, spread},
+        testing::{
+            Shape, Sim, TestCluster,
+            placed::{self, LEAF, Placed, spread},
+        },
     };
     use std::time::Duration;
 

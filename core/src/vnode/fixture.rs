@@ -1,7 +1,5 @@
 //! Test fixture: a table with one key, and its replica writes, for testing one rule at a time.
 
-pub(crate) mod placed;
-
 use super::{
     Registry, Storage,
     fence::Fence,

@@ -5,8 +5,10 @@ use crate::{
     anti_entropy::compare::{Part, Source},
     handoff::transfer::TransferKind,
     ring::REPLICAS_MAX,
-    testing::{Shape, Sim, TestCluster},
-    vnode::fixture::placed::{self, DIGESTS_COMPUTED, LEAF, Placed, spread},
+    testing::{
+        Shape, Sim, TestCluster,
+        placed::{self, DIGESTS_COMPUTED, LEAF, Placed, spread},
+    },
 };
 use futures_util::future::join_all;
 

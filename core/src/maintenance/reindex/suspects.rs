@@ -153,11 +153,11 @@ mod tests {
     use super::*;
     use crate::{
         store::Write,
-        testing::{Shape, Sim, TestCluster},
-        vnode::{
-            Index,
-            fixture::placed::{self, LEAF, Placed, spread},
+        testing::{
+            Shape, Sim, TestCluster,
+            placed::{self, LEAF, Placed, spread},
         },
+        vnode::Index,
     };
 
     #[test]
