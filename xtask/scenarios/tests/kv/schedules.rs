@@ -376,8 +376,10 @@ fn what_two_dead_nodes_had_is_not_denied_by_an_owner_that_it_was_on_its_way_to()
         let [keeper] = keepers[..] else { panic!("it is another schedule: {keepers:?} keep something") };
         let all_owners = (0..200u8).map(|key| nodes.owners_of(position_of(&[&[key]])));
         assert!(!all_owners.into_iter().any(|owners| owners.contains(&first) && owners.contains(&keeper)));
-        // It says what it keeps, and is gone before it could bring it.
-        nodes.control().net().set_link(keeper, away, Link { bandwidth: Some(1_000_000), ..Link::perfect() });
+        // It says what it keeps, and is gone before it could bring it, directly or through a relay.
+        for node in nodes.nodes() {
+            nodes.control().net().set_link(node, away, Link { bandwidth: Some(300_000), ..Link::perfect() });
+        }
         nodes.heal();
         learn_of_hints(&nodes, away, nodes.node(keeper).await.node()).await;
         nodes.control().sleep(Duration::from_millis(500)).await;
