@@ -93,7 +93,9 @@ impl<'a> Covers<'a> {
         if slots_of(&owners) < needed {
             let mut why = format!("{} of the {needed} required owners can answer", slots_of(&owners));
             if unfit.iter().any(|owner| self.reach.lacking(*owner)) {
-                why.push_str("; its owners have lost data in this range: see `rondel doctor`");
+                why.push_str(
+                    "; its owners are rebuilding or have lost data in this range: see `rondel doctor`",
+                );
             }
             // An owner that timed out, or is still building its index, may answer next time.
             let code = if unfit.is_empty() { FailureCode::NotServing } else { FailureCode::NotReady };
@@ -134,7 +136,9 @@ impl<'a> Covers<'a> {
     /// Returns an owner that has every acknowledged write of a partition, with its slots.
     pub(super) fn sole_owner(&self, partition: Partition) -> Option<(NodeId, u16)> {
         let owners = self.owners(partition);
-        owners.first().copied().filter(|_| self.one_is_enough(&owners, partition))
+        // Even right after a restart, the only member has nobody to miss writes from.
+        let is_only_member = self.topology.members.len() == 1;
+        owners.first().copied().filter(|_| is_only_member || self.one_is_enough(&owners, partition))
     }
 
     /// Returns whether two nodes are unavailable among those that may hold writes that the asked owners lack: the other

@@ -122,13 +122,21 @@ pub enum DataDirError {
         what: String,
     },
     /// Any other I/O error.
-    #[error("{path}: {source}; check the disk and the system log")]
+    #[error("{path}: {source}; {}", io_advice(.source))]
     Io {
         /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
     },
+}
+
+fn io_advice(error: &io::Error) -> &'static str {
+    if is_shortage(error) {
+        "raise the open file limit (`ulimit -n`, LimitNOFILE), or free disk space"
+    } else {
+        "check the disk and the system log"
+    }
 }
 
 impl DataDirError {

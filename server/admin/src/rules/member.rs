@@ -164,7 +164,8 @@ fn conditions(member: &MemberStatus, members: &[MemberStatus], speaking: &[&Node
             member.lacking_ppm > 0,
             (Warning, "refilling"),
             rebuilding.as_str(),
-            "The data was corrupt or lost, and is being fetched from the other members.",
+            "The data was corrupt or lost, and is being fetched from the other members. Lost index entries are rebuilt \
+             from the node's own rows.",
             "wait, and start members that are down. Only if `rondel doctor` also reports that the node has lost data, \
              follow that finding, which leads to `rondel store accept-loss DIR`",
         ),

@@ -89,7 +89,7 @@ fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
             (Critical, "disk-overloaded"),
             "too many writes wait for the disk",
             "Further writes are refused until the backlog shrinks.",
-            "lower the load, or give it a faster disk",
+            "if it lacks disk space or file descriptors, provide them; otherwise lower the load, or give it a faster disk",
         )),
         "slow" => Some((
             (Warning, "disk-slow"),

@@ -228,7 +228,7 @@ pub const KEYS: &[Key] = &[
         name: "store.backend",
         kind: Kind::Choice(&["log", "redb"]),
         default: "log",
-        about: "The storage engine: a write-ahead log with B-tree data files, or a single redb file, which is \
+        about: "The storage engine: a write-ahead log with data files, or a single redb file, which is \
             slower. A data directory keeps the engine that it was created with.",
     },
     Key {
