@@ -14,8 +14,8 @@ use std::{
 
 /// Of each listener.
 const CLIENTS: usize = 5_000;
-/// What the node keeps for itself before it counts its places.
-const OWN_FILES: usize = 512;
+/// What the node keeps for itself before it counts its places: a quarter of all descriptors.
+const OWN_FILES: usize = 2 * CLIENTS / 3;
 /// Clients that request a large object and never read it. Half of them also close their sending side.
 const SLOW: usize = 20;
 const LARGE_BYTES: usize = 4 << 20;

@@ -87,7 +87,7 @@ pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) 
     names
 }
 
-/// The node reserves half of its file descriptors, and at least this many, for its store, its other listeners and its logs.
+/// The node reserves a quarter of its file descriptors, and at least this many, for its store, its other listeners and its logs.
 const OWN_FILES_MIN: u64 = 512;
 /// `rondel doctor` warns below the same limit.
 const FILES_MIN: u64 = 10_000;
@@ -98,7 +98,7 @@ pub(crate) fn connections_max(listeners: usize) -> usize {
     let of_all = PbLimits::default().connections_max;
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return of_all };
     let allowed = if setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() { hard } else { soft };
-    let left = usize::try_from(allowed.saturating_sub(OWN_FILES_MIN.max(allowed / 2))).unwrap_or(usize::MAX);
+    let left = usize::try_from(allowed.saturating_sub(OWN_FILES_MIN.max(allowed / 4))).unwrap_or(usize::MAX);
     let left = (left / listeners.max(1)).max(1);
     if left < of_all && allowed < FILES_MIN {
         tracing::warn!(
