@@ -37,11 +37,7 @@ const CASES: &[Case] = &[
         &["decided is corrupt", "it was truncated"],
     ),
     ("without its store", |data| remove(&data.join("store")), &["missing or was emptied", PUT_BACK]),
-    (
-        "without any rows",
-        |data| rows(data).for_each(|file| remove(&file)),
-        &["missing or was emptied", PUT_BACK],
-    ),
+    ("without any rows", |data| rows(data).for_each(|file| remove(&file)), &["missing", PUT_BACK]),
     ("with all rows cut", |data| rows(data).for_each(|file| cut_to_header(&file)), &["is corrupt", PUT_BACK]),
     ("with strange rows only", |data| rows(data).for_each(|file| garble(&file)), &["is corrupt", PUT_BACK]),
     ("with emptied rows", |data| rows(data).for_each(|file| empty(&file)), &["is corrupt", "it is empty"]),
@@ -143,7 +139,7 @@ fn a_row_with_a_flipped_bit_is_never_shown_and_is_repaired_when_it_is_read() {
     let numbers = (0..RECORDS).step_by(5);
     for number in numbers.clone() {
         let data = dev.data("node2");
-        flip_in(rows(&data).chain(logs(&data)), format!("value {number} of b").as_bytes());
+        flip_in(runs(&data).chain(logs(&data)), format!("value {number} of b").as_bytes());
     }
     dev.start_again();
     dev.settle();
@@ -379,11 +375,16 @@ fn trouble<'a>(status: &'a Value, name: &str) -> Option<&'a str> {
     member(status, name)["trouble"].as_str()
 }
 
-pub(crate) fn rows(data: &Path) -> impl Iterator<Item = PathBuf> {
+fn rows(data: &Path) -> impl Iterator<Item = PathBuf> {
     let files =
         fs::read_dir(data.join("store")).map(|files| files.map(|entry| entry.unwrap().path()).collect());
     let files: Vec<PathBuf> = files.unwrap_or_default();
     files.into_iter().filter(|path| path.extension().is_some_and(|end| end == "redb"))
+}
+
+fn runs(data: &Path) -> impl Iterator<Item = PathBuf> {
+    let files = fs::read_dir(data.join("store")).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|end| end == "run"))
 }
 
 pub(crate) fn logs(data: &Path) -> impl Iterator<Item = PathBuf> {

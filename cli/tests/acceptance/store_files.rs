@@ -2,7 +2,7 @@
 
 use crate::{
     alerts::Prometheus,
-    data_dir::{corrupt_beyond_repair, flip_in, logs, rows},
+    data_dir::{corrupt_beyond_repair, flip_in, logs},
     harness::{Dev, Ended, finds, json, rondel},
 };
 use serde_json::Value;
@@ -130,11 +130,12 @@ fn what_no_other_member_has_can_be_given_up() {
     dev.kv(&["put", "b", "key 7", "new"]).ok();
     assert_eq!(dev.kv(&["get", "b", "key 7"]).ok(), "new");
 
-    // The same of a single row.
-    dev.load("rot", 2);
+    // The same of a single row, whose value is large enough to stay in the log.
+    dev.load("rot", 1);
+    dev.kv(&["put", "rot", "key 1", &format!("{:2000}", "value 1 of rot")]).ok();
     restart();
     dev.steer("stop", "node1").ok();
-    flip_in(rows(&data).chain(logs(&data)), b"value 1 of rot");
+    flip_in(logs(&data), b"value 1 of rot");
     dev.steer("start", "node1").ok();
     dev.kv(&["get", "rot", "key 1"]).fails(5, &["unsatisfied"]);
     dev.kv(&["put", "rot", "key 1", "new"]).fails(5, &["the row is corrupt"]);
