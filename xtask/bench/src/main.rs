@@ -16,7 +16,7 @@ use std::process::ExitCode;
 #[command(bin_name = "cargo xtask", disable_help_subcommand = true)]
 enum Task {
     /// Benchmark a cluster of real processes; docs/operating/benchmarks.md has the results
-    Bench(bench::Options),
+    Bench(Box<bench::Options>),
     /// Grow and shrink a cluster of real processes under load, while nodes are killed, frozen and wiped
     Elastic(elastic::Options),
     /// Upgrade a cluster of an earlier revision node by node, under load

@@ -52,7 +52,7 @@ use xtask::{
 
 /// How long a load runs before it is measured, in seconds.
 const WARMUP: u32 = 2;
-/// The page whose tables `peers`, `moves` and `store` rewrite. The other benchmarks only print their figures.
+/// The page whose table `peers` rewrites. The other benchmarks only print their figures.
 pub(crate) const DOCUMENT: &str = "docs/operating/benchmarks.md";
 
 /// What to measure, and how often.
@@ -324,17 +324,11 @@ mod tests {
     }
 
     #[test]
-    fn the_document_has_a_place_for_each_table() {
+    fn the_document_has_a_place_for_the_table_of_peers() {
         let folder = tempfile::tempdir().unwrap();
         let copy = folder.path().join("benchmarks.md");
         fs::copy(root().unwrap().join(DOCUMENT), &copy).unwrap();
-        for (section, figures) in [
-            (peers::SECTION, "figures of peers"),
-            (figures::SECTION, "figures of moves"),
-            (store::SECTION, "a store's figures"),
-        ] {
-            table::replace_section(&copy, section, figures).unwrap();
-            assert!(fs::read_to_string(&copy).unwrap().contains(figures));
-        }
+        table::replace_section(&copy, peers::SECTION, "figures of peers").unwrap();
+        assert!(fs::read_to_string(&copy).unwrap().contains("figures of peers"));
     }
 }

@@ -1,9 +1,9 @@
 //! `cargo xtask bench store`: the throughput and cost of one store, compared with a log that only appends and syncs.
 //!
 //! Each row is a separate process of `xtask/bench/benches/store`. The engines of one load run consecutively, the bare
-//! log first, so that their ratios are comparable. A full run rewrites the table in `docs/operating/benchmarks.md`.
+//! log first, so that their ratios are comparable.
 
-use super::{machine, process::Usage, spread::three_digits, table::replace_section};
+use super::{machine, process::Usage, spread::three_digits};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Deserialize;
@@ -16,8 +16,6 @@ use std::{
 };
 use xtask::cargo::{cargo, root};
 
-const DOCUMENT: &str = "docs/operating/benchmarks.md";
-pub(crate) const SECTION: &str = "store benchmark";
 /// The benchmark program's name for the baseline.
 const BARE: &str = "bare";
 /// The default number of data files, to which the targets apply.
@@ -32,17 +30,16 @@ const KILLED_AFTER_SECONDS: u64 = 10;
 /// What to measure.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct Options {
-    /// Seconds of a run; with other than 60, nothing is written to the documents
+    /// Seconds of a run
     #[arg(long, default_value_t = FULL_SECONDS, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
     /// How many keys are written to
     #[arg(long, default_value_t = FULL_KEYS, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     keys: u64,
-    /// Only the store of this name (log, redb or fjall), and the bare log; nothing is written to the documents
+    /// Only the store of this name (log, redb or fjall), and the bare log
     #[arg(long, value_name = "ENGINE")]
     only: Option<String>,
-    /// In how many files the store keeps its rows: it is measured with each of these; with other than 16, 1 and 64,
-    /// nothing is written to the documents
+    /// In how many files the store keeps its rows: it is measured with each of these
     #[arg(long, value_name = "NUMBER", value_delimiter = ',', default_values_t = FULL_FILES,
           value_parser = clap::value_parser!(u32).range(1..=256))]
     files: Vec<u32>,
@@ -65,11 +62,6 @@ impl Options {
 
     fn has(&self, engine: Engine) -> bool {
         self.only.as_deref().is_none_or(|only| only == engine.kind())
-    }
-
-    fn is_full(&self) -> bool {
-        (self.seconds, self.keys, &*self.files) == (FULL_SECONDS, FULL_KEYS, &FULL_FILES)
-            && self.only.is_none()
     }
 }
 
@@ -115,7 +107,7 @@ impl fmt::Display for Engine {
     }
 }
 
-/// Measures; prints the table, and writes it to the documents if everything was measured.
+/// Measures, and prints the table.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let program = build()?;
     let parent = options.dir.clone().map_or_else(|| Ok(root()?.join("target/bench")), anyhow::Ok)?;
@@ -148,10 +140,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     }
     write_targets(&mut text, &rows, &all_killed)?;
     println!("\n{text}");
-    if options.is_full() {
-        replace_section(&root()?.join(DOCUMENT), SECTION, &text)?;
-        println!("written to {DOCUMENT}");
-    }
+
     Ok(())
 }
 
@@ -402,14 +391,11 @@ mod tests {
         let all =
             ["bare log", "the store", "the store, 1 file", "the store, 64 files", "plain redb", "fjall"];
         assert_eq!(names(&[]), all);
-        assert!(options(&[]).is_full());
+
         assert_eq!(
             names(&["--only", "log", "--files", "4,1"]),
             ["bare log", "the store, 4 files", "the store, 1 file"]
         );
-        for words in [["--only", "log"], ["--files", "1"], ["--seconds", "5"]] {
-            assert!(!options(&words).is_full(), "{words:?}");
-        }
     }
 
     fn targets(rows: &[Row], open_ms: u64) -> String {

@@ -1,23 +1,21 @@
 //! `cargo xtask bench moves`: the speed of ownership handoff, and its effect on client latency.
 //!
 //! A fourth node joins three that hold data and leaves again, first without load and then under load. Finally one node
-//! is killed. A run rewrites the table in `docs/operating/benchmarks.md`.
+//! is killed.
 
 use super::{Options as LoadOptions, Script, Step, book::Summary, play_for, rest};
 use crate::bench::{
-    DOCUMENT, build,
+    build,
     client::{CONNECTIONS, DataKind, Load, Run, VALUE_BYTES},
     cluster::{Cluster, Plan, with_cluster},
     found, machine, metric,
     spread::three_digits,
-    table::replace_section,
 };
 use anyhow::Context;
 use clap::Args;
 use std::{fmt, fs, path::Path, time::Duration};
 use xtask::{cargo::root, ends::Ends};
 
-pub(crate) const SECTION: &str = "moves benchmark";
 const NODES: u16 = 3;
 /// Target: p99.9 during a change, relative to the steady state.
 const TIMES_STEADY_AT_MOST: f64 = 2.0;
@@ -38,7 +36,7 @@ pub(crate) struct Options {
     load: LoadOptions,
 }
 
-/// Measures, prints the table, and writes it to the documents.
+/// Measures, and prints the table.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     let program = options.load.program.as_deref().map_or_else(build, found)?;
     let parent = root()?.join("target/bench");
@@ -58,10 +56,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         machine::commit()?,
     );
     println!("\n{text}");
-    if options.load.program.is_none() {
-        replace_section(&root()?.join(DOCUMENT), SECTION, &text)?;
-        println!("written to {DOCUMENT}");
-    }
+
     Ok(())
 }
 
