@@ -90,7 +90,8 @@ impl StoreFiles {
         let intact = self.files.iter().enumerate().filter(|(_, file)| !file.is_damaged());
         // A manifest follows its runs: restored without them, it would give their rows up.
         intact.flat_map(|(number, file)| {
-            let mut named: Vec<_> = file.runs().unwrap_or_default().files().map(|run| run.named()).collect();
+            let mut named: Vec<_> =
+                file.runs().unwrap_or_default().files().filter_map(|run| run.handle.named()).collect();
             named.extend(file.handle().map(|file| NamedFile { path: self.path(number), file }));
             named
         })

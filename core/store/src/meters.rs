@@ -23,7 +23,7 @@ pub struct ValueLogStats {
 pub struct RunStats {
     /// The most runs in any data file. See [`RunStats::SLOW_RUNS`] and [`RunStats::FULL_RUNS`].
     pub runs_max: u64,
-    /// The files of all runs. Each takes a file descriptor.
+    /// The files of all runs.
     pub run_files: u64,
     /// Estimated disk space of the replaced and removed rows that merges have yet to drop.
     pub garbage_bytes: u64,

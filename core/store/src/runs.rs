@@ -12,6 +12,7 @@ mod cursor;
 mod encoding;
 mod file;
 mod folder;
+mod handle;
 mod index;
 mod merge;
 mod packing;

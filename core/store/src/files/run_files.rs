@@ -26,7 +26,7 @@ impl StoreFiles {
 
     fn unlisted_runs(&self, number: usize) -> Result<Vec<PathBuf>, OpenError> {
         let runs = self.files[number].runs().unwrap_or_default();
-        let listed: BTreeSet<_> = runs.files().map(|file| &file.path).collect();
+        let listed: BTreeSet<_> = runs.files().map(|file| &file.handle.path).collect();
         Ok(self.run_paths(number)?.into_iter().filter(|path| !listed.contains(path)).collect())
     }
 

@@ -34,7 +34,7 @@ use std::{
 /// Records scanned before yielding the CPU; some tens of microseconds of work.
 const RECORDS_PER_TURN: usize = 64;
 /// Retained segments may take `1 / OPEN_SHARE` of the limit on open files. Runs and clients need the rest.
-const OPEN_SHARE: u64 = 4;
+const OPEN_SHARE: u64 = 8;
 const OPEN_MAX: usize = 1 << 20;
 
 /// A non-blocking read failed: the data needs disk I/O, or is unreadable.

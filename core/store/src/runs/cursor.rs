@@ -7,7 +7,7 @@ use super::{
     packing::PackedRow,
     set::{Run, RunSet, find_in},
 };
-use crate::{StoreError, reading::ReadMode as _, stamp::Stamp, stored::is_of_rows};
+use crate::{StoreError, stamp::Stamp, stored::is_of_rows};
 use bytes::Bytes;
 use std::{
     ops::{Bound, Range},
@@ -274,7 +274,7 @@ impl RunCursor {
             let limit = extent.end + self.read_bytes.clamp(ahead_min, READ_AHEAD_BYTES.end);
             let wanted = (number + 1..index.len()).take_while(|next| self.wants(index, *next));
             let ends = wanted.map(|next| index.extent(section, next).end).take_while(|end| *end <= limit);
-            self.buffer = StoreError::read(&*file.handle, extent.start..ends.last().unwrap_or(extent.end))?;
+            self.buffer = file.handle.read::<StoreError>(extent.start..ends.last().unwrap_or(extent.end))?;
             self.buffer_at = extent.start;
         }
         file.decode(extent.start, self.buffered(&extent).unwrap_or_default(), Block::decode)

@@ -11,20 +11,14 @@ use super::{
     block::Block,
     encoding::{Decoder, open_frame, put_number},
     folder::{CachedFrame, RunFolder, RunShelf},
+    handle::RunHandle,
     index::{BlockIndex, COPIES, Section},
 };
-use crate::{
-    StoreError,
-    deleted::NamedFile,
-    reading::{ReadMode, open_error},
-    stored::is_of_rows,
-};
-use rondel_env::File;
+use crate::{StoreError, reading::ReadMode, stored::is_of_rows};
+
 use std::{
     collections::BTreeSet,
-    io,
     ops::Range,
-    path::PathBuf,
     sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
 };
 
@@ -82,8 +76,7 @@ impl RunFileLayout {
 /// An immutable file with at least one row.
 pub(crate) struct RunFile {
     pub(super) folder: Arc<RunFolder>,
-    pub(super) handle: Arc<dyn File>,
-    pub(crate) path: PathBuf,
+    pub(crate) handle: RunHandle,
     pub(super) layout: RunFileLayout,
     pub(super) sections: Vec<Section>,
     /// The size of the rows before compression.
@@ -99,17 +92,9 @@ impl RunFile {
         // The id of a missing file must not be reused while a list names it.
         folder.next_id.fetch_max(layout.id + 1, Relaxed);
 
-        let path = shelf.path(layout.id);
-        let handle = folder.disk.open(&path, false).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => StoreError::Damaged(format!("{} is missing", path.display())),
-            _ => open_error(error),
-        })?;
-        handle.disable_read_ahead();
-
         let mut file = Self {
+            handle: RunHandle::new(&folder, shelf.path(layout.id)),
             folder,
-            handle,
-            path,
             layout,
             sections: Vec::new(),
             row_bytes: 0,
@@ -118,10 +103,6 @@ impl RunFile {
         file.sections = file.read::<_, StoreError>(layout.list(copy), Section::decode_all)?;
         file.row_bytes = file.sections.iter().map(|section| section.row_bytes).sum();
         Ok(file)
-    }
-
-    pub(crate) fn named(&self) -> NamedFile {
-        NamedFile { path: self.path.clone(), file: Arc::clone(&self.handle) }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -215,7 +196,7 @@ impl RunFile {
         extent: Range<u64>,
         decode: fn(&[u8]) -> Option<T>,
     ) -> Result<T, E> {
-        let frame = E::read(&*self.handle, extent.clone())?;
+        let frame = self.handle.read::<E>(extent.clone())?;
         Ok(self.decode(extent.start, &frame, decode)?)
     }
 
@@ -229,7 +210,7 @@ impl RunFile {
         open_frame(self.layout.id, offset, frame).and_then(decode).ok_or_else(|| {
             StoreError::Damaged(format!(
                 "a checksum does not match at byte {offset} of {}",
-                self.path.display()
+                self.handle.path.display()
             ))
         })
     }

@@ -31,6 +31,9 @@ const FILES_PER_DATA_FILE: u64 = 256;
 /// The factor by which they grow at most. A merge needs free space for a few of them.
 const GROWTH_MAX: u64 = 16;
 
+/// Run files may take `1 / OPEN_SHARE` of the limit on open files.
+const OPEN_SHARE: u64 = 10;
+
 /// The directory of a store's run files.
 pub(crate) struct RunFolder {
     pub(super) disk: Arc<dyn Disk>,
@@ -41,6 +44,8 @@ pub(crate) struct RunFolder {
     /// A small direct-mapped cache of the blocks of items, so that lookups in storage order read each block once.
     recent_blocks: Box<[Mutex<Option<RecentBlock>>]>,
     pub(super) next_id: AtomicU64,
+    /// How many more run files may stay open.
+    pub(super) spare_descriptors: AtomicU64,
     /// Block indexes that lookups have read from disk.
     pub(crate) index_reads: AtomicU64,
     file_bytes_min: u64,
@@ -86,6 +91,7 @@ impl RunFolder {
             .expect("every required option is set");
 
         Arc::new(Self {
+            spare_descriptors: AtomicU64::new(disk.open_files_max() / OPEN_SHARE),
             disk,
             directory: directory.to_owned(),
             writing: Writing::default(),
@@ -130,7 +136,7 @@ impl RunFolder {
         self.cache.weight()
     }
 
-    /// Deletes a file that no list names. Readers keep their handles. Blocks.
+    /// Deletes a file that no list names. Blocks.
     pub(crate) fn remove(&self, path: &Path) {
         if let Err(error) = self.disk.remove(path)
             && error.kind() != io::ErrorKind::NotFound

@@ -131,7 +131,7 @@ fn verify_file(file: &RunFile) -> Result<(), StoreError> {
         file.verify_indexes(section)?;
         let index = file.read_index(section, 0)?;
         let blocks =
-            StoreError::read(&*file.handle, section.offset..index.extent(section, index.len() - 1).end)?;
+            file.handle.read::<StoreError>(section.offset..index.extent(section, index.len() - 1).end)?;
 
         let mut rest = &blocks[..];
         for extent in (0..index.len()).map(|block| index.extent(section, block)) {
@@ -207,7 +207,7 @@ impl FileRepair<'_> {
 
     /// Returns a block, unless it is unreadable or more than one of its bits is flipped.
     fn read_corrected(&mut self, file: &RunFile, extent: Range<u64>) -> Result<Option<Block>, StoreError> {
-        let Some(mut frame) = unless_corrupt(StoreError::read(&*file.handle, extent.clone()))? else {
+        let Some(mut frame) = unless_corrupt(file.handle.read::<StoreError>(extent.clone()))? else {
             return Ok(None);
         };
         let is_intact = |frame: &[u8]| open_frame(file.layout.id, extent.start, frame).is_some();

@@ -98,7 +98,7 @@ impl ListedRun {
     }
 }
 
-/// The runs of a data file, oldest first. Holding them keeps their files open.
+/// The runs of a data file, oldest first. Holding them keeps their files readable.
 #[derive(Clone, Default)]
 pub(crate) struct RunSet(pub(super) Vec<Run>);
 

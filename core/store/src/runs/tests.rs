@@ -15,7 +15,7 @@ use bytes::Bytes;
 use rondel_env::Rng;
 use rondel_proto::id::Position;
 use rondel_sim::{Sim, Spoil};
-use std::{collections::BTreeMap, ops::Bound, path::Path};
+use std::{collections::BTreeMap, ops::Bound, path::Path, sync::atomic::Ordering::Relaxed};
 
 const KEYS: u64 = 600;
 
@@ -91,7 +91,7 @@ impl ModelledRuns {
             step.advance(1, false).unwrap();
         }
         for obsolete in step.finish().unwrap().apply(&mut self.runs) {
-            self.shelf.folder.remove(&obsolete.path);
+            obsolete.handle.retire();
         }
     }
 
@@ -113,9 +113,14 @@ impl ModelledRuns {
             .cloned()
             .collect();
         if is_one_sector {
-            file.handle.write_at(self.rng.below(file.bytes()) / 4096 * 4096, &[0; 4096]).unwrap();
+            file.folder
+                .disk
+                .open(&file.handle.path, false)
+                .unwrap()
+                .write_at(self.rng.below(file.bytes()) / 4096 * 4096, &[0; 4096])
+                .unwrap();
         } else {
-            sim.disk(0).spoil(Spoil::ALL[self.rng.index(3)], |path| path == file.path);
+            sim.disk(0).spoil(Spoil::ALL[self.rng.index(3)], |path| path == file.handle.path);
         }
 
         let RepairedRuns { runs, lost, .. } = repair(&self.shelf, &self.listed()).unwrap();
@@ -177,6 +182,29 @@ fn runs_equal_a_sorted_map_and_corruption_uncovers_no_older_version() {
         }
     }
     assert!(lost_rows > 100 && corruptions_during_merges > 5, "{lost_rows}, {corruptions_during_merges}");
+}
+
+#[test]
+fn files_beyond_the_descriptor_limit_stay_closed_and_outlive_a_merge_for_their_readers() {
+    let sim = Sim::new(1);
+    let mut play = ModelledRuns::new(&sim);
+    play.shelf.folder.spare_descriptors.store(2, Relaxed);
+    (0..8).for_each(|_| play.flush());
+    play.check();
+    assert_eq!(play.runs.files().filter_map(|file| file.handle.named()).count(), 2);
+
+    let earlier_runs = play.runs.clone();
+    let earlier_rows = play.model.clone();
+    (0..30).for_each(|_| play.merge_step());
+    assert!(play.shelf.paths().unwrap().len() > play.runs.files().count());
+    for (key, (value, _)) in earlier_rows {
+        assert_eq!(earlier_runs.get::<StoreError>(&key).unwrap(), Some(value));
+    }
+
+    drop(earlier_runs);
+    assert_eq!(play.shelf.paths().unwrap().len(), play.runs.files().count());
+    play.check();
+    assert_eq!(play.runs.files().filter_map(|file| file.handle.named()).count(), 2);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use super::{
     encoding::{CHECKSUM_BYTES, put_frame},
     file::{FOOTER_BYTES, RunFile, RunFileLayout},
     folder::RunShelf,
+    handle::RunHandle,
     index::{BlockIndex, COPIES, Section},
     packing::PackedRow,
 };
@@ -228,11 +229,12 @@ impl DraftFile {
         self.handle.sync().map_err(io_error)?;
 
         let row_bytes = sections.iter().map(|section| section.row_bytes).sum();
-        let path = self.shelf.path(self.id);
+        let handle = RunHandle::new(&self.shelf.folder, self.shelf.path(self.id));
+        handle.offer(self.handle);
+
         let file = RunFile {
             folder: self.shelf.folder,
-            handle: self.handle,
-            path,
+            handle,
             layout,
             sections,
             row_bytes,

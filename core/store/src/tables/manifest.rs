@@ -142,7 +142,7 @@ impl Tables {
     /// Commits a merge step, and deletes the files that it has replaced. Blocks.
     pub(crate) fn commit_merge(&self, output: &MergeOutput) -> Result<(), StoreError> {
         for obsolete in self.commit_change(self.begin()?, |runs| output.apply(runs))? {
-            self.shelf().folder.remove(&obsolete.path);
+            obsolete.handle.retire();
         }
         Ok(())
     }
