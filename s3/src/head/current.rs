@@ -1,7 +1,7 @@
 //! How the commands of a head keep its [current record](CurrentRecord). Pure.
 //!
-//! A head stores the record only while its versions don't imply it, and only if the key takes part in replication. The
-//! version in force, and a lifecycle rule's marker above it, never move to a page.
+//! A head stores the record only if the key takes part in replication, and only while its versions don't imply
+//! both the record and that fact. The version in force, and a lifecycle rule's marker above it, never move to a page.
 
 use super::{Change, Command, Failure, Head, OutboxChange, Outcome, PendingRange, Scope};
 use crate::{CurrentRecord, Version, object::Extension};
@@ -117,17 +117,18 @@ impl Head {
     }
 
     fn keeps_record(&self, scope: &Scope<'_>) -> bool {
-        let is_shared = |version: &Version| version.extension.is_replica || version.extension.is_replicated;
         let brings_record = matches!(
             scope.context.step,
             ReplicationStep::Receive(Some(_)) | ReplicationStep::Restore { saved: Some(_), .. }
         );
 
-        self.record.is_some()
-            || scope.may_store_record
-                && (brings_record
-                    || !scope.context.replication.is_empty()
-                    || self.versions.iter().any(is_shared))
+        self.record.is_some() || scope.may_store_record && (brings_record || self.shows_replication(scope))
+    }
+
+    /// Whether a rule or a version shows that another bucket may hold the key.
+    fn shows_replication(&self, scope: &Scope<'_>) -> bool {
+        let is_shared = |version: &Version| version.extension.is_replica || version.extension.is_replicated;
+        !scope.context.replication.is_empty() || self.versions.iter().any(is_shared)
     }
 
     fn advance_record(
@@ -169,7 +170,7 @@ impl Head {
             is_decided = true;
         }
 
-        self.adopt(record, before, scope.now_ms);
+        self.adopt(record, before, scope);
         let is_dropped = added.is_some_and(|added| self.version_by_serial(added.serial).is_none());
         if is_dropped && matches!(scope.context.step, ReplicationStep::Restore { .. }) {
             *outcome = Outcome::Done;
@@ -189,7 +190,9 @@ impl Head {
     }
 
     /// Makes the markers agree with a record, and stores it unless the versions imply it.
-    fn adopt(&mut self, record: CurrentRecord, before: &Self, now_ms: u64) {
+    fn adopt(&mut self, record: CurrentRecord, before: &Self, scope: &Scope<'_>) {
+        let now_ms = scope.now_ms;
+
         // The newest version must stay in the head. A marker that is set aside hides nothing.
         let last_above_pages = self.newer_than_pages().checked_sub(1).filter(|_| !self.pages.is_empty());
         let spared = last_above_pages.map(|at| self.versions[at].serial);
@@ -218,7 +221,10 @@ impl Head {
 
         let unchanged = before.record.filter(|stored| stored.record == record);
         let stored = unchanged.unwrap_or(StoredRecord { record, changed_ms: now_ms });
-        self.record = (record.rank() != self.implied_record().rank()).then_some(stored);
+        let is_implied = record.rank() == self.implied_record().rank();
+        // Once the last replica is deleted, only the record tells later commands that another bucket holds the key.
+        let is_last_trace = record.stamp > 0 && !self.shows_replication(scope);
+        self.record = (!is_implied || is_last_trace).then_some(stored);
     }
 
     fn implied_record(&self) -> CurrentRecord {

@@ -87,6 +87,16 @@ fn a_failback_repeats_no_undone_delete() {
 }
 
 #[test]
+fn a_destination_without_rules_remembers_a_deleted_replica_through_an_undone_put() {
+    for steps in ["west delete by id 2; west put 4", "west put 4; west delete by id 2"] {
+        run(&format!(
+            "west loses its rules; east put 2; settle; {steps}; west delete by id 4; west fails back;
+             west resync; settle; east shows nothing"
+        ));
+    }
+}
+
+#[test]
 fn a_restore_repeats_no_undone_expiry() {
     run("east put 2; east expire 2; east backup; east delete by id 3; east restore; east shows 2;
          settle; west shows 2");

@@ -147,6 +147,14 @@ impl World<'_> {
                 self.link.land(&destination, parcel).await.unwrap();
             }
             "disable" | "enable" => client.configure(|bucket| bucket.change_settings(swap_rules)).await,
+            "loses its rules" => {
+                client.configure(|bucket| bucket.change_settings(|it| it.replication = None)).await
+            }
+            "fails back" => {
+                client.configure(|bucket| bucket.change_settings(|it| replicate_to(it, "east"))).await;
+                store.set_mirror_deletes(&client.bucket, true).await.unwrap();
+                client.configure(|_| {}).await;
+            }
             "resync" => drop(store.resync(&client.bucket, "").await.unwrap()),
             "reinstate" => drop(store.reinstate(&client.bucket, &ListRequest::default(), 0).await.unwrap()),
             "backup" => self.backup = backup(client).await,
