@@ -28,6 +28,8 @@ const POLL_INTERVAL_MS: u64 = 10_000;
 const POLLS_PER_PERIOD_MIN: u64 = 4;
 /// How often the node looks for a jump of its wall clock. Also the first pause after an inconclusive poll.
 const TICK_MS: u64 = 250;
+/// A longer pause between two polls is a suspension of the machine.
+const SUSPENSION_MIN_MS: u64 = 60_000;
 /// Fewer voters can't outvote a wrong clock, so other members are polled too.
 const VOTERS_MIN: usize = 3;
 
@@ -153,6 +155,12 @@ impl Node {
         loop {
             let wall = wall_offset(env);
             let previous = std::mem::replace(&mut polled_at, env.boot_ms());
+            // Otherwise a crash would take the whole suspension off steady time.
+            if polled_at.abs_diff(previous) > SUSPENSION_MIN_MS && self.shared.topology_for_requests().is_ok()
+            {
+                uptime::keep(&self);
+            }
+
             // A stall or a suspension confirms nothing.
             let range = self.poll_clocks(polled_at.abs_diff(previous).min(interval_ms)).await;
             self.clock.check_horizon(env.unix_ms());

@@ -155,3 +155,14 @@ fn a_single_node_believes_a_suspension_at_once_and_an_outage_after_two_periods()
         },
     );
 }
+
+#[test]
+fn a_crash_after_a_suspension_does_not_set_steady_time_back() {
+    with_nodes(8, 1, |nodes| async move {
+        nodes.control().skip_time(HOUR);
+        nodes.control().sleep(TOLERANCE).await;
+
+        nodes.restart(0);
+        assert!(lag_of_passed(&nodes, 0).await <= POLLED);
+    });
+}
