@@ -120,7 +120,7 @@ impl Script {
                 it.rondel(&["dev", "start", &node]).await?;
                 it.lost(&node, began);
                 super::rest(3).await;
-                Ok(())
+                wait_until_spare(new, &cluster.admin, number % NODES + 1).await
             })
             .await?;
             if had_consistent_types {
@@ -151,6 +151,25 @@ impl Script {
         })
         .await
     }
+}
+
+/// Waits until the cluster can spare a node, as the manual advises. The node may still hold hints for the previous one.
+async fn wait_until_spare(program: &Path, admin: &str, number: u16) -> anyhow::Result<()> {
+    let mut command = tokio::process::Command::new(program);
+    command.args([
+        "cluster",
+        "may-stop",
+        &format!("node{number}"),
+        "--wait",
+        "--timeout",
+        "2m",
+        "--admin",
+        admin,
+    ]);
+
+    let output = command.output().await.with_context(|| format!("cannot run {}", program.display()))?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }
 
 /// Whether a release has consistent bucket types. They came with the command `rondel lock`.
