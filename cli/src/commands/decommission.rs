@@ -21,6 +21,7 @@ use std::{
 };
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
+const FIRST_PROBE_MAX: Duration = Duration::from_secs(10);
 const MEMBERS_PATH: &str = "/v1/cluster";
 
 #[derive(Args, Debug)]
@@ -81,7 +82,7 @@ impl DecommissionOptions {
             return Ok(());
         }
         refuse_other_changes(staged, &wishes)?;
-        check_members_are_up(&get(&self.hosts, "/v1/status").await?)?;
+        self.wait_until_all_are_up().await?;
 
         let committed = self.commit(&wishes, staged, output).await;
         // Otherwise the next commit of an operator would remove the nodes after all.
@@ -89,6 +90,17 @@ impl DecommissionOptions {
             output.warn("the nodes may still be staged to leave: see `rondel cluster members`");
         }
         committed
+    }
+
+    /// A member that has just joined or restarted counts as down until its first probe has succeeded.
+    async fn wait_until_all_are_up(&self) -> anyhow::Result<()> {
+        let deadline = rt::now() + FIRST_PROBE_MAX;
+        loop {
+            match check_members_are_up(&get(&self.hosts, "/v1/status").await?) {
+                Err(_) if rt::now() < deadline => rt::sleep(POLL_EVERY).await,
+                checked => return checked,
+            }
+        }
     }
 
     async fn commit(&self, wishes: &[Wish], staged: &[Wish], output: Output) -> anyhow::Result<()> {
