@@ -15,7 +15,6 @@ use super::{
     reading::ReadMode,
     redb_file::Writing,
     runs::{RunFolder, ScanMode},
-    stamp::Stamp,
     tables::{self, FileSetup, KeptTotals, Layout, Rows, Snapshot, Tables, Value},
     totals::ByClass,
 };
@@ -396,9 +395,8 @@ impl Snapshots {
         &'a self,
         lower: Bound<&'a [u8]>,
         upper: Bound<&'a [u8]>,
-        since: Stamp,
+        mode: ScanMode,
     ) -> FileRows<'a> {
-        let mode = ScanMode::Query(since);
         let (Bound::Included(from) | Bound::Excluded(from)) = lower else {
             return FileRows { lower, upper, mode, rows: None, waiting: self.0.iter() };
         };

@@ -519,6 +519,18 @@ pub trait Store: Send + Sync + 'static {
         self.range(query)
     }
 
+    /// Like [`Store::range`] for index entries. It may end at the key `before` of the last position, and omit the entries
+    /// that have expired by `now_ms`. Removed and expired entries then cost only the first scan that meets them.
+    fn live_entries(
+        &self,
+        query: RangeQuery,
+        before: Bytes,
+        now_ms: u64,
+    ) -> BoxFuture<Result<Slice, StoreError>> {
+        let _ = (before, now_ms);
+        self.range(query)
+    }
+
     /// Completes once the running disk reads make progress. It stays pending while the disk hangs.
     fn read_progress(&self) -> BoxFuture<()> {
         Box::pin(std::future::ready(()))

@@ -432,6 +432,20 @@ impl Store for LogStore {
         })
     }
 
+    fn live_entries(
+        &self,
+        query: RangeQuery,
+        before: Bytes,
+        now_ms: u64,
+    ) -> BoxFuture<Result<Slice, StoreError>> {
+        if !query.table.holds_entries() {
+            return self.range(query);
+        }
+        self.log.read_past_corruption(false, move |log| {
+            log.serving.live_entries(query.clone(), before.clone(), now_ms)
+        })
+    }
+
     fn scan(&self, query: RangeQuery, needs_value: ValueFilter) -> BoxFuture<Result<ScanSlice, StoreError>> {
         self.log.read_past_corruption(query.table.holds_rows(), move |log| {
             log.serving.scan(query.clone(), Arc::clone(&needs_value))
@@ -463,6 +477,7 @@ impl Store for LogStore {
         RunStats {
             index_cache_bytes: folder.cache_capacity(),
             index_reads: folder.index_reads.load(Relaxed),
+            skipped_entries: self.log.serving.view.skipped_entries(),
             ..*self.log.run_stats()
         }
     }

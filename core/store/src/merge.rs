@@ -7,6 +7,7 @@ use super::{
     memtable::{Entry, Folded, Fresh},
     patch::{Patch, patched},
     row::Share,
+    runs::ScanMode,
     stamp::Stamp,
     stored::{Place, Stored},
     tables::Value,
@@ -43,24 +44,13 @@ pub(super) fn slice(
     needs_value: &dyn Fn(u8, u64) -> bool,
     resolve: Resolve<'_>,
 ) -> Result<Option<(ScanSlice, u64)>, StoreError> {
-    // Newest first: at equal keys the first source wins.
-    let mut sources = vec![Source::captured(&captured.active)?];
-    for frozen in captured.frozen.iter().rev() {
-        sources.push(Source::memtable(frozen.range(lower, upper))?);
-    }
-    sources.push(Source::captured(&captured.folded)?);
-    for moving in captured.moving.iter().rev() {
-        sources.push(Source::memtable(moving.range(lower, upper))?);
-    }
-    // A scan that skips most rows would otherwise search far beyond the slice, once for each slice.
-    let upper = captured.stop.as_deref().map_or(upper, Bound::Included);
-    sources.push(Source::new(Rest::Tables(Box::new(captured.tables.rows(lower, upper, since))))?);
+    let mut rows = NewestRows::new(&captured, lower, upper, ScanMode::Query(since))?;
     let mut slice = ScanSlice::default();
     let mut bytes = 0;
     // The slice's value pointers, and the indexes and patches of their rows.
     let (mut pointers, mut indexes) = (Vec::new(), Vec::new());
     while slice.rows.len() < query.rows_max.max(1) && bytes < query.bytes_max.max(1) as u64 {
-        let Some((key, found)) = next(&mut sources)? else {
+        let Some((key, found)) = rows.next()? else {
             slice.end = captured.stop.is_none();
             break;
         };
@@ -68,10 +58,9 @@ pub(super) fn slice(
             break;
         }
         let stored = match found {
-            FoundRow::Memory(None) => continue,
-            FoundRow::Memory(Some(Stored::There(.., stamp))) if stamp < since => continue,
-            FoundRow::Memory(Some(stored)) => stored,
-            FoundRow::Tables(stored) => stored.into_stored(&key),
+            None => continue,
+            Some(Stored::There(.., stamp)) if stamp < since => continue,
+            Some(stored) => stored,
         };
         let at = key::decode(&key).ok_or_else(|| captured.tables.blame(&key, "a key is too short"))?;
         bytes += key.len() as u64;
@@ -105,20 +94,53 @@ pub(super) fn slice(
     Ok(Some((slice, bytes)))
 }
 
-/// The next row in order, in its newest version.
-fn next<'a>(sources: &mut [Source<'a>]) -> Result<Option<(Bytes, FoundRow<'a>)>, StoreError> {
-    let Some(key) = sources.iter().filter_map(|source| source.head.as_ref()).map(|(key, _)| key).min() else {
-        return Ok(None);
-    };
-    let key = key.clone();
-    let mut newest = None;
-    for source in sources {
-        if source.head.as_ref().is_some_and(|(head, _)| *head == key) {
-            let (_, found) = source.take()?;
-            newest = newest.or(found);
+/// The merged sources of a snapshot, newest first: at equal keys the first source wins.
+pub(super) struct NewestRows<'a>(Vec<Source<'a>>);
+
+impl<'a> NewestRows<'a> {
+    pub(super) fn new(
+        captured: &'a Captured,
+        lower: Bound<&'a [u8]>,
+        upper: Bound<&'a [u8]>,
+        mode: ScanMode,
+    ) -> Result<Self, StoreError> {
+        let mut sources = vec![Source::captured(&captured.active)?];
+        for frozen in captured.frozen.iter().rev() {
+            sources.push(Source::memtable(frozen.range(lower, upper))?);
         }
+        sources.push(Source::captured(&captured.folded)?);
+        for moving in captured.moving.iter().rev() {
+            sources.push(Source::memtable(moving.range(lower, upper))?);
+        }
+
+        // A scan that skips most rows would otherwise search far beyond the slice, once for each slice.
+        let upper = captured.stop.as_deref().map_or(upper, Bound::Included);
+        sources.push(Source::new(Rest::Tables(Box::new(captured.tables.rows(lower, upper, mode))))?);
+        Ok(Self(sources))
     }
-    Ok(newest.map(|found| (key, found)))
+
+    /// Returns the next key with its newest value, which is `None` for a removed row.
+    pub(super) fn next(&mut self) -> Result<Option<(Bytes, Option<Stored>)>, StoreError> {
+        let sources = &mut self.0;
+        let Some(key) = sources.iter().filter_map(|source| source.head.as_ref()).map(|(key, _)| key).min()
+        else {
+            return Ok(None);
+        };
+        let key = key.clone();
+        let mut newest = None;
+        for source in sources {
+            if source.head.as_ref().is_some_and(|(head, _)| *head == key) {
+                let (_, found) = source.take()?;
+                newest = newest.or(found);
+            }
+        }
+        let stored = match newest {
+            Some(FoundRow::Memory(stored)) => stored,
+            None | Some(FoundRow::Tables(Value::Removed)) => None,
+            Some(FoundRow::Tables(value)) => Some(value.into_stored(&key)),
+        };
+        Ok(Some((key, stored)))
+    }
 }
 
 /// A row's value and its source. `None` is a removed row.

@@ -43,6 +43,8 @@ pub struct RunStats {
     pub index_cache_bytes: u64,
     /// Block indexes and filters that lookups have read from disk.
     pub index_reads: u64,
+    /// Removed and expired index entries that scans have passed one by one.
+    pub skipped_entries: u64,
 }
 
 impl RunStats {

@@ -21,7 +21,7 @@ mod repair;
 mod set;
 mod writer;
 
-pub(crate) use cursor::{MergedRows, ScanMode};
+pub(crate) use cursor::{MergedRows, ScanMode, successor};
 pub(crate) use file::RunFile;
 #[cfg(feature = "testing")]
 pub(crate) use file::locate_block;

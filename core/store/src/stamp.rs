@@ -28,13 +28,22 @@ impl Stamp {
     pub(crate) fn of(families: &Families, key: &[u8], value: &Bytes) -> Self {
         time_ms(families, key, value).map_or(Self::UNKNOWN, Self::from_ms)
     }
+
+    /// Returns the expiry time of an index entry under an encoded key.
+    pub(crate) fn of_entry(key: &[u8], value: &[u8]) -> Self {
+        expiry_ms(key, value).map_or(Self::UNKNOWN, Self::from_ms)
+    }
+}
+
+fn expiry_ms(key: &[u8], value: &[u8]) -> Option<u64> {
+    let fields = row::entry_fields(key.get(PREFIX_BYTES..)?, value)?;
+    Some(u64::from_le_bytes(fields.get(ENTRY_EXPIRY_AT..)?.try_into().ok()?))
 }
 
 fn time_ms(families: &Families, key: &[u8], value: &Bytes) -> Option<u64> {
     let (table, _) = table_and_position(key)?;
     if table.holds_entries() {
-        let fields = row::entry_fields(&key[PREFIX_BYTES..], value)?;
-        return Some(u64::from_le_bytes(fields.get(ENTRY_EXPIRY_AT..)?.try_into().ok()?));
+        return expiry_ms(key, value);
     }
 
     let written_ms = families.write_time_of(table)?;

@@ -12,6 +12,8 @@
 //! lookup is retried.
 
 mod aggregates;
+mod dead_ranges;
+mod live_entries;
 mod look_up;
 
 use super::{
@@ -33,6 +35,7 @@ use super::{
     totals::Counts,
 };
 use bytes::Bytes;
+use dead_ranges::DeadRanges;
 use look_up::InMemory;
 use rondel_env::give_way;
 use rustc_hash::FxHasher;
@@ -79,6 +82,7 @@ pub(super) struct View {
     pointer_hits: AtomicU64,
     pointer_misses: AtomicU64,
     looks: AtomicU64,
+    skipped_entries: AtomicU64,
 }
 
 /// Read statistics of the view.
@@ -125,6 +129,7 @@ struct ViewState {
     /// The last batch that has left `active` and `frozen`.
     folded_upto: Lsn,
     taking: Taking,
+    dead_ranges: DeadRanges,
 }
 
 /// Whether the store accepts batches.
@@ -149,6 +154,7 @@ impl View {
             touched: vec![Lsn(0); TOUCHED_GROUPS],
             folded_upto: Lsn(0),
             taking: Taking::Yes,
+            dead_ranges: DeadRanges::default(),
         };
         Self {
             state: RwLock::new(state),
@@ -167,6 +173,7 @@ impl View {
             pointer_hits: AtomicU64::new(0),
             pointer_misses: AtomicU64::new(0),
             looks: AtomicU64::new(0),
+            skipped_entries: AtomicU64::new(0),
         }
     }
 
@@ -212,8 +219,12 @@ impl View {
         }
         let lsn = Lsn(state.last.0 + 1);
         state.last = lsn;
-        for (key, _) in &changes {
+        for (key, value) in &changes {
             state.touched[group(key)] = lsn;
+            if value.is_some() && key::table_and_position(key).is_some_and(|(table, _)| table.holds_entries())
+            {
+                state.dead_ranges.note_write(lsn, key);
+            }
         }
         queue(lsn, &changes);
         for (key, value) in changes {

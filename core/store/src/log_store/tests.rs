@@ -424,6 +424,7 @@ fn not_denied(store: &LogStore, numbers: Range<u64>) -> usize {
 
 mod bad_blocks;
 mod compression;
+mod dead_entries;
 mod deleted_files;
 mod filters;
 mod large_disk;

@@ -4,7 +4,7 @@ use super::{
     block::Block,
     file::RunFile,
     index::{BlockIndex, Section},
-    packing::PackedRow,
+    packing::{PackedRow, RowShape},
     set::{Run, RunSet, find_in},
 };
 use crate::{StoreError, stamp::Stamp, stored::is_of_rows};
@@ -22,6 +22,8 @@ const READ_AHEAD_BYTES: Range<u64> = 16 << 10..256 << 10;
 pub(crate) enum ScanMode {
     /// Uses the cache, and skips the rows, blocks and sections before a timestamp.
     Query(Stamp),
+    /// Like `Query`, but the caller also sees the removed rows that cost the scan time.
+    WithRemovals(Stamp),
     /// Bypasses the cache.
     Copy,
     /// Bypasses the cache, and also verifies the spare indexes.
@@ -29,9 +31,13 @@ pub(crate) enum ScanMode {
 }
 
 impl ScanMode {
+    fn is_query(self) -> bool {
+        matches!(self, Self::Query(_) | Self::WithRemovals(_))
+    }
+
     fn since(self) -> Stamp {
         match self {
-            Self::Query(since) => since,
+            Self::Query(since) | Self::WithRemovals(since) => since,
             Self::Copy | Self::Verify => Stamp::OLDEST,
         }
     }
@@ -41,7 +47,7 @@ impl ScanMode {
 pub(crate) struct MergedRows {
     /// Newest first.
     cursors: Vec<RunCursor>,
-    mode: ScanMode,
+    pub(crate) mode: ScanMode,
     /// The uncompressed size of the older versions that the scan has passed.
     pub(super) hidden_bytes: u64,
 }
@@ -82,27 +88,27 @@ impl MergedRows {
 
     /// Fills `row` with the next row or removal marker. Returns `false` at the end. Blocks.
     pub(crate) fn next(&mut self, row: &mut PackedRow) -> Result<bool, StoreError> {
-        loop {
-            let keys = self.cursors.iter().enumerate().filter_map(|(age, cursor)| Some((cursor.key()?, age)));
-            let Some((_, age)) = keys.min() else { return Ok(false) };
-            self.cursors[age].take(row)?;
-            for older in &mut self.cursors[age + 1..] {
-                if older.key() == Some(&row.key) {
-                    self.hidden_bytes += older.skip(row.is_removal())?;
-                }
-            }
-
-            // A cursor may have skipped a newer version for its timestamp.
-            let newer = self.cursors[..age].iter().map(|cursor| &cursor.run);
-            if self.mode.since() == Stamp::OLDEST || find_in::<StoreError>(newer, &row.key)?.is_none() {
-                return Ok(true);
+        let keys = self.cursors.iter().enumerate().filter_map(|(age, cursor)| Some((cursor.key()?, age)));
+        let Some((_, age)) = keys.min() else { return Ok(false) };
+        self.cursors[age].take(row)?;
+        for older in &mut self.cursors[age + 1..] {
+            if older.key() == Some(&row.key) {
+                self.hidden_bytes += older.skip(row.is_removal())?;
             }
         }
+
+        // A cursor may have skipped a newer version for its timestamp.
+        let newer = self.cursors[..age].iter().map(|cursor| &cursor.run);
+        if self.mode.since() > Stamp::OLDEST && find_in::<StoreError>(newer, &row.key)?.is_some() {
+            self.cursors[age].run.skipped_bytes.fetch_add(row.bytes(), Relaxed);
+            row.shape = RowShape::REMOVED;
+        }
+        Ok(true)
     }
 }
 
 /// Returns the lowest key above `key`.
-pub(super) fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
@@ -177,7 +183,7 @@ impl RunCursor {
     /// Advances past a hidden row, and returns its size.
     fn skip(&mut self, is_removed: bool) -> Result<u64, StoreError> {
         let bytes = self.block.as_ref().map_or(0, |block| block.row_bytes(self.row));
-        if is_removed && matches!(self.mode, ScanMode::Query(_)) {
+        if is_removed && self.mode.is_query() {
             self.run.skipped_bytes.fetch_add(bytes, Relaxed);
         }
         self.row += 1;
@@ -228,7 +234,7 @@ impl RunCursor {
     }
 
     fn next_block_of(&mut self, file: &RunFile, section: &Section) -> Result<Option<Arc<Block>>, StoreError> {
-        let is_cached = matches!(self.mode, ScanMode::Query(_));
+        let is_cached = self.mode.is_query();
         let (index, next) = match self.index.take() {
             Some(current) => current,
             None => {

@@ -16,11 +16,7 @@ use super::{
     set::{ListedRun, RunSet},
     writer::RunWriter,
 };
-use crate::{
-    RowKey, StoreError, key,
-    reading::{ReadMode as _, open_error},
-    tables::search_flipped_bit,
-};
+use crate::{RowKey, StoreError, key, reading::open_error, tables::search_flipped_bit};
 use bytes::Bytes;
 use std::{
     ops::{Bound, Range},

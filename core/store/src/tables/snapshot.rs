@@ -124,6 +124,9 @@ impl<'a> Rows<'a> {
             if let Some(value) = row.unpack() {
                 return Ok(Some((Bytes::copy_from_slice(&row.key), Value::Unpacked(value))));
             }
+            if matches!(rows.mode, ScanMode::WithRemovals(_)) {
+                return Ok(Some((Bytes::copy_from_slice(&row.key), Value::Removed)));
+            }
         }
         Ok(None)
     }
@@ -154,6 +157,8 @@ pub(crate) enum Value<'a> {
     InBlock(Bytes, i64),
     /// From a run, in a buffer of its own.
     Unpacked(Bytes),
+    /// Only in [`ScanMode::WithRemovals`].
+    Removed,
 }
 
 impl Value<'_> {
@@ -165,6 +170,7 @@ impl Value<'_> {
         match self {
             Self::InPage(value) => look(value.value()),
             Self::InBlock(value, _) | Self::Unpacked(value) => look(value),
+            Self::Removed => look(&[]),
         }
     }
 
@@ -186,7 +192,7 @@ impl Value<'_> {
         match self {
             Self::InPage(value) => entry_bytes(key, value.value()),
             Self::InBlock(_, bytes) => *bytes,
-            Self::Unpacked(_) => 0,
+            Self::Unpacked(_) | Self::Removed => 0,
         }
     }
 }

@@ -67,11 +67,11 @@ async fn restart_with(sim: &Sim, config: StoreConfig, runs: Option<bool>) -> Log
     .unwrap()
 }
 
-async fn restart(sim: &Sim) -> LogStore {
+pub(super) async fn restart(sim: &Sim) -> LogStore {
     restart_with(sim, config(), None).await
 }
 
-async fn flush(sim: &Sim, store: &LogStore, batch: Vec<Write>) {
+pub(super) async fn flush(sim: &Sim, store: &LogStore, batch: Vec<Write>) {
     settle(store, store.apply(batch).unwrap()).await;
     store.settle_sums();
     while store.stats().backlog_bytes > 0 {
