@@ -26,10 +26,12 @@ pub enum Cause {
     ConsensusLogUnwritable,
     /// The node was removed from its cluster.
     Removed,
+    /// The catalog of property sets is full.
+    CatalogFull,
 }
 
 impl Cause {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::PropertiesChanged,
         Self::PlanOutdated,
         Self::PlanLosesRegisters,
@@ -38,6 +40,7 @@ impl Cause {
         Self::DirectoryUnwritable,
         Self::ConsensusLogUnwritable,
         Self::Removed,
+        Self::CatalogFull,
     ];
 
     /// Returns the cause of a message from any node.
@@ -72,6 +75,7 @@ impl Cause {
             Self::StoreStopped => "the store has stopped",
             Self::DirectoryUnwritable => "the data directory can't be written",
             Self::ConsensusLogUnwritable => "the decided sequence can't be persisted",
+            Self::CatalogFull => "all properties of the cluster together would have",
             Self::Removed => "this node is no longer a member",
         }
     }
@@ -106,6 +110,7 @@ mod tests {
             "the data directory can't be written",
             "the decided sequence can't be persisted",
             "this node is no longer a member",
+            "all properties of the cluster together would have",
         ];
         assert_eq!(Cause::ALL.map(Cause::text), released);
         assert_eq!(released.map(Cause::of), Cause::ALL.map(Some));

@@ -24,6 +24,8 @@ pub(crate) const LINK_TERMS: &str = "rondel-link-terms";
 /// The service whose property sets hold, by node id, the IP address for remote clusters of each node that has a
 /// separate one.
 pub(crate) const LINK_HOSTS: &str = "rondel-link-hosts";
+/// The service whose property sets hold, by lineage, when the link to a cluster was removed.
+pub(crate) const ENDED_LINKS: &str = "rondel-ended-links";
 /// The service and name of the property set with the garbage collection horizon.
 pub(crate) const GC_HORIZON: (&str, &str) = ("rondel-gc", "horizon");
 
@@ -78,6 +80,7 @@ pub struct Topology {
     /// The committed schema version of each service that has had a rolling upgrade.
     layouts: BTreeMap<String, u64>,
     gc_horizon_ms: Option<u64>,
+    unlinked_ms: Option<u64>,
     awaits_restore: bool,
     registers: Option<RegisterSettings>,
     register_services: Vec<u32>,
@@ -139,6 +142,7 @@ impl Topology {
             link_hosts: BTreeMap::new(),
             layouts: BTreeMap::new(),
             gc_horizon_ms: None,
+            unlinked_ms: None,
             awaits_restore: false,
             registers: None,
             register_services: Vec::new(),
@@ -168,6 +172,7 @@ impl Topology {
         };
         self.link_hosts = sets_of(LINK_HOSTS).filter_map(host).collect();
         self.gc_horizon_ms = sets_of(GC_HORIZON.0).find_map(PropertySet::number);
+        self.unlinked_ms = sets_of(ENDED_LINKS).filter_map(PropertySet::number).max();
         (self.registers, self.register_services) = (state.registers(), state.register_services());
         let layouts = state.catalog.iter().filter_map(PropertySet::layouts);
         self.layouts = layouts.filter_map(|(of, shapes)| Some((of.to_owned(), *shapes.last()?))).collect();
@@ -216,6 +221,11 @@ impl Topology {
     /// Returns the committed garbage collection horizon, in Unix milliseconds.
     pub(crate) fn gc_horizon_ms(&self) -> Option<u64> {
         self.gc_horizon_ms
+    }
+
+    /// Returns when a cluster link was last removed, in Unix milliseconds.
+    pub(crate) fn unlinked_ms(&self) -> Option<u64> {
+        self.unlinked_ms
     }
 
     /// Returns a service's committed schema version, if it has one.

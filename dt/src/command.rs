@@ -161,7 +161,7 @@ impl Update {
         };
         let assigns = self.steps.iter().any(|step| matches!(step.what, What::Assign(_)));
         // A context that is ahead of the value would be stored with every removal.
-        let is_known = self.seen.as_ref().is_none_or(|seen| facts.vector.descends(seen));
+        let is_known = self.seen.as_ref().is_none_or(|seen| facts.causal_context().descends(seen));
         (assigns || !self.removals.is_empty()) && is_known && self.steps.iter().all(adds_nothing)
     }
 

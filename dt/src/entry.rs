@@ -9,6 +9,7 @@ use crate::{
     vnode::changed,
 };
 use rondel_core::{
+    causal::Dot,
     proto::{Msg, Wire},
     vnode::{Ctx, Merged, Refusal},
 };
@@ -43,6 +44,16 @@ impl Facts {
         let refused = |refusal| Refusal::Because(UpdateError::refused(refusal, VALUE_BYTES_MAX).to_string());
         (*self, _) = changed(self.clone(), update, dot, |seen| ctx.hlc(seen)).map_err(refused)?;
         Ok(())
+    }
+
+    /// Applies a change under a given dot, so that a test can build the history of many restarts.
+    ///
+    /// # Panics
+    /// If the change is refused.
+    #[doc(hidden)]
+    pub fn change_as(&mut self, dot: Dot, change: &Change) {
+        let update = Update { bytes_max: VALUE_BYTES_MAX, ..Update::of(change, None) };
+        (*self, _) = changed(self.clone(), update, dot, |seen| seen).expect("the change is valid");
     }
 
     /// Merges another replica's facts into these. Call it from [`Entry::merge`](rondel_core::table::Entry::merge).

@@ -6,7 +6,7 @@
 
 use crate::{
     command::{List, MergeBackup, Restore, RestoreReply, Update, UpdateRefusal, Updated, What, Whole},
-    facts::{self, Delta, Draft, Facts, Splice},
+    facts::{self, Delta, Draft, Facts, Splice, folding},
     kinds::{assign, count, observe},
     limits,
 };
@@ -28,6 +28,10 @@ use std::collections::BTreeSet;
 /// The first version of `ENTRIES` that includes the key index.
 pub(crate) const KEYS_SINCE: u32 = 3;
 
+/// A sum can't be split into the shares that a context covers and the others.
+const CONTEXT_TOO_OLD: &str =
+    "the context is too old to remove this counter: read the value again, and pass the new context";
+
 /// The vnode of the CRDT service.
 #[derive(Debug)]
 pub struct DtVnode;
@@ -35,6 +39,7 @@ pub struct DtVnode;
 impl State for DtVnode {
     type Item = Facts;
     const ENTRIES: u32 = 3;
+    const FOLDS: bool = true;
 
     fn merge(held: &Msg<Facts>, incoming: &Msg<Facts>) -> Merged<Facts> {
         facts::merge(held, incoming)
@@ -74,11 +79,22 @@ impl State for DtVnode {
     }
 
     fn history(item: &Msg<Facts>) -> Vec<Dot> {
-        facts::history(item)
+        facts::history(item).into_iter().chain(folding::plan_tokens(item)).collect()
+    }
+
+    fn fold_proposals(item: &Msg<Facts>) -> Vec<Dot> {
+        folding::proposals(item)
+    }
+
+    fn is_folded_since(current: &Msg<Facts>, old: &Msg<Facts>) -> bool {
+        folding::is_folded_since(current, old)
     }
 
     fn forget(item: &Msg<Facts>, history: &[Dot]) -> Option<Facts> {
-        facts::forget(item, history)
+        match folding::advance(item, history) {
+            Some(advanced) => facts::forget(&Msg::new(&advanced), history).or(Some(advanced)),
+            None => facts::forget(item, history),
+        }
     }
 }
 
@@ -100,7 +116,7 @@ impl DeltaState for DtVnode {
 
 /// Whether only the version vector remains, so that the row is a tombstone.
 fn says_nothing(item: &Msg<Facts>) -> bool {
-    item.facts.is_empty() && item.removed.is_empty()
+    item.facts.is_empty() && item.defers_only_folds()
 }
 
 impl Vnode for DtVnode {
@@ -132,6 +148,10 @@ impl Handle<Update> for DtVnode {
         if let Some(seen) = &update.seen {
             limits::check_actors(&Splice::new(&held, Vec::new()).selection(), seen)
                 .map_err(Refusal::Because)?;
+            let places: BTreeSet<_> = update.removals.iter().map(|removal| &removal.place).collect();
+            if places.into_iter().any(|place| held.has_fold_after(seen, place)) {
+                return Err(Refusal::Because(CONTEXT_TOO_OLD.into()));
+            }
         }
         let dot = ctx.dot()?;
         match changed_in_place(&held, update, dot, |seen| ctx.hlc(seen)) {

@@ -41,6 +41,7 @@ pub(crate) const PEERS_PER_ROUND_MAX: usize = 20;
 const AFTER_ABSENCE: Duration = Duration::from_secs(2);
 /// Upper bound of the interval; in effect, never.
 const EVERY_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+const LONG_INTERVAL: Duration = Duration::from_hours(1);
 /// Pause between the two leaf comparisons, in which writes in flight arrive.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Request timeout.
@@ -100,6 +101,9 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let every = if shared.handoff.missed_writes.to_compare().is_some() {
             every.min(AFTER_ABSENCE)
+        } else if every >= LONG_INTERVAL {
+            // Counting from the start of the process, a node that restarts daily would never reach a round.
+            Duration::from_secs(every.as_secs() - shared.gc.uptime.now_ms() / 1_000 % every.as_secs())
         } else {
             every
         };

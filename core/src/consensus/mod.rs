@@ -60,6 +60,7 @@ pub use message::{
 };
 pub(crate) use plan::Plan;
 pub(crate) use properties::Seen;
+pub(crate) use properties::catalog_is_full;
 pub use properties::{CATALOG_BYTES_MAX, PROPERTY_SET_BYTES_MAX};
 pub(crate) use proposer::AnyProposal;
 pub use proposer::Proposal;

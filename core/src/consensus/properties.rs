@@ -13,6 +13,8 @@ use rondel_proto::{Wire, wire};
 
 /// The most bytes in the sets of all services together. The state is sent, hashed and written as a whole.
 pub const CATALOG_BYTES_MAX: usize = 1 << 20;
+/// Further room for revocations, the markers of removals, and core's own sets.
+const RESERVE_BYTES: usize = 128 << 10;
 /// The most bytes in one set, including its name.
 pub const PROPERTY_SET_BYTES_MAX: usize = 64 << 10;
 /// The approximate overhead of a set, beyond its name and properties.
@@ -49,9 +51,17 @@ impl PropertySet {
         blake3::hash(&self.encode()).into()
     }
 
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         SET_BYTES + self.name.len() + self.properties.len()
     }
+}
+
+/// Returns the text of the refusal of a catalog with this many bytes.
+pub(crate) fn catalog_is_full(bytes: usize) -> String {
+    format!(
+        "{} {bytes} bytes; at most {CATALOG_BYTES_MAX} are allowed: remove some that are not needed",
+        Cause::CatalogFull
+    )
 }
 
 impl DecidedState {
@@ -80,11 +90,8 @@ impl DecidedState {
             ));
         }
         let (before, bytes) = (self.catalog_bytes(), after.catalog_bytes());
-        if bytes > CATALOG_BYTES_MAX && bytes > before {
-            return refuse(format!(
-                "all properties of the cluster together would have {bytes} bytes; at most {CATALOG_BYTES_MAX} are \
-                 allowed: reset some that are not needed"
-            ));
+        if bytes > CATALOG_BYTES_MAX + RESERVE_BYTES && bytes > before {
+            return refuse(catalog_is_full(bytes));
         }
         Ok(())
     }
@@ -171,7 +178,7 @@ mod tests {
             }
         };
         assert!(full.to_string().contains("at most 1048576 are allowed"), "{full}");
-        assert!(state.catalog_bytes() <= CATALOG_BYTES_MAX);
+        assert!(state.catalog_bytes() <= CATALOG_BYTES_MAX + RESERVE_BYTES);
         state.catalog.push(set("z", CATALOG_BYTES_MAX));
         assert!(after(&state, &[put(set("1", 1))]).is_ok());
     }

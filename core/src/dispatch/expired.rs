@@ -48,7 +48,7 @@ impl ExpiredItems {
 pub(crate) struct ExpiredTotals(BTreeMap<(u32, Bytes), ByClass>);
 
 impl ExpiredTotals {
-    /// Counts one row, which `store::weigh` has weighed.
+    /// Counts rows of one class.
     pub(crate) fn add(&mut self, service: u32, family: &[u8], (class, weight): (u8, Total)) {
         let total =
             self.0.entry((service, Bytes::copy_from_slice(family))).or_default().entry(class).or_default();

@@ -29,6 +29,7 @@ pub(crate) struct GcProgress {
     held_up_by: Mutex<Vec<NodeId>>,
     /// Number of items that each replication link blocks, by link name.
     kept: Mutex<BTreeMap<String, u64>>,
+    longest_history: Mutex<Option<LongHistory>>,
     counts: Mutex<Counts>,
     /// The durable value of this store's own count.
     durable: AtomicU64,
@@ -48,6 +49,16 @@ pub(crate) struct GcProgress {
     at_gate: AtomicBool,
     /// Other members that are in the stale replica check.
     others_at_gate: Mutex<BTreeSet<NodeId>>,
+}
+
+/// An item whose causal history waits to be pruned or folded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LongHistory {
+    /// The item's key.
+    pub key: Bytes,
+    /// The number of actors that could be pruned or folded.
+    pub actors: usize,
 }
 
 /// For each store, how often it has confirmed that it has nothing older than the items to collect.
@@ -196,6 +207,10 @@ impl GcProgress {
     pub(crate) fn pass_ends(&self, waiting: u64, held_up_by: Vec<NodeId>) {
         self.waiting.store(waiting, Relaxed);
         *self.held_up_by.lock().unwrap_or_else(PoisonError::into_inner) = held_up_by;
+    }
+
+    pub(crate) fn longest_history(&self) -> MutexGuard<'_, Option<LongHistory>> {
+        self.longest_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn set_kept(&self, kept: BTreeMap<String, u64>) {

@@ -45,8 +45,6 @@ struct Doubts {
     all: AtomicU64,
     /// The latest request whose verification has finished.
     settled: AtomicU64,
-    /// The latest request that had a cause. The routine daily verification does not make entries untrusted.
-    grave: AtomicU64,
 }
 
 impl Indexed {
@@ -106,19 +104,13 @@ impl Indexed {
 
     /// Marks a shard as possibly having orphaned entries, and requests verification.
     pub(crate) fn doubt(&self, service: usize, shard: usize) {
-        self.services[service].doubts[shard].add(true);
-        self.doubts.notify_one();
-    }
-
-    /// Requests a routine verification of all shards. Their entries stay trusted.
-    pub(crate) fn look_at_all(&self, service: usize) {
-        self.services[service].doubts.iter().for_each(|doubts| doubts.add(false));
+        self.services[service].doubts[shard].all.fetch_add(1, Ordering::AcqRel);
         self.doubts.notify_one();
     }
 
     /// Whether a shard may have orphaned entries, so that queries must check the items.
     pub(crate) fn is_in_doubt(&self, service: usize, shard: usize) -> bool {
-        self.services[service].doubts[shard].are_grave()
+        self.pending_doubt(service, shard).is_some()
     }
 
     /// Returns the shard's latest verification request until it is settled, so that an interrupted verification repeats.
@@ -133,17 +125,6 @@ impl Indexed {
 }
 
 impl Doubts {
-    fn add(&self, is_grave: bool) {
-        let number = self.all.fetch_add(1, Ordering::AcqRel) + 1;
-        if is_grave {
-            self.grave.fetch_max(number, Ordering::AcqRel);
-        }
-    }
-
-    fn are_grave(&self) -> bool {
-        self.grave.load(Ordering::Acquire) > self.settled.load(Ordering::Acquire)
-    }
-
     fn pending(&self) -> Option<u64> {
         let last = self.all.load(Ordering::Acquire);
         (self.settled.load(Ordering::Acquire) < last).then_some(last)
@@ -157,20 +138,13 @@ mod tests {
     #[test]
     fn entries_are_doubtful_until_they_have_been_compared_since_the_last_reason() {
         let doubts = Doubts::default();
-        assert_eq!((doubts.pending(), doubts.are_grave()), (None, false));
-        doubts.add(true);
+        assert_eq!(doubts.pending(), None);
+        doubts.all.fetch_add(1, Ordering::AcqRel);
         let first = doubts.pending().expect("a reason");
-        assert!(doubts.pending() == Some(first) && doubts.are_grave(), "they are being compared");
-        doubts.add(true);
+        doubts.all.fetch_add(1, Ordering::AcqRel);
         doubts.settled.fetch_max(first, Ordering::AcqRel);
-        assert!(doubts.are_grave(), "there was another reason meanwhile");
-        let second = doubts.pending().expect("another reason");
+        let second = doubts.pending().expect("there was another reason meanwhile");
         doubts.settled.fetch_max(second, Ordering::AcqRel);
-        assert!(!doubts.are_grave());
-        doubts.add(false);
-        assert!(
-            !doubts.are_grave() && doubts.pending().is_some(),
-            "once a day they are compared without one"
-        );
+        assert_eq!(doubts.pending(), None);
     }
 }

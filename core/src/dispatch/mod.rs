@@ -39,6 +39,7 @@ pub(crate) use comparisons::Comparisons;
 pub(crate) use current::{Current, Mark};
 pub(crate) use expired::{ExpiredItems, ExpiredTotals};
 pub(crate) use fallback_writes::{FallbackWrites, Without};
+pub use gc_progress::LongHistory;
 pub(crate) use gc_progress::{Counts, GcProgress};
 pub(crate) use inbox::Inbox;
 pub(crate) use indexed::Indexed;

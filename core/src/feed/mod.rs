@@ -217,7 +217,7 @@ impl Feeds {
         let insert = |held: Option<&PropertySet>| {
             Ok::<_, FeedError>(Some(held.cloned().unwrap_or_else(|| record.to_set())))
         };
-        self.cluster.properties_of(FEEDS).change(name, insert).await?;
+        self.cluster.properties_of(FEEDS).without_reserve().change(name, insert).await?;
 
         let not_learnt = |_| FeedError::Unavailable("the new feed has not reached this node".into());
         let feed = self.get(name).map_err(not_learnt)?;

@@ -5,7 +5,7 @@
 //! * [`stale_replica`] keeps an old data directory from resurrecting items whose tombstones are gone.
 
 pub(crate) mod horizon;
-mod pruning;
+pub(crate) mod pruning;
 pub(crate) mod registers;
 pub(crate) mod stale_replica;
 pub(crate) mod tombstones;

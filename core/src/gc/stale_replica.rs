@@ -15,7 +15,9 @@ use crate::{
         refill::slice::{self, Copy, SliceRange},
         transfer,
     },
+    quorum::{Quorum, ReadRule},
     reply::{Failure, FailureCode, ReplyTo},
+    request::read::{self, ReadSpec},
     ring::{Occupant, Partition},
     store::{
         RangeQuery, RowKey, StoreError, TableId, Write,
@@ -232,6 +234,8 @@ pub(crate) async fn deal_with_aside<F: Future<Output = Result<bool, Failure>>>(
                         if !restore_register(service, copy).await? {
                             continue;
                         }
+                    } else if is_folded_since(shared, &topology, service, &copy).await? {
+                        continue;
                     } else if topology.is_mine(partition, copy.n) {
                         let own_slots = topology.my_slots(partition);
                         transfer::absorb(shared, &topology, part, own_slots, copy, 0).await?;
@@ -251,6 +255,35 @@ pub(crate) async fn deal_with_aside<F: Future<Output = Result<bool, Failure>>>(
         }
     }
     Ok(count)
+}
+
+/// Returns whether an old replica must not be merged, because its owners have folded writes that it still holds singly.
+pub(crate) async fn is_folded_since(
+    shared: &Arc<Shared>,
+    topology: &Arc<Topology>,
+    service: usize,
+    old: &Copy,
+) -> Result<bool, Failure> {
+    let Some(folding) = shared.master.services[service].folding else { return Ok(false) };
+
+    let n = old.n.clamp(1, topology.replicas());
+    let need = n / 2 + 1;
+    let spec = ReadSpec {
+        service,
+        at: shared.master.row(service, old.position, old.key.clone()),
+        quorum: Quorum { n, need, durable: need, owners: 0, nodes: 0, strict: false },
+        rule: ReadRule { notfound_ok: true, basic_quorum: false },
+        deadline: shared.env.now() + ROW_DEADLINE,
+    };
+    let current = read::read(shared, topology, spec)
+        .await
+        .map_err(|error| Failure::because(FailureCode::NotReady, error))?;
+
+    let is_folded = current.item.is_some_and(|current| (folding.is_folded_since)(&current, &old.item));
+    if is_folded {
+        tracing::warn!(key = ?old.key, "an old replica is skipped: its counters were folded since, and would count twice");
+    }
+    Ok(is_folded)
 }
 
 /// Merges a replica into the rows of all its owners. A node that is no owner has no hint that would deliver it, and

@@ -31,7 +31,7 @@ use crate::{
     ring::{Partition, REPLICAS_MAX},
     store::{
         Gap, Lsn, RowKey, RowReader, StoreError, Write,
-        row::{GONE, Notes},
+        row::{Body, GONE, Notes, Row},
     },
     topology::Topology,
     vnode::{
@@ -104,7 +104,7 @@ pub(crate) const ANY_TOMBSTONE: Digest = Digest(0);
 
 /// Runs garbage collection for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
-    let mut forgetting = Forgetting::default();
+    let mut forgetting = Forgetting::resume(&shared).await;
     let every = (shared.gc.grace_period / LOOKS).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
     take_up_slots(&shared).await;
     loop {
@@ -114,10 +114,7 @@ pub(crate) async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
         let mut pass = Pass::new(&shared, &topology, family());
         let is_linked = !pass.family.asked().is_empty();
         let mut outcome = pass.look().await;
-        // Pruning does not query linked clusters, so it is off while there are any.
-        if !is_linked {
-            outcome = outcome.and(forgetting.look(&mut pass).await);
-        }
+        outcome = outcome.and(forgetting.look(&mut pass, is_linked).await);
         pass.tell();
         shared.gc.progress.set_kept(pass.family.kept());
         if pass.found > 0 {
@@ -351,6 +348,13 @@ impl<'a> Pass<'a> {
                 let held_ms = until_ms.saturating_sub(since_ms.max(slots_ms));
                 let is_due = held_ms >= millis(age);
                 let is_gone = notes.since_ms.is_some_and(|since| since & GONE != 0);
+                // No write may ever come to make an idle item a candidate for folding.
+                if of.folding.is_some()
+                    && let Some(Ok(Row { body: Body::Item(item), .. })) =
+                        found.map(|found| of.row(&at(row), &found, false))
+                {
+                    self.shared.master.histories().note(of, &at(row), &item);
+                }
                 due.extend(is_due.then(|| Due { at: at(row), n: row.n, digest: Digest(digest), is_gone }));
             } else if found.is_some() {
                 let deadline = self.shared.env.now() + DEADLINE;

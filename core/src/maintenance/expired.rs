@@ -7,31 +7,44 @@
 
 use crate::{
     dispatch::{ExpiredTotals, Shared},
-    store::{
-        RowKey, RowReader, StoreError,
-        row::{Body, Row},
-        weigh,
-    },
+    store::{ByClass, RowKey, RowReader, StoreError},
     vnode::{
-        Settled,
-        entries::{DueRow, behind, due_until},
+        entries::{DueRow, behind, due_from},
+        garbage::expiry::{ExpiredRow, ExpiredRows},
         service::items_table,
     },
     worker_names,
 };
-use std::sync::{Arc, atomic::Ordering};
+use bytes::Bytes;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 /// After a count, the task pauses this many times as long as the count took.
 const PAUSE_PER_WORK: u32 = 20;
+/// The tallies are dropped this often. That corrects them for corrupt rows, and frees them if nobody asks for totals.
+const TALLY_LIFETIME: Duration = Duration::from_hours(24);
+/// A tally outlasts a clock that goes back by this much.
+const CLOCK_STEP_MAX_MS: u64 = 1_000;
 /// Index entries per read.
 const ENTRIES_AT_ONCE: usize = 1_024;
 
 /// Counts whenever totals were requested, for as long as the node runs.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let state = &shared.maintenance.expired;
+    let mut drop_at = shared.env.now() + TALLY_LIFETIME;
     loop {
         state.is_paused.store(false, Ordering::Relaxed);
-        state.recount_due.notified().await;
+        if shared.env.now() >= drop_at
+            || shared.env.timeout_at(drop_at, state.recount_due.notified()).await.is_err()
+        {
+            shared.master.expiry().lock().clear();
+            drop_at = shared.env.now() + TALLY_LIFETIME;
+            continue;
+        }
+
         let began = shared.env.now();
         let counted = count(&shared).await;
         state.is_paused.store(true, Ordering::Relaxed);
@@ -46,48 +59,92 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 async fn count(shared: &Shared) -> Result<ExpiredTotals, StoreError> {
     let mut totals = ExpiredTotals::default();
     let Some(topology) = shared.topology() else { return Ok(totals) };
-    for service in shared.master.mergeable(&topology) {
-        if shared.master.services[service].entries.is_some() {
-            count_service(shared, service, &mut totals).await?;
+    let mut services = shared.master.mergeable(&topology);
+    services.retain(|service| shared.master.services[*service].entries.is_some());
+
+    for service in services {
+        for shard in 0..shared.maintenance.indexed.shards(service).count() {
+            for (family, by_class) in count_shard(shared, service, shard).await? {
+                by_class
+                    .into_iter()
+                    .for_each(|weight| totals.add(shared.master.services[service].code, &family, weight));
+            }
         }
     }
     Ok(totals)
 }
 
-async fn count_service(
+/// Brings a shard's tally up to date, and returns its totals by key prefix.
+async fn count_shard(
     shared: &Shared,
     service: usize,
-    totals: &mut ExpiredTotals,
-) -> Result<(), StoreError> {
-    let (of, shards) = (&shared.master.services[service], shared.maintenance.indexed.shards(service));
-    let (store, table, now_ms) = (shared.store(of.storage), items_table(of.code), shared.env.unix_ms());
-    let (from, upto) = due_until(now_ms);
-    for shard in 0..shards.count() {
-        let first = shards.range(shard).0;
-        let mut after = Some((first, from.clone()));
-        while let Some(place) = after.take() {
-            let slice = store.range(behind(of.code, place, ENTRIES_AT_ONCE)).await?;
-            let last = slice.rows.last().filter(|(at, _)| !slice.end && at.key < upto);
-            after = last.map(|(at, _)| (first, at.key.clone()));
-            let due = slice.rows.iter().take_while(|(at, _)| at.key < upto);
-            let due: Vec<RowKey> = due
-                .filter_map(|(at, value)| DueRow::read(&at.key, value))
-                .filter(|due| (of.family)(&due.key) > 0)
-                .map(|due| RowKey { table, position: due.position, key: due.key })
-                .collect();
-            let mut rows = RowReader::new(&**store, &due);
-            for at in &due {
-                // A tombstone has no weight: the store has left it out already.
-                let Some(row) = rows.next_row().await? else { continue };
-                let Some(weight) = weigh(at.key.len(), &row) else { continue };
-                if let Ok(Row { body: Body::Item(item), .. }) = of.row(at, &row, false)
-                    && matches!((of.settled)(&item, now_ms), Settled::Nothing)
-                    && let Some(family) = at.key.get(..(of.family)(&at.key))
-                {
-                    totals.add(of.code, family, weight);
-                }
-            }
+    shard: usize,
+) -> Result<BTreeMap<Bytes, ByClass>, StoreError> {
+    let id = (items_table(shared.master.services[service].code), shard);
+    let tallies = shared.master.expiry();
+    let now_ms = shared.env.unix_ms();
+    let is_intact = shared.durable.gaps().is_empty() && shared.maintenance.indexed.has(service, shard);
+
+    // After a clock has gone back, some of the counted items are live again.
+    if !is_intact
+        || tallies
+            .lock()
+            .get(&id)
+            .is_some_and(|tally| tally.is_suspect || tally.watermark_ms > now_ms + CLOCK_STEP_MAX_MS)
+    {
+        tallies.lock().remove(&id);
+    }
+
+    loop {
+        let from_ms = tallies.lock().entry(id).or_default().begin_advance(service, now_ms);
+        let (read, watermark_ms) = read_expired(shared, service, shard, from_ms, now_ms).await?;
+
+        let mut tallies = tallies.lock();
+        let tally = tallies.entry(id).or_default();
+        tally.finish_advance(read, watermark_ms);
+        if watermark_ms > now_ms {
+            return Ok(if is_intact { tally.by_family.clone() } else { std::mem::take(tally).by_family });
         }
     }
-    Ok(())
+}
+
+/// Reads some of the items that have expired from `from_ms` on. Returns them, and the time before which they are complete.
+async fn read_expired(
+    shared: &Shared,
+    service: usize,
+    shard: usize,
+    from_ms: u64,
+    now_ms: u64,
+) -> Result<(ExpiredRows, u64), StoreError> {
+    let of = &shared.master.services[service];
+    let store = shared.store(of.storage);
+    let (first, _) = shared.maintenance.indexed.shards(service).range(shard);
+    let end = due_from(now_ms + 1);
+
+    let mut after = due_from(from_ms);
+    let mut read = ExpiredRows::new();
+    loop {
+        let slice =
+            store.live_entries(behind(of.code, (first, after), ENTRIES_AT_ONCE), end.clone(), 0).await?;
+        let entries = slice.rows.iter().take_while(|(at, _)| at.key < end);
+        let due: Vec<DueRow> = entries.filter_map(|(at, value)| DueRow::read(&at.key, value)).collect();
+        let reached_ms = due.last().map_or(from_ms, |due| due.after_ms);
+
+        let counted = due.into_iter().filter(|due| (of.family)(&due.key) > 0);
+        let keys: Vec<RowKey> = counted
+            .map(|due| RowKey { table: items_table(of.code), position: due.position, key: due.key })
+            .collect();
+        let mut rows = RowReader::new(&**store, &keys);
+        for at in &keys {
+            if let Some(row) = rows.next_row().await?.and_then(|row| ExpiredRow::of(of, at, &row, now_ms)) {
+                read.insert(at.key.clone(), Some(row));
+            }
+        }
+
+        match slice.rows.last().filter(|(at, _)| !slice.end && at.key < end) {
+            None => return Ok((read, now_ms + 1)),
+            Some(_) if reached_ms > from_ms => return Ok((read, reached_ms)),
+            Some((at, _)) => after = at.key.clone(),
+        }
+    }
 }

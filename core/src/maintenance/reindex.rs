@@ -45,17 +45,19 @@ const GATHERED: Duration = Duration::from_secs(5);
 const ROUTINE_BYTES_PER_S: u64 = 4 << 20;
 /// Minimum pause between routine verifications.
 const COMPARED_EVERY: Duration = Duration::from_hours(24);
+const ROUTINE_LOOK_EVERY: Duration = Duration::from_mins(10);
 /// Ends a build record that matches no program.
 const OUTDATED: &[u8] = &[0];
 /// The most marked items that are indexed at once.
 const MARKED_AT_ONCE: usize = 256;
-/// Key of the marker that a shard's entries are verified.
+/// Key of the marker that a shard's entries are verified. Its value is the uptime of the verification.
 const COMPARED: &[u8] = b"entries compared";
 
 /// Builds the index of every shard, and then verifies shards as needed for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let indexed = indexed(&shared);
     build_all(&shared, indexed.clone()).await;
+    let mut is_routine = false;
     loop {
         for service in &indexed {
             let mut strays = 0;
@@ -63,6 +65,11 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 if let Some(doubt) = shared.maintenance.indexed.pending_doubt(*service, shard) {
                     strays += Indexing::new(&shared, *service, shard).compare_until_done().await;
                     shared.maintenance.indexed.settle_doubt(*service, shard, doubt);
+                } else if is_routine {
+                    let indexing = Indexing::new(&shared, *service, shard);
+                    if indexing.is_verification_due().await {
+                        strays += indexing.compare_until_done().await;
+                    }
                 }
             }
             if strays > 0 {
@@ -70,11 +77,13 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 tracing::info!(service, entries = strays, "removed orphaned index entries");
             }
         }
-        let pause =
-            COMPARED_EVERY.max(Duration::from_secs(shared.durable.data_bytes() / ROUTINE_BYTES_PER_S));
-        match shared.env.timeout(pause, shared.maintenance.indexed.doubts.notified()).await {
-            Ok(()) => shared.env.sleep(GATHERED).await,
-            Err(_) => indexed.iter().for_each(|service| shared.maintenance.indexed.look_at_all(*service)),
+        is_routine = shared
+            .env
+            .timeout(ROUTINE_LOOK_EVERY, shared.maintenance.indexed.doubts.notified())
+            .await
+            .is_err();
+        if !is_routine {
+            shared.env.sleep(GATHERED).await;
         }
     }
 }
@@ -310,6 +319,17 @@ impl<'a> Indexing<'a> {
         Ok(count)
     }
 
+    /// Whether the pause after the shard's last verification is over. It is measured in uptime, so it outlasts restarts.
+    async fn is_verification_due(&self) -> bool {
+        let marker = self.store().read(vec![self.fact(COMPARED)]).await.unwrap_or_default().pop().flatten();
+        let verified_ms =
+            marker.and_then(|marker| marker.first_chunk().copied()).map_or(0, u64::from_le_bytes);
+
+        let pause =
+            COMPARED_EVERY.max(Duration::from_secs(self.shared.durable.data_bytes() / ROUTINE_BYTES_PER_S));
+        Duration::from_millis(self.shared.gc.uptime.now_ms().abs_diff(verified_ms)) >= pause
+    }
+
     /// Removes the shard's orphaned entries, and returns their number.
     async fn compare(&self) -> Result<u64, StoreError> {
         let mut suspects = Suspects::new(self, PORTION_BYTES_MAX);
@@ -319,7 +339,8 @@ impl<'a> Indexing<'a> {
             count += strays.len() as u64;
             self.index(strays).await?;
         }
-        let compared = Write { at: self.fact(COMPARED), value: Some(Bytes::from_static(&[1])) };
+        let now_ms = Bytes::copy_from_slice(&self.shared.gc.uptime.now_ms().to_le_bytes());
+        let compared = Write { at: self.fact(COMPARED), value: Some(now_ms) };
         self.store().apply_lazily(vec![compared])?;
         Ok(count)
     }

@@ -18,6 +18,7 @@ pub(crate) struct RunMetrics {
     index_bytes: Gauge,
     index_cache_bytes: Gauge,
     index_reads: Counter,
+    skipped_entries: Counter,
     write_delay: Gauge,
 }
 
@@ -77,6 +78,11 @@ impl RunMetrics {
                 Unit::Count,
                 "block indexes and filters that lookups have read from disk",
             ),
+            skipped_entries: counter(
+                "rondel_core_store_skipped_entries_total",
+                Unit::Count,
+                "removed and expired index entries that queries have passed one by one",
+            ),
             write_delay: gauge(
                 "rondel_core_store_write_delay_seconds",
                 Unit::Seconds,
@@ -87,6 +93,7 @@ impl RunMetrics {
 
     pub(crate) fn publish(&self, stats: RunStats, write_delay: Duration) {
         self.runs_max.set(stats.runs_max as f64);
+        self.skipped_entries.absolute(stats.skipped_entries);
         self.run_files.set(stats.run_files as f64);
         self.garbage_bytes.set(stats.garbage_bytes as f64);
         self.merges.absolute(stats.merges);

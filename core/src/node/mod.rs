@@ -8,6 +8,7 @@
 //! cluster. It announces its services only after it has counted the hints that it holds.
 
 mod availability;
+mod catalog;
 mod config;
 mod consensus;
 mod context;
@@ -25,6 +26,7 @@ mod resources;
 mod salvage;
 mod upgrades;
 
+pub use crate::dispatch::LongHistory;
 pub use crate::{
     dispatch::{NodeState, request_trace::RequestTrace},
     replication::{Carries, Travels},
@@ -36,6 +38,7 @@ pub use availability::{
     replicas::{ImpairedMember, ReplicaFault, ReplicaHealth},
     safe_stop::UnsafeStopError,
 };
+pub use catalog::CatalogUse;
 pub use config::{Founding, NodeConfig, Origin, REPLICAS_DEFAULT};
 pub use consensus::{
     driver::ChangeError,
@@ -58,6 +61,7 @@ pub use peers::time::ClusterTime;
 pub use properties::{Properties, PropertySets};
 pub use registers::RegisterStatus;
 pub use reports::{
+    collection::CollectionStatus,
     explanation::{Bottleneck, Explanation, ReplicaTimes},
     hot_keys::{HotKey, HotSpots},
     network::NetworkStatus,

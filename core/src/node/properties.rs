@@ -23,6 +23,8 @@ use tokio::sync::watch;
 
 /// Separates the service from the set's name. No service name contains it.
 const SEPARATOR: char = '/';
+/// The prefix of core's own services. A full catalog must not stop garbage collection or a recovery.
+const CORE_PREFIX: &str = "rondel-";
 /// The most attempts at a change that conflicts with concurrent ones.
 const TRIES_MAX: usize = 16;
 /// How long a change waits for the other members to acknowledge it. The rest learn it by gossip.
@@ -35,6 +37,7 @@ pub struct Properties {
     node: Arc<Node>,
     service: &'static str,
     catalog: watch::Receiver<Arc<Vec<PropertySet>>>,
+    may_use_reserve: bool,
 }
 
 /// A snapshot of the property sets of one service. Cheap to clone.
@@ -70,7 +73,12 @@ impl Cluster {
     /// Like [`Cluster::properties`], with the service given by its [`Vnode::NAME`].
     #[must_use]
     pub fn properties_of(&self, service: &'static str) -> Properties {
-        Properties { node: self.0.clone(), service, catalog: self.0.catalog.subscribe() }
+        Properties {
+            node: self.0.clone(),
+            service,
+            catalog: self.0.catalog.subscribe(),
+            may_use_reserve: service.starts_with(CORE_PREFIX),
+        }
     }
 }
 
@@ -111,6 +119,18 @@ impl Properties {
         PropertySets { service: self.service, catalog: self.catalog.borrow().clone() }
     }
 
+    /// Returns a handle whose changes also succeed in a full catalog, within a small reserve. It is meant for
+    /// revocations, and for the markers of removals.
+    #[must_use]
+    pub fn with_reserve(&self) -> Self {
+        Self { may_use_reserve: true, ..self.clone() }
+    }
+
+    /// Returns a handle on one of core's services for additions that users ask for.
+    pub(crate) fn without_reserve(self) -> Self {
+        Self { may_use_reserve: false, ..self }
+    }
+
     /// Waits until a set of any service has changed since the last call, or since this handle was created.
     ///
     /// Returns `false` if the node has stopped.
@@ -143,6 +163,9 @@ impl Properties {
             if wanted.as_ref() == held {
                 return Ok(());
             }
+            if let Some(wanted) = wanted.as_ref().filter(|_| !self.may_use_reserve) {
+                super::catalog::check_room(&state, held, wanted)?;
+            }
             let seen = Seen { name: name.clone(), hash: held.map(PropertySet::hash) };
             let id = ChangeId(self.node.shared.env.random_u128());
             let mut deltas = vec![AnyDelta::Seen(seen)];
@@ -152,6 +175,7 @@ impl Properties {
                 deltas.extend(planning::with_replicas(&state, n_val, id).map_err(ChangeError::Refused)?);
             }
             deltas.push(change_to(&state, &name, wanted));
+            deltas.extend(self.node.placeholder_removal(&state, 0));
             match self.node.propose(id, deltas).await {
                 Ok(()) => {
                     self.node.until_known(state.epoch).await;
@@ -206,7 +230,7 @@ fn has_too_few_slots(state: &DecidedState, n_val: u8) -> bool {
 }
 
 /// Returns the delta that stores or removes a set. The first format can't remove one, and stores an empty set instead.
-fn change_to(state: &DecidedState, name: &str, wanted: Option<PropertySet>) -> AnyDelta {
+pub(super) fn change_to(state: &DecidedState, name: &str, wanted: Option<PropertySet>) -> AnyDelta {
     match wanted {
         Some(set) => Delta::PutProperties(set).into(),
         None if state.format >= FORMAT_OF_CHANGES => Change::DropProperties(name.to_owned()).into(),

@@ -535,6 +535,7 @@ struct Stream {
     rows: VecDeque<(Bytes, EntryRow)>,
     /// The continuation, or `None` at the end.
     after: Option<Bytes>,
+    refills: usize,
 }
 
 impl Stream {
@@ -579,7 +580,9 @@ impl<'a> Serving<'a> {
             let stream = &mut streams[index];
             let Some((_, row)) = stream.rows.pop_front() else { continue };
             if stream.rows.is_empty() {
-                self.fill(stream, at_once / 4 + 16).await?;
+                // A stream that runs dry again and again yields mostly entries that are discarded.
+                stream.refills += 1;
+                self.fill(stream, (at_once / 4 + 16 * stream.refills).min(1_024)).await?;
             }
             heads.extend(stream.head(index));
             let partition = Partition::of(row.position, bits);
@@ -606,6 +609,7 @@ impl<'a> Serving<'a> {
             table,
             position: shards.range(shard).0,
             rows: VecDeque::new(),
+            refills: 0,
             after: Some(self.ask.after.clone().into()),
         };
         wanted.into_iter().map(stream).collect()
@@ -635,7 +639,8 @@ impl<'a> Serving<'a> {
             let (table, at) = (stream.table, stream.position);
             let after = Some((at, after));
             let query = RangeQuery { table, first: at, last: at, after, rows_max, bytes_max: 1 << 20 };
-            let slice = self.store().range(query).await?;
+            let slice =
+                self.store().live_entries(query, self.ask.before.clone().into(), self.ask.now_ms).await?;
             let last = slice.rows.last().map(|(at, _)| at.key.clone());
             let count = slice.rows.len();
             let within = slice.rows.into_iter().take_while(|(at, _)| at.key[..] < self.ask.before[..]);

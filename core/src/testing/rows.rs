@@ -54,6 +54,12 @@ pub enum RowKind {
 }
 
 impl Cluster {
+    /// Returns how many dead index entries this node's scans have passed one by one.
+    #[must_use]
+    pub fn skipped_entries(&self) -> u64 {
+        self.shared().durable.run_stats().skipped_entries
+    }
+
     /// Returns the owners of a position in slot order, as this node knows them, or none before bootstrap. A node that
     /// owns no slot forwards updates to the first of them that is up.
     #[must_use]

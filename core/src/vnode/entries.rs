@@ -126,6 +126,14 @@ impl Index {
         self.made.push(([&DUE[..], &ms.to_be_bytes()].concat(), u64::MAX));
     }
 
+    /// Returns the latest time that was passed to [`Index::settles_after`].
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        self.made
+            .iter()
+            .filter_map(|(at, _)| at.strip_prefix(&DUE)?.first_chunk().copied().map(u64::from_be_bytes))
+            .max()
+    }
+
     /// Sets the key's timer to `ms`, in Unix milliseconds.
     pub(crate) fn wakes_at(&mut self, ms: u64) {
         self.made.push(([&WAKE[..], &ms.to_be_bytes()].concat(), u64::MAX));
@@ -184,6 +192,11 @@ pub(crate) fn wakes_ms(at: &[u8]) -> Option<u64> {
 /// Returns the key range of the garbage collection entries that are due at `ms`.
 pub(crate) fn due_until(ms: u64) -> (Bytes, Bytes) {
     timed_until(&DUE, ms)
+}
+
+/// Returns an index key just before the garbage collection entries that are due from `ms` on.
+pub(crate) fn due_from(ms: u64) -> Bytes {
+    [&DUE[..], &ms.to_be_bytes()].concat().into()
 }
 
 /// Returns the key range of the timer entries that are due at `ms`.

@@ -9,7 +9,7 @@ use super::{
     delta::interval::Interval,
     fence::Fence,
     fetch::{self, FetchOptions},
-    garbage::histories::Histories,
+    garbage::{expiry::ExpiryTallies, histories::Histories},
     lane::{
         Lane,
         context::LaneContext,
@@ -489,6 +489,10 @@ impl VnodeMaster {
     /// Returns the candidates for version vector pruning.
     pub(crate) fn histories(&self) -> &Histories {
         &self.context.histories
+    }
+
+    pub(crate) fn expiry(&self) -> &ExpiryTallies {
+        &self.context.expiry
     }
 
     /// Returns the watch subscriptions.

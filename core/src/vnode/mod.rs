@@ -15,7 +15,7 @@ pub(crate) mod fence;
 pub(crate) mod fetch;
 #[cfg(test)]
 pub(crate) mod fixture;
-mod garbage;
+pub(crate) mod garbage;
 pub(crate) mod handle;
 pub(crate) mod index_upkeep;
 pub(crate) mod lane;

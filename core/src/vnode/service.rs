@@ -4,6 +4,7 @@ use super::{
     ctx::{Absorbed, Call, Ctx, DotSource, RowCell, merge},
     delta::{ErasedDeltas, interval::Interval, tail::fold_row},
     entries::Index,
+    garbage::histories::ErasedFolding,
     handle::{BoxError, Handler, Listed, Registry, ScanFn, Storage, Vnode, service_code},
     index_upkeep::IndexUpkeep,
     master::core_message,
@@ -183,6 +184,7 @@ pub(crate) struct ErasedService {
     /// Returns the dots that `forget` can prune from an item.
     pub(crate) history: Arc<HistoryFn>,
     pub(crate) forget: Arc<ForgetFn>,
+    pub(crate) folding: Option<ErasedFolding>,
     /// Returns the length of a key's prefix.
     pub(crate) family: FamilyOf,
     /// The index function and the index version, if the service has an index.
@@ -256,6 +258,7 @@ impl ErasedService {
             history: Arc::new(|item| {
                 Msg::from_bytes(item.clone()).map_or_else(|_| Vec::new(), |item| V::history(&item))
             }),
+            folding: V::FOLDS.then_some(ErasedFolding::of::<V>()),
             forget: Arc::new(|item, history| {
                 Some(V::forget(&Msg::from_bytes(item.clone()).ok()?, history)?.encode())
             }),

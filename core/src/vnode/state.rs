@@ -176,6 +176,27 @@ pub trait State: Send + 'static {
         Vec::new()
     }
 
+    /// Whether the service folds the writes of many actors into one, as counters do. It then implements
+    /// [`State::fold_proposals`] and [`State::is_folded_since`].
+    const FOLDS: bool = false;
+
+    /// Returns dots that all members must confirm for a step of folding. Unlike those of [`State::history`], they need
+    /// no grace period.
+    ///
+    /// Core passes the confirmed ones to [`State::forget`]: at once if they alone change the item, and otherwise together
+    /// with the history whose grace period has ended. It does neither in a cluster that is or recently was linked.
+    fn fold_proposals(item: &Msg<Self::Item>) -> Vec<Dot> {
+        let _ = item;
+        Vec::new()
+    }
+
+    /// Returns whether a merge would count writes of `old` twice, because `current` has folded them. Core then neither
+    /// restores `old` from quarantine nor salvages it.
+    fn is_folded_since(current: &Msg<Self::Item>, old: &Msg<Self::Item>) -> bool {
+        let _ = (current, old);
+        false
+    }
+
     /// Returns the item without its history and writes up to these dots, or `None` if there is nothing to prune.
     ///
     /// **Must** be pure, and the results must merge with each other as the original items did.

@@ -89,7 +89,7 @@ impl Client {
             return Ok(Some(true));
         }
         let (facts, mut seen) =
-            (backup.to_owned(), held.map(|held| held.vector.to_vector()).unwrap_or_default());
+            (backup.to_owned(), held.map(|held| held.causal_context()).unwrap_or_default());
         // The dot follows from the time, so the removal of an earlier restore does not cover it, even if the quorum has
         // collected that removal and another replica has not.
         seen.add(Dot { counter: self.cluster.env().unix_ms(), ..facts::restoring(&facts, &seen) });

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use rondel_buckets::{Buckets, Props};
 use rondel_core::{
     Cluster,
-    causal::Entries,
     proto::Msg,
     request::{ITEM_BYTES_MAX, Options, RequestError, Service, Total},
 };
@@ -93,7 +92,7 @@ impl Fetched {
 
     fn of(facts: &ArchivedFacts, kind: Kind) -> Option<Self> {
         let at = At::find(facts, &FactPlace::of(kind))?;
-        Some(Self { value: Value::read(kind, at), context: Context(facts.vector.to_vector()) })
+        Some(Self { value: Value::read(kind, at), context: Context(facts.causal_context()) })
     }
 }
 

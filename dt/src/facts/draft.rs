@@ -1,8 +1,8 @@
 //! An update in progress: the facts that it removes and adds. All new facts share one dot, so they replicate
 //! atomically.
 
-use super::{ENTRY_BYTES, Fact, Facts, Holds, Removed, beyond};
-use rondel_core::causal::{Actor, Dot, Entries, VersionVector};
+use super::{ENTRY_BYTES, Fact, Facts, Holds, Removed, beyond, folding::FoldPlan};
+use rondel_core::causal::{Dot, Entries, VersionVector};
 use std::{collections::BTreeMap, ops::Range};
 
 /// A value's facts with the pending changes of one update.
@@ -14,6 +14,7 @@ pub(crate) struct Draft {
     seen: Option<VersionVector>,
     /// The entries of the context that are ahead of the local version vector.
     ahead: VersionVector,
+    plans: Vec<FoldPlan>,
     /// For each fact, whether the update removes it.
     gone: Vec<bool>,
     /// The new facts, by path.
@@ -23,16 +24,13 @@ pub(crate) struct Draft {
 impl Draft {
     /// Begins an update. `dot` must be new.
     pub(crate) fn new(facts: Facts, dot: Dot, seen: Option<VersionVector>) -> Self {
-        let is_ahead =
-            |(actor, counter): &(_, _)| !facts.vector.covers(Dot { actor: *actor, counter: *counter });
+        let plans: Vec<_> = facts.removed.iter().filter_map(|removed| FoldPlan::at(&removed.place)).collect();
+        let is_ahead = |&(actor, counter): &(_, _)| {
+            !facts.vector.covers(Dot { actor, counter }) && plans.iter().all(|plan| plan.dot.actor != actor)
+        };
         let ahead = seen.iter().flat_map(VersionVector::iter).filter(is_ahead).collect();
         let gone = vec![false; facts.facts.len()];
-        Self { facts, dot, seen, ahead, gone, stated: BTreeMap::new() }
-    }
-
-    /// The actor that issues the update.
-    pub(crate) fn actor(&self) -> Actor {
-        self.dot.actor
+        Self { facts, dot, seen, ahead, plans, gone, stated: BTreeMap::new() }
     }
 
     /// Whether this replica has a fact at or below a path.
@@ -51,8 +49,18 @@ impl Draft {
             let dot = self.facts.facts[at].dot;
             self.gone[at] |= self.seen.as_ref().is_none_or(|seen| seen.covers(dot));
         }
-        if !self.ahead.is_empty() {
-            self.facts.removed.push(Removed { place: place.to_vec(), seen: self.ahead.clone() });
+
+        // Another replica may be folding the removed shares right now.
+        let mut seen = self.ahead.clone();
+        for plan in &self.plans {
+            let is_sealed = |fact: &Fact| fact.totals().is_some() && plan.sealed.covers(fact.dot);
+            let mut sealed = self.below(place).filter(|at| is_sealed(&self.facts.facts[*at])).peekable();
+            if sealed.peek().is_some() && sealed.all(|at| self.gone[at]) {
+                seen.add(plan.dot);
+            }
+        }
+        if !seen.is_empty() {
+            self.facts.removed.push(Removed { place: place.to_vec(), seen });
         }
     }
 
@@ -71,12 +79,27 @@ impl Draft {
         here.chain(stated)
     }
 
-    /// As [`Draft::state`], but keeps the facts of other actors.
+    /// Returns the totals of the actor's open share of a counter.
+    pub(crate) fn own_totals(&self, place: &[u8]) -> Option<(u64, u64)> {
+        match self.stated.get(place).and_then(Option::as_deref) {
+            Some(Holds::Counted { up, down }) => Some((*up, *down)),
+            _ => self.facts.facts[self.open_share(place)?].totals(),
+        }
+    }
+
+    /// As [`Draft::state`], but replaces only the actor's open share.
     pub(crate) fn state_own(&mut self, place: Vec<u8>, holds: Holds) {
-        for at in self.at(&place) {
-            self.gone[at] |= self.facts.facts[at].dot.actor == self.dot.actor;
+        if let Some(at) = self.open_share(&place) {
+            self.gone[at] = true;
         }
         self.stated.insert(place, Some(Box::new(holds)));
+    }
+
+    /// Returns the index of the actor's latest share of a counter, unless it is removed or sealed for a fold.
+    fn open_share(&self, place: &[u8]) -> Option<usize> {
+        let at = self.at(place).rfind(|at| self.facts.facts[*at].dot.actor == self.dot.actor)?;
+        let is_sealed = self.plans.iter().any(|plan| plan.sealed.covers(self.facts.facts[at].dot));
+        (!self.gone[at] && !is_sealed).then_some(at)
     }
 
     /// The facts after the update.

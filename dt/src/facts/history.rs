@@ -11,19 +11,27 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Version vectors with up to this many actors are not pruned: keeping them is cheaper.
 const ACTORS_MAX: usize = 16;
 
-/// Returns the prunable entries of a long version vector: the last dot of each actor without a fact.
+/// Returns the prunable entries of a long version vector: the last dot of each actor without a fact or a planned fold.
 pub(crate) fn history(facts: &ArchivedFacts) -> Vec<Dot> {
     if !is_long(facts) {
         return Vec::new();
     }
-    let live: BTreeSet<Actor> = facts.facts.iter().map(|fact| fact.dot().actor).collect();
+    let live: BTreeSet<Actor> = facts
+        .facts
+        .iter()
+        .map(ArchivedFact::dot)
+        .chain(facts.plans().map(|plan| plan.dot))
+        .map(|dot| dot.actor)
+        .collect();
     let dots = seen(facts).iter().map(|(actor, counter)| Dot { actor, counter }).collect::<Vec<_>>();
     dots.into_iter().filter(|dot| !live.contains(&dot.actor)).collect()
 }
 
-/// Whether a value has enough actors to be pruned.
+/// Whether a value has enough actors to be pruned, or a planned fold.
 pub(crate) fn is_long(facts: &ArchivedFacts) -> bool {
-    facts.vector.count() > ACTORS_MAX || (!facts.removed.is_empty() && seen(facts).count() > ACTORS_MAX)
+    facts.vector.count() > ACTORS_MAX
+        || (!facts.removed.is_empty() && seen(facts).count() > ACTORS_MAX)
+        || facts.plans().next().is_some()
 }
 
 /// Removes everything up to the dots in `history`. Returns `None` if there is nothing to prune.
@@ -61,7 +69,7 @@ fn union<'a, E: Entries>(first: &'a E, others: impl Iterator<Item = &'a E>) -> V
 }
 
 /// The vector that covers all entries. Sorting them first avoids the quadratic time of inserting in any order.
-fn covering(entries: impl Iterator<Item = (Actor, u64)>) -> VersionVector {
+pub(super) fn covering(entries: impl Iterator<Item = (Actor, u64)>) -> VersionVector {
     let mut sorted = BTreeMap::new();
     for (actor, counter) in entries {
         let known = sorted.entry(actor).or_insert(0);

@@ -16,6 +16,7 @@
 
 mod delta;
 mod draft;
+pub(crate) mod folding;
 mod history;
 mod place;
 mod reading;

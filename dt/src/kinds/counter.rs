@@ -6,6 +6,8 @@
 //! A removal drops the facts that its context covers. If an actor updates concurrently, its whole total survives, as in
 //! Riak.
 //!
+//! [Folding](crate::facts::folding) bounds the number of facts.
+//!
 //! Source: the PN-counter \[CRDT §3.1.3\].
 
 use crate::facts::{ArchivedHolds, At, Draft, Holds};
@@ -16,11 +18,7 @@ pub(crate) struct Full;
 
 /// Adds `by` to the totals of the draft's actor.
 pub(crate) fn count(draft: &mut Draft, place: Vec<u8>, by: i64) -> Result<(), Full> {
-    let actor = draft.actor();
-    let (up, down) = match draft.known(&place).filter(|(dot, _)| dot.actor == actor).last() {
-        Some((_, Holds::Counted { up, down })) => (*up, *down),
-        _ => (0, 0),
-    };
+    let (up, down) = draft.own_totals(&place).unwrap_or_default();
     let (more_up, more_down) = if by < 0 { (0, by.unsigned_abs()) } else { (by.unsigned_abs(), 0) };
     let up = up.checked_add(more_up).ok_or(Full)?;
     let down = down.checked_add(more_down).ok_or(Full)?;

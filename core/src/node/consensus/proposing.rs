@@ -240,7 +240,7 @@ impl Node {
     }
 
     /// Checks that every remaining member supports format `to`, since raising the format is irreversible.
-    fn may_raise_format(
+    pub(in crate::node) fn may_raise_format(
         &self,
         state: &DecidedState,
         deltas: &[AnyDelta],

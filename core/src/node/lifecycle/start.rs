@@ -388,6 +388,7 @@ impl Builder {
                 topology: topology.subscribe(),
                 uptime: uptime.clone(),
                 histories: Arc::default(),
+                expiry: Arc::default(),
                 audience: Arc::default(),
                 followers: Arc::default(),
                 marks: Arc::new(Marks::new(durable.clone())),

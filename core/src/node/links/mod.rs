@@ -7,6 +7,7 @@ mod addresses;
 mod answering;
 mod checking;
 mod keeping;
+mod remains;
 
 pub(super) use keeping::{AskLinkNotes, AskLinks};
 
@@ -25,7 +26,7 @@ use crate::{
         sink::{Other, Tally},
     },
     reply::{Failure, FailureCode},
-    topology::{LINK_HOSTS, LINK_TERMS, LINKS, Topology},
+    topology::{ENDED_LINKS, LINK_HOSTS, LINK_TERMS, LINKS, Topology},
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use rondel_proto::id::Lineage;
@@ -43,8 +44,6 @@ const NAME_CHARS_MAX: usize = 64;
 const PARTS_MAX: usize = 100;
 const PART_BYTES_MAX: usize = 4_096;
 const CHECK_BYTES: usize = 4;
-/// The service of the property sets that name formerly linked clusters, by lineage.
-const ENDED_LINKS: &str = "rondel-ended-links";
 /// The service of the property sets that name the lineages which linked clusters had before a recovery.
 const EARLIER_LINEAGES: &str = "rondel-earlier-lineages";
 /// The pause before a node retries committing its address for links.
@@ -91,7 +90,8 @@ pub enum LinkError {
     Parts,
     /// The two clusters were linked before, so a new link could resurrect deleted keys.
     #[error(
-        "these two clusters had a link that has ended: what one of them has deleted since would come back from the other"
+        "these two clusters had a link that has ended: what one of them has deleted since would come back from the other, \
+         and if it ended over 30 days ago, counters may count twice"
     )]
     Before,
     /// The remote cluster refused the request.
@@ -345,7 +345,7 @@ impl Cluster {
     }
 
     /// Like [`Cluster::accept_link`], without its safety checks. Keys that one cluster has deleted may be resurrected
-    /// by the other, and restored counters may count twice.
+    /// by the other, and restored or folded counters may count twice.
     ///
     /// # Errors
     /// [`LinkError`]; no link is created.

@@ -1,5 +1,6 @@
 //! Read-only views of a node and its cluster, for operators and ring-aware clients.
 
+pub(super) mod collection;
 pub(super) mod explanation;
 pub(super) mod hot_keys;
 pub(super) mod late_writes;

@@ -35,7 +35,7 @@ pub struct Salvaged {
     pub merged: u64,
     /// The registers that have their lost value again.
     pub restored: u64,
-    /// The registers whose lost value has expired, or has been overwritten since the loss.
+    /// The registers whose lost value has expired, or has been overwritten since the loss, and the items that were folded since.
     pub superseded: u64,
     /// The corrupt rows and lost ranges of the directories, and the values that refer to missing data.
     pub unreadable: u64,
@@ -220,7 +220,7 @@ impl Salvage {
         self.write(service, copy).await
     }
 
-    /// Writes one row. Only the lost write of a register has an outcome.
+    /// Writes one row. An item that is merged has no outcome.
     async fn write(&self, service: usize, copy: &Copy) -> Result<Option<SalvageOutcome>, Failure> {
         let shared = &self.cluster.0.shared;
         if shared.master.services[service].holds_registers() {
@@ -228,6 +228,9 @@ impl Salvage {
         }
 
         let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
+        if stale_replica::is_folded_since(shared, &topology, service, copy).await? {
+            return Ok(Some(SalvageOutcome::Superseded));
+        }
         let part = Part { service, partition: topology.partition(copy.position), slot: 0 };
         stale_replica::give_to_owners(shared, &topology, part, copy).await.map(|()| None)
     }

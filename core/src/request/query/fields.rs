@@ -260,7 +260,12 @@ async fn first_item(
     let prefix = bound(field, term);
     let start = (shared.maintenance.indexed.shards(service).range(shard).0, prefix.clone());
 
-    let entry = shared.store(of.storage).range(behind(of.code, start, 1)).await?.rows.pop();
+    let entry = shared
+        .store(of.storage)
+        .live_entries(behind(of.code, start, 1), super::end_of(field), 0)
+        .await?
+        .rows
+        .pop();
     let item =
         entry.filter(|(at, _)| at.key.starts_with(&prefix)).and_then(|(at, value)| item_of(&at.key, &value));
     Ok(item.map(|(position, key)| RowKey { table: items_table(of.code), position, key }))

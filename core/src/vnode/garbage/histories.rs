@@ -3,9 +3,12 @@
 //! All owners prune within moments of each other. For a while afterwards, the pruned dots are also removed from
 //! incoming replicas and causal contexts, so that they don't return.
 
-use crate::{store::RowKey, vnode::service::ErasedService};
+use crate::{
+    store::RowKey,
+    vnode::{State, service::ErasedService},
+};
 use bytes::Bytes;
-use rondel_proto::id::Dot;
+use rondel_proto::{Msg, id::Dot};
 use rustc_hash::FxHashMap;
 use std::{
     collections::BTreeSet,
@@ -21,6 +24,38 @@ const LONG_MAX: usize = 4_096;
 /// How long pruned dots are filtered: longer than any replica is in flight, and than most clients hold a context.
 const FORGOTTEN_FOR: Duration = Duration::from_secs(120);
 
+/// The functions of a service that [folds](State::FOLDS).
+#[derive(Clone, Copy)]
+pub(crate) struct ErasedFolding {
+    proposals: fn(&Bytes) -> Vec<Dot>,
+    pub(crate) is_folded_since: fn(&Bytes, &Bytes) -> bool,
+}
+
+impl ErasedFolding {
+    pub(crate) fn of<V: State>() -> Self {
+        Self {
+            proposals: |item| {
+                Msg::from_bytes(item.clone()).map(|item| V::fold_proposals(&item)).unwrap_or_default()
+            },
+            is_folded_since: |current, old| match [current, old].map(|item| Msg::from_bytes(item.clone())) {
+                [Ok(current), Ok(old)] => V::is_folded_since(&current, &old),
+                _ => false,
+            },
+        }
+    }
+}
+
+impl ErasedService {
+    pub(crate) fn fold_proposals(&self, item: &Bytes) -> Vec<Dot> {
+        self.folding.map(|folding| (folding.proposals)(item)).unwrap_or_default()
+    }
+
+    /// Returns all dots that a replica confirms for pruning or folding.
+    pub(crate) fn confirmable_dots(&self, item: &Bytes) -> BTreeSet<Dot> {
+        (self.history)(item).into_iter().chain(self.fold_proposals(item)).collect()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Histories {
     long: Mutex<BTreeSet<RowKey>>,
@@ -31,7 +66,7 @@ pub(crate) struct Histories {
 impl Histories {
     /// Adds a newly written item to the candidates if its history is long.
     pub(crate) fn note(&self, service: &ErasedService, at: &RowKey, item: &Bytes) {
-        if (service.history)(item).is_empty() {
+        if (service.history)(item).is_empty() && service.fold_proposals(item).is_empty() {
             return;
         }
         let mut long = self.long.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,5 @@
 //! The state that lanes keep for [garbage collection](crate::gc).
 
+pub(crate) mod expiry;
 pub(super) mod histories;
 pub(super) mod settled;

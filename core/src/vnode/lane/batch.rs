@@ -18,7 +18,10 @@ use crate::{
     vnode::{
         delta::tail::TailedItem,
         entries::{Shards, is_due_entry, item_of, row_key, wakes_ms},
-        garbage::histories::Histories,
+        garbage::{
+            expiry::{ExpiringChange, ExpiryTallies},
+            histories::Histories,
+        },
         load::waits::{Wait, WaitKind, Waits},
         marks::{Mark, Marks},
         notify::{audience::Audience, followers::Followers},
@@ -45,6 +48,11 @@ pub(crate) struct Side {
     /// The current row's N, and its contribution to the totals of its key prefix.
     weight: Option<(u8, Total)>,
     families: Families,
+    /// The current row, if it counts towards the totals and may expire.
+    expiring_row: Option<Bytes>,
+    expiring_changes: Vec<ExpiringChange>,
+    expiry: Arc<ExpiryTallies>,
+    services: Arc<Vec<ErasedService>>,
     uptime: Arc<Uptime>,
     histories: Arc<Histories>,
     audience: Arc<Audience>,
@@ -76,6 +84,11 @@ pub(crate) struct Side {
 pub(crate) struct Loaded {
     pub(crate) rows: Vec<RowKey>,
     pub(crate) values: Result<Vec<Option<Bytes>>, StoreError>,
+}
+
+/// Whether a row has a garbage collection entry, but is no tombstone.
+fn may_expire(notes: Notes) -> bool {
+    notes.since_ms.is_some_and(|since_ms| since_ms & GONE == 0)
 }
 
 /// Returns the row key of a hint: the item's position, then the slot, then the item's key.
@@ -174,6 +187,10 @@ impl Side {
             notes: Notes::default(),
             weight: None,
             families: families(&context.services),
+            expiring_row: None,
+            expiring_changes: Vec::new(),
+            expiry: context.expiry.clone(),
+            services: context.services.clone(),
             uptime: context.uptime.clone(),
             histories: context.histories.clone(),
             audience: context.audience.clone(),
@@ -201,6 +218,7 @@ impl Side {
         self.weight = row.and_then(|row| weigh(at.key.len(), row));
         self.share = row.map_or(Share::Nothing, |row| Share::of(row));
         self.notes = row.map(|row| Notes::of(row)).unwrap_or_default();
+        self.expiring_row = row.filter(|_| may_expire(self.notes)).cloned();
     }
 
     /// Returns how long the current row has had `digest`, if that is recorded.
@@ -381,6 +399,12 @@ impl Side {
                 let before = std::mem::replace(&mut self.weight, after);
                 let family = at.key.slice(..name_bytes);
                 self.totals.extend(TotalChange::of(at.table, &family, before, after));
+
+                let after = value.as_ref().filter(|row| may_expire(Notes::of(row))).cloned();
+                let before = std::mem::replace(&mut self.expiring_row, after.clone());
+                if before.is_some() || after.is_some() {
+                    self.expiring_changes.push(ExpiringChange { at: at.clone(), before, after });
+                }
             }
         }
         self.parked.written(&at, &value);
@@ -401,7 +425,18 @@ impl Side {
             let batch = std::mem::take(&mut self.batch);
             let counts = Counts { sums: &self.sums, totals: &self.totals };
             let sync = self.waited.then(|| self.waits.begin(WaitKind::DiskSync));
+            let expiry = (!self.expiring_changes.is_empty()).then(|| Arc::clone(&self.expiry));
+            let tallies = expiry.as_deref().map(ExpiryTallies::lock);
             let applied = self.store.apply_counted(batch, counts, !std::mem::take(&mut self.waited));
+            if let Some(mut tallies) = tallies {
+                // No lane has reported the rows that a data file has lost.
+                if !tallies.is_empty() && !self.store.gaps().is_empty() {
+                    tallies.values_mut().for_each(|tally| tally.is_suspect = true);
+                }
+                self.expiring_changes
+                    .drain(..)
+                    .for_each(|change| change.report(&mut tallies, &self.services, self.shards));
+            }
             self.totals.clear();
             // Announce timers only after their entries are readable. If the batch failed, the lookup finds nothing.
             self.wakes.drain(..).for_each(|(wake, position, ms)| wake.note(position, ms));

@@ -87,6 +87,7 @@ impl ErasedService {
             }),
             history: with!(|of, up, item| up(item).map_or_else(Vec::new, |item| (of.history)(&item))),
             forget: with!(|of, up, item, history| forget_down(&(of.forget)(&up(item)?, history)?)),
+            folding: None,
             family: today.family,
             entries: today.entries.clone().map(|(entries, version)| {
                 let up = up.clone();

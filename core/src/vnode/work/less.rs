@@ -57,7 +57,7 @@ impl Lane {
     ) -> Result<Reply, Failure> {
         let service = target.service;
         let remembers = |item: &Bytes| {
-            let remembered = (service.history)(item);
+            let remembered = service.confirmable_dots(item);
             history.iter().all(|dot| remembered.contains(dot))
         };
         let whole = family.held.item().filter(|(item, _)| !family.held.is_partial() && remembers(item));

@@ -1,5 +1,6 @@
 //! Automatic replacement: removes a member that has been down for long, so that the others rebuild its replicas.
 
+mod downtime;
 #[cfg(test)]
 mod model;
 mod policy;
@@ -8,12 +9,15 @@ mod removal;
 pub use policy::ReplacementPolicy;
 
 use crate::{consensus::ChangeId, node::Cluster, topology::Topology, worker_names};
+use downtime::DowntimeRecord;
 use policy::StoredPolicy;
 use removal::RemovalError;
 use rondel_proto::id::NodeId;
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Of a longer delay, only this much must pass without a restart of this node. The member may have been up meanwhile.
+const UNBROKEN_DELAY_MAX: Duration = Duration::from_mins(10);
 /// A node that was paused after its survey must not act on it.
 const SURVEY_AGE_MAX: Duration = Duration::from_secs(5);
 /// Received rows are in the log and in the data files for a while, and their size is only an estimate.
@@ -25,6 +29,7 @@ impl Cluster {
         let worker = env.worker(worker_names::AUTO_REPLACE);
         let mut policy = self.stored_policy();
         let mut policy_since = env.now();
+        let mut record = DowntimeRecord::load(&self.0.shared).await;
 
         loop {
             env.sleep(LOOK_EVERY).await;
@@ -32,10 +37,16 @@ impl Cluster {
                 policy_since = env.now();
             }
 
+            if policy.active_delay() > Some(UNBROKEN_DELAY_MAX)
+                && self.0.shared.topology_for_requests().is_ok()
+            {
+                record.update(&self.0.shared, policy.nonce);
+            }
+
             let overdue = policy
                 .active_delay()
-                .filter(|delay| env.now() - policy_since >= *delay)
-                .and_then(|delay| self.down_for(delay));
+                .filter(|delay| env.now() - policy_since >= UNBROKEN_DELAY_MAX.min(*delay))
+                .and_then(|delay| self.down_for(delay, &record));
             match overdue.zip(self.0.shared.topology_for_requests().ok()) {
                 Some((node, topology)) if self.0.decides_for_others().await => {
                     let removed = self.remove(&topology, node, policy).await;
@@ -49,11 +60,16 @@ impl Cluster {
         }
     }
 
-    fn down_for(&self, delay: Duration) -> Option<NodeId> {
+    fn down_for(&self, delay: Duration, record: &DowntimeRecord) -> Option<NodeId> {
         let peers = self.0.shared.peers();
         let overdue = peers
             .iter()
-            .find(|(_, peer)| peer.down_since.is_some_and(|since| self.env().now() - since >= delay));
+            .filter(|(node, _)| {
+                delay <= UNBROKEN_DELAY_MAX || record.downtime(&self.0.shared, **node) >= delay
+            })
+            .find(|(_, peer)| {
+                peer.down_since.is_some_and(|since| self.env().now() - since >= delay.min(UNBROKEN_DELAY_MAX))
+            });
         overdue.map(|(node, _)| *node)
     }
 
