@@ -1,6 +1,6 @@
 //! Checks that each backup of a directory can be restored: its chain of manifests, and the hash and row count of every file.
 
-use crate::directory::{DataFile, Directory, DirectoryError, Entry, Pack, Packs};
+use crate::directory::{DataFile, Directory, DirectoryError, Entry, Manifest, Pack};
 use rondel_server::backup::{Gap, Skipped};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,16 +25,19 @@ pub struct VerifyReport {
 pub fn verify(directory: &Directory) -> Result<VerifyReport, DirectoryError> {
     directory.check_keys()?;
 
-    let (mut names, mut corrupt) = (directory.names()?, BTreeMap::new());
     let mut checked = Checked::default();
+    let mut corrupt = BTreeMap::new();
+    let mut names = directory.names()?;
     for name in &names {
         if let Err(error) = check_backup(directory, name, &mut checked) {
             corrupt.insert(name.clone(), error);
         }
     }
+
     // Without the readers' lock, another process may have removed expired backups meanwhile.
-    names.retain(|name| directory.contains(name));
-    corrupt.retain(|name, _| directory.contains(name));
+    let remaining = directory.names()?;
+    names.retain(|name| remaining.binary_search(name).is_ok());
+    corrupt.retain(|name, _| remaining.binary_search(name).is_ok());
 
     let mut gaps = BTreeMap::new();
     let mut skipped = BTreeMap::new();
@@ -56,28 +59,68 @@ type Verdict = Result<(), Arc<DirectoryError>>;
 struct Checked {
     files: BTreeMap<DataFile, Verdict>,
     packs: BTreeMap<Pack, Verdict>,
+    settings: BTreeMap<String, Verdict>,
+    chains: BTreeMap<String, CheckedChain>,
 }
 
+/// A backup with all that it builds on.
+#[derive(Clone)]
+struct CheckedChain {
+    began_ms: u64,
+    pack_bytes: u64,
+    verdict: Verdict,
+}
+
+/// Checks a backup's own files, and takes over the verdict on its base, whose name sorts earlier.
 fn check_backup(directory: &Directory, name: &str, checked: &mut Checked) -> Verdict {
-    let chain = directory.chain(name)?;
-    for manifest in &chain {
-        directory.settings(manifest)?;
-        for file in &manifest.files {
-            checked.files.entry(file.clone()).or_insert_with(|| check_file(directory, file)).clone()?;
-        }
-        for pack in manifest.packs() {
-            checked
-                .packs
-                .entry(pack.clone())
-                .or_insert_with(|| Ok(directory.check_hash(&pack.name)?))
-                .clone()?;
+    let manifest = directory.manifest(name)?;
+    let own = check_files(directory, &manifest, checked);
+
+    let known = manifest.after.as_ref().and_then(|base| checked.chains.get(base));
+    let base = match known.filter(|base| base.began_ms < manifest.began_ms) {
+        Some(base) => base.verdict.clone().map(|()| base.pack_bytes),
+        None => check_bases(directory, name, checked),
+    };
+    let pack_bytes = own_pack_bytes(&manifest).saturating_add(*base.as_ref().unwrap_or(&0));
+    let verdict = base.and(own);
+    checked.chains.insert(
+        name.to_owned(),
+        CheckedChain { began_ms: manifest.began_ms, pack_bytes, verdict: verdict.clone() },
+    );
+    verdict?;
+
+    for entry in directory.catalog(&manifest) {
+        if let Entry::Version { data, .. } = entry?
+            && data.offset.checked_add(data.bytes).is_none_or(|end| end > pack_bytes)
+        {
+            return Err(DirectoryError::MissingData.into());
         }
     }
-    let packs = Packs::new(directory, &chain);
-    for entry in directory.catalog(&chain[0]) {
-        if let Entry::Version { data, .. } = entry? {
-            drop(packs.holding(data)?);
-        }
+    Ok(())
+}
+
+/// Walks the chain of a backup whose base has no verdict, and returns the size of the bases' packs.
+fn check_bases(directory: &Directory, name: &str, checked: &mut Checked) -> Result<u64, Arc<DirectoryError>> {
+    let bases = &directory.chain(name)?[1..];
+    bases.iter().try_for_each(|base| check_files(directory, base, checked))?;
+    Ok(bases.iter().map(own_pack_bytes).fold(0, u64::saturating_add))
+}
+
+fn own_pack_bytes(manifest: &Manifest) -> u64 {
+    manifest.packs().map(|pack| pack.bytes).fold(0, u64::saturating_add)
+}
+
+fn check_files(directory: &Directory, manifest: &Manifest, checked: &mut Checked) -> Verdict {
+    checked
+        .settings
+        .entry(manifest.settings.clone())
+        .or_insert_with(|| Ok(directory.settings(manifest).map(drop)?))
+        .clone()?;
+    for file in &manifest.files {
+        checked.files.entry(file.clone()).or_insert_with(|| check_file(directory, file)).clone()?;
+    }
+    for pack in manifest.packs() {
+        checked.packs.entry(pack.clone()).or_insert_with(|| Ok(directory.check_hash(&pack.name)?)).clone()?;
     }
     Ok(())
 }

@@ -81,12 +81,29 @@ pub(super) async fn find(
         return Ok(None);
     }
 
+    // The scan yields no tombstones of a deleted bucket type, so the base's objects would return in a restore.
+    let has_all_types = |earlier: Settings| bucket_types(&earlier).is_subset(&bucket_types(settings));
+    if !directory.settings(&chain[0]).is_ok_and(has_all_types) {
+        return Ok(None);
+    }
+
     let Members { away, .. } = cluster.members(Duration::ZERO).await?;
     let Some(covered_ms) = last_covered(directory, settings, &away)? else { return Ok(None) };
     let path = format!("/v1/backup/belated?since_ms={}", covered_ms.saturating_sub(OVERLAP_MS));
     let Belated { written_ms } = cluster.get(&path).await?;
     let since_ms = cutoff(&chain, settings, covered_ms.min(written_ms.unwrap_or(u64::MAX)));
     Ok(since_ms.map(|since_ms| Base { name, since_ms, away, s3, values }))
+}
+
+/// Returns the name of each bucket type, with the properties that decide where its rows are.
+fn bucket_types(settings: &Settings) -> BTreeSet<(&str, String)> {
+    let types = settings.sets.iter().filter(|set| set.name.starts_with("type/"));
+    types
+        .map(|set| {
+            let json: serde_json::Value = serde_json::from_str(&set.properties).unwrap_or_default();
+            (&*set.name, format!("{} {}", json["placed"]["placement"], json["props"]["datatype"]))
+        })
+        .collect()
 }
 
 /// Returns the start time of the newest backup that saw every node that is reachable now. A node that has returned since
