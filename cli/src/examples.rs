@@ -109,6 +109,7 @@ rondel search delete people
 rondel search status
 rondel search schema _yz_default > schema.xml
 rondel search schema books --file schema.xml
+rondel search schema books --delete
 rondel s3 enable
 rondel s3 status
 rondel s3 check
@@ -158,6 +159,7 @@ rondel bucket-type create logins n_val=5
 rondel bucket-type create counters datatype=counter --activate
 rondel bucket-type activate logins
 rondel bucket-type update default allow_mult=false
+rondel bucket-type delete logins
 rondel bucket-type list
 rondel bucket-type status logins
 rondel backup create /mnt/backup --every 5m --keep 30d

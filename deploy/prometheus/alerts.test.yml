@@ -655,6 +655,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="RondelDiskFull"}', value: 1 }
 
+  - name: the cluster state is nearly full, and garbage collection is blocked
+    interval: 1m
+    input_series:
+      - { series: 'rondel_capacity_used_ratio{job="rondel", instance="a", capacity="cluster_state"}', values: 0.8x370 }
+      - { series: 'rondel_capacity_used_ratio{job="rondel", instance="a", capacity="feeds"}', values: 0.79x370 }
+      - { series: 'rondel_collection_blocked{job="rondel", instance="a"}', values: 1x370 }
+    promql_expr_test:
+      - expr: count by (alertname, capacity) (ALERTS{alertstate="firing"})
+        eval_time: 365m
+        exp_samples:
+          - { labels: '{alertname="RondelCapacityNearlyFull", capacity="cluster_state"}', value: 1 }
+          - { labels: '{alertname="RondelCollectionBlocked"}', value: 1 }
+
   - name: a quota is nearly full
     interval: 15s
     input_series:

@@ -402,6 +402,24 @@ groups:
 
   - name: rondel-services
     rules:
+      - alert: RondelCapacityNearlyFull
+        expr: max by (job, capacity) (rondel_capacity_used_ratio) >= 0.8
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: New definitions are refused once a fixed capacity is full.
+          description: "{{ $labels.capacity }} of {{ $labels.job }} is {{ $value | humanizePercentage }} used."
+          runbook: docs/operating/ageing.md#a-capacity-is-nearly-full
+
+      - alert: RondelCollectionBlocked
+        expr: max by (job) (rondel_collection_blocked) == 1
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: Tombstones and expired values pile up while garbage collection waits for a node.
+          description: "`rondel doctor` names the node that {{ $labels.job }} waits for."
+          runbook: docs/operating/ageing.md#garbage-collection-is-blocked
+
       - alert: RondelQuotaNearlyFull
         expr: max by (job, scope) (rondel_quota_used_ratio) >= 0.9
         for: 5m

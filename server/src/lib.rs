@@ -10,6 +10,7 @@ pub mod admission;
 pub mod audit;
 pub mod backup;
 mod batch;
+pub mod cleanup;
 mod connection_limit;
 mod data_types;
 pub mod delegation;

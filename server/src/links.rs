@@ -14,7 +14,8 @@ use provenance::Provenance;
 use rondel_access::Access;
 use rondel_buckets::{
     Bucket, DEFAULT_TYPE, Props, Repl, SERVICE, data_type_of, escaped, is_active, is_consistent,
-    is_default_type, parts, placement_of_set, placement_word, type_of_set, unescaped, without_hook_owners,
+    is_default_type, marks_removal, parts, placement_of_set, placement_word, type_of_set, unescaped,
+    without_hook_owners,
 };
 use rondel_core::{
     Cluster,
@@ -164,7 +165,7 @@ impl Carries for CarriesBuckets {
         if service == Definitions::SERVICE {
             return !Definitions::is_tombstone(set);
         }
-        if type_of_set(name).is_some_and(|kind| self.is_reserved(&kind)) {
+        if marks_removal(name, set) || type_of_set(name).is_some_and(|kind| self.is_reserved(&kind)) {
             return false;
         }
         let of_type = type_of_set(name).and_then(|kind| self.client.buckets().type_props(&kind).ok());

@@ -16,7 +16,10 @@ use rondel_core::consensus::FORMAT_OF_SCALE;
 use rondel_kv::PropsChange;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 /// What to do with bucket types.
 #[derive(Subcommand, Debug)]
@@ -27,10 +30,12 @@ pub(crate) enum Command {
         downgrade_notice("The first such type, like the first one with a placement,", FORMAT_OF_SCALE)
     ))]
     Create(Create),
-    /// Activate a bucket type on all nodes; this cannot be undone
+    /// Activate a bucket type on all nodes, or cancel its deletion
     Activate(ByName),
     /// Change properties of an active bucket type
     Update(Properties),
+    /// Delete a bucket type that has no keys, with its grants and quotas; this takes about 70 seconds
+    Delete(DeleteOptions),
     /// List the bucket types
     #[command(visible_alias = "ls")]
     List(AdminHosts),
@@ -57,6 +62,15 @@ pub(crate) struct Properties {
     properties: Vec<String>,
     #[command(flatten)]
     hosts: AdminHosts,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DeleteOptions {
+    #[command(flatten)]
+    target: ByName,
+    /// Return as soon as the type refuses requests
+    #[arg(long)]
+    no_wait: bool,
 }
 
 /// The result of changing a bucket type.
@@ -112,10 +126,36 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 set(&hosts, "update", TypeChange { name: name.clone(), props }, output).await?;
                 Ok(output.report(&Confirmation { name, done: "updated" })?)
             }
+            Command::Delete(options) => delete(options, output).await,
             Command::List(hosts) => Ok(output.report(&all(&hosts).await?)?),
             Command::Status(ByName { name, hosts }) => Ok(output.report(&one(&hosts, &name).await?)?),
         }
     })
+}
+
+async fn delete(options: DeleteOptions, output: Output) -> anyhow::Result<()> {
+    let ByName { name, hosts } = options.target;
+    send(&hosts, "delete", &TypeName { name: name.clone() }).await?;
+
+    let mut has_explained = false;
+    while let Some(kind) = all(&hosts).await?.bucket_types.into_iter().find(|kind| kind.name == name) {
+        if kind.active {
+            return Err(failure_of(
+                Kind::Conflict,
+                format!("the bucket type `{name}` was written or activated meanwhile, and stays"),
+                "stop its clients, erase its keys, and delete it again",
+            ));
+        }
+        if options.no_wait {
+            return Ok(output.report(&Confirmation { name, done: "is being deleted" })?);
+        }
+        if !std::mem::replace(&mut has_explained, true) {
+            output
+                .note("waiting until no write can be in flight: about 70 seconds, while all members are up");
+        }
+        rt::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(output.report(&Confirmation { name, done: "deleted" })?)
 }
 
 /// Sets properties, and warns about each one that the cluster accepts but does not act on.

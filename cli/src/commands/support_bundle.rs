@@ -42,11 +42,12 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
 
 async fn collect(hosts: &AdminHosts) -> anyhow::Result<Bundle> {
     let mut bundle = Bundle { time_ms: rt::unix_ms(), reports: Map::new(), errors: Map::new() };
-    let status = match status::status_of(hosts).await {
+    let mut status = match status::status_of(hosts).await {
         Ok(status) => status,
         // Unlike the combined status, a single request tells a refused login from a node that does not answer.
         Err(_) => cluster::get(hosts, "/v1/status").await?,
     };
+    status.hide_keys();
     bundle.add("status", Ok(json!(status)));
     bundle.add("log/slow", slow_requests(hosts).await);
 

@@ -169,10 +169,26 @@ impl Access {
         fingerprint: &Fingerprint,
         not_after_s: u64,
     ) -> Result<(), AccessError> {
-        let now_s = self.0.cluster.env().unix_time().as_secs();
+        self.revoke_certificate_of(Issuer::External, user, fingerprint, not_after_s).await
+    }
+
+    /// As [`Access::revoke_certificate`]. The revocation of a stamped certificate is removed with its user.
+    ///
+    /// # Errors
+    /// As [`Access::revoke_certificate`].
+    pub async fn revoke_certificate_of(
+        &self,
+        issuer: Issuer,
+        user: &str,
+        fingerprint: &Fingerprint,
+        not_after_s: u64,
+    ) -> Result<(), AccessError> {
+        let passed_ms = self.0.cluster.env().passed_ms();
         let user_id = self.certificate_stamp(user).map_or(0, |stamp| stamp.user_id);
         self.change_revocations(user, user_id, |revocations| {
-            revocations.revoked.retain(|_, not_after_s| not_after_s.saturating_add(CLOCK_SKEW_MAX_S) > now_s);
+            revocations.drop_expired(passed_ms);
+            let is_bound = matches!(issuer, Issuer::Cluster(stamp) if stamp.user_id == user_id);
+            revocations.are_bound = is_bound && (revocations.are_bound || revocations.revoked.is_empty());
             revocations.revoked.insert(fingerprint.clone(), not_after_s);
         })
         .await
@@ -181,14 +197,42 @@ impl Access {
     /// Frees the revocations of a removed user, except those that a later user of the name needs.
     pub(crate) async fn forget_revocations(&self, user: &str) {
         let change = |held: Option<&PropertySet>| {
-            let is_needed = |set: &&PropertySet| {
-                self.directory().person(user).is_some() || !Revocations::decode(set).revoked.is_empty()
-            };
-            Ok::<_, AccessError>(held.filter(is_needed).cloned())
+            Ok::<_, AccessError>(held.filter(|set| self.needs_revocations(user, set)).cloned())
         };
         // A set that stays only takes space.
         if let Err(error) = self.0.properties.change(&set_name(user), change).await {
             tracing::warn!(user, %error, "cannot remove the certificate revocations of a removed user");
+        }
+    }
+
+    /// Drops the revocations of certificates that have expired.
+    ///
+    /// # Errors
+    /// [`AccessError::Change`].
+    pub async fn drop_expired_revocations(&self) -> Result<(), AccessError> {
+        let passed_ms = self.0.cluster.env().passed_ms();
+        let without_expired = |set: &PropertySet| {
+            let mut revocations = Revocations::decode(set);
+            revocations.drop_expired(passed_ms).then(|| revocations.encode())
+        };
+
+        for (name, set) in self.0.properties.current().iter() {
+            if name.starts_with(SET_PREFIX) && without_expired(set).is_some() {
+                let to = |held: Option<&PropertySet>| {
+                    Ok::<_, AccessError>(held.and_then(without_expired).or(held.cloned()))
+                };
+                self.0.properties.change(name, to).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a set of revocations rejects any certificate that the present or a later user of its name could use.
+    pub(crate) fn needs_revocations(&self, user: &str, set: &PropertySet) -> bool {
+        let Revocations { generation, revoked, are_bound, .. } = Revocations::decode(set);
+        match self.user_id(user) {
+            Some(_) => generation > 0 || !revoked.is_empty(),
+            None => !revoked.is_empty() && !are_bound,
         }
     }
 
@@ -201,10 +245,9 @@ impl Access {
         let change = |held: Option<&PropertySet>| {
             let mut revocations = Revocations::of_user(held, user_id);
             change(&mut revocations);
-            let json = serde_json::to_vec(&revocations).expect("text and numbers become JSON");
-            Ok(Some(PropertySet::new(1, json)))
+            Ok(Some(revocations.encode()))
         };
-        self.0.properties.change(&set_name(user), change).await
+        self.0.properties.with_reserve().change(&set_name(user), change).await
     }
 }
 
@@ -248,11 +291,26 @@ struct Revocations {
     /// Single revoked certificates, with their expiry in seconds since 1970. They outlive the user, because a
     /// certificate of an external CA identifies any user of its name.
     revoked: BTreeMap<Fingerprint, u64>,
+    /// All of them are stamped with their user's id, so they can go with the user.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    are_bound: bool,
 }
 
 impl Revocations {
     fn decode(set: &PropertySet) -> Self {
         serde_json::from_slice(&set.properties).unwrap_or_default()
+    }
+
+    fn encode(&self) -> PropertySet {
+        PropertySet::new(1, serde_json::to_vec(self).expect("text and numbers become JSON"))
+    }
+
+    /// Returns whether any revocation has expired.
+    fn drop_expired(&mut self, passed_ms: u64) -> bool {
+        let before = self.revoked.len();
+        self.revoked
+            .retain(|_, not_after_s| not_after_s.saturating_add(CLOCK_SKEW_MAX_S) > passed_ms / 1_000);
+        self.revoked.len() < before
     }
 
     fn of_user(set: Option<&PropertySet>, user_id: u64) -> Self {
@@ -266,8 +324,10 @@ impl Revocations {
 }
 
 fn set_name(user: &str) -> String {
-    format!("certificates/{user}")
+    format!("{SET_PREFIX}{user}")
 }
+
+const SET_PREFIX: &str = "certificates/";
 
 /// A revocation is kept this long after its certificate expires, for nodes whose clocks are behind.
 const CLOCK_SKEW_MAX_S: u64 = 24 * 3600;

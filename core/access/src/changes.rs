@@ -297,7 +297,7 @@ impl Access {
         let wanted = |held: Option<&PropertySet>| {
             if closed || is_closed(held) { Security::Closed } else { Security::Open }
         };
-        self.0.properties.change(SWITCH, |held| Ok(Some(switch(wanted(held))))).await
+        self.0.properties.with_reserve().change(SWITCH, |held| Ok(Some(switch(wanted(held))))).await
     }
 
     /// Switches to enforcing mode, which refuses requests without a grant.
@@ -314,7 +314,7 @@ impl Access {
                 return Err(AccessError::WouldRefuse);
             }
         }
-        self.0.properties.change(SWITCH, |_| Ok(Some(switch(Security::Closed)))).await
+        self.0.properties.with_reserve().change(SWITCH, |_| Ok(Some(switch(Security::Closed)))).await
     }
 
     /// Disables all checks. Users and grants are kept.
@@ -322,7 +322,7 @@ impl Access {
     /// # Errors
     /// [`AccessError::Change`].
     pub async fn disable(&self) -> Result<(), AccessError> {
-        self.0.properties.change(SWITCH, |_| Ok(Some(switch(Security::Off)))).await
+        self.0.properties.with_reserve().change(SWITCH, |_| Ok(Some(switch(Security::Off)))).await
     }
 
     /// Returns the cluster's own CA, if it has one.
@@ -338,7 +338,7 @@ impl Access {
     pub async fn authority_or(&self, new: Authority) -> Result<Authority, AccessError> {
         let set = PropertySet::new(1, serde_json::to_vec(&new).expect("text becomes JSON"));
         let to = |held: Option<&PropertySet>| Ok::<_, AccessError>(Some(held.unwrap_or(&set).clone()));
-        self.0.properties.change(AUTHORITY, to).await?;
+        self.0.properties.with_reserve().change(AUTHORITY, to).await?;
         Ok(self.authority().unwrap_or(new))
     }
 

@@ -86,6 +86,11 @@ impl JournaledProperties {
         Self { properties, is_of_access: service == SERVICE }
     }
 
+    /// As [`Properties::with_reserve`].
+    pub(crate) fn with_reserve(&self) -> Self {
+        Self { properties: self.properties.with_reserve(), is_of_access: self.is_of_access }
+    }
+
     /// As [`Properties::current`].
     #[must_use]
     pub fn current(&self) -> PropertySets {

@@ -211,6 +211,10 @@ impl Access {
         }
     }
 
+    pub(crate) fn is_orphaned_key(&self, set: &PropertySet) -> bool {
+        KeyRecord::decode(set).is_some_and(|key| !self.has_user(&key))
+    }
+
     fn has_user(&self, key: &KeyRecord) -> bool {
         self.user_id(&key.user) == Some(key.user_id)
     }

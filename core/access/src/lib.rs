@@ -20,6 +20,7 @@ mod noted;
 mod password;
 mod permission;
 mod quotas;
+mod remains;
 mod review;
 mod rotation;
 mod shared_usage;

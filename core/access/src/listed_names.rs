@@ -21,7 +21,7 @@ impl Access {
     pub async fn pin_listed_name(&self, name: &str) -> Result<(), AccessError> {
         let id = self.user_id(name).ok_or_else(|| AccessError::Unknown("user", name.to_owned()))?;
         let pin = PropertySet::new(1, id.to_string().into_bytes());
-        self.0.properties.change(&set_name(name), |_| Ok(Some(pin.clone()))).await
+        self.0.properties.with_reserve().change(&set_name(name), |_| Ok(Some(pin.clone()))).await
     }
 }
 

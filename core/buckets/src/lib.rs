@@ -38,9 +38,11 @@ pub use props::placement_word;
 pub use props::{DataType, HookName, InvalidProp, Props, PropsChange, Repl, SyncOnWrite};
 pub use quorums::{Reads, Writes};
 pub use rondel_core::proto::position::Placement;
-pub use types::{BucketType, Buckets, HookOwner, Located, ShortOfCopies, StoredHooks, SurplusCopies};
+pub use types::{
+    BucketType, Buckets, HookOwner, Located, ResetMarker, ShortOfCopies, StoredHooks, SurplusCopies,
+};
 #[doc(hidden)]
 pub use types::{
-    SERVICE, data_type_of, escaped, is_active, is_consistent, is_default_type, placement_of_set, type_of_set,
-    unescaped, without_hook_owners,
+    SERVICE, data_type_of, escaped, is_active, is_consistent, is_default_type, marks_removal,
+    placement_of_set, type_of_set, unescaped, without_hook_owners,
 };

@@ -8,12 +8,14 @@ mod consistent;
 mod copies;
 mod hook_owners;
 mod placement;
+mod removal;
 mod replicas;
 
 pub use consistent::is_consistent;
 pub use copies::{ShortOfCopies, SurplusCopies};
 pub use hook_owners::{HookOwner, StoredHooks, without_hook_owners};
 pub use placement::{Located, placement_of_set};
+pub use removal::{ResetMarker, marks_removal};
 
 use crate::{
     bucket::{Bucket, DEFAULT_TYPE, check_type},
@@ -94,6 +96,8 @@ struct CommittedProps {
     most_n_val: Option<u8>,
     /// All objects of the bucket have `least_n_val` replicas, regardless of its type's other buckets.
     is_copied: bool,
+    /// When the bucket was reset, or the deletion of the type began, in Unix milliseconds.
+    removed_ms: Option<u64>,
     change: PropsChange,
 }
 
@@ -106,13 +110,14 @@ impl CommittedProps {
             least_n_val: n_val("least_n_val"),
             most_n_val: n_val("most_n_val"),
             is_copied: json["is_copied"].as_bool().unwrap_or(false),
+            removed_ms: json["removed_ms"].as_u64(),
             change: PropsChange::kept(&json["props"]).without(&[PLACEMENT]),
         };
         common.read_placement(&json)
     }
 
     fn write(&self, n_val: u8) -> PropertySet {
-        let Self { active, least_n_val, most_n_val, is_copied, change } = self;
+        let Self { active, least_n_val, most_n_val, is_copied, removed_ms, change } = self;
         let mut json =
             json!({ "active": active, "least_n_val": least_n_val, "props": change.stored().to_json() });
         if *is_copied {
@@ -120,6 +125,9 @@ impl CommittedProps {
         }
         if let Some(most) = most_n_val {
             json["most_n_val"] = (*most).into();
+        }
+        if let Some(removed_ms) = removed_ms {
+            json["removed_ms"] = (*removed_ms).into();
         }
         self.write_placement(&mut json);
         PropertySet::new(n_val, json.to_string().into_bytes())
@@ -135,6 +143,7 @@ impl CommittedProps {
             least_n_val: Some(least),
             most_n_val: (most > after.n_val).then_some(most),
             is_copied,
+            removed_ms: None,
             change,
         }
     }
@@ -158,6 +167,8 @@ struct Types {
 #[derive(Debug)]
 struct Kind {
     active: bool,
+    /// The type is being deleted. It still counts as active for listings, but its buckets are unknown.
+    is_closed: bool,
     props: Arc<Props>,
     written: ReplicaCountRange,
 }
@@ -177,7 +188,13 @@ impl Types {
             let props = fitted(decided.change.on(base));
             let least = decided.least_n_val.unwrap_or(props.n_val).min(props.n_val);
             let most = decided.most_n_val.map_or(props.n_val, |most| most.min(replicas.unwrap_or(u8::MAX)));
-            Kind { active: decided.active, props, written: ReplicaCountRange { least, most } }
+            let is_closed = decided.removed_ms.is_some();
+            Kind {
+                active: decided.active || is_closed,
+                is_closed,
+                props,
+                written: ReplicaCountRange { least, most },
+            }
         };
         let default = kind(&CommittedProps { active: true, ..CommittedProps::default() }, default_type);
         types.insert(Bytes::from_static(DEFAULT_TYPE), default);
@@ -219,6 +236,9 @@ impl Types {
     /// A bucket's effective properties, and the range of replica counts that its objects may have.
     fn of_bucket(&self, bucket: &Bucket) -> Result<(&Arc<Props>, ReplicaCountRange), NameError> {
         let of_type = self.of_type(bucket.kind())?;
+        if of_type.is_closed {
+            return Err(NameError::UnknownType(bucket.kind().to_vec()));
+        }
         // Most clusters have no per-bucket properties.
         let own = if self.buckets.is_empty() { None } else { self.buckets.get(bucket) };
         Ok(own.map_or((&of_type.props, of_type.written), |(props, written)| (props, *written)))
@@ -328,7 +348,7 @@ impl Buckets {
         let types = self.known_types();
         let told = |(name, kind): (&Bytes, &Kind)| BucketType {
             name: name.clone(),
-            active: kind.active,
+            active: kind.active && !kind.is_closed,
             props: Props::clone(&kind.props),
         };
         types.types.iter().map(told).collect()
@@ -396,12 +416,13 @@ impl Buckets {
         }
         let to = |held: Option<&PropertySet>| match held.map(CommittedProps::read) {
             Some(CommittedProps { active: true, .. }) => Err(PropsError::Active(lossy(kind))),
+            Some(CommittedProps { removed_ms: Some(_), .. }) => Err(removal::being_deleted(kind)),
             _ => Ok(Some(created.write(props.n_val))),
         };
         self.properties.change(&type_name(kind), to).await
     }
 
-    /// Activates a bucket type, which can't be undone. It does nothing for the default type.
+    /// Activates a bucket type, or cancels its deletion. It does nothing for the default type.
     ///
     /// # Errors
     /// [`PropsError`].
@@ -416,7 +437,8 @@ impl Buckets {
         let to = |held: Option<&PropertySet>| {
             let set = held.ok_or_else(|| NameError::UnknownType(kind.to_vec()))?;
             Ok::<_, PropsError>(Some(
-                CommittedProps { active: true, ..CommittedProps::read(set) }.write(set.n_val),
+                CommittedProps { active: true, removed_ms: None, ..CommittedProps::read(set) }
+                    .write(set.n_val),
             ))
         };
         self.properties.change(&type_name(kind), to).await
@@ -471,6 +493,7 @@ impl Buckets {
     pub async fn set_bucket_props(&self, bucket: &Bucket, change: &PropsChange) -> Result<(), PropsError> {
         let to = |held: Option<&PropertySet>| {
             let types = self.known_types();
+            types.of_bucket(bucket)?;
             let of_type = &types.of_type(bucket.kind())?.props;
             let decided = held.map(CommittedProps::read).unwrap_or_default();
             let change = decided.change.and(change);
@@ -481,32 +504,6 @@ impl Buckets {
                 return Ok(None);
             }
             Ok::<_, PropsError>(Some(decided.changed(change, [&before, &after]).write(after.n_val)))
-        };
-        self.properties.change(&bucket_name(bucket), to).await
-    }
-
-    /// Removes a bucket's own properties, so that its type's apply again.
-    ///
-    /// # Errors
-    /// [`PropsError`].
-    pub async fn reset_bucket_props(&self, bucket: &Bucket) -> Result<(), PropsError> {
-        let to = |held: Option<&PropertySet>| {
-            let types = self.known_types();
-            let of_type = types.of_type(bucket.kind())?;
-            // Keep a lower replication factor on record, or listings would miss the objects written with it.
-            let decided = held.map(CommittedProps::read).unwrap_or_default();
-            let (n_val, own) = (of_type.props.n_val, decided.change.on(&of_type.props).n_val);
-            let least_n_val = decided.least_n_val.filter(|least| *least < of_type.written.least);
-            // Keep a higher one on record until the surplus replicas have been removed.
-            let most_n_val = Some(decided.most_n_val.unwrap_or(own).max(own)).filter(|most| *most > n_val);
-            let rest = CommittedProps { least_n_val, most_n_val, ..CommittedProps::default() };
-            // A replication link copies every missing set, so an empty set must stay in place of the removed one.
-            let is_linked = held.is_some() && self.cluster.has_links();
-            // A TTL deletes data, so it must not return through a later link either, to a restored cluster for instance.
-            let had_ttl = decided.change.on(&of_type.props).ttl != of_type.props.ttl;
-            let is_marker = held.is_some() && decided == CommittedProps::default();
-            let is_any = least_n_val.is_some() || most_n_val.is_some() || is_linked || had_ttl || is_marker;
-            Ok::<_, PropsError>(is_any.then(|| rest.write(n_val)))
         };
         self.properties.change(&bucket_name(bucket), to).await
     }

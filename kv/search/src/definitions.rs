@@ -191,6 +191,45 @@ impl Definitions {
         self.properties.change(&set_name, to).await
     }
 
+    /// Deletes a stored schema.
+    ///
+    /// # Errors
+    /// [`Error::NoSchema`], [`Error::Conflict`] if it is built in or an index uses it, and [`Error::Unavailable`].
+    pub async fn delete_schema(&self, name: &str) -> Result<(), Error> {
+        if Schema::builtin_xml(name).is_some() {
+            return Err(Error::Conflict(format!("the schema `{name}` is built in, and can't be deleted")));
+        }
+
+        let set_name = format!("{SCHEMA_PREFIX}{name}");
+        let to = |held: Option<&PropertySet>| {
+            held.filter(|set| !Self::is_tombstone(set)).ok_or_else(|| Error::NoSchema(shortened(name)))?;
+            match self.indexes_of_set(&set_name).first() {
+                Some(index) => Err(Error::Conflict(format!(
+                    "the search index `{index}` uses the schema `{name}`: delete it first"
+                ))),
+                None => Ok(self.cluster.has_links().then(stored::tombstone)),
+            }
+        };
+        self.properties.change(&set_name, to).await
+    }
+
+    /// Returns the sorted names of the stored schemas, without the built-in ones.
+    pub fn schemas(&self) -> Vec<String> {
+        let sets = self.properties.current();
+        let live = sets.iter().filter(|(_, set)| !Self::is_tombstone(set));
+        live.filter_map(|(name, _)| Some(name.strip_prefix(SCHEMA_PREFIX)?.to_owned())).collect()
+    }
+
+    /// Returns the number of indexes as a share of its limit.
+    pub fn used_share_of_indexes(&self) -> f64 {
+        self.indexes().len() as f64 / INDEXES_MAX as f64
+    }
+
+    /// Returns the size of all definitions as a share of its limit.
+    pub fn used_share_of_bytes(&self) -> f64 {
+        self.bytes_except("") as f64 / DEFINITIONS_BYTES_MAX as f64
+    }
+
     /// Returns the XML of a schema, exactly as it was stored.
     ///
     /// # Errors
@@ -200,8 +239,10 @@ impl Definitions {
             return Ok(xml.into());
         }
         let sets = self.properties.current();
-        let set =
-            sets.get(&format!("{SCHEMA_PREFIX}{name}")).ok_or_else(|| Error::NoSchema(shortened(name)))?;
+        let set = sets
+            .get(&format!("{SCHEMA_PREFIX}{name}"))
+            .filter(|set| !Self::is_tombstone(set))
+            .ok_or_else(|| Error::NoSchema(shortened(name)))?;
         stored::read_schema(set)
             .ok_or_else(|| Error::Invalid(format!("the stored schema `{name}` is malformed: store it again")))
     }
@@ -223,7 +264,7 @@ impl Definitions {
             .map_err(|error| Error::Invalid(format!("the stored schema `{name}` can't be used: {error}")))
     }
 
-    /// Whether a property set of [`Definitions::SERVICE`] only records that an index was deleted.
+    /// Whether a property set of [`Definitions::SERVICE`] only records that an index or a schema was deleted.
     #[must_use]
     pub fn is_tombstone(set: &PropertySet) -> bool {
         set.properties == stored::tombstone().properties
@@ -241,19 +282,23 @@ impl Definitions {
         users.map(|index| index.name).collect()
     }
 
+    fn bytes_except(&self, set_name: &str) -> usize {
+        let sets = self.properties.current();
+        let others = sets.iter().filter(|(name, set)| *name != set_name && !Self::is_tombstone(set));
+        others.map(|(name, set)| name.len() + set.properties.len()).sum()
+    }
+
     /// Refuses a set that would take the definitions beyond their limit. A set may always shrink.
     fn check_room(&self, set_name: &str, set: &PropertySet) -> Result<(), Error> {
         let sets = self.properties.current();
         if sets.get(set_name).is_some_and(|held| held.properties.len() >= set.properties.len()) {
             return Ok(());
         }
-        let others = sets.iter().filter(|(name, set)| *name != set_name && !Self::is_tombstone(set));
-        let bytes: usize =
-            others.chain([(set_name, set)]).map(|(name, set)| name.len() + set.properties.len()).sum();
+        let bytes = self.bytes_except(set_name) + set_name.len() + set.properties.len();
         if bytes > DEFINITIONS_BYTES_MAX {
             return Err(Error::Conflict(format!(
                 "all search indexes and compressed schemas together would have {bytes} bytes; at most \
-                 {DEFINITIONS_BYTES_MAX} are allowed: replace unused schemas with small ones"
+                 {DEFINITIONS_BYTES_MAX} are allowed: delete unused schemas"
             )));
         }
         Ok(())

@@ -236,7 +236,12 @@ impl Gate {
                 more,
             });
         }
-        Ok(())
+        access.set_quota(&rondel_access::Limited::On(on), rondel_access::Quota::default()).await.map_err(
+            |error| {
+                tracing::warn!(bucket, %error, "cannot remove the quota of a bucket");
+                s3_error!(ServiceUnavailable, "the bucket's quota can't be removed now")
+            },
+        )
     }
 
     /// Fails with `QuotaExceeded` if a quota of the bucket or its owner is full.

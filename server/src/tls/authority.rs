@@ -81,6 +81,12 @@ pub(super) fn key_ids(authorities: &Authorities) -> Vec<Vec<u8>> {
     authorities.trusted().filter_map(|pem| parse(pem)?.key_id).collect()
 }
 
+/// Returns whether one of the cluster's CAs has issued a certificate, and with which stamp. It verifies no signature.
+#[must_use]
+pub fn claimed_issuer(leaf: &CertificateInfo, authorities: Option<&Authorities>) -> Origin {
+    issuer_of(leaf, &authorities.map(key_ids).unwrap_or_default())
+}
+
 /// Classifies a verified certificate by whether a CA with one of the `key_ids` has issued it.
 pub(super) fn issuer_of(leaf: &CertificateInfo, key_ids: &[Vec<u8>]) -> Origin {
     if !leaf.issuer_key_id.as_ref().is_some_and(|id| key_ids.contains(id)) {

@@ -11,7 +11,7 @@ mod line;
 mod logins;
 mod report;
 
-pub use authority::{Issued, found, issue_for_user, issue_stamped};
+pub use authority::{Issued, claimed_issuer, found, issue_for_user, issue_stamped};
 pub use files::{TlsError, TlsFiles};
 pub use line::Line;
 pub use logins::CertificateLogin;

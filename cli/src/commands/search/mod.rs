@@ -58,7 +58,7 @@ enum Command {
     Delete(IndexName),
     /// Show the search indexes, their buckets, and their state on each node
     Status(status::Options),
-    /// Print a search schema, or store one
+    /// List the stored search schemas, or print, store or delete one
     Schema(schema::Options),
 }
 

@@ -1,4 +1,4 @@
-//! `rondel search schema`: prints or stores a schema.
+//! `rondel search schema`: lists, prints, stores and deletes schemas.
 
 use super::{Confirmation, cluster, with_parameters};
 use crate::{
@@ -8,8 +8,8 @@ use crate::{
 };
 use anyhow::Context as _;
 use clap::Args;
-use rondel_admin::api::search::Schema;
-use serde_json::Value;
+use rondel_admin::api::search::{Schema, SchemaNames};
+use serde_json::{Value, json};
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read as _, Write},
@@ -22,16 +22,30 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Arguments of `rondel search schema`.
 #[derive(Args, Debug)]
 pub(super) struct Options {
-    /// The name of the schema
-    name: String,
+    /// The name of the schema [default: list the stored schemas]
+    name: Option<String>,
     /// Store this file, in Solr's XML format, as the schema; indexes that use the schema are rebuilt
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "name")]
     file: Option<PathBuf>,
+    /// Delete the schema, which no index may use
+    #[arg(long, requires = "name", conflicts_with = "file")]
+    delete: bool,
     #[command(flatten)]
     hosts: AdminHosts,
 }
 
-pub(super) async fn run(Options { name, file, hosts }: Options, output: Output) -> anyhow::Result<()> {
+pub(super) async fn run(
+    Options { name, file, delete, hosts }: Options,
+    output: Output,
+) -> anyhow::Result<()> {
+    let Some(name) = name else {
+        return Ok(output.report(&cluster::get::<SchemaNames>(&hosts, "/v1/search/schemas").await?)?);
+    };
+    if delete {
+        cluster::change::<Value>(&hosts, "/v1/search/schema/delete", &json!({ "name": name })).await?;
+        return Ok(output.report(&Confirmation { name, done: "deleted" })?);
+    }
+
     let Some(file) = file else {
         let schema: Schema =
             cluster::get(&hosts, &with_parameters("/v1/search/schema", [("name", name)])).await?;
@@ -53,6 +67,12 @@ fn read(path: &Path) -> anyhow::Result<String> {
     String::from_utf8(xml).map_err(|_| {
         failure_of(Kind::Usage, format!("{shown} is neither UTF-8 nor UTF-16"), "save it as UTF-8")
     })
+}
+
+impl Report for SchemaNames {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.schemas.iter().try_for_each(|name| writeln!(out, "{name}"))
+    }
 }
 
 impl Report for Schema {

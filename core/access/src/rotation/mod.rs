@@ -248,7 +248,7 @@ impl Access {
             Some(held) if held == *from || held == after => Ok(Some(after.encode())),
             _ => Err(RotationError::Conflict),
         };
-        self.0.properties.change(AUTHORITY, swap).await?;
+        self.0.properties.with_reserve().change(AUTHORITY, swap).await?;
         Ok(after)
     }
 }

@@ -34,7 +34,7 @@ pub struct TypeChange {
     pub props: Map<String, Value>,
 }
 
-/// The body of `POST /v1/bucket-types/activate`.
+/// The body of `POST /v1/bucket-types/activate` and `/v1/bucket-types/delete`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TypeName {
     /// The type's name.

@@ -124,6 +124,14 @@ pub struct Schema {
     pub xml: String,
 }
 
+/// The stored schemas, without the built-in ones: `GET /v1/search/schemas`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SchemaNames {
+    /// Their names, sorted.
+    pub schemas: Vec<String>,
+}
+
 /// One page of results: `GET /v1/search/query`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]

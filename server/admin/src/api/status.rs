@@ -353,6 +353,15 @@ impl Status {
         std::iter::once(&self.node).chain(&self.others)
     }
 
+    /// Removes the names of keys, which only administrators may see.
+    pub fn hide_keys(&mut self) {
+        let nodes = std::iter::once(&mut self.node).chain(&mut self.others);
+        let values = nodes.filter_map(|node| node.vitals.as_mut()?.garbage_collection.longest.as_mut());
+        if values.filter_map(|value| value.name.take()).count() > 0 && !self.findings.is_empty() {
+            self.evaluate_rules();
+        }
+    }
+
     /// Evaluates the rules and replaces [`findings`](Self::findings).
     pub fn evaluate_rules(&mut self) {
         // Only the reports of all voters show that restarts block consensus.

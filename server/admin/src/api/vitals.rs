@@ -69,6 +69,33 @@ pub struct Vitals {
     pub lately: RecentEvents,
     /// The state of the data files. All 0 from older releases.
     pub data_files: DataFiles,
+    /// The used share of each of the cluster's fixed capacities. Empty from older releases.
+    pub capacities: BTreeMap<String, f64>,
+    /// What holds up garbage collection on the node.
+    pub garbage_collection: GarbageCollection,
+}
+
+/// The obstacles that a node's last pass of garbage collection has met.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct GarbageCollection {
+    /// The names of the nodes that it waits for.
+    pub blocked_by: Vec<String>,
+    /// Whether a current or recent link prevents the folding of counters.
+    pub is_linked: bool,
+    /// The value with the longest history, if that is unusually long.
+    pub longest: Option<LongValue>,
+}
+
+/// A value whose history waits to be pruned or folded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LongValue {
+    /// Its type, bucket and key, separated by slashes. Only administrators get it.
+    pub name: Option<String>,
+    /// The actors that could be pruned or folded.
+    pub actors: u64,
 }
 
 /// The format of a node's data files, and the state of their merges.

@@ -2,6 +2,7 @@
 //!
 //! `rondel doctor`, `rondel status` and the admin page all show these findings. `docs/operating/operations.md` lists every rule.
 
+mod ageing;
 mod clocks;
 mod cluster;
 mod credentials;
@@ -143,6 +144,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(exposure::finding(&speaking));
     found.extend(load::findings(status, &speaking));
     found.extend(status.cluster.large_groups.iter().map(placement::finding));
+    found.extend(ageing::findings(&speaking));
     found.extend(clocks::findings(&speaking));
     found.extend(credentials::findings(&speaking));
     found.extend(search::findings(&speaking));

@@ -176,6 +176,9 @@ async fn status<S: AdminService>(
     match service.status(of.as_deref() == Some("all")).await {
         Ok(mut status) => {
             certificate_status::hide_users(&mut status, &authorizer, &who);
+            if !authorizer.shows_keys(&who) {
+                status.hide_keys();
+            }
             Json(status).into_response()
         }
         Err(why) => {

@@ -127,6 +127,13 @@ impl Authorizer {
         })
     }
 
+    /// Whether a client may see the keys of all buckets.
+    pub(super) fn shows_keys(&self, who: &Principal) -> bool {
+        self.guard()
+            .and_then(Guard::access)
+            .is_none_or(|access| access.would_allow(who, &[Permission::Administer], On::Cluster))
+    }
+
     /// Admits a client that has the needed permission. If none is needed, admits any client that has logged in or may
     /// view the cluster.
     async fn admit(

@@ -19,7 +19,11 @@ use rondel_access::{
 };
 use rondel_kv::{Client, NameError, Props, PropsChange, PropsError};
 use rondel_mapreduce::check_new_hooks;
-use rondel_server::{Guard, Principal, delegation::with_hook_owner};
+use rondel_server::{
+    Guard, Principal,
+    cleanup::{DeleteTypeError, delete_type},
+    delegation::with_hook_owner,
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -30,6 +34,7 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Operate, "/v1/bucket-types/create", post(create))
         .route(Operate, "/v1/bucket-types/activate", post(activate))
         .route(Operate, "/v1/bucket-types/update", post(update))
+        .route(Operate, "/v1/bucket-types/delete", post(delete))
         .with_state(node)
         .layer(Extension(authorizer.clone()))
 }
@@ -48,6 +53,24 @@ impl From<PropsError> for ErrorResponse {
             PropsError::Active(_) | PropsError::Inactive(_) => {
                 (StatusCode::CONFLICT, "`rondel bucket-type list` shows which types are active")
             }
+        };
+        Self { status, message: error.to_string(), advice }
+    }
+}
+
+impl From<DeleteTypeError> for ErrorResponse {
+    fn from(error: DeleteTypeError) -> Self {
+        let (status, advice) = match error {
+            DeleteTypeError::Props(error) => return error.into(),
+            DeleteTypeError::NotEmpty(_) => {
+                (StatusCode::CONFLICT, "`rondel kv erase` deletes the keys of a bucket")
+            }
+            DeleteTypeError::HasFeed(_) => (StatusCode::CONFLICT, "delete the feed first"),
+            DeleteTypeError::Linked => (
+                StatusCode::CONFLICT,
+                "pause the link, delete the type in both clusters, and resume the link",
+            ),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, "`rondel doctor` shows what is wrong"),
         };
         Self { status, message: error.to_string(), advice }
     }
@@ -120,6 +143,15 @@ async fn update(
     let access = authorizer.guard().and_then(Guard::access);
     let change = with_hook_owner(&change, &who, On::Type(name.as_bytes()), client.buckets(), access);
     client.set_type_props(name.as_bytes(), &change).await?;
+    Ok(Json(json!({})))
+}
+
+async fn delete(
+    State(node): State<Arc<NodeAdmin>>,
+    wanted: Result<Json<TypeName>, JsonRejection>,
+) -> Answer<Value> {
+    let Json(TypeName { name }) = wanted?;
+    delete_type(&node.require_services()?.registry, name.as_bytes()).await?;
     Ok(Json(json!({})))
 }
 

@@ -82,6 +82,11 @@ impl IntoResponse for ErrorResponse {
 impl From<ChangeError> for ErrorResponse {
     fn from(error: ChangeError) -> Self {
         match error {
+            ChangeError::Refused(message) if Cause::of(&message) == Some(Cause::CatalogFull) => Self {
+                status: StatusCode::CONFLICT,
+                message,
+                advice: "reset buckets, or delete bucket types, users, access keys, quotas or search schemas",
+            },
             ChangeError::Refused(message) => Self {
                 status: StatusCode::CONFLICT,
                 message,

@@ -37,12 +37,19 @@ impl Gauges {
             KEY_FILE_FAILING,
             "1 while the file of S3 master keys can't be loaded, or lacks a key that the node uses"
         );
+        describe_gauge!(CAPACITY_USED, "The used share of each fixed capacity of the cluster");
+        describe_gauge!(COLLECTION_BLOCKED, "1 while garbage collection on this node waits for another node");
+        describe_gauge!(
+            LONGEST_HISTORY,
+            "The most actors that wait to be pruned or folded in one value, if over 64"
+        );
         describe_gauge!(BACKUP_AGE, "Time since the last complete backup has finished");
     }
 
     pub(super) fn publish(&self, node: &NodeAdmin, cluster: &Cluster, vitals: &Vitals) {
         self.publish_capabilities(node, cluster);
         publish_replicas(cluster);
+        publish_ageing(cluster);
 
         // The size is 0 until the first sample, and if the file system does not report it.
         if vitals.disk_bytes > 0 {
@@ -85,6 +92,16 @@ impl Gauges {
     }
 }
 
+fn publish_ageing(cluster: &Cluster) {
+    for (capacity, share) in super::ageing::capacities(cluster) {
+        gauge!(CAPACITY_USED, "capacity" => capacity).set(share);
+    }
+
+    let collection = cluster.collection_status();
+    gauge!(COLLECTION_BLOCKED).set(u8::from(!collection.blocked_by.is_empty()));
+    gauge!(LONGEST_HISTORY).set(collection.longest_history.map_or(0, |history| history.actors) as f64);
+}
+
 fn publish_replicas(cluster: &Cluster) {
     let health = cluster.replica_health();
     let Some(healthy_min) = health.partitions.keys().next() else { return };
@@ -102,6 +119,9 @@ const DEGRADED: &str = "rondel_degraded_partitions";
 const DISK_HUNG: &str = "rondel_disk_hung";
 const UNFILLED: &str = "rondel_unfilled_slots";
 const CAPABILITY: &str = "rondel_capability_state";
+const CAPACITY_USED: &str = "rondel_capacity_used_ratio";
+const COLLECTION_BLOCKED: &str = "rondel_collection_blocked";
+const LONGEST_HISTORY: &str = "rondel_longest_history_actors";
 const DISK_FREE: &str = "rondel_disk_free_bytes";
 const DISK_SIZE: &str = "rondel_disk_size_bytes";
 const QUOTA_USED: &str = "rondel_quota_used_ratio";

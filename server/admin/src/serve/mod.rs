@@ -4,6 +4,7 @@
 
 mod admin;
 mod admission;
+mod ageing;
 mod audit;
 pub(crate) mod authorization;
 mod availability;
@@ -40,6 +41,7 @@ mod page;
 mod quotas;
 mod registers;
 mod repair;
+mod retired_series;
 mod s3;
 mod s3_backlogs;
 mod s3_replication;

@@ -302,6 +302,8 @@ impl NodeAdmin {
         Vitals {
             quota_used_ratio: quota_use.into_values().fold(0.0, f64::max),
             backup_age_s: self.last_backup.age().map(|age| age.as_secs()),
+            capacities: self.cluster().map(super::ageing::capacities).unwrap_or_default(),
+            garbage_collection: self.cluster().map(super::ageing::garbage_collection).unwrap_or_default(),
             ..self.watch.vitals()
         }
     }
@@ -441,7 +443,7 @@ impl AdminService for NodeAdmin {
             self.publish();
         });
         self.metrics.run_upkeep();
-        with_exact_cpu(&self.metrics.render())
+        with_exact_cpu(&super::retired_series::omit(self, &self.metrics.render()))
     }
 }
 

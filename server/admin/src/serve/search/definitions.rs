@@ -2,7 +2,7 @@
 
 use super::{Context, SEE_STATUS, authorize, invalid, starting};
 use crate::{
-    api::search::{Attached, AttachmentChange, IndexChange, Schema, Source},
+    api::search::{Attached, AttachmentChange, IndexChange, Schema, SchemaNames, Source},
     serve::{
         admission::Admitted,
         cluster::{Answer, ErrorResponse},
@@ -31,7 +31,7 @@ const SCHEMA_DEFAULT: &str = "_auto";
 /// The value of the property `search_index` for a bucket that is not indexed.
 const NO_INDEX: &str = "_dont_index_";
 
-/// The query of `GET /v1/search/schema`.
+/// The query of `GET /v1/search/schema`, and the body of `POST /v1/search/schema/delete`.
 #[derive(Deserialize)]
 pub(super) struct SchemaName {
     name: String,
@@ -79,6 +79,25 @@ pub(super) async fn put_schema(
     let Json(Schema { name, xml }) = body?;
     authorize(&admitted, &[SearchAdmin], SCHEMA_TYPE, &name)?;
     context.search()?.definitions().put_schema(&name, xml.as_bytes()).await?;
+    Ok(Json(json!({})))
+}
+
+pub(super) async fn schemas(
+    State(context): State<Context>,
+    Extension(admitted): Admitted,
+) -> Answer<SchemaNames> {
+    admitted.authorize(&[SearchAdmin], On::Type(SCHEMA_TYPE))?;
+    Ok(Json(SchemaNames { schemas: context.search()?.definitions().schemas() }))
+}
+
+pub(super) async fn delete_schema(
+    State(context): State<Context>,
+    Extension(admitted): Admitted,
+    body: Result<Json<SchemaName>, JsonRejection>,
+) -> Answer<Value> {
+    let Json(SchemaName { name }) = body?;
+    authorize(&admitted, &[SearchAdmin], SCHEMA_TYPE, &name)?;
+    context.search()?.definitions().delete_schema(&name).await?;
     Ok(Json(json!({})))
 }
 

@@ -44,6 +44,8 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route_for_data("/v1/search/attach", post(definitions::attach))
         .route_for_data("/v1/search/detach", post(definitions::detach))
         .route_for_data("/v1/search/schema", get(definitions::schema).post(definitions::put_schema))
+        .route_for_data("/v1/search/schemas", get(definitions::schemas))
+        .route_for_data("/v1/search/schema/delete", post(definitions::delete_schema))
         .with_state(Context { authorizer: authorizer.clone(), node })
 }
 

@@ -50,11 +50,14 @@ pub(super) async fn revoke(State(node): State<Node>, wanted: JsonBody<RevokeCert
             let advice = "name the file with the user's certificate";
             let der = BASE64_STANDARD.decode(base64).map_err(|error| bad(error, advice))?;
             let info = CertificateInfo::parse(&der).map_err(|error| bad(error, advice))?;
-            let subject = info.common_name.unwrap_or_default();
+            let subject = info.common_name.clone().unwrap_or_default();
             if subject != user {
                 return Err(bad(format!("the certificate is for `{subject}`, not for `{user}`"), advice));
             }
-            access.revoke_certificate(&user, &Fingerprint::of(&info.signed_bytes), info.not_after_s).await?;
+            let issuer = rondel_server::tls::claimed_issuer(&info, access.authorities().as_ref());
+            access
+                .revoke_certificate_of(issuer, &user, &Fingerprint::of(&info.signed_bytes), info.not_after_s)
+                .await?;
         }
         (None, true) if access.authority().is_none() => {
             let advice = "revoke a certificate of another CA with --file, or in tls.client_crl";

@@ -1,0 +1,138 @@
+//! The deletion of empty bucket types. A type is closed first, and removed once no write can be in flight.
+
+use super::is_responsible;
+use crate::{feeds::BucketFeed, services::ServiceRegistry};
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use rondel_access::{Access, AccessError};
+use rondel_buckets::{DEFAULT_TYPE, SERVICE, escaped};
+use rondel_core::{consensus::PropertySet, node::MemberState};
+use rondel_kv::{ListError, ListOptions, PropsError};
+use std::time::{Duration, Instant};
+
+/// The time in which a member that is up learns of the closing, at the latest by gossip.
+const SPREAD_MAX: Duration = Duration::from_secs(10);
+
+/// Why a bucket type is not deleted.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DeleteTypeError {
+    /// This bucket of the type has keys.
+    #[error("the bucket type is not empty: its bucket `{}` has keys", String::from_utf8_lossy(.0).escape_debug())]
+    NotEmpty(Bytes),
+    /// This feed covers a bucket of the type.
+    #[error("the feed `{0}` covers a bucket of the type")]
+    HasFeed(String),
+    /// A link would create the type again.
+    #[error("a linked cluster has the bucket type, and the link would create it again")]
+    Linked,
+    /// A member that is cut off may still accept writes.
+    #[error("a bucket type is deleted only while all members are up")]
+    MemberDown,
+    /// The type's buckets can't be listed.
+    #[error("cannot tell whether the bucket type is empty: {0}")]
+    List(#[from] ListError),
+    /// The type is unknown, or the change has failed.
+    #[error(transparent)]
+    Props(#[from] PropsError),
+    /// The type's grants or quotas can't be removed.
+    #[error(transparent)]
+    Access(#[from] AccessError),
+}
+
+/// Begins to delete an empty bucket type, with its buckets' properties, its grants and its quotas.
+///
+/// The type is gone about ten seconds after the longest request deadline. It is activated again if a write was in flight.
+///
+/// # Errors
+/// [`DeleteTypeError`]; the type stays as it is.
+pub async fn delete_type(registry: &ServiceRegistry, kind: &[u8]) -> Result<(), DeleteTypeError> {
+    let buckets = registry.kv().buckets();
+    if kind != DEFAULT_TYPE && buckets.type_props(kind).is_ok() {
+        check_members(registry)?;
+        check_unused(registry, kind).await?;
+    }
+
+    let set_name = format!("{SERVICE}/type/{}", escaped(kind));
+    if kind != DEFAULT_TYPE
+        && registry.cluster().sets_of_linked_clusters().await.is_ok_and(|names| names.contains(&set_name))
+    {
+        return Err(DeleteTypeError::Linked);
+    }
+    Ok(buckets.close_type(kind).await?)
+}
+
+/// The closed types, each with the time since which all members have been up.
+#[derive(Default)]
+pub(super) struct TypeDeletions(Vec<(PropertySet, Instant)>);
+
+impl TypeDeletions {
+    pub(super) async fn advance(
+        &mut self,
+        registry: &ServiceRegistry,
+        access: &Access,
+    ) -> Result<(), DeleteTypeError> {
+        let cluster = registry.cluster();
+        let closed = registry.kv().buckets().closed_types();
+        let earlier = std::mem::take(&mut self.0);
+        if closed.is_empty() || !is_responsible(cluster) {
+            return Ok(());
+        }
+        check_members(registry)?;
+
+        let now = cluster.env().now();
+        let since = |set: &PropertySet| {
+            earlier.iter().find(|(known, _)| known == set).map_or(now, |(_, since)| *since)
+        };
+        self.0 = closed.iter().map(|(_, set)| (set.clone(), since(set))).collect();
+
+        for (kind, set) in
+            closed.iter().filter(|(_, set)| now - since(set) >= cluster.deadline_max() + SPREAD_MAX)
+        {
+            finish(registry, access, kind, set).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn finish(
+    registry: &ServiceRegistry,
+    access: &Access,
+    kind: &[u8],
+    closed: &PropertySet,
+) -> Result<(), DeleteTypeError> {
+    let buckets = registry.kv().buckets();
+    match check_unused(registry, kind).await {
+        Err(error @ (DeleteTypeError::NotEmpty(_) | DeleteTypeError::HasFeed(_))) => {
+            tracing::warn!(bucket_type = %kind.escape_ascii(), %error, "a bucket type is not deleted, and is active again");
+            return Ok(buckets.activate_type(kind).await?);
+        }
+        checked => checked?,
+    }
+
+    // The grants go first, so that no crash can leave them to the next type of this name.
+    access.forget_bucket_type(kind).await?;
+    Ok(buckets.remove_closed_type(kind, closed).await.map_err(PropsError::from)?)
+}
+
+fn check_members(registry: &ServiceRegistry) -> Result<(), DeleteTypeError> {
+    let is_any_down =
+        registry.cluster().status().members.iter().any(|member| member.state == MemberState::Down);
+    if is_any_down { Err(DeleteTypeError::MemberDown) } else { Ok(()) }
+}
+
+async fn check_unused(registry: &ServiceRegistry, kind: &[u8]) -> Result<(), DeleteTypeError> {
+    if let Some(found) =
+        BucketFeed::list(registry.cluster()).iter().find(|feed| feed.spec.bucket.kind() == kind)
+    {
+        return Err(DeleteTypeError::HasFeed(found.feed.name().to_owned()));
+    }
+
+    let mut listing = registry.list_buckets(kind, ListOptions::default());
+    while let Some(mut names) = listing.try_next().await? {
+        if let Some(name) = names.pop() {
+            return Err(DeleteTypeError::NotEmpty(name));
+        }
+    }
+    Ok(())
+}
