@@ -46,6 +46,8 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("crashes-real", tests(&["--test=killed", "--", "--ignored", "what_a_process_killed"])?)
             .expecting(TestCount::Exactly(1)),
         Step::new("schema-upgrades", schema_upgrades).expecting(TestCount::AtLeastOne),
+        Step::new("ageing", tests(&["--test=scenarios", "--", "--ignored", "--nocapture", "age::years::"])?)
+            .expecting(TestCount::Exactly(1)),
         Step::new("minimum-rust", check_with_minimum_rust()?),
         Step::new("mutants", own_command("mutants")?),
     ];

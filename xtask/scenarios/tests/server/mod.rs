@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test, what must be there must be there")]
 
+mod age;
 mod backup;
 mod batch;
 mod consistent;

@@ -124,6 +124,7 @@ impl Driver {
             self.perform_with_consumers(*episode, &mut mirrors).await.map_err(context("in"))?;
             self.checkpoint().await.map_err(context("after"))?;
 
+            self.check_idle_counters().await.map_err(context("after"))?;
             let is_new_cluster = !Arc::ptr_eq(&earlier_site, &self.site);
             for mirror in &mut mirrors {
                 mirror.check(&self.site, *episode, is_new_cluster).await.map_err(context("after"))?;
@@ -144,7 +145,8 @@ impl Driver {
                 .await
                 .map_err(|violation| format!("in the failover, {violation}"))?;
         }
-        Box::pin(self.check_wrong_clocks()).await
+        Box::pin(self.check_wrong_clocks()).await?;
+        Box::pin(self.check_folding()).await
     }
 
     async fn perform_with_consumers(&mut self, episode: Episode, mirrors: &mut [Mirror]) -> CheckResult {
@@ -165,6 +167,7 @@ impl Driver {
         for workload in &self.run.workloads {
             workload.create(&node).await?;
         }
+        self.create_old_counters("idle").await?;
         self.site.with_bank(Bank::reset).await?;
         self.site.with_archive(Archive::create).await?;
         self.use_healthy_cluster().await?;

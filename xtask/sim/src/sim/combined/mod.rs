@@ -14,6 +14,7 @@ mod availability;
 mod backup;
 mod bank;
 mod client;
+mod counters;
 mod driver;
 mod episodes;
 mod failover;

@@ -54,6 +54,7 @@ impl Node {
             registry = registry.with_s3(s3.clone());
         }
         cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
+        rondel_server::cleanup::start(&registry, rondel_access::Access::new(&cluster, false));
         let backups = Backups::from_registry(&registry);
         Self { number, cluster, kv, dt, s3, search, backups }
     }

@@ -72,6 +72,7 @@ pub(super) struct Overrides {
     /// Added to the ports of both listeners.
     pub(super) port_offset: u16,
     pub(super) refill_bytes_per_s: Option<u64>,
+    pub(super) has_short_grace: bool,
 }
 
 /// A cluster and its expected contents.
@@ -160,6 +161,10 @@ impl Run {
         config.bulk_listen = (ip(node), bulk_port).into();
         config.advertise = Some(config.listen);
         config.bulk_advertise = Some(config.bulk_listen);
+        if overrides.has_short_grace {
+            config.reap_after = super::counters::SHORT_GRACE;
+            config.deadline_max = DEADLINE_MAX;
+        }
         if let Some(limit) = overrides.refill_bytes_per_s {
             config.store.refill_bytes_per_s = limit;
         }
