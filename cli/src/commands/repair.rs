@@ -92,11 +92,38 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                         cluster::change(&aside.hosts, "/v1/repair/set-aside", &fate).await?
                     }
                 };
+                let mut remaining = 0;
+                if aside.restore {
+                    remaining = cluster::get::<SetAside>(&aside.hosts, "/v1/repair/set-aside")
+                        .await?
+                        .members
+                        .values()
+                        .sum();
+                }
+
+                // The report on no restored item would say that the quarantine is empty.
+                if remaining > 0 && items.members.values().all(|restored| *restored == 0) {
+                    return Err(failure_of(
+                        Kind::Conflict,
+                        unrestorable(remaining),
+                        "remove them with --discard",
+                    ));
+                }
                 output.report_outcome(&items)?;
-                check_all_answered(&items)
+                check_all_answered(&items)?;
+                if remaining > 0 {
+                    output.warn(unrestorable(remaining));
+                }
+                Ok(())
             }
         }
     })
+}
+
+fn unrestorable(count: u64) -> String {
+    format!(
+        "items that stay in quarantine, because they are unreadable or their counters were folded since: {count}"
+    )
 }
 
 async fn salvage(options: &Salvage, output: Output) -> anyhow::Result<()> {

@@ -62,7 +62,7 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         found.push(Finding::new(
             (Warning, "items-set-aside"),
             format!("quarantined items: {items}"),
-            "Their owners lack them: either they were deleted, or they were never replicated, or their loss was accepted.",
+            "Their owners lack them: they were deleted or never replicated, their loss was accepted, or their counters were folded.",
             "`rondel repair set-aside` shows where they are; add `--restore` or `--discard`",
         ));
     }
