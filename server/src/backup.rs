@@ -452,7 +452,10 @@ impl Backups {
                 service: service.to_owned(),
                 name: name.to_owned(),
                 n_val: set.n_val,
-                properties: String::from_utf8_lossy(&set.properties).into_owned(),
+                properties: {
+                    let reopened = rondel_buckets::reopened_type(name, set).filter(|_| service == SERVICE);
+                    String::from_utf8_lossy(&reopened.as_ref().unwrap_or(set).properties).into_owned()
+                },
             };
             sets.extend(
                 properties.current().iter().filter(|(name, _)| is_backed_up(service, name)).map(told),

@@ -312,7 +312,13 @@ impl Carries for CarriesBuckets {
         // Other services may place every row by key.
         let is_misplaced =
             [KvVnode::NAME, DtVnode::NAME].contains(&service) && self.client.buckets().is_misplaced(key);
-        if is_reserved || is_misplaced || props.as_ref().is_some_and(|props| props.is_consistent()) {
+        let is_closed =
+            props.is_none() && parts(key).is_some_and(|[kind, ..]| self.client.buckets().is_closed(kind));
+        if is_reserved
+            || is_closed
+            || is_misplaced
+            || props.as_ref().is_some_and(|props| props.is_consistent())
+        {
             return Travels::NOT;
         }
         let repl = props.map(|props| props.repl).unwrap_or_default();

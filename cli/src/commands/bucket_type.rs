@@ -34,7 +34,7 @@ pub(crate) enum Command {
     Activate(ByName),
     /// Change properties of an active bucket type
     Update(Properties),
-    /// Delete a bucket type that has no keys, with its grants and quotas; this takes about 70 seconds
+    /// Delete a bucket type that has no keys, with its grants and quotas
     Delete(DeleteOptions),
     /// List the bucket types
     #[command(visible_alias = "ls")]
@@ -68,9 +68,9 @@ pub(crate) struct Properties {
 pub(crate) struct DeleteOptions {
     #[command(flatten)]
     target: ByName,
-    /// Return as soon as the type refuses requests
+    /// Wait until the type is gone, which takes a day after the deletion of its last key
     #[arg(long)]
-    no_wait: bool,
+    wait: bool,
 }
 
 /// The result of changing a bucket type.
@@ -137,8 +137,15 @@ async fn delete(options: DeleteOptions, output: Output) -> anyhow::Result<()> {
     let ByName { name, hosts } = options.target;
     send(&hosts, "delete", &TypeName { name: name.clone() }).await?;
 
-    let mut has_explained = false;
-    while let Some(kind) = all(&hosts).await?.bucket_types.into_iter().find(|kind| kind.name == name) {
+    let remaining =
+        async || anyhow::Ok(all(&hosts).await?.bucket_types.into_iter().find(|kind| kind.name == name));
+    if remaining().await?.is_some() {
+        output.note(
+            "the type refuses requests now, and goes once its tombstones are collected, which can take a day",
+        );
+    }
+
+    while let Some(kind) = remaining().await? {
         if kind.active {
             return Err(failure_of(
                 Kind::Conflict,
@@ -146,13 +153,10 @@ async fn delete(options: DeleteOptions, output: Output) -> anyhow::Result<()> {
                 "stop its clients, erase its keys, and delete it again",
             ));
         }
-        if options.no_wait {
+        if !options.wait {
             return Ok(output.report(&Confirmation { name, done: "is being deleted" })?);
         }
-        if !std::mem::replace(&mut has_explained, true) {
-            output
-                .note("waiting until no write can be in flight: about 70 seconds, while all members are up");
-        }
+
         rt::sleep(Duration::from_secs(1)).await;
     }
     Ok(output.report(&Confirmation { name, done: "deleted" })?)

@@ -18,7 +18,14 @@ impl Report for BucketTypes {
             };
             table.row([
                 visible(kind.name.as_bytes()),
-                if kind.active { "active" } else { "created" }.to_owned(),
+                if kind.active {
+                    "active"
+                } else if kind.deleting {
+                    "deleting"
+                } else {
+                    "created"
+                }
+                .to_owned(),
                 kind.props.get("n_val").map(Value::to_string).unwrap_or_default(),
                 siblings.to_owned(),
                 kind.props.get("datatype").and_then(Value::as_str).unwrap_or("values").to_owned(),
@@ -33,6 +40,10 @@ impl Report for BucketType {
         let name = visible(self.name.as_bytes());
         match self.active {
             true => writeln!(out, "{name} is active")?,
+            false if self.deleting => writeln!(
+                out,
+                "{name} is being deleted, and goes once all members are up and its tombstones are collected"
+            )?,
             false => writeln!(out, "{name} has been created and may be activated")?,
         }
         writeln!(out)?;

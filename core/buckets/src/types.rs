@@ -15,7 +15,7 @@ pub use consistent::is_consistent;
 pub use copies::{ShortOfCopies, SurplusCopies};
 pub use hook_owners::{HookOwner, StoredHooks, without_hook_owners};
 pub use placement::{Located, placement_of_set};
-pub use removal::{ResetMarker, marks_removal};
+pub use removal::{ResetMarker, marks_removal, reopened_type};
 
 use crate::{
     bucket::{Bucket, DEFAULT_TYPE, check_type},

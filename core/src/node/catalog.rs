@@ -31,10 +31,15 @@ impl Cluster {
         }
     }
 
-    /// Returns the encoded size of the whole cluster state.
+    /// Returns the encoded size of the cluster state, without its bounded list of recent change ids.
     #[cfg(feature = "testing")]
     pub async fn state_bytes(&self) -> u64 {
-        rondel_proto::Wire::encode(&*self.0.consensus.driver.state().await).len() as u64
+        let state = self.0.consensus.driver.state().await;
+        rondel_proto::Wire::encode(&DecidedState {
+            recent_changes: Vec::new(),
+            ..DecidedState::clone(&state)
+        })
+        .len() as u64
     }
 
     /// Atomically removes sets of any service, as [`Properties::current`](super::Properties::current) has returned them.

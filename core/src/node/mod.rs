@@ -63,6 +63,7 @@ pub use registers::RegisterStatus;
 pub use reports::{
     collection::CollectionStatus,
     explanation::{Bottleneck, Explanation, ReplicaTimes},
+    garbage::GarbageSearchError,
     hot_keys::{HotKey, HotSpots},
     network::NetworkStatus,
     repairs::{MemberRepair, PartitionRepair, Repairs},

@@ -1,22 +1,32 @@
-//! The deletion of empty bucket types. A type is closed first, and removed once no write can be in flight.
+//! The deletion of empty bucket types. A type is closed first, and removed once no write can be in flight and its
+//! tombstones are collected.
 
 use super::is_responsible;
 use crate::{feeds::BucketFeed, services::ServiceRegistry};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use rondel_access::{Access, AccessError};
-use rondel_buckets::{DEFAULT_TYPE, SERVICE, escaped};
-use rondel_core::{consensus::PropertySet, node::MemberState};
+use rondel_buckets::{DEFAULT_TYPE, SERVICE, escaped, type_prefix};
+use rondel_core::{
+    consensus::PropertySet,
+    node::{GarbageSearchError, MemberState},
+};
 use rondel_kv::{ListError, ListOptions, PropsError};
 use std::time::{Duration, Instant};
 
 /// The time in which a member that is up learns of the closing, at the latest by gossip.
 const SPREAD_MAX: Duration = Duration::from_secs(10);
 
+/// How often a closed type is searched for tombstones in each grace period.
+const SEARCHES: u32 = 48;
+
 /// Why a bucket type is not deleted.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeleteTypeError {
+    /// It is the default type.
+    #[error("the default bucket type can't be deleted")]
+    Default,
     /// This bucket of the type has keys.
     #[error("the bucket type is not empty: its bucket `{}` has keys", String::from_utf8_lossy(.0).escape_debug())]
     NotEmpty(Bytes),
@@ -32,6 +42,9 @@ pub enum DeleteTypeError {
     /// The type's buckets can't be listed.
     #[error("cannot tell whether the bucket type is empty: {0}")]
     List(#[from] ListError),
+    /// The type's tombstones can't be searched for.
+    #[error(transparent)]
+    Garbage(#[from] GarbageSearchError),
     /// The type is unknown, or the change has failed.
     #[error(transparent)]
     Props(#[from] PropsError),
@@ -42,27 +55,29 @@ pub enum DeleteTypeError {
 
 /// Begins to delete an empty bucket type, with its buckets' properties, its grants and its quotas.
 ///
-/// The type is gone about ten seconds after the longest request deadline. It is activated again if a write was in flight.
+/// It is activated again if a write was in flight. Otherwise it is gone soon after the longest request deadline, or after
+/// the collection of its last tombstone.
 ///
 /// # Errors
 /// [`DeleteTypeError`]; the type stays as it is.
 pub async fn delete_type(registry: &ServiceRegistry, kind: &[u8]) -> Result<(), DeleteTypeError> {
     let buckets = registry.kv().buckets();
-    if kind != DEFAULT_TYPE && buckets.type_props(kind).is_ok() {
+    if kind == DEFAULT_TYPE {
+        return Err(DeleteTypeError::Default);
+    }
+    if buckets.type_props(kind).is_ok() {
         check_members(registry)?;
         check_unused(registry, kind).await?;
     }
 
     let set_name = format!("{SERVICE}/type/{}", escaped(kind));
-    if kind != DEFAULT_TYPE
-        && registry.cluster().sets_of_linked_clusters().await.is_ok_and(|names| names.contains(&set_name))
-    {
+    if registry.cluster().sets_of_linked_clusters().await.is_ok_and(|names| names.contains(&set_name)) {
         return Err(DeleteTypeError::Linked);
     }
     Ok(buckets.close_type(kind).await?)
 }
 
-/// The closed types, each with the time since which all members have been up.
+/// The closed types, each with the time of its next check. All members must stay up until the first one.
 #[derive(Default)]
 pub(super) struct TypeDeletions(Vec<(PropertySet, Instant)>);
 
@@ -81,15 +96,17 @@ impl TypeDeletions {
         check_members(registry)?;
 
         let now = cluster.env().now();
-        let since = |set: &PropertySet| {
-            earlier.iter().find(|(known, _)| known == set).map_or(now, |(_, since)| *since)
+        let first_check = now + cluster.deadline_max() + SPREAD_MAX;
+        let check_at = |set: &PropertySet| {
+            earlier.iter().find(|(known, _)| known == set).map_or(first_check, |(_, at)| *at)
         };
-        self.0 = closed.iter().map(|(_, set)| (set.clone(), since(set))).collect();
+        self.0 = closed.iter().map(|(_, set)| (set.clone(), check_at(set))).collect();
 
-        for (kind, set) in
-            closed.iter().filter(|(_, set)| now - since(set) >= cluster.deadline_max() + SPREAD_MAX)
-        {
-            finish(registry, access, kind, set).await?;
+        for ((kind, set), (_, check_at)) in closed.iter().zip(&mut self.0) {
+            if now >= *check_at {
+                finish(registry, access, kind, set).await?;
+                *check_at = now + cluster.reap_after() / SEARCHES;
+            }
         }
         Ok(())
     }
@@ -108,6 +125,12 @@ async fn finish(
             return Ok(buckets.activate_type(kind).await?);
         }
         checked => checked?,
+    }
+
+    // A link, a backup or a later type of this name would misread tombstones that have outlived their type.
+    let services: Vec<_> = registry.all().map(|service| service.name()).collect();
+    if registry.cluster().has_garbage(&services, &buckets.place(&type_prefix(kind))).await? {
+        return Ok(());
     }
 
     // The grants go first, so that no crash can leave them to the next type of this name.

@@ -81,7 +81,7 @@ pub(super) async fn find(
         return Ok(None);
     }
 
-    // The scan yields no tombstones of a deleted bucket type, so the base's objects would return in a restore.
+    // The chain may have rows of a deleted bucket type, which a restore would refuse.
     let has_all_types = |earlier: Settings| bucket_types(&earlier).is_subset(&bucket_types(settings));
     if !directory.settings(&chain[0]).is_ok_and(has_all_types) {
         return Ok(None);
@@ -95,15 +95,8 @@ pub(super) async fn find(
     Ok(since_ms.map(|since_ms| Base { name, since_ms, away, s3, values }))
 }
 
-/// Returns the name of each bucket type, with the properties that decide where its rows are.
-fn bucket_types(settings: &Settings) -> BTreeSet<(&str, String)> {
-    let types = settings.sets.iter().filter(|set| set.name.starts_with("type/"));
-    types
-        .map(|set| {
-            let json: serde_json::Value = serde_json::from_str(&set.properties).unwrap_or_default();
-            (&*set.name, format!("{} {}", json["placed"]["placement"], json["props"]["datatype"]))
-        })
-        .collect()
+fn bucket_types(settings: &Settings) -> BTreeSet<&str> {
+    settings.sets.iter().map(|set| &*set.name).filter(|name| name.starts_with("type/")).collect()
 }
 
 /// Returns the start time of the newest backup that saw every node that is reachable now. A node that has returned since

@@ -31,6 +31,16 @@ pub fn marks_removal(name: &str, set: &PropertySet) -> bool {
         || matches!(Name::read(name), Some(Name::Bucket(_))) && committed.is_reset()
 }
 
+/// Returns the set of a type that is being deleted as that of an active type. Its rows can be restored only into one.
+#[doc(hidden)]
+#[must_use]
+pub fn reopened_type(name: &str, set: &PropertySet) -> Option<PropertySet> {
+    let committed = matches!(Name::read(name)?, Name::Type(_)).then(|| CommittedProps::read(set))?;
+    committed
+        .removed_ms
+        .map(|_| CommittedProps { active: true, removed_ms: None, ..committed }.write(set.n_val))
+}
+
 impl CommittedProps {
     fn is_reset(&self) -> bool {
         self.change == PropsChange::default()
@@ -121,6 +131,12 @@ impl Buckets {
         self.properties.with_reserve().change(&type_name(kind), to).await
     }
 
+    /// Whether the deletion of a type has begun.
+    #[must_use]
+    pub fn is_closed(&self, kind: &[u8]) -> bool {
+        self.known_types().types.get(kind).is_some_and(|kind| kind.is_closed)
+    }
+
     /// Returns the types whose deletion has begun, each with its property set.
     #[must_use]
     pub fn closed_types(&self) -> Vec<(Bytes, PropertySet)> {
@@ -148,6 +164,5 @@ impl Buckets {
 }
 
 pub(super) fn being_deleted(kind: &[u8]) -> PropsError {
-    ChangeError::Refused(format!("the bucket type `{}` is being deleted: wait until it is gone", lossy(kind)))
-        .into()
+    ChangeError::Refused(format!("the bucket type `{}` is being deleted", lossy(kind))).into()
 }

@@ -36,6 +36,7 @@ use crate::{
         registers::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing},
         reports::{
             explanation::AskWaits,
+            garbage::AskGarbage,
             hot_keys::AskTraffic,
             late_writes::AskBelated,
             repairs::AskRepair,
@@ -146,6 +147,9 @@ fn reports(table: &mut ControlTable) {
         "aside-serve",
         |node, _, body| async move { node.on_aside(owned(body)?).await },
     );
+    table.spawned::<AskGarbage, _>("garbage-serve", |node, _, body| async move {
+        Ok(node.find_garbage(&owned(body)?).await?.encode())
+    });
     table.inline::<AskTime>(|node, _, _| Ok(node.time.report().encode()));
     table.inline::<AskPast>(|node, _, _| Ok(node.past().encode()));
     table.spawned::<AskStaleness, _>("staleness-serve", |node, _, body| async move {

@@ -2,6 +2,7 @@
 
 pub(super) mod collection;
 pub(super) mod explanation;
+pub(super) mod garbage;
 pub(super) mod hot_keys;
 pub(super) mod late_writes;
 pub(super) mod network;

@@ -20,6 +20,9 @@ pub struct BucketType {
     pub name: String,
     /// Whether the type has been activated.
     pub active: bool,
+    /// Whether the type's deletion has begun. It is not active then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deleting: bool,
     /// The properties of the type's buckets.
     pub props: Map<String, Value>,
 }

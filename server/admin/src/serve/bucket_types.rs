@@ -65,6 +65,7 @@ impl From<DeleteTypeError> for ErrorResponse {
             DeleteTypeError::NotEmpty(_) => {
                 (StatusCode::CONFLICT, "`rondel kv erase` deletes the keys of a bucket")
             }
+            DeleteTypeError::Default => (StatusCode::BAD_REQUEST, "name another type"),
             DeleteTypeError::HasFeed(_) => (StatusCode::CONFLICT, "delete the feed first"),
             DeleteTypeError::Linked => (
                 StatusCode::CONFLICT,
@@ -85,12 +86,14 @@ pub(super) fn client(node: &NodeAdmin) -> Result<&Client, ErrorResponse> {
 }
 
 async fn types(State(node): State<Arc<NodeAdmin>>) -> Answer<BucketTypes> {
+    let client = client(&node)?;
     let told = |kind: rondel_kv::BucketType| BucketType {
         name: String::from_utf8_lossy(&kind.name).into_owned(),
         active: kind.active,
+        deleting: client.buckets().is_closed(&kind.name),
         props: kind.props.to_json(),
     };
-    Ok(Json(BucketTypes { bucket_types: client(&node)?.types().into_iter().map(told).collect() }))
+    Ok(Json(BucketTypes { bucket_types: client.types().into_iter().map(told).collect() }))
 }
 
 async fn create(
@@ -100,6 +103,7 @@ async fn create(
     wanted: Result<Json<TypeChange>, JsonRejection>,
 ) -> Answer<Value> {
     let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
+    refuse_closed(client, &name)?;
     if name.as_bytes() == S3_TYPE && node.s3().is_some() {
         return Err(ErrorResponse {
             status: StatusCode::BAD_REQUEST,
@@ -134,6 +138,7 @@ async fn update(
     wanted: Result<Json<TypeChange>, JsonRejection>,
 ) -> Answer<Value> {
     let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
+    refuse_closed(client, &name)?;
     let change = meant(props)?;
     authorizer.may_set_hooks(&who, &name, &change)?;
     authorizer.may_attach(node.require_services()?, &who, &name, &change)?;
@@ -153,6 +158,17 @@ async fn delete(
     let Json(TypeName { name }) = wanted?;
     delete_type(&node.require_services()?.registry, name.as_bytes()).await?;
     Ok(Json(json!({})))
+}
+
+fn refuse_closed(client: &Client, name: &str) -> Result<(), ErrorResponse> {
+    if !client.buckets().is_closed(name.as_bytes()) {
+        return Ok(());
+    }
+    Err(ErrorResponse {
+        status: StatusCode::CONFLICT,
+        message: format!("the bucket type `{name}` is being deleted"),
+        advice: "choose another name, wait until its tombstones are collected, or keep it with `rondel bucket-type activate`",
+    })
 }
 
 fn meant(props: serde_json::Map<String, Value>) -> Result<PropsChange, PropsError> {

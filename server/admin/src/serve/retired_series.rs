@@ -12,15 +12,15 @@ pub(super) fn omit(node: &NodeAdmin, text: &str) -> String {
     let members: BTreeSet<String> = members.into_iter().map(|member| member.name).collect();
 
     let is_retired = |line: &str| {
-        only_label(line, "rondel_search_", "index").is_some_and(|name| !indexes.contains(name))
-            || only_label(line, "rondel_hints_kept", "member").is_some_and(|name| !members.contains(name))
+        only_label(line, "index").is_some_and(|name| !indexes.contains(name))
+            || only_label(line, "member").is_some_and(|name| !members.contains(name))
     };
     text.split_inclusive('\n').filter(|line| !is_retired(line)).collect()
 }
 
 /// Returns the value of a sample's only label, unless it has escapes.
-fn only_label<'a>(line: &'a str, metric_prefix: &str, label: &str) -> Option<&'a str> {
-    let (_, labels) = line.strip_prefix(metric_prefix)?.split_once('{')?;
+fn only_label<'a>(line: &'a str, label: &str) -> Option<&'a str> {
+    let (_, labels) = line.split_once('{')?;
     let (value, _) = labels.strip_prefix(label)?.strip_prefix("=\"")?.split_once("\"}")?;
     (!value.contains(['\\', '"'])).then_some(value)
 }

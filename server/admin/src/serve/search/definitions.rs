@@ -97,7 +97,11 @@ pub(super) async fn delete_schema(
 ) -> Answer<Value> {
     let Json(SchemaName { name }) = body?;
     authorize(&admitted, &[SearchAdmin], SCHEMA_TYPE, &name)?;
-    context.search()?.definitions().delete_schema(&name).await?;
+    let deleted = context.search()?.definitions().delete_schema(&name).await.map_err(ErrorResponse::from);
+    let advice = "`rondel search schema` lists the stored schemas, and `rondel search status` their indexes";
+    deleted.map_err(|error| {
+        if error.status.is_client_error() { ErrorResponse { advice, ..error } } else { error }
+    })?;
     Ok(Json(json!({})))
 }
 
