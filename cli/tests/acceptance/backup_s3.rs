@@ -288,3 +288,23 @@ fn an_encrypted_backup_restores_locks_and_encryption_and_never_weakens_a_lock() 
     backup(&vault, "restore", &vault, &[key[0], key[1], "--replace"]).ok();
     assert_eq!(restored.get("memo", "").header("x-amz-object-lock-legal-hold"), "ON");
 }
+
+#[test]
+fn verifying_a_chain_takes_a_few_requests_per_backup() {
+    const BACKUPS: u64 = 12;
+    let source = Dev::start(1);
+    let vault = Dev::with_s3(1, &[]);
+    Client::new(&vault, "vault").put("", "", b"");
+    for _ in 0..BACKUPS {
+        backup(&vault, "create", &source, &[]).ok();
+    }
+
+    let requests = || -> u64 {
+        let metrics = Http::connect(&vault.address("node1", "admin")).get("/metrics").text();
+        let samples = metrics.lines().filter(|line| line.starts_with("rondel_s3_requests_total"));
+        samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    };
+    let before = requests();
+    Running::spawn(&mut command(&vault, "verify")).ended().ok();
+    assert!((BACKUPS..5 * BACKUPS).contains(&(requests() - before)));
+}

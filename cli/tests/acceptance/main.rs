@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
 mod admission;
+mod ageing;
 mod alerts;
 mod audit_log;
 mod backup;

@@ -1,4 +1,4 @@
-//! Ownership handoff reads few values, and still never takes a value pointer for an intact replica.
+//! Handoff and totals read few values, and handoff still never takes a value pointer for an intact replica.
 
 use crate::kv::harness::{Nodes, bucket, with_config};
 use rondel_core::{
@@ -77,5 +77,33 @@ fn a_join_leaves_three_intact_replicas_although_owners_and_strays_had_corrupt_va
         assert!(moved.len() > OBJECTS / 2);
         assert_eq!(replicas.len(), 3 * moved.len());
         assert!(replicas.iter().all(|row| matches!(row.kind, RowKind::Item { owned: true, row: Ok(_), .. })));
+    });
+}
+
+#[test]
+fn totals_read_an_expired_value_once() {
+    with_config(3, 1, without_cache_and_scrubber, |nodes| async move {
+        let client = nodes.client(0).await;
+        for number in 0..OBJECTS {
+            let options = PutOptions { ttl: Some(Duration::from_secs(1)), ..PutOptions::default() };
+            client
+                .put(
+                    &bucket(),
+                    Some(number.to_string().as_bytes()),
+                    Content::text("x".repeat(VALUE_BYTES)),
+                    options,
+                )
+                .await
+                .unwrap();
+        }
+        nodes.control().sleep(Duration::from_secs(100)).await;
+
+        let before = values_read(&nodes);
+        for _ in 0..10 {
+            client.totals(&[bucket().prefix()]).await.unwrap();
+            nodes.control().sleep(Duration::from_secs(10)).await;
+        }
+        assert_eq!(client.totals(&[bucket().prefix()]).await.unwrap()[0].items, 0);
+        assert_eq!((values_read(&nodes) - before) / OBJECTS as u64, 1);
     });
 }

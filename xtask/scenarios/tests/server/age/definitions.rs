@@ -124,6 +124,8 @@ fn an_empty_bucket_type_goes_with_its_buckets_grants_and_quotas() {
         node.kv.create_type(b"t", &PropsChange::default()).await.unwrap_err();
 
         let node = cluster.restart(0).await;
+        cluster.wait(26).await;
+        assert!(node.kv.buckets().is_closed(b"t"), "the expired value is not collected yet");
         cluster.wait(30).await;
         assert_eq!([node.set_names("kv"), node.set_names("access")].concat(), ["role/ann"]);
         assert!(node.access.roles()["ann"].grants.is_empty());

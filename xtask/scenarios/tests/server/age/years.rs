@@ -50,30 +50,30 @@ impl AgeingCluster {
             node.kv.delete(&bucket("jobs"), job.as_bytes(), DeleteOptions::default()).await.unwrap();
         }
 
+        let skipped_before = node.cluster.skipped_entries();
+        let poll =
+            IndexQuery { field: rondel_buckets::keys_field(b"default").into(), ..IndexQuery::default() };
+        let found = node.cluster.service::<KvVnode>().query(&poll).await.unwrap().entries.len() as u64;
+        let entries_read = found + node.cluster.skipped_entries() - skipped_before;
+
         // Time enough to fold and then to prune, as a real month has.
         self.wait(120).await;
-        self.costs(&node).await
+        self.costs(&node, entries_read).await
     }
 
-    async fn costs(&self, node: &AgeingNode) -> MonthlyCosts {
+    async fn costs(&self, node: &AgeingNode, entries_read: u64) -> MonthlyCosts {
         let prefixes = ["carts", "jobs", "sessions"].map(|name| bucket(name).prefix());
         let object_bytes: u64 =
             node.kv.totals(&prefixes).await.unwrap().iter().map(|total| total.bytes).sum();
         let rows = self.nodes.rows(self.nodes.nodes()[0]).await.unwrap().len();
         let series = self.metrics.render().lines().filter(|line| line.starts_with("rondel")).count();
 
-        let skipped = || node.cluster.skipped_entries();
-        let before = skipped();
-        let poll =
-            IndexQuery { field: rondel_buckets::keys_field(b"default").into(), ..IndexQuery::default() };
-        let found = node.cluster.service::<KvVnode>().query(&poll).await.unwrap().entries.len();
-
         [
             object_bytes + node.counter_bytes().await,
             rows as u64,
             node.cluster.state_bytes().await,
             series as u64,
-            found as u64 + skipped() - before,
+            entries_read,
         ]
     }
 }
