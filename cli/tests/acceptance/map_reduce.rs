@@ -1,6 +1,6 @@
 //! MapReduce jobs and script hooks, with real worker processes.
 
-use crate::harness::{Dev, Ended, Http, Node, RONDEL, Running, eventually, json, rondel};
+use crate::harness::{Dev, Ended, Http, Node, RONDEL, Running, eventually, json, look_for, rondel};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::{fs, process::Command};
@@ -73,7 +73,13 @@ fn a_bad_script_fails_only_its_job(dev: &Dev) {
         ("for (const all = []; ; ) all.push(new Uint8Array(1 << 22));", "memory"),
     ] {
         let map = format!("(order) => {{ if (order.key == 'order-7') {statement} return []; }}");
-        run(dev, &["mapreduce", "orders", "--map", &map]).fails(1, &["phase 0, key `orders/order-7`", why]);
+        let mut job = Running::spawn(
+            Command::new(RONDEL).args(["mapreduce", "orders", "--map", &map, "--dir"]).arg(dev.dir()),
+        );
+
+        // A worker has a low priority, so five seconds of CPU time can take minutes on a busy machine.
+        (0..4).find_map(|_| look_for(|| (!job.runs()).then_some(()))).expect("the job ends");
+        job.ended().fails(1, &["phase 0, key `orders/order-7`", why]);
     }
     assert_eq!(["node1", "node2", "node3"].map(|node| dev.pid(node)), pids);
     assert_sums(dev);
