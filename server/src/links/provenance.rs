@@ -107,7 +107,13 @@ impl Provenance {
             let Some(service) = registry.named(service.as_bytes()) else { continue };
             let held = service.version_vector(row).await?;
             if held.is_some_and(|held| actors(&held).is_disjoint(their_actors)) {
-                return Err(ProvenanceError::Rewritten);
+                // If the other cluster has pruned the shared actors since the backup, no earlier release is to blame.
+                let is_outdated = self.restores.iter().any(|restore| theirs.would_resurrect(restore, self));
+                return Err(if is_outdated {
+                    ProvenanceError::WouldResurrect
+                } else {
+                    ProvenanceError::Rewritten
+                });
             }
         }
         Ok(())
