@@ -4,7 +4,7 @@ import typescript from "typescript-eslint";
 
 export default defineConfig(
   {
-    files: ["{src,test,examples}/**/*.ts"],
+    files: ["{src,test,examples,benchmarks}/**/*.ts"],
     extends: [js.configs.recommended, typescript.configs.strictTypeChecked],
     languageOptions: { parserOptions: { project: "tsconfig.test.json" } },
     rules: {
@@ -16,5 +16,5 @@ export default defineConfig(
       ],
     },
   },
-  { ignores: ["dist", "eslint.config.js"] },
+  { ignores: ["dist", "build", "test/released", "eslint.config.js"] },
 );

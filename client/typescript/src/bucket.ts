@@ -1,6 +1,8 @@
 /** A bucket of objects. Each write carries the causal context of a read, so it replaces only what was read. */
 
+import { BATCH_ITEMS_MAX } from "./batch.js";
 import { bucketPath, displayText, toBuffer, type ByteString } from "./bytes.js";
+import type { Codec } from "./codec.js";
 import {
   decodeContent,
   encodeContent,
@@ -18,12 +20,32 @@ import {
   queryIndex,
   type IndexMatch,
   type KeysOptions,
+  type PageOptions,
   type QueryOptions,
   type TermRange,
 } from "./listing.js";
-import { BATCH_ITEMS_MAX, ObjectStore, type WireObject } from "./objects.js";
-import { CALL_OPTIONS, checkOptions, CONTEXT_OPTIONS, QUORUMS, WRITE_OPTIONS } from "./options.js";
-import { DELETED, mergeDescriptions, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
+import { ObjectStore, type ObjectDelete, type ObjectResult, type WireObject } from "./objects.js";
+import {
+  CALL_OPTIONS,
+  checkArgument,
+  checkGetOptions,
+  checkOptions,
+  CONTEXT_OPTIONS,
+  PAGE_OPTIONS,
+  QUORUMS,
+  WRITE_OPTIONS,
+} from "./options.js";
+import { BucketRange, type RangeOptions } from "./range.js";
+import {
+  DELETED,
+  hasSameValue,
+  mergeDescriptions,
+  newestFirst,
+  newestWins,
+  SiblingsError,
+  type Resolver,
+  type Sibling,
+} from "./siblings.js";
 import type { Transport } from "./transport.js";
 
 /** A number of replicas. */
@@ -35,8 +57,10 @@ export type Quorums = Partial<Record<"r" | "pr" | "w" | "dw" | "pw", Quorum>>;
 export interface BucketOptions<T> {
   /** The bucket type. Default: `default`. */
   type?: string;
-  /** Merges siblings. Without it, reading a key that has some throws a `SiblingsError`. */
+  /** Merges siblings. Without it, reading a key whose siblings differ throws a `SiblingsError`. */
   resolver?: Resolver<T>;
+  /** Converts each value on its way to and from the bucket. */
+  codec?: Codec<T>;
   /** Reads every value as a `Uint8Array`, whatever its content type. */
   raw?: boolean;
   quorums?: Quorums;
@@ -56,6 +80,8 @@ export interface Entry<T> extends Content<T>, Version {
 }
 
 export interface WriteOptions extends ContentOptions, CallOptions {}
+
+type SetManyOptions = WriteOptions & { bulk?: boolean };
 
 export interface ContextOptions extends CallOptions {
   /** Replaces only the values of the read that gave this context. Default: the context of a new read. */
@@ -88,7 +114,7 @@ export class Bucket<T = unknown> {
 
   /** @internal */
   constructor(transport: Transport, name: ByteString, options: BucketOptions<T>) {
-    checkOptions(options, ["type", "resolver", "raw", "quorums"]);
+    checkOptions(options, ["type", "resolver", "codec", "raw", "quorums"]);
     checkOptions(options.quorums ?? {}, QUORUMS);
 
     this.name = name;
@@ -101,7 +127,11 @@ export class Bucket<T = unknown> {
 
   /** Returns the key's entry, or null if it has no value. */
   async get(key: ByteString, options: CallOptions = {}): Promise<Entry<T> | null> {
-    const object = onlyResult(await this.#objects.read([key], false, this.#transport.deadline(options)));
+    checkGetOptions(options);
+
+    const object = await this.#objects.get(key, this.#transport.deadline(options));
+    if (object instanceof RondelError) throw object;
+
     return this.#resolve(key, object).entry;
   }
 
@@ -109,11 +139,11 @@ export class Bucket<T = unknown> {
   async set(key: ByteString, value: T, options: WriteOptions & ContextOptions = {}): Promise<WriteResult> {
     checkOptions(options, [...WRITE_OPTIONS, "context"]);
 
-    const content = encodeContent(value, options);
+    const content = encodeContent(this.encode(value), options);
     const deadline = this.#transport.deadline(options);
     if (options.context !== undefined) return this.#write(key, content, options.context, options, deadline);
 
-    return onlyResult(await this.#setBatch([{ key, content }], ttlOf(options), deadline));
+    return { token: tokenOf(onlyResult(await this.#setBatch([{ key, content }], ttlOf(options), deadline))) };
   }
 
   /**
@@ -130,28 +160,33 @@ export class Bucket<T = unknown> {
     change: (value: T) => T | Promise<T>,
     options: WriteOptions & { default?: T } = {},
   ): Promise<T> {
+    checkArgument("the change", change, "a function");
     checkOptions(options, [...WRITE_OPTIONS, "default"]);
     const deadline = this.#transport.deadline(options);
 
-    for (let conflicts = 1; ; conflicts += 1) {
+    const attempt = async (): Promise<{ value: T } | ConflictError> => {
       const object = onlyResult(await this.#objects.read([key], false, deadline));
       const { entry, stored } = this.#resolve(key, object);
 
       // `change` may modify its argument, so each run gets its own copy of the default.
-      const value = await change(entry ? entry.value : (structuredClone(options.default ?? null) as T));
-      if (entry && value instanceof Uint8Array && !(entry.value instanceof Uint8Array) && !options.contentType) {
+      const value = await change(entry ? entry.value : this.#copy(options.default));
+      const encoded = this.encode(value);
+      if (stored && encoded instanceof Uint8Array && !options.contentType && !this.#readsAsBytes(key, stored)) {
         throw new TypeError("an update that turns text or JSON into bytes needs a contentType");
       }
 
       // Outside the `try`, so that a ConflictError of another call inside `change` is not mistaken for this write's.
-      const content = encodeContent(value, options, stored);
+      const content = encodeContent(encoded, options, stored);
       try {
         await this.#write(key, content, object.vclock, options, deadline);
-        return value;
+        return { value };
       } catch (error) {
-        if (!(error instanceof ConflictError && (await deadline.backOff(conflicts)))) throw error;
+        if (error instanceof ConflictError) return error;
+        throw error;
       }
-    }
+    };
+
+    return (await this.#transport.updateQueues.run(`${this.#path}/${identityOf(key)}`, deadline, attempt)).value;
   }
 
   /** Deletes the key's value and siblings, if it has any. A concurrent write survives. */
@@ -159,22 +194,19 @@ export class Bucket<T = unknown> {
     checkOptions(options, CONTEXT_OPTIONS);
 
     const deadline = this.#transport.deadline(options);
-    if (options.context !== undefined) {
-      await this.#objects.delete(key, options.context, deadline);
-      return;
-    }
+    const { context } = options;
+    if (context === undefined) onlyResult(await this.#deleteBatch([key], deadline));
+    else onlyResult(await this.#objects.delete([{ key, context }], deadline));
+  }
 
-    for (let conflicts = 1; ; conflicts += 1) {
-      const { status, vclock } = onlyResult(await this.#objects.read([key], true, deadline));
-      if (status === 404 || vclock === undefined) return;
-
-      try {
-        await this.#objects.delete(key, vclock, deadline);
-        return;
-      } catch (error) {
-        if (!(error instanceof ConflictError && (await deadline.backOff(conflicts)))) throw error;
-      }
-    }
+  /** Lets the key's value expire `ttlSeconds` from now. Returns false if it has no value. */
+  async touch(key: ByteString, ttlSeconds: number, options: CallOptions = {}): Promise<boolean> {
+    checkArgument("ttlSeconds", ttlSeconds, "a number");
+    return this.#objects.touch(
+      key,
+      positiveInteger("ttlSeconds", ttlSeconds),
+      this.#transport.checkedDeadline(options),
+    );
   }
 
   /**
@@ -188,9 +220,10 @@ export class Bucket<T = unknown> {
     value: T,
     options: WriteOptions = {},
   ): Promise<WriteResult> {
+    checkArgument("the key", key, "a string or a Uint8Array");
     checkOptions(options, WRITE_OPTIONS);
 
-    const content = encodeContent(value, options);
+    const content = encodeContent(this.encode(value), options);
     const deadline = this.#transport.deadline(options);
 
     await this.#requireConsistent(expected, deadline);
@@ -209,17 +242,19 @@ export class Bucket<T = unknown> {
     value: T,
     options: WriteOptions,
   ): Promise<WriteResult> {
-    const content = encodeContent(value, options);
+    const content = encodeContent(this.encode(value), options);
     return this.#write(key, content, expected?.context, options, this.#transport.deadline(options));
   }
 
   /** Atomically deletes the key if it still has the version `expected`. Throws like `compareAndSet`. */
   async compareAndDelete(key: ByteString, expected: Version, options: CallOptions = {}): Promise<void> {
-    checkOptions(options, CALL_OPTIONS);
-    const deadline = this.#transport.deadline(options);
+    checkArgument("the key", key, "a string or a Uint8Array");
+    checkArgument("the expected version", expected, "an object");
+    const deadline = this.#transport.checkedDeadline(options);
 
     await this.#requireConsistent(expected, deadline);
-    if (!(await this.#objects.delete(key, expected.context, deadline))) throw new ConflictError("the key has no value");
+    const { status } = onlyResult(await this.#objects.delete([{ key, context: expected.context }], deadline));
+    if (status === 404) throw new ConflictError("the key has no value");
   }
 
   /** Reads any number of keys, and returns a result for each, in order. */
@@ -227,7 +262,8 @@ export class Bucket<T = unknown> {
     keys: Iterable<ByteString>,
     options: CallOptions = {},
   ): Promise<KeyResult<{ entry: Entry<T> | null }>[]> {
-    if (typeof keys === "string") throw new TypeError("getMany takes a list of keys, not one key");
+    checkArgument("keys", keys, "a list of keys");
+    checkGetOptions(options);
 
     const results = [];
     for (const batch of batches([...keys])) {
@@ -241,14 +277,20 @@ export class Bucket<T = unknown> {
    * Like `set` for any number of different keys. It is not atomic, and returns a result for each key, in order.
    * With `bulk`, the nodes replicate the values together, which saves CPU time and adds latency.
    */
+  setMany(entries: Iterable<readonly [ByteString, T]>, options?: SetManyOptions): Promise<KeyResult<WriteResult>[]>;
+  // eslint-disable-next-line @typescript-eslint/unified-signatures -- With a union, `keys.map(…)` infers no pairs.
+  setMany(entries: Readonly<Record<string, T>>, options?: SetManyOptions): Promise<KeyResult<WriteResult>[]>;
   async setMany(
-    entries: Iterable<readonly [ByteString, T]>,
-    options: WriteOptions & { bulk?: boolean } = {},
+    entries: Iterable<readonly [ByteString, T]> | Readonly<Record<string, T>>,
+    options: SetManyOptions = {},
   ): Promise<KeyResult<WriteResult>[]> {
     checkOptions(options, [...WRITE_OPTIONS, "bulk"]);
 
-    const writes = Array.from(entries, ([key, value]) => ({ key, content: encodeContent(value, options) }));
-    const distinctKeys = new Set(writes.map(({ key }) => toBuffer(key).toString("latin1")));
+    const writes = pairsOf(entries).map(([key, value]) => ({
+      key,
+      content: encodeContent(this.encode(value), options),
+    }));
+    const distinctKeys = new Set(writes.map(({ key }) => identityOf(key)));
     if (distinctKeys.size < writes.length) throw new TypeError("setMany takes each key only once");
 
     const results: KeyResult<WriteResult>[] = [];
@@ -256,16 +298,53 @@ export class Bucket<T = unknown> {
       const outcomes = await this.#setBatch(batch, ttlOf(options), this.#transport.deadline(options), options.bulk);
       for (const [{ key }, outcome] of zip(batch, outcomes)) {
         results.push(
-          outcome instanceof RondelError ? { ok: false, key, error: outcome } : { ok: true, key, ...outcome },
+          outcome instanceof RondelError
+            ? { ok: false, key, error: outcome }
+            : { ok: true, key, token: tokenOf(outcome) },
         );
       }
     }
     return results;
   }
 
-  /** Iterates over the keys in byte order. */
-  keys(options: KeysOptions = {}): AsyncGenerator<ByteString> {
-    return listKeys(this.#transport, this.#path, options);
+  /** Like `delete` for any number of keys. It is not atomic, and returns a result for each key, in order. */
+  async deleteMany(keys: Iterable<ByteString>, options: CallOptions = {}): Promise<KeyResult<unknown>[]> {
+    checkArgument("keys", keys, "a list of keys");
+    checkOptions(options, CALL_OPTIONS);
+
+    const listed = [...keys];
+    const distinct = new Map(listed.map((key) => [identityOf(key), key]));
+    const errors = new Map<string, RondelError>();
+    for (const batch of batches([...distinct.values()])) {
+      for (const [key, outcome] of zip(batch, await this.#deleteBatch(batch, this.#transport.deadline(options)))) {
+        if (outcome instanceof RondelError) errors.set(identityOf(key), outcome);
+      }
+    }
+
+    return listed.map((key) => {
+      const error = errors.get(identityOf(key));
+      return error ? { ok: false, key, error } : { ok: true, key };
+    });
+  }
+
+  /** Returns a range of the keys or of a secondary index, without reading it yet. */
+  range(options: RangeOptions = {}): BucketRange<T> {
+    const quorums = { ...this.#options.quorums };
+    return new BucketRange(
+      { transport: this.#transport, path: this.#path, quorums, decode: this.decode.bind(this) },
+      options,
+    );
+  }
+
+  /** Iterates over the keys in byte order: all, or those that begin with a prefix. */
+  keys(options?: KeysOptions): AsyncGenerator<ByteString>;
+  keys(prefix: ByteString, options?: PageOptions): AsyncGenerator<ByteString>;
+  keys(first: KeysOptions | ByteString = {}, options?: PageOptions): AsyncGenerator<ByteString> {
+    const isPrefix = options !== undefined || typeof first === "string" || first instanceof Uint8Array;
+    if (!isPrefix) return listKeys(this.#transport, this.#path, first);
+
+    checkOptions(options ?? {}, PAGE_OPTIONS);
+    return listKeys(this.#transport, this.#path, { ...options, prefix: first as ByteString });
   }
 
   /** Iterates over the matches of one term or a range in a secondary index, by term and then by key. */
@@ -274,14 +353,16 @@ export class Bucket<T = unknown> {
   }
 
   /** Returns the bucket's properties, such as `n_val`. */
-  properties(options: CallOptions = {}): Promise<Record<string, unknown>> {
-    return this.#properties(this.#transport.deadline(options));
+  async properties(options: CallOptions = {}): Promise<Record<string, unknown>> {
+    return this.#properties(this.#transport.checkedDeadline(options));
   }
 
   /** Changes the given properties, and keeps the others. */
   async setProperties(props: Record<string, unknown>, options: CallOptions = {}): Promise<void> {
+    checkArgument("the properties", props, "an object");
+
     const request: HttpRequest = { method: "PUT", path: `${this.#path}/props`, body: stringifyJson({ props }) };
-    await this.#transport.request("idempotent", request, this.#transport.deadline(options));
+    await this.#transport.request("idempotent", request, this.#transport.checkedDeadline(options));
   }
 
   /** @internal */
@@ -289,8 +370,25 @@ export class Bucket<T = unknown> {
     return this.#resolve(key, object).entry;
   }
 
-  async #properties(deadline: Deadline): Promise<Record<string, unknown>> {
-    const { json } = await this.#transport.request("read", { method: "GET", path: `${this.#path}/props` }, deadline);
+  /** @internal */
+  encode(value: T): unknown {
+    return this.#options.codec ? this.#options.codec.encode(value) : value;
+  }
+
+  /** Copies through the codec, if there is one, since a structured clone loses an object's class. */
+  #copy(value: T | undefined): T {
+    const { codec, raw = false } = this.#options;
+    if (!codec || value === undefined || value === null) return structuredClone(value ?? null) as T;
+    return decodeContent(encodeContent(codec.encode(value), {}), raw, "default", codec).value;
+  }
+
+  #readsAsBytes(key: ByteString, stored: WireContent): boolean {
+    return decodeContent(stored, this.#options.raw ?? false, key).value instanceof Uint8Array;
+  }
+
+  async #properties(deadline: Deadline, typeProperty?: string): Promise<Record<string, unknown>> {
+    const request: HttpRequest = { method: "GET", path: `${this.#path}/props`, typeProperty };
+    const { json } = await this.#transport.request("read", request, deadline);
     return (json as { props: Record<string, unknown> }).props;
   }
 
@@ -299,7 +397,7 @@ export class Bucket<T = unknown> {
       throw new TypeError("the expected version must be an entry that get returned, or null");
     }
 
-    this.#isKnownConsistent ||= (await this.#properties(deadline)).consistent === true;
+    this.#isKnownConsistent ||= (await this.#properties(deadline, "consistent=true")).consistent === true;
     if (this.#isKnownConsistent) return;
 
     const remedy = "use a bucket type that was created with consistent=true";
@@ -313,31 +411,52 @@ export class Bucket<T = unknown> {
     options: WriteOptions,
     deadline: Deadline,
   ): Promise<WriteResult> {
-    const written = onlyResult(await this.#objects.write([{ key, content, context }], ttlOf(options), deadline));
+    const settings = { ttl: ttlOf(options), isConditional: this.#isKnownConsistent };
+    const written = onlyResult(await this.#objects.write([{ key, content, context }], settings, deadline));
     return { token: tokenOf(written) };
   }
 
-  /** Reads the contexts and writes with them. Keys that conflict start again. */
-  async #setBatch(
+  #setBatch(
     writes: { key: ByteString; content: WireContent }[],
     ttl: number | undefined,
     deadline: Deadline,
     bulk?: boolean,
-  ): Promise<(WriteResult | RondelError)[]> {
-    const results = new Array<WriteResult | RondelError>(writes.length);
+  ): Promise<ObjectResult[]> {
+    return this.#overwrite(writes, true, deadline, (ready) =>
+      this.#objects.write(ready, { ttl, bulk, isConditional: this.#isKnownConsistent }, deadline),
+    );
+  }
+
+  #deleteBatch(keys: ByteString[], deadline: Deadline): Promise<ObjectResult[]> {
+    const deletes = keys.map((key) => ({ key }));
+    return this.#overwrite(deletes, false, deadline, (ready) =>
+      this.#objects.delete(ready as ObjectDelete[], deadline),
+    );
+  }
+
+  /** Reads the contexts, and calls `send` with them. Keys that conflict start again. */
+  async #overwrite<W extends { key: ByteString }>(
+    writes: W[],
+    includesAbsent: boolean,
+    deadline: Deadline,
+    send: (ready: (W & { context: string | undefined })[]) => Promise<ObjectResult[]>,
+  ): Promise<ObjectResult[]> {
+    const results = new Array<ObjectResult>(writes.length);
 
     let pending = writes.map((write, index) => ({ ...write, index }));
     for (let conflicts = 1; ; conflicts += 1) {
       const keys = pending.map(({ key }) => key);
       const ready = [];
       for (const [write, head] of zip(pending, await this.#objects.read(keys, true, deadline))) {
-        if (head instanceof RondelError) results[write.index] = head;
-        else ready.push({ ...write, context: head.vclock });
+        if (head instanceof RondelError || (head.status === 404 && !includesAbsent)) {
+          results[write.index] = head;
+        } else {
+          this.#isKnownConsistent ||= head.token !== undefined;
+          ready.push({ ...write, context: head.vclock });
+        }
       }
 
-      for (const [{ index }, written] of zip(ready, await this.#objects.write(ready, ttl, deadline, bulk))) {
-        results[index] = written instanceof RondelError ? written : { token: tokenOf(written) };
-      }
+      for (const [{ index }, written] of zip(ready, await send(ready))) results[index] = written;
 
       pending = pending.filter(({ index }) => results[index] instanceof ConflictError);
       if (pending.length === 0 || !(await deadline.backOff(conflicts))) return results;
@@ -367,14 +486,20 @@ export class Bucket<T = unknown> {
  * @internal
  */
 export function resolveObject<T>(key: ByteString, object: WireObject, options: BucketOptions<T>): ResolvedObject<T> {
-  const { values = [], vclock: context = "" } = object;
-  const [newest, ...older] = values.filter((sibling) => "value" in sibling);
+  const { raw = false, resolver, codec } = options;
+  const { vclock: context = "" } = object;
+
+  // The losers of `newestWins` leave nothing behind: no index terms, and no later expiry.
+  const sorted = newestFirst(object);
+  const values = resolver === newestWins ? sorted.slice(0, 1) : sorted;
+  const live = values.filter((sibling) => "value" in sibling);
+  const newest = live[0];
   if (!newest) return { entry: null };
 
-  const { raw = false, resolver } = options;
-  const decode = (wire: WireContent): Content<T> => decodeContent(wire, raw, key) as Content<T>;
-  const version = { key, context, token: tokenOf(object) };
-  if (values.length === 1) return { entry: { ...decode(newest), ...version }, stored: newest };
+  const stored = values.length === 1 ? newest : mergeDescriptions(newest, live.slice(1));
+  const decode = (wire: WireContent): Content<T> => decodeContent(wire, raw, key, codec);
+  const entry = Object.assign(decode(stored), { key, context, token: tokenOf(object) });
+  if (values.length === 1 || values.every((sibling) => hasSameValue(newest, sibling))) return { entry, stored };
 
   const siblings = values.map((sibling): Sibling<T> =>
     "value" in sibling ? { ...decode(sibling), deleted: false } : { deleted: true },
@@ -387,8 +512,7 @@ export function resolveObject<T>(key: ByteString, object: WireObject, options: B
     throw new TypeError(`the resolver must return a value or DELETED for "${displayText(key)}", synchronously`);
   }
 
-  const stored = mergeDescriptions(newest, older);
-  return { entry: { ...decode(stored), ...version, value }, stored };
+  return { entry: { ...entry, value }, stored };
 }
 
 export function ttlOf({ ttlSeconds }: ContentOptions): number | undefined {
@@ -397,6 +521,22 @@ export function ttlOf({ ttlSeconds }: ContentOptions): number | undefined {
 
 export function tokenOf({ token }: WireObject): bigint | undefined {
   return token === undefined ? undefined : BigInt(token);
+}
+
+function pairsOf<T>(entries: Iterable<readonly [ByteString, T]> | Record<string, T>): (readonly [ByteString, T])[] {
+  if (!(Symbol.iterator in Object(entries))) {
+    checkArgument("entries", entries, "an object");
+    return Object.entries(entries as Record<string, T>);
+  }
+
+  const pairs = [...(entries as Iterable<readonly [ByteString, T]>)];
+  for (const pair of pairs) checkArgument("each entry", pair, "a pair");
+  return pairs;
+}
+
+/** Returns text that is equal for equal keys, whether they are strings or bytes. */
+function identityOf(key: ByteString): string {
+  return toBuffer(key).toString("latin1");
 }
 
 function* batches<I>(items: I[]): Generator<I[]> {

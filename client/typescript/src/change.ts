@@ -2,14 +2,14 @@
 
 import { resolveObject, type BucketOptions, type Entry } from "./bucket.js";
 import { fromWire, type ByteString, type WireBytes } from "./bytes.js";
-import { decodeContent, type Content } from "./content.js";
+import { decodeContent } from "./content.js";
 import { decodeDataType } from "./data-types.js";
 import type { DeferOptions, Delivery, RejectOptions } from "./delivery.js";
 import type { WireObject } from "./objects.js";
 import type { Sibling } from "./siblings.js";
 
 /** How a feed decodes objects. */
-export type FeedOptions<T> = Pick<BucketOptions<T>, "resolver" | "raw">;
+export type FeedOptions<T> = Pick<BucketOptions<T>, "resolver" | "codec" | "raw">;
 
 export interface WireChange extends WireObject {
   type: string;
@@ -68,7 +68,7 @@ export class Change<T = unknown> {
   get rawSiblings(): Sibling<Uint8Array>[] {
     return (this.#wire.values ?? []).map((sibling) =>
       "value" in sibling
-        ? { ...(decodeContent(sibling, true, this.key) as Content<Uint8Array>), deleted: false }
+        ? { ...decodeContent<Uint8Array>(sibling, true, this.key), deleted: false }
         : { deleted: true },
     );
   }

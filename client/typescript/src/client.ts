@@ -18,7 +18,7 @@ import { Feed, listFeeds, type FeedStatus } from "./feed.js";
 import { stringifyJson } from "./json.js";
 import { Lease, type Lock, type LockOptions } from "./lock.js";
 import { Run, transact, type BucketKeys, type Entries, type Transaction, type TransactOptions } from "./optimistic.js";
-import { CALL_OPTIONS, checkOptions } from "./options.js";
+import { CALL_OPTIONS, checkArgument, checkOptions, warnOnce } from "./options.js";
 import { SearchIndex } from "./search.js";
 import { commitItems, encodeItem, type CommitOptions, type Committed, type TransactionItem } from "./transaction.js";
 import { Transport } from "./transport.js";
@@ -38,7 +38,8 @@ const JOB_GRACE_MS = 10_000;
 /**
  * Returns a client for the HTTP listeners at `urls`. It connects on first use, and needs no closing.
  *
- * The default is `RONDEL_URL`, else the nodes of `./rondel-dev/cluster.json`, else `http://127.0.0.1:8098`.
+ * The default is the first of `RONDEL_URL`, `RONDEL_PROFILE`, `./rondel-dev/cluster.json`, the default profile, and
+ * `http://127.0.0.1:8098`.
  */
 export function connect(options?: ConnectOptions): Client;
 export function connect(urls: string | readonly string[] | undefined, options?: ConnectOptions): Client;
@@ -46,6 +47,8 @@ export function connect(first?: string | readonly string[] | ConnectOptions, opt
   if (first instanceof URL) return connect(first.href, options);
 
   const hasUrls = first === undefined || typeof first === "string" || Array.isArray(first);
+  if (!hasUrls && Object.keys(options).length > 0) throw new TypeError("the URLs must be a string or an array");
+
   const config = hasUrls ? resolveConfig(first, options) : resolveConfig(undefined, first as ConnectOptions);
   return new Client(new Transport(config));
 }
@@ -59,18 +62,20 @@ export class Client {
     this.#transport = transport;
   }
 
-  /** The URLs of the nodes. */
+  /** The URLs of the nodes: those given, and then those discovered. */
   get urls(): string[] {
-    return this.#transport.urls;
+    return this.#transport.membership.urls;
   }
 
-  /** Returns a bucket whose values have the type `T`. Reads do not check that type. */
+  /** Returns a bucket whose values have the type `T`. Only a `codec` checks that type. */
   bucket<T = unknown>(name: ByteString, options: BucketOptions<T> = {}): Bucket<T> {
     return new Bucket(this.#transport, name, options);
   }
 
   /** Returns the names of a bucket type's buckets that have keys. */
   async buckets(options: CallOptions & { type?: string } = {}): Promise<ByteString[]> {
+    checkOptions(options, ["type", ...CALL_OPTIONS]);
+
     const path = `/types/${pathSegment(options.type ?? "default", "a bucket type")}/buckets`;
     const request: HttpRequest = { method: "GET", path, query: { buckets: true }, isLongRunning: true };
 
@@ -82,7 +87,14 @@ export class Client {
     return new Counter(this.#transport, "counter", bucket, key, options);
   }
 
+  /** @deprecated This stores nothing. Use `crdtSet` for a set, or `bucket(name).set(key, value)` to store a value. */
   set(bucket: ByteString, key: ByteString, options: DataTypeOptions = {}): ObservedRemoveSet {
+    const advice = "use client.crdtSet() for a set, or client.bucket(name).set(key, value) to store a value";
+    warnOnce(`client.set() stores nothing, and is deprecated: ${advice}`);
+    return this.crdtSet(bucket, key, options);
+  }
+
+  crdtSet(bucket: ByteString, key: ByteString, options: DataTypeOptions = {}): ObservedRemoveSet {
     return new ObservedRemoveSet(this.#transport, "set", bucket, key, options);
   }
 
@@ -124,12 +136,14 @@ export class Client {
 
   /** Applies all items atomically, or throws a `TransactionCancelledError` if a condition is false. */
   async commit(items: readonly TransactionItem[], options: CommitOptions = {}): Promise<Committed> {
+    checkArgument("the items", items, "an array");
     checkOptions(options, ["idempotencyKey", ...CALL_OPTIONS]);
     return commitItems(this.#transport, items.map(encodeItem), options);
   }
 
   /** Returns the entry or null of each `[bucket, key]`, as they all were at one instant. */
-  readTogether<const K extends BucketKeys>(keys: K, options: CallOptions = {}): Promise<Entries<K>> {
+  async readTogether<const K extends BucketKeys>(keys: K, options: CallOptions = {}): Promise<Entries<K>> {
+    checkOptions(options, CALL_OPTIONS);
     return new Run(this.#transport, options).getMany(keys);
   }
 
@@ -137,12 +151,15 @@ export class Client {
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions(options, ["ttlSeconds", "waitMs", "signal", "type", "bucket"]);
 
-    const bucket = this.bucket<Uint8Array>(options.bucket ?? "locks", { type: options.type ?? "locks", raw: true });
+    const type = options.type ?? "locks";
+    const bucket = new Bucket<Uint8Array>(this.#transport.forLocks(), options.bucket ?? "locks", { type, raw: true });
     return new Lease(bucket, name, options.ttlSeconds).acquire(options);
   }
 
   /** Runs `work` under a lock, and releases it. Throws with the code `lock_lost` if the lease ended before `work`. */
   async withLock<R>(name: string, work: (lock: Lock) => R | Promise<R>, options: LockOptions = {}): Promise<R> {
+    checkArgument("the work", work, "a function");
+
     const lock = await this.lock(name, options);
     try {
       const result = await work(lock);
@@ -156,6 +173,9 @@ export class Client {
 
   /** Runs a job, and returns all its results: a list, or a list for each phase if several are kept. */
   async mapReduce<R = unknown>(job: MapReduceJob, options: CallOptions = {}): Promise<R[]> {
+    checkArgument("the job", job, "an object");
+    checkOptions(options, CALL_OPTIONS);
+
     const timeoutMs = options.timeoutMs ?? (job.timeout ?? 60_000) + JOB_GRACE_MS;
     const request: HttpRequest = { method: "POST", path: "/mapred", body: stringifyJson(job), isLongRunning: true };
 

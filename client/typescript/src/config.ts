@@ -1,13 +1,19 @@
-/** Finds the nodes and the credentials, in the options or else in the variables that the `rondel` command reads. */
+/** Finds the nodes, in the options or else where the `rondel` command looks, and chooses how to connect to them. */
 
 import { existsSync, readFileSync } from "node:fs";
-import { displayText, type ByteString } from "./bytes.js";
-import { positiveInteger, RondelError } from "./errors.js";
+import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
+import type { ByteString } from "./bytes.js";
+import { FetchConnection, UndiciConnection, type Connector } from "./connection.js";
+import { resolveCredentials, variable, type Credentials } from "./credentials.js";
+import { configError, positiveInteger } from "./errors.js";
 import { checkOptions } from "./options.js";
+import { readProfile, type Profile } from "./profiles.js";
 import { tlsFetch, type Fetch } from "./tls-fetch.js";
 
 /** The options of `connect`. */
 export interface ConnectOptions {
+  /** A profile of `rondel profile set`, in place of URLs. Default: `RONDEL_PROFILE`. */
+  profile?: string;
   /** Default: `RONDEL_USER`. */
   user?: string;
   /** Default: `RONDEL_PASSWORD`, or the content of the file `RONDEL_PASSWORD_FILE`. */
@@ -20,7 +26,13 @@ export interface ConnectOptions {
   timeoutMs?: number;
   /** How often a request is tried. Default: 10, or twice the number of nodes if that is more. */
   attempts?: number;
-  /** Sends the requests, and is then responsible for TLS. Default: the global `fetch`. */
+  /** The most connections to each node, apart from those of feed readers and locks. Default: 32. */
+  maxConnections?: number;
+  /** Also uses the cluster's other members. Default: true, unless there is a `proxy`, a `fetch`, or a URL with a path. */
+  discover?: boolean;
+  /** The URL of an HTTP proxy. Variables such as `HTTP_PROXY` are ignored. */
+  proxy?: string;
+  /** Sends the requests, and is then responsible for TLS and proxies. */
   fetch?: Fetch;
 }
 
@@ -29,68 +41,94 @@ export interface Config {
   authorization: string | undefined;
   timeoutMs: number;
   attempts: number;
-  fetch: Fetch;
+  hasLogin: boolean;
+  maxConnections: number;
+  discover: boolean;
+  connector: Connector;
 }
 
 const DEV_CLUSTER_FILE = "rondel-dev/cluster.json";
 const DEFAULT_ADDRESS = "127.0.0.1:8098";
+const LOGIN_OPTIONS = ["profile", "user", "password", "ca", "certificate"];
+const OTHER_LISTENERS = ["RONDEL_HOSTS", "RONDEL_ADMIN"];
 
 export function resolveConfig(given: string | readonly string[] | undefined, options: ConnectOptions): Config {
-  checkOptions(options, ["user", "password", "ca", "certificate", "timeoutMs", "attempts", "fetch"]);
-  if (options.fetch && (options.ca ?? options.certificate) !== undefined) {
-    throw configError("`ca` and `certificate` have no effect on your own `fetch`: configure TLS there");
-  }
+  checkOptions(options, [...LOGIN_OPTIONS, "timeoutMs", "attempts", "maxConnections", "discover", "proxy", "fetch"]);
+  if (given !== undefined && options.profile) throw configError("pass either URLs or a profile");
 
-  const ca = options.fetch ? undefined : (options.ca ?? fileVariable("RONDEL_CA"));
-  const certificate = options.fetch ? undefined : (options.certificate ?? fileVariable("RONDEL_CERTIFICATE"));
-  const authorization = basicAuthorization(options, certificate !== undefined);
-  const hasLogin = (authorization ?? certificate) !== undefined;
+  const profile = given === undefined ? selectProfile(options.profile) : undefined;
+  const credentials = resolveCredentials(options, profile);
+  const hasLogin = (credentials.authorization ?? credentials.certificate) !== undefined;
+  const scheme = hasLogin || credentials.ca !== undefined ? "https" : "http";
 
-  const listed = given ?? variable("RONDEL_URL") ?? localUrls(hasLogin || ca !== undefined ? "https" : "http");
-  const urls = (typeof listed === "string" ? listed.split(",") : listed).map(baseUrl);
+  // As for the command, a profile's URL may lack its scheme, and `http://` does not turn TLS off.
+  const profileUrls = profile?.url.map((url) => url.trim().replace(/^(?!https:)(http:\/\/)?/i, `${scheme}://`));
+  const listed = given ?? profileUrls ?? variable("RONDEL_URL") ?? localUrls(scheme);
+  const urls = (typeof listed === "string" ? listed.split(",").filter((url) => url.trim()) : listed).map(baseUrl);
   if (urls.length === 0) throw configError("the list of URLs is empty");
   if (hasLogin && !urls.every(isHttps)) throw configError("credentials are never sent over plain HTTP: use https URLs");
 
+  const isDirect = !options.proxy && !options.fetch && urls.every((url) => new URL(url).origin === url);
   return {
     urls,
-    authorization,
+    authorization: credentials.authorization,
     timeoutMs: positiveInteger("timeoutMs", options.timeoutMs ?? 30_000),
     attempts: positiveInteger("attempts", options.attempts ?? Math.max(10, 2 * urls.length)),
-    fetch: options.fetch ?? defaultFetch(ca, certificate),
+    hasLogin,
+    maxConnections: positiveInteger("maxConnections", options.maxConnections ?? 32),
+    discover: options.discover ?? isDirect,
+    connector: chooseConnector(options, credentials),
   };
 }
 
-function basicAuthorization(options: ConnectOptions, hasCertificate: boolean): string | undefined {
-  if (hasCertificate && options.password === undefined) return undefined;
+/** A profile is used whole or not at all, so that its credentials go only to its own nodes. */
+function selectProfile(name: string | undefined): Profile | undefined {
+  if (typeof name === "string") return readProfile(name);
 
-  const user = options.user ?? variable("RONDEL_USER");
-  const password =
-    options.password ?? variable("RONDEL_PASSWORD") ?? fileVariable("RONDEL_PASSWORD_FILE")?.replace(/[\r\n]+$/, "");
-  if (user === undefined) {
-    if (password !== undefined) throw configError("a password needs a user: set `user` or RONDEL_USER");
+  const fromVariable = variable("RONDEL_PROFILE");
+  const addresses = ["RONDEL_URL", ...OTHER_LISTENERS].find(variable);
+  if (addresses) {
+    if (fromVariable) process.emitWarning(`RONDEL_PROFILE is ignored, because ${addresses} is set`, "RondelWarning");
     return undefined;
   }
-  if (user.includes(":")) throw configError("HTTP authentication cannot carry a user's name with a colon");
 
-  return `Basic ${Buffer.from(`${user}:${password ?? ""}`).toString("base64")}`;
+  // Even a stopped local cluster goes first: a program meant for it must not reach the default profile's.
+  return fromVariable || !existsSync(DEV_CLUSTER_FILE) ? readProfile(fromVariable) : undefined;
 }
 
-function defaultFetch(ca: ByteString | undefined, certificate: ByteString | undefined): Fetch {
-  if (ca === undefined && certificate === undefined) return (url, init) => fetch(url, init);
-  if (ca !== undefined && !displayText(ca).includes("-----BEGIN")) {
+function chooseConnector(options: ConnectOptions, { ca, certificate }: Credentials): Connector {
+  const tls = { ca, cert: certificate, key: certificate };
+  const secureContext = (ca ?? certificate) === undefined ? undefined : checkedContext(tls);
+  const proxy = options.proxy || undefined;
+  if (proxy && !(/^https?:\/\/[^/?#]+\/?$/.test(proxy) && URL.canParse(proxy))) {
+    throw configError("`proxy` must have the form http://HOST:PORT");
+  }
+
+  const isNodeJs = !("Bun" in globalThis || "Deno" in globalThis);
+  if (isNodeJs && !options.fetch) {
+    return (origin, isBackground) => new UndiciConnection(origin, isBackground, secureContext, proxy);
+  }
+  if (proxy) throw configError("`proxy` has no effect on a `fetch`: configure the proxy there");
+
+  const secureFetch = secureContext && tlsFetch(tls);
+  return (origin) =>
+    new FetchConnection(origin, options.fetch ?? (secureFetch && isHttps(origin) ? secureFetch : fetch));
+}
+
+function checkedContext(tls: SecureContextOptions): SecureContext {
+  if (tls.ca?.includes("-----BEGIN") === false) {
     throw configError("the CA is not PEM text, such as `rondel security ca` prints");
   }
 
   try {
-    const secureFetch = tlsFetch(ca, certificate);
-    return (url, init) => (isHttps(url) ? secureFetch(url, init) : fetch(url, init));
+    return createSecureContext(tls);
   } catch (cause) {
     throw configError("the client certificate is not PEM text with a certificate and its key", cause);
   }
 }
 
 function localUrls(scheme: string): string[] {
-  const otherListeners = ["RONDEL_HOSTS", "RONDEL_ADMIN"].find(variable);
+  const otherListeners = OTHER_LISTENERS.find(variable);
   if (otherListeners) {
     throw configError(`${otherListeners} names no HTTP listeners: set RONDEL_URL, for example to http://HOST:8098`);
   }
@@ -117,25 +155,4 @@ function baseUrl(text: string): string {
 
 function isHttps(url: string): boolean {
   return url.startsWith("https:");
-}
-
-function variable(name: string): string | undefined {
-  return process.env[name] === "" ? undefined : process.env[name];
-}
-
-/** Reads the file that a variable names. Windows' shells write it with a byte order mark, some in UTF-16. */
-function fileVariable(name: string): string | undefined {
-  const path = variable(name);
-  if (path === undefined) return undefined;
-
-  try {
-    const bytes = readFileSync(path);
-    return new TextDecoder(bytes[0] === 0xff && bytes[1] === 0xfe ? "utf-16le" : "utf-8").decode(bytes);
-  } catch (cause) {
-    throw configError(`cannot read ${path} (${name})`, cause);
-  }
-}
-
-function configError(message: string, cause?: unknown): RondelError {
-  return new RondelError("configuration", message, { cause });
 }

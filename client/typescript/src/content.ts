@@ -2,6 +2,7 @@
 
 import { displayText, fromWire, toWire, wireToBytes, type ByteString, type WireBytes } from "./bytes.js";
 import { decodeCharset } from "./charset.js";
+import type { Codec } from "./codec.js";
 import { RondelError } from "./errors.js";
 import { parseJson, stringifyJson } from "./json.js";
 
@@ -66,22 +67,17 @@ export function encodeContent(value: unknown, options: ContentOptions, previous?
   };
 }
 
-/** Decodes content. With `isRaw` the value stays bytes. */
-export function decodeContent(wire: WireContent, isRaw: boolean, key: ByteString): Content<unknown> {
-  const indexes = new Map<string, Term[]>();
-  for (const [name, term] of wire.indexes ?? []) {
-    const field = wireText(name);
-    const terms = indexes.get(field) ?? [];
-    terms.push(decodeTerm(field, term));
-    indexes.set(field, terms);
-  }
+/** Decodes content. With `isRaw` the value stays bytes, or reaches the codec as bytes. */
+export function decodeContent<T>(wire: WireContent, isRaw: boolean, key: ByteString, codec?: Codec<T>): Content<T> {
+  const stored = isRaw || wire.content_encoding ? wireToBytes(wire.value) : decodeValue(wire, key);
+  const metadata = wire.metadata?.map(([name, value]) => [wireText(name), fromWire(value)] as const);
 
   return {
-    value: isRaw || wire.content_encoding ? wireToBytes(wire.value) : decodeValue(wire, key),
+    value: codec ? applyCodec(codec, stored, key) : (stored as T),
     contentType: wire.content_type && wireText(wire.content_type),
     contentEncoding: wire.content_encoding && wireText(wire.content_encoding),
-    metadata: Object.fromEntries((wire.metadata ?? []).map(([name, value]) => [wireText(name), fromWire(value)])),
-    indexes: Object.fromEntries(indexes),
+    metadata: metadata ? Object.fromEntries(metadata) : {},
+    indexes: wire.indexes ? decodeIndexes(wire.indexes) : {},
     expiresAt: wire.expires_at_ms === undefined ? undefined : new Date(Number(wire.expires_at_ms)),
   };
 }
@@ -140,6 +136,29 @@ function decodeText(value: WireBytes, charset: string | undefined): ByteString {
 
   if (/^utf-?8$/i.test(charset) && typeof value === "string") return value;
   return decodeCharset(wireToBytes(value), charset);
+}
+
+function applyCodec<T>(codec: Codec<T>, stored: unknown, key: ByteString): T {
+  try {
+    const value = codec.decode(stored);
+    if (value === undefined || value instanceof Promise)
+      throw new TypeError("decode must return a value, synchronously");
+    return value;
+  } catch (cause) {
+    const message = `the codec cannot decode the value of "${displayText(key)}": ${String(cause)}`;
+    throw new RondelError("undecodable", message, { cause });
+  }
+}
+
+function decodeIndexes(pairs: WirePair[]): Record<string, Term[]> {
+  const indexes = new Map<string, Term[]>();
+  for (const [name, term] of pairs) {
+    const field = wireText(name);
+    const terms = indexes.get(field) ?? [];
+    terms.push(decodeTerm(field, term));
+    indexes.set(field, terms);
+  }
+  return Object.fromEntries(indexes);
 }
 
 function encodeIndexes(indexes: NonNullable<ContentOptions["indexes"]>): WirePair[] {

@@ -11,7 +11,7 @@ import type { CallOptions, Deadline } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
 import { hasCode, RondelError } from "./errors.js";
 import { stringifyJson } from "./json.js";
-import { CALL_OPTIONS, checkOptions, CONTEXT_OPTIONS, QUORUMS } from "./options.js";
+import { CALL_OPTIONS, checkArgument, checkOptions, CONTEXT_OPTIONS, QUORUMS } from "./options.js";
 import type { Transport } from "./transport.js";
 
 export interface DataTypeOptions {
@@ -94,7 +94,7 @@ export abstract class DataType {
 
   /** @internal */
   protected fetch(options: CallOptions): Promise<Partial<Snapshot<unknown>>> {
-    return this.#fetch(this.#transport.deadline(options));
+    return this.#fetch(this.#transport.checkedDeadline(options));
   }
 
   /** @internal */
@@ -115,6 +115,15 @@ export abstract class DataType {
     await this.#transport.request("non-idempotent", request, deadline);
   }
 
+  /** @internal */
+  protected async applyAndFetch(operation: object, options: CallOptions): Promise<unknown> {
+    const query = { ...this.#quorums, returnbody: true };
+    const request = { ...this.#request("POST", "datatypes"), query, body: stringifyJson(operation) };
+
+    const { json } = await this.#transport.request("non-idempotent", request, this.#transport.checkedDeadline(options));
+    return (json as Snapshot<unknown>).value;
+  }
+
   async #fetch(deadline: Deadline): Promise<Partial<Snapshot<unknown>>> {
     try {
       const { json } = await this.#transport.request("read", this.#request("GET", "datatypes"), deadline);
@@ -128,7 +137,12 @@ export abstract class DataType {
   }
 
   #request(method: HttpRequest["method"], resource: string): HttpRequest {
-    return { method, path: `${this.#bucketPath}/${resource}/${this.#keySegment}`, query: this.#quorums };
+    return {
+      method,
+      path: `${this.#bucketPath}/${resource}/${this.#keySegment}`,
+      query: this.#quorums,
+      typeProperty: `datatype=${this.#kind}`,
+    };
   }
 }
 
@@ -143,6 +157,11 @@ export class Counter extends DataType {
   increment(amount: number | bigint = 1, options: CallOptions = {}): Promise<void> {
     return this.apply(() => ({ increment: checkedAmount(amount) }), options);
   }
+
+  /** Adds `amount`, and returns the coordinator's count, which may lack concurrent increments. */
+  async incrementAndGet(amount: number | bigint = 1, options: CallOptions = {}): Promise<number | bigint> {
+    return (await this.applyAndFetch({ increment: checkedAmount(amount) }, options)) as number | bigint;
+  }
 }
 
 /** An estimate of the number of distinct elements. */
@@ -152,7 +171,7 @@ export class HyperLogLog extends DataType {
   }
 
   add(elements: readonly ByteString[], options: CallOptions = {}): Promise<void> {
-    return this.apply(() => setOperation({ add: elements }, false), options);
+    return this.apply(() => setOperation({ add: checkedElements(elements) }, false), options);
   }
 }
 
@@ -164,15 +183,15 @@ export class GrowOnlySet extends DataType {
   }
 
   add(elements: readonly ByteString[], options: CallOptions = {}): Promise<void> {
-    return this.apply(() => setOperation({ add: elements }, false), options);
+    return this.apply(() => setOperation({ add: checkedElements(elements) }, false), options);
   }
 }
 
 /** A set in which an addition wins over a concurrent removal. */
 export class ObservedRemoveSet extends GrowOnlySet {
   /** Removes elements. Absent ones are ignored. */
-  remove(elements: readonly ByteString[], options: ContextOptions = {}): Promise<void> {
-    return this.update({ remove: elements }, options);
+  async remove(elements: readonly ByteString[], options: ContextOptions = {}): Promise<void> {
+    return this.update({ remove: checkedElements(elements) }, options);
   }
 
   /** Adds and removes elements atomically. */
@@ -205,7 +224,14 @@ function checkedAmount(amount: unknown): unknown {
   throw new RangeError(`an increment must be a safe integer or a bigint, not ${String(amount)}`);
 }
 
+function checkedElements(elements: readonly ByteString[]): readonly ByteString[] {
+  checkArgument("the elements", elements, "an array");
+  return elements;
+}
+
 function setOperation(change: SetChange, withRemovals: boolean): object | undefined {
+  checkArgument("a set's change", change, "an object");
+
   const isList = ([name, list]: [string, unknown]): boolean =>
     ["add", "remove"].includes(name) && (list === undefined || Array.isArray(list));
   if (!Object.entries(change).every(isList)) throw new TypeError("a set's change has the arrays `add` and `remove`");
@@ -216,6 +242,8 @@ function setOperation(change: SetChange, withRemovals: boolean): object | undefi
 }
 
 function mapOperation(change: MapChange, withRemovals: boolean): object | undefined {
+  checkArgument("a map's change", change, "an object");
+
   const updates: [string, unknown][] = [];
   const removals: string[] = [];
   for (const [field, fieldChange] of Object.entries(change) as [string, unknown][]) {

@@ -1,224 +1,257 @@
-/** One node's HTTP listener. It sends a request once, and reports any failure with what is known about its effect. */
+/** One node's HTTP listener. It sends a request once, and tracks whether the node is alive. */
 
-import { fromWire, type WireBytes } from "./bytes.js";
+import { performance } from "node:perf_hooks";
 import type { Config } from "./config.js";
-import type { Deadline } from "./deadline.js";
-import { RondelError, serverError, TransactionCancelledError, type FailedCondition } from "./errors.js";
+import type { Connection, RawRequest, RawResponse } from "./connection.js";
+import { onAbort, pause, type Deadline, type PoolName } from "./deadline.js";
+import { RondelError } from "./errors.js";
+import { invalidResponse, networkError, responseError } from "./http-errors.js";
 import { parseJson } from "./json.js";
-import type { FetchInit, FetchResponse } from "./tls-fetch.js";
+import { ConnectionPool } from "./pool.js";
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
 export interface HttpRequest {
-  method: "GET" | "POST" | "PUT" | "DELETE";
+  method: RawRequest["method"];
   path: string;
   query?: Query;
   /** A body's content type is JSON unless these name another. */
   headers?: Record<string, string>;
-  body?: FetchInit["body"];
+  /** A function is called once the request has a connection. */
+  body?: RawRequest["body"] | (() => string);
   /** Whether a live node may take the whole deadline, rather than leave half of it for another node. */
   isLongRunning?: boolean;
   /** What a node lacks if it does not know the path. */
   feature?: string;
+  /** What the bucket type must be created with, such as `datatype=set`. */
+  typeProperty?: string;
 }
 
 export interface HttpResponse {
-  headers: FetchResponse["headers"];
+  headers: RawResponse["headers"];
   /** The parsed body, or undefined if it is empty. */
   json: unknown;
 }
 
-/** How long a failed node is used only as a last resort. */
+/** The body of `GET /members`. */
+export interface WireMembers {
+  cluster: string;
+  members: ({ address?: unknown } | null)[];
+}
+
+/** Codes that describe the node rather than the request. */
+const NODE_FAULTS = new Set(["unavailable", "overloaded", "disk_full", "timeout", "quorum_unmet"]);
+/** How long a node with such a fault is used only as a last resort. */
 const AVOID_MS = 10_000;
-/** A node is pinged after this wait for a response, and counts as frozen if the ping takes as long. */
+/** A node is probed after this much silence, and counts as frozen if the probe takes as long. */
 const PROBE_MS = 1500;
-/** Failures that precede the first byte of a request. */
-const CONNECT_CODES = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/;
-const HANDSHAKE_CODES = /CERT|^UNABLE_TO_VERIFY|^ERR_SSL_(WRONG_VERSION_NUMBER|.*UNKNOWN_CA)$/;
+/** The least time between the probes of a node that is down. */
+const PROBE_INTERVAL_MS = 1000;
 
 export class Endpoint {
   readonly url: string;
-  /** Until when other nodes are preferred, by `performance.now()`. */
-  avoidUntilMs = 0;
+  /** The cluster to which a discovered node must belong. A seed has none. */
+  readonly cluster: string | undefined;
+  /** Whether there is another node to try. */
+  canFailOver = false;
+  /** Whether a connection has failed, and no request or probe has succeeded since. */
+  isDown = false;
+  /** Whether the latest probe has found something other than `cluster` at this address. */
+  isForeign = false;
+  failedAtMs = 0;
   readonly #config: Config;
+  readonly #origin: string;
+  readonly #basePath: string;
+  readonly #pools: Record<PoolName, ConnectionPool>;
+  #avoidUntilMs = 0;
+  /** Infinity while a probe runs. */
+  #probeDueMs = 0;
+  /** Counts responses, and probes that did not end in silence. */
+  #signsOfLife = 0;
 
-  constructor(url: string, config: Config) {
+  constructor(url: string, config: Config, cluster?: string) {
     this.url = url;
+    this.cluster = cluster;
     this.#config = config;
+    this.#origin = new URL(url).origin;
+    this.#basePath = url.slice(this.#origin.length);
+
+    const open = (): Connection => config.connector(this.#origin, false);
+    this.#pools = {
+      calls: new ConnectionPool(config.maxConnections, open),
+      locks: new ConnectionPool(config.maxConnections, open),
+      polls: new ConnectionPool(Infinity, open),
+    };
   }
 
-  avoid(): void {
-    this.avoidUntilMs = performance.now() + AVOID_MS;
+  /** Returns whether the node should get requests. If it is down, this starts a probe when one is due. */
+  checkHealth(nowMs: number): boolean {
+    if (this.isDown && nowMs >= this.#probeDueMs) void this.#probe();
+    return !this.isDown && nowMs >= this.#avoidUntilMs;
+  }
+
+  /** Avoids the node for a while if it is to blame for `error`, and returns that. */
+  noteError(error: RondelError): RondelError {
+    if (NODE_FAULTS.has(error.code)) {
+      this.failedAtMs = performance.now();
+      this.#avoidUntilMs = this.failedAtMs + AVOID_MS;
+    }
+    return error;
   }
 
   async send(request: HttpRequest, deadline: Deadline): Promise<HttpResponse> {
-    const attempt = new AbortController();
-    const stopWatching = this.#watch(attempt, request, deadline);
+    const response = await this.#exchange(request, deadline);
+    this.#signsOfLife += 1;
+    if (response.status >= 300) throw this.noteError(responseError(this.url, request, response, this.#config.hasLogin));
 
-    let response: FetchResponse;
-    let text: string;
+    this.isDown = false;
+    this.#avoidUntilMs = 0;
     try {
-      response = await this.#config.fetch(this.url + request.path + queryString(request), this.#init(request, attempt));
-      text = await response.text();
+      return { headers: response.headers, json: response.text === "" ? undefined : parseJson(response.text) };
     } catch (cause) {
-      if (deadline.signal?.aborted) {
-        throw new RondelError("aborted", "the call was aborted", {
-          outcomeUnknown: true,
-          cause: deadline.signal.reason,
+      throw invalidResponse(this.url, "is not JSON", cause);
+    }
+  }
+
+  /** Asks for the cluster's members in the background. Returns undefined after any failure. */
+  async members(authorization?: string): Promise<WireMembers | undefined> {
+    return parseMembers(await this.#getInBackground("/members", authorization));
+  }
+
+  /** Waits for a connection and a response, until the call is aborted, its time is up, or the node is frozen. */
+  #exchange(request: HttpRequest, deadline: Deadline): Promise<RawResponse> {
+    const pool = this.#pools[deadline.pool];
+
+    return new Promise((resolve, reject) => {
+      let connection: Connection | undefined;
+      let hasEnded = false;
+
+      const end = (result: RawResponse | RondelError): void => {
+        if (hasEnded) return;
+        hasEnded = true;
+        stopWatching();
+        stopListening?.();
+
+        if (connection) pool.release(connection, !(result instanceof RondelError));
+        else pool.stopWaiting(start);
+
+        if (result instanceof RondelError) reject(result);
+        else resolve(result);
+      };
+
+      const start = (acquired: Connection): void => {
+        connection = acquired;
+        acquired.send(this.#encode(request)).then(end, (cause: unknown) => {
+          if (!hasEnded) end(this.#markDown(networkError(this.url, cause, acquired.mayHaveSent)));
         });
+      };
+
+      const stopWatching = this.#watch(
+        request,
+        deadline,
+        () => connection !== undefined,
+        () => {
+          const reason = connection ? "no response in time" : "no connection became free in time (see maxConnections)";
+          const details = { retryable: true, outcomeUnknown: connection?.mayHaveSent };
+          const error = new RondelError("timeout", `${this.url}: ${reason}`, details);
+          end(connection ? this.#markDown(error) : error);
+        },
+      );
+
+      const stopListening = onAbort(deadline.signal, (cause) => {
+        end(new RondelError("aborted", "the call was aborted", { outcomeUnknown: connection?.mayHaveSent, cause }));
+      });
+
+      pool.acquire(start);
+    });
+  }
+
+  /** Calls `giveUp` when the attempt's time is up, or the node is frozen. Returns the cleanup. */
+  #watch(request: HttpRequest, deadline: Deadline, hasStarted: () => boolean, giveUp: () => void): () => void {
+    const tickMs = Math.min(PROBE_MS, deadline.totalMs / 4);
+    let shareMs = request.isLongRunning ? Infinity : deadline.totalMs / 2;
+    let signsOfLife = this.#signsOfLife;
+    let silentTicks = 0;
+
+    const schedule = (): NodeJS.Timeout => setTimeout(tick, Math.ceil(Math.min(tickMs, deadline.remainingMs)));
+    const tick = (): void => {
+      if (this.canFailOver) {
+        if (hasStarted()) shareMs -= tickMs;
+        silentTicks = signsOfLife === this.#signsOfLife ? silentTicks + 1 : 0;
+        signsOfLife = this.#signsOfLife;
       }
-      this.avoid();
-      throw attempt.signal.aborted ? this.#lostResponse("timeout", "no response in time") : this.#networkError(cause);
-    } finally {
-      stopWatching();
-    }
 
-    if (response.status >= 300) throw responseError(this.url, request, response, text);
-    this.avoidUntilMs = 0;
-    try {
-      return { headers: response.headers, json: text === "" ? undefined : parseJson(text) };
-    } catch (cause) {
-      throw this.#lostResponse("invalid_response", "the response is not JSON", cause);
-    }
-  }
-
-  #init({ method, headers, body }: HttpRequest, attempt: AbortController): FetchInit {
-    const { authorization } = this.#config;
-    return {
-      method,
-      headers: {
-        ...(body !== undefined && { "content-type": "application/json" }),
-        ...(authorization !== undefined && { authorization }),
-        ...headers,
-      },
-      body,
-      signal: attempt.signal,
-      redirect: "manual",
+      if (silentTicks === 1) void this.#probe();
+      if (silentTicks > 1 || shareMs <= 0 || deadline.remainingMs === 0) giveUp();
+      else timer = schedule();
     };
-  }
 
-  /** Aborts `attempt` when the call is aborted, its time is up, or the node is frozen. Returns the cleanup. */
-  #watch(attempt: AbortController, request: HttpRequest, deadline: Deadline): () => void {
-    const abort = (): void => {
-      attempt.abort();
-    };
-    const canFailOver = this.#config.urls.length > 1;
-    const shareMs = canFailOver && !request.isLongRunning ? deadline.totalMs / 2 : Infinity;
-    const limit = setTimeout(abort, Math.min(shareMs, deadline.remainingMs));
-    deadline.signal?.addEventListener("abort", abort);
-
-    let isWatching = true;
-    const probeMs = Math.min(PROBE_MS, Math.ceil(deadline.totalMs / 4));
-    const probe = async (): Promise<void> => {
-      if (!(await this.#answersPing(probeMs)) && isWatching) abort();
-    };
-    const probes = canFailOver ? setInterval(() => void probe(), probeMs) : undefined;
-
+    let timer = schedule();
     return () => {
-      isWatching = false;
-      clearTimeout(limit);
-      clearInterval(probes);
-      deadline.signal?.removeEventListener("abort", abort);
+      clearTimeout(timer);
     };
   }
 
-  /** Returns false only for silence. A node that refuses connections may be finishing its requests before it stops. */
-  async #answersPing(timeoutMs: number): Promise<boolean> {
-    const signal = AbortSignal.timeout(timeoutMs);
-    try {
-      const init: FetchInit = { method: "GET", headers: {}, signal, redirect: "manual" };
-      const response = await this.#config.fetch(`${this.url}/ping`, init);
-      await response.text();
-      return true;
-    } catch {
-      return !signal.aborted;
-    }
+  #encode(request: HttpRequest): RawRequest {
+    const { authorization } = this.#config;
+    const body = typeof request.body === "function" ? request.body() : request.body;
+
+    const headers: Record<string, string> = {};
+    if (body !== undefined) headers["content-type"] = "application/json";
+    if (authorization !== undefined) headers.authorization = authorization;
+    Object.assign(headers, request.headers);
+
+    return { method: request.method, path: this.#basePath + request.path + queryString(request), headers, body };
   }
 
-  #networkError(cause: unknown): RondelError {
-    let root = cause;
-    while (root instanceof Error && root.cause instanceof Error) root = root.cause;
-    const { code = "", syscall, message = "" } = Object(root) as Partial<NodeJS.ErrnoException>;
-    const reason = message === "" ? code : message;
-
-    if (HANDSHAKE_CODES.test(code)) {
-      const advice = "check RONDEL_CA and RONDEL_CERTIFICATE";
-      return new RondelError("tls", `${this.url}: TLS failed (${reason}): ${advice}`, { retryable: true, cause });
-    }
-    if (CONNECT_CODES.test(code) || syscall === "connect") {
-      return new RondelError("unreachable", `${this.url}: ${reason}`, { retryable: true, cause });
-    }
-    return this.#lostResponse("connection_lost", reason, cause);
+  #markDown(error: RondelError): RondelError {
+    this.isDown = true;
+    this.failedAtMs = performance.now();
+    return this.noteError(error);
   }
 
-  #lostResponse(code: string, reason: string, cause?: unknown): RondelError {
-    return new RondelError(code, `${this.url}: ${reason}`, { retryable: true, outcomeUnknown: true, cause });
+  async #probe(): Promise<void> {
+    if (this.#probeDueMs === Infinity) return;
+
+    this.#probeDueMs = Infinity;
+    const response = await this.#getInBackground(this.cluster === undefined ? "/ping" : "/members");
+    this.#probeDueMs = performance.now() + PROBE_INTERVAL_MS;
+    if (!response || response.status >= 500) return;
+
+    // The address of a discovered node may have passed to another cluster.
+    this.isForeign = this.cluster !== undefined && parseMembers(response)?.cluster !== this.cluster;
+    this.isDown = this.isForeign;
+  }
+
+  /** Uses a connection of its own, since a frozen node holds all those of the pool. */
+  async #getInBackground(path: string, authorization?: string): Promise<RawResponse | undefined> {
+    const connection = this.#config.connector(this.#origin, true);
+    const headers = { ...(authorization !== undefined && { authorization }) };
+
+    // A refusal is a sign of life too: the node may be finishing its requests before it stops.
+    const answer = connection.send({ method: "GET", path: this.#basePath + path, headers }).catch(() => null);
+    const response = await Promise.race([answer, pause(PROBE_MS, undefined, false)]);
+    if (response !== undefined) this.#signsOfLife += 1;
+
+    connection.close();
+    return response ?? undefined;
   }
 }
 
-function queryString({ path, query = {} }: HttpRequest): string {
-  const parameters = new URLSearchParams(path.includes("/~.") ? { dots: "escaped" } : {});
-  for (const [name, value] of Object.entries(query)) {
-    if (value !== undefined) parameters.set(name, String(value));
-  }
-  return parameters.size === 0 ? "" : `?${parameters.toString()}`;
-}
-
-function responseError(
-  url: string,
-  { feature }: HttpRequest,
-  { status, headers }: FetchResponse,
-  text: string,
-): RondelError {
-  const code = headers.get("x-rondel-error");
-  if (feature && status === 404 && (code === null || code === "not_found")) {
-    const remedy = "upgrade all nodes, and check that the URL names an HTTP listener";
-    return new RondelError("unsupported", `${url} has no ${feature}: ${remedy}`);
-  }
-  if (code === null && status === 404) {
-    const remedy = "use a node's `http` listener, by default on port 8098, not its admin listener or console";
-    return new RondelError("http_error", `${url} is not the address of the HTTP API (status 404): ${remedy}`);
-  }
-  if (code === null) {
-    // A proxy's 5xx does not tell whether the node has received the request.
-    const details = { retryable: status >= 500 || status === 429, outcomeUnknown: status >= 500 };
-    return new RondelError("http_error", `HTTP status ${status} ${text.slice(0, 200)}`.trim(), details);
-  }
-
-  const cancelled = status === 412 && cancellation(text);
-  if (cancelled) return cancelled;
-
-  const message = errorMessage(text) || code;
-  const cause = headers.get("x-rondel-cause");
-  return serverError(code, cause ? `${message} (${cause})` : message, {
-    retryable: headers.get("x-rondel-retryable") === "true",
-    outcomeUnknown: headers.get("x-rondel-outcome-unknown") !== "false",
-  });
-}
-
-/** Returns the error for a body that lists a transaction's failed conditions, and undefined for any other. */
-function cancellation(text: string): TransactionCancelledError | undefined {
-  type WireFailure = Pick<FailedCondition, "index" | "reason"> & Record<"type" | "bucket" | "key", WireBytes>;
+function parseMembers(response: RawResponse | undefined): WireMembers | undefined {
   try {
-    const body = JSON.parse(text) as { error: string; failed: WireFailure[] };
-    const failed = body.failed.map((item) => ({
-      ...item,
-      type: fromWire(item.type),
-      bucket: fromWire(item.bucket),
-      key: fromWire(item.key),
-    }));
-    return new TransactionCancelledError(body.error, failed);
+    const { cluster, members } = JSON.parse(response?.text ?? "") as Partial<WireMembers>;
+    return typeof cluster === "string" && Array.isArray(members) ? { cluster, members } : undefined;
   } catch {
     return undefined;
   }
 }
 
-/** Returns the message of an expired feed or of Solr's error format, or else the whole body. */
-function errorMessage(text: string): string {
-  try {
-    const body = JSON.parse(text) as { message?: string; error?: { msg?: string } };
-    return body.message ?? body.error?.msg ?? text.trim();
-  } catch {
-    return text.trim();
+export function queryString({ path, query = {} }: Pick<HttpRequest, "path" | "query">): string {
+  let text = path.includes("/~.") ? "?dots=escaped" : "";
+  for (const [name, value] of Object.entries(query)) {
+    if (value !== undefined)
+      text += (text === "" ? "?" : "&") + new URLSearchParams({ [name]: String(value) }).toString();
   }
+  return text;
 }

@@ -84,17 +84,22 @@ export class FeedExpiredError extends RondelError {
 export function serverError(code: string, message: string, details: ErrorDetails): RondelError {
   if (code === "conflict") return new ConflictError(`the key has another version (${message})`);
   if (code === "cursor_expired") return new FeedExpiredError(message);
-  if (code !== "unauthenticated") return new RondelError(code, message, details);
-
-  const remedy =
-    "use https URLs, and pass `user` and `password`, or `certificate`, " +
-    "or set RONDEL_USER and RONDEL_PASSWORD, or RONDEL_CERTIFICATE";
-  return new RondelError(code, `authentication failed (${message}): ${remedy}`, details);
+  return new RondelError(code, message, details);
 }
 
 /** Whether `error` is a failed request with this code. */
 export function hasCode(error: unknown, code: string): error is RondelError {
   return error instanceof RondelError && error.code === code;
+}
+
+/** Returns the error of a failed request as a result, and throws any other. */
+export function asResult(error: unknown): RondelError {
+  if (error instanceof RondelError) return error;
+  throw error;
+}
+
+export function configError(message: string, cause?: unknown): RondelError {
+  return new RondelError("configuration", message, { cause });
 }
 
 /** Returns the only result of a batch of one, or throws it if it is an error. */

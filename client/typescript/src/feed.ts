@@ -7,7 +7,7 @@ import type { CallOptions } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
 import { hasCode, positiveInteger } from "./errors.js";
 import { FeedReader, PAGE_SIZE_MAX, type FeedReadOptions, type Page } from "./feed-reader.js";
-import { CALL_OPTIONS, checkOptions } from "./options.js";
+import { CALL_OPTIONS, checkArgument, checkOptions } from "./options.js";
 import type { Transport } from "./transport.js";
 
 export interface FeedDefinition {
@@ -104,7 +104,7 @@ export class Feed<T = unknown> {
 
   /** @internal */
   constructor(transport: Transport, name: string, options: FeedOptions<T>) {
-    checkOptions(options, ["resolver", "raw"]);
+    checkOptions(options, ["resolver", "codec", "raw"]);
 
     this.name = name;
     this.#transport = transport;
@@ -124,6 +124,8 @@ export class Feed<T = unknown> {
     checkOptions(options, ["prefix", "from", "expiries", ...SETTINGS, ...CALL_OPTIONS]);
 
     const isName = typeof bucket === "string" || bucket instanceof Uint8Array;
+    if (!isName) checkArgument("the bucket", bucket, "an object");
+
     const { prefix = "", from, expiries } = options;
     const body = JSON.stringify({
       type: isName ? "default" : bucket.type,
@@ -142,7 +144,7 @@ export class Feed<T = unknown> {
   /** Returns the feed's definition and backlog. Throws with the code `not_found` if it is missing. */
   async status(options: CallOptions = {}): Promise<FeedStatus> {
     const request: HttpRequest = { method: "GET", path: this.#path };
-    const { json } = await this.#transport.request("read", request, this.#transport.deadline(options));
+    const { json } = await this.#transport.request("read", request, this.#transport.checkedDeadline(options));
     return decodeStatus(json as WireFeed);
   }
 
@@ -218,7 +220,11 @@ export class Feed<T = unknown> {
 }
 
 export async function listFeeds(transport: Transport, options: CallOptions): Promise<FeedStatus[]> {
-  const { json } = await transport.request("read", { method: "GET", path: "/feeds" }, transport.deadline(options));
+  const { json } = await transport.request(
+    "read",
+    { method: "GET", path: "/feeds" },
+    transport.checkedDeadline(options),
+  );
   return (json as { feeds: WireFeed[] }).feeds.map(decodeStatus);
 }
 

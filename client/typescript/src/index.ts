@@ -15,6 +15,7 @@ export type {
 export type { ByteString } from "./bytes.js";
 export type { Change, FeedOptions } from "./change.js";
 export { connect, type Client, type MapReduceJob } from "./client.js";
+export { dateCodec, type Codec } from "./codec.js";
 export type { ConnectOptions } from "./config.js";
 export type { Content, ContentOptions, Term } from "./content.js";
 export type {
@@ -45,6 +46,7 @@ export { parseJson, stringifyJson } from "./json.js";
 export type { IndexMatch, KeysOptions, PageOptions, QueryOptions, TermRange } from "./listing.js";
 export type { Lock, LockOptions } from "./lock.js";
 export type { BucketKeys, Entries, Transaction, TransactOptions } from "./optimistic.js";
+export type { BucketRange, RangeEntry, RangeOptions, RangePage, RangePageOptions } from "./range.js";
 export {
   quote,
   type FacetCount,
@@ -55,6 +57,6 @@ export {
   type SearchOptions,
   type SearchResult,
 } from "./search.js";
-export { DELETED, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
+export { DELETED, newestWins, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
 export type { Fetch, FetchInit, FetchResponse } from "./tls-fetch.js";
 export type { AnyBucket, CommitOptions, Committed, Condition, TransactionItem } from "./transaction.js";

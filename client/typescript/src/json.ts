@@ -6,12 +6,14 @@
  */
 
 import { randomUUID } from "node:crypto";
+import { tagOf } from "./options.js";
 
 /** Parses JSON. An integer beyond ±(2⁵³ − 1) without a fraction or exponent becomes a `bigint`. */
 export function parseJson(text: string): unknown {
   // The native pass also rejects text that quoting would make valid, such as a number in place of a name.
   const rounded: unknown = JSON.parse(text);
-  if (!/\d{16}/.test(text)) return rounded;
+  // Times in microseconds, which every read has, are safe with their 16 digits.
+  if (!/\d{17}|9\d{15}/.test(text)) return rounded;
 
   const prefix = randomUUID();
   const quoted = quoteLargeIntegers(text, prefix);
@@ -25,7 +27,7 @@ export function parseJson(text: string): unknown {
 /**
  * Serializes like `JSON.stringify`, and writes a `bigint` as an integer.
  *
- * @throws TypeError for what JSON would lose: NaN, infinities, maps, sets, promises, bytes, or no value at all.
+ * @throws TypeError for what JSON would lose: NaN, infinities, bytes, objects such as a `Map`, or no value at all.
  */
 export function stringifyJson(root: unknown): string {
   let prefix: string | undefined;
@@ -39,10 +41,8 @@ export function stringifyJson(root: unknown): string {
       return Math.abs(value) > Number.MAX_SAFE_INTEGER ? literal(value.toExponential()) : value;
     }
 
-    // A Buffer has already been through its `toJSON`, so look at the original.
-    const isBytes = ArrayBuffer.isView(this[name]) || value instanceof ArrayBuffer;
-    if (isBytes || value instanceof Map || value instanceof Set || value instanceof Promise) {
-      throw new TypeError(`JSON cannot hold ${Object.prototype.toString.call(this[name])}`);
+    if (typeof value === "object" && losesContents(this[name], value)) {
+      throw new TypeError(`JSON cannot hold this ${tagOf(this[name])}`);
     }
     return value;
   }
@@ -50,6 +50,16 @@ export function stringifyJson(root: unknown): string {
   const text = JSON.stringify(root, replace) as string | undefined;
   if (text === undefined) throw new TypeError(`JSON cannot hold a value of type ${typeof root}`);
   return prefix === undefined ? text : text.replace(new RegExp(`"${prefix}([^"]+)"`, "g"), "$1");
+}
+
+/** Whether JSON would lose what an object holds. `value` is what remains of `original` after its `toJSON`. */
+function losesContents(original: unknown, value: object | null): boolean {
+  if (ArrayBuffer.isView(original)) return true;
+  if (value === null) return tagOf(original) === "Date";
+
+  const tag = tagOf(value);
+  if (["Object", "Array", "String", "Number", "Boolean"].includes(tag)) return false;
+  return ["Error", "Map", "Set", "Promise"].includes(tag) || Object.keys(value).length === 0;
 }
 
 /** Turns the unsafe integers of valid JSON into strings that begin with `prefix`. */

@@ -5,6 +5,7 @@ import { decodeTerm, encodeTerm, type Term } from "./content.js";
 import type { CallOptions } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
 import { positiveInteger } from "./errors.js";
+import { checkOptions, PAGE_OPTIONS } from "./options.js";
 import type { Transport } from "./transport.js";
 
 export interface PageOptions extends CallOptions {
@@ -40,6 +41,8 @@ interface WirePage {
 }
 
 export async function* listKeys(transport: Transport, path: string, options: KeysOptions): AsyncGenerator<ByteString> {
+  checkOptions(options, ["prefix", ...PAGE_OPTIONS]);
+
   const prefix = toBuffer(options.prefix ?? "");
   const end = prefixEnd(prefix);
   const range = end ? `%24key/${termSegment(prefix)}/${termSegment(end)}` : "%24bucket/_";
@@ -58,6 +61,10 @@ export async function* queryIndex(
   options: QueryOptions,
 ): AsyncGenerator<IndexMatch> {
   const isRange = typeof terms === "object" && !(terms instanceof Uint8Array);
+  if (isRange) checkOptions(terms, ["from", "to"]);
+  if (typeof options !== "object") throw new TypeError("a range of terms has the form query(field, { from, to })");
+  checkOptions(options, ["termRegex", ...PAGE_OPTIONS]);
+
   const segments = (isRange ? [terms.from, terms.to] : [terms]).map(termSegment);
   const indexPath = [path, "index", pathSegment(field, "an index field"), ...segments].join("/");
 

@@ -1,24 +1,44 @@
 /**
- * Reads and writes a bucket's objects in wire form, through `batch/get` and `batch/put`.
+ * Reads and writes a bucket's objects in wire form, through the batch routes.
  *
  * A write is serialized once, so all its attempts have the same request id and the same causal context.
  */
 
 import { randomUUID } from "node:crypto";
+import { BatchRoute, fitsBatch, splitBatches, type BatchItem } from "./batch.js";
 import { pathSegment, toBuffer, toWire, wireToBytes, type ByteString, type WireBytes } from "./bytes.js";
 import { wireText, type WireContent } from "./content.js";
 import type { Deadline } from "./deadline.js";
 import type { HttpRequest, Query } from "./endpoint.js";
-import { hasCode, onlyResult, RondelError, serverError } from "./errors.js";
+import { asResult, hasCode, onlyResult, RondelError } from "./errors.js";
+import { MissingRouteError } from "./http-errors.js";
 import { stringifyJson } from "./json.js";
-import { ASK_AGAIN, type Effect, type Transport } from "./transport.js";
+import type { BatchAttempt, Transport } from "./transport.js";
 
 /** The result of a batch item that has succeeded, or has found no object. */
 export interface WireObject {
   status?: number;
   vclock?: string;
   token?: number | bigint;
-  values?: (WireContent | { deleted: true })[];
+  values?: WireSibling[];
+  /** The time of each of `values`. Feeds and older nodes lack it. */
+  modified_at_us?: number[];
+}
+
+export type WireSibling = WireContent | { deleted: true };
+
+export type ObjectResult = WireObject | RondelError;
+
+export interface ObjectDelete {
+  key: ByteString;
+  context: string;
+}
+
+export interface PutSettings {
+  ttl: number | undefined;
+  bulk?: boolean;
+  /** Such a put is never merged: if it had to be repeated, a conflict would become an unknown outcome. */
+  isConditional: boolean;
 }
 
 export interface ObjectWrite {
@@ -27,26 +47,8 @@ export interface ObjectWrite {
   context: string | undefined;
 }
 
-type WireResult = WireObject & {
-  ask_again?: boolean;
-  code?: string;
-  error?: string;
-  retryable?: boolean;
-  outcome_unknown?: boolean;
-};
-
-/** A serialized item of a batch. */
-interface BatchItem {
-  json: string;
-  /** An upper bound of the JSON values in `json`. */
-  jsonValues: number;
-}
-
-export const BATCH_ITEMS_MAX = 256;
-/** The server's 16 MiB, less the envelope and the commas. */
-const BATCH_BYTES_MAX = 16 * 2 ** 20 - 1024;
-/** The server's 250,000, less the envelope. */
-const BATCH_VALUES_MAX = 249_000;
+/** A longer key is deleted in a batch, since proxies and nodes limit the length of a URL. */
+const URL_KEY_BYTES_MAX = 1024;
 /** The server's limit for an object. It closes the connection on a far larger body, which would hide the cause. */
 const VALUE_BYTES_MAX = 48 * 2 ** 20;
 
@@ -54,40 +56,62 @@ export class ObjectStore {
   readonly #transport: Transport;
   readonly #path: string;
   readonly #quorums: Query;
+  readonly #gets: BatchRoute;
 
   constructor(transport: Transport, path: string, quorums: Query) {
     this.#transport = transport;
     this.#path = path;
     this.#quorums = quorums;
+    this.#gets = new BatchRoute(path, "get", quorums);
+  }
+
+  get(key: ByteString, deadline: Deadline): Promise<ObjectResult> {
+    return this.#transport.coalescer.submit(this.#gets, keyItem(key), deadline);
   }
 
   /** Reads objects. With `head`, the results have only contexts and tokens. */
-  async read(keys: readonly ByteString[], head: boolean, deadline: Deadline): Promise<(WireObject | RondelError)[]> {
-    const items = keys.map((key) => ({ json: JSON.stringify(toWire(key)), jsonValues: 2 }));
-    const results = [];
-    for (const batch of splitBatches(items)) {
-      results.push(...(await this.#send("get", batch, { head: head || undefined }, deadline)));
-    }
-    return results;
+  read(keys: readonly ByteString[], head: boolean, deadline: Deadline): Promise<ObjectResult[]> {
+    const route = head ? new BatchRoute(this.#path, "get", { ...this.#quorums, head }) : this.#gets;
+    return this.#send(route, keys.map(keyItem), deadline, true);
   }
 
-  async write(
-    writes: readonly ObjectWrite[],
-    ttl: number | undefined,
-    deadline: Deadline,
-    bulk?: boolean,
-  ): Promise<(WireObject | RondelError)[]> {
+  async write(writes: readonly ObjectWrite[], settings: PutSettings, deadline: Deadline): Promise<ObjectResult[]> {
+    const { ttl, bulk, isConditional } = settings;
+    const route = new BatchRoute(this.#path, "put", { ...this.#quorums, ttl, bulk });
+
     const results = [];
     for (const batch of splitBatches(writes.map(putItem))) {
       const [first] = batch;
       if (first && !fitsBatch(first)) results.push(await this.#putLarge(first.write, ttl, deadline));
-      else results.push(...(await this.#send("put", batch, { ttl, bulk }, deadline)));
+      else results.push(...(await this.#send(route, batch, deadline, !isConditional)));
     }
     return results;
   }
 
-  /** Deletes the values that `context` covers. Returns false if the key had none. */
-  async delete(key: ByteString, context: string, deadline: Deadline): Promise<boolean> {
+  /** Gives the key's value a new expiry. Returns false if it has none. */
+  async touch(key: ByteString, ttl: number, deadline: Deadline): Promise<boolean> {
+    const route = new BatchRoute(this.#path, "touch", { ...this.#quorums, ttl });
+    return onlyResult(await this.#send(route, [keyItem(key)], deadline, true)).status !== 404;
+  }
+
+  /** Deletes the values that each context covers. The status is 404 for a key that had none. */
+  async delete(deletes: readonly ObjectDelete[], deadline: Deadline): Promise<ObjectResult[]> {
+    const [first] = deletes;
+    if (first && deletes.length === 1 && toBuffer(first.key).length <= URL_KEY_BYTES_MAX) {
+      return [await this.#deleteByUrl(first, deadline)];
+    }
+
+    const route = new BatchRoute(this.#path, "delete", this.#quorums);
+    const results = await this.#send(route, deletes.map(deleteItem), deadline, false);
+
+    return Promise.all(
+      results.map(async (result, index) =>
+        result instanceof MissingRouteError ? this.#deleteByUrl(deletes[index] as ObjectDelete, deadline) : result,
+      ),
+    );
+  }
+
+  async #deleteByUrl({ key, context }: ObjectDelete, deadline: Deadline): Promise<ObjectResult> {
     const request: HttpRequest = {
       method: "DELETE",
       path: this.#keyPath(key),
@@ -98,38 +122,27 @@ export class ObjectStore {
     const results = await this.#transport.batch("idempotent", [request], deadline, async (_, endpoint) => {
       try {
         await endpoint.send(request, deadline);
-        return [true];
+        return [{ status: 204 }];
       } catch (error) {
-        if (hasCode(error, "not_found")) return [false];
+        if (hasCode(error, "not_found")) return [{ status: 404 }];
         throw error;
       }
     });
-    return onlyResult(results);
+    return results[0] as ObjectResult;
   }
 
-  #send(
-    verb: "get" | "put",
-    items: BatchItem[],
-    query: Query,
-    deadline: Deadline,
-  ): Promise<(WireObject | RondelError)[]> {
-    const effect: Effect = verb === "get" ? "read" : "idempotent";
-    const path = `${this.#path}/batch/${verb}`;
+  async #send(route: BatchRoute, items: BatchItem[], deadline: Deadline, canMerge: boolean): Promise<ObjectResult[]> {
+    if (canMerge && items.length === 1) {
+      return [await this.#transport.coalescer.submit(route, items[0] as BatchItem, deadline)];
+    }
 
-    return this.#transport.batch(effect, items, deadline, async (pending, endpoint) => {
-      const body = `{"${verb === "get" ? "keys" : "items"}":[${pending.map((item) => item.json).join()}]}`;
-      const { json } = await endpoint.send(
-        { method: "POST", path, query: { ...this.#quorums, ...query }, body },
-        deadline,
-      );
-
-      const results = (json as { results?: WireResult[] } | undefined)?.results;
-      if (results?.length !== pending.length) {
-        const details = { retryable: true, outcomeUnknown: true };
-        throw new RondelError("invalid_response", `${endpoint.url}: the response lacks a result for each key`, details);
-      }
-      return results.map(itemResult);
-    });
+    const attempt: BatchAttempt<BatchItem, WireObject> = (pending, endpoint) =>
+      route.send(endpoint, () => pending, deadline);
+    const results = [];
+    for (const batch of splitBatches(items)) {
+      results.push(...(await this.#transport.batch(route.effect, batch, deadline, attempt)));
+    }
+    return results;
   }
 
   /** Writes a value that is too large for a batch by a single PUT. */
@@ -151,14 +164,21 @@ export class ObjectStore {
       const token = headers.get("x-rondel-token");
       return token === null ? {} : { token: BigInt(token) };
     } catch (error) {
-      if (error instanceof RondelError) return error;
-      throw error;
+      return asResult(error);
     }
   }
 
   #keyPath(key: ByteString): string {
     return `${this.#path}/keys/${pathSegment(key, "a key")}`;
   }
+}
+
+function keyItem(key: ByteString): BatchItem {
+  return { json: JSON.stringify(toWire(key)), jsonValues: 2 };
+}
+
+function deleteItem({ key, context }: ObjectDelete): BatchItem {
+  return { json: JSON.stringify({ key: toWire(key), vclock: context }), jsonValues: 4 };
 }
 
 function putItem(write: ObjectWrite): BatchItem & { write: ObjectWrite } {
@@ -169,43 +189,6 @@ function putItem(write: ObjectWrite): BatchItem & { write: ObjectWrite } {
     json: stringifyJson({ key: toWire(key), ...content, vclock: context, request_id: newRequestId() }),
     jsonValues: 20 + 7 * tuples.length,
   };
-}
-
-function fitsBatch(item: BatchItem): boolean {
-  return Buffer.byteLength(item.json) <= BATCH_BYTES_MAX;
-}
-
-/** Splits items by the limits of a batch. An item that exceeds them is alone in its batch. */
-function* splitBatches<I extends BatchItem>(items: I[]): Generator<I[]> {
-  let batch: I[] = [];
-  let bytes = 0;
-  let jsonValues = 0;
-  for (const item of items) {
-    const itemBytes = Buffer.byteLength(item.json);
-    const isFull =
-      batch.length === BATCH_ITEMS_MAX ||
-      bytes + itemBytes > BATCH_BYTES_MAX ||
-      jsonValues + item.jsonValues > BATCH_VALUES_MAX;
-    if (isFull && batch.length > 0) {
-      yield batch;
-      batch = [];
-      bytes = 0;
-      jsonValues = 0;
-    }
-
-    batch.push(item);
-    bytes += itemBytes;
-    jsonValues += item.jsonValues;
-  }
-  if (batch.length > 0) yield batch;
-}
-
-function itemResult(result: WireResult): WireObject | RondelError | typeof ASK_AGAIN {
-  if (result.ask_again) return ASK_AGAIN;
-  if (result.error === undefined) return result;
-
-  const details = { retryable: result.retryable, outcomeUnknown: result.outcome_unknown ?? true };
-  return serverError(result.code ?? "internal", result.error, details);
 }
 
 /** Returns the headers of a single PUT, and refuses content that they would alter. */

@@ -11,7 +11,7 @@ import type { ContentOptions, WireContent } from "./content.js";
 import { pause, type CallOptions } from "./deadline.js";
 import { ConflictError } from "./errors.js";
 import type { WireObject } from "./objects.js";
-import { CALL_OPTIONS, checkOptions, CONTENT_OPTIONS } from "./options.js";
+import { CALL_OPTIONS, checkArgument, checkOptions, CONTENT_OPTIONS } from "./options.js";
 import {
   commitItems,
   encodeCondition,
@@ -71,6 +71,7 @@ export async function transact<R>(
   work: (transaction: Transaction) => R | Promise<R>,
   options: TransactOptions,
 ): Promise<R> {
+  checkArgument("the work", work, "a function");
   checkOptions(options, ["retryForMs", ...CALL_OPTIONS]);
   const { retryForMs = RETRY_FOR_MS } = options;
   if (typeof retryForMs !== "number" || !(retryForMs >= 0))
@@ -131,6 +132,9 @@ export class Run implements Transaction {
   }
 
   async getMany<const K extends BucketKeys>(keys: K): Promise<Entries<K>> {
+    checkArgument("keys", keys, "an array");
+    for (const pair of keys) checkArgument("each [bucket, key]", pair, "a pair");
+
     const named = keys.map(([bucket, key]) => ({ bucket: bucket as Bucket, key, state: this.#state(bucket, key) }));
     this.pendingReads += 1;
     try {
@@ -149,7 +153,7 @@ export class Run implements Transaction {
 
   put<T>(bucket: Bucket<T>, key: ByteString, value: T, options: ContentOptions = {}): void {
     checkOptions(options, CONTENT_OPTIONS);
-    this.#state(bucket, key).written = encodePut(value, options);
+    this.#state(bucket, key).written = encodePut(bucket.encode(value), options);
   }
 
   delete(bucket: AnyBucket, key: ByteString): void {

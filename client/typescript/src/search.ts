@@ -5,6 +5,7 @@ import type { CallOptions } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
 import { positiveInteger, RondelError } from "./errors.js";
 import type { PageOptions } from "./listing.js";
+import { CALL_OPTIONS, checkArgument, checkOptions, PAGE_OPTIONS } from "./options.js";
 import type { Transport } from "./transport.js";
 
 /** What a search matches, and what it returns for each hit. */
@@ -99,10 +100,13 @@ interface IndexableBucket {
   setProperties(properties: Record<string, unknown>, options?: CallOptions): Promise<void>;
 }
 
+const MATCH_OPTIONS = ["filters", "fields", "sort", "parser", "highlight", "parameters"];
+const SEARCH_OPTIONS = [...MATCH_OPTIONS, "start", "rows", "facets", "rangeFacets", "queryFacets", "stats"];
 const HIT_FIELDS = ["_yz_id", "_yz_rt", "_yz_rb", "_yz_rk", "_yz_score"];
 
 /** Quotes text, so that a query takes it as one term or phrase: `` `name:${quote(input)}` ``. */
 export function quote(text: string): string {
+  checkArgument("the text", text, "a string");
   return `"${text.replace(/["\\]/g, "\\$&")}"`;
 }
 
@@ -120,6 +124,8 @@ export class SearchIndex {
 
   /** Creates the index, unless it exists with the same schema. The default schema, `_auto`, needs no declarations. */
   async create(options: CallOptions & { schema?: string } = {}): Promise<void> {
+    checkOptions(options, ["schema", ...CALL_OPTIONS]);
+
     const body = JSON.stringify({ schema: options.schema ?? "_auto" });
     const request: HttpRequest = { method: "PUT", path: `/search/index/${this.#segment}`, body };
     await this.#transport.request("idempotent", request, this.#transport.deadline(options));
@@ -128,22 +134,27 @@ export class SearchIndex {
   /** Deletes the index, which must have no bucket attached. */
   async delete(options: CallOptions = {}): Promise<void> {
     const request: HttpRequest = { method: "DELETE", path: `/search/index/${this.#segment}` };
-    await this.#transport.request("idempotent", request, this.#transport.deadline(options));
+    await this.#transport.request("idempotent", request, this.#transport.checkedDeadline(options));
   }
 
   /** Indexes a bucket's present and future objects. It does not wait until the present ones are indexed. */
-  attach(bucket: IndexableBucket, options: CallOptions = {}): Promise<void> {
+  async attach(bucket: IndexableBucket, options: CallOptions = {}): Promise<void> {
+    checkArgument("the bucket", bucket, "a bucket");
     return bucket.setProperties({ search_index: this.name }, options);
   }
 
   /** Removes a bucket from this index. A bucket of another index stays there. */
   async detach(bucket: IndexableBucket, options: CallOptions = {}): Promise<void> {
+    checkArgument("the bucket", bucket, "a bucket");
+
     const properties = await bucket.properties(options);
     if (properties.search_index === this.name) await bucket.setProperties({ search_index: "_dont_index_" }, options);
   }
 
   /** Returns one page of hits, with the count, facets and statistics of all matches. */
   async search(query: string, options: SearchOptions = {}): Promise<SearchResult> {
+    checkOptions(options, [...SEARCH_OPTIONS, ...CALL_OPTIONS]);
+
     const solr = await this.#select(searchForm(query, options), options);
     const { responseHeader: header, response, facet_counts: facets } = solr;
     const ranges = Object.entries(facets?.facet_ranges ?? {});
@@ -168,6 +179,8 @@ export class SearchIndex {
    * server's warnings about the query becomes one process warning.
    */
   async *searchAll(query: string, options: MatchOptions & PageOptions = {}): AsyncGenerator<Hit> {
+    checkOptions(options, [...MATCH_OPTIONS, ...PAGE_OPTIONS]);
+
     const form = searchForm(query, { ...options, rows: positiveInteger("pageSize", options.pageSize ?? 1000, 10_000) });
     const warned = new Set<string>();
 
@@ -203,6 +216,8 @@ export class SearchIndex {
 }
 
 function searchForm(query: string, options: SearchOptions): URLSearchParams {
+  checkArgument("the query", query, "a string");
+
   const { facets, rangeFacets, queryFacets, stats, highlight } = options;
   const parameters: Record<string, string | number | boolean | readonly string[] | undefined> = {
     q: query,
@@ -219,11 +234,12 @@ function searchForm(query: string, options: SearchOptions): URLSearchParams {
     stats: Boolean(stats),
     "stats.field": stats,
     hl: Boolean(highlight),
-    "hl.fl": typeof highlight === "object" ? highlight.join() : undefined,
+    "hl.fl": Array.isArray(highlight) ? highlight.join() : undefined,
     ...options.parameters,
     "json.nl": "arrarr",
   };
   for (const [field, range] of Object.entries(rangeFacets ?? {})) {
+    checkArgument("a range facet", range, "an object");
     for (const [name, value] of Object.entries(range)) parameters[`f.${field}.facet.range.${name}`] = value;
   }
 

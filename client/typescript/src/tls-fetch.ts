@@ -1,8 +1,7 @@
-/** A `fetch` on `node:https`, since Node's own takes no CA or client certificate. */
+/** A `fetch` on `node:https`, for Bun and Deno: the standard one takes no CA or client certificate. */
 
 import { Agent, request } from "node:https";
-import { createSecureContext } from "node:tls";
-import { toBuffer, type ByteString } from "./bytes.js";
+import type { SecureContextOptions } from "node:tls";
 
 /** The request options that the client passes to `fetch`. */
 export interface FetchInit {
@@ -24,14 +23,15 @@ export interface FetchResponse {
 export type Fetch = (url: string, init: FetchInit) => Promise<FetchResponse>;
 
 /** Below the idle timeouts of nodes and common proxies, so that a pooled connection is rarely stale. */
-const IDLE_TIMEOUT_MS = 30_000;
+export const IDLE_TIMEOUT_MS = 30_000;
 
-/** Returns a pooling `fetch`. Both arguments are PEM, and `certificate` includes its key. */
-export function tlsFetch(ca: ByteString | undefined, certificate: ByteString | undefined): Fetch {
-  const identity = certificate === undefined ? undefined : toBuffer(certificate);
-  const authorities = ca === undefined ? undefined : toBuffer(ca);
-  const secureContext = createSecureContext({ ca: authorities, cert: identity, key: identity });
-  const agent = new Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS, secureContext });
+/**
+ * Returns a pooling `fetch`.
+ *
+ * @internal
+ */
+export function tlsFetch(tls: SecureContextOptions): Fetch {
+  const agent = new Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS, ...tls });
 
   return (url, { method, headers, body, signal }) =>
     new Promise((resolve, reject) => {

@@ -75,7 +75,7 @@ export function encodeItem(item: TransactionItem): WireItem {
     op: item.op,
     ...locate(item.bucket, item.key),
     ...(item.expect !== undefined && encodeCondition(item.expect)),
-    ...(item.op === "put" && encodePut(item.value, item)),
+    ...(item.op === "put" && encodePut((item.bucket as Bucket).encode(item.value), item)),
   };
 }
 
@@ -140,7 +140,14 @@ export function versionOf(result: WireObject | undefined): Version | null {
 
 function httpRequest(body: string, deadline: Deadline): HttpRequest {
   const timeout = Math.ceil(deadline.remainingMs * NODE_TIMEOUT_SHARE);
-  return { method: "POST", path: "/transaction", query: { timeout }, body, feature: "transactions" };
+  return {
+    method: "POST",
+    path: "/transaction",
+    query: { timeout },
+    body,
+    feature: "transactions",
+    typeProperty: "consistent=true",
+  };
 }
 
 function parse({ json }: HttpResponse, count: number, isWrite: boolean): WireResponse {

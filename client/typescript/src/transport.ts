@@ -5,16 +5,19 @@
  * `OutcomeUnknownError`, never in a definite failure.
  */
 
+import { ASK_AGAIN } from "./batch.js";
+import { Coalescer } from "./coalescer.js";
 import type { Config } from "./config.js";
-import { Deadline, type CallOptions } from "./deadline.js";
-import { Endpoint, type HttpRequest, type HttpResponse } from "./endpoint.js";
-import { onlyResult, OutcomeUnknownError, RondelError } from "./errors.js";
+import { Deadline, type CallOptions, type PoolName } from "./deadline.js";
+import type { Endpoint, HttpRequest, HttpResponse } from "./endpoint.js";
+import { asResult, onlyResult, OutcomeUnknownError, RondelError } from "./errors.js";
+import { MissingRouteError } from "./http-errors.js";
+import { Membership } from "./membership.js";
+import { CALL_OPTIONS, checkOptions } from "./options.js";
+import { UpdateQueues } from "./update-queues.js";
 
 /** What a request does. A `non-idempotent` one is repeated only if it certainly had no effect. */
 export type Effect = "read" | "idempotent" | "non-idempotent";
-
-/** The result of a batch item that has had no effect, and must be sent again. */
-export const ASK_AGAIN = Symbol("ask again");
 
 /** Sends `items` to one node, and returns a result for each, in order. */
 export type BatchAttempt<I, R> = (items: I[], endpoint: Endpoint) => Promise<(R | RondelError | typeof ASK_AGAIN)[]>;
@@ -22,28 +25,28 @@ export type BatchAttempt<I, R> = (items: I[], endpoint: Endpoint) => Promise<(R 
 /** One item's progress through the attempts. */
 interface ItemState<I, R> {
   item: I;
-  /** The latest result. */
-  result: R | RondelError;
+  /** The latest result, if a node has given one. */
+  result: R | RondelError | undefined;
   isDone: boolean;
   mayHaveWritten: boolean;
 }
 
-/** Codes that describe the node rather than the request. */
-const NODE_FAULTS = new Set(["unavailable", "overloaded", "disk_full", "timeout", "quorum_unmet"]);
-
 export class Transport {
+  readonly membership: Membership;
+  readonly coalescer = new Coalescer(this);
+  readonly updateQueues = new UpdateQueues();
   readonly #config: Config;
-  readonly #endpoints: Endpoint[];
-  #turn: number;
+  readonly #pool: PoolName;
 
-  constructor(config: Config) {
+  constructor(config: Config, membership = new Membership(config), pool: PoolName = "calls") {
+    this.membership = membership;
     this.#config = config;
-    this.#endpoints = config.urls.map((url) => new Endpoint(url, config));
-    this.#turn = Math.floor(Math.random() * config.urls.length);
+    this.#pool = pool;
   }
 
-  get urls(): string[] {
-    return [...this.#config.urls];
+  /** Returns a transport to the same nodes, over the connections that are reserved for locks. */
+  forLocks(): Transport {
+    return new Transport(this.#config, this.membership, "locks");
   }
 
   get attemptsMax(): number {
@@ -52,12 +55,21 @@ export class Transport {
 
   /** Returns a call's deadline, extended by the `waitMs` for which a long poll asks the node to wait. */
   deadline(options: CallOptions, waitMs = 0): Deadline {
-    return new Deadline((options.timeoutMs ?? this.#config.timeoutMs) + waitMs, options.signal);
+    const totalMs = (options.timeoutMs ?? this.#config.timeoutMs) + waitMs;
+    return new Deadline(totalMs, options.signal, waitMs > 0 ? "polls" : this.#pool);
+  }
+
+  /** Returns the deadline of a call that takes no further options. */
+  checkedDeadline(options: CallOptions): Deadline {
+    checkOptions(options, CALL_OPTIONS);
+    return this.deadline(options);
   }
 
   async request(effect: Effect, request: HttpRequest, deadline: Deadline): Promise<HttpResponse> {
+    // What can't be repeated gains nothing from leaving time for another node.
+    const sent = effect === "non-idempotent" ? { ...request, isLongRunning: true } : request;
     const attempt: BatchAttempt<HttpRequest, HttpResponse> = async (_, endpoint) => [
-      await endpoint.send(request, deadline),
+      await endpoint.send(sent, deadline),
     ];
     return onlyResult(await this.batch(effect, [request], deadline, attempt));
   }
@@ -67,13 +79,7 @@ export class Transport {
     const expiry = deadline.expiry();
     if (expiry) throw expiry;
 
-    const endpoint = this.#nextEndpoint();
-    try {
-      return await endpoint.send(request, deadline);
-    } catch (error) {
-      if (error instanceof RondelError && NODE_FAULTS.has(error.code)) endpoint.avoid();
-      throw error;
-    }
+    return this.membership.next().send(request, deadline);
   }
 
   /** Runs `attempt` on the unfinished items until each has a final result. */
@@ -83,19 +89,31 @@ export class Transport {
     deadline: Deadline,
     attempt: BatchAttempt<I, R>,
   ): Promise<(R | RondelError)[]> {
-    const unserved =
-      deadline.expiry() ?? new RondelError("unavailable", "no node has served the request", { retryable: true });
     const states = items.map((item): ItemState<I, R> => ({
       item,
-      result: unserved,
+      result: undefined,
       isDone: false,
       mayHaveWritten: false,
     }));
 
+    const outdated: Endpoint[] = [];
     let pending = states;
     let failures = 0;
     while (pending.length > 0 && !deadline.expiry()) {
-      await this.#attempt(effect, pending, attempt);
+      const endpoint = this.membership.next(outdated);
+      try {
+        const results = await attempt(
+          pending.map((state) => state.item),
+          endpoint,
+        );
+        for (const [index, state] of pending.entries()) record(effect, state, results[index] as R);
+      } catch (error) {
+        if (error instanceof MissingRouteError) {
+          outdated.push(endpoint);
+          if (this.membership.hasLiveNodeBesides(outdated)) continue;
+        }
+        for (const state of pending) record(effect, state, asResult(error));
+      }
 
       const remaining = pending.filter((state) => !state.isDone);
       const hasProgressed = remaining.length < pending.length;
@@ -106,49 +124,30 @@ export class Transport {
       if (failures >= this.#config.attempts || !(await deadline.backOff(failures))) break;
     }
 
-    const abortion = deadline.signal?.aborted ? deadline.expiry() : undefined;
-    return states.map((state) => finalResult(state, abortion));
-  }
-
-  async #attempt<I, R>(effect: Effect, pending: ItemState<I, R>[], attempt: BatchAttempt<I, R>): Promise<void> {
-    const endpoint = this.#nextEndpoint();
-    const items = pending.map((state) => state.item);
-    const results = await attempt(items, endpoint).catch((error: unknown) => {
-      if (!(error instanceof RondelError)) throw error;
-      return items.map(() => error);
-    });
-
-    for (const [index, state] of pending.entries()) {
-      const result = results[index] as R | RondelError | typeof ASK_AGAIN;
-      if (result === ASK_AGAIN) continue;
-
-      state.result = result;
-      state.isDone = true;
-      if (result instanceof RondelError) {
-        state.mayHaveWritten ||= result.outcomeUnknown && effect !== "read";
-        state.isDone = !result.retryable || (result.outcomeUnknown && effect === "non-idempotent");
-        if (NODE_FAULTS.has(result.code)) endpoint.avoid();
-      }
-    }
-  }
-
-  /** Returns the next healthy node in turn, or else the one whose failure is oldest. */
-  #nextEndpoint(): Endpoint {
-    const nowMs = performance.now();
-    const healthy = this.#endpoints.filter((endpoint) => endpoint.avoidUntilMs <= nowMs);
-    this.#turn += 1;
-
-    return (
-      healthy[this.#turn % healthy.length] ??
-      this.#endpoints.reduce((oldest, next) => (next.avoidUntilMs < oldest.avoidUntilMs ? next : oldest))
-    );
+    return states.map((state) => finalResult(state, deadline));
   }
 }
 
-function finalResult<I, R>(state: ItemState<I, R>, abortion: RondelError | undefined): R | RondelError {
-  if (!(state.result instanceof RondelError)) return state.result;
+function record<I, R>(effect: Effect, state: ItemState<I, R>, result: R | RondelError | typeof ASK_AGAIN): void {
+  if (result === ASK_AGAIN) return;
 
-  const error = state.isDone ? state.result : (abortion ?? state.result);
+  state.result = result;
+  state.isDone = true;
+  if (result instanceof RondelError) {
+    state.mayHaveWritten ||= result.outcomeUnknown && effect !== "read";
+    state.isDone = !result.retryable || (result.outcomeUnknown && effect === "non-idempotent");
+  }
+}
+
+function finalResult<I, R>(state: ItemState<I, R>, deadline: Deadline): R | RondelError {
+  const result =
+    state.result ??
+    deadline.expiry() ??
+    new RondelError("unavailable", "no node has served the request", { retryable: true });
+  if (!(result instanceof RondelError)) return result;
+
+  const abortion = deadline.signal?.aborted && !state.isDone ? deadline.expiry() : undefined;
+  const error = abortion ?? result;
   if (state.mayHaveWritten) return new OutcomeUnknownError(error);
 
   // A read changes nothing, whatever the flag of its error says.

@@ -25,14 +25,10 @@ for (const name of Object.keys(process.env)) {
 }
 
 export const directory = mkdtempSync(join(tmpdir(), "rondel-typescript-"));
-export const urls = await startCluster();
-export const client = connect(urls);
+process.env.XDG_CONFIG_HOME = directory;
 
-await rondel("bucket-type", "create", "locks", "consistent=true", "--activate");
-await rondel("bucket-type", "create", "strong", "consistent=true", "--activate");
-for (const kind of ["counter", "set", "gset", "hll", "map"]) {
-  await rondel("bucket-type", "create", `${kind}s`, `datatype=${kind}`, "--activate");
-}
+export const urls = await startCluster(directory, 3, after);
+export const client = connect(urls);
 
 /** Runs the `rondel` command against the cluster, and returns its output. */
 export function rondel(...args: string[]): Promise<string> {
@@ -40,8 +36,8 @@ export function rondel(...args: string[]): Promise<string> {
 }
 
 /** Runs a program in the cluster's directory, and returns its output. */
-export async function run(program: string, args: string[], input = ""): Promise<string> {
-  const running = promisify(execFile)(program, args, { cwd: directory });
+export async function run(program: string, args: string[], input = "", cwd = directory): Promise<string> {
+  const running = promisify(execFile)(program, args, { cwd });
   if (input !== "") running.child.stdin?.write(input);
   running.child.stdin?.end();
   return (await running).stdout;
@@ -63,22 +59,38 @@ export function withVariables<R>(variables: Record<string, string>, body: () => 
   }
 }
 
-async function startCluster(): Promise<string[]> {
-  const args = ["dev", "--base-port", String(await freeBasePort()), "--format", "json"];
-  const supervisor = spawn(binary, args, { cwd: directory, stdio: ["ignore", "pipe", "inherit"] });
+/** Starts a cluster with the usual bucket types, and returns its URLs. Its end removes `cwd`. */
+export async function startCluster(
+  cwd: string,
+  size: number,
+  atEnd: (stop: () => Promise<void>) => void,
+): Promise<string[]> {
+  const args = ["dev", "--nodes", String(size), "--base-port", String(await freeBasePort()), "--format", "json"];
+  const supervisor = spawn(binary, args, { cwd, stdio: ["ignore", "pipe", "inherit"] });
   const exit = once(supervisor, "exit");
   process.on("exit", () => supervisor.kill());
-  after(async () => {
+  atEnd(async () => {
     supervisor.kill();
     await exit;
-    rmSync(directory, { recursive: true });
+    rmSync(cwd, { recursive: true });
   });
 
   for await (const line of createInterface(supervisor.stdout)) {
     const { nodes } = JSON.parse(line) as { nodes?: { http: string }[] };
-    if (nodes) return nodes.map((node) => `http://${node.http}`);
+    if (!nodes) continue;
+
+    await createBucketTypes(cwd);
+    return nodes.map((node) => `http://${node.http}`);
   }
   throw new Error("rondel dev ended before its nodes were ready");
+}
+
+async function createBucketTypes(cwd: string): Promise<void> {
+  const consistent = ["locks", "strong"].map((name) => [name, "consistent=true"]);
+  const crdts = ["counter", "set", "gset", "hll", "map"].map((kind) => [`${kind}s`, `datatype=${kind}`]);
+
+  for (const type of [...consistent, ...crdts])
+    await run(binary, ["bucket-type", "create", ...type, "--activate"], "", cwd);
 }
 
 async function freeBasePort(): Promise<number> {

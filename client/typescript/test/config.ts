@@ -1,19 +1,44 @@
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { inspect } from "node:util";
 import { connect } from "rondel";
-import { directory, withVariables } from "./cluster.js";
+import { directory, rondel, urls, withVariables } from "./cluster.js";
 
 // `connect` sends nothing, so the invented URLs are never contacted.
 describe("connect", () => {
   it("prefers its argument to RONDEL_URL, and that to the default", () => {
-    withVariables({ RONDEL_URL: "http://a.invalid:1, https://b.invalid/db/" }, () => {
+    withVariables({ RONDEL_URL: "http://a.invalid:1, https://b.invalid/db/," }, () => {
       assert.deepEqual(connect().urls, ["http://a.invalid:1", "https://b.invalid/db"]);
       assert.deepEqual(connect("http://c.invalid").urls, ["http://c.invalid"]);
     });
     assert.deepEqual(connect({ timeoutMs: 1 }).urls, ["http://127.0.0.1:8098"]);
+  });
+
+  it("prefers a named profile to the local cluster, and that to the default profile", async (test) => {
+    const file = join(directory, "rondel/profiles.toml");
+    const cwd = process.cwd();
+    const url = urls[1] ?? "";
+    test.after(() => {
+      process.chdir(cwd);
+      rmSync(file);
+    });
+    await rondel("profile", "set", "prod", url);
+    await rondel("profile", "use", "prod");
+    assert.deepEqual(connect().urls, [url]);
+
+    process.chdir(directory);
+    assert.deepEqual(connect().urls, urls);
+    assert.deepEqual(connect({ profile: "prod" }).urls, [url]);
+    assert.deepEqual(withVariables({ RONDEL_PROFILE: "prod" }, connect).urls, [url]);
+    assert.throws(() => withVariables({ RONDEL_PROFILE: "prd" }, connect), /no profile "prd"/);
+
+    writeFileSync(file, 'password = "rosebud');
+    assert.throws(
+      () => connect({ profile: "prod" }),
+      (error) => /line 1/.test(String(error)) && !inspect(error).includes("rosebud"),
+    );
   });
 
   it("asks for RONDEL_URL if only other listeners are named", () => {
@@ -31,13 +56,19 @@ describe("connect", () => {
     assert.doesNotMatch(inspect(connect("https://a.invalid", login), { depth: 9, showHidden: true }), /rosebud|Basic/);
   });
 
-  it("recognizes the admin address as a mistake", async () => {
+  it("recognizes a node's other listeners as a mistake", async () => {
     const clusterFile = readFileSync(join(directory, "rondel-dev/cluster.json"), "utf8");
-    const { nodes } = JSON.parse(clusterFile) as { nodes: { admin: string }[] };
+    const { nodes } = JSON.parse(clusterFile) as { nodes: { admin: string; pb: string }[] };
     const mistaken = connect(nodes.map(({ admin }) => `http://${admin}`));
 
     await assert.rejects(mistaken.bucket("b").set("k", 1), /not the address of the HTTP API/);
     await assert.rejects(mistaken.counter("b", "k").get(), /not the address of the HTTP API/);
+    await assert.rejects(
+      connect(nodes.map(({ pb }) => `http://${pb}`))
+        .bucket("b")
+        .get("k"),
+      /speaks Protocol Buffers/,
+    );
   });
 
   it("names an invalid setting", () => {

@@ -17,7 +17,7 @@ describe("data types", () => {
   });
 
   it("removes from a set only what was read", async () => {
-    const set = client.set("tags", "k");
+    const set = client.crdtSet("tags", "k");
     await set.remove(["absent"]);
     await set.add(["a", "b", Uint8Array.of(255)]);
     const { context } = await set.get();

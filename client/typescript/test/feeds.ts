@@ -121,7 +121,7 @@ describe("feeds", () => {
 
   it("decodes CRDTs", async () => {
     await client.counter("fed", "k").increment(2n ** 60n);
-    await client.set("fed", "k").add([NOT_UTF8]);
+    await client.crdtSet("fed", "k").add([NOT_UTF8]);
     await client.map("fed", "k").update({ name_register: NOT_UTF8 });
 
     const expected = { counters: 2n ** 60n, sets: [NOT_UTF8], maps: { name_register: NOT_UTF8 } };

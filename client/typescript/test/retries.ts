@@ -1,61 +1,20 @@
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer, type ServerResponse } from "node:http";
-import type { AddressInfo } from "node:net";
-import { text } from "node:stream/consumers";
-import { describe, it, type TestContext } from "node:test";
+import { describe, it } from "node:test";
 import { connect, OutcomeUnknownError, type Fetch } from "rondel";
-
-type Reply = (response: ServerResponse) => void;
-
-interface MockNode {
-  url: string;
-  requests: { url: string; body: string; context: unknown; idempotencyKey: unknown }[];
-}
-
-const results =
-  (...items: object[]): Reply =>
-  (response) =>
-    response.end(JSON.stringify({ results: items }));
-const found = results({
-  status: 200,
-  vclock: "AA==",
-  token: 1,
-  values: [{ value: "1", content_type: "application/json" }],
-});
-const written = results({ status: 204 });
-const conflict = results({ status: 412, error: "failed", code: "conflict", outcome_unknown: false, retryable: false });
-const noContent: Reply = (response) => response.writeHead(204).end();
-const hangUp: Reply = (response) => response.destroy();
-const truncated: Reply = (response) => response.write("[1,", () => response.destroy());
-const silence: Reply = () => undefined;
-
-function refusal(code: string, outcomeUnknown: boolean, retryable: boolean): Reply {
-  const headers = {
-    "x-rondel-error": code,
-    "x-rondel-outcome-unknown": String(outcomeUnknown),
-    "x-rondel-retryable": String(retryable),
-  };
-  return (response) => response.writeHead(503, headers).end(code);
-}
-
-/** Starts a server that gives these replies in order, and then repeats the last. */
-async function mock(test: TestContext, ...replies: Reply[]): Promise<MockNode> {
-  const requests: MockNode["requests"] = [];
-  const server = createServer((request, response) => {
-    void text(request).then((body) => {
-      const { "x-riak-vclock": context, "idempotency-key": idempotencyKey } = request.headers;
-      requests.push({ url: request.url ?? "", body, context, idempotencyKey });
-      (replies[requests.length - 1] ?? replies.at(-1))?.(response);
-    });
-  });
-  test.after(() => {
-    server.close().closeAllConnections();
-  });
-
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  return { url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`, requests };
-}
+import {
+  conflict,
+  found,
+  hangUp,
+  mock,
+  noContent,
+  refusal,
+  results,
+  silence,
+  truncated,
+  written,
+  type MockNode,
+  type Reply,
+} from "./mock-node.js";
 
 function feedPage(keys: string[], isCaughtUp = false): Reply {
   const changes = keys.map((key) => ({ type: "default", bucket: "b", key, status: 404, version: "1", receipt: key }));

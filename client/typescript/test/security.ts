@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { before, describe, it } from "node:test";
 import { connect } from "rondel";
@@ -46,6 +46,15 @@ describe("security", () => {
     await assert.rejects(secure.bucket("other").get("k"), { code: "permission_denied" });
   });
 
+  it("authenticates with a profile", async () => {
+    const profile = { url: urls, user: "ann", password: PASSWORD, ca: file("ca.pem", ca) };
+    const lines = Object.entries(profile).map(([name, value]) => `${name} = ${JSON.stringify(value)}`);
+    mkdirSync(join(directory, "rondel"), { recursive: true });
+    file("rondel/profiles.toml", ["[profiles.prod]", ...lines].join("\n"));
+
+    assert.equal(await connect({ profile: "prod" }).bucket("private").get("absent"), null);
+  });
+
   it("authenticates with a client certificate", async () => {
     const certificate = file("ann.pem", await rondel("security", "certificate", "ann"));
     const bucket = withVariables({ RONDEL_CERTIFICATE: certificate }, () => connect(secureUrls, { ca })).bucket(
@@ -73,9 +82,9 @@ describe("security", () => {
 
   it("refuses guests and wrong passwords", async () => {
     const mistaken = connect(secureUrls, { user: "ann", password: "wrong", ca });
-    const refusal = { code: "unauthenticated", message: /RONDEL_PASSWORD/ };
+    const code = "unauthenticated";
 
-    await assert.rejects(client.bucket("private").get("k"), refusal);
-    await assert.rejects(mistaken.bucket("private").get("k"), refusal);
+    await assert.rejects(client.bucket("private").get("k"), { code, message: /RONDEL_PASSWORD/ });
+    await assert.rejects(mistaken.bucket("private").get("k"), { code, message: /is wrong/ });
   });
 });

@@ -1,0 +1,123 @@
+/** One HTTP connection, which carries one request at a time: on undici's `dispatch`, or on a `fetch`. */
+
+import type { Socket } from "node:net";
+import type { SecureContext } from "node:tls";
+import { buildConnector, Client, ProxyAgent, type Dispatcher } from "undici";
+import { IDLE_TIMEOUT_MS, type Fetch, type FetchInit, type FetchResponse } from "./tls-fetch.js";
+
+export interface RawRequest extends Pick<FetchInit, "headers" | "body"> {
+  method: "GET" | "POST" | "PUT" | "DELETE";
+  /** With its query string. */
+  path: string;
+}
+
+export interface RawResponse extends Pick<FetchResponse, "status" | "headers"> {
+  text: string;
+}
+
+export interface Connection {
+  /** False while it is certain that no byte of the latest request has left. */
+  readonly mayHaveSent: boolean;
+  send(request: RawRequest): Promise<RawResponse>;
+  /** Abandons any request. The connection can't be used again. */
+  close(): void;
+}
+
+/** Returns a connection that opens on first use. One in the background does not keep the process alive. */
+export type Connector = (origin: string, isBackground: boolean) => Connection;
+
+/** @internal */
+export class UndiciConnection implements Connection {
+  mayHaveSent = false;
+  readonly #origin: string;
+  readonly #dispatcher: Dispatcher;
+  #socket: Socket | undefined;
+
+  constructor(origin: string, isBackground: boolean, secureContext?: SecureContext, proxy?: string) {
+    this.#origin = origin;
+    if (proxy !== undefined) {
+      this.#dispatcher = new ProxyAgent({
+        uri: proxy,
+        connections: 1,
+        proxyTunnel: false,
+        requestTls: { secureContext },
+      });
+      return;
+    }
+
+    // undici's types omit that a connector returns its socket.
+    const open = buildConnector({ secureContext }) as (...args: Parameters<buildConnector.connector>) => Socket;
+    this.#dispatcher = new Client(origin, {
+      keepAliveTimeout: IDLE_TIMEOUT_MS,
+      connect: (options, callback) => {
+        this.#socket = open(options, callback);
+        if (isBackground) this.#socket.unref();
+      },
+    });
+  }
+
+  send({ method, path, headers, body }: RawRequest): Promise<RawResponse> {
+    const options = { origin: this.#origin, method, path, headers, body, headersTimeout: 0, bodyTimeout: 0 };
+    this.mayHaveSent = false;
+
+    return new Promise((resolve, reject) => {
+      const chunks: Buffer[] = [];
+      let status = 0;
+      let fields: Buffer[] = [];
+
+      this.#dispatcher.dispatch(options, {
+        onConnect: () => {
+          this.mayHaveSent = true;
+        },
+        onHeaders: (code, rawFields) => {
+          status = code;
+          fields = rawFields;
+          return true;
+        },
+        onData: (chunk) => chunks.push(chunk) > 0,
+        onComplete: () => {
+          const bytes = chunks.length === 1 ? (chunks[0] as Buffer) : Buffer.concat(chunks);
+          resolve({ status, headers: { get: (name) => findHeader(fields, name) }, text: bytes.toString() });
+        },
+        onError: reject,
+      });
+    });
+  }
+
+  close(): void {
+    this.#dispatcher.destroy(() => undefined);
+    // undici leaves a socket open while it is still connecting.
+    this.#socket?.destroy(new Error("the connection was abandoned"));
+  }
+}
+
+export class FetchConnection implements Connection {
+  readonly mayHaveSent = true;
+  readonly #origin: string;
+  readonly #fetch: Fetch;
+  #attempt: AbortController | undefined;
+
+  constructor(origin: string, fetch: Fetch) {
+    this.#origin = origin;
+    this.#fetch = fetch;
+  }
+
+  async send({ path, ...init }: RawRequest): Promise<RawResponse> {
+    this.#attempt = new AbortController();
+
+    // Some runtimes refuse a `fetch` that is called as a method.
+    const fetch = this.#fetch;
+    const response = await fetch(this.#origin + path, { ...init, signal: this.#attempt.signal, redirect: "manual" });
+    return { status: response.status, headers: response.headers, text: await response.text() };
+  }
+
+  close(): void {
+    this.#attempt?.abort();
+  }
+}
+
+/** Looks in a list of alternating names and values. Most responses never need their headers decoded. */
+function findHeader(fields: Buffer[], name: string): string | null {
+  const at = fields.findIndex((field, index) => index % 2 === 0 && field.toString("latin1").toLowerCase() === name);
+  return at < 0 ? null : (fields[at + 1]?.toString("latin1") ?? null);
+}
