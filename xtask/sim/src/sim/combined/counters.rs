@@ -106,7 +106,8 @@ impl Driver {
                 };
             }
         }
-        Err("the counters are not folded".into())
+        let status = self.site.first_node().await?.cluster.collection_status();
+        Err(format!("the counters are not folded: {status:?}"))
     }
 
     /// Restarts the nodes with a short grace period, and removes what prevents a fold.
@@ -133,7 +134,10 @@ impl Driver {
             .await?;
         }
         if cluster.collection_status().is_linked {
-            self.control.skip_time(Duration::from_hours(31 * 24));
+            // A restart right after a skip leaves steady time behind, until a confirmation period has passed.
+            let lag =
+                Duration::from_millis(cluster.env().unix_ms().saturating_sub(cluster.env().passed_ms()));
+            self.control.skip_time(Duration::from_hours(31 * 24) + lag);
         }
         Ok(())
     }
