@@ -9,12 +9,14 @@
 use super::{
     OpenError, StoreConfig, StoreError, TableId,
     deleted::NamedFile,
+    descending::RewindBudget,
     gaps::FileLoss,
     hash_tree::Sums,
     key::position_bits,
     reading::ReadMode,
     redb_file::Writing,
     runs::{RunFolder, ScanMode},
+    stamp::Stamp,
     tables::{self, FileSetup, KeptTotals, Layout, Rows, Snapshot, Tables, Value},
     totals::ByClass,
 };
@@ -23,7 +25,7 @@ use rondel_env::Disk;
 use std::{
     collections::BTreeMap,
     io,
-    ops::Bound,
+    ops::{Bound, Range},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -388,6 +390,17 @@ impl Snapshots {
         };
         rows.begin_next()?;
         Ok(Some(rows))
+    }
+
+    /// See [`Snapshot::rewind`]. All `keys` must have one position.
+    pub(super) fn rewind(
+        &self,
+        keys: Range<Bytes>,
+        budget: RewindBudget,
+        since: Stamp,
+    ) -> Result<Bytes, StoreError> {
+        let of = &self.0[file_of(&keys.end, self.0.len())];
+        of.file.noted(of.rows.rewind(keys, budget, since))
     }
 
     /// The rows of one table between the bounds, in order. Those before `since` may be omitted.

@@ -98,6 +98,17 @@ pub(super) fn bounds(query: &RangeQuery) -> Option<(Bound<Bytes>, Option<Bytes>)
     if upper.as_ref().is_some_and(|upper| from >= upper) { None } else { Some((lower, upper)) }
 }
 
+/// Returns the keys of a scan of index entries that ends at `before`.
+pub(super) fn entry_range(query: &RangeQuery, before: &[u8]) -> std::ops::Range<Bytes> {
+    let end = parts(query.table, query.last, before);
+    let start = match bounds(query) {
+        Some((Bound::Included(key), _)) => key,
+        Some((Bound::Excluded(key), _)) => crate::runs::successor(&key),
+        _ => end.clone(),
+    };
+    start.min(end.clone())..end
+}
+
 fn parts(table: TableId, position: Position, key: &[u8]) -> Bytes {
     let mut out = BytesMut::with_capacity(PREFIX_BYTES + key.len());
     out.put_u32(table.0);

@@ -13,6 +13,7 @@ mod compaction;
 #[cfg(feature = "testing")]
 pub mod conformance;
 mod deleted;
+mod descending;
 pub mod durable;
 mod error;
 mod files;
@@ -72,6 +73,7 @@ use std::{
     fmt,
     ops::Range,
     path::{Path, PathBuf},
+    pin::Pin,
     time::Duration,
 };
 use tokio::sync::watch;
@@ -529,6 +531,18 @@ pub trait Store: Send + Sync + 'static {
     ) -> BoxFuture<Result<Slice, StoreError>> {
         let _ = (before, now_ms);
         self.range(query)
+    }
+
+    /// Like [`Store::live_entries`] at one position, in descending order from the key `before`, which is exclusive. To
+    /// continue, pass the last key as `before`. The default scans the whole range for each slice.
+    fn last_entries(
+        &self,
+        query: RangeQuery,
+        before: Bytes,
+        now_ms: u64,
+    ) -> Pin<Box<dyn Future<Output = Result<Slice, StoreError>> + Send + '_>> {
+        let _ = now_ms;
+        Box::pin(descending::by_forward_scan(self, query, before))
     }
 
     /// Completes once the running disk reads make progress. It stays pending while the disk hangs.

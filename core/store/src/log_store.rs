@@ -446,6 +446,17 @@ impl Store for LogStore {
         })
     }
 
+    fn last_entries(
+        &self,
+        query: RangeQuery,
+        before: Bytes,
+        now_ms: u64,
+    ) -> BoxFuture<Result<Slice, StoreError>> {
+        self.log.read_past_corruption(false, move |log| {
+            log.serving.last_entries(query.clone(), before.clone(), now_ms)
+        })
+    }
+
     fn scan(&self, query: RangeQuery, needs_value: ValueFilter) -> BoxFuture<Result<ScanSlice, StoreError>> {
         self.log.read_past_corruption(query.table.holds_rows(), move |log| {
             log.serving.scan(query.clone(), Arc::clone(&needs_value))

@@ -3,6 +3,7 @@
 
 use super::{
     Admission, Lsn, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreError, StoreStats, TableId, Write,
+    descending::RewindBudget,
     hash_tree::{CellSums, SumChange, Sums},
     key,
     row::Share,
@@ -134,6 +135,21 @@ impl Store for MemoryStore {
 
     fn range(&self, query: RangeQuery) -> BoxFuture<Result<Slice, StoreError>> {
         Box::pin(ready(self.slice(&query)))
+    }
+
+    fn last_entries(&self, query: RangeQuery, before: Bytes, _: u64) -> BoxFuture<Result<Slice, StoreError>> {
+        let mut budget = RewindBudget::of(&query);
+        let slice = self.read_state().map(|state| {
+            let mut rows = Vec::new();
+            for (key, value) in state.rows.range(key::entry_range(&query, &before)).rev() {
+                rows.push((key::decode(key).expect("every key in the map was encoded here"), value.clone()));
+                if budget.spend(1, key.len()) {
+                    return Slice { rows, end: false };
+                }
+            }
+            Slice { rows, end: true }
+        });
+        Box::pin(ready(slice))
     }
 
     fn admission(&self) -> Admission {

@@ -182,7 +182,7 @@ impl<E: Entry> Memtable<E> {
         &self,
         lower: Bound<&[u8]>,
         upper: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&Bytes, &E)> {
+    ) -> impl DoubleEndedIterator<Item = (&Bytes, &E)> {
         self.rows.range(lower, upper)
     }
 }

@@ -18,6 +18,7 @@ mod merge;
 mod packing;
 pub(crate) mod policy;
 mod repair;
+mod rewind;
 mod set;
 mod writer;
 

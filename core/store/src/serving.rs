@@ -245,6 +245,17 @@ impl Serving {
         Box::pin(async move { this.judge(Arc::clone(&this.readers).run(scan).await) })
     }
 
+    pub(super) fn last_entries(
+        self: &Arc<Self>,
+        query: RangeQuery,
+        before: Bytes,
+        now_ms: u64,
+    ) -> BoxFuture<Result<Slice, StoreError>> {
+        let this = Arc::clone(self);
+        let scan = move |view: &View| view.last_entries(&query, &before, now_ms);
+        Box::pin(async move { this.judge(Arc::clone(&this.readers).run(scan).await) })
+    }
+
     pub(super) fn scan(
         self: &Arc<Self>,
         query: RangeQuery,

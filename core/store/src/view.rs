@@ -13,6 +13,7 @@
 
 mod aggregates;
 mod dead_ranges;
+mod last_entries;
 mod live_entries;
 mod look_up;
 

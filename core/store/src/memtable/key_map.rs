@@ -73,7 +73,7 @@ impl<V> KeyMap<V> {
         &'a self,
         lower: Bound<&[u8]>,
         upper: Bound<&[u8]>,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a V)> + use<'a, V> {
+    ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a V)> + use<'a, V> {
         let bounds = (lower.map(PrefixedKey::copy_of), upper.map(PrefixedKey::copy_of));
         self.tree.range(bounds).map(|(key, value)| (&key.bytes, value))
     }

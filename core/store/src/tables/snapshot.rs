@@ -6,13 +6,15 @@ use super::{
 };
 use crate::{
     StoreError,
+    descending::RewindBudget,
     runs::{MergedRows, PackedRow, RunSet, ScanMode},
+    stamp::Stamp,
     stored::{InFile, Stored},
 };
 use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadableTable};
 use std::{
-    ops::{Bound, RangeBounds},
+    ops::{Bound, Range, RangeBounds},
     sync::Arc,
 };
 
@@ -22,6 +24,36 @@ pub(crate) struct Snapshot {
     pub(super) layout: Layout,
     /// The rows, unless `table` has them.
     pub(crate) runs: Option<Arc<RunSet>>,
+}
+
+/// The rows that a block of a B-tree counts as, so that a rewind need not decode it.
+const ASSUMED_BLOCK_ROWS: usize = 32;
+
+impl Snapshot {
+    /// Returns the key in `keys` at which a [rewind](crate::descending) from their end stops. Blocks.
+    pub(crate) fn rewind(
+        &self,
+        keys: Range<Bytes>,
+        mut budget: RewindBudget,
+        since: Stamp,
+    ) -> Result<Bytes, StoreError> {
+        if let Some(runs) = &self.runs {
+            return runs.rewind(keys, budget, since);
+        }
+
+        let rows = if self.layout == Layout::Plain { 1 } else { ASSUMED_BLOCK_ROWS };
+        guarded(|| {
+            for entry in self.table.range::<&[u8]>(&keys.start[..]..&keys.end[..])?.rev() {
+                let (key, value) = entry?;
+                if budget.spend(rows, key.value().len() + value.value().len()) {
+                    return Some(Bytes::copy_from_slice(key.value()))
+                        .filter(|key| keys.contains(key))
+                        .ok_or_else(misplaced);
+                }
+            }
+            Ok(keys.start.clone())
+        })
+    }
 }
 
 /// Returns the row, if there is one.

@@ -2,17 +2,20 @@
 
 use super::{CAPTURED_ROWS_MAX, UNREADABLE, View, dead_ranges::DeadRange};
 use crate::{
-    Lsn, RangeQuery, RowKey, Slice, StoreError, key,
+    Lsn, RangeQuery, Slice, StoreError, key,
     merge::{Captured, NewestRows},
     runs::{ScanMode, successor},
     stamp::Stamp,
     stored::Stored,
 };
 use bytes::Bytes;
-use std::{ops::Bound, sync::atomic::Ordering::Relaxed};
+use std::{
+    ops::{Bound, Range},
+    sync::atomic::Ordering::Relaxed,
+};
 
 /// Entries count as dead this long after their expiry, so that a range also serves readers whose clocks are behind.
-const CLOCK_SKEW_MS: u64 = 2_000;
+pub(super) const CLOCK_SKEW_MS: u64 = 2_000;
 /// A known range is extended, under the write lock, once this many dead entries adjoin it.
 const NEW_ENTRIES_MIN: u64 = 4;
 
@@ -40,12 +43,17 @@ impl View {
         before: &Bytes,
         now_ms: u64,
     ) -> Result<Slice, StoreError> {
-        let end = key::encode(&RowKey { table: query.table, position: query.last, key: before.clone() });
-        let next = match key::bounds(query) {
-            Some((Bound::Included(key), _)) => key,
-            Some((Bound::Excluded(key), _)) => successor(&key),
-            _ => end.clone(),
-        };
+        self.live_entries_in(key::entry_range(query, before), query, now_ms)
+    }
+
+    /// Scans encoded `keys` up to the limits of `query`.
+    pub(super) fn live_entries_in(
+        &self,
+        keys: Range<Bytes>,
+        query: &RangeQuery,
+        now_ms: u64,
+    ) -> Result<Slice, StoreError> {
+        let Range { start: next, end } = keys;
 
         // A range that begins where the scan does lets the next one jump at once.
         let dead =
