@@ -37,6 +37,7 @@
 
 mod definition;
 mod import;
+mod range;
 mod salvage;
 pub(crate) mod scan;
 mod service;

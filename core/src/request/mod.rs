@@ -42,7 +42,10 @@ pub(crate) mod write;
 pub use crate::{quorum::Achieved, store::Total};
 pub use calls::{ReadCall, Sent};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
-pub use query::{Candidate, CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX};
+pub use query::{
+    Candidate, CandidatePage, Direction, IndexEntry, IndexPage, IndexQuery, IndexRange, PAGE_ENTRIES_MAX,
+    ValuePage,
+};
 pub use scan::plan::{EncodedRows, ScanPlan};
 pub use watch::Watch;
 
@@ -167,6 +170,21 @@ pub struct Found<I: Wire> {
 }
 
 impl<V: Vnode> Service<V> {
+    /// Returns the name of a connected member whose program lacks the message `M`, as during a rolling upgrade.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn member_without<M: Message>(&self) -> Option<String> {
+        let transport = &self.shared.transport;
+        let message = (self.shared.master.services[self.index].code, M::ID);
+        let topology = self.shared.topology()?;
+
+        let mut peers = topology.members.keys().copied().filter(|node| *node != self.shared.me);
+        let peer = peers.find(|node| {
+            transport.run_of(*node).is_some() && transport.run_that_knows(*node, message).is_none()
+        });
+        peer.map(|node| topology.name_of(node))
+    }
+
     pub(crate) fn new(shared: Arc<Shared>, index: usize) -> Self {
         Self { shared, index, of: PhantomData }
     }

@@ -8,12 +8,16 @@
 //! The continuation is the last entry of the previous page. It names no nodes, so any node can serve the next page,
 //! even after the ring has changed.
 
+mod descending;
 mod fields;
 mod first_owned;
+pub(crate) mod range;
 mod unfit;
 mod within;
 
+pub(crate) use descending::serve_descending;
 pub(crate) use fields::{serve_evidence, serve_field};
+pub use range::{Direction, IndexRange, ValuePage};
 pub(crate) use unfit::serve_unfit;
 pub(crate) use within::serve_if_current;
 
@@ -88,11 +92,18 @@ impl IndexQuery {
     }
 
     /// Returns the exclusive bounds of the index keys that match and follow the entry `after`.
-    fn bounds(&self, after: Option<&IndexEntry>) -> (Vec<u8>, Vec<u8>) {
+    fn bounds(&self, after: Option<&IndexEntry>, direction: Direction) -> (Vec<u8>, Vec<u8>) {
         let Self { field, from, to, .. } = self;
-        let after = after.map_or_else(|| bound(field, from), |last| place(field, &last.term, &last.key));
-        let before = to.as_ref().map_or_else(|| end_of(field), |to| bound(field, to));
-        (after.into(), before.into())
+        let mut lower = bound(field, from);
+        let mut upper = to.as_ref().map_or_else(|| end_of(field), |to| bound(field, to));
+
+        // A continuation may come from a client, and must not widen the range.
+        match (after.map(|last| place(field, &last.term, &last.key)), direction) {
+            (Some(last), Direction::Ascending) => lower = lower.max(last),
+            (Some(last), Direction::Descending) => upper = upper.min(last),
+            (None, _) => {}
+        }
+        (lower.into(), upper.into())
     }
 }
 
@@ -108,7 +119,7 @@ pub struct IndexEntry {
 /// A page of results of a secondary index query.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexPage {
-    /// The matches, sorted by term and then by key.
+    /// The matches, sorted by term and then by key, in the direction of the query.
     pub entries: Vec<IndexEntry>,
     /// Whether there may be more.
     pub more: bool,
@@ -162,7 +173,7 @@ impl<V: Vnode> Service<V> {
     /// # Errors
     /// [`RequestError::Uncovered`], also while a member runs an earlier program.
     pub async fn query_since(&self, query: &IndexQuery, entries: u32) -> Result<IndexPage, RequestError> {
-        Ok(self.index_page(query, entries, true, None).await?.into_verified())
+        Ok(self.index_page(query, entries, true, None, Direction::Ascending).await?.into_verified())
     }
 
     /// As [`Service::query`], but returns the entries on which the owners disagree instead of verifying them.
@@ -173,7 +184,7 @@ impl<V: Vnode> Service<V> {
     /// # Errors
     /// As [`Service::query`].
     pub async fn query_candidates(&self, query: &IndexQuery) -> Result<CandidatePage, RequestError> {
-        self.index_page(query, 0, false, None).await
+        self.index_page(query, 0, false, None, Direction::Ascending).await
     }
 
     async fn index_page(
@@ -182,6 +193,7 @@ impl<V: Vnode> Service<V> {
         entries: u32,
         verifies: bool,
         within: Option<Position>,
+        direction: Direction,
     ) -> Result<CandidatePage, RequestError> {
         let topology = self.topology()?;
         let n = query.n_within(topology.replicas())?;
@@ -195,6 +207,7 @@ impl<V: Vnode> Service<V> {
             entries,
             verifies,
             within,
+            direction,
             after,
             n,
             limit,
@@ -265,6 +278,7 @@ struct Asking<'a> {
     verifies: bool,
     /// A position in the only partition to query.
     within: Option<Position>,
+    direction: Direction,
     /// The continuation, or `None` for the first page.
     after: Option<IndexEntry>,
     n: u8,
@@ -345,10 +359,12 @@ impl Asking<'_> {
     ) -> Result<Answer, Failure> {
         self.check_field(node, until).await?;
 
-        let (after, before) = self.query.bounds(self.after.as_ref());
+        let (after, before) = self.query.bounds(self.after.as_ref(), self.direction);
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let asked = Ask { after, before, limit, n: self.n, now_ms, partitions };
-        let outcome = if if_current {
+        let outcome = if self.direction == Direction::Descending {
+            self.ask_descending(node, asked, if_current, until).await
+        } else if if_current {
             let body = AskSince { entries: self.entries, ask: asked }.encode();
             match node == self.shared.me {
                 true => serve_if_current(self.shared, self.service, body).await,
@@ -357,7 +373,7 @@ impl Asking<'_> {
                 }
             }
         } else if node == self.shared.me {
-            answer(self.shared, self.service, &asked).await
+            answer(self.shared, self.service, &asked, Direction::Ascending).await
         } else {
             let (message, body) = match self.entries {
                 0 => (core_message::QUERY, asked.encode()),
@@ -380,12 +396,12 @@ impl Asking<'_> {
     ) -> Result<(CandidatePage, Option<IndexEntry>), RequestError> {
         let of = |entry: &Entry| (entry.term.clone(), entry.key.clone());
         let reached = pages.iter().filter(|(_, end)| !end).filter_map(|(entries, _)| entries.last().map(of));
-        let reached = reached.min();
+        let reached = reached.min_by(|a, b| self.direction.compare(a, b));
         let stuck = pages.iter().any(|(entries, end)| !end && entries.is_empty());
         let mut more = pages.iter().any(|(_, end)| !end);
         let mut found: Vec<_> = pages.into_iter().flat_map(|(entries, _)| entries).collect();
         // Each node's entries are already sorted, and the stable sort merges such runs.
-        found.sort_by(|a, b| (&a.term, &a.key).cmp(&(&b.term, &b.key)));
+        found.sort_by(|a, b| self.direction.compare(&(&a.term, &a.key), &(&b.term, &b.key)));
         let mut entries = Vec::new();
         let mut found = found.into_iter().peekable();
         while let Some(Entry { term, key, partition }) = found.next() {
@@ -393,7 +409,9 @@ impl Asking<'_> {
             while found.next_if(|next| next.term == term && next.key == key).is_some() {
                 times += 1;
             }
-            let is_beyond = |(last, last_key): &(Vec<u8>, Vec<u8>)| (&term, &key) > (last, last_key);
+            let is_beyond = |(last, last_key): &(Vec<u8>, Vec<u8>)| {
+                self.direction.compare(&(&term, &key), &(last, last_key)).is_gt()
+            };
             if entries.len() == self.limit || reached.as_ref().is_some_and(is_beyond) {
                 more = true;
                 break;
@@ -471,22 +489,31 @@ fn end_of(field: &[u8]) -> Bytes {
 /// Serves a page from this node's index.
 pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let ask = Msg::<Ask>::from_bytes(body).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
-    answer(shared, service, &ask.to_owned()).await
+    answer(shared, service, &ask.to_owned(), Direction::Ascending).await
 }
 
 /// Serves a page if this node has the requested index version.
 pub(crate) async fn serve_since(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let asked = Msg::<AskSince>::from_bytes(body);
     let asked = asked.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
+    answer_since(shared, service, &asked, Direction::Ascending).await
+}
+
+async fn answer_since(
+    shared: &Arc<Shared>,
+    service: usize,
+    asked: &AskSince,
+    direction: Direction,
+) -> Outcome {
     if shared.master.services[service].entries_number() < asked.entries {
         return Err(Failure::new(FailureCode::Unsupported));
     }
-    answer(shared, service, &asked.ask).await
+    answer(shared, service, &asked.ask, direction).await
 }
 
-async fn answer(shared: &Arc<Shared>, service: usize, ask: &Ask) -> Outcome {
+async fn answer(shared: &Arc<Shared>, service: usize, ask: &Ask, direction: Direction) -> Outcome {
     let failed = |error: StoreError| Failure::because(FailureCode::StoreFailed, error);
-    let serving = Serving::new(shared, service, ask);
+    let serving = Serving::new(shared, service, ask, direction);
     let answer = serving.page().await.map_err(failed)?;
     serving.check_decodable().await?;
     Ok(answer.encode())
@@ -526,6 +553,7 @@ struct Serving<'a> {
     service: usize,
     ask: &'a Ask,
     parts: BTreeMap<u16, Part>,
+    direction: Direction,
 }
 
 /// A cursor over the index entries of one shard.
@@ -538,17 +566,28 @@ struct Stream {
     refills: usize,
 }
 
+/// An index key in a max-heap whose top is the next key of the scan.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum HeapKey {
+    Ascending(Reverse<Bytes>),
+    Descending(Bytes),
+}
+
 impl Stream {
-    /// Returns the heap key of the next row: its index key and the stream's number.
-    fn head(&mut self, index: usize) -> Option<Reverse<(Bytes, usize)>> {
-        self.rows.front_mut().map(|(at, _)| Reverse((mem::take(at), index)))
+    /// Returns the heap entry of the next row: its index key and the stream's number.
+    fn head(&mut self, index: usize, direction: Direction) -> Option<(HeapKey, usize)> {
+        let at = mem::take(&mut self.rows.front_mut()?.0);
+        Some(match direction {
+            Direction::Ascending => (HeapKey::Ascending(Reverse(at)), index),
+            Direction::Descending => (HeapKey::Descending(at), index),
+        })
     }
 }
 
 impl<'a> Serving<'a> {
-    fn new(shared: &'a Arc<Shared>, service: usize, ask: &'a Ask) -> Self {
+    fn new(shared: &'a Arc<Shared>, service: usize, ask: &'a Ask, direction: Direction) -> Self {
         let parts = ask.partitions.iter().map(|part| (part.partition, *part)).collect();
-        Self { shared, service, ask, parts }
+        Self { shared, service, ask, parts, direction }
     }
 
     /// Returns a refusal unless this node can answer for all requested partitions.
@@ -572,11 +611,11 @@ impl<'a> Serving<'a> {
         let mut heads = BinaryHeap::new();
         for (index, stream) in streams.iter_mut().enumerate() {
             self.fill(stream, at_once).await?;
-            heads.extend(stream.head(index));
+            heads.extend(stream.head(index, self.direction));
         }
         let (mut entries, mut bytes) = (Vec::new(), 0);
         while entries.len() < limit && bytes < PAGE_BYTES_MAX {
-            let Some(Reverse((_, index))) = heads.pop() else { break };
+            let Some((_, index)) = heads.pop() else { break };
             let stream = &mut streams[index];
             let Some((_, row)) = stream.rows.pop_front() else { continue };
             if stream.rows.is_empty() {
@@ -584,7 +623,7 @@ impl<'a> Serving<'a> {
                 stream.refills += 1;
                 self.fill(stream, (at_once / 4 + 16 * stream.refills).min(1_024)).await?;
             }
-            heads.extend(stream.head(index));
+            heads.extend(stream.head(index, self.direction));
             let partition = Partition::of(row.position, bits);
             let wanted = self.parts.contains_key(&partition.index()) && topology.is_mine(partition, row.n);
             if wanted && row.until > self.ask.now_ms {
@@ -605,12 +644,13 @@ impl<'a> Serving<'a> {
         let of = |at: Partition| shards.index_of(at.first())..=shards.index_of(at.last());
         let wanted: BTreeSet<usize> = partitions.flat_map(of).collect();
         let table = entries_table(self.shared.master.services[self.service].code);
+        let start = if self.direction == Direction::Ascending { &self.ask.after } else { &self.ask.before };
         let stream = |shard| Stream {
             table,
             position: shards.range(shard).0,
             rows: VecDeque::new(),
             refills: 0,
-            after: Some(self.ask.after.clone().into()),
+            after: Some(start.clone().into()),
         };
         wanted.into_iter().map(stream).collect()
     }
@@ -637,10 +677,23 @@ impl<'a> Serving<'a> {
             && let Some(after) = stream.after.take()
         {
             let (table, at) = (stream.table, stream.position);
-            let after = Some((at, after));
-            let query = RangeQuery { table, first: at, last: at, after, rows_max, bytes_max: 1 << 20 };
-            let slice =
-                self.store().live_entries(query, self.ask.before.clone().into(), self.ask.now_ms).await?;
+            let query = |lower| RangeQuery {
+                table,
+                first: at,
+                last: at,
+                after: Some((at, lower)),
+                rows_max,
+                bytes_max: 1 << 20,
+            };
+            let Ask { after: lower, before: upper, now_ms, .. } = self.ask;
+            let slice = match self.direction {
+                Direction::Ascending => {
+                    self.store().live_entries(query(after), upper.clone().into(), *now_ms).await?
+                }
+                Direction::Descending => {
+                    self.store().last_entries(query(lower.clone().into()), after, *now_ms).await?
+                }
+            };
             let last = slice.rows.last().map(|(at, _)| at.key.clone());
             let count = slice.rows.len();
             let within = slice.rows.into_iter().take_while(|(at, _)| at.key[..] < self.ask.before[..]);

@@ -230,6 +230,9 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::QUERY_IF_CURRENT, "query-serve", |request| async move {
         query::serve_if_current(&request.shared, request.service, request.body).await
     });
+    table.spawned(core_message::QUERY_DESCENDING, "query-serve", |request| async move {
+        query::serve_descending(&request.shared, request.service, request.body).await
+    });
     table.spawned(core_message::QUERY_FIELD, "query-serve", |request| async move {
         query::serve_field(&request.shared, request.service, request.body)
     });

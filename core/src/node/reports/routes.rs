@@ -63,6 +63,27 @@ impl Cluster {
     pub fn routes(&self, listener: &str) -> Option<Routes> {
         let shared = &self.0.shared;
         let topology = shared.topology_for_requests().ok()?;
+        let indexes: BTreeMap<NodeId, u16> = topology.members.keys().copied().zip(0..u16::MAX).collect();
+        let placement = topology.placement();
+        let slots = placement.partitions.iter().flat_map(|partition| &partition.slots);
+        Some(Routes {
+            lineage: topology.lineage,
+            epoch: topology.epoch,
+            bits: placement.bits.get(),
+            replicas: topology.replicas(),
+            members: self.members_of(&topology, listener),
+            owners: slots.map(|slot| indexes.get(&slot.owner.node).copied()).collect(),
+        })
+    }
+
+    /// Returns only the members of [`Cluster::routes`], at a cost proportional to their number.
+    #[must_use]
+    pub fn route_members(&self, listener: &str) -> Vec<RouteMember> {
+        self.0.shared.topology().map(|topology| self.members_of(&topology, listener)).unwrap_or_default()
+    }
+
+    fn members_of(&self, topology: &crate::topology::Topology, listener: &str) -> Vec<RouteMember> {
+        let shared = &self.0.shared;
         let (peers, facts) = (shared.peers(), self.0.health.facts());
         let members = topology.members.iter().map(|(node, member)| {
             let facts = facts.get(node);
@@ -75,17 +96,7 @@ impl Cluster {
                 is_available: member.valid && is_up && facts.is_some_and(|facts| !facts.services.is_empty()),
             }
         });
-        let indexes: BTreeMap<NodeId, u16> = topology.members.keys().copied().zip(0..u16::MAX).collect();
-        let placement = topology.placement();
-        let slots = placement.partitions.iter().flat_map(|partition| &partition.slots);
-        Some(Routes {
-            lineage: topology.lineage,
-            epoch: topology.epoch,
-            bits: placement.bits.get(),
-            replicas: topology.replicas(),
-            members: members.collect(),
-            owners: slots.map(|slot| indexes.get(&slot.owner.node).copied()).collect(),
-        })
+        members.collect()
     }
 }
 

@@ -242,7 +242,7 @@ async fn find_witness(shared: &Shared, service: usize, field: &[u8]) -> Option<B
     None
 }
 
-fn decode<T: Wire>(bytes: Bytes) -> Result<T, Failure> {
+pub(super) fn decode<T: Wire>(bytes: Bytes) -> Result<T, Failure> {
     let message =
         Msg::<T>::from_bytes(bytes).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
     Ok(message.to_owned())

@@ -2,7 +2,9 @@
 //!
 //! Each node reads its own entries of the partitions whose first live owner it is.
 
-use super::{Answer, Ask, IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX, Part, Serving, refusals};
+use super::{
+    Answer, Ask, Direction, IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX, Part, Serving, refusals,
+};
 use crate::{
     reply::{Failure, FailureCode},
     request::{RequestError, Service},
@@ -16,14 +18,14 @@ impl<V: Vnode> Service<V> {
     pub(crate) async fn first_owned_page(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
         let topology = self.topology()?;
         let n = query.n_within(topology.replicas())?;
-        let (after, before) = query.bounds(query.after.as_ref());
+        let (after, before) = query.bounds(query.after.as_ref(), Direction::Ascending);
         let limit = if query.limit == 0 { PAGE_ENTRIES_MAX } else { query.limit };
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let partitions = self.first_owned_parts(&topology, n);
         let Some(&Part { partition, .. }) = partitions.first() else { return Ok(IndexPage::default()) };
 
         let ask = Ask { after, before, limit, n, now_ms: self.shared.env.unix_ms(), partitions };
-        match Serving::new(&self.shared, self.index, &ask).page().await {
+        match Serving::new(&self.shared, self.index, &ask, Direction::Ascending).page().await {
             Ok(Answer::Page { entries, end }) => {
                 let entries =
                     entries.into_iter().map(|it| IndexEntry { term: it.term.into(), key: it.key.into() });

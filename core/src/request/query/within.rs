@@ -8,7 +8,8 @@
 //! members for their hints (docs/internals/coverage-queries.md).
 
 use super::{
-    Answer, AskSince, Asking, CandidatePage, IndexEntry, IndexPage, IndexQuery, PATIENCE, Part, serve_since,
+    Answer, AskSince, Asking, CandidatePage, Direction, IndexEntry, IndexPage, IndexQuery, PATIENCE, Part,
+    answer_since,
 };
 use crate::{
     dispatch::Shared,
@@ -40,7 +41,7 @@ impl<V: Vnode> Service<V> {
         query: &IndexQuery,
         position: Position,
     ) -> Result<IndexPage, RequestError> {
-        Ok(self.index_page(query, 0, true, Some(position)).await?.into_verified())
+        Ok(self.index_page(query, 0, true, Some(position), Direction::Ascending).await?.into_verified())
     }
 }
 
@@ -86,8 +87,17 @@ impl Asking<'_> {
 
 /// Serves a page unless this node may have missed writes in the partition.
 pub(crate) async fn serve_if_current(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
-    let asked = Msg::<AskSince>::from_bytes(body.clone());
+    let asked = Msg::<AskSince>::from_bytes(body);
     let asked = asked.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
+    answer_if_current(shared, service, &asked, Direction::Ascending).await
+}
+
+pub(super) async fn answer_if_current(
+    shared: &Arc<Shared>,
+    service: usize,
+    asked: &AskSince,
+    direction: Direction,
+) -> Outcome {
     let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
     // Check before reading: a hint that arrives during the read may be missing from the page.
     let may_lack = |part: &&Part| {
@@ -97,6 +107,6 @@ pub(crate) async fn serve_if_current(shared: &Arc<Shared>, service: usize, body:
     };
     match asked.ask.partitions.iter().find(may_lack) {
         Some(part) => Ok(Answer::Lacking { partition: part.partition }.encode()),
-        None => serve_since(shared, service, body).await,
+        None => answer_since(shared, service, asked, direction).await,
     }
 }

@@ -44,6 +44,8 @@ pub(crate) const QUERY_SINCE: u16 = 0xFF21;
 pub(crate) const QUERY_IF_CURRENT: u16 = 0xFF22;
 /// The partitions for which a node refuses a `QUERY`. See `request::query::unfit`.
 pub(crate) const QUERY_UNFIT: u16 = 0xFF23;
+/// As `QUERY_SINCE` or `QUERY_IF_CURRENT`, in descending order. See `request::query::descending`.
+pub(crate) const QUERY_DESCENDING: u16 = 0xFF24;
 /// As `QUERY_FIELD`, from a node that holds no item with the field.
 pub(crate) const QUERY_EVIDENCE: u16 = 0xFF2E;
 /// Whether a node's program indexes a field. See `request::query::fields`.
@@ -70,7 +72,7 @@ pub(crate) const DELTAS: u16 = 0xFF80;
 /// An empty request with an empty reply. See `transaction::coordinator::crashes`.
 pub(crate) const PING: u16 = 0xFF2D;
 
-pub(crate) const ALL: [(u16, &str); 28] = [
+pub(crate) const ALL: [(u16, &str); 29] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -90,6 +92,7 @@ pub(crate) const ALL: [(u16, &str); 28] = [
     (QUERY_SINCE, "query-since"),
     (QUERY_IF_CURRENT, "query-if-current"),
     (QUERY_UNFIT, "query-unfit"),
+    (QUERY_DESCENDING, "query-descending"),
     (QUERY_EVIDENCE, "query-evidence"),
     (QUERY_FIELD, "query-field"),
     (LISTEN, "listen"),

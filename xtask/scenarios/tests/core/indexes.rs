@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rondel_core::{
     message,
     proto::{Msg, id::Hlc},
-    request::{IndexEntry, IndexQuery, RequestError},
+    request::{IndexEntry, IndexQuery, IndexRange, RequestError},
     table::{Entry, Keyed, Update},
     testing::{Shape, Sim, TestCluster},
     vnode::{Ctx, Index, Refusal, Registry, Storage},
@@ -116,6 +116,28 @@ async fn found(
 
 fn expected(city: &str, people: std::ops::Range<u32>) -> Vec<String> {
     people.map(|person| format!("{city} p{person:03}")).collect()
+}
+
+#[test]
+fn a_range_yields_values_in_reverse_and_a_count() {
+    let sim = Sim::new(40);
+    let cluster = cluster(&sim, 1);
+    sim.run_until(async {
+        cluster.form().await;
+        for (person, city) in (0..).zip(["Bern", "Bonn", "Brno", "Oslo"]) {
+            tell(&cluster, 0, [person], city).await;
+        }
+        let people = cluster.node(0).await.table::<Person>();
+        let mut range = IndexRange::new("city").prefix("B").reverse().limit(2);
+        assert_eq!(people.range_count(&range).await.unwrap(), 3);
+
+        for cities in [&["Brno", "Bonn"][..], &["Bern"]] {
+            let page = people.range_values(&range).await.unwrap();
+            assert_eq!(Vec::from_iter(page.values.into_iter().map(|(_, person)| person.city)), cities);
+            range = range.after(page.cursor);
+        }
+        assert_eq!(range.query.after, None);
+    });
 }
 
 #[test]

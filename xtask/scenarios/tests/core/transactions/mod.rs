@@ -13,7 +13,7 @@ use rondel_core::{
     Cluster, message,
     proto::Msg,
     register::{Alter, Draft, Operations, Register, RegisterError, Registers},
-    request::IndexQuery,
+    request::{IndexQuery, IndexRange},
     testing::{
         Shape, Sim, TestCluster,
         breakpoints::{Breakpoint, Interruption, Stage},
@@ -204,5 +204,16 @@ fn run_enabled(scenario: impl AsyncFnOnce(&Bank)) {
     run(async |bank| {
         bank.node.enable_transactions().await.unwrap();
         scenario(bank).await;
+    });
+}
+
+#[test]
+fn a_range_of_registers_has_the_values_of_a_transaction() {
+    run(async |bank| {
+        bank.transfer("a", "b", 3).commit().await.unwrap();
+        let range = IndexRange::new("all").reverse();
+        let page = bank.accounts.range_values(&range).await.unwrap();
+        assert_eq!(Vec::from_iter(page.values.iter().map(|(_, found)| found.value.balance)), [13, 7]);
+        assert_eq!(bank.accounts.range_count(&range).await.unwrap(), 2);
     });
 }
