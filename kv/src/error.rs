@@ -115,6 +115,17 @@ pub enum QueryError {
     /// The continuation is malformed.
     #[error("the continuation is none that a page has given")]
     Continuation,
+    /// The cursor is malformed, or belongs to another range.
+    #[error("the cursor is invalid, or belongs to another bucket, index or direction")]
+    Cursor,
+    /// The index of a range has no type suffix.
+    #[error(
+        "the index `{0}` has no type: its name must end with _bin or _int. Leave it out for a range of keys"
+    )]
+    RangeIndex(String),
+    /// A range of integers has a prefix.
+    #[error("an integer index has no prefixes: use bounds instead")]
+    IntegerPrefix,
     /// Too few replicas of a partition are available.
     #[error(transparent)]
     Request(#[from] RequestError),

@@ -4,6 +4,10 @@
 //! has binary terms in byte order, and an `_int` field has integers of any size. Every object is also indexed under
 //! `$key` and `$bucket`. All siblings are indexed, except deleted and expired ones.
 
+mod range;
+
+pub use range::{RangePage, RangeScan, RangeSpec, TermBounds};
+
 use crate::{
     client::Client,
     content::{ArchivedContent, Content},
@@ -16,7 +20,7 @@ use bytes::Bytes;
 use rondel_buckets::{Bucket, NAME_BYTES_MAX, NameError, key_term, keys_field, parts, put_part, take_part};
 use rondel_core::{
     proto::{Msg, id::Position},
-    request::{IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX, RequestError},
+    request::{IndexEntry, IndexPage, IndexQuery, IndexRange, PAGE_ENTRIES_MAX, RequestError},
     vnode::Index,
 };
 use std::{sync::Arc, time::Duration};
@@ -210,21 +214,36 @@ struct PreparedQuery {
 pub trait Indexed: Sync {
     /// Returns a page of entries, like [`Service::query`](rondel_core::request::Service::query).
     fn page(&self, query: &IndexQuery) -> impl Future<Output = Result<IndexPage, RequestError>> + Send;
+
+    /// As `page`, from the highest term to the lowest. The default refuses the query.
+    fn page_descending(
+        &self,
+        query: &IndexQuery,
+    ) -> impl Future<Output = Result<IndexPage, RequestError>> + Send {
+        let _ = query;
+        std::future::ready(Err(RequestError::Refused("this index can't be read in reverse".into())))
+    }
 }
 
 impl Indexed for Client {
     async fn page(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
-        let is_consistent = type_of_field(&query.field).is_some_and(|kind| self.is_consistent_type(kind));
-        match (is_consistent, self.position_of_matches(query)) {
-            (true, None) => self.registers()?.query(query).await,
-            (true, Some(position)) => self.registers()?.query_within(query, position).await,
-            (false, None) => self.service.query(query).await,
-            (false, Some(position)) => self.service.query_within(query, position).await,
-        }
+        self.index_page(query.clone().into()).await
+    }
+
+    async fn page_descending(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
+        self.index_page(IndexRange::from(query.clone()).reverse()).await
     }
 }
 
 impl Client {
+    async fn index_page(&self, mut range: IndexRange) -> Result<IndexPage, RequestError> {
+        range.within = self.position_of_matches(&range.query);
+        match type_of_field(&range.query.field).is_some_and(|kind| self.is_consistent_type(kind)) {
+            true => self.registers()?.range(&range).await,
+            false => self.service.range(&range).await,
+        }
+    }
+
     /// Returns a position in the one partition that holds all matches of a query, if the placement ensures that.
     fn position_of_matches(&self, query: &IndexQuery) -> Option<Position> {
         let Some(names) = query.field.strip_prefix(&[OF_BUCKET]) else {

@@ -51,6 +51,7 @@ mod properties;
 mod put;
 mod restore;
 mod scan;
+mod touch;
 mod vnode;
 
 pub use backup::{Whole, WholeObjects};
@@ -69,7 +70,10 @@ pub use get::{Fetched, GetOptions};
 #[expect(deprecated, reason = "a released name")]
 pub use hooks::ScriptHooks;
 pub use hooks::{HookedWrite, Hooks, SCRIPT_PREFIX, ScriptRunner};
-pub use index::{BUCKET_INDEX, Indexed, KEY_INDEX, Match, Matches, QueryOptions, Terms};
+pub use index::{
+    BUCKET_INDEX, Indexed, KEY_INDEX, Match, Matches, QueryOptions, RangePage, RangeScan, RangeSpec,
+    TermBounds, Terms,
+};
 pub use list::ListOptions;
 pub use object::{Object, Sibling, view};
 pub use prefetch::Prefetched;
@@ -80,7 +84,7 @@ pub use rondel_buckets::{
     Placement, Props, PropsChange, PropsError, Reads, Repl, ShortOfCopies, SurplusCopies, SyncOnWrite,
     Writes,
 };
-pub use rondel_core::request::{Need, RequestError, Requirement};
+pub use rondel_core::request::{Direction, Need, RequestError, Requirement};
 pub use scan::ObjectScan;
 pub use vnode::{KvVnode, VnodeConfig};
 

@@ -7,7 +7,7 @@
 //!
 //! Riak's last-modified and vtag derive from the write's timestamp and dot, so all replicas agree on them.
 
-use crate::{base62::base62, content::Content, context::Context};
+use crate::{base62::base62, content::Content, context::Context, touch};
 use rondel_core::{
     causal::{Dot, Entries, Hlc, VersionVector, kept},
     proto::{Msg, Wire, id::RequestId},
@@ -60,7 +60,12 @@ impl Sibling {
     /// Returns the time of the write in microseconds since 1970. It respects causal order regardless of clock skew.
     #[must_use]
     pub fn last_modified_us(&self) -> u64 {
-        last_modified_us(self.hlc)
+        last_modified_us(self.modified())
+    }
+
+    /// Returns the timestamp of the write that made the value. A [touch](crate::touch) keeps it.
+    pub(crate) fn modified(&self) -> Hlc {
+        touch::original_timestamp(self).unwrap_or(self.hlc)
     }
 
     /// Returns a string that identifies the write, for use as an entity tag.
@@ -83,7 +88,7 @@ impl Sibling {
 
     /// The sort key that selects the newest sibling.
     pub(crate) fn age(&self) -> impl Ord + use<> {
-        (self.hlc, self.dot.actor, self.content_hash)
+        (self.modified(), self.hlc, self.dot.actor, self.content_hash)
     }
 }
 
@@ -181,13 +186,16 @@ pub fn view(object: &Msg<Object>, now_ms: u64) -> Vec<Sibling> {
         if siblings.iter().any(|seen| seen.request == request) {
             continue;
         }
-        let mut sibling = Sibling::decode(held);
-        if is_deleted(held, now_ms) {
-            sibling.content = Content::tombstone();
-        }
-        siblings.push(sibling);
+        siblings.push(Sibling::decode(held));
     }
     siblings.sort_by_key(|sibling| Reverse(sibling.age()));
+    touch::drop_earlier_touches(&mut siblings);
+
+    for sibling in &mut siblings {
+        if sibling.is_deleted() || sibling.content.expires_at_ms.is_some_and(|at| at <= now_ms) {
+            sibling.content = Content::tombstone();
+        }
+    }
     siblings
 }
 

@@ -205,7 +205,7 @@ impl Client {
     }
 
     /// Sets the expiry time of a value that has none.
-    fn set_expiry(&self, content: &mut Content, ttl: Option<Duration>) {
+    pub(crate) fn set_expiry(&self, content: &mut Content, ttl: Option<Duration>) {
         if let Some(ttl) = ttl.filter(|_| !content.tombstone && content.expires_at_ms.is_none()) {
             // Round to a second, so that a prompt retry has equal content and creates no sibling.
             let at_s = self.now_ms().div_ceil(1_000).saturating_add(ttl.as_secs());

@@ -121,6 +121,7 @@ impl Vnode for KvVnode {
     fn messages(on: &mut Registry<Self>) {
         on.on::<Put>().on::<LookAt>().scan::<List>().scan::<Whole>();
         restore::register(on);
+        crate::touch::register(on);
     }
 
     fn position(key: &[u8]) -> Position {

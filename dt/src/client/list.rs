@@ -11,7 +11,9 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_buckets::{key_term, keys_field, parts, put_part, take_part, take_type, type_prefix};
-use rondel_core::request::{IndexEntry, IndexPage, IndexQuery, PAGE_ENTRIES_MAX, RequestError, Rows};
+use rondel_core::request::{
+    IndexEntry, IndexPage, IndexQuery, IndexRange, PAGE_ENTRIES_MAX, RequestError, Rows,
+};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -106,6 +108,17 @@ impl Client {
             Err(RequestError::Uncovered { .. }) => self.scan_keys(query).await,
             found => found,
         }
+    }
+
+    /// As [`Client::find_keys`], in descending order.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    #[doc(hidden)]
+    pub async fn find_keys_descending(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
+        self.service
+            .range(&IndexRange::from(query.clone()).reverse().within(self.buckets.position_of_keys(query)))
+            .await
     }
 
     async fn index_page(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {

@@ -6,6 +6,7 @@
 mod backup;
 mod object;
 mod step;
+mod touch;
 mod transaction;
 mod write;
 

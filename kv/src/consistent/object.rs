@@ -3,6 +3,7 @@
 use super::{
     backup::ConsistentRestore,
     step::ConsistentStep,
+    touch::ConsistentTouch,
     write::{self, ConsistentWrite},
 };
 use crate::{content::Content, context::Context, get::Fetched, index, object::Sibling};
@@ -79,7 +80,10 @@ impl Register for ConsistentObject {
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {
-        on.add::<ConsistentWrite>().add::<ConsistentRestore>().add::<ConsistentStep>();
+        on.add::<ConsistentWrite>()
+            .add::<ConsistentRestore>()
+            .add::<ConsistentStep>()
+            .add::<ConsistentTouch>();
     }
 
     fn ttl(&self) -> Option<Duration> {

@@ -6,8 +6,8 @@ use futures_util::future::join;
 use rondel_buckets::position;
 use rondel_core::proto::id::Position;
 use rondel_kv::{
-    Bucket, Client, Content, DeleteOptions, GetOptions, KEY_INDEX, ListOptions, NAME_BYTES_MAX, Need,
-    Placement, PropsChange, PutOptions, QueryOptions, Terms,
+    Bucket, Client, Content, DeleteOptions, Direction, GetOptions, KEY_INDEX, ListOptions, NAME_BYTES_MAX,
+    Need, Placement, PropsChange, PutOptions, QueryOptions, RangeSpec, Terms,
 };
 use serde_json::{Value, json};
 use std::{ops::Range, time::Duration};
@@ -126,6 +126,15 @@ fn only_a_range_within_one_prefix_is_limited_to_its_owners() {
         for to in [&b"ada/9"[..], &beyond_every_key] {
             assert_eq!(among_owners(&nodes, group, coordinator, range("ada/", to)).await, Some(keys(0..5)));
         }
+        let mut latest = RangeSpec::default();
+        latest.bounds.prefix = Some("ada/".into());
+        latest.direction = Direction::Descending;
+        let mut scan = client.range(&bucket, &latest).unwrap();
+        for key in keys(0..5).into_iter().rev() {
+            let page = among_owners(&nodes, group, coordinator, scan.next_page(&client, 1)).await;
+            assert_eq!(page.unwrap().unwrap().matches[0].key, key);
+        }
+
         assert_eq!(range("ada", b"ada0").await, everything[..8]);
         assert_eq!(listed(&client, &bucket).await, everything);
         assert_eq!(tagged(&client, &bucket).await, everything);

@@ -17,8 +17,8 @@ use rondel_core::{
     vnode::Vnode as _,
 };
 use rondel_kv::{
-    Bucket, ConsistentObject, Content, Context, DeleteError, DeleteOptions, GetOptions, KvVnode, ListOptions,
-    Object, PropsChange, PutError, PutOptions, QueryOptions, Sibling, Terms, view,
+    Bucket, ConsistentObject, Content, Context, DeleteError, DeleteOptions, Direction, GetOptions, KvVnode,
+    ListOptions, Object, PropsChange, PutError, PutOptions, QueryOptions, RangeSpec, Sibling, Terms, view,
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Mutex};
@@ -66,6 +66,20 @@ impl Objects {
             indexes,
             ..Content::text(json.to_string())
         }
+    }
+
+    async fn list_in_reverse(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure> {
+        let mut range = RangeSpec::default();
+        range.direction = Direction::Descending;
+        range.index = group.map(|_| INDEX.into());
+        range.bounds.eq = group.map(|group| group.to_string().into());
+
+        let mut scan = node.kv.range(&self.bucket, &range).map_err(Failure::refused)?;
+        let page = scan.next_page(&node.kv, usize::MAX).await.map_err(Failure::refused)?;
+        if !page.matches.is_sorted_by(|a, b| a.key > b.key) {
+            return Err(Failure::Wrong(format!("a descending range is out of order: {page:?}")));
+        }
+        page.matches.iter().rev().map(|found| parse_key(&found.key)).collect()
     }
 
     fn stored_versions(&self, object: &Msg<Object>) -> Result<Versions, Failure> {
@@ -172,6 +186,9 @@ impl Workload for Objects {
     }
 
     async fn list(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure> {
+        if node.cluster.env().random_u128().is_multiple_of(3) {
+            return self.list_in_reverse(node, group).await;
+        }
         let Some(group) = group else {
             let names = node.kv.list_keys(&self.bucket, ListOptions::default()).try_concat().await;
             return names.map_err(Failure::refused)?.iter().map(|name| parse_key(name)).collect();
