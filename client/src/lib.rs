@@ -58,6 +58,7 @@ mod error;
 mod feed;
 mod line;
 mod object;
+mod range;
 mod rate_limit;
 mod refusal;
 mod routing;
@@ -80,6 +81,7 @@ pub use data_types::{Counter, GrowingSet, HyperLogLog, Map, MapChange, MapHandle
 pub use error::{ConnectionError, Error};
 pub use feed::{Change, Crdt, Feed, FeedOptions, FeedStatus, FeedUpdate, RetryCounts};
 pub use object::{Context, Object, Value};
+pub use range::{Page, Range};
 pub use rate_limit::RateLimitWaiter;
 pub use rondel_proto::riak::{ErrorCode, QuorumArg, messages, transaction::TransactionFailureReason};
 pub use routing::{Routing, RoutingStatus};

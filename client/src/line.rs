@@ -35,6 +35,7 @@ type Answer = Result<Bytes, ConnectionError>;
 pub(crate) enum Expected {
     Riak(Code),
     Batch,
+    Range,
     Transaction,
 }
 
@@ -49,11 +50,12 @@ impl Expected {
     fn payload_of(self, frame: Frame) -> Answer {
         match (self, frame.code) {
             (Self::Riak(want), _) => understand(frame, want),
-            (Self::Batch, batch::RESPONSE_CODE) | (Self::Transaction, transaction::RESPONSE_CODE) => {
-                Ok(frame.payload)
-            }
+            (Self::Batch, batch::RESPONSE_CODE)
+            | (Self::Range, rondel_proto::riak::range::RESPONSE_CODE)
+            | (Self::Transaction, transaction::RESPONSE_CODE) => Ok(frame.payload),
             (_, code) if code == Code::RpbErrorResp.number() => Err(server_error(frame.payload)?),
             (Self::Batch, code) => Err(invalid(format!("received message {code}, expected a batch"))),
+            (Self::Range, code) => Err(invalid(format!("received message {code}, expected a range"))),
             (Self::Transaction, code) => {
                 Err(invalid(format!("received message {code}, expected a transaction")))
             }

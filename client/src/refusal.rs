@@ -39,6 +39,14 @@ fn legacy_code(text: &str) -> ErrorCode {
     legacy::classify(text).map_or(ErrorCode::OutcomeUnknown, |(code, _)| code)
 }
 
+/// Adds the remedy to the error of an older server, which names only a message code.
+pub(crate) fn explain_unsupported(cause: ConnectionError, feature: &str) -> ConnectionError {
+    if cause.code() != Some(ErrorCode::Unsupported) {
+        return cause;
+    }
+    error(format!("the server has no {feature}: upgrade all nodes ({cause})"), cause.code())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

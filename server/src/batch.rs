@@ -50,6 +50,11 @@ impl ResponseBudget {
         fits
     }
 
+    /// Keeps further reads from starting. The running ones still get their room.
+    pub(crate) fn close(&self) {
+        self.largest.store(usize::MAX, Relaxed);
+    }
+
     /// How many more objects fit if each is as large as the largest so far.
     fn objects_left(&self) -> usize {
         RESPONSE_BYTES_MAX.saturating_sub(self.used.load(Relaxed)) / self.largest.load(Relaxed).max(1)

@@ -13,9 +13,7 @@ pub use error::{FailedCondition, TransactionError};
 pub use item::{Condition, TransactionItem};
 pub use optimistic::Transaction;
 
-use crate::{
-    Client, ConnectionError, Context, Error, ErrorCode, batch::invalid, line::Expected, refusal, runtime,
-};
+use crate::{Client, ConnectionError, Context, Error, batch::invalid, line::Expected, refusal, runtime};
 use bytes::{Bytes, BytesMut};
 use rondel_proto::riak::transaction::{
     RondelTransactionReq, RondelTransactionResp, TransactionOp, TransactionOutcome,
@@ -115,7 +113,9 @@ impl Client {
                         unknown = Some(Error { attempts: attempts.number, host, cause: cause.duplicate() });
                         attempts.lift_limit();
                     }
-                    if let Err(error) = attempts.failed(explain_unsupported(cause)).await {
+                    if let Err(error) =
+                        attempts.failed(refusal::explain_unsupported(cause, "transactions")).await
+                    {
                         break unknown.ok_or(TransactionError::Failed(error))?;
                     }
                 }
@@ -144,12 +144,4 @@ fn decode(payload: Bytes, count: usize) -> Result<RondelTransactionResp, Connect
         _ => false,
     };
     if fits { Ok(response) } else { Err(invalid("the response does not fit the transaction")) }
-}
-
-/// Adds the remedy to the error of an older server, which names only a message code.
-fn explain_unsupported(cause: ConnectionError) -> ConnectionError {
-    if cause.code() != Some(ErrorCode::Unsupported) {
-        return cause;
-    }
-    refusal::error(format!("the server has no transactions: upgrade all nodes ({cause})"), cause.code())
 }

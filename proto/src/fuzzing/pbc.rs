@@ -10,6 +10,7 @@ use crate::riak::{
         RpbMapRedReq, RpbPutReq, RpbPutResp, RpbSetBucketReq,
     },
     pbc::{self, take_frame},
+    range::RondelRangeReq,
     transaction::{self, RondelTransactionItem, RondelTransactionReq, RondelTransactionResp},
 };
 use bytes::{Bytes, BytesMut};
@@ -26,7 +27,7 @@ pub fn pbc(bytes: &[u8]) {
             batch_reads_back(&frame.payload);
         }
         if matches!(frame.code, transaction::REQUEST_CODE | transaction::RESPONSE_CODE) {
-            transaction_reads_back(&frame.payload);
+            extension_reads_back(&frame.payload);
         }
         DECODERS
             .iter()
@@ -70,9 +71,13 @@ fn batch_reads_back(payload: &Bytes) {
     }
 }
 
-/// Checks that a transaction message is either rejected or round-trips.
-fn transaction_reads_back(payload: &Bytes) {
+/// Checks that a range or transaction message is either rejected or round-trips.
+fn extension_reads_back(payload: &Bytes) {
     let mut out = BytesMut::new();
+    if let Ok(request) = RondelRangeReq::read(payload.clone()) {
+        request.put(&mut out);
+        assert_eq!(RondelRangeReq::read(out.split().freeze().slice(5..)), Ok(request));
+    }
     if let Ok(request) = RondelTransactionReq::read(payload.clone()) {
         request.put(&mut out);
         assert_eq!(RondelTransactionReq::read(out.split().freeze().slice(5..)), Ok(request));

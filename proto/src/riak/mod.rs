@@ -25,6 +25,7 @@ pub mod http;
 pub mod messages;
 pub mod pbc;
 pub mod quorum;
+pub mod range;
 pub mod ring;
 pub mod transaction;
 pub mod vclock;

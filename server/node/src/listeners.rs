@@ -62,9 +62,14 @@ pub(crate) fn bound_addresses(
     clients.chain([("admin", admin)]).map(|(name, address)| (name.to_owned(), address)).collect()
 }
 
-/// Returns the `host:port` that this node advertises to ring-aware clients, if any.
-pub(crate) fn advertised_pb(config: &Config, interfaces: &[BoundInterface]) -> Option<String> {
-    config.advertised_pb(interfaces.iter().find(|bound| bound.key == "listen.pb")?.address)
+/// Returns the names of the listeners that this node advertises to clients, each with its `host:port`.
+pub(crate) fn advertised(config: &Config, interfaces: &[BoundInterface]) -> Vec<(&'static str, String)> {
+    let advertised = |bound: &BoundInterface| match bound.key {
+        "listen.pb" => Some((rondel_server::pbc::LISTENER, config.advertised_pb(bound.address)?)),
+        "listen.http" => Some((rondel_server::http::LISTENER, config.advertised_http(bound.address)?)),
+        _ => None,
+    };
+    interfaces.iter().filter_map(advertised).collect()
 }
 
 /// Returns the names by which clients reach this node, for a certificate that it issues itself.
@@ -78,9 +83,10 @@ pub(crate) fn certificate_names(config: &Config, interfaces: &[BoundInterface]) 
     let addresses = addresses.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
     let fixed = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let s3_hosts = config.s3.domain.iter().flat_map(|domain| [domain.clone(), format!("*.{domain}")]);
-    let pb_host = advertised_pb(config, interfaces)
-        .and_then(|address| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned()));
-    let said = config.tls_names.iter().cloned().chain(s3_hosts).chain(pb_host);
+    let client_hosts = advertised(config, interfaces)
+        .into_iter()
+        .filter_map(|(_, address)| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned()));
+    let said = config.tls_names.iter().cloned().chain(s3_hosts).chain(client_hosts);
     let mut names: Vec<String> = host.into_iter().chain(said).chain(addresses).chain(fixed).collect();
     names.sort();
     names.dedup();

@@ -8,7 +8,7 @@ use crate::{
     config::{Config, ReadText, S3_LISTENER},
     files::write_private,
     listeners::{
-        BoundInterface, advertised_pb, bound_addresses, certificate_names, connections_max, listen,
+        BoundInterface, advertised, bound_addresses, certificate_names, connections_max, listen,
         listen_for_clients,
     },
     origin::guesses,
@@ -253,8 +253,8 @@ impl StartingNode {
             bound.map_or_else(|| "none".to_owned(), |bound| bound.address.to_string())
         };
         let [pb, http, s3] = ["listen.pb", "listen.http", S3_LISTENER].map(address_of);
-        if let Some(address) = advertised_pb(&config, &self.interfaces) {
-            cluster.advertise(rondel_server::pbc::LISTENER, &address);
+        for (listener, address) in advertised(&config, &self.interfaces) {
+            cluster.advertise(listener, &address);
         }
 
         let (stop_clients, clients_stopping) = watch::channel(false);

@@ -1,5 +1,7 @@
-//! Batches over HTTP: `POST …/buckets/B/batch/get` and `…/batch/put`. Each item is an ordinary operation, and its
-//! result has the status that a single request would get. Not in Riak.
+//! Batches over HTTP: `POST …/buckets/B/batch/` with `get`, `put`, `delete` or `touch`. Each item is an ordinary
+//! operation, and its result has the status that a single request would get. Not in Riak.
+
+mod keyed;
 
 use super::{
     asked::{ParsedRequest, answer, bucket},
@@ -35,7 +37,16 @@ use std::time::Instant;
 /// and can't grow.
 pub(super) struct BatchResource {
     pub(super) path: BucketPath,
-    pub(super) is_put: bool,
+    pub(super) verb: BatchVerb,
+}
+
+/// The operation of all items of a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BatchVerb {
+    Get,
+    Put,
+    Delete,
+    Touch,
 }
 
 /// The result of an item that has run.
@@ -58,14 +69,27 @@ type ItemOutcome = Outcome<ItemResult, Refusal>;
 impl BatchResource {
     /// Parses a path without its query string, skipping empty segments.
     pub(super) fn of(path: &str) -> Option<Self> {
-        let pieces: Vec<&str> = path.split('/').filter(|piece| !piece.is_empty()).collect();
-        let (form, kind, rest) = match &pieces[..] {
-            ["types", kind, rest @ ..] => (Form::Typed, Some(decoded(kind)), rest),
-            rest => (Form::Plain, None, rest),
+        let (path, rest) = split_bucket_path(path)?;
+        let verb = match rest[..] {
+            ["batch", "get"] => BatchVerb::Get,
+            ["batch", "put"] => BatchVerb::Put,
+            ["batch", "delete"] => BatchVerb::Delete,
+            ["batch", "touch"] => BatchVerb::Touch,
+            _ => return None,
         };
-        let ["buckets", name, "batch", verb @ ("get" | "put")] = *rest else { return None };
-        Some(Self { path: BucketPath { form, kind, name: decoded(name) }, is_put: verb == "put" })
+        Some(Self { path, verb })
     }
+}
+
+/// Returns the bucket that a path starts with, and its further segments.
+pub(super) fn split_bucket_path(path: &str) -> Option<(BucketPath, Vec<&str>)> {
+    let pieces: Vec<&str> = path.split('/').filter(|piece| !piece.is_empty()).collect();
+    let (form, kind, rest) = match &pieces[..] {
+        ["types", kind, rest @ ..] => (Form::Typed, Some(decoded(kind)), rest),
+        rest => (Form::Plain, None, rest),
+    };
+    let ["buckets", name, rest @ ..] = rest else { return None };
+    Some((BucketPath { form, kind, name: decoded(name) }, rest.to_vec()))
 }
 
 /// Runs a batch.
@@ -75,9 +99,11 @@ pub(super) async fn serve(
     body: &mut Upload,
 ) -> Result<Response, Refusal> {
     require_json_post(asked, "a batch")?;
-    match resource.is_put {
-        true => put_all(asked, &resource.path, body).await,
-        false => get_all(asked, &resource.path, body).await,
+    match resource.verb {
+        BatchVerb::Put => put_all(asked, &resource.path, body).await,
+        BatchVerb::Delete => keyed::delete_all(asked, &resource.path, body).await,
+        BatchVerb::Touch => keyed::touch_all(asked, &resource.path, body).await,
+        BatchVerb::Get => get_all(asked, &resource.path, body).await,
     }
 }
 
@@ -239,6 +265,8 @@ pub(super) fn result(key: &[u8], outcome: &ItemOutcome) -> Value {
         set("vclock", base64(&object.context.to_bytes()));
         if !object.siblings.is_empty() {
             set("values", object.siblings.iter().map(|sibling| json::content(&sibling.content)).collect());
+            // The times stand apart, since clients write a value's fields back, and compare them.
+            set("modified_at_us", object.siblings.iter().map(rondel_kv::Sibling::last_modified_us).collect());
         }
     }
     if let Ok(Some(ItemResult { token: Some(token), .. })) = outcome {

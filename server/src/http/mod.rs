@@ -29,6 +29,7 @@ mod openapi_tests;
 mod preflist;
 mod props;
 mod query;
+mod range;
 mod refusal;
 mod root;
 mod route;
@@ -44,6 +45,7 @@ mod walk;
 
 pub use body::park;
 pub use browsers::is_passive_media;
+pub use discovery::LISTENER;
 pub use metrics::HttpMetrics;
 
 use super::{

@@ -3,7 +3,7 @@
 
 use super::{
     HttpLimits,
-    batch::BatchResource,
+    batch::{BatchResource, BatchVerb},
     discovery::{DiscoveryResource, OPENAPI},
     feeds::FeedResource,
     route::Route,
@@ -83,8 +83,12 @@ routes! {
     (Route::Search(SearchResource::Indexes), _) => "search",
     (Route::Search(SearchResource::Index(_)), _) => "search",
     (Route::Search(SearchResource::Schema(_)), _) => "search",
-    (Route::Batch(BatchResource { is_put: false, .. }), _) => "batch",
-    (Route::Batch(BatchResource { is_put: true, .. }), _) => "batch",
+    (Route::Batch(BatchResource { verb: BatchVerb::Get, .. }), _) => "batch",
+    (Route::Batch(BatchResource { verb: BatchVerb::Put, .. }), _) => "batch",
+    (Route::Batch(BatchResource { verb: BatchVerb::Delete, .. }), _) => "batch",
+    (Route::Batch(BatchResource { verb: BatchVerb::Touch, .. }), _) => "batch",
+    (Route::Range(_), _) => "range",
+    (Route::Discovery(DiscoveryResource::Members), _) => "discovery",
     (Route::Transaction, _) => "transaction",
     (Route::Feed(FeedResource::List), _) => "feeds",
     (Route::Feed(FeedResource::Feed(_)), _) => "feeds",
@@ -101,7 +105,7 @@ fn every_described_path_allows_exactly_its_described_methods() {
     with_listener(HttpLimits::default(), async |address, _| {
         for (path, item) in paths() {
             let target = path.replace(['{', '}'], "");
-            let request = format!("OPTIONS {target} HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n");
+            let request = format!("OPTIONS /v1{target} HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n");
             let mut client = TcpStream::connect(address).await.unwrap();
             client.write_all(request.as_bytes()).await.unwrap();
             let response = told(client).await;
@@ -176,6 +180,30 @@ fn a_search_form_has_the_query_parameters_of_a_search() {
     assert_eq!(fields, query_parameters(&paths()["/search/query/{index}"]["get"]));
 }
 
+/// `xtask/openapi/check-go` tries the generator itself.
+#[test]
+fn the_description_avoids_the_pitfalls_of_the_go_generator() {
+    let components = &DESCRIPTION["components"];
+    let form = &components["requestBodies"]["SearchForm"]["content"]["application/x-www-form-urlencoded"];
+    for (name, field) in components["schemas"]["SearchForm"]["properties"].as_object().unwrap() {
+        let is_joined = field["type"] == "array" && form["encoding"][name]["explode"] != true;
+        assert!(!is_joined, "the values of `{name}` would be joined with commas");
+    }
+
+    assert!(!OPENAPI.contains("\"oneOf\""), "unlike anyOf, oneOf needs a third-party module");
+    assert!(components["schemas"]["DataTypeValue"].is_object(), "the manual's command maps this name");
+}
+
+#[test]
+fn every_kind_of_facet_is_described() {
+    let facets = &DESCRIPTION["components"]["schemas"]["SearchResults"]["properties"]["facet_counts"];
+    let described: BTreeSet<String> = facets["properties"].as_object().unwrap().keys().cloned().collect();
+
+    let mut sent: BTreeSet<String> = literals_after(&sources()["solr"], "(").collect();
+    sent.retain(|name| name.starts_with("facet_") && name != "facet_counts");
+    assert_eq!(described, sent);
+}
+
 #[test]
 fn the_described_error_codes_are_those_of_the_server() {
     let names: Value = ErrorCode::ALL.iter().map(|code| code.name()).collect();
@@ -192,8 +220,13 @@ fn operation_ids_are_unique() {
     }
 }
 
+/// Returns the paths without `/v1`. Each must have it: in `servers`, the user's own URL would replace it.
 fn paths() -> &'static Map<String, Value> {
-    DESCRIPTION["paths"].as_object().unwrap()
+    static PATHS: LazyLock<Map<String, Value>> = LazyLock::new(|| {
+        let described = DESCRIPTION["paths"].as_object().unwrap().iter();
+        described.map(|(path, item)| (path.strip_prefix("/v1").expect(path).into(), item.clone())).collect()
+    });
+    &PATHS
 }
 
 /// Iterates over the methods of a path, in upper case, with their operations.

@@ -4,7 +4,7 @@
 use super::{
     Http,
     asked::ParsedRequest,
-    batch::{self, BatchResource},
+    batch::{self, BatchResource, BatchVerb},
     body::{self, Upload},
     browsers, data_types,
     discovery::DiscoveryResource,
@@ -13,7 +13,7 @@ use super::{
     login::{self, ConnectionIdentity},
     map_reduce,
     metrics::Operation,
-    object, preflist, props,
+    object, preflist, props, range,
     refusal::Refusal,
     root,
     search::{self, SearchResource},
@@ -25,7 +25,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use hyper::body::{Body as _, Incoming};
-use rondel_proto::riak::{ErrorCode, http::Resource};
+use rondel_proto::riak::{
+    ErrorCode,
+    http::{BucketPath, Resource},
+};
 use std::{borrow::Cow, pin::pin};
 
 /// Handles one request.
@@ -92,12 +95,17 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
 
 /// Returns the path of a request. URL libraries resolve the segments `.` and `..` even if they are percent-encoded, so with
 /// `dots=escaped` a client writes those names as `~.` and `~..`.
+/// Riak reads `+` as a space. Under the prefix `/v1` it is a plus sign, as in RFC 3986.
 fn path_of(uri: &Uri) -> Cow<'_, str> {
+    let path: Cow<'_, str> =
+        match uri.path().strip_prefix("/v1").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
+            Some(rest) => rest.replace('+', "%2B").into(),
+            None => uri.path().into(),
+        };
     if !uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dots=escaped")) {
-        return uri.path().into();
+        return path;
     }
-
-    let segments = uri.path().split('/').map(|segment| match segment {
+    let segments = path.split('/').map(|segment| match segment {
         "~." | "~.." => &segment[1..],
         _ => segment,
     });
@@ -109,6 +117,7 @@ pub(super) enum Route {
     Riak(Resource),
     Search(SearchResource),
     Batch(BatchResource),
+    Range(BucketPath),
     Transaction,
     Feed(FeedResource),
     Discovery(DiscoveryResource),
@@ -120,6 +129,7 @@ impl Route {
             .map(Self::Riak)
             .or_else(|| SearchResource::of(path).map(Self::Search))
             .or_else(|| BatchResource::of(path).map(Self::Batch))
+            .or_else(|| range::bucket_of(path).map(Self::Range))
             .or_else(|| (path.trim_matches('/') == "transaction").then_some(Self::Transaction))
             .or_else(|| FeedResource::of(path).map(Self::Feed))
             .or_else(|| DiscoveryResource::of(path).map(Self::Discovery))
@@ -127,10 +137,10 @@ impl Route {
 
     fn kind(&self, operation: Operation) -> RequestKind {
         match self {
-            Self::Riak(Resource::Index(..) | Resource::Walk(..)) => RequestKind::List,
+            Self::Riak(Resource::Index(..) | Resource::Walk(..)) | Self::Range(_) => RequestKind::List,
             Self::Riak(Resource::MapReduce) => RequestKind::MapReduce,
             Self::Search(SearchResource::Query(_)) => RequestKind::Search,
-            Self::Batch(batch) if batch.is_put => RequestKind::Write,
+            Self::Batch(batch) if batch.verb != BatchVerb::Get => RequestKind::Write,
             Self::Batch(_) => RequestKind::Read,
             Self::Transaction => RequestKind::Transaction,
             _ => operation.kind(),
@@ -140,8 +150,8 @@ impl Route {
     /// Whether the request changes nothing.
     fn is_read(&self, asked: &ParsedRequest<'_>) -> bool {
         match self {
-            Self::Riak(Resource::MapReduce) | Self::Search(SearchResource::Query(_)) => true,
-            Self::Batch(batch) => !batch.is_put,
+            Self::Riak(Resource::MapReduce) | Self::Search(SearchResource::Query(_)) | Self::Range(_) => true,
+            Self::Batch(batch) => batch.verb == BatchVerb::Get,
             // An interrupted acknowledgement only causes another delivery.
             Self::Feed(FeedResource::Next(_)) => true,
             _ => asked.is_read(),
@@ -154,7 +164,7 @@ impl Route {
             Self::Riak(Resource::Object(path, key) | Resource::DataType(path, Some(key))) => {
                 Some((&path.name, key))
             }
-            Self::Batch(batch) => Some((&batch.path.name, b"")),
+            Self::Batch(BatchResource { path, .. }) | Self::Range(path) => Some((&path.name, b"")),
             _ => None,
         }
     }
@@ -171,6 +181,7 @@ impl Route {
             // Boxed, so that a search or a batch does not enlarge the future of every request.
             Self::Search(resource) => Box::pin(search::serve(asked, resource, upload)).await,
             Self::Batch(resource) => Box::pin(batch::serve(asked, resource, upload)).await,
+            Self::Range(path) => Box::pin(range::serve(asked, path, upload)).await,
             Self::Transaction => Box::pin(transaction::serve(asked, upload)).await,
             Self::Feed(resource) => Box::pin(resource.serve(asked, upload)).await,
             Self::Discovery(resource) => resource.serve(asked),

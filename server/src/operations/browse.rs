@@ -1,15 +1,20 @@
 //! Reads for tools that browse the store, such as the console: ordered pages of names, and CRDTs as JSON.
 //!
-//! The caller has admitted and authorized the request.
+//! The caller of a [`DataBrowser`] has admitted and authorized the request.
 
-use super::{Error, Fetch, KeysFrom, Operation as _, Services};
-use crate::{data_types, riak::RawReadQuorums, riak_json, services::ServiceRegistry};
+pub use super::range::{RangeResult, RangeResults};
+
+use super::{Error, Fetch, KeysFrom, Operation as _, Principal, Server, Services};
+use crate::{
+    NodeServices, admission::AdmissionError, data_types, gateway::LimitError, riak::RawReadQuorums,
+    riak_json, services::ServiceRegistry,
+};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use rondel_kv::{Bucket, DataType, ListOptions, Matches, QueryOptions};
-use rondel_proto::riak::ErrorCode;
+use rondel_proto::riak::{ErrorCode, range::RondelRangeReq};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Reads the names and values of all registered services.
 pub struct DataBrowser {
@@ -48,6 +53,31 @@ impl BrowseError {
     pub fn code(&self) -> ErrorCode {
         self.0.code()
     }
+
+    /// Returns the refusal, if the client lacks a permission or has exceeded a rate limit.
+    #[must_use]
+    pub fn admission_error(&self) -> Option<AdmissionError> {
+        match &self.0 {
+            Error::Denied(denied) => Some(denied.clone().into()),
+            Error::Quota(limit) => Some(LimitError(limit.clone()).into()),
+            _ => None,
+        }
+    }
+}
+
+/// Returns a page of a range, read with the bucket's quorums. It admits and bills the request as the client APIs do.
+///
+/// # Errors
+/// The client is refused, the range is invalid, or a partition is unavailable.
+pub async fn read_range(
+    node: &Arc<NodeServices>,
+    who: &Principal,
+    request: RondelRangeReq,
+) -> Result<RangeResults, BrowseError> {
+    Server::new(Arc::clone(node))
+        .read_range(who, request, RawReadQuorums::default())
+        .await
+        .map_err(BrowseError)
 }
 
 impl DataBrowser {

@@ -18,6 +18,7 @@ mod objects;
 mod prefetch;
 mod props;
 mod queries;
+pub(crate) mod range;
 mod ring;
 pub(crate) mod search;
 mod services;
@@ -30,7 +31,7 @@ pub(crate) use error::{Error, Side};
 pub(crate) use feeds::{FailedChanges, FeedPage, REJECTIONS_MAX, RetryScope};
 pub(crate) use lists::{Buckets, Keys, Preflist};
 pub(crate) use map_reduce::engine;
-pub(crate) use objects::{Delete, FoundValue, Get, Put};
+pub(crate) use objects::{Delete, FoundValue, Get, Put, Touch};
 pub(crate) use prefetch::{Prefetch, ScanObjects};
 pub(crate) use props::{BucketProps, ResetBucketProps, SetBucketProps, SetTypeProps, TypeProps};
 pub(crate) use queries::{KeysFrom, Query, has_terms, is_bucket_index};
@@ -190,13 +191,23 @@ impl Server {
     }
 
     /// Runs an operation, and also returns the context that counts the bytes of its response.
-    pub(crate) async fn ask<O: Operation>(
+    pub(crate) fn ask<O: Operation>(
+        &self,
+        who: &Principal,
+        asked: O,
+    ) -> impl Future<Output = Result<(O::Answer, RequestContext), Error>> {
+        self.ask_counted(who, asked, O::IS_REQUEST)
+    }
+
+    /// As [`Self::ask`]. With `is_request`, the operation counts against the user's request rate limit.
+    async fn ask_counted<O: Operation>(
         &self,
         who: &Principal,
         mut asked: O,
+        is_request: bool,
     ) -> Result<(O::Answer, RequestContext), Error> {
         let needs = asked.needs();
-        let request = self.admit(who, &needs, O::IS_REQUEST)?;
+        let request = self.admit(who, &needs, is_request)?;
         if let Err(refusal) = self.check_effects(who, &asked).await {
             request.forget();
             return Err(refusal);

@@ -16,6 +16,7 @@ use rondel_kv::{
     RequestError, Stored,
 };
 use rondel_mapreduce::{check_script_write, is_script_key};
+use std::time::Duration;
 
 /// Reads an object.
 #[derive(Clone)]
@@ -134,7 +135,37 @@ impl Operation for Put {
     }
 }
 
+/// Gives an object a new time to live, and answers whether it had a value.
+#[derive(Clone)]
+pub(crate) struct Touch {
+    pub(crate) bucket: Bucket,
+    pub(crate) key: Bytes,
+    pub(crate) ttl: Duration,
+    pub(crate) writes: RawWriteQuorums,
+}
+
+impl Operation for Touch {
+    type Answer = bool;
+
+    fn needs(&self) -> Needs<'_> {
+        Needs::on_bucket(&[MayPut], &self.bucket)
+    }
+
+    fn brings(&self) -> usize {
+        self.key.len()
+    }
+
+    async fn run(self, on: &Services) -> Result<bool, Error> {
+        if is_script_key(&self.bucket, &self.key) {
+            return Err(Error::Bad("a stored script can't expire".into()));
+        }
+        let writes = self.writes.in_bucket(&*on.props(&self.bucket)?)?;
+        Ok(on.kv.touch(&self.bucket, &self.key, self.ttl, writes).await?)
+    }
+}
+
 /// Deletes the versions in the client's causal context or, without one, those that a read finds.
+#[derive(Clone)]
 pub(crate) struct Delete {
     pub(crate) bucket: Bucket,
     pub(crate) key: Bytes,

@@ -8,7 +8,7 @@ use crate::services::{KV_RANK, RegistryEntry};
 use bytes::Bytes;
 use futures_util::{future::join_all, stream};
 use rondel_buckets::{Placement, type_prefix, with_placement};
-use rondel_core::request::{IndexEntry, IndexPage, IndexQuery, RequestError};
+use rondel_core::request::{Direction, IndexEntry, IndexPage, IndexQuery, RequestError};
 use rondel_kv::{BUCKET_INDEX, Bucket, Indexed, KEY_INDEX, Matches, QueryOptions, Terms};
 
 /// The page size if the client sets no limit.
@@ -105,13 +105,13 @@ pub(super) async fn has_other_keys(on: &Services, bucket: &Bucket) -> Result<boo
 }
 
 /// The merged key indexes of the services that serve a bucket.
-struct Entries {
+pub(super) struct Entries {
     services: Vec<RegistryEntry>,
     placement: Placement,
 }
 
 impl Entries {
-    fn of_keys(on: &Services, bucket: &Bucket) -> Self {
+    pub(super) fn of_keys(on: &Services, bucket: &Bucket) -> Self {
         let mut services = on.registry.serving(bucket);
         services.sort_by_key(|registered| registered.rank);
         Self { services, placement: on.kv.buckets().placement(bucket.kind()) }
@@ -126,7 +126,15 @@ impl Indexed for Entries {
         let requests: Vec<_> =
             self.services.iter().map(|service| ranked_page(service, self.placement, query)).collect();
         let pages = join_all(requests).await.into_iter().collect::<Result<_, _>>()?;
-        Ok(merged(pages, query.limit))
+        Ok(merged(pages, query.limit, Direction::Ascending))
+    }
+
+    /// Only range reads descend. They advance by their bounds, so entries need no rank.
+    async fn page_descending(&self, query: &IndexQuery) -> Result<IndexPage, RequestError> {
+        let requests: Vec<_> =
+            self.services.iter().map(|registered| registered.service.query_keys_descending(query)).collect();
+        let pages = join_all(requests).await.into_iter().collect::<Result<_, _>>()?;
+        Ok(merged(pages, query.limit, Direction::Descending))
     }
 }
 
@@ -159,13 +167,18 @@ async fn ranked_page(
 }
 
 /// Merges pages into one, up to the first entry after which one of them was cut off.
-fn merged(pages: Vec<IndexPage>, limit: usize) -> IndexPage {
-    let reached = pages.iter().filter(|page| page.more).filter_map(|page| page.entries.last()).min().cloned();
+fn merged(pages: Vec<IndexPage>, limit: usize, direction: Direction) -> IndexPage {
+    let reached = pages
+        .iter()
+        .filter(|page| page.more)
+        .filter_map(|page| page.entries.last())
+        .min_by(|a, b| direction.compare(a, b))
+        .cloned();
     let is_any_cut = pages.iter().any(|page| page.more);
     let mut entries: Vec<_> = pages.into_iter().flat_map(|page| page.entries).collect();
     let found = entries.len();
-    entries.sort_unstable();
-    entries.retain(|entry| reached.as_ref().is_none_or(|reached| entry <= reached));
+    entries.sort_unstable_by(|a, b| direction.compare(a, b));
+    entries.retain(|entry| reached.as_ref().is_none_or(|reached| direction.compare(entry, reached).is_le()));
     entries.truncate(limit);
     IndexPage { more: is_any_cut || entries.len() < found, entries }
 }
@@ -188,8 +201,8 @@ mod tests {
             (page(&["a", "c"], true), page(&["b"], true), 9, page(&["a", "b"], true)),
             (page(&["a"], true), page(&[], false), 1, page(&["a"], true)),
         ] {
-            assert_eq!(merged(vec![one.clone(), other.clone()], limit), expected);
-            assert_eq!(merged(vec![other, one], limit), expected);
+            assert_eq!(merged(vec![one.clone(), other.clone()], limit, Direction::Ascending), expected);
+            assert_eq!(merged(vec![other, one], limit, Direction::Ascending), expected);
         }
     }
 }

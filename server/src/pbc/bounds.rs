@@ -27,6 +27,11 @@ pub(super) fn check(code: Code, payload: &[u8]) -> Result<(), RiakError> {
     check_shape(shape, payload)
 }
 
+/// As [`check`], for a message without nested ones.
+pub(super) fn check_flat(payload: &[u8]) -> Result<(), RiakError> {
+    check_shape(Shape::Flat, payload)
+}
+
 /// As [`check`], for a batch. Its items share one limit.
 pub(super) fn check_batch(payload: &[u8]) -> Result<(), RiakError> {
     check_shape(Shape::Batch, payload)

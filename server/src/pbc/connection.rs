@@ -23,6 +23,7 @@ use rondel_proto::riak::{
     feed::{self, FeedMessage as _, RondelFeedReq, RondelPollReq},
     messages::*,
     pbc::{self, DecodeError, Frame, FrameError},
+    range::RondelRangeReq,
     ring::{self, RondelRingReq},
     transaction::{TransactionOp, TransactionOutcome},
 };
@@ -275,6 +276,13 @@ impl<'a, S: PbService> Connection<'a, S> {
         if frame.code == BATCH_CODE {
             self.read_slot = Some(self.shared.reads.enter(who, b"", b"").await);
             Box::pin(super::batch::answer(self.shared, who, payload)).await?.put(&mut self.out);
+            return Ok(());
+        }
+        if frame.code == super::RANGE_CODE {
+            super::bounds::check_flat(&payload)?;
+            let request = RondelRangeReq::read(payload).map_err(RiakError::invalid)?;
+            self.read_slot = Some(self.shared.reads.enter(who, &request.bucket, b"").await);
+            Box::pin(service.range(who, request)).await?.put(&mut self.out);
             return Ok(());
         }
         if frame.code == feed::REQUEST_CODE {

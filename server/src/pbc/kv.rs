@@ -32,6 +32,7 @@ use rondel_proto::riak::{
     batch::{RondelBatchReq, RondelBatchResp},
     feed::{RondelFeedReq, RondelFeedResp, RondelPollReq, RondelPollResp},
     messages::*,
+    range::{RondelRangeReq, RondelRangeResp},
     ring::{RondelRingReq, RondelRingResp},
     transaction::{RondelTransactionReq, RondelTransactionResp},
 };
@@ -218,6 +219,10 @@ impl PbService for KvService {
 
     async fn batch(&self, who: &Principal, request: RondelBatchReq) -> Result<RondelBatchResp, RiakError> {
         Ok(super::batch::run(self, who, request).await)
+    }
+
+    async fn range(&self, who: &Principal, request: RondelRangeReq) -> Result<RondelRangeResp, RiakError> {
+        Ok(super::range::read(&self.server, who, request).await?)
     }
 
     async fn transact(

@@ -89,6 +89,7 @@ pub(super) fn request_kind(code: u8) -> RequestKind {
         }
         Some(Code::RpbSearchQueryReq) => RequestKind::Search,
         Some(Code::RpbMapRedReq) => RequestKind::MapReduce,
+        None if code == super::RANGE_CODE => RequestKind::List,
         None if code == super::TRANSACTION_CODE => RequestKind::Transaction,
         _ => RequestKind::Other,
     }

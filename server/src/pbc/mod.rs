@@ -17,6 +17,7 @@ mod map_reduce;
 mod metrics;
 mod objects;
 mod props;
+mod range;
 mod search;
 mod server_info;
 mod transaction;
@@ -44,6 +45,7 @@ use rondel_proto::riak::{
     feed::{self, RondelFeedReq, RondelFeedResp, RondelPollReq, RondelPollResp},
     messages::*,
     pbc,
+    range::{REQUEST_CODE as RANGE_CODE, RondelRangeReq, RondelRangeResp},
     ring::{self, RondelRingReq, RondelRingResp},
     transaction::{REQUEST_CODE as TRANSACTION_CODE, RondelTransactionReq, RondelTransactionResp},
 };
@@ -271,6 +273,16 @@ pub trait PbService: Send + Sync + 'static {
     ) -> impl Future<Output = Result<RondelBatchResp, RiakError>> + Send {
         let _ = (who, request);
         ready(Err(RiakError::UnknownCode(BATCH_CODE)))
+    }
+
+    /// Reads a page of a range. The default refuses the request.
+    fn range(
+        &self,
+        who: &Principal,
+        request: RondelRangeReq,
+    ) -> impl Future<Output = Result<RondelRangeResp, RiakError>> + Send {
+        let _ = (who, request);
+        ready(Err(RiakError::UnknownCode(RANGE_CODE)))
     }
 
     /// Runs a transaction. The default refuses the request.

@@ -35,6 +35,19 @@ pub(crate) fn items(body: &[u8]) -> Result<Vec<PutItem>, BatchError> {
     list(body, "items", ITEMS_MAX, item).map_err(BatchError)
 }
 
+/// Parses `{"items":[…]}`, whose items have only a key and a causal context.
+pub(crate) fn deletes(body: &[u8]) -> Result<Vec<PutItem>, BatchError> {
+    let delete = |json| {
+        let mut item = PutItem::default();
+        read_fields(json, &["key"], |name, value| match name {
+            "key" | "vclock" => set_field(&mut item, name, value),
+            _ => Err("unknown field".to_owned()),
+        })?;
+        Ok(item)
+    };
+    list(body, "items", ITEMS_MAX, delete).map_err(BatchError)
+}
+
 /// Parses an object whose only field is a list of at most `max` items.
 pub(super) fn list<T>(
     body: &[u8],
@@ -109,6 +122,7 @@ pub(super) fn set_field(item: &mut PutItem, name: &str, value: Json) -> Result<(
             Json::Whole(ms @ 0..) => content.expires_at_ms = Some(ms.unsigned_abs()),
             _ => return Err("expected milliseconds since 1970".to_owned()),
         },
+
         "vclock" => item.vclock = Some(from_base64(&bytes(value)?)?),
         "request_id" => item.request_id = Some(request_id(&value).ok_or("expected 32 hexadecimal digits")?),
         _ => return Err("unknown field".to_owned()),

@@ -7,6 +7,7 @@ pub(crate) mod batch;
 mod change;
 mod fields;
 mod pairs;
+pub(crate) mod range;
 pub(crate) mod transaction;
 pub mod transaction_messages;
 

@@ -47,6 +47,13 @@ impl BucketService for ConsistentObjects {
         Box::pin(self.kv.page(query))
     }
 
+    fn query_keys_descending<'a>(
+        &'a self,
+        query: &'a IndexQuery,
+    ) -> BoxFuture<'a, Result<IndexPage, RequestError>> {
+        Box::pin(self.kv.page_descending(query))
+    }
+
     fn totals<'a>(&'a self, prefixes: &'a [Vec<u8>]) -> BoxFuture<'a, Result<Vec<Total>, RequestError>> {
         Box::pin(
             async move { self.registers.totals_within(&self.kv.buckets().place_prefixes(prefixes)).await },

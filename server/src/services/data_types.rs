@@ -109,6 +109,13 @@ impl BucketService for DataTypes {
         Box::pin(self.client.find_keys(query))
     }
 
+    fn query_keys_descending<'a>(
+        &'a self,
+        query: &'a IndexQuery,
+    ) -> BoxFuture<'a, Result<IndexPage, RequestError>> {
+        Box::pin(self.client.find_keys_descending(query))
+    }
+
     fn totals<'a>(&'a self, prefixes: &'a [Vec<u8>]) -> BoxFuture<'a, Result<Vec<Total>, RequestError>> {
         Box::pin(self.client.totals(prefixes))
     }

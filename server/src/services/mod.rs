@@ -85,6 +85,19 @@ pub trait BucketService: Send + Sync + 'static {
         Box::pin(ready(Ok(IndexPage::default())))
     }
 
+    /// As `query_keys`, from the highest term to the lowest. The default refuses a range in which the service has keys.
+    fn query_keys_descending<'a>(
+        &'a self,
+        query: &'a IndexQuery,
+    ) -> BoxFuture<'a, Result<IndexPage, RequestError>> {
+        Box::pin(async move {
+            let page = self.query_keys(query).await?;
+            let refusal =
+                || RequestError::Refused(format!("the keys of `{}` can't be read in reverse", self.name()));
+            page.entries.is_empty().then_some(page).ok_or_else(refusal)
+        })
+    }
+
     /// Counts the items and bytes under each prefix of row keys. **Must** return one total per prefix, in their order.
     fn totals<'a>(&'a self, prefixes: &'a [Vec<u8>]) -> BoxFuture<'a, Result<Vec<Total>, RequestError>>;
 

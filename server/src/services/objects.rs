@@ -37,6 +37,13 @@ impl BucketService for Objects {
         Box::pin(self.0.page(query))
     }
 
+    fn query_keys_descending<'a>(
+        &'a self,
+        query: &'a IndexQuery,
+    ) -> BoxFuture<'a, Result<IndexPage, RequestError>> {
+        Box::pin(self.0.page_descending(query))
+    }
+
     fn totals<'a>(&'a self, prefixes: &'a [Vec<u8>]) -> BoxFuture<'a, Result<Vec<Total>, RequestError>> {
         Box::pin(self.0.totals(prefixes))
     }

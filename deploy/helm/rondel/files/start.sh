@@ -61,7 +61,8 @@ for name in "$SERVICE" "$SERVICE-nodes" "$host.$SERVICE-nodes"; do
   names="$name,$name.$NAMESPACE,$name.$NAMESPACE.svc,$name$suffix${names:+,$names}"
 done
 export RONDEL_TLS_NAMES="$names"
-# Ring-aware clients connect to each pod by a name that its certificate has.
+# Clients connect to each pod by a name that its certificate has.
 export RONDEL_ADVERTISE_PB="${RONDEL_ADVERTISE_PB:-$host$DOMAIN:8087}"
+export RONDEL_ADVERTISE_HTTP="${RONDEL_ADVERTISE_HTTP:-$host$DOMAIN:8098}"
 [ -z "${JOIN_CA:-}" ] || export RONDEL_CA="$JOIN_CA"
 exec rondel-member

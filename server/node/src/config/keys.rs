@@ -159,6 +159,14 @@ pub const KEYS: &[Key] = &[
             cluster in place of 0.0.0.0 or [::].",
     },
     Key {
+        name: "advertise.http",
+        kind: Kind::EndpointOrNone,
+        default: "",
+        about: "The host and port at which clients that discover members reach this node's HTTP listener; `none` \
+            hides it from them. Defaults to listen.http, with the address advertised within the cluster in place of \
+            0.0.0.0 or [::].",
+    },
+    Key {
         name: "cluster.name",
         kind: Kind::Name,
         default: "rondel",

@@ -73,6 +73,8 @@ pub struct Config {
     pub(crate) advertise_links: Option<IpAddr>,
     /// The value of `advertise.pb`, if it is set.
     advertise_pb: Option<String>,
+    /// The value of `advertise.http`, if it is set.
+    advertise_http: Option<String>,
     /// The cluster to join.
     pub(crate) join: Option<Join>,
     /// The hosts at which this node looks for members that have moved.
@@ -255,7 +257,16 @@ impl Config {
     /// Returns the `host:port` at which clients reach the Protocol Buffers listener that is bound to `bound`, or `None`
     /// if the node advertises none.
     pub(crate) fn advertised_pb(&self, bound: SocketAddr) -> Option<String> {
-        match self.advertise_pb.as_deref() {
+        self.advertised(self.advertise_pb.as_deref(), bound)
+    }
+
+    /// As [`Config::advertised_pb`], for the HTTP listener.
+    pub(crate) fn advertised_http(&self, bound: SocketAddr) -> Option<String> {
+        self.advertised(self.advertise_http.as_deref(), bound)
+    }
+
+    fn advertised(&self, setting: Option<&str>, bound: SocketAddr) -> Option<String> {
+        match setting {
             Some(value::NONE) => None,
             Some(address) => Some(address.to_owned()),
             None if bound.ip().is_unspecified() => Some(self.advertise.with_port(bound.port()).to_string()),
@@ -289,6 +300,7 @@ impl Config {
             advertise_bulk: advertise::bulk_host(&layers),
             advertise_links: advertise::host(&layers, "advertise.links").and_then(|host| host.ip()),
             advertise_pb: text(&layers, "advertise.pb"),
+            advertise_http: text(&layers, "advertise.http"),
             join: text(&layers, "cluster.join").map(|text| match text.strip_prefix('@') {
                 Some(path) => Join::File(PathBuf::from(path)),
                 None => Join::Token(text),

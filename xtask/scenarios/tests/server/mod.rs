@@ -11,6 +11,7 @@ mod feeds;
 mod folds;
 mod notes;
 mod quotas;
+mod ranges;
 mod registry;
 mod slow_requests;
 mod transactions;
