@@ -11,7 +11,7 @@ pub(crate) const MIGRATION_PAGE: &str = include_str!("../../../docs/using/moving
 
 /// The pages that a reader can try in one cluster: none changes what another one shows. Those that list all types, or all
 /// buckets, come first.
-const PAGES: [&str; 16] = [
+const PAGES: [&str; 17] = [
     include_str!("../../../docs/using/bucket-types.md"),
     include_str!("../../../docs/using/http.md"),
     include_str!("../../../docs/using/data-model.md"),
@@ -19,6 +19,7 @@ const PAGES: [&str; 16] = [
     include_str!("../../../docs/using/siblings.md"),
     include_str!("../../../docs/using/data-types.md"),
     include_str!("../../../docs/using/indexes.md"),
+    include_str!("../../../docs/using/ranges.md"),
     include_str!("../../../docs/using/search.md"),
     include_str!("../../../docs/using/search-facets.md"),
     include_str!("../../../docs/using/mapreduce.md"),

@@ -1,7 +1,7 @@
 //! The reference pages that are written by hand agree with the program.
 
 use crate::harness::{Http, Node};
-use rondel_proto::riak::{Code, RiakError, batch, feed, ring, transaction};
+use rondel_proto::riak::{Code, RiakError, batch, feed, range, ring, transaction};
 use std::{
     collections::BTreeSet,
     fs,
@@ -43,6 +43,8 @@ fn the_protocol_buffers_page_lists_exactly_the_requests_that_a_node_serves() {
     served.insert(format!("| {} | `RondelPollReq`", feed::POLL_CODE));
     assert!(String::from_utf8_lossy(&respond(transaction::REQUEST_CODE)).contains("1 to 100 items"));
     served.insert(format!("| {} | `RondelTransactionReq`", transaction::REQUEST_CODE));
+    assert!(String::from_utf8_lossy(&respond(range::REQUEST_CODE)).to_lowercase().contains("bucket"));
+    served.insert(format!("| {} | `RondelRangeReq`", range::REQUEST_CODE));
     let page = include_str!("../../../docs/using/protocol-buffers.md");
     let rows = page.lines().filter(|line| line.starts_with("| ") && line[2..].starts_with(char::is_numeric));
     let listed = rows.map(|row| row[..row.find("` |").unwrap() + 1].to_owned());
