@@ -8,7 +8,6 @@ import pytest
 from dev_cluster import DevCluster
 
 import rondel
-from rondel._drivers import ASYNC_CALLS_MAX
 
 
 @pytest.mark.parametrize("name", [name for name in rondel.__all__ if name.startswith("Async")])
@@ -31,10 +30,10 @@ def test_many_tasks_share_a_client(cluster: DevCluster, name: str) -> None:
 
 
 def test_a_client_serves_one_event_loop_after_another(cluster: DevCluster, name: str) -> None:
-    client = rondel.connect_async(cluster.urls[0])
+    client = rondel.connect_async(cluster.urls[0], max_connections=1)
     counter = client.counter(name, "count")
     # Waiting for a slot binds the semaphore to the loop.
-    calls = ASYNC_CALLS_MAX + 2
+    calls = 3
 
     async def increment() -> int:
         await asyncio.gather(*(client.ping() for _ in range(calls)))

@@ -17,7 +17,7 @@ def test_a_counter_has_64_bits(client: rondel.Client, name: str) -> None:
 
 
 def test_a_removal_affects_only_what_its_snapshot_saw(client: rondel.Client, name: str) -> None:
-    cart = client.set(name, b"\xff")
+    cart = client.crdt_set(name, b"\xff")
     cart.remove("absent")
     cart.add("hat", "shoes", b"\xfe")
     seen = cart.snapshot()
@@ -59,7 +59,7 @@ def test_a_map_changes_and_removes_nested_fields(client: rondel.Client, name: st
 
 
 def test_the_wrong_bucket_type_is_named(client: rondel.Client, name: str) -> None:
-    client.set(name, "key").add("a")
+    client.crdt_set(name, "key").add("a")
     with pytest.raises(rondel.RondelError, match="datatype set"):
         client.counter(name, "key", type="sets").get()
     with pytest.raises(rondel.RondelError, match="nope") as raised:

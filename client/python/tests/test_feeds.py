@@ -147,7 +147,7 @@ def test_a_change_holds_a_crdt_or_a_consistent_value(
     client: rondel.Client, feed: rondel.Feed, name: str
 ) -> None:
     client.counter(name, "k").increment(-2)
-    client.set(name, "k").add("a", b"\xff")
+    client.crdt_set(name, "k").add("a", b"\xff")
     client.map(name, "k").update({"tags_set": [b"\xff"]})
     client.bucket(name, type="strong").set("k", [1])
 

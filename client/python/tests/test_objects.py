@@ -2,11 +2,11 @@
 
 import math
 import re
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any
 
-import httpx
 import pytest
 from dev_cluster import DevCluster, eventually
 
@@ -27,6 +27,13 @@ ODD_NAMES: list[rondel.Key] = [
     b"\xff\xfe",
     "🦀",
 ]
+
+
+def send(method: str, url: str, body: bytes, headers: dict[str, str]) -> Any:
+    """Sends a request as another client would, and returns the response's headers."""
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(urllib.request.Request(url, body, headers, method=method), timeout=60) as response:
+        return response.headers
 
 
 def read(bucket: rondel.Bucket, key: rondel.Key) -> rondel.Entry:
@@ -101,9 +108,7 @@ def test_values_of_other_writers_are_decoded(cluster: DevCluster, bucket: rondel
         ("bad", "application/json", b"{"),
     ]:
         url = f"{cluster.urls[0]}/buckets/{name}/keys/{key}"
-        httpx.put(
-            url, content=body, headers={"Content-Type": content_type}, trust_env=False
-        ).raise_for_status()
+        send("PUT", url, body, {"Content-Type": content_type})
 
     assert read(bucket, "cli").value == "Köln"
     assert bucket.update("latin", lambda text: text + "é") == "öé"
@@ -172,9 +177,7 @@ def test_a_resolved_value_has_the_attributes_of_all_siblings(
             f"X-Riak-Meta-only{number}": "yes",
             "Link": f'</buckets/b/keys/k{number}>; riaktag="next"',
         }
-        httpx.put(
-            url, params={"ttl": ttl, "w": "all"}, json=number, headers=headers, timeout=60
-        ).raise_for_status()
+        send("PUT", f"{url}?ttl={ttl}&w=all", b"%d" % number, headers | {"Content-Type": "application/json"})
 
     with pytest.raises(rondel.SiblingsError) as raised:
         client.bucket(name).get("key")
@@ -184,7 +187,7 @@ def test_a_resolved_value_has_the_attributes_of_all_siblings(
     merged = read(client.bucket(name), "key")
     assert (merged.value, merged.indexes, merged.expires_at) == (20, {"n_int": [0, 1, 2]}, expiries[1])
     assert merged.metadata == {"by": "writer 2", "only1": "yes", "only2": "yes"}
-    assert re.findall(r"keys/(k\d)", httpx.get(url, timeout=60).headers["Link"]) == ["k1", "k2"]
+    assert re.findall(r"keys/(k\d)", send("GET", url, b"", {})["Link"]) == ["k1", "k2"]
 
     bucket.set("key", 3, context=merged.context)
     bucket.set("key", 4, context=merged.context, ttl=60)
@@ -277,3 +280,22 @@ def test_a_value_beyond_the_batch_limit_keeps_its_attributes(bucket: rondel.Buck
     with pytest.raises(rondel.RondelError, match="headers"):
         bucket.set("..", value, indexes={"tag_bin": "a, b"})
     bucket.delete("..")
+
+
+def test_a_key_too_long_for_a_url_can_be_deleted(bucket: rondel.Bucket) -> None:
+    key = "é" * 20_000
+    bucket.set(key, 1)
+    bucket.delete(key)
+    assert bucket.get(key) is None
+
+
+def test_a_logout_beats_a_later_touch(client: rondel.Client, name: str) -> None:
+    bucket = client.bucket(name, resolver=rondel.newest_wins)
+    bucket.set("key", 1, ttl=600)
+    seen = read(bucket, "key")
+    assert bucket.touch("key", timedelta(1))
+    assert read(bucket, "key").expires_at != seen.expires_at
+
+    bucket.delete("key", context=seen.context)
+    bucket.touch("key", 600)
+    assert bucket.get("key") is None

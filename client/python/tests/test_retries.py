@@ -97,11 +97,11 @@ def refusing_url() -> Iterator[str]:
 @pytest.fixture(params=["blocking", "asyncio"])
 def run(request: pytest.FixtureRequest) -> Run:
     def run_blocking(urls: list[str], call: Callable[[Any], Any]) -> Any:
-        with rondel.connect(urls, timeout=60) as client:
+        with rondel.connect(urls, timeout=60, discover=False) as client:
             return call(client)
 
     async def run_async(urls: list[str], call: Callable[[Any], Any]) -> Any:
-        async with rondel.connect_async(urls, timeout=60) as client:
+        async with rondel.connect_async(urls, timeout=60, discover=False) as client:
             return await call(client)
 
     return (
@@ -181,33 +181,11 @@ def test_when_attempts_run_out_only_a_write_is_unknown(
 ) -> None:
     monkeypatch.setattr("rondel._cluster.BACKOFF_MAX_S", 0)
     node.script = [FOUND, HANG_UP]
-    with rondel.connect(node.url) as client:
+    with rondel.connect(node.url, discover=False) as client:
         with pytest.raises(rondel.OutcomeUnknownError):
             add_one(client)
         with pytest.raises(rondel.UnavailableError):
             add_one(client)
-
-
-def test_a_failed_node_is_avoided(node: MockNode) -> None:
-    node.script = [FOUND]
-    with MockNode() as broken, rondel.connect([node.url, broken.url]) as client:
-        broken.script = [HANG_UP]
-        threading.Thread(target=broken.handle_request, daemon=True).start()
-        for _ in range(6):
-            client.bucket("b").get("k")
-
-        broken.timeout = 0
-        broken.handle_request()
-        assert (len(broken.bodies), len(node.bodies)) == (1, 6)
-
-
-def test_loopback_ignores_a_proxy(
-    node: MockNode, refusing_url: str, run: Run, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("http_proxy", refusing_url)
-    monkeypatch.setenv("no_proxy", "")
-    node.script = [FOUND]
-    assert run([node.url], lambda client: client.bucket("b").get("k")).value == 1
 
 
 def feed_page(*keys: str, caught_up: bool = False) -> dict[str, Any]:
@@ -262,7 +240,7 @@ def test_a_slow_loop_acknowledges_within_a_page(
 def test_a_feed_repeats_its_deferrals_and_sends_only_the_fields_in_use(node: MockNode) -> None:
     node.script = [feed_page("a"), HANG_UP, feed_page("b"), feed_page(caught_up=True)]
 
-    with rondel.connect(node.url) as client, client.feed("f").read(idle=0) as reader:
+    with rondel.connect(node.url, discover=False) as client, client.feed("f").read(idle=0) as reader:
         for change in reader:
             if change.key == "a":
                 reader.defer(change, error="x" * 2000)
@@ -338,3 +316,30 @@ def test_a_node_without_transactions_is_named_as_the_cause(node: MockNode, run: 
     for call in (read_and_put, lambda client: client.commit([rondel.Delete(client.bucket("b"), "k")])):
         with pytest.raises(rondel.RondelError, match="no transactions: upgrade"):
             run([node.url], call)
+
+
+def test_an_update_starts_again_if_the_value_expires_meanwhile(node: MockNode, run: Run) -> None:
+    value = {"value": "5", "content_type": "application/json", "expires_at_ms": 1}
+    absent = {"results": [{"status": 404}]}
+    node.script = [
+        {"results": [{"status": 200, "vclock": "AA==", "values": [value]}]},
+        absent,
+        absent,
+        WRITTEN,
+    ]
+    assert run([node.url], lambda client: client.bucket("b").update("k", lambda n: n + 1, default=0)) == 1
+    assert b"expires_at_ms" not in node.bodies[-1]
+
+
+def test_a_range_follows_short_and_empty_pages(node: MockNode, run: Run) -> None:
+    node.script = [
+        {"results": [{"key": key} for key in keys], "cursor": f"c{keys}"} for keys in ("a", "", "b")
+    ]
+    assert run([node.url], lambda client: client.bucket("b").range().keys(2)) == rondel.RangePage(
+        ["a", "b"], "cb"
+    )
+    assert [(body["limit"], body.get("cursor")) for body in map(json.loads, node.bodies)] == [
+        (2, None),
+        (1, "ca"),
+        (1, "c"),
+    ]

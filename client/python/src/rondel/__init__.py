@@ -13,11 +13,13 @@ from ._async import (
     AsyncHyperLogLog,
     AsyncLock,
     AsyncMap,
+    AsyncRange,
     AsyncSearchIndex,
     AsyncSet,
     AsyncTransaction,
     connect_async,
 )
+from ._codecs import Codec
 from ._crdts import Snapshot
 from ._errors import (
     BatchError,
@@ -36,8 +38,10 @@ from ._errors import (
     UnavailableError,
 )
 from ._feeds import Change, FailingKey, FeedStatus, Page
-from ._objects import Quorums, Resolver
+from ._objects import Quorums
+from ._ranges import RangePage
 from ._search import Hit, SearchResult, quote
+from ._siblings import Resolver, newest_wins
 from ._sync import (
     Bucket,
     Client,
@@ -48,6 +52,7 @@ from ._sync import (
     HyperLogLog,
     Lock,
     Map,
+    Range,
     SearchIndex,
     Set,
     Transaction,
@@ -67,6 +72,7 @@ __all__ = [
     "AsyncHyperLogLog",
     "AsyncLock",
     "AsyncMap",
+    "AsyncRange",
     "AsyncSearchIndex",
     "AsyncSet",
     "AsyncTransaction",
@@ -75,6 +81,7 @@ __all__ = [
     "Change",
     "Check",
     "Client",
+    "Codec",
     "Committed",
     "Condition",
     "ConfigurationError",
@@ -103,6 +110,8 @@ __all__ = [
     "Page",
     "Put",
     "Quorums",
+    "Range",
+    "RangePage",
     "Resolver",
     "RondelError",
     "SearchIndex",
@@ -115,5 +124,6 @@ __all__ = [
     "UnavailableError",
     "connect",
     "connect_async",
+    "newest_wins",
     "quote",
 ]

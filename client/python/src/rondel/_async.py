@@ -1,12 +1,15 @@
 """The asyncio client. Its methods are the operations of the other modules, run by an `AsyncDriver`."""
 
 import asyncio
+import builtins
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Self, TypeVar, Unpack
 
-from ._client import ClientOperations
+from ._arguments import checked
+from ._client import ClientOperations, warn_about_set
 from ._cluster import Cluster
+from ._codecs import Codec, V, choose_codec
 from ._crdts import (
     CounterOperations,
     GrowOnlySetOperations,
@@ -17,21 +20,24 @@ from ._crdts import (
 from ._drivers import AsyncDriver, AsyncHandle, async_iterating, awaitable
 from ._feeds import Change, FeedOperations, Page, ReaderOperations, ReadOptions
 from ._lease import Lease, LockOptions, LockState
-from ._objects import BucketOperations, Quorums, Resolver
+from ._objects import BucketOperations, Quorums
 from ._optimistic import RETRY_FOR_S, BufferedWrites, Runs, TransactionOperations
+from ._ranges import RangeOperations, RangeOptions
 from ._search import SearchOperations
 from ._settings import ConnectOptions, resolve
+from ._siblings import Resolver
 from ._wire import Key
 
 T = TypeVar("T")
 
 
+@checked
 def connect_async(
     urls: str | Sequence[str] | None = None, **options: Unpack[ConnectOptions]
 ) -> "AsyncClient":
     """Returns a client for asyncio. The arguments are those of `connect`."""
-    settings = resolve(urls, options)
-    return AsyncClient(AsyncDriver(settings), ClientOperations(Cluster(settings)))
+    cluster = Cluster(resolve(urls, options))
+    return AsyncClient(AsyncDriver(cluster.nodes), ClientOperations(cluster))
 
 
 class AsyncClient(AsyncHandle[ClientOperations]):
@@ -63,51 +69,70 @@ class AsyncClient(AsyncHandle[ClientOperations]):
                 if await self._driver.run(runs.finish(has_raised=False)):
                     return result
 
+    @checked
     def bucket(
         self,
         name: Key,
         *,
         type: Key = "default",
         resolver: Resolver | None = None,
+        model: builtins.type[V] | None = None,
+        codec: Codec[V] | None = None,
         **quorums: Unpack[Quorums],
-    ) -> "AsyncBucket":
-        """Returns a bucket. `resolver` merges the values of siblings; a concurrent delete is `None`."""
-        return AsyncBucket(
-            self._driver, BucketOperations(self._operations.cluster, type, name, resolver, quorums)
-        )
+    ) -> "AsyncBucket[V]":
+        """Returns a bucket. `resolver` merges the values of siblings; a concurrent delete is `None`.
 
+        Its values are instances of `model`, such as a dataclass or a pydantic model, or those of `codec`.
+        """
+        codec = choose_codec(model, codec)
+        operations = BucketOperations(self._operations.cluster, type, name, resolver, quorums, codec)
+        return AsyncBucket(self._driver, operations)
+
+    @checked
     def counter(self, bucket: Key, key: Key, *, type: Key = "counters") -> "AsyncCounter":
         """Returns a counter in a bucket type with `datatype=counter`."""
         return AsyncCounter(self._driver, CounterOperations(self._operations.cluster, type, bucket, key))
 
-    def set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "AsyncSet":
+    @checked
+    def crdt_set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "AsyncSet":
         """Returns a set in a bucket type with `datatype=set`."""
         return AsyncSet(self._driver, SetOperations(self._operations.cluster, type, bucket, key))
 
+    def set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "AsyncSet":
+        """The deprecated name of `crdt_set`. It stores nothing."""
+        warn_about_set()
+        return self.crdt_set(bucket, key, type=type)
+
+    @checked
     def gset(self, bucket: Key, key: Key, *, type: Key = "gsets") -> "AsyncGrowOnlySet":
         """Returns a grow-only set in a bucket type with `datatype=gset`."""
         return AsyncGrowOnlySet(
             self._driver, GrowOnlySetOperations(self._operations.cluster, type, bucket, key)
         )
 
+    @checked
     def hll(self, bucket: Key, key: Key, *, type: Key = "hlls") -> "AsyncHyperLogLog":
         """Returns a HyperLogLog in a bucket type with `datatype=hll`."""
         return AsyncHyperLogLog(
             self._driver, HyperLogLogOperations(self._operations.cluster, type, bucket, key)
         )
 
+    @checked
     def map(self, bucket: Key, key: Key, *, type: Key = "maps") -> "AsyncMap":
         """Returns a map in a bucket type with `datatype=map`."""
         return AsyncMap(self._driver, MapOperations(self._operations.cluster, type, bucket, key))
 
+    @checked
     def search_index(self, name: str) -> "AsyncSearchIndex":
         """Returns a full-text index, which need not exist yet."""
         return AsyncSearchIndex(self._driver, SearchOperations(self._operations.cluster, name))
 
+    @checked
     def feed(self, name: str) -> "AsyncFeed":
         """Returns a change feed, which need not exist yet."""
         return AsyncFeed(self._driver, FeedOperations(self._operations.cluster, name))
 
+    @checked
     def lock(self, name: Key, **options: Unpack[LockOptions]) -> "AsyncLock":
         """Returns a cluster-wide lock, not yet acquired. It is the same lock as that of `rondel lock`."""
         return AsyncLock(self._driver, Lease(self._operations.cluster, name, options))
@@ -123,7 +148,7 @@ class AsyncClient(AsyncHandle[ClientOperations]):
         await self.close()
 
 
-class AsyncBucket(AsyncHandle[BucketOperations]):
+class AsyncBucket(AsyncHandle[BucketOperations[V]]):
     """A namespace of keys and their values."""
 
     get = awaitable(BucketOperations.get)
@@ -134,11 +159,27 @@ class AsyncBucket(AsyncHandle[BucketOperations]):
     compare_and_delete = awaitable(BucketOperations.compare_and_delete)
     get_many = awaitable(BucketOperations.get_many)
     set_many = awaitable(BucketOperations.set_many)
+    delete_many = awaitable(BucketOperations.delete_many)
+    touch = awaitable(BucketOperations.touch)
     keys = async_iterating(BucketOperations.keys)
     query = async_iterating(BucketOperations.query)
     query_terms = async_iterating(BucketOperations.query_terms)
     properties = awaitable(BucketOperations.properties)
     set_properties = awaitable(BucketOperations.set_properties)
+
+    @checked
+    def range(self, **options: Unpack[RangeOptions]) -> "AsyncRange[V]":
+        """Returns a range of keys, or of an index's terms. It reads nothing until it is used."""
+        return AsyncRange(self._driver, RangeOperations(self._operations, options))
+
+
+class AsyncRange(AsyncHandle[RangeOperations[V]]):
+    """The objects of a bucket within bounds, in order. A loop over it gets all entries."""
+
+    keys = awaitable(RangeOperations.keys)
+    entries = awaitable(RangeOperations.entries)
+    count = awaitable(RangeOperations.count)
+    __aiter__ = async_iterating(RangeOperations.all_entries)
 
 
 class AsyncTransaction(AsyncHandle[TransactionOperations], BufferedWrites):
@@ -212,6 +253,7 @@ class AsyncFeed(AsyncHandle[FeedOperations]):
     skip = awaitable(FeedOperations.skip)
     retry = awaitable(FeedOperations.retry)
 
+    @checked
     def read(self, **options: Unpack[ReadOptions]) -> "AsyncFeedReader":
         """Returns a reader of the unacknowledged changes, for use in `async with`."""
         return AsyncFeedReader(self._driver, ReaderOperations(self._operations, options))
@@ -231,6 +273,7 @@ class AsyncFeedReader(AsyncHandle[ReaderOperations]):
         """Iterates over pages, and acknowledges each as a whole when the loop asks for the next."""
         return self._pages(self._operations.page_size)
 
+    @checked
     def defer(
         self,
         change: Change,
@@ -245,6 +288,7 @@ class AsyncFeedReader(AsyncHandle[ReaderOperations]):
         """
         self._operations.defer(change, seconds, error)
 
+    @checked
     def reject(self, change: Change, error: BaseException | str | None = None) -> None:
         """Moves `change` to the feed's dead letters. It is queued, and raises, like `defer`.
 
@@ -260,7 +304,7 @@ class AsyncFeedReader(AsyncHandle[ReaderOperations]):
         await self._driver.run(self._operations.close(is_unwinding=error_type is not None))
 
     async def _pages(self, size: int) -> AsyncIterator[Page]:
-        # Long polls take no call slot, since idle readers would starve the other calls.
+        # Long polls take no slot of the pool, since idle readers would starve the other calls.
         while page := await self._driver.run(self._operations.take(size), queued=False):
             yield page
             self._operations.acknowledge(page.changes)

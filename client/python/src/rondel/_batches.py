@@ -25,6 +25,8 @@ ITEMS_MAX = 256
 BYTES_MAX = (16 << 20) - 1024
 #: Metadata entries, index terms and links. Each takes up to 7 of the server's 250,000 JSON values.
 LIST_ENTRIES_MAX = 35_000
+#: A larger item would delay the calls that it is merged with.
+MERGED_BYTES_MAX = 16 << 10
 
 
 class BatchApi:
@@ -38,9 +40,28 @@ class BatchApi:
 
     def read(self, keys: Sequence[Key], deadline: Deadline, *, head: bool = False) -> Steps[list[Outcome]]:
         """Reads the keys; with `head`, only their contexts."""
-        params = self._read_params | ({"head": "true"} if head else {})
+        params = self._read_params | {"head": "true"} if head else self._read_params
         template = Request("POST", f"{self._path}/batch/get", Effect.READ, params)
-        return (yield from self._run(template, b"keys", [dump_json(pack(key)) for key in keys], deadline))
+        return self._run(template, b"keys", [dump_json(pack(key)) for key in keys], deadline)
+
+    def read_range(self, query: Fields, cursor: str | None) -> Steps[Fields]:
+        """Reads one page."""
+        path = f"{self._path}/range"
+        body = dump_json(query | {"cursor": cursor} if cursor else query)
+        request = Request("POST", path, Effect.READ, self._read_params, body, feature="ranges")
+        return self._cluster.call_json(request)
+
+    def touch(self, key: Key, ttl_s: int, deadline: Deadline) -> Steps[list[Outcome]]:
+        params = self.write_params | {"ttl": ttl_s}
+        path = f"{self._path}/batch/touch"
+        template = Request("POST", path, Effect.IDEMPOTENT_WRITE, params, feature="touch")
+        return self._run(template, b"keys", [dump_json(pack(key))], deadline)
+
+    def delete(self, items: Sequence[Fields], deadline: Deadline) -> Steps[list[Outcome]]:
+        """Deletes the versions that the items name."""
+        path = f"{self._path}/batch/delete"
+        template = Request("POST", path, Effect.IDEMPOTENT_WRITE, self.write_params, feature="batch deletes")
+        return self._run(template, b"items", list(map(dump_json, items)), deadline)
 
     def write(
         self, items: Sequence[Fields], ttl_s: int | None, deadline: Deadline, *, bulk: bool = False
@@ -56,21 +77,27 @@ class BatchApi:
             if len(encoded[part.start]) > BYTES_MAX:
                 outcomes.append((yield from self._write_large(items[part.start], params, deadline)))
             else:
+                template.written_key = unpack_bytes(items[part.start]["key"])
                 outcomes += yield from self._run(template, b"items", encoded[part], deadline)
         return outcomes
 
     def _run(
         self, request: Request, field: bytes, items: list[bytes], deadline: Deadline
     ) -> Steps[list[Outcome]]:
+        if not items:
+            return []
+
         attempts = Attempts(self._cluster, deadline)
+        request.may_merge = len(items) == 1 and len(items[0]) <= MERGED_BYTES_MAX
+        results = yield from _attempt(attempts, request, field, items)
+        if len(results) == 1 and isinstance(results[0], dict):
+            return results
+
         outcomes: dict[int, Outcome] = {}
         maybe_written: set[int] = set()
         pending = list(range(len(items)))
 
-        while pending:
-            request.body = b'{"%s":[%s]}' % (field, b",".join(items[index] for index in pending))
-            results = yield from _attempt(attempts, request, len(pending))
-
+        while True:
             again = []
             for index, result in zip(pending, results, strict=True):
                 outcomes[index] = result
@@ -84,9 +111,11 @@ class BatchApi:
             has_progressed = len(again) < len(pending) and all(
                 outcomes[index] is _POSTPONED for index in again
             )
-            if again and not has_progressed and not (yield from attempts.back_off()):
+            if not again or not (has_progressed or (yield from attempts.back_off())):
                 break
+
             pending = again
+            results = yield from _attempt(attempts, request, field, [items[index] for index in pending])
 
         return [
             final_error(outcome, may_have_written=index in maybe_written)
@@ -109,7 +138,7 @@ class BatchApi:
         except RondelError as error:
             return error
 
-        token = reply.headers.get("x-rondel-token")
+        token = reply.header("x-rondel-token")
         return {"token": int(token)} if token else {}
 
 
@@ -125,17 +154,21 @@ _POSTPONED = request_error(
 )
 
 
-def _attempt(attempts: Attempts, request: Request, count: int) -> Steps[list[Outcome]]:
+def _attempt(attempts: Attempts, request: Request, field: bytes, items: list[bytes]) -> Steps[list[Outcome]]:
     """Sends a batch once. An error of the whole request becomes that of each item."""
+    count = len(items)
+    request.body = b'{"%s":[%s]}' % (field, b",".join(items))
     try:
         reply = yield from attempts.send(request)
+        if reply.result:
+            return [_outcome(reply.result)]
         body = parse_json(reply, request.effect)
     except RondelError as error:
         return [error] * count
 
     if not isinstance(body, dict) or len(body.get("results", ())) != count:
         return [invalid_response(request.effect)] * count
-    return [_outcome(result) for result in body["results"]]
+    return list(map(_outcome, body["results"]))
 
 
 def _outcome(result: Fields) -> Outcome:

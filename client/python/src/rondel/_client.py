@@ -1,5 +1,7 @@
 """The operations that concern no single bucket."""
 
+import math
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -55,9 +57,19 @@ class ClientOperations:
         self, inputs: Any, phases: Sequence[Mapping[str, Any]], *, timeout: float = 60
     ) -> Steps[list[Any]]:
         """Runs a job in the JSON of docs/using/mapreduce.md, and returns its whole result, or raises."""
-        if not timeout > 0:
+        if not 0 < timeout < math.inf:
             raise ValueError("timeout must be a positive number of seconds")
 
         job = dump_json({"inputs": inputs, "query": list(phases), "timeout": max(1, int(timeout * 1000))})
         request = Request("POST", "/mapred", Effect.READ, body=job, is_long=True)
         return list((yield from self.cluster.call_json(request, Deadline(timeout + JOB_GRACE_S))))
+
+
+def warn_about_set() -> None:
+    # Python hides a DeprecationWarning outside the main script.
+    warnings.warn(
+        "client.set() stores nothing: it is the old name of client.crdt_set(). To store a value, use"
+        " client.bucket(name).set(key, value)",
+        FutureWarning,
+        stacklevel=3,
+    )

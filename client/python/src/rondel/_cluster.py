@@ -5,17 +5,14 @@ of the call, unless a later attempt succeeds.
 """
 
 import enum
-import itertools
 import json
+import math
 import random
-import ssl
 import time
 import urllib.parse
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
-
-import httpx
 
 from ._errors import (
     FailedCondition,
@@ -25,22 +22,18 @@ from ._errors import (
     final_error,
     request_error,
 )
+from ._http import JSON_HEADERS, TARGET_BYTES_MAX, Node, Reply, TransportError
+from ._nodes import Nodes
 from ._settings import Settings
-from ._steps import Reply, Send, Sleep, Steps
-from ._wire import unpack
+from ._steps import Send, Sleep, Steps
+from ._wire import load_json, unpack
 
-JSON_HEADERS = {"Content-Type": "application/json"}
-
-#: How long a failed node gets no requests while another one is usable.
-AVOID_S = 10.0
 #: Attempts after each node has had one. With backoff they span about three seconds.
 EXTRA_ATTEMPTS = 8
 BACKOFF_FIRST_S = 0.04
 BACKOFF_MAX_S = 1.0
 #: A first attempt gets this share of the deadline, so a frozen node leaves time for the others.
 FIRST_ATTEMPT_SHARE = 1 / 6
-
-_ERRORS_BEFORE_SENDING = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.ProxyError)
 
 
 class Effect(enum.Enum):
@@ -62,20 +55,26 @@ class Request:
     effect: Effect
     params: Mapping[str, Any] = field(default_factory=dict)
     body: bytes = b""
-    headers: dict[str, Any] = field(default_factory=JSON_HEADERS.copy)
+    #: By default, the content type of JSON.
+    headers: dict[str, Any] | None = None
     #: Whether one attempt may take the whole deadline. The node must then answer a ping first.
     is_long: bool = False
+    #: What the route offers, if older nodes lack it.
+    feature: str | None = None
+    #: Whether this is a batch of one small item, which may share a request with others.
+    may_merge: bool = False
+    written_key: bytes | None = None
 
 
 class Deadline:
     """The time that is left for a call, and for its first attempt."""
 
     def __init__(self, seconds: float, attempt_s: float | None = None) -> None:
-        self._ends_at = time.monotonic() + seconds
+        self.ends_at = time.monotonic() + seconds
         self.attempt_s = attempt_s or seconds * FIRST_ATTEMPT_SHARE
 
     def remaining_s(self) -> float:
-        return self._ends_at - time.monotonic()
+        return self.ends_at - time.monotonic()
 
     def allows_attempt(self, after_s: float = 0) -> bool:
         # A write that has no time for its response would only end with an unknown outcome.
@@ -83,33 +82,16 @@ class Deadline:
 
 
 class Cluster:
-    """The nodes of a client, and which of them have failed recently."""
+    """Sends requests to the nodes of a client."""
 
     def __init__(self, settings: Settings) -> None:
-        self.nodes = settings.urls
+        self.nodes = Nodes(settings)
         self.timeout_s = settings.timeout_s
         #: Bucket types that are known to be consistent. That property never changes.
         self.consistent_types: set[bytes] = set()
-        self._turns = itertools.count(random.randrange(len(self.nodes)))
-        self._avoided_until = dict.fromkeys(self.nodes, 0.0)
 
     def deadline(self) -> Deadline:
         return Deadline(self.timeout_s)
-
-    def pick(self, previous: str | None) -> str:
-        """Returns usable nodes in turn, or else the one that failed longest ago. Prefers not `previous`."""
-        now = time.monotonic()
-        others = [node for node in self.nodes if node != previous] or self.nodes
-        usable = [node for node in others if self._avoided_until[node] <= now]
-        if usable:
-            return usable[next(self._turns) % len(usable)]
-        return min(self.nodes, key=self._avoided_until.__getitem__)
-
-    def avoid(self, node: str) -> None:
-        self._avoided_until[node] = time.monotonic() + AVOID_S
-
-    def restore(self, node: str) -> None:
-        self._avoided_until[node] = 0.0
 
     def call(self, request: Request, deadline: Deadline | None = None) -> Steps[Reply]:
         """Sends a request until it succeeds, or until repeating it is useless or unsafe."""
@@ -140,22 +122,24 @@ class Attempts:
         self._deadline = deadline
         self._attempt_s = deadline.attempt_s
         self._failures = 0
-        self._node: str | None = None
+        self._node: Node | None = None
 
     def send(self, request: Request) -> Steps[Reply]:
         """Sends the request once, to the next node. Raises the error of this attempt alone."""
-        self._node = self._cluster.pick(self._node)
-        if not request.is_long:
-            return (yield from self._send_to(self._node, request, self._attempt_s))
+        node = self._node = self._cluster.nodes.pick(self._node)
+        if request.is_long:
+            return self._send_after_ping(node, request)
+        if request.feature:
+            return self._send_to_upgraded(node, request)
 
-        ping_s = min(self._attempt_s, self._cluster.timeout_s * FIRST_ATTEMPT_SHARE)
-        yield from self._send_to(self._node, Request("GET", "/ping", Effect.READ), ping_s)
-        return (yield from self._send_to(self._node, request, self._deadline.remaining_s()))
+        # Nothing is gained by giving up early on a request that can't be repeated.
+        limit_s = math.inf if request.effect is Effect.WRITE else self._attempt_s
+        return self._send_to(node, request, limit_s, may_merge=request.may_merge and not self._failures)
 
     def back_off(self, *, until_deadline: bool = False) -> Steps[bool]:
         """Waits before the next attempt. Returns false if attempts or time have run out."""
         self._failures += 1
-        pauses = self._failures - len(self._cluster.nodes)
+        pauses = self._failures - len(self._cluster.nodes.all)
         pause_s = backoff_s(pauses) if pauses >= 0 else 0
         if (pauses >= EXTRA_ATTEMPTS and not until_deadline) or not self._deadline.allows_attempt(pause_s):
             return False
@@ -163,33 +147,80 @@ class Attempts:
         yield Sleep(pause_s)
         return True
 
-    def _send_to(self, node: str, request: Request, limit_s: float) -> Steps[Reply]:
-        timeout_s = min(limit_s, self._deadline.remaining_s())
-        if timeout_s <= 0:
+    def _send_after_ping(self, node: Node, request: Request) -> Steps[Reply]:
+        ping_s = min(self._attempt_s, self._cluster.timeout_s * FIRST_ATTEMPT_SHARE)
+        yield from self._send_to(node, Request("GET", "/ping", Effect.READ), ping_s)
+        return (yield from self._send_to(node, request, math.inf))
+
+    def _send_to_upgraded(self, first: Node, request: Request) -> Steps[Reply]:
+        for node in dict.fromkeys([first, *self._cluster.nodes.usable()]):
+            self._node = node
+            try:
+                return (yield from self._send_to(node, request, self._attempt_s))
+            except RondelError as error:
+                if error.code != "not_found":
+                    raise
+
+        message = f"no available node has {request.feature}: upgrade the nodes"
+        raise request_error(message, "unsupported", retryable=False, outcome_unknown=False)
+
+    def _send_to(
+        self, node: Node, request: Request, limit_s: float, *, may_merge: bool = False
+    ) -> Steps[Reply]:
+        ends_at = self._deadline.ends_at
+        left_s = ends_at - time.monotonic()
+        if left_s <= 0:
             raise request_error("the deadline has passed", "timeout", retryable=True, outcome_unknown=False)
 
-        # The node gives up first, so that its reason arrives in time.
-        target = f"{request.path}?dots=escaped&timeout={max(1, int(timeout_s * 900))}"
+        target = f"{request.path}?dots=escaped"
         if request.params:
             target += "&" + urllib.parse.urlencode(request.params)
+        if len(target) > TARGET_BYTES_MAX:
+            raise ValueError("a key or name does not fit into a URL")
 
+        # A batch may wait, connect and run for an attempt each. No member's deadline may cut that short.
+        may_merge = may_merge and left_s > 3 * limit_s
+        headers = request.headers or JSON_HEADERS
         try:
-            reply: Reply = yield Send(node, request.method, target, request.headers, request.body, timeout_s)
-        except httpx.RequestError as cause:
-            self._cluster.avoid(node)
-            # The request itself may be slow, so the next node gets longer.
-            if isinstance(cause, httpx.ReadTimeout | httpx.WriteTimeout):
-                self._attempt_s *= 2
-            raise _transport_error(node, cause) from cause
+            reply: Reply = yield Send(
+                node,
+                request.method,
+                target,
+                headers,
+                request.body,
+                self._attempt_s,
+                limit_s,
+                ends_at,
+                may_merge,
+                request.written_key,
+            )
+        except TransportError as cause:
+            raise self._record_failure(node, cause) from cause.__cause__
 
         if reply.status < 300:
-            self._cluster.restore(node)
+            node.failed_at = 0.0
             return reply
 
-        error = _response_error(node, reply)
+        error = _response_error(node.url, reply, has_login=self._cluster.nodes.settings.has_login)
         if error.code in ("unavailable", "disk_full"):
-            self._cluster.avoid(node)
+            node.failed_at = time.monotonic()
         raise error
+
+    def _record_failure(self, node: Node, cause: TransportError) -> RondelError:
+        code = "timeout" if cause.kind == "waiting" else cause.kind
+        if cause.kind != "waiting":
+            node.failed_at = time.monotonic()
+        elif not cause.may_have_arrived:
+            # Only the deadline limits a wait within the client.
+            self._failures -= 1
+
+        # The request itself may be slow, so the next node gets longer.
+        if cause.kind == "timeout" and cause.may_have_arrived:
+            self._attempt_s *= 2
+
+        is_final = code == "tls" or (code == "invalid_response" and not self._cluster.nodes.usable())
+        message = f"{node.url}: {cause}"
+        return request_error(message, code, retryable=not is_final, outcome_unknown=cause.may_have_arrived)
 
 
 def backoff_s(pauses: int) -> float:
@@ -200,7 +231,7 @@ def backoff_s(pauses: int) -> float:
 
 def parse_json(reply: Reply, effect: Effect) -> Any:
     try:
-        return json.loads(reply.body)
+        return load_json(reply.body.decode())
     except ValueError:
         raise invalid_response(effect) from None
 
@@ -209,23 +240,6 @@ def invalid_response(effect: Effect) -> RondelError:
     message = "the response is not Rondel's: check that the URL names a node's HTTP listener"
     is_write = effect is not Effect.READ
     return request_error(message, "invalid_response", retryable=False, outcome_unknown=is_write)
-
-
-def _transport_error(node: str, cause: httpx.RequestError) -> RondelError:
-    origin: BaseException | None = cause
-    while origin is not None:
-        if isinstance(origin, ssl.SSLCertVerificationError):
-            message = (
-                f"{node}: {origin.verify_message}; `ca` or RONDEL_CA must name a file with the output of"
-                " `rondel security ca`"
-            )
-            return request_error(message, "tls", retryable=False, outcome_unknown=False)
-        origin = origin.__cause__ or origin.__context__
-
-    code = "timeout" if isinstance(cause, httpx.TimeoutException) else "connection"
-    may_have_arrived = not isinstance(cause, _ERRORS_BEFORE_SENDING)
-    message = f"{node}: {str(cause) or type(cause).__name__}"
-    return request_error(message, code, retryable=True, outcome_unknown=may_have_arrived)
 
 
 def _cancellation(body: dict[str, Any]) -> TransactionCancelledError:
@@ -239,7 +253,7 @@ def _cancellation(body: dict[str, Any]) -> TransactionCancelledError:
     return error
 
 
-def _response_error(node: str, reply: Reply) -> RondelError:
+def _response_error(node: str, reply: Reply, *, has_login: bool) -> RondelError:
     try:
         body = json.loads(reply.body)
         if reply.status == 412 and "failed" in body:
@@ -248,13 +262,13 @@ def _response_error(node: str, reply: Reply) -> RondelError:
     except (ValueError, KeyError, TypeError):
         text = reply.body[:2000].decode(errors="replace").strip()
 
-    code = reply.headers.get("x-rondel-error")
+    code = reply.header("x-rondel-error")
     if code:
-        text = explain(code, text or code)
-        if cause := reply.headers.get("x-rondel-cause"):
+        text = explain(code, text or code, has_login=has_login)
+        if cause := reply.header("x-rondel-cause"):
             text = f"{text} ({cause})"
-        retryable = reply.headers.get("x-rondel-retryable") == "true"
-        outcome_unknown = reply.headers.get("x-rondel-outcome-unknown") != "false"
+        retryable = reply.header("x-rondel-retryable") == "true"
+        outcome_unknown = reply.header("x-rondel-outcome-unknown") != "false"
     else:
         # A proxy's response has no code, and its 5xx may follow a request that reached the node.
         code = f"http_{reply.status}"

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, TypeVar
 
 from ._cluster import Cluster, Deadline, Effect, Request, parse_json
-from ._errors import RondelError, request_error
+from ._errors import RondelError, needing_type, request_error
+from ._http import Reply
 from ._steps import Steps
 from ._wire import Key, bucket_path, dump_json, pack, segment, unpack
 
@@ -38,29 +39,32 @@ class CrdtOperations:
     def delete(self) -> Steps[None]:
         """Deletes the whole value, if there is one."""
         try:
-            yield from self._cluster.call(Request("DELETE", self._object_path, Effect.WRITE))
+            yield from self._call(Request("DELETE", self._object_path, Effect.WRITE))
         except RondelError as error:
             if error.code != "not_found":
                 raise
 
+    def _call(self, request: Request, deadline: Deadline | None = None) -> Steps[Reply]:
+        with needing_type(f"datatype={self.datatype}"):
+            return (yield from self._cluster.call(request, deadline))
+
     def _read(self, deadline: Deadline | None = None) -> Steps[dict[str, Any]]:
         """Returns the response's fields, or none for an absent key."""
         try:
-            body = yield from self._cluster.call_json(Request("GET", self._path, Effect.READ), deadline)
+            reply = yield from self._call(Request("GET", self._path, Effect.READ), deadline)
         except RondelError as error:
             if error.code == "not_found":
                 return {}
             raise
 
+        body = parse_json(reply, Effect.READ)
         if body["type"] != self.datatype:
             message = f"the bucket type has the datatype {body['type']}, not {self.datatype}"
             raise request_error(message, "wrong_data_type", retryable=False, outcome_unknown=False)
         return dict(body)
 
     def _apply(self, operation: Any, deadline: Deadline | None = None) -> Steps[None]:
-        yield from self._cluster.call(
-            Request("POST", self._path, Effect.WRITE, body=dump_json(operation)), deadline
-        )
+        yield from self._call(Request("POST", self._path, Effect.WRITE, body=dump_json(operation)), deadline)
 
     def _add(self, elements: Iterable[Key]) -> Steps[None]:
         packed = [pack(element) for element in elements]
@@ -81,7 +85,7 @@ class CounterOperations(CrdtOperations):
         """Adds an amount, which may be negative. Returns the coordinator's count, which may be stale."""
         body = dump_json(_amount(amount))
         request = Request("POST", self._path, Effect.WRITE, {"returnbody": "true"}, body)
-        reply = yield from self._cluster.call(request)
+        reply = yield from self._call(request)
         return int(parse_json(reply, Effect.WRITE)["value"])
 
 

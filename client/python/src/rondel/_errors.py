@@ -1,6 +1,9 @@
 """The client's exceptions. Codes and flags are those of docs/using/errors.md."""
 
-from collections.abc import Sequence
+import contextlib
+import re
+import shlex
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -74,7 +77,7 @@ class NotConsistentError(RondelError):
 
 
 class DecodeError(RondelError):
-    """A stored value is not what its content type or charset says. `Entry.raw` has its bytes."""
+    """A stored value is not what its content type, charset or model says. `Entry.raw` has its bytes."""
 
     code = "undecodable"
 
@@ -116,16 +119,33 @@ class FeedExpiredError(RondelError):
     code = "cursor_expired"
 
 
-def explain(code: str, text: str) -> str:
+def explain(code: str, text: str, *, has_login: bool = False) -> str:
     """Returns a server's message, with what Riak's terse wording leaves out."""
     if code == "conflict":
         return f"the key has another version, so nothing has changed ({text})"
+    if code == "unknown_bucket_type":
+        named = re.search(r"(?:type: |named ')(.*?)'?( \(items\[\d+\]\))?$", text)
+        name = shlex.quote(named[1]) if named else "NAME"
+        return f"{text}; create it with `rondel bucket-type create {name} --activate`"
+    if code == "unauthenticated" and has_login:
+        return f"the node rejected the user name, password or certificate ({text})"
     if code == "unauthenticated":
         return (
             f"authentication failed ({text}): use https URLs, and pass `user` and `password`, or"
             " `certificate`, or set RONDEL_USER and RONDEL_PASSWORD, or RONDEL_CERTIFICATE"
         )
     return text
+
+
+@contextlib.contextmanager
+def needing_type(setting: str) -> Iterator[None]:
+    """Adds a property to the command that `explain` gives for a missing bucket type."""
+    try:
+        yield
+    except RondelError as error:
+        if error.code == "unknown_bucket_type":
+            error.args = (str(error).replace(" --activate`", f" {setting} --activate`"),)
+        raise
 
 
 def request_error(message: str, code: str, *, retryable: bool, outcome_unknown: bool) -> RondelError:

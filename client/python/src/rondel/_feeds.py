@@ -19,7 +19,8 @@ from ._batches import Fields
 from ._cluster import BACKOFF_MAX_S, FIRST_ATTEMPT_SHARE, Cluster, Deadline, Effect, Request
 from ._crdts import decode_crdt
 from ._errors import RondelError, UnavailableError
-from ._objects import Resolver, context_of, resolve_entry
+from ._objects import context_of
+from ._siblings import Resolver, resolve_entry
 from ._steps import Sleep, Steps
 from ._values import Entry
 from ._wire import Key, dump_json, pack, segment, unpack
@@ -45,7 +46,7 @@ class ReadOptions(TypedDict, total=False):
     #: Ends the loop once the feed is caught up, and has had no change for this many seconds. Default: never.
     idle: float | None
     #: `(i, n)` reads only part `i` of `n` parts of the keys, counted from 0.
-    shard: tuple[int, int]
+    shard: tuple[int, int] | None
     #: The most changes in a page, up to 256. Default: 100.
     page_size: int
     #: Seconds for which a poll is retried before the loop raises `UnavailableError`. Default: 300.
@@ -263,9 +264,6 @@ class ReaderOperations:
     """The logic of `FeedReader` and `AsyncFeedReader`."""
 
     def __init__(self, feed: FeedOperations, options: ReadOptions) -> None:
-        for unknown in options.keys() - ReadOptions.__optional_keys__:
-            raise TypeError(f"unexpected keyword argument {unknown!r}")
-
         idle_s = options.get("idle")
         self._idle_s = math.inf if idle_s is None else idle_s
         self._retry_for_s = options.get("retry_for", RETRY_FOR_DEFAULT_S)

@@ -62,12 +62,12 @@ class Lease:
     """The logic of `Lock` and `AsyncLock`."""
 
     def __init__(self, cluster: Cluster, name: Key, options: LockOptions) -> None:
-        for unknown in options.keys() - LockOptions.__optional_keys__:
-            raise TypeError(f"unexpected keyword argument {unknown!r}")
-
         ttl_s = ttl_seconds(options.get("ttl", 10))
         if ttl_s is None or ttl_s > TTL_MAX_S:
             raise ValueError("a lock's ttl is at most 24 hours; it is renewed for as long as it is held")
+
+        if math.isnan(options.get("timeout") or 0):
+            raise ValueError("timeout must be a number of seconds")
 
         self.name = name
         self.on_lost = options.get("on_lost")

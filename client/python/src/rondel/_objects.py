@@ -1,24 +1,31 @@
-"""The operations of a bucket: objects, siblings, compare-and-set and index queries.
+"""The operations of a bucket: objects, compare-and-set and index queries.
 
 Every write carries the causal context of a read, so it replaces what was read and nothing else.
 """
 
 import copy
 import itertools
+import math
+import re
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, TypeAlias, TypedDict, TypeVar, Unpack
+from datetime import timedelta
+from typing import Any, Generic, TypedDict, TypeVar, Unpack
 
+from ._arguments import require_positive
 from ._batches import ITEMS_MAX, BatchApi, Fields, Outcome, unwrap
 from ._cluster import Cluster, Deadline, Effect, Request, backoff_s
+from ._codecs import Codec, V
 from ._errors import (
     BatchError,
     ConflictError,
     NotConsistentError,
     RondelError,
-    SiblingsError,
     UnavailableError,
+    needing_type,
 )
-from ._steps import Pager, Sleep, Steps
+from ._siblings import Resolver, resolve_entry
+from ._steps import Admit, Pager, Sleep, Steps
 from ._values import (
     Attributes,
     Context,
@@ -27,18 +34,16 @@ from ._values import (
     decode_term,
     encode,
     encode_term,
-    merge_attributes,
     ttl_seconds,
 )
-from ._wire import Key, bucket_path, dump_json, pack, segment, to_bytes, unpack
+from ._wire import Key, ReturnedKey, bucket_path, dump_json, pack, segment, to_bytes, unpack
 
 T = TypeVar("T")
 Item = TypeVar("Item")
 
-#: Merges the values of siblings. A concurrent delete is `None`, and so is the result for "deleted".
-Resolver: TypeAlias = Callable[[list[Any]], Any]
-
 PAGE_SIZE = 1000
+#: A delete with a longer path goes in a batch, since a URL has at most 64 KiB.
+PATH_BYTES_MAX = 65_400
 
 
 class Quorums(TypedDict, total=False):
@@ -51,43 +56,53 @@ class Quorums(TypedDict, total=False):
     pw: int | str
 
 
-class BucketOperations:
+class BucketOperations(Generic[V]):
     """The logic of `Bucket` and `AsyncBucket`."""
 
     def __init__(
-        self, cluster: Cluster, bucket_type: Key, name: Key, resolver: Resolver | None, quorums: Quorums
+        self,
+        cluster: Cluster,
+        bucket_type: Key,
+        name: Key,
+        resolver: Resolver | None,
+        quorums: Quorums,
+        codec: Codec[V] | None = None,
     ) -> None:
-        for unknown in quorums.keys() - Quorums.__optional_keys__:
-            raise TypeError(f"unexpected keyword argument {unknown!r}")
+        for option, quorum in quorums.items():
+            if not re.fullmatch(r"[0-9]+|one|quorum|all|default", str(quorum)):
+                raise ValueError(f"{option} must be a number, 'one', 'quorum' or 'all', not {quorum!r}")
 
+        self.codec = codec
         self._cluster = cluster
         self.type = to_bytes(bucket_type)
         self.name = to_bytes(name)
         self._path = bucket_path(bucket_type, name)
         self._resolver = resolver
-        self._batches = BatchApi(cluster, self._path, quorums)
+        self.batches = BatchApi(cluster, self._path, quorums)
 
-    def get(self, key: Key) -> Steps[Entry | None]:
+    def get(self, key: Key) -> Steps[Entry[V] | None]:
         """Returns the key's entry, or `None`. Raises `SiblingsError` if it needs a resolver and has none."""
-        return self._entry(key, (yield from self.read(key, self._cluster.deadline())))
+        [outcome] = yield from self.batches.read([key], self._cluster.deadline())
+        return resolve_entry(key, unwrap(outcome), self._resolver, self.codec)
 
     def set(
-        self, key: Key, value: Any, *, context: Context | None = None, **attributes: Unpack[Attributes]
+        self, key: Key, value: V, *, context: Context | None = None, **attributes: Unpack[Attributes]
     ) -> Steps[None]:
         """Stores a value. It replaces the current values, or with `context` only those of that read."""
-        fields = encode(value, attributes)
+        fields = encode(value, attributes, None, self.codec)
         ttl_s = ttl_seconds(attributes.get("ttl"))
         deadline = self._cluster.deadline()
 
         if context:
             yield from self.write(key, fields, context, ttl_s, deadline)
         else:
+            yield _admit(deadline)
             [outcome] = yield from self._replace([(key, fields)], ttl_s, deadline)
             unwrap(outcome)
 
     def update(
-        self, key: Key, change: Callable[[Any], Any], *, default: Any = None, **attributes: Unpack[Attributes]
-    ) -> Steps[Any]:
+        self, key: Key, change: Callable[[V], V], *, default: Any = None, **attributes: Unpack[Attributes]
+    ) -> Steps[V]:
         """Stores and returns `change(value)`, or `change(default)` for a missing key. Keeps the attributes.
 
         In a consistent bucket this is atomic, and calls `change` again after each conflict. Elsewhere,
@@ -96,14 +111,20 @@ class BucketOperations:
         ttl_s = ttl_seconds(attributes.get("ttl"))
         deadline = self._cluster.deadline()
 
+        yield _admit(deadline)
         for conflicts in itertools.count():
             result = yield from self.read(key, deadline)
-            entry = self._entry(key, result)
+            entry = self.entry(key, result)
             value = change(entry.value if entry else copy.deepcopy(default))
             if value is None:
                 raise TypeError("the function of an update returned None: it must return the new value")
 
-            fields = encode(value, attributes, entry)
+            fields = encode(value, attributes, entry, self.codec)
+            # The new value would inherit an expiry that has passed. Only a node's clock can confirm that.
+            seems_expired = fields.get("expires_at_ms", math.inf) <= time.time() * 1000
+            if seems_expired and (yield from self.read(key, deadline, head=True))["status"] == 404:
+                continue
+
             try:
                 yield from self.write(key, fields, context_of(result), ttl_s, deadline)
                 break
@@ -119,6 +140,7 @@ class BucketOperations:
             yield from self.remove(key, context, deadline)
             return
 
+        yield _admit(deadline)
         for conflicts in itertools.count():
             result = yield from self.read(key, deadline, head=True)
             if result["status"] == 404:
@@ -132,37 +154,36 @@ class BucketOperations:
                     raise
 
     def compare_and_set(
-        self, key: Key, value: Any, context: Context | None, **attributes: Unpack[Attributes]
+        self, key: Key, value: V, context: Context | None, **attributes: Unpack[Attributes]
     ) -> Steps[int]:
         """Stores a value if the key still has the version of `context`, or for `None` if it is absent.
 
         Returns the new fencing token. Raises `ConflictError` otherwise, and `NotConsistentError` in a bucket
         where the comparison would not be atomic.
         """
-        fields = encode(value, attributes)
+        fields = encode(value, attributes, None, self.codec)
         ttl_s = ttl_seconds(attributes.get("ttl"))
         deadline = self._cluster.deadline()
 
-        yield from self._require_consistent(key, deadline)
+        with needing_type("consistent=true"):
+            yield from self._require_consistent(key, deadline)
         result = yield from self.write(key, fields, context, ttl_s, deadline)
         return int(result["token"])
 
     def compare_and_delete(self, key: Key, context: Context) -> Steps[None]:
         """Deletes the key if it still has the version of `context`. Raises as `compare_and_set` does."""
         deadline = self._cluster.deadline()
-        yield from self._require_consistent(key, deadline)
+        with needing_type("consistent=true"):
+            yield from self._require_consistent(key, deadline)
         yield from self.remove(key, context, deadline)
 
-    def get_many(self, keys: Iterable[Key]) -> Steps[list[Entry | None]]:
+    def get_many(self, keys: Iterable[Key]) -> Steps[list[Entry[V] | None]]:
         """Returns each key's entry or `None`, in order. If any fails, `BatchError` has all results."""
-        if isinstance(keys, str | bytes):
-            raise TypeError("get_many takes a list of keys, not one key")
-
         keys = list(keys)
         results: list[Any] = []
-        for key, outcome in zip(keys, (yield from self._in_batches(keys, self._batches.read)), strict=True):
+        for key, outcome in zip(keys, (yield from self._in_batches(keys, self.batches.read)), strict=True):
             try:
-                results.append(self._entry(key, unwrap(outcome)))
+                results.append(self.entry(key, unwrap(outcome)))
             except RondelError as error:
                 results.append(error)
 
@@ -170,7 +191,7 @@ class BucketOperations:
         return results
 
     def set_many(
-        self, values: Mapping[Any, Any], *, bulk: bool = False, **attributes: Unpack[Attributes]
+        self, values: Mapping[Any, V], *, bulk: bool = False, **attributes: Unpack[Attributes]
     ) -> Steps[None]:
         """Calls `set` for each key, in batches. It is not atomic: if any fails, `BatchError` tells which.
 
@@ -178,7 +199,11 @@ class BucketOperations:
         """
         ttl_s = ttl_seconds(attributes.get("ttl"))
         # An invalid key or value must be refused before the first batch is written.
-        items = [(to_bytes(key), encode(value, attributes)) for key, value in values.items()]
+        items = [
+            (to_bytes(key), encode(value, attributes, None, self.codec)) for key, value in values.items()
+        ]
+        if len(dict(items)) < len(items):
+            raise ValueError("set_many has the same key as str and as bytes")
 
         outcomes = yield from self._in_batches(
             items, lambda part, deadline: self._replace(part, ttl_s, deadline, bulk=bulk)
@@ -186,7 +211,29 @@ class BucketOperations:
         results = [outcome if isinstance(outcome, RondelError) else None for outcome in outcomes]
         _raise_if_any_failed(list(values), results)
 
-    def keys(self, prefix: Key = "", *, page_size: int = PAGE_SIZE) -> Pager[Key]:
+    def delete_many(self, keys: Iterable[Key]) -> Steps[None]:
+        """Calls `delete` for each key, in batches. It is not atomic: `BatchError` tells which have failed."""
+        keys = list(keys)
+        distinct = list(dict.fromkeys(map(to_bytes, keys)))
+
+        outcomes = yield from self._in_batches(distinct, self._delete_batch)
+        errors = {
+            key: error
+            for key, error in zip(distinct, outcomes, strict=True)
+            if isinstance(error, RondelError)
+        }
+        _raise_if_any_failed(keys, [errors.get(to_bytes(key)) for key in keys])
+
+    def touch(self, key: Key, ttl: float | timedelta) -> Steps[bool]:
+        """Lets the value expire `ttl` seconds from now. Returns false if the key has no value."""
+        ttl_s = ttl_seconds(ttl)
+        if ttl_s is None:
+            raise ValueError("touch needs a finite ttl: use update to remove an expiry")
+
+        [outcome] = yield from self.batches.touch(key, ttl_s, self._cluster.deadline())
+        return bool(unwrap(outcome)["status"] != 404)
+
+    def keys(self, prefix: Key = "", *, page_size: int = PAGE_SIZE) -> Pager[ReturnedKey]:
         """Iterates over the keys that begin with `prefix`, in order. Those that are not UTF-8 are bytes."""
         start = to_bytes(prefix)
         stem = start.rstrip(b"\xff")
@@ -196,18 +243,38 @@ class BucketOperations:
         def matches(page: Fields) -> list[Key]:
             return [key for key in map(unpack, page["keys"]) if to_bytes(key).startswith(start)]
 
-        return self._pager(query, {"max_results": page_size}, matches)
+        query_index = self._pager(query, {"max_results": page_size}, matches)
+        refusal: RondelError | None = None
+
+        def fetch_page(cursor: str | None) -> Steps[tuple[list[Key], str | None]]:
+            nonlocal refusal
+            if refusal is None:
+                try:
+                    return (yield from query_index(cursor))
+                except RondelError as error:
+                    if cursor or error.code != "permission_denied":
+                        raise
+                    refusal = error
+
+            # A range also accepts the permission `riak_kv.list_keys`, but older nodes have no ranges.
+            try:
+                page = yield from self.batches.read_range({"prefix": pack(start), "limit": page_size}, cursor)
+            except RondelError as error:
+                raise refusal if error.code == "unsupported" else error from None
+            return [unpack(result["key"]) for result in page["results"]], page.get("cursor")
+
+        return fetch_page
 
     def query(
-        self, index: str, term: Term, end: Term | None = None, *, page_size: int = PAGE_SIZE
-    ) -> Pager[Key]:
+        self, index: Key, term: Term, end: Term | None = None, *, page_size: int = PAGE_SIZE
+    ) -> Pager[ReturnedKey]:
         """Iterates over the keys that have a term, or with `end` a term in that inclusive range."""
         query = (index, term) if end is None else (index, term, end)
         return self._pager(query, {"max_results": page_size}, lambda page: list(map(unpack, page["keys"])))
 
     def query_terms(
-        self, index: str, start: Term, end: Term, *, matching: str = "", page_size: int = PAGE_SIZE
-    ) -> Pager[tuple[Term, Key]]:
+        self, index: Key, start: Term, end: Term, *, matching: str = "", page_size: int = PAGE_SIZE
+    ) -> Pager[tuple[Term, ReturnedKey]]:
         """Iterates over `(term, key)` in an inclusive range. `matching` is a regular expression for terms."""
 
         def match(result: Fields) -> tuple[Term, Key]:
@@ -235,22 +302,28 @@ class BucketOperations:
             Request("PUT", f"{self._path}/props", Effect.IDEMPOTENT_WRITE, body=body)
         )
 
+    def entry(self, key: Key, result: Fields) -> Entry[V] | None:
+        return resolve_entry(key, result, self._resolver, self.codec)
+
     def read(self, key: Key, deadline: Deadline, *, head: bool = False) -> Steps[Fields]:
-        [outcome] = yield from self._batches.read([key], deadline, head=head)
+        [outcome] = yield from self.batches.read([key], deadline, head=head)
         return unwrap(outcome)
 
     def write(
         self, key: Key, fields: Fields, context: Context | None, ttl_s: int | None, deadline: Deadline
     ) -> Steps[Fields]:
-        [outcome] = yield from self._batches.write([_item(key, fields, context)], ttl_s, deadline)
+        [outcome] = yield from self.batches.write([_item(key, fields, context)], ttl_s, deadline)
         return unwrap(outcome)
 
     def remove(self, key: Key, context: Context, deadline: Deadline) -> Steps[None]:
         path = f"{self._path}/keys/{segment(key)}"
+        if len(path) > PATH_BYTES_MAX:
+            [outcome] = yield from self.batches.delete([_item(key, {}, context)], deadline)
+            unwrap(outcome)
+            return
+
         headers = {"X-Riak-Vclock": context.vclock}
-        request = Request(
-            "DELETE", path, Effect.IDEMPOTENT_WRITE, self._batches.write_params, headers=headers
-        )
+        request = Request("DELETE", path, Effect.IDEMPOTENT_WRITE, self.batches.write_params, headers=headers)
         try:
             yield from self._cluster.call(request, deadline)
         except RondelError as error:
@@ -265,20 +338,47 @@ class BucketOperations:
         *,
         bulk: bool = False,
     ) -> Steps[list[Outcome]]:
+        return self._with_contexts(
+            items, deadline, lambda ready: self.batches.write(ready, ttl_s, deadline, bulk=bulk)
+        )
+
+    def _delete_batch(self, keys: Sequence[Key], deadline: Deadline) -> Steps[list[Outcome]]:
+        def delete(items: list[Fields]) -> Steps[list[Outcome]]:
+            outcomes = yield from self.batches.delete(items, deadline)
+            for index, (item, outcome) in enumerate(zip(items, outcomes, strict=True)):
+                # Older nodes delete one key at a time.
+                if isinstance(outcome, RondelError) and outcome.code == "unsupported":
+                    try:
+                        yield from self.remove(unpack(item["key"]), Context(item["vclock"]), deadline)
+                        outcomes[index] = {}
+                    except RondelError as error:
+                        outcomes[index] = error
+            return outcomes
+
+        return self._with_contexts([(key, {}) for key in keys], deadline, delete, skip_absent=True)
+
+    def _with_contexts(
+        self,
+        items: Sequence[tuple[Key, Fields]],
+        deadline: Deadline,
+        write: Callable[[list[Fields]], Steps[list[Outcome]]],
+        *,
+        skip_absent: bool = False,
+    ) -> Steps[list[Outcome]]:
         """Reads each key's context and writes with it. Starts again for keys that had a conflict."""
         outcomes: dict[int, Outcome] = {}
         pending = list(range(len(items)))
 
         for conflicts in itertools.count():
-            heads = yield from self._batches.read([items[index][0] for index in pending], deadline, head=True)
+            heads = yield from self.batches.read([items[index][0] for index in pending], deadline, head=True)
             outcomes.update(zip(pending, heads, strict=True))
 
             writes = {
                 index: _item(*items[index], context_of(head))
                 for index, head in zip(pending, heads, strict=True)
-                if not isinstance(head, RondelError)
+                if not isinstance(head, RondelError) and not (skip_absent and head["status"] == 404)
             }
-            written = yield from self._batches.write(list(writes.values()), ttl_s, deadline, bulk=bulk)
+            written = yield from write(list(writes.values()))
             outcomes.update(zip(writes, written, strict=True))
 
             pending = [index for index in writes if isinstance(outcomes[index], ConflictError)]
@@ -300,9 +400,6 @@ class BucketOperations:
         unsent = range(len(items) - len(outcomes))
         return outcomes + [UnavailableError("not sent, because an earlier batch failed") for _ in unsent]
 
-    def _entry(self, key: Key, result: Fields) -> Entry | None:
-        return resolve_entry(key, result, self._resolver)
-
     def _require_consistent(self, key: Key, deadline: Deadline) -> Steps[None]:
         known = self._cluster.consistent_types
         if self.type not in known and self.type != b"default":
@@ -323,6 +420,7 @@ class BucketOperations:
     def _pager(
         self, query: Sequence[Term], params: Mapping[str, Any], matches: Callable[[Fields], list[T]]
     ) -> Pager[T]:
+        require_positive("page_size", params["max_results"])
         path = f"{self._path}/index/" + "/".join(segment(encode_term(part)) for part in query)
 
         def fetch_page(continuation: str | None) -> Steps[tuple[list[T], str | None]]:
@@ -333,34 +431,6 @@ class BucketOperations:
         return fetch_page
 
 
-def resolve_entry(key: Key, result: Fields, resolver: Resolver | None) -> Entry | None:
-    """Returns the entry of a read, with its siblings merged."""
-    if result["status"] == 404:
-        return None
-
-    context = Context(result["vclock"], result.get("token"))
-    values = result["values"]
-    # Identical siblings hold nothing to merge.
-    if all(fields == values[0] for fields in values[1:]):
-        return Entry(key, values[0], context)
-
-    siblings = [Entry(key, fields, context) for fields in values]
-    if resolver is None:
-        error = SiblingsError(f"{key!r} has {len(siblings)} siblings: pass a resolver to bucket() or read()")
-        error.siblings = siblings
-        error.context = context
-        raise error
-
-    merged = resolver([sibling.value for sibling in siblings])
-    if merged is None:
-        if not any(sibling.deleted for sibling in siblings):
-            raise TypeError("the resolver returned None, but no sibling is deleted: it must return a value")
-        return None
-
-    previous = merge_attributes([sibling for sibling in siblings if not sibling.deleted])
-    return Entry(key, encode(merged, {}, previous), context)
-
-
 def context_of(result: Fields) -> Context | None:
     """Returns the context of a read. A deleted key may have one, which covers its tombstone."""
     return Context(result["vclock"], result.get("token")) if "vclock" in result else None
@@ -368,6 +438,11 @@ def context_of(result: Fields) -> Context | None:
 
 def _item(key: Key, fields: Fields, context: Context | None) -> Fields:
     return fields | {"key": pack(key)} | ({"vclock": context.vclock} if context else {})
+
+
+def _admit(deadline: Deadline) -> Admit:
+    # A write that starts at the last moment would only end with an unknown outcome.
+    return Admit(deadline.remaining_s() - deadline.attempt_s / 4)
 
 
 def _pause_after_conflict(conflicts: int, deadline: Deadline) -> Steps[bool]:

@@ -9,10 +9,12 @@ import time
 from collections.abc import Iterable
 from typing import Any, Unpack
 
+from ._arguments import checked
 from ._batches import Fields
 from ._cluster import Cluster, Deadline
+from ._codecs import Codec
 from ._errors import ConflictError
-from ._objects import resolve_entry
+from ._siblings import resolve_entry
 from ._steps import Sleep, Steps
 from ._transactions import (
     AnyBucket,
@@ -56,9 +58,9 @@ class TransactionOperations:
     def get_many(self, keys: Iterable[tuple[AnyBucket, Key]]) -> Steps[list[Entry | None]]:
         """As `get` for each `(bucket, key)`, in one request."""
         self._require_running()
-        named = [(key, locate(bucket, key)) for bucket, key in keys]
+        named = [(key, locate(bucket, key), bucket) for bucket, key in keys]
 
-        missing = [at for _, at in named if at not in self._cache and at not in self.writes]
+        missing = [at for _, at, _ in named if at not in self._cache and at not in self.writes]
         if missing:
             snapshot = yield from read_snapshot(self._cluster, missing)
             # If another task has read a key meanwhile, its version stays.
@@ -66,7 +68,7 @@ class TransactionOperations:
                 self._cache.setdefault(location, result)
             self.requests += 1
 
-        return [self._entry(key, location) for key, location in named]
+        return [self._entry(key, at, bucket._operations.codec) for key, at, bucket in named]
 
     def write(self, bucket: AnyBucket, key: Key, fields: Fields | None) -> None:
         self._require_running()
@@ -79,13 +81,13 @@ class TransactionOperations:
             items.append(item("put", location, seen) | fields if fields else item("delete", location, seen))
         return items
 
-    def _entry(self, key: Key, location: Location) -> Entry | None:
+    def _entry(self, key: Key, location: Location, codec: Codec[Any] | None) -> Entry | None:
         if location in self.writes:
             fields = self.writes[location]
-            return Entry(key, fields, Context("")) if fields else None
+            return Entry(key, fields, Context(""), codec) if fields else None
 
         self.reads[location] = _version(self._cache[location])
-        return resolve_entry(key, self._cache[location], None)
+        return resolve_entry(key, self._cache[location], None, codec)
 
     def _require_running(self) -> None:
         if self.has_ended:
@@ -97,10 +99,12 @@ class BufferedWrites:
 
     _operations: TransactionOperations
 
+    @checked
     def put(self, bucket: AnyBucket, key: Key, value: Any, **attributes: Unpack[Attributes]) -> None:
         """Replaces the key's value and all its attributes when the transaction commits."""
-        self._operations.write(bucket, key, put_fields(value, attributes))
+        self._operations.write(bucket, key, put_fields(bucket, value, attributes))
 
+    @checked
     def delete(self, bucket: AnyBucket, key: Key) -> None:
         """Deletes the key's value, if any, when the transaction commits."""
         self._operations.write(bucket, key, None)
@@ -109,6 +113,7 @@ class BufferedWrites:
 class Runs:
     """The runs of one function, until one of them has had no conflict."""
 
+    @checked
     def __init__(self, cluster: Cluster, retry_for: float) -> None:
         if not retry_for >= 0:
             raise ValueError("retry_for must be a number of seconds, at least 0")

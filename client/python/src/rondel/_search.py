@@ -168,9 +168,6 @@ def _names(names: str | Iterable[str]) -> list[str]:
 
 
 def _params(query: str, options: QueryOptions) -> dict[str, Any]:
-    for name in options.keys() - QueryOptions.__optional_keys__:
-        raise TypeError(f"unexpected keyword argument {name!r}")
-
     return {
         "q": query,
         "fq": _names(options.get("filters", ())),

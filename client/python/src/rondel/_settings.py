@@ -1,25 +1,31 @@
-"""Finds the nodes and credentials, from the arguments of `connect` or else from the environment."""
+"""Finds the nodes and credentials, from the arguments of `connect`, the environment or a profile."""
 
-import base64
 import ipaddress
 import json
 import math
 import os
+import re
 import ssl
+import urllib.parse
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeAlias, TypedDict
-
-import httpx
+from typing import Any, TypeAlias, TypedDict
 
 from ._errors import ConfigurationError
+from ._http import basic_login
+from ._profiles import read_profile
 
 FilePath: TypeAlias = str | os.PathLike[str]
 
 DEV_CLUSTER_FILE = Path("rondel-dev/cluster.json")
 DEFAULT_ADDRESS = "127.0.0.1:8098"
 DEFAULT_TIMEOUT_S = 30.0
+DEFAULT_MAX_CONNECTIONS = 32
+#: Sockets refuse much longer timeouts.
+TIMEOUT_MAX_S = 1e6
+
+_SECRETS = ("password", "password_file", "certificate")
 
 
 class ConnectOptions(TypedDict, total=False):
@@ -30,6 +36,14 @@ class ConnectOptions(TypedDict, total=False):
     ca: FilePath | None
     certificate: FilePath | None
     timeout: float
+    #: A profile of `rondel profile set`, in place of `urls`.
+    profile: str | None
+    #: Whether to use the cluster's other members too. Default: true, but never with a proxy or a URL path.
+    discover: bool
+    #: The most connections to each node, apart from those of feed readers and locks.
+    max_connections: int
+    #: An HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. Proxy variables are ignored.
+    proxy: str | None
 
 
 @dataclass(frozen=True)
@@ -42,30 +56,46 @@ class Settings:
     tls: ssl.SSLContext
     #: Headers of every request. They may hold the password.
     headers: dict[str, str] = field(repr=False)
+    has_login: bool
+    discover: bool
+    max_connections: int
+    proxy: str | None = field(repr=False)
 
 
 def resolve(urls: str | Sequence[str] | None, options: ConnectOptions) -> Settings:
-    for name in options.keys() - ConnectOptions.__optional_keys__:
-        raise TypeError(f"unexpected keyword argument {name!r}")
-
     timeout_s = options.get("timeout", DEFAULT_TIMEOUT_S)
     if not 0 < timeout_s < math.inf:
         raise ConfigurationError("timeout must be a positive number of seconds")
 
-    user = options.get("user") or os.environ.get("RONDEL_USER")
-    password = options.get("password") or _password_from_environment()
-    ca = options.get("ca") or os.environ.get("RONDEL_CA")
-    certificate = options.get("certificate") or os.environ.get("RONDEL_CERTIFICATE")
+    max_connections = options.get("max_connections", DEFAULT_MAX_CONNECTIONS)
+    if max_connections < 1:
+        raise ConfigurationError("max_connections must be at least 1")
+
+    proxy = options.get("proxy") or None
+    if proxy and not (proxy.startswith("http://") and _is_url(proxy)):
+        raise ConfigurationError("proxy must be a URL like http://HOST:3128")
+
+    profile = _select_profile(urls, options.get("profile"))
+    login = _login(options, profile)
+    user = login.get("user")
+    password = login.get("password") or _read_password(login.get("password_file"))
+    ca = login.get("ca")
+    certificate = login.get("certificate")
     if password and not user:
         raise ConfigurationError("a password needs a user: pass `user`, or set RONDEL_USER")
     if user and ":" in user:
         raise ConfigurationError("HTTP authentication can't carry a user name with a colon")
 
-    if urls is None:
-        urls = os.environ.get("RONDEL_URL") or _local_urls("https" if user or ca or certificate else "http")
+    scheme = "https" if user or ca or certificate else "http"
+    if profile:
+        # As for the `rondel` command, the scheme is optional and never turns TLS off.
+        addresses = [url.removeprefix("http://") for url in profile["url"]]
+        urls = [address if "://" in address else f"{scheme}://{address}" for address in addresses]
+    elif urls is None:
+        urls = os.environ.get("RONDEL_URL") or _local_urls(scheme)
     if isinstance(urls, str):
         urls = urls.split(",")
-    base_urls = [_base_url(url.strip()) for url in urls if url.strip()]
+    base_urls = [base_url(url.strip()) for url in urls if url.strip()]
     if not base_urls:
         raise ConfigurationError("the list of URLs is empty")
 
@@ -75,27 +105,80 @@ def resolve(urls: str | Sequence[str] | None, options: ConnectOptions) -> Settin
 
     headers = {}
     if user and (password or not certificate):
-        headers["Authorization"] = "Basic " + base64.b64encode(f"{user}:{password or ''}".encode()).decode()
+        headers["Authorization"] = basic_login(f"{user}:{password or ''}")
 
     # Loading the system's CA certificates is slow, and plain HTTP needs none.
     is_plain = plain_urls == base_urls
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if is_plain else _tls_context(ca, certificate)
-    return Settings(base_urls, timeout_s, tls, headers)
+
+    is_direct = not proxy and not any(urllib.parse.urlsplit(url).path for url in base_urls)
+    return Settings(
+        urls=base_urls,
+        timeout_s=min(float(timeout_s), TIMEOUT_MAX_S),
+        tls=tls,
+        headers=headers,
+        has_login=bool(user or certificate),
+        discover=is_direct and options.get("discover") in (None, True),
+        max_connections=max_connections,
+        proxy=proxy,
+    )
+
+
+def base_url(text: str) -> str:
+    # Checked first, because the other message quotes the URL.
+    if "@" in text:
+        raise ConfigurationError("a URL can't hold credentials: pass `user` and `password`")
+    if not _is_url(text):
+        raise ConfigurationError(f"{text!r} is not a URL like http://HOST:8098")
+
+    url = urllib.parse.urlsplit(text)
+    host, colon, rest = url.netloc.lower().partition(":")
+    path = urllib.parse.quote(url.path.rstrip("/"), safe="/%:+,;=")
+    return f"{url.scheme}://{host.encode('idna').decode()}{colon}{rest}{path}"
 
 
 def is_loopback(url: str) -> bool:
-    host = httpx.URL(url).host
+    host = urllib.parse.urlsplit(url).hostname or ""
     try:
-        return ipaddress.ip_address(host).is_loopback
+        address = ipaddress.ip_address(host)
     except ValueError:
         return host == "localhost"
+    return address.is_loopback or address.is_unspecified
 
 
-def _password_from_environment() -> str | None:
-    password = os.environ.get("RONDEL_PASSWORD")
-    path = os.environ.get("RONDEL_PASSWORD_FILE")
-    if password or not path:
-        return password
+def _select_profile(urls: object, name: str | None) -> dict[str, Any]:
+    """Follows cli/src/targets/source.rs, except that a local cluster beats the default profile."""
+    if name is not None:
+        if urls is not None:
+            raise ConfigurationError("pass either URLs or a profile")
+        return read_profile(name)
+
+    if urls is not None or any(map(os.environ.get, ("RONDEL_URL", "RONDEL_HOSTS", "RONDEL_ADMIN"))):
+        return {}
+    if name := os.environ.get("RONDEL_PROFILE"):
+        return read_profile(name)
+    return {} if os.access(DEV_CLUSTER_FILE, os.F_OK) else read_profile(None)
+
+
+def _login(options: ConnectOptions, profile: dict[str, Any]) -> dict[str, Any]:
+    names = ("user", "ca", *_SECRETS)
+    given = {name: value for name in names if (value := options.get(name))}
+    variables = {name: value for name in names if (value := os.environ.get(f"RONDEL_{name.upper()}"))}
+    if options.get("profile"):
+        return _fill(_fill(given, profile), variables)
+    return _fill(variables | given, profile)
+
+
+def _fill(login: dict[str, Any], fallback: dict[str, Any]) -> dict[str, Any]:
+    """Fills the gaps of a login. A password or certificate never passes from one user to another."""
+    is_other_user = "user" in login and fallback.get("user", login["user"]) != login["user"]
+    withheld = _SECRETS if is_other_user or login.keys() & _SECRETS else ()
+    return {name: value for name, value in fallback.items() if name not in withheld} | login
+
+
+def _read_password(path: str | None) -> str | None:
+    if not path:
+        return None
 
     try:
         raw = Path(path).read_bytes()
@@ -123,24 +206,22 @@ def _local_urls(scheme: str) -> list[str]:
         raise ConfigurationError(f"cannot read the nodes from {DEV_CLUSTER_FILE}: {error!r}") from error
 
 
-def _base_url(text: str) -> str:
-    # Checked first, because the other message quotes the URL.
-    if "@" in text:
-        raise ConfigurationError("a URL can't hold credentials: pass `user` and `password`")
-
-    invalid = ConfigurationError(f"{text!r} is not a URL like http://HOST:8098")
+def _is_url(text: str) -> bool:
     try:
-        url = httpx.URL(text)
-    except httpx.InvalidURL:
-        raise invalid from None
+        url = urllib.parse.urlsplit(text)
+        has_address = bool((url.hostname or "").encode("idna")) and url.port != 0
+    except ValueError:
+        return False
 
-    has_valid_port = url.port is None or 0 < url.port < 2**16
-    if url.scheme not in ("http", "https") or not url.host or not has_valid_port or url.query or url.fragment:
-        raise invalid
-    return str(url).rstrip("/")
+    is_clean = not (url.query or url.fragment or re.search(r"[\x00-\x20]", url.netloc))
+    return url.scheme in ("http", "https") and has_address and is_clean
 
 
 def _tls_context(ca: FilePath | None, certificate: FilePath | None) -> ssl.SSLContext:
+    # Checked first, because the other messages would quote a private key.
+    if re.search(r"-----BEGIN|\n", f"{ca}{certificate}"):
+        raise ConfigurationError("`ca` and `certificate` take the path of a PEM file, not its text")
+
     # `create_default_context` verifies differently from Python 3.13 on. This one checks chain and host name.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:

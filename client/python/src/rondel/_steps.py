@@ -4,35 +4,58 @@ Every operation is a generator that yields requests and pauses. The drivers in `
 blocking or with asyncio, so both clients share all logic.
 """
 
+import time
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
-import httpx
+from ._http import Node, TransportError
 
 T = TypeVar("T")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Send:
-    """An HTTP request. The driver resumes with a `Reply`, or throws an `httpx.RequestError`."""
+    """An attempt at a request. The driver resumes with a `Reply`, or throws a `TransportError`."""
 
-    node: str
+    node: Node
     method: str
     #: Path and query, percent-encoded.
     target: str
     headers: dict[str, Any]
     body: bytes
-    timeout_s: float
+    #: The longest wait for a slot of the pool. Connecting may take half as long.
+    attempt_s: float
+    #: The longest wait for the response.
+    response_s: float
+    #: The call's deadline, which ends every wait.
+    ends_at: float
+    may_merge: bool
+    written_key: bytes | None
+
+    def wait_s(self) -> float:
+        return max(0, min(self.attempt_s, self.ends_at - time.monotonic()))
+
+    def connects_by(self) -> float:
+        return min(time.monotonic() + self.attempt_s / 2, self.ends_at)
+
+    def start(self) -> tuple[bytes, float]:
+        """Returns the bytes to send now, and when to stop waiting for the response."""
+        now = time.monotonic()
+        timeout_s = min(self.response_s, self.ends_at - now)
+        if timeout_s <= 0:
+            raise TransportError("waiting", "the deadline has passed", may_have_arrived=False)
+
+        # The node gives up first, so that its reason arrives in time.
+        target = f"{self.target}&timeout={int(timeout_s * 900) or 1}"
+        return self.node.encode(self.method, target, self.headers, self.body), now + timeout_s
 
 
 @dataclass(slots=True)
-class Reply:
-    """A complete HTTP response."""
+class Admit:
+    """Begins a read-modify-write, of which an event loop runs only so many. It may wait for `seconds`."""
 
-    status: int
-    headers: httpx.Headers
-    body: bytes
+    seconds: float
 
 
 @dataclass(slots=True)
@@ -43,7 +66,7 @@ class Sleep:
 
 
 #: An operation with the result `T`.
-Steps: TypeAlias = Generator[Send | Sleep, Any, T]
+Steps: TypeAlias = Generator[Send | Sleep | Admit, Any, T]
 
 #: Fetches the page after a continuation, or the first for `None`. Returns items and a continuation.
 Pager: TypeAlias = Callable[[str | None], Steps[tuple[list[T], str | None]]]

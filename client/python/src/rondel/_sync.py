@@ -1,5 +1,6 @@
 """The blocking client. Its methods are the operations of the other modules, run by a `Driver`."""
 
+import builtins
 import contextlib
 import inspect
 import threading
@@ -7,8 +8,10 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import Self, TypeVar, Unpack
 
-from ._client import ClientOperations
+from ._arguments import checked
+from ._client import ClientOperations, warn_about_set
 from ._cluster import Cluster
+from ._codecs import Codec, V, choose_codec
 from ._crdts import (
     CounterOperations,
     GrowOnlySetOperations,
@@ -19,24 +22,29 @@ from ._crdts import (
 from ._drivers import Driver, Handle, StoppedError, blocking, iterating
 from ._feeds import Change, FeedOperations, Page, ReaderOperations, ReadOptions
 from ._lease import Lease, LockOptions, LockState
-from ._objects import BucketOperations, Quorums, Resolver
+from ._objects import BucketOperations, Quorums
 from ._optimistic import RETRY_FOR_S, BufferedWrites, Runs, TransactionOperations
+from ._ranges import RangeOperations, RangeOptions
 from ._search import SearchOperations
 from ._settings import ConnectOptions, resolve
+from ._siblings import Resolver
 from ._wire import Key
 
 T = TypeVar("T")
 
 
+@checked
 def connect(urls: str | Sequence[str] | None = None, **options: Unpack[ConnectOptions]) -> "Client":
     """Returns a client for the HTTP listeners at `urls`. It connects on first use.
 
-    Without `urls` it uses `RONDEL_URL`, else the cluster in `./rondel-dev`, else `127.0.0.1:8098`.
+    Without `urls` or `profile` it uses the first of `RONDEL_URL`, `RONDEL_PROFILE`, the cluster in
+    `./rondel-dev`, the default profile and `127.0.0.1:8098`.
+
     `user`, `password`, `ca` and `certificate` default to the variables of the `rondel` command. `timeout`
     is the deadline of each call in seconds, including retries.
     """
-    settings = resolve(urls, options)
-    return Client(Driver(settings), ClientOperations(Cluster(settings)))
+    cluster = Cluster(resolve(urls, options))
+    return Client(Driver(cluster.nodes), ClientOperations(cluster))
 
 
 class Client(Handle[ClientOperations]):
@@ -68,45 +76,66 @@ class Client(Handle[ClientOperations]):
                 if self._driver.run(runs.finish(has_raised=False)):
                     return result
 
+    @checked
     def bucket(
         self,
         name: Key,
         *,
         type: Key = "default",
         resolver: Resolver | None = None,
+        model: builtins.type[V] | None = None,
+        codec: Codec[V] | None = None,
         **quorums: Unpack[Quorums],
-    ) -> "Bucket":
-        """Returns a bucket. `resolver` merges the values of siblings; a concurrent delete is `None`."""
-        return Bucket(self._driver, BucketOperations(self._operations.cluster, type, name, resolver, quorums))
+    ) -> "Bucket[V]":
+        """Returns a bucket. `resolver` merges the values of siblings; a concurrent delete is `None`.
 
+        Its values are instances of `model`, such as a dataclass or a pydantic model, or those of `codec`.
+        """
+        codec = choose_codec(model, codec)
+        operations = BucketOperations(self._operations.cluster, type, name, resolver, quorums, codec)
+        return Bucket(self._driver, operations)
+
+    @checked
     def counter(self, bucket: Key, key: Key, *, type: Key = "counters") -> "Counter":
         """Returns a counter in a bucket type with `datatype=counter`."""
         return Counter(self._driver, CounterOperations(self._operations.cluster, type, bucket, key))
 
-    def set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "Set":
+    @checked
+    def crdt_set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "Set":
         """Returns a set in a bucket type with `datatype=set`."""
         return Set(self._driver, SetOperations(self._operations.cluster, type, bucket, key))
 
+    def set(self, bucket: Key, key: Key, *, type: Key = "sets") -> "Set":
+        """The deprecated name of `crdt_set`. It stores nothing."""
+        warn_about_set()
+        return self.crdt_set(bucket, key, type=type)
+
+    @checked
     def gset(self, bucket: Key, key: Key, *, type: Key = "gsets") -> "GrowOnlySet":
         """Returns a grow-only set in a bucket type with `datatype=gset`."""
         return GrowOnlySet(self._driver, GrowOnlySetOperations(self._operations.cluster, type, bucket, key))
 
+    @checked
     def hll(self, bucket: Key, key: Key, *, type: Key = "hlls") -> "HyperLogLog":
         """Returns a HyperLogLog in a bucket type with `datatype=hll`."""
         return HyperLogLog(self._driver, HyperLogLogOperations(self._operations.cluster, type, bucket, key))
 
+    @checked
     def map(self, bucket: Key, key: Key, *, type: Key = "maps") -> "Map":
         """Returns a map in a bucket type with `datatype=map`."""
         return Map(self._driver, MapOperations(self._operations.cluster, type, bucket, key))
 
+    @checked
     def search_index(self, name: str) -> "SearchIndex":
         """Returns a full-text index, which need not exist yet."""
         return SearchIndex(self._driver, SearchOperations(self._operations.cluster, name))
 
+    @checked
     def feed(self, name: str) -> "Feed":
         """Returns a change feed, which need not exist yet."""
         return Feed(self._driver, FeedOperations(self._operations.cluster, name))
 
+    @checked
     def lock(self, name: Key, **options: Unpack[LockOptions]) -> "Lock":
         """Returns a cluster-wide lock, not yet acquired. It is the same lock as that of `rondel lock`."""
         return Lock(self._driver, Lease(self._operations.cluster, name, options))
@@ -122,7 +151,7 @@ class Client(Handle[ClientOperations]):
         self.close()
 
 
-class Bucket(Handle[BucketOperations]):
+class Bucket(Handle[BucketOperations[V]]):
     """A namespace of keys and their values."""
 
     get = blocking(BucketOperations.get)
@@ -133,11 +162,27 @@ class Bucket(Handle[BucketOperations]):
     compare_and_delete = blocking(BucketOperations.compare_and_delete)
     get_many = blocking(BucketOperations.get_many)
     set_many = blocking(BucketOperations.set_many)
+    delete_many = blocking(BucketOperations.delete_many)
+    touch = blocking(BucketOperations.touch)
     keys = iterating(BucketOperations.keys)
     query = iterating(BucketOperations.query)
     query_terms = iterating(BucketOperations.query_terms)
     properties = blocking(BucketOperations.properties)
     set_properties = blocking(BucketOperations.set_properties)
+
+    @checked
+    def range(self, **options: Unpack[RangeOptions]) -> "Range[V]":
+        """Returns a range of keys, or of an index's terms. It reads nothing until it is used."""
+        return Range(self._driver, RangeOperations(self._operations, options))
+
+
+class Range(Handle[RangeOperations[V]]):
+    """The objects of a bucket within bounds, in order. A loop over it gets all entries."""
+
+    keys = blocking(RangeOperations.keys)
+    entries = blocking(RangeOperations.entries)
+    count = blocking(RangeOperations.count)
+    __iter__ = iterating(RangeOperations.all_entries)
 
 
 class Transaction(Handle[TransactionOperations], BufferedWrites):
@@ -211,6 +256,7 @@ class Feed(Handle[FeedOperations]):
     skip = blocking(FeedOperations.skip)
     retry = blocking(FeedOperations.retry)
 
+    @checked
     def read(self, **options: Unpack[ReadOptions]) -> "FeedReader":
         """Returns a reader of the unacknowledged changes, for use in `with`."""
         return FeedReader(self._driver, ReaderOperations(self._operations, options))
@@ -230,6 +276,7 @@ class FeedReader(Handle[ReaderOperations]):
         """Iterates over pages, and acknowledges each as a whole when the loop asks for the next."""
         return self._pages(self._operations.page_size)
 
+    @checked
     def defer(
         self,
         change: Change,
@@ -244,6 +291,7 @@ class FeedReader(Handle[ReaderOperations]):
         """
         self._operations.defer(change, seconds, error)
 
+    @checked
     def reject(self, change: Change, error: BaseException | str | None = None) -> None:
         """Moves `change` to the feed's dead letters. It is queued, and raises, like `defer`.
 
@@ -259,7 +307,8 @@ class FeedReader(Handle[ReaderOperations]):
         self._driver.run(self._operations.close(is_unwinding=error_type is not None))
 
     def _pages(self, size: int) -> Iterator[Page]:
-        while page := self._driver.run(self._operations.take(size)):
+        # Long polls take no slot of the pool, since idle readers would starve the other calls.
+        while page := self._driver.run(self._operations.take(size), queued=False):
             yield page
             self._operations.acknowledge(page.changes)
 
@@ -282,7 +331,7 @@ class Lock(LockState):
             raise RuntimeError("this Lock is in use: call lock() for each contender")
 
         try:
-            self._driver.run(self._lease.acquire())
+            self._driver.run(self._lease.acquire(), queued=False)
         except BaseException:
             self._give_up()
             raise
@@ -318,13 +367,13 @@ class Lock(LockState):
 
     def _give_up(self) -> None:
         try:
-            self._driver.run(self._lease.release())
+            self._driver.run(self._lease.release(), queued=False)
         finally:
             self._in_use.release()
 
     def _renew(self) -> None:
         with contextlib.suppress(StoppedError):
-            loss = self._driver.run(self._lease.keep(), self._stop)
+            loss = self._driver.run(self._lease.keep(), self._stop, queued=False)
             self.lost.set()
             if self._lease.on_lost:
                 self._lease.on_lost(loss)

@@ -10,12 +10,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple, TypeAlias, Unpack
 
+from ._arguments import checked
 from ._batches import Fields
 from ._cluster import Attempts, Cluster, Deadline, Effect, Request, invalid_response, parse_json
 from ._drivers import AsyncHandle, Handle
-from ._errors import RondelError, TransactionCancelledError, final_error, request_error
+from ._errors import RondelError, TransactionCancelledError, final_error, needing_type, request_error
+from ._http import JSON_HEADERS, Reply
 from ._objects import BucketOperations, context_of
-from ._steps import Reply, Steps
+from ._steps import Steps
 from ._values import Attributes, Context, encode, ttl_seconds
 from ._wire import Key, dump_json, pack, to_bytes
 
@@ -41,6 +43,7 @@ class Location(NamedTuple):
 class Put:
     """An item that stores a value. By default the key must have none."""
 
+    @checked
     def __init__(
         self,
         bucket: AnyBucket,
@@ -50,12 +53,13 @@ class Put:
         expect: Condition = "absent",
         **attributes: Unpack[Attributes],
     ) -> None:
-        self._fields = item("put", locate(bucket, key), expect) | put_fields(value, attributes)
+        self._fields = item("put", locate(bucket, key), expect) | put_fields(bucket, value, attributes)
 
 
 class Delete:
     """An item that deletes a key's value, if it has one."""
 
+    @checked
     def __init__(self, bucket: AnyBucket, key: Key, *, expect: Condition = "any") -> None:
         self._fields = item("delete", locate(bucket, key), expect)
 
@@ -63,6 +67,7 @@ class Delete:
 class Check:
     """An item that has a condition, and changes nothing."""
 
+    @checked
     def __init__(self, bucket: AnyBucket, key: Key, *, expect: Condition) -> None:
         self._fields = item("check", locate(bucket, key), expect)
 
@@ -88,14 +93,12 @@ def item(operation: str, location: Location, expect: Condition) -> Fields:
     fields = {"op": operation} | location.fields()
     if isinstance(expect, Context):
         return fields | {"vclock": expect.vclock}
-    if expect in ("absent", "present", "any"):
-        return fields | {"if": expect}
-    raise TypeError(f"expect must be an entry's context, 'absent', 'present' or 'any', not {expect!r}")
+    return fields | {"if": expect}
 
 
-def put_fields(value: Any, attributes: Attributes) -> Fields:
+def put_fields(bucket: AnyBucket, value: Any, attributes: Attributes) -> Fields:
     ttl_s = ttl_seconds(attributes.get("ttl"))
-    return encode(value, attributes) | ({"ttl": ttl_s} if ttl_s else {})
+    return encode(value, attributes, None, bucket._operations.codec) | ({"ttl": ttl_s} if ttl_s else {})
 
 
 def read_snapshot(cluster: Cluster, locations: Sequence[Location]) -> Steps[dict[Location, Fields]]:
@@ -106,7 +109,8 @@ def read_snapshot(cluster: Cluster, locations: Sequence[Location]) -> Steps[dict
 
     body = dump_json({"items": [{"op": "get"} | location.fields() for location in distinct]})
     try:
-        reply = yield from cluster.call(Request("POST", "/transaction", Effect.READ, body=body))
+        with needing_type("consistent=true"):
+            reply = yield from cluster.call(Request("POST", "/transaction", Effect.READ, body=body))
     except RondelError as error:
         raise _explain_missing_route(error) from error.__cause__
     return dict(zip(distinct, _parse(reply, Effect.READ, len(distinct))["results"], strict=True))
@@ -122,13 +126,14 @@ def commit_items(
         raise ValueError("idempotency_key must have 1 to 255 visible ASCII characters, without spaces")
 
     request = Request("POST", "/transaction", Effect.IDEMPOTENT_WRITE, body=dump_json({"items": items}))
-    request.headers["Idempotency-Key"] = idempotency_key
+    request.headers = JSON_HEADERS | {"Idempotency-Key": idempotency_key}
     attempts = Attempts(cluster, Deadline(min(cluster.timeout_s, RESEND_MAX_S)))
 
     may_have_committed = False
     while True:
         try:
-            body = _parse((yield from attempts.send(request)), request.effect, len(items))
+            with needing_type("consistent=true"):
+                body = _parse((yield from attempts.send(request)), request.effect, len(items))
             contexts = [context_of(result) for result in body["results"]]
             return Committed(body["repeated"], contexts or [None] * len(items))
         except TransactionCancelledError as error:

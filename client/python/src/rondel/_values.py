@@ -1,20 +1,22 @@
 """Converts between Python values and stored bytes, by content type and charset."""
 
-import functools
 import json
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeAlias, TypedDict
+from typing import Any, Generic, TypeAlias, TypedDict
 
+from ._codecs import Codec, V
 from ._errors import DecodeError
-from ._wire import Key, dump_json, pack, unpack, unpack_bytes
+from ._wire import Key, ReturnedKey, dump_json, load_json, pack, unpack, unpack_bytes
 
 Term: TypeAlias = str | bytes | int
 
 _CHARSET = re.compile(r';\s*charset\s*=\s*"?([^";\s]+)"?', re.IGNORECASE)
+#: The fields that an update copies. A read has others, which a put refuses.
+_KEPT = ("content_type", "charset", "content_encoding", "metadata", "indexes", "links", "expires_at_ms")
 _LATEST_DATE = datetime.max.replace(tzinfo=UTC)
 
 
@@ -23,11 +25,11 @@ class Attributes(TypedDict, total=False):
 
     #: By default `application/json`, or `application/octet-stream` for bytes. It may have a charset.
     content_type: str
-    metadata: Mapping[str, Key]
+    metadata: Mapping[Any, Key]
     #: One or several terms for each secondary index, whose name ends in `_bin` or `_int`.
-    indexes: Mapping[str, Term | Iterable[Term]]
-    #: Seconds until the value expires, rounded up. With `math.inf`, only the bucket's TTL applies.
-    ttl: float | timedelta
+    indexes: Mapping[Any, Term | Iterable[Term]]
+    #: Seconds until the value expires, rounded up. With `math.inf` or `None`, only the bucket's TTL applies.
+    ttl: float | timedelta | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,13 +42,21 @@ class Context:
     token: int | None = None
 
 
-class Entry:
+class Entry(Generic[V]):
     """A value that was read, with its attributes."""
 
-    def __init__(self, key: Key, fields: dict[str, Any], context: Context) -> None:
-        self.key = key
+    #: The term that matched, in a range over a secondary index.
+    term: Term | None = None
+
+    def __init__(
+        self, key: Key, fields: dict[str, Any], context: Context, codec: Codec[V] | None = None
+    ) -> None:
+        self.key: ReturnedKey = key
         self.context = context
         self._fields = fields
+        self._codec = codec
+        # `cached_property` would take a lock that all entries share, and that a fork can strand.
+        self._decoded: tuple[V] | None = None
 
     def __repr__(self) -> str:
         try:
@@ -54,12 +64,36 @@ class Entry:
         except DecodeError:
             return f"Entry(key={self.key!r}, raw={self.raw!r})"
 
-    @functools.cached_property
-    def value(self) -> Any:
-        """Parsed JSON, text or bytes, by the content type. `None` for a deleted sibling.
+    @property
+    def value(self) -> V:
+        """The bucket's model, or else JSON, text or bytes by the content type. `None` for a deleted sibling.
 
-        Raises `DecodeError` if the bytes are not what the content type says.
+        Raises `DecodeError` if the bytes are not what the content type or the model says.
         """
+        if self._decoded is None:
+            value = self._parse()
+            if self._codec is not None and not self.deleted:
+                try:
+                    value = self._codec.decode(value)
+                except Exception as error:
+                    raise DecodeError(f"cannot decode the value of {self.key!r}: {error}") from error
+            self._decoded = (value,)
+        return self._decoded[0]
+
+    @value.setter
+    def value(self, value: V) -> None:
+        self._decoded = (value,)
+
+    def _parse(self) -> Any:
+        fields = self._fields
+        is_plain = "charset" not in fields and "content_encoding" not in fields
+        if is_plain and fields.get("content_type") == "application/json" and type(fields["value"]) is str:
+            # A shortcut for the usual value. The general path reports its errors.
+            try:
+                return load_json(fields["value"])
+            except ValueError:
+                pass
+
         if self.deleted:
             return None
         if _is_compressed(self._fields):
@@ -125,12 +159,14 @@ class Entry:
             return _LATEST_DATE
 
 
-def encode(value: Any, attributes: Attributes, previous: Entry | None = None) -> dict[str, Any]:
+def encode(
+    value: Any, attributes: Attributes, previous: Entry | None = None, codec: Codec[Any] | None = None
+) -> dict[str, Any]:
     """Returns the fields of a batch item. Attributes that are not given are those of `previous`."""
-    for name in attributes.keys() - Attributes.__optional_keys__:
-        raise TypeError(f"unexpected keyword argument {name!r}")
+    if codec is not None:
+        value = codec.encode(value)
 
-    fields = dict(previous._fields) if previous else {}
+    fields = {name: kept for name, kept in previous._fields.items() if name in _KEPT} if previous else {}
     is_binary = isinstance(value, bytes | bytearray | memoryview)
     if "content_type" in attributes:
         fields.pop("charset", None)
@@ -144,7 +180,10 @@ def encode(value: Any, attributes: Attributes, previous: Entry | None = None) ->
     else:
         fields.pop("content_encoding", None)
         if _is_json(media_type):
-            text = dump_json(value).decode()
+            try:
+                text = dump_json(value).decode()
+            except TypeError as error:
+                raise TypeError(f"{error}: pass `model` or `codec` to bucket()") from None
         elif isinstance(value, str):
             text = value
             charset = charset or "utf-8"
@@ -172,6 +211,11 @@ def encode(value: Any, attributes: Attributes, previous: Entry | None = None) ->
     return fields
 
 
+def identity(sibling: Entry) -> tuple[object, ...]:
+    """Returns all that decides a sibling's value."""
+    return sibling.deleted, sibling.raw, _media_type(sibling._fields), sibling.content_encoding
+
+
 def merge_attributes(siblings: Sequence[Entry]) -> Entry:
     """Returns the newest sibling, with the latest expiry and the index terms, links and metadata of all.
 
@@ -192,7 +236,7 @@ def merge_attributes(siblings: Sequence[Entry]) -> Entry:
     }
     if merged["expires_at_ms"] == math.inf:
         del merged["expires_at_ms"]
-    return Entry(newest.key, merged, newest.context)
+    return Entry(newest.key, merged, newest.context, newest._codec)
 
 
 def ttl_seconds(ttl: float | timedelta | None) -> int | None:

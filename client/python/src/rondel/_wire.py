@@ -7,13 +7,27 @@ from typing import Any, TypeAlias
 
 #: A key or another name. Text stands for its UTF-8 bytes.
 Key: TypeAlias = str | bytes
+#: A key in a result. It is rarely bytes, so type checkers should allow the methods of text.
+ReturnedKey: TypeAlias = str | Any
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+_DECODER = json.JSONDecoder()
 
 
 def dump_json(value: Any) -> bytes:
     """Returns compact UTF-8 JSON. Refuses NaN and infinity, which JSON lacks."""
     return _ENCODER.encode(value).encode()
+
+
+def load_json(text: str) -> Any:
+    """As `json.loads`, in half the time for short text without space around it."""
+    try:
+        value, end = _DECODER.raw_decode(text)
+        if end == len(text):
+            return value
+    except ValueError:
+        pass
+    return json.loads(text.encode())
 
 
 def to_bytes(name: Key) -> bytes:

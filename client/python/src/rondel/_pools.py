@@ -1,0 +1,187 @@
+"""Bounded pools of connections, for threads and for an event loop.
+
+A request holds one of its node's `max_connections` slots. Its connection returns to the pool only after a
+complete response, so an interrupted or cancelled call can't affect a later one.
+"""
+
+import asyncio
+import queue
+import threading
+from collections import defaultdict
+from typing import Generic, TypeVar
+
+from ._connections import AsyncConnection, Connection
+from ._http import Node, Reply, TransportError
+from ._nodes import Nodes
+from ._steps import Send
+
+AnyConnection = TypeVar("AnyConnection", Connection, AsyncConnection)
+
+
+class Slots:
+    """A fair semaphore whose release can be repeated, in case a signal handler has interrupted it."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._lock = threading.RLock()
+        self._holders: set[Send] = set()
+        self._waiters: dict[Send, queue.SimpleQueue[None]] = {}
+
+    def acquire(self, step: Send) -> bool:
+        """Returns whether it had to wait. `release` must follow, also after an exception."""
+        with self._lock:
+            if len(self._holders) < self._count:
+                self._holders.add(step)
+                return False
+            granted = self._waiters[step] = queue.SimpleQueue()
+
+        try:
+            granted.get(timeout=step.wait_s())
+        except queue.Empty:
+            raise _no_slot() from None
+        return True
+
+    def release(self, step: Send) -> None:
+        with self._lock:
+            self._holders.discard(step)
+            self._waiters.pop(step, None)
+            while self._waiters and len(self._holders) < self._count:
+                first = next(iter(self._waiters))
+                self._waiters[first].put(None)
+                self._holders.add(first)
+                del self._waiters[first]
+
+
+class IdleConnections(Generic[AnyConnection]):
+    """What both pools share."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self.nodes = nodes
+        self._size = nodes.settings.max_connections
+        self._idle: defaultdict[Node, list[AnyConnection]] = defaultdict(list)
+
+    def close(self, *, keep: list[Node] | None = None) -> None:
+        for node in self._idle.copy().keys() - (keep or ()):
+            while connection := self._take(node):
+                connection.close()
+            self._idle.pop(node, None)
+
+    def _take(self, node: Node) -> AnyConnection | None:
+        while True:
+            try:
+                connection = self._idle[node].pop()
+            except IndexError:
+                return None
+
+            if connection.is_reusable():
+                return connection
+            connection.close()
+
+    def _put_back(self, node: Node, connection: AnyConnection, reply: Reply) -> None:
+        idle = self._idle[node]
+        if reply.keeps_alive and len(idle) < self._size and not self.nodes.is_closed:
+            idle.append(connection)
+        else:
+            connection.close()
+
+        if len(self._idle) > len(self.nodes.all):
+            self.close(keep=self.nodes.all)
+
+    def _check_after_waiting(self, node: Node) -> None:
+        if self.nodes.is_closed or (node.failed_at and self.nodes.usable()):
+            raise _no_slot()
+
+
+class Pool(IdleConnections[Connection]):
+    """The blocking connections of one process."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        super().__init__(nodes)
+        self._slots: dict[str, Slots] = {}
+
+    def send(self, step: Send) -> Reply:
+        slots = self._slots.get(step.node.url) or self._slots.setdefault(step.node.url, Slots(self._size))
+        try:
+            try:
+                if slots.acquire(step):
+                    self._check_after_waiting(step.node)
+                return self.send_now(step)
+            finally:
+                slots.release(step)
+        except BaseException:
+            # A signal handler may have raised within the first release.
+            slots.release(step)
+            raise
+
+    def send_now(self, step: Send) -> Reply:
+        """Sends without a slot."""
+        self.nodes.turn += 1
+        node = step.node
+        connection = self._take(node) or Connection(node, self.nodes.settings.tls, step.connects_by())
+        try:
+            reply = connection.exchange(*step.start())
+        except BaseException:
+            connection.close()
+            raise
+
+        self._put_back(node, connection, reply)
+        return reply
+
+
+class AsyncPool(IdleConnections[AsyncConnection]):
+    """The connections of one event loop."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        super().__init__(nodes)
+        self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(self._size))
+
+    async def acquire(self, step: Send) -> asyncio.Semaphore:
+        """Takes a slot of the returned semaphore."""
+        slots = self._slots[step.node.url]
+        if not slots.locked():
+            await slots.acquire()
+            return slots
+
+        if not await acquire_within(slots, step.wait_s()):
+            raise _no_slot()
+        try:
+            self._check_after_waiting(step.node)
+        except TransportError:
+            slots.release()
+            raise
+        return slots
+
+    async def send(self, step: Send) -> Reply:
+        slots = await self.acquire(step)
+        try:
+            return await self.send_now(step)
+        finally:
+            slots.release()
+
+    async def send_now(self, step: Send) -> Reply:
+        """Sends without taking a slot."""
+        self.nodes.turn += 1
+        node = step.node
+        tls = self.nodes.settings.tls
+        connection = self._take(node) or await AsyncConnection.open(node, tls, step.connects_by())
+        try:
+            reply = await connection.exchange(*step.start())
+        except BaseException:
+            connection.close()
+            raise
+
+        self._put_back(node, connection, reply)
+        return reply
+
+
+async def acquire_within(slots: asyncio.Semaphore, seconds: float) -> bool:
+    try:
+        async with asyncio.timeout(seconds if slots.locked() else None):
+            return await slots.acquire()
+    except TimeoutError:
+        return False
+
+
+def _no_slot() -> TransportError:
+    message = "no connection became free in time: make fewer calls at once, or raise `max_connections`"
+    return TransportError("waiting", message, may_have_arrived=False)
