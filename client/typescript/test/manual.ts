@@ -1,26 +1,47 @@
 import assert from "node:assert/strict";
-import { readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { describe, it } from "node:test";
+import { before, describe, it } from "node:test";
 import { fileURLToPath } from "node:url";
-import { manualPath, run } from "./cluster.js";
+import { directory, manualPath, rondel, run, startCluster } from "./cluster.js";
 
-// The programs run in the cluster's directory, where `connect()` finds rondel-dev/cluster.json.
+const CART = "jam, milk, rye, tea\n";
+
+/** Runs a program in a cluster's directory, where `connect()` finds rondel-dev/cluster.json. */
+function runProgram(path: string, cwd = directory): Promise<string> {
+  return run(process.execPath, [fileURLToPath(new URL(path, import.meta.url))], "", cwd);
+}
+
+async function assertPrintsComments(path: string, cwd = directory): Promise<void> {
+  const source = readFileSync(new URL(path, import.meta.url), "utf8");
+  const expected = [...source.matchAll(/console\.log\(.*\/\/ (.*)/g)].map(([, line]) => line);
+  assert.deepEqual((await runProgram(path, cwd)).trimEnd().split("\n"), expected);
+}
+
 describe("examples", () => {
-  for (const page of ["typescript.md", "transactions.md"]) {
+  before(() => rondel("bucket-type", "create", "timelines", "placement=prefix", "--activate"));
+
+  for (const page of ["typescript.md", "typescript-recipes.md", "transactions.md"]) {
     it(`the examples of ${page} print what their comments say`, async () => {
       const blocks = [...readFileSync(join(dirname(manualPath), page), "utf8").matchAll(/^```js\n(.*?)^```/gms)];
-      const source = blocks.map(([, code]) => code).join("\n");
-      const expected = [...source.matchAll(/console\.log\(.*\/\/ (.*)/g)].map(([, line]) => line);
-      const program = fileURLToPath(new URL("manual-examples.js", import.meta.url));
-      writeFileSync(program, source);
+      writeFileSync(new URL("manual-examples.js", import.meta.url), blocks.map(([, code]) => code).join("\n"));
 
-      assert.deepEqual((await run(process.execPath, [program])).trimEnd().split("\n"), expected);
+      await assertPrintsComments("manual-examples.js");
     });
   }
 
   it("the cart example keeps the items of all writers", async () => {
-    const program = fileURLToPath(new URL("../examples/cart/main.js", import.meta.url));
-    assert.equal(await run(process.execPath, [program]), "jam, milk, rye, tea\n");
+    assert.equal(await runProgram("../examples/cart/main.js"), CART);
+  });
+
+  // test/released is a copy from commit e978518: never edit it. It uses the manual's keys, so it gets its own node.
+  it("the released examples run unchanged", async (test) => {
+    const cwd = join(directory, "released");
+    mkdirSync(cwd);
+    await startCluster(cwd, 1, test.after.bind(test));
+
+    await assertPrintsComments("../../test/released/typescript.mjs", cwd);
+    await assertPrintsComments("../../test/released/transactions.mjs", cwd);
+    assert.equal(await runProgram("released/main.js", cwd), CART);
   });
 });

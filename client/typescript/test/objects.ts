@@ -33,6 +33,14 @@ async function plainPut(
 }
 
 describe("objects", () => {
+  it("deletes a key that is too long for a URL", async () => {
+    const bucket = client.bucket("long-keys");
+    const key = "é".repeat(20_000);
+    await bucket.set(key, 1);
+    await bucket.delete(key);
+    assert.equal(await bucket.get(key), null);
+  });
+
   it("round-trips values, and replaces them without siblings", async () => {
     const bucket = client.bucket("values");
     const values = [

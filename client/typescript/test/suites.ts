@@ -3,7 +3,12 @@
 import "./json.js";
 import "./config.js";
 import "./retries.js";
+import "./transport.js";
+import "./javascript.js";
+import "./cases.js";
 import "./objects.js";
+import "./codecs.js";
+import "./concurrency.js";
 import "./data-types.js";
 import "./feeds.js";
 import "./locks.js";
