@@ -71,7 +71,9 @@ impl Values {
 
     /// Returns the text of each value.
     pub(crate) fn each(&self) -> Result<Vec<&RawValue>, String> {
-        if self.0.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > PARSED_VALUES_MAX {
+        if outside_strings(self.0.iter()).filter(|byte| matches!(byte, b',' | b'[' | b'{')).count()
+            > PARSED_VALUES_MAX
+        {
             return Err(format!("the phase would hold more than {PARSED_VALUES_MAX} values at once"));
         }
         serde_json::from_slice(&self.0).map_err(|error| error.to_string())
@@ -100,15 +102,11 @@ pub(crate) fn parse(value: &RawValue) -> Result<Value, String> {
 /// Refuses JSON texts that would take too much memory as [`Value`]s, which can be a hundred times their size.
 pub(crate) fn check_tree_size<'a>(texts: impl IntoIterator<Item = &'a [u8]>) -> Result<(), String> {
     let mut slots = 0;
-    let mut is_in_string = false;
-    let mut bytes = texts.into_iter().flatten();
-    while let Some(byte) = bytes.next() {
+    for byte in outside_strings(texts.into_iter().flatten()) {
         match byte {
-            b'"' => is_in_string = !is_in_string,
-            b'\\' => _ = bytes.next(),
-            b',' | b':' if !is_in_string => slots += 1,
+            b',' | b':' => slots += 1,
             // A collection allocates room for several elements at once.
-            b'[' | b'{' if !is_in_string => slots += 4,
+            b'[' | b'{' => slots += 4,
             _ => {}
         }
     }
@@ -118,6 +116,17 @@ pub(crate) fn check_tree_size<'a>(texts: impl IntoIterator<Item = &'a [u8]>) -> 
         return Err(format!("a JSON value would take more than {} MiB when parsed", TREE_BYTES_MAX >> 20));
     }
     Ok(())
+}
+
+/// Leaves out the contents of the strings in a JSON text.
+fn outside_strings<'a>(json: impl Iterator<Item = &'a u8>) -> impl Iterator<Item = u8> {
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    json.copied().filter(move |byte| {
+        is_in_string ^= *byte == b'"' && !is_escaped;
+        is_escaped = *byte == b'\\' && !is_escaped;
+        !is_in_string
+    })
 }
 
 /// Shortens a user's text for an error message, and escapes its control characters for logs and terminals.
@@ -220,4 +229,19 @@ pub(crate) fn is_not_found(value: &RawValue) -> bool {
 pub(crate) fn shown(kind: &[u8], bucket: &[u8]) -> String {
     let (name, kind_name) = (String::from_utf8_lossy(bucket), String::from_utf8_lossy(kind));
     if kind == DEFAULT_TYPE { name.into_owned() } else { format!("{kind_name}/{name}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commas_count_as_values_only_outside_strings() {
+        let numbers = "1,".repeat(PARSED_VALUES_MAX);
+        let text = Values(format!(r#"["\"{numbers}"]"#).into_bytes());
+        let list = Values(format!(r#"["\\",{numbers}1]"#).into_bytes());
+
+        assert_eq!(text.each().unwrap().len(), 1);
+        assert!(list.each().is_err());
+    }
 }
