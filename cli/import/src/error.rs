@@ -105,6 +105,9 @@ pub enum ReadError {
         /// The cells of that line.
         columns: FieldNames,
     },
+    /// The text has nothing below the lines of [`ReadOptions::skip_lines`](crate::ReadOptions::skip_lines).
+    #[error("nothing follows the skipped lines")]
+    AllLinesSkipped,
 }
 
 /// One record is invalid. The records after it can still be read.

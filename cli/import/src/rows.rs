@@ -31,6 +31,8 @@ pub struct ReadOptions {
     pub key_column: Option<String>,
     /// Whether a table's cells may be quoted, which is the default. Otherwise quotes are literal, as in database dumps.
     pub has_quotes: bool,
+    /// The number of lines to ignore at the start of the text, such as a title above the header. Blank lines count.
+    pub skip_lines: u16,
     /// The size limit of one record's text, which bounds memory use. The default is [`Self::RECORD_BYTES_MAX`].
     pub record_bytes_max: u64,
 }
@@ -51,7 +53,13 @@ impl ReadOptions {
 
 impl Default for ReadOptions {
     fn default() -> Self {
-        Self { encoding: None, key_column: None, has_quotes: true, record_bytes_max: Self::RECORD_BYTES_MAX }
+        Self {
+            encoding: None,
+            key_column: None,
+            has_quotes: true,
+            skip_lines: 0,
+            record_bytes_max: Self::RECORD_BYTES_MAX,
+        }
     }
 }
 
@@ -97,6 +105,10 @@ fn records(
     options: &ReadOptions,
     take: &mut impl RowConsumer,
 ) -> Result<(), ReadError> {
+    for _ in 0..options.skip_lines {
+        skip_line(&mut text)?;
+    }
+
     let key_column = options.key_column.as_deref();
     let mut head = Vec::new();
     let mut line_start = 0;
@@ -109,7 +121,13 @@ fn records(
     }
     let first = head.trim_ascii().to_vec();
     let ends = head.ends_with(b"\n");
-    let text = Cursor::new(head).chain(text);
+    if options.skip_lines > 0 && first.is_empty() {
+        return Err(ReadError::AllLinesSkipped);
+    }
+
+    // Blank lines stand in for the skipped ones, so that line numbers are those of the file.
+    let skipped = vec![b'\n'; options.skip_lines.into()];
+    let text = Cursor::new([skipped, head].concat()).chain(text);
     match first.first() {
         Some(b'[') => values(text, options, take, true),
         Some(b'{') if ends && matches!(Record::parse(&first, key_column), Err(RecordError::Incomplete)) => {
@@ -118,6 +136,15 @@ fn records(
         Some(b'{') | None => lines(text, options, take),
         Some(_) => table::read(text, &first, options, take),
     }
+}
+
+/// Consumes a line of any length, which ends in LF, CRLF or CR.
+fn skip_line(text: &mut impl BufRead) -> io::Result<()> {
+    let end = text.by_ref().bytes().find(|byte| matches!(byte, Ok(b'\n' | b'\r') | Err(_))).transpose()?;
+    if end == Some(b'\r') && text.fill_buf()?.starts_with(b"\n") {
+        text.consume(1);
+    }
+    Ok(())
 }
 
 fn lines(

@@ -107,6 +107,28 @@ fn a_json_record_is_read_up_to_its_limits_and_refused_beyond() {
 
 proptest! {
     #[test]
+    fn any_title_can_be_skipped_and_lines_keep_their_numbers(
+        title in prop::collection::vec("[,;\"{\\[#aé ]{0,5}", 1..4),
+        end in "\n|\r\n|\r",
+    ) {
+        let options = ReadOptions { skip_lines: title.len().try_into().unwrap(), ..ReadOptions::default() };
+        let lines = |body: &str| {
+            let text = format!("{}{end}{body}", title.join(end.as_str()));
+            let mut lines = Vec::new();
+            let outcome = read(text.as_bytes(), &options, |row| {
+                lines.extend(row.item.map(|_| row.line));
+                ControlFlow::Continue(())
+            });
+            outcome.map(|()| lines)
+        };
+
+        for body in ["key;value\na;1", " \n{\"key\":1,\"value\":1}", "[\n{\"key\":1,\"value\":1}]"] {
+            prop_assert_eq!(lines(body).unwrap(), [u64::from(options.skip_lines) + 2]);
+        }
+        prop_assert!(matches!(lines(""), Err(ReadError::AllLinesSkipped)));
+    }
+
+    #[test]
     fn arbitrary_text_yields_errors_or_records_with_keys(
         start in "(key,value,metadata_json,rondel_escapes\n|\\{\"key\":|\\[)?",
         rest in "([,\n\"'\\\\{}\\[\\]:aé1 ]|key:text|value:base64){0,24}",

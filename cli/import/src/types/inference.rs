@@ -4,6 +4,13 @@ use super::{ColumnType, fields, is_missing, number, string_of};
 use crate::ReadOptions;
 use std::collections::BTreeMap;
 
+/// Parts of the name of a column in which `3.10` is not `3.1`.
+const LABEL_WORDS: [&str; 7] = ["version", "release", "revision", "firmware", "chapter", "section", "code"];
+/// Words that differ from the markers of missing values only in case: sodium, and two names.
+const PROPER_NOUNS: [&str; 3] = ["Na", "Nan", "Null"];
+/// From this length, a cell such as `+49.301234` is more likely a phone number than a gain.
+const PHONE_BYTES_MIN: usize = 10;
+
 /// Infers the types of columns from their cells.
 #[derive(Debug, Default)]
 pub struct TypeInference {
@@ -24,6 +31,15 @@ pub enum InferredType {
         /// The first line whose cell is not a number.
         line: u64,
     },
+    /// Every cell has the form of a number, but one may lose its meaning, as the version `1.10` or an id of 19 digits would.
+    Lossy {
+        /// The line of such a cell.
+        line: u64,
+        /// The type that would convert the column anyway.
+        fitting: ColumnType,
+    },
+    /// No value of this JSON field is a string, so there is nothing to convert.
+    NoStrings,
 }
 
 impl TypeInference {
@@ -54,14 +70,15 @@ impl TypeInference {
 
     /// Returns the result for each column that has been observed.
     pub fn finish(self) -> BTreeMap<String, InferredType> {
-        let has_points =
-            self.columns.values().any(|counts| counts.point == counts.all && counts.comma < counts.all);
-        let has_commas =
-            self.columns.values().any(|counts| counts.comma == counts.all && counts.point < counts.all);
+        let is_number = |inferred| inferred == InferredType::Uniform(ColumnType::Number);
+        let file_uses_points = self
+            .columns
+            .iter()
+            .any(|(name, counts)| counts.contains_point && is_number(counts.infer(name, false)));
 
         self.columns
-            .into_iter()
-            .map(|(name, counts)| (name, counts.infer(has_points && !has_commas)))
+            .iter()
+            .map(|(name, counts)| (name.clone(), counts.infer(name, file_uses_points)))
             .collect()
     }
 }
@@ -81,24 +98,34 @@ struct CellCounts {
     contains_point: bool,
     contains_comma: bool,
     has_identifier: bool,
+    has_strings: bool,
     first_text_line: Option<u64>,
+    losses: LossEvidence,
 }
 
 impl CellCounts {
     fn add(&mut self, line: u64, cell: &str) {
+        self.has_strings = true;
+        if PROPER_NOUNS.contains(&cell) {
+            self.all += 1;
+            self.first_text_line.get_or_insert(line);
+            return;
+        }
         if is_missing(cell) {
             return;
         }
-        let fits_point = ColumnType::Number.to_json(cell).is_some();
-        let fits_comma = ColumnType::DecimalComma.to_json(cell).is_some();
+
+        let with_point = ColumnType::Number.to_json(cell);
+        let with_comma = ColumnType::DecimalComma.to_json(cell);
 
         self.all += 1;
         self.boolean += u64::from(ColumnType::Boolean.to_json(cell).is_some());
         self.integer += u64::from(number::is_integer(cell));
-        self.point += u64::from(fits_point);
-        self.comma += u64::from(fits_comma);
+        self.point += u64::from(with_point.is_some());
+        self.comma += u64::from(with_comma.is_some());
 
-        if fits_point || fits_comma {
+        if let Some(json) = with_point.or(with_comma) {
+            self.losses.add(line, cell, &json);
             self.numeric += 1;
             self.contains_point |= cell.contains('.');
             self.contains_comma |= cell.contains(',');
@@ -108,10 +135,13 @@ impl CellCounts {
         }
     }
 
-    /// `file_uses_points` says that other columns settle `1.234` as a fraction.
-    fn infer(&self, file_uses_points: bool) -> InferredType {
-        use InferredType::{Ambiguous, Mixed, Uniform};
+    /// `file_uses_points` says that other columns have decimal points, beside which `1,2` may be a list.
+    fn infer(&self, name: &str, file_uses_points: bool) -> InferredType {
+        use InferredType::{Ambiguous, Lossy, Mixed, NoStrings, Uniform};
 
+        if !self.has_strings {
+            return NoStrings;
+        }
         if self.all == 0 || self.has_identifier {
             return Uniform(ColumnType::String);
         }
@@ -122,14 +152,62 @@ impl CellCounts {
             return if self.numeric > self.all / 2 { Mixed { line } } else { Uniform(ColumnType::String) };
         }
 
-        match (self.point == self.all, self.comma == self.all) {
-            _ if self.integer == self.all => Uniform(ColumnType::Integer),
-            (true, false) => Uniform(ColumnType::Number),
-            (false, true) => Uniform(ColumnType::DecimalComma),
-            (true, true) if !self.contains_comma && (file_uses_points || !self.contains_point) => {
-                Uniform(ColumnType::Number)
-            }
-            _ => Ambiguous,
+        let fitting = match (self.point == self.all, self.comma == self.all) {
+            _ if self.integer == self.all => ColumnType::Integer,
+            (true, false) => ColumnType::Number,
+            (false, true) if !file_uses_points => ColumnType::DecimalComma,
+            (true, true) if !self.contains_comma && !self.contains_point => ColumnType::Number,
+            _ => return Ambiguous,
+        };
+        self.losses.line(name, fitting).map_or(Uniform(fitting), |line| Lossy { line, fitting })
+    }
+}
+
+/// Signs that the cells of a column only look like quantities. Each line is the first of its kind.
+#[derive(Debug, Default)]
+struct LossEvidence {
+    /// A phone number, or more digits than a float holds.
+    long_line: Option<u64>,
+    /// A cell such as `1.10`.
+    trailing_zero_line: Option<u64>,
+    fraction_digits: Option<usize>,
+    has_uneven_fractions: bool,
+    /// A cell such as `192.168.100.200` or `101,102,103`.
+    groups_line: Option<u64>,
+    has_other_than_groups: bool,
+}
+
+impl LossEvidence {
+    fn add(&mut self, line: u64, cell: &str, json: &str) {
+        if !number::survives_float(json) || (cell.starts_with('+') && cell.len() >= PHONE_BYTES_MIN) {
+            self.long_line.get_or_insert(line);
         }
+
+        if number::is_integer(json) && cell.matches(['.', ',']).count() > 1 {
+            self.groups_line.get_or_insert(line);
+        } else {
+            self.has_other_than_groups = true;
+        }
+
+        if let Some((whole, fraction)) = cell.split_once('.')
+            && number::is_integer(whole)
+            && number::is_integer(fraction)
+        {
+            self.has_uneven_fractions |=
+                *self.fraction_digits.get_or_insert(fraction.len()) != fraction.len();
+            if fraction.ends_with('0') && fraction != "0" {
+                self.trailing_zero_line.get_or_insert(line);
+            }
+        }
+    }
+
+    /// Returns the line of a cell whose meaning may change if the column `name` gets the type `fitting`.
+    fn line(&self, name: &str, fitting: ColumnType) -> Option<u64> {
+        // Prices are padded to one width. A zero that pads nothing, as in 1.10 beside 1.9, has a meaning.
+        let name = name.to_lowercase();
+        let is_label = self.has_uneven_fractions || LABEL_WORDS.iter().any(|word| name.contains(word));
+        let label_line = self.trailing_zero_line.filter(|_| is_label && fitting == ColumnType::Number);
+
+        self.long_line.or(label_line).or(self.groups_line.filter(|_| !self.has_other_than_groups))
     }
 }

@@ -50,6 +50,20 @@ pub(super) fn is_identifier(cell: &str) -> bool {
         || cell.split_once(['e', 'E']).is_some_and(|(left, right)| is_digits(left) && is_digits(right))
 }
 
+/// Whether a JSON number keeps its value in a reader that parses it as a 64-bit float, as JavaScript does.
+pub(super) fn survives_float(json: &str) -> bool {
+    if is_integer(json) {
+        return unsigned(json).parse::<u64>().is_ok_and(|magnitude| magnitude < 1 << f64::MANTISSA_DIGITS);
+    }
+    json.parse::<f64>()
+        .is_ok_and(|float| significant_digits(&format!("{float:e}")) == significant_digits(json))
+}
+
+fn significant_digits(number: &str) -> String {
+    let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+    mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
+}
+
 pub(super) fn is_integer(cell: &str) -> bool {
     is_digits(unsigned(cell))
 }

@@ -2,7 +2,7 @@
 
 use super::{
     ColumnType::{Boolean, DecimalComma, Integer, Number},
-    InferredType::{Ambiguous, Mixed, Uniform},
+    InferredType::{Ambiguous, Lossy, Mixed, NoStrings, Uniform},
     *,
 };
 use proptest::prelude::*;
@@ -25,22 +25,64 @@ fn a_column_gets_the_type_that_all_its_cells_have() {
         ("1,234|1,234.5", Uniform(Number)),
         ("1,234|1,5|1.000", Uniform(DecimalComma)),
         ("TRUE|false|", Uniform(Boolean)),
+        ("1.10|24.99|5", Uniform(Number)),
+        ("0.0|1.0|0.30000000000000004|+1.5|6.02e23", Uniform(Number)),
+        ("1,234,567|12,345", Uniform(Number)),
+        ("-9007199254740991", Uniform(Integer)),
+        ("1|Na|3", Mixed { line: 2 }),
         ("1,234|12", Ambiguous),
         ("1,5|1.5", Ambiguous),
         ("1|many|3", Mixed { line: 2 }),
     ] {
         assert_eq!(infer(cells, ""), expected, "{cells}");
     }
-    for cells in ["10115|01067", "+4930123", "12E3|1234", "|NA", "2024-01-02", "1.2.3", "-", "inf"] {
+    for cells in [
+        "10115|01067",
+        "+4930123",
+        "12E3|1234",
+        "|NA",
+        "2024-01-02",
+        "1.2.3",
+        "-",
+        "inf",
+        "1e5",
+        "yes|no",
+        "NA|EU|null",
+    ] {
         assert_eq!(infer(cells, ""), Uniform(ColumnType::String), "{cells}");
     }
 }
 
 #[test]
-fn three_digits_after_a_point_are_a_fraction_only_beside_other_decimal_points() {
-    assert_eq!(infer("12.345", "0.5"), Uniform(Number));
+fn another_column_can_cast_doubt_on_a_separator_but_not_settle_it() {
+    assert_eq!(infer("12.345", "0.5"), Ambiguous);
     assert_eq!(infer("12.345", "0,5"), Ambiguous);
-    assert_eq!(infer("12.345", "5"), Ambiguous);
+    assert_eq!(infer("1,2|3", "0.5"), Ambiguous);
+}
+
+#[test]
+fn a_column_stays_text_if_a_number_would_mean_something_else() {
+    for (cells, line, fitting) in [
+        ("1|9007199254740993", 2, Integer),
+        ("0.1234567890123456789", 1, Number),
+        ("1e+400", 1, Number),
+        ("1e-400", 1, Number),
+        ("1.9|1.10", 2, Number),
+        ("+49.30123456", 1, Number),
+        ("192.168.100.200|10.100.200.101", 1, DecimalComma),
+        ("101,102,103", 1, Number),
+    ] {
+        assert_eq!(infer(cells, ""), Lossy { line, fitting }, "{cells}");
+    }
+}
+
+#[test]
+fn a_version_differs_from_a_price_by_its_name_and_a_json_number_needs_no_type() {
+    let mut inference = TypeInference::default();
+    inference.observe(1, br#"{"appVersion":"3.10","price":"3.10","stock":3}"#);
+
+    let inferred = Vec::from_iter(inference.finish().into_values());
+    assert_eq!(inferred, [Lossy { line: 1, fitting: Number }, Uniform(Number), NoStrings]);
 }
 
 #[test]
@@ -58,6 +100,12 @@ fn conversion_keeps_every_digit_and_the_order_of_fields() {
 }
 
 proptest! {
+    #[test]
+    fn every_printed_float_survives(float in any::<f64>()) {
+        let json = format!("{float:?}");
+        prop_assert!(number::survives_float(&json));
+    }
+
     #[test]
     fn an_accepted_number_is_valid_json_of_the_same_value(cell in "[-+]?[0019]{0,3}[.,eé]?[0019]{1,3}[-.e]?1?") {
         if let Some(json) = Number.to_json(&cell) {

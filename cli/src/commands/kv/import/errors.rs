@@ -44,10 +44,13 @@ fn advice(error: &ReadError) -> String {
         ReadError::Io(error) if error.kind() == ErrorKind::InvalidData => NAME_ENCODING.into(),
         ReadError::NotText(format) => conversion(*format).into(),
         ReadError::TooLong { .. } => {
-            "check that this is the right file, and split the value: it exceeds the servers' size limit".into()
+            "check that this is the right file, and split the value: it exceeds the servers' size limit"
+                .into()
         }
         ReadError::TooLongInQuotes { .. } => {
-            format!("check that the file is complete, and its values within the servers' size limit; {NO_QUOTES}")
+            format!(
+                "check that the file is complete, and its values within the servers' size limit; {NO_QUOTES}"
+            )
         }
         ReadError::TooManyColumns { .. } | ReadError::HeaderTooLong { .. } => {
             "check that the file is a table with one row in each line, or give its rows as JSON Lines".into()
@@ -56,18 +59,23 @@ fn advice(error: &ReadError) -> String {
             "correct the file; nothing after this place was read".into()
         }
         ReadError::InvalidHeader { cause: RecordError::NotUtf8, .. } => NAME_ENCODING.into(),
-        ReadError::InvalidHeader { .. } => "correct the header".into(),
+        ReadError::InvalidHeader { line, .. } => format!("correct the header; {}", skip_title(*line)),
         ReadError::DuplicateColumn { .. } => "give each column a unique name".into(),
-        ReadError::NoKeyColumn { columns, .. } => format!(
-            "--key-column takes one of {columns}; if this line is a title, delete the lines above the header"
-        ),
-        ReadError::UnknownFormat { .. } => {
-            "if this is the header, name the column of the keys with --key-column: each row is then stored as a JSON \
-             object; if there is none, add it"
-                .into()
+        ReadError::NoKeyColumn { line, columns, .. } => {
+            format!("--key-column takes one of {columns}; {}", skip_title(*line))
         }
+        ReadError::UnknownFormat { line, .. } => format!(
+            "if this is the header, name the column of the keys with --key-column: each row is then stored as a JSON \
+             object; if there is none, add it; {}",
+            skip_title(*line)
+        ),
+        ReadError::AllLinesSkipped => "check the file and the count of --skip-lines".into(),
         _ => "check that the file is complete and readable".into(),
     }
+}
+
+fn skip_title(line: u64) -> String {
+    format!("if this line is a title or a comment, pass --skip-lines {line}")
 }
 
 /// How the user can turn a file of this format into one that can be imported.

@@ -4,7 +4,7 @@
 //! key's records. A failed write is retried at the next server. A retry reads the key first, because the write may have
 //! succeeded, and a server without deduplication would store two equal siblings.
 //!
-//! Importing a file twice is therefore safe. An interrupted import resumes at the first unfinished record
+//! Importing a file twice is therefore safe. An interrupted import resumes at the first failed or unfinished record
 //! ([`RecordProgress`]), even if some later ones were written.
 
 mod batches;
@@ -22,7 +22,7 @@ use super::{Connection, gave_up, stall::report_stalls};
 use crate::{
     commands::{progress::Progress, times::seconds},
     failure::{Advise, Kind, advice, failure, failure_of, kind},
-    output::Output,
+    output::{Output, counted},
     rt,
 };
 use bytes::Bytes;
@@ -106,6 +106,9 @@ pub(crate) struct Options {
     /// Skip this many records, to resume an interrupted import
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     skip: u64,
+    /// Ignore this many lines at the start of the file, such as a title above the header
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
+    skip_lines: u16,
     #[command(flatten)]
     connection: Connection,
 }
@@ -159,6 +162,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         type_sample: RefCell::default(),
         warned_of_bucket: Cell::new(false),
         failures: Failures::default(),
+        first_failed: Cell::new(u64::MAX),
         bytes: Cell::new(0),
     };
     let workers = async {
@@ -221,6 +225,8 @@ struct Import<'a> {
     type_sample: RefCell<TypeInference>,
     warned_of_bucket: Cell<bool>,
     failures: Failures,
+    /// The lowest number of a record that has failed, or `u64::MAX`.
+    first_failed: Cell<u64>,
     bytes: Cell<u64>,
 }
 
@@ -240,6 +246,13 @@ impl Import<'_> {
             }
             // No await since the record was received, so each key's records arrive here in file order.
             self.taken.borrow_mut().begin(held.number, || self.progress.begin_at(held.at_byte));
+            if held.number > 0 && held.number == self.options.skip {
+                self.note(&format!(
+                    "skipped {}; starting at line {}",
+                    counted(held.number, "record"),
+                    held.row.line
+                ));
+            }
             if let Some(columns) = &held.row.ignored_columns {
                 self.ignore_columns(columns);
             }
@@ -258,16 +271,16 @@ impl Import<'_> {
         let item = match item {
             Ok(item) => item,
             Err(error) => {
-                self.fail(*line, &errors::describe(error));
+                self.fail(number, *line, &errors::describe(error));
                 return true;
             }
         };
         let Some(bucket) = self.options.destination.bucket(item) else {
-            self.fail(*line, "it names no bucket, and --bucket is not given");
+            self.fail(number, *line, "it names no bucket, and --bucket is not given");
             return true;
         };
         self.warn_of_other_bucket(*line, item);
-        if self.skip_if_expired(*line, item) {
+        if self.skip_if_expired(number, *line, item) {
             return true;
         }
         let place = usize::try_from(self.hasher.hash_one(&item.key) % PLACES as u64).unwrap_or(0);
@@ -291,9 +304,9 @@ impl Import<'_> {
                     self.stop(failure("too many records differ from what is stored", advice));
                 }
             }
-            Err(ImportFailure::Record(why) | ImportFailure::Differs(why)) => self.fail(*line, &why),
+            Err(ImportFailure::Record(why) | ImportFailure::Differs(why)) => self.fail(number, *line, &why),
             Err(ImportFailure::Servers(error)) => {
-                self.fail(*line, &format!("{}: {}", error.host, error.cause));
+                self.fail(number, *line, &format!("{}: {}", error.host, error.cause));
                 self.stop(gave_up(error).context("no server can be reached"));
                 return false;
             }
@@ -302,12 +315,16 @@ impl Import<'_> {
     }
 
     /// Leaves out a record that has expired, and returns whether it did. Writing it would only delete the stored value.
-    fn skip_if_expired(&self, line: u64, item: &Item) -> bool {
+    fn skip_if_expired(&self, number: u64, line: u64, item: &Item) -> bool {
         let passed =
             Duration::from_millis(self.passed_ms) + rt::now().saturating_duration_since(self.started);
         match item.content.expires_at_ms.filter(|_| self.options.ttl.is_none()) {
             Some(..PLAUSIBLE_MS_MIN) => {
-                self.fail(line, "it expired before 1974: `expires_at_ms` takes milliseconds, not seconds");
+                self.fail(
+                    number,
+                    line,
+                    "it expired before 1974: `expires_at_ms` takes milliseconds, not seconds",
+                );
             }
             Some(at_ms) if Duration::from_millis(at_ms) <= passed => self.expired.update(|count| count + 1),
             _ => return false,
@@ -361,10 +378,12 @@ impl Import<'_> {
         }
         let mismatches = self.mismatches.take().into_sorted();
         if self.stopped.borrow().is_none() {
-            mismatches.iter().for_each(|mismatch| self.fail(mismatch.line, &mismatch.why));
-        } else if let Some(first) = mismatches.first() {
+            mismatches.iter().for_each(|mismatch| self.fail(mismatch.number, mismatch.line, &mismatch.why));
+        } else {
+            // A resumed import that skipped a failed record would report success without it.
+            done = done.min(self.first_failed.get());
             // The unread rest of the file may supersede these records, so they do not count as done.
-            done = done.min(first.number);
+            done = mismatches.first().map_or(done, |first| done.min(first.number));
         }
         self.failures.sum_up(self.output);
         let report = ImportReport {
@@ -391,6 +410,10 @@ impl Import<'_> {
             let first = first.unwrap_or_default();
             return Err(error).advise(|| match done {
                 0 => format!("{first}run the same command again"),
+                done if done == self.options.skip => format!(
+                    "{first}run the command again; --skip leaves out records, not lines, so keep it only if an earlier \
+                     run has imported them"
+                ),
                 done => format!("{first}run the same command with --skip {done}: that many records are done"),
             });
         }
@@ -434,7 +457,8 @@ impl Import<'_> {
         }
     }
 
-    fn fail(&self, line: u64, why: &str) {
+    fn fail(&self, number: u64, line: u64, why: &str) {
+        self.first_failed.update(|first| first.min(number));
         self.failures.add(line, why, self.output, &self.progress);
     }
 

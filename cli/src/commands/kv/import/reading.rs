@@ -207,6 +207,7 @@ fn read_options(flags: &Options) -> ReadOptions {
     options.encoding = flags.encoding;
     options.key_column = flags.key_column.clone();
     options.has_quotes = !flags.no_quotes;
+    options.skip_lines = flags.skip_lines;
     options.record_bytes_max = RECORD_BYTES_MAX;
     options
 }

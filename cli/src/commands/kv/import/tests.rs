@@ -278,6 +278,25 @@ fn an_import_that_stops_says_where_to_go_on() {
 }
 
 #[test]
+fn the_advice_to_resume_does_not_skip_a_failed_record() {
+    let server = TestServer::start_in_background();
+    let broken = r#"[{"key":1,"value":1},{"value":2},{"key":3,"value":3},{"#;
+    assert!(refusal(&server, broken, &[]).contains("with --skip 1:"));
+}
+
+#[test]
+fn the_advice_for_a_title_imports_every_record() {
+    let server = TestServer::start_in_background();
+    let table = "Shops 2026\n\nid,n\na,1\nb,2\nc,3\n";
+
+    let told = refusal(&server, table, &["--key-column", "id", "--skip", "2"]);
+    assert!(told.contains("--skip-lines 1") && !told.contains("--skip 2"), "{told}");
+
+    import(&server, table, &["--bucket", "b", "--key-column", "id", "--skip-lines", "1"]).unwrap();
+    assert_eq!(server.count(), 3);
+}
+
+#[test]
 fn replacing_in_another_bucket_or_importing_another_type_is_refused_before_any_write() {
     let server = TestServer::start_in_background();
     let other_bucket = format!(r#"{}{{"bucket":"live","key":"k","value":"old"}}"#, lines(600));

@@ -56,6 +56,7 @@ pub(super) fn resolve(
     if rules.contains(&TypeRule::Auto) {
         let key = find_column(&inferred, key_column);
         inferred.retain(|column, _| Some(column) != key.as_ref() && !types.contains_key(column));
+        inferred.retain(|_, inferred| *inferred != InferredType::NoStrings);
         for (column, inferred) in inferred {
             let column_type = type_or_warn(&column, inferred, output);
             types.insert(column, column_type);
@@ -86,7 +87,13 @@ pub(super) fn advise(sample: TypeInference, key_column: &str, output: Output) {
 pub(super) fn hint(mut inferred: BTreeMap<String, InferredType>, key_column: &str) -> Option<String> {
     let key = find_column(&inferred, key_column)?;
     inferred.retain(|column, inferred| {
-        *column != key && !matches!(inferred, InferredType::Uniform(ColumnType::String | ColumnType::Boolean))
+        *column != key
+            && !matches!(
+                inferred,
+                InferredType::Uniform(ColumnType::String | ColumnType::Boolean)
+                    | InferredType::Lossy { .. }
+                    | InferredType::NoStrings
+            )
     });
 
     (!inferred.is_empty()).then(|| {
@@ -125,6 +132,11 @@ fn type_or_warn(column: &str, inferred: InferredType, output: Output) -> ColumnT
         InferredType::Mixed { line } => {
             output.warn(format!("the column `{column}` stays text, because its cell in line {line} is not a number"));
         }
+        InferredType::Lossy { line, fitting } => output.warn(format!(
+            "the column `{column}` stays text, because its cell in line {line} may be a code or a version, or has too many \
+             digits for a float: add {} if it holds numbers",
+            flag(column, fitting),
+        )),
         _ => output.warn(format!(
             "the column `{column}` stays text, because its decimal separator is ambiguous: add {} for 1,234.5 or {} for 1.234,5",
             flag(column, ColumnType::Number),
