@@ -76,6 +76,8 @@ rondel kv list
 rondel kv list photos --format json
 rondel kv list users --prefix b --limit 10
 rondel kv list users --count
+rondel kv range users --prefix b --reverse --limit 20 --values
+rondel kv range users --index born_int --gte 1980 --count
 rondel kv query users born_int 1980 1999
 rondel kv import cities.csv --bucket cities
 rondel kv import cities.jsonl --into cities-copy --ttl 30d

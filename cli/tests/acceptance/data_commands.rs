@@ -23,6 +23,7 @@ fn data_commands_refuse_slips_and_report_what_they_did() {
     shell_keeps_json_from_a_windows_script(&node);
     data_type_commands_refuse_other_types_and_absent_elements(&node);
     watch_shows_changes_of_data_types(&node);
+    range_prints_pages_of_keys_values_and_counts(&node);
     full_quota_is_a_refusal(&node);
 }
 
@@ -54,6 +55,34 @@ fn feed(node: &Node, line: &str, input: &[u8]) -> Ended {
     let mut command = spawn(node, line, &[]);
     command.stdin().write_all(input).unwrap();
     command.ended()
+}
+
+fn range_prints_pages_of_keys_values_and_counts(node: &Node) {
+    for (key, score) in [("a1", 10), ("a2", -5), ("b1", 9)] {
+        run(node, &format!("kv set scores {key} --index score_int={score}"), &["x\ny"]).ok();
+    }
+    run(node, "kv put scores b1 --type archive one", &[]).ok();
+    run(node, "kv put scores b1 --type archive two", &[]).ok();
+
+    let range = |flags: &str| run(node, &format!("kv range scores {flags}"), &[]);
+    for (flags, expected) in [
+        ("--prefix a --reverse", "a2\na1\n"),
+        ("--gt a1 --lte b1", "a2\nb1\n"),
+        ("--index score_int --gte -5 --lt 10", "a2\t-5\nb1\t9\n"),
+        ("--eq a2 --values", "a2\tx\\ny\n"),
+        ("--prefix a --count", "2\n"),
+        ("--prefix z --count --format json", "{\"count\":0}\n"),
+    ] {
+        assert_eq!(range(flags).ok(), expected, "{flags}");
+    }
+    assert_eq!(range("--type archive --values").ok().lines().count(), 2, "a line for each sibling");
+
+    let page = Vec::from_iter(range("--reverse --limit 1 --values --format json").ok().lines().map(json));
+    assert_eq!(page[0]["key"], "b1");
+    assert_eq!(page[0]["values"][0]["value"], "x\ny");
+    let cursor = page[1]["cursor"].as_str().unwrap();
+    assert_eq!(range(&format!("--reverse --cursor {cursor}")).ok(), "a2\na1\n");
+    range(&format!("--cursor {cursor}")).fails(1, &["cursor"]);
 }
 
 fn empty_arguments_and_empty_input_change_nothing(node: &Node) {

@@ -13,6 +13,7 @@ mod output_file;
 mod prefix;
 mod put;
 mod query;
+mod range;
 mod replace;
 mod stall;
 #[cfg(test)]
@@ -65,6 +66,8 @@ pub(crate) enum Command {
     /// List the keys of a bucket, or the buckets
     #[command(visible_alias = "ls")]
     List(list::Options),
+    /// Read keys or values in order, forwards or backwards, or count them
+    Range(range::Options),
     /// Query a secondary index
     Query(query::Options),
     /// Import objects from a file: JSON Lines, a JSON array, CSV or TSV
@@ -87,6 +90,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Ttl(options) => ttl::run(&options, output).await,
             Command::Watch(options) => Box::pin(watch::run(&options, output)).await,
             Command::List(options) => list::run(&options, output).await,
+            Command::Range(options) => Box::pin(range::run(&options, output)).await,
             Command::Query(options) => query::run(&options, output).await,
             Command::Import(options) => Box::pin(import::run(&options, output)).await,
             Command::Export(options) => Box::pin(export::run(&options, output)).await,

@@ -21,7 +21,7 @@ use std::{
 /// The maximum page size.
 const PAGE_MATCHES: u32 = 1_000;
 /// Attempts for each page after the first, over all servers.
-const ATTEMPTS: u32 = 20;
+pub(super) const ATTEMPTS: u32 = 20;
 
 /// Arguments of `rondel kv query`.
 #[derive(Args, Debug)]

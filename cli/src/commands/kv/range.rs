@@ -1,0 +1,188 @@
+//! `rondel kv range`: the keys, values or count of a range, in either direction.
+
+use super::{
+    BucketArgs, Connection, JsonNames, ObjectNames, ObjectReport, PrefixArgs, bucket_type, gave_up,
+    get::distinct, query::ATTEMPTS, stall::report_stalls,
+};
+use crate::output::{Output, Report, visible};
+use anyhow::Context;
+use bytes::Bytes;
+use clap::Args;
+use rondel_client::RetryPolicy;
+use rondel_import::text_or_base64;
+use rondel_proto::riak::range::{RangeSelect, RondelRangeReq, RondelRangeResult};
+use serde::Serialize;
+use std::{
+    ffi::OsString,
+    io::{self, Write},
+    os::unix::ffi::OsStrExt,
+};
+
+/// Arguments of `rondel kv range`.
+#[derive(Args, Debug)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    bucket: BucketArgs,
+    /// Order by a secondary index such as score_int, and print its terms after the keys. The prefix and the bounds then
+    /// apply to the terms
+    #[arg(long, value_name = "FIELD")]
+    index: Option<OsString>,
+    #[command(flatten)]
+    prefix: PrefixArgs,
+    /// Only this key or term
+    #[arg(long, value_name = "BOUND", allow_negative_numbers = true)]
+    eq: Option<OsString>,
+    /// Only keys or terms above this
+    #[arg(long, value_name = "BOUND", allow_negative_numbers = true)]
+    gt: Option<OsString>,
+    /// Only keys or terms from this on
+    #[arg(long, value_name = "BOUND", allow_negative_numbers = true)]
+    gte: Option<OsString>,
+    /// Only keys or terms below this
+    #[arg(long, value_name = "BOUND", allow_negative_numbers = true)]
+    lt: Option<OsString>,
+    /// Only keys or terms up to this
+    #[arg(long, value_name = "BOUND", allow_negative_numbers = true)]
+    lte: Option<OsString>,
+    /// Start with the highest; the bounds keep their meaning
+    #[arg(long)]
+    reverse: bool,
+    /// Maximum number of results; a cursor is printed if more may follow [default: all]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Continue a range that --limit cut short
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    cursor: Option<String>,
+    /// Also print the values, one line for each sibling
+    #[arg(long)]
+    values: bool,
+    /// Print only the number of results
+    #[arg(long, conflicts_with = "values")]
+    count: bool,
+    /// The bucket type [default: default]
+    #[arg(long = "type", value_name = "TYPE")]
+    bucket_type: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Prints each page as it arrives, so a range of any size needs the memory of one page.
+pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    options.connection.wait_for_rate_limits(output);
+    let mut client = options.connection.client()?;
+    let mut request = options.request()?;
+
+    let mut count = 0;
+    loop {
+        let read = client.read_range(&request);
+        let page = report_stalls(&options.connection, read, || Some(0), |notice| output.note(notice)).await;
+        let page = match count {
+            0 => page.map_err(gave_up)?,
+            _ => page.map_err(gave_up).context("the range was interrupted, and some results are missing")?,
+        };
+        output.report_all(page.results.into_iter().map(|result| RangeRow::new(&request.bucket, result)))?;
+
+        count += page.count;
+        request.cursor = page.cursor;
+        request.limit =
+            options.limit.map(|limit| limit.saturating_sub(u32::try_from(count).unwrap_or(u32::MAX)));
+        if request.cursor.is_none() || request.limit == Some(0) {
+            break;
+        }
+        client = client.persisting(RetryPolicy { attempts: ATTEMPTS, despite_refusals: true });
+    }
+
+    output.report_all(options.count.then_some(RangeCount { count }))?;
+    Ok(output.report_all(request.cursor.map(|cursor| NextPage { cursor }))?)
+}
+
+impl Options {
+    fn request(&self) -> anyhow::Result<RondelRangeReq> {
+        let bytes =
+            |given: &Option<OsString>| given.as_ref().map(|text| Bytes::copy_from_slice(text.as_bytes()));
+
+        let mut request = RondelRangeReq::default();
+        request.bucket = self.bucket.name()?;
+        request.r#type = bucket_type(self.bucket_type.as_ref());
+        request.index = bytes(&self.index);
+        request.prefix = self.prefix.is_given().then_some(self.prefix.bytes()?);
+        request.eq = bytes(&self.eq);
+        request.gt = bytes(&self.gt);
+        request.gte = bytes(&self.gte);
+        request.lt = bytes(&self.lt);
+        request.lte = bytes(&self.lte);
+        request.reverse = self.reverse;
+        request.limit = self.limit;
+        request.cursor.clone_from(&self.cursor);
+        request.timeout = self.connection.timeout_ms();
+        request.set_select(match (self.count, self.values) {
+            (true, _) => RangeSelect::Count,
+            (_, true) => RangeSelect::Values,
+            _ => RangeSelect::Keys,
+        });
+        Ok(request)
+    }
+}
+
+/// One result. In JSON, an object has the fields that `rondel kv get` prints.
+#[derive(Serialize)]
+struct RangeRow {
+    #[serde(flatten)]
+    names: Option<JsonNames>,
+    #[serde(flatten)]
+    object: Option<ObjectReport>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    term: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    term_base64: Option<String>,
+    #[serde(skip)]
+    result: RondelRangeResult,
+}
+
+impl RangeRow {
+    fn new(bucket: &Bytes, result: RondelRangeResult) -> Self {
+        let names = ObjectNames { bucket: bucket.clone(), key: result.key.clone() };
+        let object = result.object.as_ref().map(|object| ObjectReport::new(&names, object));
+        let (term, term_base64) = result.term.as_deref().map(text_or_base64).unwrap_or_default();
+        Self { names: object.is_none().then(|| names.told()), object, term, term_base64, result }
+    }
+}
+
+impl Report for RangeRow {
+    // Each column is escaped by itself, so that stored data can forge neither a line nor a column.
+    const IS_VERBATIM: bool = true;
+
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let key = visible(&self.result.key);
+        let term = self.result.term.as_ref().map(|term| format!("\t{}", visible(term))).unwrap_or_default();
+        let Some(object) = &self.result.object else { return writeln!(out, "{key}{term}") };
+
+        for sibling in distinct(&object.content).iter().filter(|sibling| sibling.deleted != Some(true)) {
+            writeln!(out, "{key}{term}\t{}", visible(&sibling.value))?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct RangeCount {
+    count: u64,
+}
+
+impl Report for RangeCount {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{}", self.count)
+    }
+}
+
+#[derive(Serialize)]
+struct NextPage {
+    cursor: String,
+}
+
+impl Report for NextPage {
+    /// Writes to standard error, so that standard output holds only results.
+    fn text(&self, _: &mut dyn Write) -> io::Result<()> {
+        writeln!(io::stderr().lock(), "for more, add --cursor {}", visible(self.cursor.as_bytes()))
+    }
+}
