@@ -8,6 +8,7 @@ use crate::{
     },
     examples, help,
     output::Format,
+    targets::CommandEffect,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::{OsStr, OsString};
@@ -23,6 +24,8 @@ pub(crate) struct Arguments {
     pub(crate) format: Format,
     #[command(subcommand)]
     pub(crate) command: Command,
+    #[arg(skip)]
+    pub(crate) effect: CommandEffect,
 }
 
 const AFTER_HELP: &str = "Environment: RONDEL_URL names nodes by their URLs, and RONDEL_PROFILE a profile. \
@@ -143,7 +146,8 @@ pub(crate) fn parse(
 ) -> Result<Arguments, clap::Error> {
     let mut command = without_empty(command(), &|name| std::env::var_os(name));
     let matches = command.try_get_matches_from_mut(words)?;
-    Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
+    let arguments = Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    Ok(Arguments { effect: CommandEffect::of(&matches), ..arguments })
 }
 
 /// Ignores empty environment variables, as in `RONDEL_FORMAT= rondel status` or in a compose file. Clap would report a

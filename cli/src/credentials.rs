@@ -24,6 +24,7 @@ const CERTIFICATE: &str = "RONDEL_CERTIFICATE";
 static SELECTED: OnceLock<Option<SelectedProfile>> = OnceLock::new();
 
 struct SelectedProfile {
+    name: String,
     profile: Profile,
     is_from_flag: bool,
 }
@@ -84,11 +85,16 @@ pub(crate) fn select_profile(name: Option<String>, is_from_flag: bool) -> anyhow
         if let Some(name) = name.or_else(|| file.default.clone()) {
             let profile = file.get(&name)?.clone();
             ensure!(profile.addresses() != Addresses::default(), "the profile `{name}` has no URL");
-            selected = Some(SelectedProfile { profile, is_from_flag });
+            selected = Some(SelectedProfile { name, profile, is_from_flag });
         }
         SELECTED.get_or_init(|| selected);
     }
     Ok(SELECTED.get().and_then(Option::as_ref).map(|selected| selected.profile.addresses()))
+}
+
+/// Returns the name of the profile that [`select_profile`] has selected.
+pub(crate) fn profile_name() -> Option<&'static str> {
+    Some(SELECTED.get()?.as_ref()?.name.as_str())
 }
 
 /// Returns the credentials in effect, without reading any file.

@@ -54,6 +54,7 @@ fn main() -> ExitCode {
             return ExitCode::SUCCESS;
         }
     };
+    arguments.effect.declare();
     let output = Output::new(arguments.format);
     let outcome = commands::run(arguments.command, output);
     // A blocked standard error must not keep a node's process alive.

@@ -76,8 +76,15 @@ impl ProfileFile {
             // The parser's own message may quote a password.
             let offset = error.span().map_or(0, |span| span.start);
             let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+            let cause = if text.parse::<toml::Table>().is_err() {
+                "invalid TOML"
+            } else if error.message().starts_with("unknown field") {
+                "an unknown key"
+            } else {
+                "a value of the wrong type"
+            };
             failure(
-                format!("{} has invalid TOML, an unknown key or a wrong type in line {line}", path.display()),
+                format!("{} has {cause} in line {line}", path.display()),
                 "correct the line, or delete the file and run `rondel profile set` again",
             )
         })
@@ -102,7 +109,21 @@ impl ProfileFile {
         change(&mut file)?;
 
         let text = toml::to_string(&file).with_context(unwritable)?;
+        let text = file.edit_default(&path, &text).unwrap_or(text);
         replace(dir, &path, &text).with_context(unwritable).advise(advice)
+    }
+
+    /// Returns the text at `path` with its comments and this default, if that is equivalent to `serialized`.
+    fn edit_default(&self, path: &Path, serialized: &str) -> Option<String> {
+        let old = fs::read_to_string(path).ok()?;
+        let is_default = |line: &str| line.split_once('=').is_some_and(|(key, _)| key.trim() == "default");
+        let default = self.default.as_deref().map(|name| format!("default = {}\n", toml::Value::from(name)));
+
+        let mut edited = default.unwrap_or_default();
+        edited.extend(old.split_inclusive('\n').filter(|line| !is_default(line)));
+
+        let parsed: Self = toml::from_str(&edited).ok()?;
+        (toml::to_string(&parsed).ok()? == serialized).then_some(edited)
     }
 
     /// Returns the profile of this name.
@@ -157,13 +178,33 @@ mod tests {
     }
 
     #[test]
+    fn a_new_default_keeps_the_comments() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("profiles.toml");
+        let profiles = "# Frankfurt\n[profiles.b]\nurl = ['b:1'] # by VPN\n";
+        fs::write(&path, format!("default = 'a'\n{profiles}")).unwrap();
+
+        let choose = |file: &mut ProfileFile| {
+            file.default = Some("b".into());
+            Ok(())
+        };
+        ProfileFile::update(&path, choose).unwrap();
+
+        assert_eq!(fs::read_to_string(&path).unwrap(), format!("default = \"b\"\n{profiles}"));
+    }
+
+    #[test]
     fn a_parse_error_names_the_line_and_does_not_quote_it() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("profiles.toml");
-        for line in ["password = 271828", "pasword = '271828'", "password = '271828"] {
+        for (line, cause) in [
+            ("password = 271828", "wrong type"),
+            ("pasword = '271828'", "unknown key"),
+            ("password = '271828", "invalid TOML"),
+        ] {
             fs::write(&path, format!("[profiles.a]\n{line}")).unwrap();
             let error = format!("{:#}", ProfileFile::read(&path).err().unwrap());
-            assert!(error.contains("line 2") && !error.contains("271828"), "{error}");
+            assert!(error.contains(&format!("{cause} in line 2")) && !error.contains("271828"), "{error}");
         }
     }
 }

@@ -5,10 +5,12 @@
 
 mod addresses;
 mod discovery;
+mod effect;
 mod probe;
 mod source;
 
 pub(crate) use addresses::Addresses;
+pub(crate) use effect::CommandEffect;
 
 use crate::{
     admin_client,
@@ -214,11 +216,16 @@ impl ClusterFlags {
         {
             warn(format!("{PROFILE_VARIABLE} is ignored, because a flag or a variable gives an address"));
         }
+        let is_default = source == Source::Default;
         let Some(addresses) = self.addresses(source)? else { return self.local_listeners(wanted) };
 
         let addresses = addresses.narrowed(wanted);
         let credentials = credentials::settings();
         let normalized = addresses.normalized(credentials.ca.is_some())?;
+        if let Some(name) = credentials::profile_name() {
+            effect::announce_profile(name, &normalized, is_default)?;
+        }
+
         let hosts = match normalized.of(wanted) {
             [] => discovery::discover(wanted, &normalized)?,
             named => named.to_vec(),
@@ -277,9 +284,13 @@ fn address_of(node: &ClusterFileNode, listener: Listener) -> Option<String> {
     }
 }
 
-/// Writes a warning in the format that the command line asks for.
+/// Returns the output in the format that the command line asks for.
+fn output() -> Output {
+    Output::new(format_of(&Vec::from_iter(env::args_os())))
+}
+
 fn warn(text: String) {
-    Output::new(format_of(&Vec::from_iter(env::args_os()))).warn(text);
+    output().warn(text);
 }
 
 #[cfg(test)]

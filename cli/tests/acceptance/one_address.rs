@@ -44,7 +44,8 @@ fn any_one_address_or_a_profile_serves_all_commands() {
     cli("rondel profile use open").ok();
     cli("rondel kv get carts ann --dir rondel-dev").fails(5, &["local cluster"]);
     assert!(cli("rondel kv set carts bob [1]").err.contains("--content-type application/json"));
-    assert_eq!(cli("rondel kv set carts bob [1] --content-type text/plain").err, "");
+    let named = format!("using the profile `open` ({})\n", node.http());
+    assert_eq!(cli("rondel kv set carts bob [1] --content-type text/plain").err, named);
 
     let allow_mult =
         || json(&cli("rondel bucket show a/é --format json").ok())["props"]["allow_mult"] == true;
@@ -78,4 +79,38 @@ fn any_one_address_or_a_profile_serves_all_commands() {
     cli("rondel profile remove prod").ok();
     cli("rondel kv get carts ann").fails(5, &["local cluster"]);
     cli("RONDEL_PROFILE=prod rondel status").fails(4, &["no profile `prod`"]);
+}
+
+#[test]
+fn an_erase_does_not_choose_between_the_default_profile_and_a_running_local_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let node = Node::start(&folder.join("data"), &[]);
+    node.serves();
+    let cli = |line: &str| run(folder, line, "");
+    cli(&format!("rondel profile set prod http://{}", node.http())).ok();
+    cli("rondel profile use prod").ok();
+
+    fs::create_dir(folder.join("rondel-dev")).unwrap();
+    let local_cluster = |pid: Option<u32>, http: &str| {
+        let entry =
+            serde_json::json!({"name": "n", "pid": pid, "dir": "d", "pb": "", "admin": "", "http": http});
+        fs::write(folder.join("rondel-dev/cluster.json"), format!(r#"{{"nodes":[{entry}]}}"#)).unwrap();
+    };
+    let erase = "rondel kv erase carts --all";
+
+    local_cluster(Some(7), "");
+    cli("rondel kv set carts ann tea --format json").warns(&["`prod`", "not the local cluster"]);
+    cli(erase).fails(2, &["--profile prod", "--dir rondel-dev"]);
+    assert!(run(folder, "rondel shell", "erase carts --all\n").err.contains("nothing was deleted"));
+    assert_eq!(cli("rondel kv get carts ann").err, "");
+    cli(&format!("{erase} --dry-run")).ok();
+    assert!(cli(&format!("{erase} --profile prod")).ok().contains("deleted 1 object"));
+    assert!(cli(&format!("RONDEL_PROFILE=prod {erase}")).err.starts_with("using the profile `prod`"));
+
+    // Neither a stopped cluster nor the profile's own is a second candidate.
+    local_cluster(None, "");
+    cli(erase).ok();
+    local_cluster(Some(7), node.http());
+    cli(erase).ok();
 }
