@@ -33,6 +33,8 @@ const REPLICA_STATES = {
   down: ["bad", "down"],
 };
 const ELEMENTS_SHOWN_MAX = 1000;
+/** How a node spells out a byte or a character that it can't show. */
+const ESCAPE = /\\(x[\da-f]{2}|u\{|r)/;
 
 /**
  * @param {Visit} visit
@@ -165,12 +167,29 @@ function replicaPanel({ partition, copies, siblings, value }) {
  */
 function keyCommands({ kind, siblings }, address) {
   const crdt = CRDTS.get(kind);
-  const contentType = siblings.find(({ deleted }) => !deleted)?.content_type;
+  const newest = siblings.find(({ deleted }) => !deleted);
   const part = kind === "map" ? "FIELD" : "ELEMENT";
   return [
     ["Read it", dataCommandLine(crdt ? `rondel dt ${kind} get` : "rondel kv get", address)],
-    [crdt ? "Update it" : "Set it", writeCommand(kind, address, { "content-type": contentType })],
+    [crdt ? "Update it" : "Set it", writeCommand(kind, address, newest && attributeFlags(newest))],
     crdt?.canRemove && ["Remove from it", dataCommandLine(`rondel dt ${kind} remove`, address, [placeholder(part)])],
     ["Delete it", dataCommandLine("rondel kv delete", address)],
   ];
+}
+
+/**
+ * Returns the flags that give a new value the attributes of this one, because `rondel kv set` replaces them all.
+ * @param {Sibling} sibling
+ */
+function attributeFlags({ content_type, expires_at_ms, metadata, indexes }) {
+  // The command would store an escape literally, and split a name at its equals sign.
+  const word = (/** @type {[string, string]} */ [name, content]) =>
+    name.includes("=") || ESCAPE.test(`${name}=${content}`) ? placeholder("BINARY_ENTRY") : `${name}=${content}`;
+
+  return {
+    "content-type": content_type,
+    ttl: expires_at_ms != null && `${Math.max(1, Math.ceil((expires_at_ms - Date.now()) / 1000))}s`,
+    meta: metadata.map(word),
+    index: indexes.map(word),
+  };
 }
