@@ -33,7 +33,14 @@ fn pages_list_each_name_once_and_in_order() {
     assert_eq!((&both["siblings"][0]["value"], &both["value"]), (&json!("x"), &json!(7)));
     for wrong in ["bucket=letters&limit=0", "bucket=letters&after=*", "bucket=letters&type=nope", "limit=x"] {
         assert_eq!(admin.get(&format!("/v1/data/keys?{wrong}")).status, 400, "{wrong}");
+        assert_eq!(admin.get(&format!("/v1/data/range?{wrong}")).status, 400, "{wrong}");
     }
+
+    let range = "/v1/data/range?bucket=letters&gte=a1&lt=b&reverse=true";
+    let results = all_pages(|path| get(&mut admin, path), &format!("{range}&select=values"), &["results"]);
+    assert_eq!(Vec::from_iter(results.iter().map(|result| result["key"]["text"].clone())), ["a3", "a1"]);
+    assert_eq!(results[0]["siblings"][0]["value"], "x");
+    assert_eq!(get(&mut admin, &format!("{range}&select=count"))["count"], 2);
 }
 
 #[test]
@@ -98,6 +105,10 @@ fn a_user_browses_only_what_grants_and_policies_allow() {
     for (path, status) in [
         ("keys?type=shop&bucket=carts", 200),
         ("keys?type=shop&bucket=orders", 403),
+        ("range?type=shop&bucket=carts", 200),
+        ("range?type=shop&bucket=carts&select=values", 403),
+        ("range?type=shop&bucket=carts&index=a_bin", 403),
+        ("range?type=shop&bucket=orders", 403),
         ("buckets?type=shop", 403),
         ("s3/objects?bucket=private", 403),
         ("s3/versions?bucket=private&key=a", 403),

@@ -1,9 +1,14 @@
-// The place of a bucket type, bucket or key in the data browser.
+// The place of a bucket type, bucket or key in the data browser, and links to it.
 
-import { nameQuery } from "./names.js";
+import { h } from "./dom.js";
+import { nameFromBase64, nameQuery } from "./names.js";
 import { href } from "./url.js";
+import { link, text } from "./widgets.js";
 
 /** @typedef {{ type: string, bucket?: Name | null, key?: Name | null }} Address */
+
+/** A longer listing has several columns. */
+const COLUMN_NAMES_MAX = 20;
 
 /**
  * Returns the parameters of an address, which are the same in the console's URLs and in the admin API.
@@ -28,4 +33,24 @@ export function dataTrail({ type, bucket, key }) {
   if (bucket) trail.push([type, dataHref({ type })]);
   if (bucket && key) trail.push([bucket.text, dataHref({ type, bucket })]);
   return trail;
+}
+
+/**
+ * @param {ListedName[]} listed
+ * @param {(name: Name) => Address} addressOf
+ */
+export function nameList(listed, addressOf) {
+  return h(
+    listed.length > COLUMN_NAMES_MAX ? "ul.names.many" : "ul.names",
+    listed.map(name => h("li", nameLink(name, addressOf))),
+  );
+}
+
+/**
+ * @param {ListedName} listed
+ * @param {(name: Name) => Address} addressOf
+ */
+export function nameLink(listed, addressOf) {
+  const name = nameFromBase64(listed.base64);
+  return link(dataHref(addressOf(name)), text(name.text));
 }

@@ -4,21 +4,17 @@
 // beside it, so that a user who may read but not list can still reach a key.
 
 import { commandPanel, emptyState } from "./commands.js";
-import { addressQuery, dataHref, dataTrail } from "./data-address.js";
-import { h } from "./dom.js";
-import { count } from "./format.js";
+import { dataHref, dataTrail, nameList } from "./data-address.js";
 import { cursorPager, form, PAGE_SIZE, selectField, submitButton, textField } from "./forms.js";
-import { nameFromBase64, nameFromParams, nameQuery } from "./names.js";
+import { nameFromParams } from "./names.js";
 import { kindName, objectPage, writeCommand } from "./object.js";
-import { commandLine, dataCommandLine, isTypable, placeholder } from "./shell.js";
+import { rangeCommand, rangeForm, rangePanel } from "./range.js";
+import { commandLine, isTypable, placeholder } from "./shell.js";
 import { href } from "./url.js";
 import { heading, link, loaded, panel, table, text } from "./widgets.js";
 
-/** @import { Address } from "./data-address.js" */
 /** @import { Visit } from "./visit.js" */
 
-/** A longer listing has several columns. */
-const COLUMN_NAMES_MAX = 20;
 const PROPERTY = placeholder("NAME=VALUE");
 
 /** @param {Visit} visit */
@@ -107,30 +103,17 @@ function bucketsPage(visit, type) {
  */
 function keysPage(visit, type, bucket) {
   const address = { type, bucket };
-  const prefix = nameFromParams(visit.params, "prefix");
-  const after = visit.params.get("after");
-  const query = { ...addressQuery(address), ...nameQuery("prefix", prefix) };
-  const resource = visit.load("v1/data/keys", { query: { ...query, after, limit: PAGE_SIZE } });
-
-  const none = after ? "There are no more keys." : prefix ? "No key has this prefix." : "This bucket has no keys.";
-  const listing = loaded(resource, ({ keys, next }) => [
-    keys.length === 0 && next === null ? emptyState(none) : nameList(keys, key => ({ ...address, key })),
-    cursorPager("data", query, after, next),
-  ]);
-  const forms = h(
-    "div.columns",
-    form(dataHref(address), textField("Keys that start with", "prefix", prefix?.text), submitButton("Filter")),
-    form(dataHref(address), textField("Exact key", "key", "", { isRequired: true }), submitButton("Look up")),
-  );
+  const keyField = textField("Exact key", "key", "", { isRequired: true });
 
   const flags = { type: type !== "default" && type };
   return [
     heading(text(bucket.text), { about: "Bucket", trail: dataTrail(address), canRefresh: true }),
-    panel("Find keys", forms),
-    panel(["Keys", resource.data && `${count(resource.data.keys.length, "key")} on this page, in byte order`], listing),
+    panel("Go to a key", form(dataHref(address), keyField, submitButton("Look up"))),
+    panel("Range", rangeForm(visit.params, address)),
+    rangePanel(visit, address),
     commandPanel([
       ["Write a key", writeCommand(kindOf(visit, type), address)],
-      ["List all keys", dataCommandLine("rondel kv list", address)],
+      ["Read the whole range", rangeCommand(visit.params, address)],
       isTypable(bucket) && ["Show its properties", commandLine("rondel bucket show", [bucket.text], flags)],
       isTypable(bucket) && ["Change a property", commandLine("rondel bucket set", [bucket.text, PROPERTY], flags)],
     ]),
@@ -151,16 +134,4 @@ function lookupFields() {
  */
 function kindOf(visit, type) {
   return visit.load("v1/data/types").data?.types.find(({ name }) => name === type)?.kind;
-}
-
-/**
- * @param {ListedName[]} listed
- * @param {(name: Name) => Address} addressOf
- */
-function nameList(listed, addressOf) {
-  const names = listed.map(({ base64 }) => nameFromBase64(base64));
-  return h(
-    names.length > COLUMN_NAMES_MAX ? "ul.names.many" : "ul.names",
-    names.map(name => h("li", link(dataHref(addressOf(name)), text(name.text)))),
-  );
 }

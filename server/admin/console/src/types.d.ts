@@ -23,7 +23,7 @@ interface Routes {
   "v1/log/slow": { requests: SlowRequest[]; missing: string[] };
   "v1/data/types": { types: { name: string; kind: string }[] };
   "v1/data/buckets": { buckets: ListedName[]; next: string | null };
-  "v1/data/keys": { keys: ListedName[]; next: string | null };
+  "v1/data/range": { results: RangeResult[]; count: number; next: string | null };
   "v1/object": StoredObject;
   "v1/data/s3/buckets": { enabled: boolean; buckets: { name: string; created_ms: number }[] };
   "v1/data/s3/objects": { folders: string[]; objects: (S3Content & { key: string })[]; next: string | null };
@@ -219,6 +219,11 @@ interface StoredObject {
   value?: Json;
   siblings: Sibling[];
   copies: Replica[];
+}
+interface RangeResult {
+  key: ListedName;
+  term: ListedName | null;
+  siblings: Sibling[];
 }
 interface Sibling {
   value: string;

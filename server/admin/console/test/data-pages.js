@@ -46,6 +46,51 @@ describe("the data browser", () => {
   );
 
   it(
+    "reads a range backwards with its values, and counts it",
+    withPage(async page => {
+      const keys = () => page.locator("tbody [data-label=Key]").allInnerTexts();
+      const read = () => navigating(page, () => page.click("#submit-Read"));
+      const expected = MANY_KEYS.slice(11, 121).reverse();
+      await open(page, "#/data?bucket=many");
+
+      await page.fill("[name=gt]", "key-010");
+      await page.fill("[name=lte]", "key-120");
+      await page.selectOption("[name=reverse]", "descending");
+      await page.selectOption("[name=select]", "values");
+      await read();
+      assert.deepEqual(await keys(), expected.slice(0, 100));
+      await follow(page, "Next");
+      assert.deepEqual(await keys(), expected.slice(100));
+
+      await page.selectOption("[name=select]", "count");
+      await read();
+      assert.equal(await page.innerText("#count"), "110");
+      assert.equal(await shell(await commandFor(page, "Read the whole range")), "110\n");
+
+      await stub(page, "v1/data/range", () => ({ results: [], count: 7, next: "more" }));
+      await navigating(page, () => page.click("#refresh"));
+      await shows(page, "#count", "At least 7");
+    }),
+  );
+
+  it(
+    "finds a key by its index term, and sets it without dropping its expiry, metadata or terms",
+    withPage(async page => {
+      const attributes = ["--ttl=1d", `--meta=note=${MARKUP}`, "--index=age_int=-3", "--index=age_int=7"];
+      await rondel("kv", "set", "sessions", "ann", MARKUP, ...attributes);
+      await open(page, "#/data?bucket=sessions&index=age_int&lt=0&select=values");
+      assert.deepEqual((await page.locator("tbody td").allInnerTexts()).slice(0, 3), ["ann", "-3", MARKUP]);
+
+      await follow(page, "ann");
+      await shell((await commandFor(page, "Set it")).replace("VALUE", "fresh"));
+      await navigating(page, () => page.click("#refresh"));
+
+      await shows(page, "#siblings", /expires.*fresh/s);
+      assert.deepEqual(await page.locator(".chip").allInnerTexts(), [`note: ${MARKUP}`, "age_int: -3", "age_int: 7"]);
+    }),
+  );
+
+  it(
     "opens awkward keys, and shows commands that a shell runs on exactly those keys",
     withPage(async page => {
       for (const shown of AWKWARD_KEYS.keys()) {
@@ -125,7 +170,7 @@ describe("the data browser", () => {
 
         await page.fill("[name=bucket]", "carts");
         await navigating(page, () => page.keyboard.press("Enter"));
-        await shows(page, ".failure", "riak_kv.list_keys");
+        await shows(page, ".failure", /riak_kv.(index|list_keys)/);
 
         await page.fill("[name=key]", "ann");
         await navigating(page, () => page.keyboard.press("Enter"));

@@ -10,6 +10,7 @@ const DETAIL_PAGES = [
   "#/nodes?node=node2",
   "#/data?type=maps",
   "#/data?type=default&bucket=awkward",
+  "#/data?bucket=awkward&select=values&reverse=true",
   `#/data?bucket=awkward&key=${"w".repeat(200)}`,
   "#/data?bucket_base64=%2FwA%3D",
   "#/data?type=maps&bucket=profiles&key=ann",

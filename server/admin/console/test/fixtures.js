@@ -98,7 +98,7 @@ async function storeLockedVersions() {
 async function addUsers() {
   const everything = [
     "rondel.administer,rondel.operate,rondel.view,search.query,search.admin,riak_core.get_bucket,riak_core.set_bucket",
-    "riak_kv.get,riak_kv.put,riak_kv.delete,riak_kv.list_keys,riak_kv.list_buckets,riak_kv.mapreduce",
+    "riak_kv.get,riak_kv.put,riak_kv.delete,riak_kv.list_keys,riak_kv.list_buckets,riak_kv.index,riak_kv.mapreduce",
   ];
   await rondel("security", "add-group", "web");
   await shell(`echo ${PASSWORD} | rondel security add-user root --password-stdin`);

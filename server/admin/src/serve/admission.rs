@@ -46,6 +46,11 @@ impl DataAdmission {
         request: Request,
         next: Next,
     ) -> Result<Response, ErrorResponse> {
+        // A range read admits and bills itself and each of its values, so a context here would charge it twice.
+        if request.uri().path() == "/v1/data/range" {
+            return self.park(who, next.run(request).await).await;
+        }
+
         let context = Arc::new(self.guard.admit_unparsed(who)?);
         let is_head = request.method() == Method::HEAD;
         let mut request = request.map(|body| metered(body, Arc::clone(&context)));
@@ -71,6 +76,10 @@ impl DataAdmission {
         if !is_head {
             context.count_sent(response.body().size_hint().lower());
         }
+        self.park(who, response).await
+    }
+
+    async fn park(&self, who: &Principal, response: Response) -> Result<Response, ErrorResponse> {
         let memory = RequestMemory::new(&self.guard, who, &self.budget, Duration::ZERO);
         park(&memory, response).await.map_err(|error| ErrorResponse {
             status: StatusCode::SERVICE_UNAVAILABLE,

@@ -153,6 +153,11 @@ impl NodeAdmin {
         Some(&self.attached.get()?.services)
     }
 
+    /// As [`Self::services`], for work that keeps a handle on them.
+    pub(super) fn shared_services(&self) -> Option<&Arc<NodeServices>> {
+        Some(&self.attached.get()?.services)
+    }
+
     /// Returns the node's services, or the response for a node that is still starting.
     pub(super) fn require_services(&self) -> Result<&NodeServices, ErrorResponse> {
         self.services().ok_or_else(|| ErrorResponse {

@@ -113,6 +113,7 @@ const MODULES: &[(&str, &str)] = &[
     ("object.js", include_str!("../../console/src/object.js")),
     ("overview.js", include_str!("../../console/src/overview.js")),
     ("quotas.js", include_str!("../../console/src/quotas.js")),
+    ("range.js", include_str!("../../console/src/range.js")),
     ("ring.js", include_str!("../../console/src/ring.js")),
     ("s3.js", include_str!("../../console/src/s3.js")),
     ("s3-settings.js", include_str!("../../console/src/s3-settings.js")),

@@ -76,12 +76,13 @@ fn page_request(query: &DataQuery) -> Result<PageRequest, ErrorResponse> {
 }
 
 fn page_json(field: &str, page: NamePage) -> Value {
-    let names = page
-        .names
-        .iter()
-        .map(|name| json!({ "text": visible(name), "base64": BASE64_STANDARD.encode(name) }));
+    let names = page.names.iter().map(name_json);
     let next = page.next.map(|last| BASE64_URL_SAFE_NO_PAD.encode(last));
     json!({ field: Value::from_iter(names), "next": next })
+}
+
+pub(super) fn name_json(name: &Bytes) -> Value {
+    json!({ "text": visible(name), "base64": BASE64_STANDARD.encode(name) })
 }
 
 const READS: [Permission; 3] = [Permission::Get, Permission::ListKeys, Permission::ListBuckets];

@@ -3,6 +3,7 @@
 
 mod listings;
 mod object;
+mod range;
 mod s3;
 
 pub use s3::ListingPolicy;
@@ -33,6 +34,7 @@ pub(super) fn router(
         .route_for_users("/v1/data/types", get(listings::types))
         .route_for_data("/v1/data/buckets", get(listings::buckets))
         .route_for_data("/v1/data/keys", get(listings::keys))
+        .route_for_data("/v1/data/range", get(range::read))
         .route_for_data("/v1/object", get(object::look_up))
         .route_for_data("/v1/data/s3/buckets", get(s3::buckets))
         .route_for_data("/v1/data/s3/objects", get(s3::objects))
@@ -131,6 +133,10 @@ fn unavailable(message: impl ToString) -> ErrorResponse {
 
 impl From<BrowseError> for ErrorResponse {
     fn from(error: BrowseError) -> Self {
+        if let Some(refusal) = error.admission_error() {
+            return refusal.into();
+        }
+
         match error.code() {
             ErrorCode::UnknownBucketType => bad(error, "`rondel bucket-type list` shows all types"),
             ErrorCode::InvalidRequest | ErrorCode::WrongDataType => invalid(error),

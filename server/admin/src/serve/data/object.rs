@@ -41,7 +41,7 @@ pub(super) struct Object {
 
 /// A sibling for display, with binary data escaped.
 #[derive(Serialize)]
-struct SiblingView {
+pub(super) struct SiblingView {
     /// The value, truncated if it is long.
     value: String,
     bytes: usize,
@@ -119,7 +119,7 @@ fn refused(error: GetError) -> ErrorResponse {
 }
 
 impl SiblingView {
-    fn new(sibling: &Sibling) -> Self {
+    pub(super) fn new(sibling: &Sibling) -> Self {
         let content = &sibling.content;
         let value = beginning(&content.value);
         let pairs = |pairs: &[(Vec<u8>, Option<Vec<u8>>)]| {
