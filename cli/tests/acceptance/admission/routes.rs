@@ -8,6 +8,7 @@ use rondel_proto::riak::{
     http::Resource,
     messages::*,
     pbc,
+    range::RondelRangeReq,
     ring::RondelRingReq,
     transaction::{RondelTransactionItem, RondelTransactionReq},
 };
@@ -62,6 +63,12 @@ const HTTP: &[(&str, &str, &str)] = &[
     ("POST", "/buckets/b/counters/c", "1"),
     ("POST", "/buckets/b/batch/get", r#"{"keys":["k"]}"#),
     ("POST", "/buckets/b/batch/put", r#"{"items":[{"key":"k","value":"1"}]}"#),
+    ("POST", "/buckets/b/batch/touch?ttl=3600", r#"{"keys":["k"]}"#),
+    ("POST", "/buckets/b/range", "{}"),
+    ("POST", "/buckets/b/range", r#"{"select":"values","reverse":true}"#),
+    ("POST", "/buckets/b/range", r#"{"select":"count","index":"a_bin"}"#),
+    ("GET", "/v1/buckets/b/keys/k", ""),
+    ("POST", "/buckets/b/batch/delete", r#"{"items":[{"key":"k"}]}"#),
     ("POST", "/transaction", r#"{"items":[{"op":"get","type":"bank","bucket":"b","key":"k"}]}"#),
     ("POST", "/transaction", r#"{"items":[{"op":"delete","type":"bank","bucket":"b","key":"k"}]}"#),
     ("GET", "/feeds", ""),
@@ -164,9 +171,15 @@ fn messages() -> Vec<Route> {
     let mut transaction = BytesMut::new();
     request.put(&mut transaction);
 
+    let mut request = RondelRangeReq::default();
+    request.bucket = b();
+    let mut range = BytesMut::new();
+    request.put(&mut range);
+
     let frames = [
         get,
         batch.into(),
+        range.into(),
         ring.into(),
         feed.into(),
         poll.into(),
