@@ -39,11 +39,14 @@ def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
         case.path_parameters["type"] = choices.choice(["counters", "sets", "maps"])
     if case.path.endswith("/next"):
         case.body = {}
+    if case.path.endswith("/range"):
+        page = {"index": choices.choice(["$key", "year_int"]), "select": "values", "limit": 1}
+        case.body = choices.choice([page, case.body])
     if case.path.endswith("/retry"):
         case.body = choices.choice([{}, {"key": choices.choice(NAMES["key"])}, case.body])
-    if case.path == "/feeds/{feed}" and case.method.upper() == "PUT":
+    if case.path == "/v1/feeds/{feed}" and case.method.upper() == "PUT":
         case.body = {"type": choices.choice(NAMES["type"]), "bucket": "books"}
-    if case.path == "/mapred" and isinstance(case.body, dict):
+    if case.path == "/v1/mapred" and isinstance(case.body, dict):
         query = choices.choice([case.body.get("query"), [], [{"map": {"name": "Riak.mapValuesJson"}}]])
         case.body = {"inputs": "books", "query": query}
 
@@ -53,8 +56,10 @@ def before_call(_context: HookContext, case: Case, **_options: Any) -> None:
     }
     for name in [name for name in case.headers if name.lower() != "content-type" and choices.random() > 0.2]:
         del case.headers[name]
-    if case.path.startswith(("/search/query", "/solr")):
+    if case.path.startswith(("/v1/search/query", "/v1/solr")):
         case.query.setdefault("q", "*:*")
+    if case.path.endswith("/touch"):
+        case.query["ttl"] = 3600
 
 
 @schemathesis.check

@@ -31,7 +31,7 @@ type Stage = fn(&Artifacts) -> anyhow::Result<Vec<Step>>;
 /// Which part to run.
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Add the slowest tests, rustdoc, packaging, more seeds, schemathesis and the newest Python
+    /// Add the slowest tests, rustdoc, packaging, more seeds, schemathesis, a generated Go client and the newest Python
     #[arg(long)]
     full: bool,
     /// Leave out this step
@@ -144,6 +144,7 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut steps = vec![
         Step::new("slow-processes", processes).expecting(TestCount::Exactly(slow_tests::processes().count())),
         script("openapi", built, "xtask/openapi-check", &[])?,
+        script("go-client", built, "xtask/openapi/check-go", &[])?,
         script("kubernetes", built, "xtask/kubernetes/check", &[])?,
         script("python-newest", built, "client/python/check", &["--newest"])?,
         Step::new("slow-scenarios", scenarios).expecting(TestCount::Exactly(slow_tests::scenarios().count())),
