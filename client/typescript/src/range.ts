@@ -85,6 +85,13 @@ export class BucketRange<T> implements AsyncIterable<RangeEntry<T>> {
   constructor(source: RangeSource<T>, options: RangeOptions) {
     checkOptions(options, ["index", ...BOUNDS, "reverse", ...CALL_OPTIONS]);
 
+    // A missing user id, say, must not select the objects of all users.
+    for (const name of ["prefix", "eq"] as const) {
+      if (name in options && options[name] === undefined) {
+        throw new TypeError(`${name} is undefined: give it a value, or leave it out`);
+      }
+    }
+
     this.#source = source;
     this.#index = options.index ?? "$key";
     this.#selection = { index: this.#index, reverse: options.reverse ?? false };

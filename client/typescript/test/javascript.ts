@@ -25,6 +25,14 @@ describe("plain JavaScript", () => {
     assert.match(String(warnings.calls[0]?.arguments[0]), /stores nothing.*crdtSet/);
   });
 
+  it("cannot select a whole bucket by an undefined prefix or term", async (test) => {
+    const bucket = imported.connect((await mock(test)).url).bucket("b");
+
+    assert.throws(() => bucket.range({ prefix: undefined }), /prefix is undefined/);
+    assert.throws(() => bucket.range({ index: "owner_bin", eq: undefined }), /eq is undefined/);
+    assert.doesNotThrow(() => bucket.range({ gt: undefined }));
+  });
+
   it("sends nothing for a wrong argument or option", async (test) => {
     const node = await mock(test, refusal("sent", false, false));
     const client = imported.connect(node.url);
