@@ -7,7 +7,7 @@ use crate::{
     test_build::{self, BENCH_PACKAGES},
 };
 use std::process::Command;
-use xtask::cargo::{cargo, root};
+use xtask::cargo::{cargo, root, target_dir};
 
 /// Single seeds of one soak. A clean soak advances CI's first seed by as many.
 pub(super) const SINGLE_SEEDS: u64 = 1_000;
@@ -41,6 +41,8 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("deny", cargo(["deny", "--locked", "check", "bans", "licenses", "sources"])?),
         Step::new("deny-advisories", cargo(["deny", "--locked", "check", "advisories"])?),
         Step::new("bench-tests", bench_tests).expecting(TestCount::AtLeastOne),
+        Step::new("models-clippy", models("clippy", &["--all-targets", "--", "--deny=warnings"])?),
+        Step::new("models", models("test", &["--lib"])?).expecting(TestCount::AtLeastOne),
         Step::new("crashes-simulated", tests(&["--lib", "--", "--ignored", "::many_crashes_"])?)
             .expecting(TestCount::Exactly(2)),
         Step::new("crashes-real", tests(&["--test=killed", "--", "--ignored", "what_a_process_killed"])?)
@@ -98,6 +100,13 @@ fn check_with_minimum_rust() -> anyhow::Result<Command> {
 fn tests(arguments: &[&str]) -> anyhow::Result<Command> {
     let mut command = test_build::cargo_test(test_build::Scope::FirstTier)?;
     command.args(arguments);
+    Ok(command)
+}
+
+/// Runs a cargo command on the protocol models, which are a workspace of their own.
+fn models(subcommand: &str, arguments: &[&str]) -> anyhow::Result<Command> {
+    let mut command = cargo([subcommand, "--locked", "--manifest-path=xtask/models/Cargo.toml"])?;
+    command.env("CARGO_TARGET_DIR", target_dir()?.join("models")).args(arguments);
     Ok(command)
 }
 
