@@ -164,6 +164,17 @@ impl Attempts {
         Ok(())
     }
 
+    /// Moves on to the next server if this one lacks the request, and returns whether one is left to try.
+    pub(crate) fn skips_earlier_release(&mut self, cause: &ConnectionError) -> bool {
+        let hosts = self.servers.hosts().len();
+        let skips = cause.code() == Some(crate::ErrorCode::Unsupported) && (self.number as usize) < hosts;
+        if skips {
+            self.current = (self.current + 1) % hosts;
+            self.number += 1;
+        }
+        skips
+    }
+
     /// Whether `cause` says that this attempt had no effect, although an earlier one may have had. A retried write may
     /// even be refused because its own first attempt has succeeded.
     fn leaves_earlier_attempts_open(&self, cause: &ConnectionError) -> bool {

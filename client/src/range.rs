@@ -163,6 +163,7 @@ impl Client {
             let payload = attempts.ask(frame.clone(), Expected::Range).await;
             match payload.and_then(|payload| RondelRangeResp::read(payload).map_err(invalid)) {
                 Ok(page) => return Ok(page),
+                Err(cause) if attempts.skips_earlier_release(&cause) => {}
                 Err(cause) => attempts.failed(explain_unsupported(cause, "range reads")).await?,
             }
         }

@@ -56,7 +56,7 @@ impl Client {
             (self.get(bucket, key, options).await.map_err(read_failed)?, None)
         } else {
             let read = self.read(bucket, key, &options).await.map_err(read_failed)?;
-            (read.fetched(false), read.object().map(|object| Msg::to_owned(object)))
+            (read.fetched(false), read.object().map(Msg::to_owned))
         };
         let newest = found.and_then(|found| found.siblings.into_iter().next());
         let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else { return Ok(false) };
