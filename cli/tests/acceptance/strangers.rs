@@ -30,7 +30,7 @@ fn garbage_and_oversized_frames_get_an_error_and_the_node_goes_on() {
     for (what, bytes, says) in [
         ("a frame without a code", vec![0; 4], "without a message code"),
         ("a frame of 4 GiB", vec![0xff; 64], "bytes, where"),
-        ("a code that nobody knows", frame(250, b""), "250"),
+        ("a code that nobody knows", frame(200, b""), "200"),
         ("a request that is no message", frame(get, &[0xff; 40]), "malformed"),
         ("a request without its key", frame(get, b"\x0a\x01b"), "required field"),
         ("the words of another protocol", b"GET / HTTP/1.1\r\nHost: rondel\r\n\r\n".to_vec(), "bytes, where"),

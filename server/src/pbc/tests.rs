@@ -318,7 +318,7 @@ fn a_request_arrives_however_it_is_cut() {
 fn a_request_that_cannot_be_served_leaves_the_connection_usable() {
     let refusals: [(&[u8], &str); 6] = [
         (&[0, 0, 0, 1, 35], "Unknown message code: 35"),
-        (&[0, 0, 0, 2, 250, 7], "Unknown message code: 250"),
+        (&[0, 0, 0, 2, 200, 7], "Unknown message code: 200"),
         (b"\0\0\0\x15\x17\x0A\0\x12\x10application/json", "Operation '{riak_kv,map_reduce}' is not enabled"),
         (&[0, 0, 0, 1, 12], "Unknown message code: 12"),
         (&[0, 0, 0, 1, 255], "Security not enabled; STARTTLS not allowed."),
