@@ -218,6 +218,11 @@ impl Topology {
         self.registers.unwrap_or_default().n_vals()
     }
 
+    /// See [`TransactionSettings::is_upgraded`].
+    pub(crate) fn has_upgraded_transactions(&self) -> bool {
+        self.transactions().is_some_and(TransactionSettings::is_upgraded)
+    }
+
     /// Returns the committed garbage collection horizon, in Unix milliseconds.
     pub(crate) fn gc_horizon_ms(&self) -> Option<u64> {
         self.gc_horizon_ms

@@ -1,12 +1,14 @@
-//! The envelope: a payload that wraps a register's value together with a transaction's intent or a snapshot's
+//! The envelope: a payload that wraps a register's value together with the locks of transactions or a snapshot's
 //! before-image (docs/internals/transactions.md). A row without either has no envelope.
 
-use super::{Item, Payload};
+use super::{Item, Payload, decode};
 use bytes::{Buf, Bytes};
 use rondel_proto::{Msg, Wire, wire};
 
 /// The reserved schema hash of an envelope.
 const SCHEMA: u64 = u64::from_be_bytes(*b"envelope");
+/// The reserved schema hash of an envelope with shared locks, which release 0.1.4 can't read.
+const SHARED_SCHEMA: u64 = u64::from_be_bytes(*b"envelop2");
 
 /// One attempt at a transaction, or a snapshot.
 #[wire(crate = rondel_proto, released = none)]
@@ -65,7 +67,14 @@ pub(crate) struct Envelope {
     pub(crate) attachments: Attachments,
 }
 
-impl Envelope {
+/// An envelope and the holders of its shared locks. Without any, a row stores only the [`Envelope`].
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct SharedEnvelope {
+    pub(crate) envelope: Envelope,
+    pub(crate) sharers: Vec<Holder>,
+}
+
+impl SharedEnvelope {
     /// Returns the envelope of a row that has one.
     pub(crate) fn of_row(row: &Msg<Item>) -> Option<Self> {
         let payload = row.payload.as_ref()?;
@@ -73,8 +82,12 @@ impl Envelope {
     }
 
     fn parse(schema: u64, bytes: &[u8]) -> Option<Self> {
-        let bytes = (schema == SCHEMA).then(|| Bytes::copy_from_slice(bytes))?;
-        Some(Msg::<Self>::from_bytes(bytes).ok()?.to_owned())
+        let bytes = || Bytes::copy_from_slice(bytes);
+        match schema {
+            SCHEMA => Some(Self { envelope: decode(&bytes()).ok()?, sharers: Vec::new() }),
+            SHARED_SCHEMA => decode(&bytes()).ok(),
+            _ => None,
+        }
     }
 }
 
@@ -84,33 +97,41 @@ impl Item {
 
     /// Calls `read` with the schema hash and the bytes of a row's value, if it has one.
     pub(crate) fn read_value<T>(row: &Msg<Self>, read: impl FnOnce(u64, &[u8]) -> T) -> Option<T> {
-        match Envelope::of_row(row) {
-            Some(envelope) => envelope.value.map(|value| read(value.schema, &value.bytes)),
+        match SharedEnvelope::of_row(row) {
+            Some(shared) => shared.envelope.value.map(|value| read(value.schema, &value.bytes)),
             None => row.payload.as_ref().map(|value| read(value.schema.to_native(), &value.bytes)),
         }
     }
 
     /// Replaces an envelope by its value, and returns the rest.
     pub(crate) fn detach(&mut self) -> Attachments {
-        let envelope =
-            self.payload.as_ref().and_then(|payload| Envelope::parse(payload.schema, &payload.bytes));
-        let Some(envelope) = envelope else { return Attachments::default() };
+        self.detach_with_sharers().0
+    }
+
+    pub(super) fn detach_with_sharers(&mut self) -> (Attachments, Vec<Holder>) {
+        let parsed =
+            self.payload.as_ref().and_then(|payload| SharedEnvelope::parse(payload.schema, &payload.bytes));
+        let Some(SharedEnvelope { envelope, sharers }) = parsed else { return Default::default() };
 
         self.payload = envelope.value;
-        envelope.attachments
+        (envelope.attachments, sharers)
     }
 
     /// Wraps the value in an envelope, unless there is nothing to attach. The value keeps its expiry time, and a
     /// tombstone is not collected meanwhile.
-    pub(crate) fn attach(&mut self, attachments: Attachments) {
-        if attachments.intent.is_none() && attachments.image.is_none() {
+    pub(crate) fn attach(&mut self, attachments: Attachments, sharers: Vec<Holder>) {
+        if sharers.is_empty() && attachments.intent.is_none() && attachments.image.is_none() {
             return;
         }
 
         let value = self.payload.take();
         let ttl_ms = value.as_ref().and_then(|value| value.ttl_ms);
-        let bytes = Envelope { value, attachments }.encode().into();
-        self.payload = Some(Payload { schema: SCHEMA, ttl_ms, bytes });
+        let envelope = Envelope { value, attachments };
+        let (schema, bytes) = match sharers.is_empty() {
+            true => (SCHEMA, envelope.encode()),
+            false => (SHARED_SCHEMA, SharedEnvelope { envelope, sharers }.encode()),
+        };
+        self.payload = Some(Payload { schema, ttl_ms, bytes: bytes.into() });
         self.due_ms = ttl_ms.and(self.due_ms);
     }
 }
@@ -128,7 +149,17 @@ impl AttemptId {
 }
 
 impl Holder {
-    /// The order of wait-die: a transaction waits only for those with a greater rank.
+    /// Whether the attempt may lock keys before its record exists. All others have numbers from 1.
+    pub(crate) fn is_early(&self) -> bool {
+        self.attempt.number == 0
+    }
+
+    /// The id of the transaction's turn ticket, or a random number if it has none.
+    pub(crate) fn ticket(&self) -> u128 {
+        self.attempt.request >> u64::BITS
+    }
+
+    /// Orders transactions from the oldest to the youngest.
     pub(crate) fn rank(&self) -> (u64, u128) {
         (self.started_ms, self.attempt.request)
     }

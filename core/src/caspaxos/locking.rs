@@ -9,6 +9,8 @@ use rondel_proto::wire;
 /// The most bytes of stored values that a transaction can count on locking or reading together.
 // A before-image of this size still fits into a frame beside the largest value.
 pub const READ_BYTES_MAX: usize = 8 << 20;
+/// The most shared locks on a key. Each round rewrites all of them.
+const SHARERS_MAX: usize = 256;
 
 /// Runs an operation, and stores its effect as an intent.
 #[wire(crate = rondel_proto, released = none)]
@@ -46,13 +48,29 @@ pub(crate) enum Release {
 }
 
 impl Proposal {
-    /// Returns the holder of the key's lock.
+    /// Returns the holder of the key's exclusive lock.
     pub(crate) fn holder(&self) -> Option<Holder> {
         self.attachments.intent.as_ref().map(|intent| intent.holder)
     }
 
-    /// Locks a key that has no holder. The token and the expiry time stay as they are.
-    pub(crate) fn lock(&mut self, holder: Holder, bytes_max: u64, altered: Alteration) -> Vote {
+    /// Returns the holders of all locks.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = Holder> {
+        self.holder().into_iter().chain(self.sharers.iter().copied())
+    }
+
+    /// Returns a holder of a shared lock that prevents a further lock.
+    pub(crate) fn blocking_sharer(&self, is_shared: bool) -> Option<Holder> {
+        self.sharers.first().copied().filter(|_| !is_shared || self.sharers.len() >= SHARERS_MAX)
+    }
+
+    /// Locks a key that has no conflicting lock. The token and the expiry time stay as they are.
+    pub(crate) fn lock(
+        &mut self,
+        holder: Holder,
+        is_shared: bool,
+        bytes_max: u64,
+        altered: Alteration,
+    ) -> Vote {
         let reply = altered.reply.into();
         let token = self.next_token();
         let write = match altered.effect {
@@ -69,12 +87,19 @@ impl Proposal {
             return Vote::Exceeds(bytes);
         }
 
-        self.attachments.intent = Some(Intent { holder, write });
+        match write {
+            None if is_shared => self.sharers.push(holder),
+            write => self.attachments.intent = Some(Intent { holder, write }),
+        }
         self.is_changed = true;
         Vote::Prepared(reply)
     }
 
     pub(crate) fn release(&mut self, release: Release) {
+        if let Release::Apply { attempt, .. } | Release::Discard(attempt) = release {
+            self.is_changed |= self.sharers.extract_if(.., |sharer| sharer.attempt == attempt).count() > 0;
+        }
+
         let attachments = &mut self.attachments;
         match release {
             Release::Apply { attempt, snapshot } => {

@@ -21,6 +21,10 @@ pub(crate) const PREPARE: u16 = 0xFF45;
 pub(crate) const RELEASE: u16 = 0xFF46;
 /// In a [`Prepare`]: an [`Expectation`]. The reply is the token, or `None` if the expectation does not hold.
 pub(crate) const CHECK: u16 = 0xFF47;
+/// In a [`Prepare`]: asks for the key's turn, for a number of milliseconds. It stores nothing, and a discard ends it.
+pub(crate) const TURN: u16 = 0xFF48;
+/// The body of a [`GET`] that only asks whether operations wait for the key's locks. It succeeds at once if they do.
+pub(crate) const QUEUE_PROBE: &[u8] = b"queue";
 /// To a coordinator: converts the value to its current shape, and keeps its token. The body and the reply are empty.
 pub(crate) const MIGRATE: u16 = 0xFF4F;
 /// Lower numbers belong to the operations of applications.

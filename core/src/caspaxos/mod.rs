@@ -12,7 +12,7 @@ mod proposal;
 mod quorums;
 
 pub(crate) use acceptor::{Acceptor, Bounds};
-pub(crate) use envelope::{AttemptId, Envelope, Holder};
+pub(crate) use envelope::{AttemptId, Envelope, Holder, SharedEnvelope};
 pub(crate) use item::{Ballot, Item, Payload};
 pub use locking::READ_BYTES_MAX;
 pub(crate) use locking::{Prepare, Release, Vote};

@@ -2,7 +2,7 @@
 
 use super::{
     Expectation, Item, Payload, Swap,
-    envelope::Attachments,
+    envelope::{Attachments, Holder},
     item::Stamp,
     message::{CHECK, EXPIRE, GET, SWAP},
 };
@@ -36,6 +36,12 @@ pub(crate) enum Effect {
     Cancel,
 }
 
+impl Effect {
+    pub(crate) fn is_write(&self) -> bool {
+        matches!(self, Self::Set(_) | Self::Delete)
+    }
+}
+
 /// The result of an operation.
 pub(crate) struct Alteration {
     pub(crate) effect: Effect,
@@ -50,6 +56,8 @@ pub(crate) struct Proposal {
     /// The item, without its envelope.
     pub(super) item: Item,
     pub(crate) attachments: Attachments,
+    /// The holders of shared locks. There are none beside an intent.
+    pub(super) sharers: Vec<Holder>,
     /// All new tokens are greater than this.
     token_floor: u64,
     pub(super) is_changed: bool,
@@ -60,8 +68,8 @@ impl Proposal {
     /// Starts from the newest accepted item. Without one, the proposal is a tombstone.
     pub(crate) fn new(newest: Option<Item>, token_floor: u64) -> Self {
         let mut item = newest.unwrap_or_else(|| Item::tombstone(token_floor));
-        let attachments = item.detach();
-        Self { item, attachments, token_floor, is_changed: false, must_resend: false }
+        let (attachments, sharers) = item.detach_with_sharers();
+        Self { item, attachments, sharers, token_floor, is_changed: false, must_resend: false }
     }
 
     pub(crate) fn is_changed(&self) -> bool {
@@ -105,7 +113,7 @@ impl Proposal {
             }
             GET => {
                 let mut found = Item { token: item.token, payload: item.payload.clone(), ..Item::default() };
-                found.attach(self.attachments.clone());
+                found.attach(self.attachments.clone(), Vec::new());
                 (Effect::None, Some(found).encode())
             }
             EXPIRE => {
@@ -154,7 +162,7 @@ impl Proposal {
                 self.item.due_ms = self.item.lifetime_ms();
             }
         }
-        self.item.attach(self.attachments);
+        self.item.attach(self.attachments, self.sharers);
         Item { evidence: 0, ..self.item }
     }
 

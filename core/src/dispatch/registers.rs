@@ -3,7 +3,7 @@
 
 use crate::{
     caspaxos::Ballot,
-    reply::{FailureCode, Outcome, ReplyTo},
+    reply::ReplyTo,
     ring::{Bits, Partition},
     store::RowKey,
     transaction::TransactionState,
@@ -57,8 +57,7 @@ pub(crate) struct RegisterState {
     attempts: AtomicU64,
     /// A key has an entry as long as a task runs its rounds.
     queues: Mutex<FxHashMap<RowKey, VecDeque<QueuedOperation>>>,
-    /// The operations that wait for a transaction's lock, each with its reply if it stops waiting.
-    parked: Mutex<FxHashMap<RowKey, Vec<(QueuedOperation, Outcome)>>>,
+
     pub(crate) transactions: TransactionState,
     /// Held while this node runs a task that may have ended earlier processes.
     pub(crate) suspect_turn: tokio::sync::Mutex<()>,
@@ -156,34 +155,6 @@ impl RegisterState {
         };
         let count = queue.iter().take(BATCH_MAX).take_while(|queued| queued.n == queue[0].n).count();
         queue.drain(..count).collect()
-    }
-
-    /// Sets a blocked operation aside, or refuses it if too many wait for its key.
-    pub(crate) fn park(&self, at: &RowKey, queued: QueuedOperation, outcome: Outcome) {
-        let mut parked = lock(&self.parked);
-        let waiting = parked.entry(at.clone()).or_default();
-        if waiting.len() < QUEUED_MAX {
-            return waiting.push((queued, outcome));
-        }
-
-        drop(parked);
-        queued.reply.fail(FailureCode::Overloaded);
-    }
-
-    /// Takes the selected operations from those that are parked for a key.
-    pub(crate) fn unpark(
-        &self,
-        at: &RowKey,
-        is_selected: impl Fn(&QueuedOperation) -> bool,
-    ) -> Vec<(QueuedOperation, Outcome)> {
-        let mut parked = lock(&self.parked);
-        let Some(waiting) = parked.get_mut(at) else { return Vec::new() };
-
-        let taken = waiting.extract_if(.., |(queued, _)| is_selected(queued)).collect();
-        if waiting.is_empty() {
-            parked.remove(at);
-        }
-        taken
     }
 
     pub(crate) fn is_silent(&self, node: NodeId, now: Instant) -> bool {

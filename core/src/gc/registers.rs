@@ -69,7 +69,7 @@ async fn collect(shared: &Arc<Shared>, service: usize, due: DueRow) {
     let Ok(topology) = shared.topology_for_requests() else { return };
     let (partition, n) = (topology.partition(due.position), due.n);
     let at = shared.master.row(service, due.position, due.key);
-    let target = Target { service, at, n, deadline: shared.env.now() + DEADLINE };
+    let target = Target::new(service, at, n, shared.env.now() + DEADLINE);
     let (quorums, reach) = (target.quorums(&topology), shared.reach(shared.master.services[service].code));
     // A majority is not enough: an owner that has missed the delete would bring the value back.
     let owners = quorums.acceptors();

@@ -40,7 +40,7 @@ impl DetachedRegister {
     /// Reads the register from a majority of its owners.
     pub(crate) async fn read_current(&self, shared: &Arc<Shared>) -> Result<Option<Item>, RegisterError> {
         let deadline = shared.env.now() + READ_TIMEOUT;
-        let target = Target { service: self.service, at: self.at.clone(), n: self.n, deadline };
+        let target = Target::new(self.service, self.at.clone(), self.n, deadline);
         register::read(shared, &target).await
     }
 

@@ -350,7 +350,7 @@ pub(crate) async fn repair(shared: &Arc<Shared>, topology: &Topology, at: &RowKe
     }
     let n_vals: Vec<u8> = topology.register_n_vals().filter(|n| is_needed && *n > slot).collect();
     let n = n_vals.last().copied().unwrap_or(0);
-    let target = Target { service, at: at.clone(), n, deadline: shared.env.now() + DEADLINE };
+    let target = Target::new(service, at.clone(), n, shared.env.now() + DEADLINE);
     let mut owners = Quorums::new(slots, n).promisers();
     owners.retain(|(node, _)| *node != shared.me);
     let mut phase = Phase::new(shared, topology, &target);

@@ -57,7 +57,7 @@ pub(crate) async fn scan(
 /// Returns the register of a timer.
 pub(crate) fn target(shared: &Shared, service: usize, due: &DueRow) -> Target {
     let at = shared.master.row(service, due.position, due.key.clone());
-    Target { service, at, n: due.n, deadline: shared.env.now() + DEADLINE }
+    Target::new(service, at, due.n, shared.env.now() + DEADLINE)
 }
 
 /// Whether this node owns the register, a majority is up, and the nodes before this one in `order` have had their turns.

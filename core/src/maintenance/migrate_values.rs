@@ -43,7 +43,7 @@ pub(crate) async fn pass(
                 };
                 let is_outdated =
                     values.shapes_in_row(&item).into_iter().any(|shape| values.is_outdated(shape));
-                is_outdated.then(|| rewrite(shared, Target { service, at: at.clone(), n: n_val, deadline }))
+                is_outdated.then(|| rewrite(shared, Target::new(service, at.clone(), n_val, deadline)))
             });
 
             // One value that can't be converted must not keep the later ones in their shape.

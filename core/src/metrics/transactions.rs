@@ -14,6 +14,7 @@ pub(crate) struct TransactionMetrics {
     pub(crate) failed: Counter,
     pub(crate) unknown: Counter,
     pub(crate) retries: Counter,
+    pub(crate) wounds: Counter,
     pub(crate) duration_seconds: Histogram,
     pub(crate) intents: Gauge,
     pub(crate) oldest_intent_seconds: Gauge,
@@ -31,6 +32,11 @@ impl TransactionMetrics {
             "rondel_core_transaction_retries_total",
             Unit::Count,
             "attempts at transactions that followed a conflict or a timeout"
+        );
+        describe_counter!(
+            "rondel_core_transaction_wounds_total",
+            Unit::Count,
+            "attempts that this node has aborted for an older transaction or a snapshot"
         );
         describe_histogram!(
             "rondel_core_transaction_duration_seconds",
@@ -58,6 +64,7 @@ impl TransactionMetrics {
             failed: outcome("failed"),
             unknown: outcome("unknown"),
             retries: counter!("rondel_core_transaction_retries_total"),
+            wounds: counter!("rondel_core_transaction_wounds_total"),
             duration_seconds: histogram!("rondel_core_transaction_duration_seconds"),
             intents: gauge!("rondel_core_transaction_intents"),
             oldest_intent_seconds: gauge!("rondel_core_transaction_oldest_intent_seconds"),

@@ -3,7 +3,7 @@
 use super::{LostWrite, RegisterError, SalvageOutcome};
 use crate::{
     Cluster,
-    caspaxos::{Alteration, Effect, OperationFn, Payload, Snapshot},
+    caspaxos::{Alteration, Effect, Item, OperationFn, Payload, Snapshot},
     ring::position_of,
     vnode::{
         Index, Layouts, Listed, Refusal,
@@ -202,6 +202,11 @@ impl<R: Register> Draft<'_, R> {
     #[must_use]
     pub fn token(&self) -> Option<u64> {
         self.value.as_ref().map(|_| self.snapshot.token)
+    }
+
+    /// Whether the key has neither a value nor a tombstone.
+    pub(crate) fn is_unwritten(&self) -> bool {
+        self.snapshot.token == Item::PLACEHOLDER_TOKEN
     }
 
     /// Returns the token that a value [set](Self::set) by this operation gets.

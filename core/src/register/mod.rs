@@ -356,7 +356,7 @@ impl<R: Register> Registers<R> {
         }
         let at = shared.master.row(service, R::position(key), Bytes::copy_from_slice(key));
         let deadline = shared.env.now() + self.timeout.min(shared.requests.deadline_max);
-        Ok(Target { service, at, n, deadline })
+        Ok(Target::new(service, at, n, deadline))
     }
 }
 

@@ -165,5 +165,5 @@ pub(crate) fn target(cluster: &Cluster, service: usize, key: Bytes, n: u8) -> Ta
     let shared = cluster.shared();
     let position = (shared.master.services[service].position)(&key);
     let deadline = shared.env.now() + DEADLINE_DEFAULT.min(shared.requests.deadline_max);
-    Target { service, at: shared.master.row(service, position, key), n, deadline }
+    Target::new(service, shared.master.row(service, position, key), n, deadline)
 }

@@ -2,7 +2,7 @@
 
 use super::{Operations, Register, definition, salvage};
 use crate::{
-    caspaxos::{Envelope, Item, message},
+    caspaxos::{Item, SharedEnvelope, message},
     env::Env,
     ring::Partition,
     transaction,
@@ -97,7 +97,7 @@ impl<R: Register> State for RegisterVnode<R> {
             out.wakes_at(due_ms);
         }
 
-        match Envelope::of_row(item) {
+        match SharedEnvelope::of_row(item) {
             Some(envelope) => transaction::index::add_entries(&envelope, out, &|value, out| {
                 Self::index(key, value.schema, &value.bytes, out);
             }),

@@ -32,6 +32,7 @@ pub(crate) mod pipe;
 pub(crate) mod query;
 pub(crate) mod read;
 pub(crate) mod register;
+mod releases;
 pub(crate) mod routing;
 pub(crate) mod scan;
 mod scatter;
@@ -170,21 +171,6 @@ pub struct Found<I: Wire> {
 }
 
 impl<V: Vnode> Service<V> {
-    /// Returns the name of a connected member whose program lacks the message `M`, as during a rolling upgrade.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn member_without<M: Message>(&self) -> Option<String> {
-        let transport = &self.shared.transport;
-        let message = (self.shared.master.services[self.index].code, M::ID);
-        let topology = self.shared.topology()?;
-
-        let mut peers = topology.members.keys().copied().filter(|node| *node != self.shared.me);
-        let peer = peers.find(|node| {
-            transport.run_of(*node).is_some() && transport.run_that_knows(*node, message).is_none()
-        });
-        peer.map(|node| topology.name_of(node))
-    }
-
     pub(crate) fn new(shared: Arc<Shared>, index: usize) -> Self {
         Self { shared, index, of: PhantomData }
     }
@@ -641,8 +627,7 @@ impl<V: Vnode, K> Request<V, K> {
         let (shared, index) = (&self.service.shared, self.service.index);
         let started = shared.env.now();
         if shared.master.services[index].holds_registers() {
-            let target =
-                register::Target { service: index, at: plan.at, n: plan.quorum.n, deadline: plan.deadline };
+            let target = register::Target::new(index, plan.at, plan.quorum.n, plan.deadline);
             return Box::pin(register::read_raw(shared, &target)).await;
         }
         let spec = read::ReadSpec {

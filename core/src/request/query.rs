@@ -8,6 +8,7 @@
 //! The continuation is the last entry of the previous page. It names no nodes, so any node can serve the next page,
 //! even after the ring has changed.
 
+mod candidates;
 mod descending;
 mod fields;
 mod first_owned;
@@ -15,6 +16,7 @@ pub(crate) mod range;
 mod unfit;
 mod within;
 
+pub use candidates::{Candidate, CandidatePage};
 pub(crate) use descending::serve_descending;
 pub(crate) use fields::{serve_evidence, serve_field};
 pub use range::{Direction, IndexRange, ValuePage};
@@ -123,36 +125,6 @@ pub struct IndexPage {
     pub entries: Vec<IndexEntry>,
     /// Whether there may be more.
     pub more: bool,
-}
-
-/// A page of [`Service::query_candidates`].
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct CandidatePage {
-    /// The entries, sorted by term and then by key.
-    pub candidates: Vec<Candidate>,
-    /// Whether there may be more.
-    pub more: bool,
-}
-
-impl CandidatePage {
-    /// Converts a page without disputed entries.
-    fn into_verified(self) -> IndexPage {
-        IndexPage {
-            entries: self.candidates.into_iter().map(|candidate| candidate.entry).collect(),
-            more: self.more,
-        }
-    }
-}
-
-/// An index entry that at least one owner has.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Candidate {
-    /// The entry.
-    pub entry: IndexEntry,
-    /// Whether another owner lacks the entry. Only a read of its key then shows whether it is current.
-    pub is_disputed: bool,
 }
 
 impl<V: Vnode> Service<V> {
@@ -308,6 +280,8 @@ impl Asking<'_> {
         topology: Arc<Topology>,
     ) -> Result<(CandidatePage, Option<IndexEntry>), RequestError> {
         let Self { shared, service, n, until, within, .. } = *self;
+        self.check_direction(&topology)?;
+
         if let Some(position) = within {
             // The plan for registers involves only their owners anyway.
             if shared.master.services[service].holds_registers() {
@@ -448,7 +422,7 @@ impl Asking<'_> {
             deadline: self.until,
         };
         let found = if of.holds_registers() {
-            let target = Target { service: self.service, at: spec.at, n: self.n, deadline: self.until };
+            let target = Target::new(self.service, spec.at, self.n, self.until);
             register::read_raw(self.shared, &target).await?
         } else {
             read::read(self.shared, topology, spec).await?

@@ -18,10 +18,26 @@ impl Builder {
         self.without_message(core_message::LISTEN)
     }
 
+    /// Offers peers no descending index queries for the services added so far.
+    #[must_use]
+    pub fn without_descending_queries(self) -> Self {
+        self.without_message(core_message::QUERY_DESCENDING)
+    }
+
     pub(crate) fn without_message(mut self, id: u16) -> Self {
         for service in &mut self.services {
             service.table.retain(|message| message.id != id);
         }
         self
+    }
+}
+
+impl crate::Cluster {
+    /// Enables transactions as release 0.1.4 did.
+    ///
+    /// # Errors
+    /// As [`Self::enable_transactions`].
+    pub async fn enable_released_transactions(&self) -> Result<(), crate::node::ChangeError> {
+        self.enable_protocol(false).await
     }
 }

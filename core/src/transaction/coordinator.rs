@@ -1,17 +1,21 @@
-//! The coordinator of a transaction: two-phase locking with wait-die, and two-phase commit with presumed abort.
+//! The coordinator of a transaction: two-phase locking with wound-wait, and two-phase commit with presumed abort.
 //!
 //! It keeps no state that others need. If it dies, its record decides what becomes of its intents.
 
+mod availability;
+mod begin;
 mod crashes;
 mod prepare;
 
 use super::{
-    Cancellation, Committed, Participant, Transaction, TransactionError,
-    record::{Expected, LockedKey, Record, State, Transition, Transitioned},
-    requests::{self, Stage, TRY_TIMEOUT, is_transient, without_effect},
+    Cancellation, Committed, IdempotencyToken, Participant, Transaction, TransactionError, UnavailablePart,
+    markers::{self, MarkerState},
+    record::{self, Expected, LockedKey, Record, State, Transition, Transitioned, UNORDERED},
+    requests::{self, Stage, TRY_TIMEOUT, is_transient},
     resolution, snapshot,
 };
 use crate::{
+    Cluster,
     caspaxos::{AttemptId, Holder, Release},
     dispatch::Shared,
     env::{Backoff, BoxFuture},
@@ -20,9 +24,12 @@ use crate::{
     request::register::{LOCK_WAIT, Target},
 };
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use prepare::PrepareProgress;
 use rondel_proto::boxed;
 use std::{
+    convert::Infallible,
+    future::pending,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -67,13 +74,29 @@ fn count(shared: &Shared, outcome: &TransactionResult, started: Instant) {
     metrics.duration_seconds.record(shared.env.now() - started);
 }
 
+/// A transaction that has taken effect, and may not be applied yet.
+struct CommittedRecord {
+    target: Target,
+    record: Record,
+    /// `None` if an earlier request has committed it.
+    replies: Option<Vec<Bytes>>,
+}
+
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Coordinator {
+    cluster: Cluster,
     shared: Arc<Shared>,
     participants: Vec<Participant>,
     /// The current attempt.
     holder: Holder,
-    fingerprint: Option<u128>,
+    token: Option<IdempotencyToken>,
     record: Target,
+    /// The attempt follows the current protocol, not the released one.
+    is_upgraded: bool,
+    has_turn: bool,
+    names_unavailable: bool,
+    /// The register that the attempt has failed on, if it lacked a majority.
+    failed_part: UnavailablePart,
     /// When the caller gets an answer at the latest.
     deadline: Instant,
     /// After this, the coordinator neither waits for a lock nor begins an attempt.
@@ -89,7 +112,7 @@ impl Coordinator {
     #[boxed]
     async fn new(transaction: Transaction) -> Result<Self, TransactionError> {
         let deadline = transaction.deadline();
-        let Transaction { cluster, participants, token, .. } = transaction;
+        let Transaction { cluster, participants, token, ticket, names_unavailable, .. } = transaction;
         let shared = cluster.shared().clone();
         let env = &shared.env;
 
@@ -109,17 +132,23 @@ impl Coordinator {
         enabled.map_err(|error| RegisterError::NotEnabled(error.to_string()))?;
         let settings = shared.topology().and_then(|topology| topology.transactions());
 
+        let settings = settings.ok_or(RegisterError::Unavailable)?;
         let request = env.random_u128();
-        let holder = Holder {
-            attempt: AttemptId { request, number: 0 },
-            record: token.map_or(request, |token| token.record),
-            n: settings.ok_or(RegisterError::Unavailable)?.n,
-            started_ms: env.unix_ms(),
-        };
+        let attempt = AttemptId { request, number: (!settings.is_upgraded()).into() };
+        let mut holder = Holder { attempt, record: request, n: settings.n, started_ms: env.unix_ms() };
+        if let Some(ticket) = ticket {
+            ticket.stamp(&mut holder);
+        }
+
         Ok(Self {
+            cluster,
             participants,
             holder,
-            fingerprint: token.map(|token| token.fingerprint),
+            token,
+            is_upgraded: settings.is_upgraded(),
+            has_turn: ticket.is_some(),
+            names_unavailable,
+            failed_part: UnavailablePart::Record,
             record: Record::target(&shared, holder.record, holder.n, deadline)?,
             deadline,
             give_up_at: deadline.min(env.now() + LOCK_WAIT),
@@ -138,12 +167,20 @@ impl Coordinator {
 
         loop {
             let began = env.now();
-            let error = match self.attempt().await {
-                Ok((record, replies)) => return self.complete(record, replies).await,
-                Err(TransactionError::Unknown) => return Err(TransactionError::Unknown),
+            // This node may be the one that can't reach the record's replicas, so every other retry leaves it to an owner.
+            let was_unavailable = matches!(last_error, Some((TransactionError::Register(_), _)));
+            self.place_record(!was_unavailable || self.record.own_rounds.is_none())?;
+
+            let (error, part) = match self.attempt().await {
+                Ok(committed) => return self.complete(committed).await,
+                Err(error @ (TransactionError::Unknown | TransactionError::Unavailable(_))) => {
+                    return Err(error);
+                }
                 // The deadline has cut this attempt short, so the previous one names the cause.
-                Err(error) if may_retry(&error) && env.now() >= self.deadline => last_error.unwrap_or(error),
-                Err(error) => error,
+                Err(error) if may_retry(&error) && env.now() >= self.deadline => {
+                    last_error.unwrap_or((error, self.failed_part))
+                }
+                Err(error) => (error, self.failed_part),
             };
 
             // Large values may need more time than a step had. Only the deadline limits such retries.
@@ -154,12 +191,16 @@ impl Coordinator {
             let pause_max = backoff.next_pause();
             let is_last =
                 !may_retry(&error) || self.suspects_crash || env.now() + pause_max >= self.give_up_at;
-            self.abort(is_last).await;
+            // A retry does not wait for a record that has just been unavailable.
+            self.abort(is_last || !matches!(error, TransactionError::Register(_))).await;
             if is_last {
-                return Err(match error {
-                    TransactionError::Register(error) => without_effect(error).into(),
-                    error => error,
-                });
+                return Err(self.report(error, part));
+            }
+
+            // With its old age, a wounded transaction would overtake and wound others, and they in turn. So it goes to the end of
+            // the queues once. From then on it keeps its age, and can't starve.
+            if error == TransactionError::Conflict && self.holder.is_early() && !self.has_turn {
+                self.holder.started_ms = env.unix_ms();
             }
 
             if env.now() - began >= self.step_timeout {
@@ -167,7 +208,7 @@ impl Coordinator {
             }
             let micros = u64::try_from(pause_max.as_micros()).unwrap_or(u64::MAX);
             env.sleep(Duration::from_micros(self.shared.random_below(micros))).await;
-            last_error = Some(error);
+            last_error = Some((error, part));
 
             // A retry is a new attempt. Under the old number, a late begin could revive an expired record.
             self.holder.attempt.number += 1;
@@ -175,60 +216,100 @@ impl Coordinator {
         }
     }
 
-    /// Returns the committed record, with the replies unless an earlier request has committed it. After any error but
-    /// [`TransactionError::Unknown`], the attempt will never commit.
+    /// After any error but [`TransactionError::Unknown`], the attempt will never commit.
     #[boxed]
-    async fn attempt(&mut self) -> Result<(Record, Option<Vec<Bytes>>), TransactionError> {
-        let hosts = self.ping_hosts();
-
-        // The record comes before any intent, because a read discards an intent that has no record.
-        if let Some(earlier) = self.begin().await? {
-            return Ok((earlier, None));
-        }
-
+    async fn attempt(&mut self) -> Result<CommittedRecord, TransactionError> {
+        let progress = PrepareProgress::new(self.give_up_at);
+        let (begun, has_begun) = oneshot::channel();
         let shared = self.shared.clone();
         let target = self.record.clone();
-        // Without renewals, the pending record of a slow attempt would expire, which aborts the attempt.
-        let heartbeat = self.pending().heartbeat(&shared, &target);
+        let record = self.pending();
 
-        let decide = async {
-            let replies = self.prepare_all(hosts).await?;
-            // Read the snapshot register while holding all locks. A snapshot that begins later then waits for them.
-            let snapshot = snapshot::current(&shared, self.holder.n, self.deadline).await?;
-            Ok((self.commit(snapshot).await?, Some(replies)))
+        // Without renewals, the pending record of a slow attempt would expire, which aborts the attempt.
+        let heartbeat = async {
+            if has_begun.await.is_ok() {
+                record.heartbeat(&shared, &target).await;
+                progress.fail();
+            }
+            pending::<Infallible>().await
         };
         tokio::select! {
-            biased;
-            decided = decide => decided,
-            never = heartbeat => match never {},
+        biased;
+        decided = self.decide(&progress, begun) => decided,
+        never = heartbeat => match never {},
         }
     }
 
-    /// Creates the pending record, which aborts the previous attempt. Returns the record of an earlier commit.
-    async fn begin(&self) -> Result<Option<Record>, TransactionError> {
-        let begin = Transition { from: Expected::Vacant(self.holder.attempt), to: Some(self.pending()) };
+    async fn decide(
+        &mut self,
+        progress: &PrepareProgress,
+        begun: oneshot::Sender<()>,
+    ) -> Result<CommittedRecord, TransactionError> {
+        self.check_majorities().await?;
+        self.failed_part = UnavailablePart::Record;
+        let hosts = self.ping_hosts();
+        let begin = async {
+            let earlier = self.begin().await;
+            match earlier {
+                Ok(None) => _ = begun.send(()),
+                _ => progress.fail(),
+            }
+            earlier
+        };
 
-        match begin.send(&self.shared, Stage::Begin, &self.for_step(&self.record)).await? {
-            Transitioned::Done => Ok(None),
-            Transitioned::Found(Some(found)) if found.fingerprint != self.fingerprint => {
-                Err(TransactionError::TokenMismatch)
-            }
-            Transitioned::Found(Some(Record { state: State::Pending, .. }) | None) => {
-                Err(TransactionError::InProgress)
-            }
-            Transitioned::Found(decided) => Ok(decided),
+        // A retry may replace a tombstone, so no fence can stop its begin. Its record must therefore precede its intents.
+        let (earlier, votes) = match self.holder.is_early() {
+            true => join(begin, self.collect_votes(progress)).await,
+            false => (begin.await, self.collect_votes(progress).await),
+        };
+        self.give_up_at = self.deadline.min(progress.give_up_at());
+        self.note_locks(&votes, hosts).await;
+        if let Some(earlier) = earlier? {
+            self.abort(earlier.target.at != self.record.at).await;
+            return Ok(earlier);
         }
+
+        let replies = self.tally(votes).await?;
+        let record = self.order_and_commit().await?;
+        Ok(CommittedRecord { target: self.record.clone(), record, replies: Some(replies) })
+    }
+
+    /// Commits, and learns whether a snapshot is running. It reads while it holds all locks, so a snapshot that begins later
+    /// waits for them.
+    async fn order_and_commit(&mut self) -> Result<Record, TransactionError> {
+        let shared = &self.shared;
+        if !self.is_upgraded {
+            let read = snapshot::current(shared, self.deadline).await;
+            let snapshot = read.inspect_err(|_| self.failed_part = UnavailablePart::Snapshots)?;
+            return self.commit(snapshot).await;
+        }
+
+        // Without a marker nobody could apply the commit, and its keys would stay locked.
+        if shared.topology().is_none_or(|topology| markers::available(shared, &topology).next().is_none()) {
+            self.failed_part = UnavailablePart::Snapshots;
+            return Err(RegisterError::Unavailable.into());
+        }
+
+        let (committed, marker) = join(self.commit(UNORDERED), markers::read(shared, self.deadline)).await;
+        let mut record = committed?;
+        if let (State::Committed { snapshot, .. }, Ok(MarkerState::Settled(settled))) =
+            (&mut record.state, marker)
+            && *snapshot == UNORDERED
+        {
+            *snapshot = settled;
+        }
+        Ok(record)
     }
 
     /// Reports a cancellation only if the attempt has held its token throughout. Otherwise another request with the token
     /// may have committed, and its writes may be what has failed the conditions.
     async fn confirm(&self, cancellation: Cancellation) -> TransactionError {
-        if self.fingerprint.is_none() {
+        if self.token.is_none() {
             return TransactionError::Cancelled(cancellation);
         }
         match resolution::record_of(&self.shared, self.holder, self.deadline).await {
             Ok(Some(_)) => TransactionError::Cancelled(cancellation),
-            Ok(None) => RegisterError::Unavailable.into(),
+            Ok(None) => TransactionError::Conflict,
             Err(error) => error.into(),
         }
     }
@@ -242,10 +323,10 @@ impl Coordinator {
             self.participants.iter().map(|participant| LockedKey::of(shared, &participant.target)).collect();
         // A committed record must not expire: the remaining intents would be discarded.
         let record = Record { state: State::Committed { keys, snapshot }, ttl_ms: None, ..self.pending() };
-        // The comparison fails if the pending record has expired, which has aborted the attempt.
+        // The comparison fails if the pending record has expired or was wounded, which has aborted the attempt.
         let from = Expected::Pending(attempt);
 
-        let operation = Transition { from, to: Some(record.clone()) }.operation();
+        let operation = record::operation(&Transition { from, to: Some(record.clone()) });
         let target = self.record.until(self.deadline.min(shared.env.now() + LOCK_WAIT));
         // A commit with an unknown outcome may have taken effect, so the coordinator repeats it and must not abort.
         let answered = requests::send_until_answered(shared, Stage::Commit, &target, operation).await;
@@ -255,7 +336,7 @@ impl Coordinator {
             Ok(Transitioned::Found(Some(found))) if found.attempt == attempt => Ok(found),
             // Another node may have finished the transaction, and removed its record.
             _ if answered.was_unknown => Err(TransactionError::Unknown),
-            Ok(Transitioned::Found(_)) => Err(RegisterError::Unavailable.into()),
+            Ok(Transitioned::Found(_)) => Err(TransactionError::Conflict),
             Err(RegisterError::Unknown) => Err(TransactionError::Unknown),
             Err(error) => Err(error.into()),
         }
@@ -263,12 +344,14 @@ impl Coordinator {
 
     /// Applies the intents before it reports success, and finishes the record afterwards. A repeated request waits too,
     /// or an index query could miss an acknowledged write.
-    async fn complete(&self, record: Record, replies: Option<Vec<Bytes>>) -> TransactionResult {
+    async fn complete(
+        &self,
+        CommittedRecord { target, record, replies }: CommittedRecord,
+    ) -> TransactionResult {
         let shared = self.shared.clone();
-        let target = self.record.clone();
         let is_applied = self.outlive_deadline(|applied| {
             Box::pin(async move {
-                if resolution::apply_all(&shared, &record).await.is_ok() {
+                if resolution::apply_all(&shared, &target, &record).await.is_ok() {
                     _ = applied.send(());
                     resolution::finish(&shared, &target, record).await;
                 }
@@ -277,9 +360,8 @@ impl Coordinator {
         if is_applied.await { Ok(Committed { replies }) } else { Err(TransactionError::Unknown) }
     }
 
-    /// Discards the attempt's intents, and after the last attempt deletes the record. Expiry and resolution make up
-    /// for a failure.
-    async fn abort(&mut self, is_last: bool) {
+    /// Discards the attempt's intents. Expiry and resolution make up for a failure.
+    async fn abort(&mut self, deletes_record: bool) {
         let locked = std::mem::take(&mut self.locked);
         let shared = self.shared.clone();
         let attempt = self.holder.attempt;
@@ -291,9 +373,9 @@ impl Coordinator {
                 let discards =
                     keys.iter().map(|key| resolution::release(&shared, key, Release::Discard(attempt)));
                 let delete = Transition { from: Expected::Vacant(attempt), to: None };
-                let delete = is_last.then(|| delete.send(&shared, Stage::End, &record));
+                let delete = deletes_record.then(|| delete.send(&shared, Stage::End, &record));
 
-                futures_util::future::join(join_all(discards), join_all(delete)).await;
+                join(join_all(discards), join_all(delete)).await;
                 _ = aborted.send(());
             })
         });
@@ -310,7 +392,7 @@ impl Coordinator {
     fn pending(&self) -> Record {
         Record {
             attempt: self.holder.attempt,
-            fingerprint: self.fingerprint,
+            fingerprint: self.token.map(|token| token.fingerprint),
             ttl_ms: Some(PENDING_TTL_MS),
             state: State::Pending,
         }

@@ -1,7 +1,7 @@
 //! The index entries by which nodes find intents, before-images and committed records.
 
 use crate::{
-    caspaxos::{Envelope, Payload},
+    caspaxos::{Payload, SharedEnvelope},
     vnode::Index,
 };
 
@@ -15,10 +15,14 @@ pub(super) const COMMITTED: &[u8] = b"\xff\xffrondel/committed";
 pub(super) const SHADOW: &[u8] = b"\xff\xffrondel/shadow/";
 
 /// Adds the entries of an envelope. `index` adds the application's entries for a value.
-pub(crate) fn add_entries(envelope: &Envelope, out: &mut Index, index: &dyn Fn(&Payload, &mut Index)) {
+pub(crate) fn add_entries(shared: &SharedEnvelope, out: &mut Index, index: &dyn Fn(&Payload, &mut Index)) {
+    let SharedEnvelope { envelope, sharers } = shared;
     let mut shadow = Index::default();
     envelope.value.iter().for_each(|value| index(value, out));
 
+    for sharer in sharers {
+        out.add(INTENTS, &sharer.to_term());
+    }
     if let Some(intent) = &envelope.attachments.intent {
         out.add(INTENTS, &intent.holder.to_term());
         // Another replica may already have applied the delete, without a majority for its before-image.

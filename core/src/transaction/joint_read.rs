@@ -1,7 +1,7 @@
 //! Consistent multi-key reads: two rounds of reads with equal tokens prove a snapshot, and take no lock.
 
 use super::{
-    READ_BYTES_MAX, Step, Transaction, TransactionError,
+    READ_BYTES_MAX, Step, Transaction, TransactionError, UnavailablePart,
     requests::{self, Stage},
 };
 use crate::{
@@ -48,6 +48,11 @@ impl JointRead {
         Self(self.0.timeout(timeout))
     }
 
+    /// As [`Transaction::name_unavailable`].
+    pub fn name_unavailable(self) -> Self {
+        Self(self.0.name_unavailable())
+    }
+
     /// Adds a key.
     pub fn get<R: Register>(&mut self, registers: &Registers<R>, key: impl AsRef<[u8]>) -> ReadStep<R> {
         self.0.add(
@@ -67,7 +72,7 @@ impl JointRead {
 
         // Tombstones outlive this deadline, so a key without a row in both rounds had none in between.
         let deadline = self.0.deadline();
-        let mut values = self.round(deadline).await?;
+        let mut values = self.round(deadline, READS_AT_ONCE).await?;
         if values.items.len() < 2 {
             return Ok(values);
         }
@@ -76,7 +81,8 @@ impl JointRead {
         // come and go unnoticed.
         for _ in 0..COMPARISONS_MAX {
             let tokens: Vec<u64> = values.items.drain(..).map(|item| item.token).collect();
-            values = self.round(deadline).await?;
+            // The first round has shown that the values fit into memory.
+            values = self.round(deadline, tokens.len()).await?;
             if values.items.iter().map(|item| item.token).eq(tokens) {
                 return Ok(values);
             }
@@ -86,7 +92,7 @@ impl JointRead {
     }
 
     #[boxed]
-    async fn round(&self, deadline: Instant) -> Result<Values, TransactionError> {
+    async fn round(&self, deadline: Instant, at_once: usize) -> Result<Values, TransactionError> {
         let shared = self.0.cluster.shared();
         let targets: Vec<_> = self.0.participants.iter().map(|key| key.target.until(deadline)).collect();
         let reads = stream::iter(targets).map(|target| async move {
@@ -94,9 +100,14 @@ impl JointRead {
             register::read(shared, &target).await
         });
 
-        let mut reads = reads.buffered(READS_AT_ONCE);
+        let mut reads = reads.buffered(at_once);
         let mut values = Values::default();
         while let Some(item) = reads.next().await {
+            if item == Err(RegisterError::Unavailable) && self.0.names_unavailable {
+                return Err(TransactionError::Unavailable(UnavailablePart::Key {
+                    index: values.items.len(),
+                }));
+            }
             values.push(item?.unwrap_or_default())?;
         }
         Ok(values)

@@ -35,18 +35,21 @@
 mod coordinator;
 pub(crate) mod index;
 mod joint_read;
+mod markers;
 mod outcome;
 pub(crate) mod record;
 pub(crate) mod requests;
 pub(crate) mod resolution;
 mod snapshot;
 pub(crate) mod sweeper;
+mod turn;
 
 pub use crate::caspaxos::READ_BYTES_MAX;
 pub use joint_read::{JointRead, ReadStep, Values};
-pub use outcome::{Cancellation, Committed, Step, TransactionError};
+pub use outcome::{Cancellation, Committed, Step, TransactionError, UnavailablePart};
 pub use snapshot::{Snapshot, SnapshotError};
 pub use sweeper::TransactionStatus;
+pub use turn::{Turn, TurnTicket};
 
 use crate::{
     Cluster,
@@ -56,7 +59,7 @@ use crate::{
     register::{Alter, Register, RegisterError, Registers},
     request::{
         DEADLINE_DEFAULT,
-        register::{Operation, Target},
+        register::{LargePrepares, LockQueues, Operation, Target},
     },
 };
 use rondel_proto::Wire;
@@ -94,6 +97,8 @@ impl Cluster {
             bytes: 0,
             invalid: None,
             token: None,
+            ticket: None,
+            names_unavailable: false,
             timeout: DEADLINE_DEFAULT,
         }
     }
@@ -113,6 +118,8 @@ pub struct Transaction {
     /// The error of the first invalid step.
     invalid: Option<TransactionError>,
     token: Option<IdempotencyToken>,
+    ticket: Option<TurnTicket>,
+    names_unavailable: bool,
     timeout: Duration,
 }
 
@@ -132,7 +139,8 @@ struct IdempotencyToken {
 /// What the transactions of a node share.
 #[derive(Default)]
 pub(crate) struct TransactionState {
-    snapshot_reads: snapshot::SharedReads,
+    pub(crate) locks: LockQueues,
+    pub(crate) large_prepares: LargePrepares,
     status: Mutex<TransactionStatus>,
     #[cfg(feature = "testing")]
     pub(crate) breakpoints: crate::testing::breakpoints::Breakpoints,
@@ -150,6 +158,18 @@ impl Transaction {
     /// Sets the timeout of the commit. Default and maximum: 60 s. The timeouts of the register handles do not apply.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Commits with the age of a ticket, and ends the ticket's [turn](Cluster::turn) at each of the transaction's keys.
+    pub fn in_turn(self, ticket: TurnTicket) -> Self {
+        Self { ticket: Some(ticket), ..self }
+    }
+
+    /// Reports a missing majority as [`TransactionError::Unavailable`], which names the part, instead of
+    /// [`RegisterError::Unavailable`]. It also does not wait for a record whose owners are down, so that the caller can try
+    /// another idempotency token.
+    pub fn name_unavailable(self) -> Self {
+        Self { names_unavailable: true, ..self }
     }
 
     /// Adds an operation. Its refusal cancels the transaction, as does [`Draft::cancel`](crate::register::Draft::cancel).
@@ -214,7 +234,7 @@ impl Transaction {
         self.swap(registers, key.as_ref(), Expectation::Token(token), None)
     }
 
-    /// Runs the transaction, and retries it for up to 10 s while other transactions hold its keys. Dropping the future
+    /// Runs the transaction, which waits for its keys until their queues have not advanced for 10 s. Dropping the future
     /// does not stop it.
     ///
     /// # Errors

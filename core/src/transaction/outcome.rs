@@ -53,7 +53,8 @@ impl Committed {
     }
 }
 
-/// The steps that have cancelled a transaction. Other steps may not have been evaluated.
+/// The steps that have cancelled a transaction. They are all such steps, except on keys that were unavailable, or stayed
+/// locked for another second.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cancellation {
     /// The reply or the refusal of each step.
@@ -132,6 +133,28 @@ pub enum TransactionError {
         "the outcome of the transaction is unknown: repeat it with the same idempotency key, or read what it writes"
     )]
     Unknown,
+    /// A register has no majority: see [`Transaction::name_unavailable`](super::Transaction::name_unavailable).
+    #[error("no majority of the replicas of {0} responded; nothing was changed")]
+    Unavailable(UnavailablePart),
+}
+
+/// A register that a transaction needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UnavailablePart {
+    /// One of its keys.
+    #[error("the key of step {index}")]
+    Key {
+        /// The index of the key's step.
+        index: usize,
+    },
+    /// The record of its outcome. Another idempotency key may have other replicas.
+    // Clients recognize this text.
+    #[error("the transaction's record")]
+    Record,
+    /// The registers that announce a snapshot.
+    #[error("the registers that announce backups")]
+    Snapshots,
 }
 
 impl TransactionError {

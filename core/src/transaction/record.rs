@@ -1,7 +1,7 @@
 //! The transaction record: the register that holds the decision of two-phase commit.
 //!
 //! A missing record means an abort, so the expiry of a pending record aborts for a dead coordinator. The snapshot
-//! register is a record that stays pending.
+//! register and the markers are records that stay pending.
 
 use super::{
     NOT_ADDED, index,
@@ -17,13 +17,14 @@ use crate::{
     vnode::{Index, Refusal, handle::service_code},
 };
 use bytes::Bytes;
-use rondel_proto::{Message, Msg, Wire, message, wire};
+use rondel_proto::{Msg, message, wire};
 use std::{
-    convert::Infallible,
-    future::pending,
     sync::Arc,
     time::{Duration, Instant},
 };
+
+/// Stands for the snapshot in a committed record until it is known: see [`super::markers`]. No snapshot has this id.
+pub(super) const UNORDERED: Option<AttemptId> = Some(AttemptId { request: 0, number: 0 });
 
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct Record {
@@ -61,6 +62,20 @@ pub(super) struct Transition {
     pub(super) to: Option<Record>,
 }
 
+/// Creates the pending record of an early attempt. It fails on a tombstone, which may be the fence of a node that has
+/// discarded one of the attempt's intents.
+#[message(crate = rondel_proto, id = 2, reply = Transitioned, released = none)]
+pub(super) struct EarlyBegin {
+    pub(super) record: Record,
+}
+
+/// Replaces [`UNORDERED`] in the attempt's committed record. The reply is the snapshot that the record then names.
+#[message(crate = rondel_proto, id = 3, reply = Option<AttemptId>, released = none)]
+pub(super) struct OrderCommit {
+    pub(super) attempt: AttemptId,
+    pub(super) snapshot: Option<AttemptId>,
+}
+
 #[wire(crate = rondel_proto, released = none)]
 pub(super) enum Expected {
     /// No record, or a pending one of the same call, up to this attempt.
@@ -82,7 +97,7 @@ impl Register for Record {
     const INDEX_VERSION: u32 = 1;
 
     fn operations(on: &mut Operations<Self>) {
-        on.add::<Transition>();
+        on.add::<Transition>().add::<EarlyBegin>().add::<OrderCommit>();
     }
 
     fn ttl(&self) -> Option<Duration> {
@@ -127,19 +142,47 @@ impl Alter<Record> for Transition {
     }
 }
 
-impl Transition {
-    /// Encodes the transition. A full disk admits it, so that it keeps no key locked.
-    pub(super) fn operation(&self) -> Operation {
-        Operation { message: Self::ID, body: self.encode(), frees_room: true }
+impl Alter<Record> for EarlyBegin {
+    fn alter(begin: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<Transitioned, Refusal> {
+        if !draft.is_unwritten() {
+            return Ok(Transitioned::Found(draft.value().map(Msg::to_owned)));
+        }
+        draft.set(&begin.to_owned().record);
+        Ok(Transitioned::Done)
     }
+}
 
+impl Alter<Record> for OrderCommit {
+    fn alter(order: &Msg<Self>, draft: &mut Draft<'_, Record>) -> Result<Option<AttemptId>, Refusal> {
+        let order = order.to_owned();
+        let found: Option<Record> = draft.value().map(Msg::to_owned);
+
+        // Without a committed record, all intents are applied, and the reply has no effect.
+        let Some(mut record) = found.filter(|found| found.attempt == order.attempt) else { return Ok(None) };
+        let State::Committed { snapshot, .. } = &mut record.state else { return Ok(None) };
+        if *snapshot != UNORDERED {
+            return Ok(*snapshot);
+        }
+
+        *snapshot = order.snapshot;
+        draft.set(&record);
+        Ok(order.snapshot)
+    }
+}
+
+/// Encodes an operation on a record. A full disk admits it, so that it keeps no key locked.
+pub(super) fn operation<M: Alter<Record>>(message: &M) -> Operation {
+    Operation { message: M::ID, body: message.encode(), frees_room: true }
+}
+
+impl Transition {
     pub(super) async fn send(
         self,
         shared: &Arc<Shared>,
         stage: Stage,
         record: &Target,
     ) -> Result<Transitioned, RegisterError> {
-        Transitioned::parse(requests::send(shared, stage, record, self.operation()).await)
+        Transitioned::parse(requests::send(shared, stage, record, operation(&self)).await)
     }
 }
 
@@ -167,7 +210,7 @@ impl Record {
     }
 
     /// Renews this pending record after each third of its time to live, until it is gone or the future is dropped.
-    pub(super) async fn heartbeat(self, shared: &Arc<Shared>, target: &Target) -> Infallible {
+    pub(super) async fn heartbeat(self, shared: &Arc<Shared>, target: &Target) {
         let env = &shared.env;
         let interval = self.ttl().unwrap_or_default() / 3;
 
@@ -177,7 +220,7 @@ impl Record {
             let renewal = Transition { from: Expected::Pending(self.attempt), to: Some(self.clone()) };
             match renewal.send(shared, Stage::Renew, &target.until(next)).await {
                 Ok(Transitioned::Done) => env.sleep_until(next).await,
-                Ok(Transitioned::Found(_)) => return pending().await,
+                Ok(Transitioned::Found(_)) => return,
                 Err(_) => env.sleep(RETRY_PAUSE).await,
             }
         }
@@ -198,6 +241,6 @@ impl LockedKey {
         let service = shared.master.service(self.service)?;
         let position = (shared.master.services[service].position)(&self.key);
         let at = shared.master.row(service, position, self.key.clone().into());
-        Some(Target { service, at, n: self.n, deadline })
+        Some(Target::new(service, at, self.n, deadline))
     }
 }

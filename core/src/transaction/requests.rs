@@ -15,6 +15,8 @@ use std::{sync::Arc, time::Duration};
 /// The timeout of an idempotent request's first try. It doubles with each further one.
 pub(super) const TRY_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// A request does not ask for a lock again this close to its deadline, where it might get the lock but miss the reply.
+pub(super) const LAST_TRY: Duration = Duration::from_millis(100);
 
 /// The purpose of a request in the transaction protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +39,14 @@ pub enum Stage {
     Resolve,
     /// Reads a key of a joint read.
     Read,
+    /// Stores in a committed record whether it is later than a snapshot that is beginning.
+    Order,
+    /// Writes a tombstone in place of a missing record.
+    Fence,
+    /// Aborts the pending record of another transaction.
+    Wound,
+    /// Takes the snapshot register.
+    Snapshot,
 }
 
 /// Sends an operation once.

@@ -1,11 +1,12 @@
 //! Intent resolution: any node can carry out the decision in a transaction's record.
 
 use super::{
-    record::{Expected, Record, State, Transition},
+    markers,
+    record::{Expected, Record, State, Transition, Transitioned},
     requests::{self, Stage, without_effect},
 };
 use crate::{
-    caspaxos::{Holder, Item, Release, message},
+    caspaxos::{Expectation, Holder, Item, Release, Swap, decode, message},
     dispatch::Shared,
     register::RegisterError,
     request::register::{self, Operation, Target},
@@ -31,16 +32,67 @@ pub(crate) async fn resolve(
     holder: Holder,
 ) -> Result<bool, RegisterError> {
     requests::before_read(shared, Stage::Resolve, &key.at.key).await;
-    let attempt = holder.attempt;
+    let Some(decided) = decision(shared, holder, key.deadline).await? else { return Ok(false) };
+    release(shared, key, decided).await.map(|()| true)
+}
 
-    let decision = match record_of(shared, holder, key.deadline).await?.map(|record| record.state) {
-        Some(State::Pending) => return Ok(false),
-        Some(State::Committed { snapshot, .. }) => Release::Apply { attempt, snapshot },
+/// Returns how to release the locks of an attempt, or `None` while it is pending.
+#[boxed]
+pub(crate) async fn decision(
+    shared: &Arc<Shared>,
+    holder: Holder,
+    deadline: Instant,
+) -> Result<Option<Release>, RegisterError> {
+    let target = Record::target(shared, holder.record, holder.n, deadline)?;
+    loop {
+        // The begin of an early attempt may still be on its way, so only a fence makes a missing record an abort.
+        let found = Record::read(shared, &target).await?;
+        if found.is_some() || !holder.is_early() || fence(shared, &target).await? {
+            return decision_of(shared, holder, &target, found).await;
+        }
+    }
+}
+
+async fn decision_of(
+    shared: &Arc<Shared>,
+    Holder { attempt, .. }: Holder,
+    target: &Target,
+    found: Option<Record>,
+) -> Result<Option<Release>, RegisterError> {
+    // All attempts share the record's key. A later attempt's commit must not apply the intent of an aborted one.
+    let snapshot = match found.filter(|found| found.attempt == attempt).map(|record| record.state) {
+        Some(State::Pending) => return Ok(None),
+        Some(State::Committed { snapshot, .. }) => markers::order(shared, target, attempt, snapshot).await?,
         // The key has the intent only if an accepted loss has dropped its apply.
-        Some(State::Done) => Release::Apply { attempt, snapshot: None },
-        None => Release::Discard(attempt),
+        Some(State::Done) => None,
+        None => return Ok(Some(Release::Discard(attempt))),
     };
-    release(shared, key, decision).await.map(|()| true)
+    Ok(Some(Release::Apply { attempt, snapshot }))
+}
+
+/// Writes a fresh tombstone if there is no record, and returns whether it has. An old one might soon be collected.
+async fn fence(shared: &Arc<Shared>, record: &Target) -> Result<bool, RegisterError> {
+    let body = Swap { expected: Expectation::Absent, payload: None }.encode();
+    let operation = Operation { message: message::SWAP, body, frees_room: true };
+
+    let reply = requests::send(shared, Stage::Fence, record, operation).await.map_err(without_effect)?;
+    Ok(decode::<Option<u64>>(&reply).map_err(RegisterError::Refused)?.is_some())
+}
+
+/// Aborts an attempt if it is pending.
+#[boxed]
+pub(crate) async fn wound(
+    shared: &Arc<Shared>,
+    holder: Holder,
+    deadline: Instant,
+) -> Result<(), RegisterError> {
+    let target = Record::target(shared, holder.record, holder.n, deadline)?;
+    let abort = Transition { from: Expected::Pending(holder.attempt), to: None };
+
+    if let Transitioned::Done = abort.send(shared, Stage::Wound, &target).await? {
+        shared.metrics.transactions.wounds.increment(1);
+    }
+    Ok(())
 }
 
 /// Completes a read that has found `item` beside an intent.
@@ -51,35 +103,50 @@ pub(crate) async fn read_past(
     item: Item,
     holder: Holder,
 ) -> Result<Item, RegisterError> {
-    // The value is current only while the holder is pending. After a commit it would show half of a transaction.
-    if !resolve(shared, key, holder).await? {
-        return Ok(item);
+    requests::before_read(shared, Stage::Resolve, &key.at.key).await;
+    let target = Record::target(shared, holder.record, holder.n, key.deadline)?;
+    let found = Record::read(shared, &target).await?;
+
+    // A read does not fence, which would abort a transaction that is only beginning.
+    if found.is_some() || !holder.is_early() {
+        // The value is current only while the holder is pending. After a commit it would show half of a transaction.
+        let Some(decided) = decision_of(shared, holder, &target, found).await? else { return Ok(item) };
+        release(shared, key, decided).await?;
     }
 
-    // Read again even if the record is missing, since the holder may have committed and finished.
+    // Read again even if the record is missing, since the holder may have committed and finished. If its intent is still
+    // there, it had not committed when this read began.
     // A further intent was placed during this read, and the value beside it was current at that moment.
     let mut item = register::read_stored(shared, key).await?.unwrap_or_default();
     item.detach();
     Ok(item)
 }
 
-/// Reads the record of an attempt. `None` means that the attempt has aborted, or has finished.
+/// Reads the record of an attempt. `None` means that the attempt has not begun, has aborted, or has finished.
 pub(super) async fn record_of(
     shared: &Arc<Shared>,
     holder: Holder,
     deadline: Instant,
 ) -> Result<Option<Record>, RegisterError> {
     let target = Record::target(shared, holder.record, holder.n, deadline)?;
-    // All attempts share the record's key. A later attempt's commit must not apply the intent of an aborted one.
     Ok(Record::read(shared, &target).await?.filter(|record| record.attempt == holder.attempt))
 }
 
 /// Applies all intents of a record, if it is committed. It reports a lost majority only if no key has another error.
 #[boxed]
-pub(super) async fn apply_all(shared: &Arc<Shared>, record: &Record) -> Result<(), RegisterError> {
+pub(super) async fn apply_all(
+    shared: &Arc<Shared>,
+    target: &Target,
+    record: &Record,
+) -> Result<(), RegisterError> {
     let State::Committed { keys, snapshot } = &record.state else { return Ok(()) };
-    let apply = Release::Apply { attempt: record.attempt, snapshot: *snapshot };
     let deadline = shared.env.now() + RELEASE_WITHIN;
+    // A lost snapshot register must not pass for a lost key.
+    let ordered = markers::order(shared, &target.until(deadline), record.attempt, *snapshot).await;
+    let apply = Release::Apply {
+        attempt: record.attempt,
+        snapshot: ordered.map_err(|_| RegisterError::Unavailable)?,
+    };
 
     let applies = keys.iter().map(|key| async move {
         let lacking =
@@ -109,8 +176,12 @@ pub(super) async fn release(
     release: Release,
 ) -> Result<(), RegisterError> {
     let key = key.until(key.deadline.min(shared.env.now() + RELEASE_WITHIN));
-    let operation = Operation { message: message::RELEASE, body: release.encode(), frees_room: true };
+    let operation = release_operation(release);
 
     let answered = requests::send_until_answered(shared, Stage::Release, &key, operation).await;
     answered.reply.map(drop).map_err(without_effect)
+}
+
+pub(crate) fn release_operation(release: Release) -> Operation {
+    Operation { message: message::RELEASE, body: release.encode(), frees_room: true }
 }

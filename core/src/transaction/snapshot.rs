@@ -1,43 +1,35 @@
 //! Snapshots for backups: one register divides transactions into earlier ones, which the snapshot waits for, and later
 //! ones, which leave before-images.
 
-use super::{
-    index,
-    record::{Expected, Record, State, Transition, Transitioned},
-    requests::{self, RETRY_PAUSE, Stage, is_transient, without_effect},
-    resolution,
-};
+mod claim;
+mod drain;
+
+use super::{index, markers, record::Record};
 use crate::{
     Cluster,
-    caspaxos::{AttemptId, Holder, Item},
+    caspaxos::{AttemptId, Item},
     dispatch::Shared,
-    env::TaskHandle,
     register::{Register, RegisterError, Registers, Versioned, versioned},
     request::{
         IndexEntry, IndexPage, IndexQuery, RequestError,
         register::{self, Target},
     },
 };
-use bytes::Bytes;
+use claim::SnapshotClaim;
+use drain::drain;
+use futures_util::future::{join_all, try_join_all};
 use rondel_proto::boxed;
 use std::{
     collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 /// The key of the snapshot register among the records.
 const KEY: u128 = 0;
-/// How long a snapshot outlives its last renewal.
-const TTL_MS: u64 = 15_000;
-/// The timeout of a request for the snapshot register.
+
+/// The timeout of a request for the snapshot register or a marker.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const BEGIN_TRIES: u32 = 3;
-/// How long a new snapshot waits for the earlier transactions.
-const DRAIN_WITHIN: Duration = Duration::from_secs(60);
 
 /// A view of all registers that has each transaction wholly or not at all, and every write that was acknowledged before
 /// it was taken. It may also have later single-key writes. A cluster has one snapshot at a time.
@@ -47,15 +39,8 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(60);
 pub struct Snapshot {
     cluster: Cluster,
     /// `None` in a cluster without transactions.
-    claim: Option<Claim>,
-}
-
-/// A snapshot's hold on the snapshot register.
-#[derive(Debug)]
-struct Claim {
-    id: AttemptId,
-    register: Target,
-    heartbeat: TaskHandle,
+    claim: Option<SnapshotClaim>,
+    markers: Vec<SnapshotClaim>,
 }
 
 /// Why a snapshot failed. Taking another one is safe.
@@ -65,7 +50,7 @@ pub enum SnapshotError {
     /// Another snapshot exists. That of a dead node ends after 15 s.
     #[error("another snapshot of the cluster is being read")]
     Busy,
-    /// The snapshot could not be renewed, or began before the cluster's first transaction.
+    /// The snapshot could not be renewed, or transactions were enabled or upgraded meanwhile.
     #[error("the snapshot has expired, so what was read may hold half a transaction")]
     Expired,
     /// A request for a register or an index has failed.
@@ -81,17 +66,28 @@ impl Cluster {
     /// [`SnapshotError`]. Every partition needs a majority.
     #[boxed]
     pub async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
-        let Some(settings) = self.transaction_settings().await else {
-            return Ok(Snapshot { cluster: self.clone(), claim: None });
-        };
+        let shared = self.shared();
+        let mut snapshot = Snapshot { cluster: self.clone(), claim: None, markers: Vec::new() };
+        let Some(settings) = self.transaction_settings().await else { return Ok(snapshot) };
 
-        let claim = Claim::acquire(self.shared(), settings.n).await?;
-        let snapshot = Snapshot { cluster: self.clone(), claim: Some(claim) };
+        let request = shared.env.random_u128();
+        let keys: Vec<(u128, u8)> =
+            settings.marked().flat_map(|n| markers::keys(n).map(move |key| (key, n))).collect();
+        if let Some((first, others)) = keys.split_at_checked(1) {
+            // One marker comes first, so that one of two concurrent snapshots gets all of them.
+            snapshot.claim_markers(request, first).await?;
+            snapshot.claim_markers(request, others).await?;
+            // A node that has found a marker empty applies without before-images. No other may apply the same transaction with them.
+            drain(self, settings).await?;
+        }
 
-        // An earlier transaction may have used settings that this node has not learnt yet.
-        _ = self.env().timeout_at(self.env().now() + REQUEST_TIMEOUT, self.catch_up()).await;
+        let id = snapshot.claim.insert(SnapshotClaim::acquire(shared, request, KEY, settings.n).await?).id;
         // Earlier transactions save no before-images. Unless they finish first, the snapshot could have half of one.
-        drain(self, settings.n).await?;
+        drain(self, settings).await?;
+
+        let activations: Vec<_> =
+            snapshot.markers.iter_mut().map(|marker| marker.activate(shared, id)).collect();
+        join_all(activations).await;
         Ok(snapshot)
     }
 }
@@ -152,131 +148,47 @@ impl Snapshot {
     #[boxed]
     pub async fn finish(&self) -> Result<(), SnapshotError> {
         let shared = self.cluster.shared();
-        let has_lasted = match &self.claim {
-            None => self.cluster.transaction_settings().await.is_none(),
-            Some(claim) => {
-                let current = read(shared, claim.register.n).await?;
-                claim.release(shared.clone()).await;
-                current == Some(claim.id)
-            }
-        };
 
-        // Once the register has expired, transactions save no before-images, and the reads may have mixed moments.
-        match has_lasted {
-            true => Ok(()),
-            false => Err(SnapshotError::Expired),
+        // Once a claim has expired, transactions save no before-images, and the reads may have mixed moments.
+        let confirmations: Vec<_> = self.claims().map(|claim| claim.confirm(shared)).collect();
+        try_join_all(confirmations).await?;
+
+        // The same goes for transactions that read markers which this snapshot has not claimed.
+        let is_claimed = |n| self.markers.iter().any(|marker| marker.register.n == n);
+        let settings = self.cluster.transaction_settings().await;
+        let covers_all =
+            settings.is_none_or(|settings| self.claim.is_some() && settings.marked().all(is_claimed));
+
+        self.release().await;
+        covers_all.then_some(()).ok_or(SnapshotError::Expired)
+    }
+
+    /// Claims markers. After a failure it keeps the others, so that the drop releases them.
+    async fn claim_markers(&mut self, request: u128, keys: &[(u128, u8)]) -> Result<(), SnapshotError> {
+        let shared = self.cluster.shared();
+        let claims: Vec<_> =
+            keys.iter().map(|(key, n)| SnapshotClaim::acquire(shared, request, *key, *n)).collect();
+
+        let mut outcome = Ok(());
+        for claim in join_all(claims).await {
+            outcome = outcome.and(claim.map(|claim| self.markers.push(claim)));
         }
+        outcome
+    }
+
+    fn claims(&self) -> impl Iterator<Item = &SnapshotClaim> {
+        self.claim.iter().chain(&self.markers)
+    }
+
+    fn release(&self) -> impl Future<Output = ()> + use<> {
+        let releases = join_all(self.claims().map(|claim| claim.release(self.cluster.shared().clone())));
+        async move { _ = releases.await }
     }
 }
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        if let Some(claim) = &self.claim {
-            self.cluster.env().spawn("snapshot-release", claim.release(self.cluster.shared().clone()));
-        }
-    }
-}
-
-impl Claim {
-    async fn acquire(shared: &Arc<Shared>, n: u8) -> Result<Self, SnapshotError> {
-        let mut id = AttemptId { request: shared.env.random_u128(), number: 1 };
-
-        loop {
-            let register = Record::target(shared, KEY, n, shared.env.now() + REQUEST_TIMEOUT)?;
-            let record =
-                Record { attempt: id, fingerprint: None, ttl_ms: Some(TTL_MS), state: State::Pending };
-            let begin = Transition { from: Expected::Vacant(id), to: Some(record.clone()) };
-
-            match begin.send(shared, Stage::Begin, &register).await {
-                Ok(Transitioned::Done) => {
-                    let owner = shared.clone();
-                    let target = register.clone();
-                    let heartbeat = async move { match record.heartbeat(&owner, &target).await {} };
-                    return Ok(Self { id, register, heartbeat: shared.env.spawn("snapshot", heartbeat) });
-                }
-                Ok(Transitioned::Found(_)) => return Err(SnapshotError::Busy),
-                // Each try has its own id, so that a late one can't revive a snapshot that has expired.
-                Err(error) if is_transient(&error) && id.number < BEGIN_TRIES => id.number += 1,
-                Err(error) => return Err(without_effect(error).into()),
-            }
-        }
-    }
-
-    /// Frees the register. After a failure it expires.
-    fn release(&self, shared: Arc<Shared>) -> impl Future<Output = ()> + use<> {
-        self.heartbeat.abort();
-        let target = self.register.until(shared.env.now() + REQUEST_TIMEOUT);
-        let operation = Transition { from: Expected::Pending(self.id), to: None }.operation();
-        async move { _ = requests::send_until_answered(&shared, Stage::End, &target, operation).await }
-    }
-}
-
-/// Waits until every transaction that has an intent now has aborted, or is applied to all its keys.
-#[boxed]
-async fn drain(cluster: &Cluster, record_n: u8) -> Result<(), RegisterError> {
-    let shared = cluster.shared();
-    let deadline = shared.env.now() + DRAIN_WITHIN;
-    let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
-    let records = Record::target(shared, KEY, record_n, deadline)?.service;
-
-    let mut holders = BTreeSet::new();
-    for service in shared.master.register_services().filter(|service| *service != records) {
-        if !topology.register_services().contains(&shared.master.services[service].code) {
-            continue;
-        }
-        for n in topology.register_n_vals() {
-            holders
-                .extend(list(cluster, service, index::INTENTS, n).await?.into_iter().map(|entry| entry.term));
-        }
-    }
-    for term in holders {
-        let Some(holder) = Holder::from_term(&term) else { continue };
-        while let Some(Record { state: State::Pending, .. }) =
-            resolution::record_of(shared, holder, deadline).await?
-        {
-            if shared.env.now() + RETRY_PAUSE >= deadline {
-                return Err(RegisterError::Locked);
-            }
-            shared.env.sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    // The records also reveal an intent that the listing has missed because a minority had applied it.
-    for entry in list(cluster, records, index::COMMITTED, record_n).await? {
-        let Some(key) = entry.key.first_chunk().copied().map(u128::from_be_bytes) else { continue };
-        if let Some(record) = Record::read(shared, &Record::target(shared, key, record_n, deadline)?).await? {
-            match resolution::apply_all(shared, &record).await {
-                // The snapshot's read of that key fails too.
-                Ok(()) | Err(RegisterError::LostMajority { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Returns the entries of a field that any owner in a majority has.
-async fn list(
-    cluster: &Cluster,
-    service: usize,
-    field: &'static [u8],
-    n: u8,
-) -> Result<Vec<IndexEntry>, RequestError> {
-    // A query does not depend on the type of the values.
-    let registers = cluster.registers_named::<Record>(cluster.shared().master.services[service].name).n(n);
-    let mut entries = Vec::new();
-
-    loop {
-        let query = IndexQuery {
-            field: Bytes::from_static(field),
-            after: entries.last().cloned(),
-            ..IndexQuery::default()
-        };
-        let page = registers.query_candidates(&query).await?;
-        entries.extend(page.candidates.into_iter().map(|candidate| candidate.entry));
-        if !page.more {
-            return Ok(entries);
-        }
+        self.cluster.env().spawn("snapshot-release", self.release());
     }
 }
 
@@ -289,35 +201,14 @@ fn merge(pages: [IndexPage; 2]) -> IndexPage {
     IndexPage { entries, more: end.is_some() }
 }
 
-type SnapshotRead = Result<Option<AttemptId>, RegisterError>;
-
-/// Lets a node's transactions share their reads of the snapshot register.
-#[derive(Default)]
-pub(super) struct SharedReads {
-    /// The number of reads that have begun.
-    begun: AtomicU64,
-    /// The last read that has ended, and how many began before it. The task that reads holds the lock.
-    last: tokio::sync::Mutex<Option<(u64, SnapshotRead)>>,
-}
-
-/// Returns the id of the current snapshot, from a read that began after this call.
+/// Reads the snapshot register, and returns the id of its holder.
 #[boxed]
-pub(super) async fn current(shared: &Arc<Shared>, n: u8, deadline: Instant) -> SnapshotRead {
-    let reads = &shared.registers.transactions.snapshot_reads;
-    let too_early = reads.begun.load(SeqCst);
-
-    let shared_read = async {
-        let mut last = reads.last.lock().await;
-        if let Some((_, found)) = last.as_ref().filter(|(number, _)| *number >= too_early) {
-            return found.clone();
-        }
-        let number = reads.begun.fetch_add(1, SeqCst);
-        last.insert((number, read(shared, n).await)).1.clone()
-    };
-    shared.env.timeout_at(deadline, shared_read).await.unwrap_or(Err(RegisterError::Unavailable))
-}
-
-async fn read(shared: &Arc<Shared>, n: u8) -> SnapshotRead {
-    let target = Record::target(shared, KEY, n, shared.env.now() + REQUEST_TIMEOUT)?;
+pub(super) async fn current(
+    shared: &Arc<Shared>,
+    deadline: Instant,
+) -> Result<Option<AttemptId>, RegisterError> {
+    let settings =
+        shared.topology().and_then(|topology| topology.transactions()).ok_or(RegisterError::Unavailable)?;
+    let target = Record::target(shared, KEY, settings.n, deadline.min(shared.env.now() + REQUEST_TIMEOUT))?;
     Ok(Record::read(shared, &target).await?.map(|record| record.attempt))
 }

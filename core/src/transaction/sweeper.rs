@@ -39,7 +39,7 @@ const ROWS_AT_ONCE: usize = 32;
 pub struct TransactionStatus {
     /// Whether the cluster has enabled transactions.
     pub is_enabled: bool,
-    /// The number of locked keys.
+    /// The number of locks on keys.
     pub intents: u64,
     /// The number of keys that keep an earlier value for a snapshot.
     pub before_images: u64,
@@ -47,13 +47,27 @@ pub struct TransactionStatus {
     pub committed_records: u64,
     /// How long the node has seen its oldest intent.
     pub oldest_intent: Option<Duration>,
+    /// Whether the cluster uses the current protocol: see [`Cluster::upgrade_transactions`].
+    pub is_upgraded: bool,
+    /// The lowest replication factor of the records that a commit may need, if some registers have a higher one.
+    pub lagging_record_n: Option<u8>,
 }
 
 impl Cluster {
     /// Returns the state of transactions on this node, without asking other members.
     #[must_use]
     pub fn transaction_status(&self) -> TransactionStatus {
-        TransactionStatus { is_enabled: self.uses_transactions(), ..*status(self.shared()) }
+        let topology = self.shared().topology();
+        let settings = topology.as_ref().and_then(|topology| topology.transactions()).unwrap_or_default();
+        let highest_n = topology.and_then(|topology| topology.register_n_vals().max());
+        let record_n = Some(settings.retiring_n.unwrap_or(settings.record_n()));
+
+        TransactionStatus {
+            is_enabled: settings.is_enabled,
+            is_upgraded: settings.is_upgraded(),
+            lagging_record_n: record_n.filter(|_| settings.is_enabled && record_n < highest_n),
+            ..*status(self.shared())
+        }
     }
 }
 
@@ -117,11 +131,12 @@ async fn sweep_images(shared: Arc<Shared>) -> Result<(), BoxError> {
     let shared = &shared;
     let mut images = scan(shared, index::IMAGES).await?;
     status(shared).before_images = images.len() as u64;
-    let settings = shared.topology().and_then(|topology| topology.transactions());
-    let Some(settings) = settings.filter(|_| !images.is_empty()) else { return Ok(()) };
+    if images.is_empty() {
+        return Ok(());
+    }
 
     // The read follows the scan, so every other snapshot that the scan has found has ended.
-    let current = snapshot::current(shared, settings.n, shared.env.now() + ROW_TIMEOUT).await?;
+    let current = snapshot::current(shared, shared.env.now() + ROW_TIMEOUT).await?;
     images.retain(|image| AttemptId::from_term(&mut &image.term[..]) != current);
     clear_all(shared, images).await;
     Ok(())
@@ -153,7 +168,7 @@ async fn scan(shared: &Shared, field: &'static [u8]) -> Result<Vec<Leftover>, St
                     continue;
                 };
                 let at = shared.master.row(service, row.position, row.key);
-                let target = Target { service, at, n: row.n, deadline: shared.env.now() };
+                let target = Target::new(service, at, row.n, shared.env.now());
                 found.push(Leftover { field, term: row.term, target, entry });
             }
         }
@@ -179,7 +194,7 @@ async fn clear(shared: &Arc<Shared>, row: &Leftover) -> Result<(), RegisterError
 
     if row.field == index::COMMITTED {
         if let Some(record) = Record::read(shared, &target()).await? {
-            resolution::apply_all(shared, &record).await?;
+            resolution::apply_all(shared, &row.target, &record).await?;
             resolution::finish(shared, &row.target, record).await;
         }
     } else if row.field == index::IMAGES {

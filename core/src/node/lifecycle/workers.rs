@@ -69,6 +69,7 @@ impl Node {
             self.start_worker(names::REGISTER_GC, |node| gc::registers::run(node.shared.clone()));
             self.start_worker(names::REGISTER_EXPIRY, |node| leases::run(node.shared.clone()));
             self.start_worker(names::INTENT_SWEEPER, |node| sweeper::run(node.shared.clone()));
+            self.start_worker(names::INTENT_SWEEPER, |node| Cluster(node).run_record_generations());
         }
     }
 

@@ -1,6 +1,7 @@
 //! Cluster-wide administration of [registers](crate::register): enabling them, their token floor, and their status.
 
 mod call_logs;
+mod generations;
 mod loss;
 mod rebuild;
 mod transactions;
@@ -63,7 +64,11 @@ impl Cluster {
             return Ok(());
         }
         // Boxed, because every write polls this future and almost none gets here.
-        Box::pin(self.0.enable_registers(Some(n))).await
+        Box::pin(self.0.enable_registers(Some(n))).await?;
+
+        // After a failure, a worker moves the transaction records to the new factor.
+        _ = self.start_generation().await;
+        Ok(())
     }
 
     /// As [`Cluster::enable_registers`], while the replication factor may still change. A factor is recorded permanently, and
@@ -100,8 +105,14 @@ impl Cluster {
         if floor <= settings.token_floor {
             return Ok(());
         }
+
+        let since = self.0.consensus.driver.state().await.epoch;
         let settings = RegisterSettings { n_vals: 0, token_floor: floor };
-        self.0.commit_here(Change::UseRegisters(UseRegisters { settings, services: Vec::new() })).await
+        self.0.commit_here(Change::UseRegisters(UseRegisters { settings, services: Vec::new() })).await?;
+
+        // A coordinator and a majority that have not learnt the floor would go on issuing lower tokens.
+        self.0.until_known(since).await;
+        Ok(())
     }
 
     /// Returns the state of the registers as this node sees it, without asking other members.

@@ -2,7 +2,8 @@
 
 use crate::{
     consensus::{
-        Change, FORMAT_OF_TRANSACTIONS, PropertySet, TRANSACTIONS, TransactionSettings, UseRegisters,
+        Change, FORMAT_OF_DELIVERY, FORMAT_OF_TRANSACTIONS, PropertySet, TRANSACTIONS, TransactionSettings,
+        UseRegisters,
     },
     node::{ChangeError, Cluster},
     transaction::NOT_ADDED,
@@ -25,8 +26,13 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError::Refused`] names the members that are down or lack transactions.
-    #[boxed]
     pub async fn enable_transactions(&self) -> Result<(), ChangeError> {
+        self.enable_protocol(true).await
+    }
+
+    /// Enables transactions, with the current protocol if `may_upgrade` and all members have it.
+    #[boxed]
+    pub(crate) async fn enable_protocol(&self, may_upgrade: bool) -> Result<(), ChangeError> {
         let node = &self.0;
         if !self.has_service(TRANSACTIONS) {
             return Err(ChangeError::Refused(NOT_ADDED.into()));
@@ -45,20 +51,35 @@ impl Cluster {
         if self.uses_transactions() {
             return Ok(());
         }
-        node.raise_format(FORMAT_OF_TRANSACTIONS).await?;
+
+        let can_upgrade = may_upgrade && node.may_raise_format(&state, &[], FORMAT_OF_DELIVERY).is_ok();
+        node.raise_format(if can_upgrade { FORMAT_OF_DELIVERY } else { FORMAT_OF_TRANSACTIONS }).await?;
         let services = vec![service_code(TRANSACTIONS)];
         node.commit_here(Change::UseRegisters(UseRegisters { services, ..UseRegisters::default() })).await?;
 
         // A member that lacked the settings would take a snapshot that transactions do not see.
-        self.raise_transaction_settings(TransactionSettings { n, is_enabled: false }).await?;
-        let state = node.consensus.driver.state().await;
-        if state.transactions().is_none() {
-            return Err(ChangeError::Undecided(
-                "the change is committed, but has not reached this node".into(),
-            ));
-        }
-        node.all_have_persisted(state.epoch, OCCASION).await?;
-        self.raise_transaction_settings(TransactionSettings { n, is_enabled: true }).await
+        let first = TransactionSettings {
+            n,
+            announced_n: can_upgrade.then_some(n),
+            ..TransactionSettings::default()
+        };
+        self.replace_transaction_settings(None, first).await?;
+        let persisted = self.persist_transaction_settings(OCCASION).await?;
+        self.replace_transaction_settings(Some(persisted), persisted.activated()).await
+    }
+
+    /// Returns this node's settings, once every member has them on disk.
+    pub(super) async fn persist_transaction_settings(
+        &self,
+        occasion: &str,
+    ) -> Result<TransactionSettings, ChangeError> {
+        let state = self.0.consensus.driver.state().await;
+        let behind =
+            || ChangeError::Undecided("the change is committed, but has not reached this node".into());
+        let settings = state.transactions().ok_or_else(behind)?;
+
+        self.0.all_have_persisted(state.epoch, occasion).await?;
+        Ok(settings)
     }
 
     /// Returns the settings that this node has on disk. Its topology may lag behind them.
@@ -66,13 +87,17 @@ impl Cluster {
         self.0.consensus.driver.state().await.transactions()
     }
 
-    async fn raise_transaction_settings(&self, wanted: TransactionSettings) -> Result<(), ChangeError> {
-        let raise = |held: Option<&PropertySet>| {
-            let mut settings = held.and_then(TransactionSettings::of_set).unwrap_or(wanted);
-            settings.is_enabled |= wanted.is_enabled;
-            Ok(Some(settings.to_set()))
+    /// Replaces the settings, unless another member has changed them.
+    pub(super) async fn replace_transaction_settings(
+        &self,
+        from: Option<TransactionSettings>,
+        to: TransactionSettings,
+    ) -> Result<(), ChangeError> {
+        let replace = |held: Option<&PropertySet>| {
+            let changed = held.and_then(TransactionSettings::of_set).filter(|held| Some(*held) != from);
+            Ok(Some(changed.unwrap_or(to).to_set()))
         };
-        self.properties_of(TRANSACTIONS).change(TransactionSettings::NAME, raise).await
+        self.properties_of(TRANSACTIONS).change(TransactionSettings::NAME, replace).await
     }
 
     pub(super) async fn check_members_have(&self, service: &str, feature: &str) -> Result<(), ChangeError> {

@@ -256,7 +256,7 @@ impl Coordinator<'_> {
     /// Reads a register like any client, since a replica's value may never have been chosen.
     #[boxed]
     async fn read_register(&self, item: &RowKey, tally: &Tally<'_>, deadline: Instant) -> KeyState {
-        let target = Target { service: self.service, at: item.clone(), n: tally.n, deadline };
+        let target = Target::new(self.service, item.clone(), tally.n, deadline);
         let found = register::read(self.shared, &target).await.map_err(|_| NoState::Unavailable)?;
 
         let state = found.map(|found| found.encode());

@@ -1,10 +1,13 @@
 //! The evaluation of a batch's operations on a proposal, which respects the locks of transactions.
 
-use super::RegisterError;
+use super::{
+    RegisterError,
+    lock_queue::{GrantedTurn, PATIENCE},
+};
 use crate::{
     caspaxos::{
-        Alteration, Effect, Item, OperationFn, Prepare, Proposal, Vote, decode,
-        message::{EXPIRE, GET, MIGRATE, PREPARE, RELEASE},
+        Alteration, Effect, Holder, Item, OperationFn, Prepare, Proposal, Release, Vote, decode,
+        message::{EXPIRE, GET, MIGRATE, PREPARE, RELEASE, TURN},
     },
     dispatch::{Operation, Shared},
     env::ClockReading,
@@ -15,6 +18,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire};
+use std::time::Duration;
 
 /// The result of an operation in one round.
 #[derive(Clone)]
@@ -31,15 +35,21 @@ pub(super) struct Evaluator<'a> {
     pub(super) service: &'a ErasedService,
     pub(super) key: &'a [u8],
     pub(super) time: ClockReading,
+    pub(super) turn: Option<GrantedTurn>,
+    /// The sharer that an earlier operation of the round waits for. Further sharers would starve that operation.
+    pub(super) awaited_sharer: Option<Holder>,
 }
 
 impl Evaluator<'_> {
-    pub(super) fn evaluate(&self, operation: &Operation, proposal: &mut Proposal) -> Verdict {
+    pub(super) fn evaluate(&mut self, operation: &Operation, proposal: &mut Proposal) -> Verdict {
         let verdict = match operation.message {
-            PREPARE => {
-                decode(&operation.body).map_err(refused).and_then(|prepare| self.prepare(prepare, proposal))
-            }
+            PREPARE => Msg::from_bytes(operation.body.clone())
+                .map_err(refused)
+                .and_then(|prepare| self.prepare(&prepare, proposal)),
             RELEASE => decode(&operation.body).map_err(refused).map(|release| {
+                if let Release::Discard(attempt) = release {
+                    self.turn.take_if(|turn| turn.holder.attempt == attempt);
+                }
                 proposal.release(release);
                 Verdict::Done(Ok(Bytes::new()))
             }),
@@ -48,7 +58,7 @@ impl Evaluator<'_> {
         verdict.unwrap_or_else(|failure| Verdict::Done(Err(failure)))
     }
 
-    fn single(&self, operation: &Operation, proposal: &mut Proposal) -> Result<Verdict, Failure> {
+    fn single(&mut self, operation: &Operation, proposal: &mut Proposal) -> Result<Verdict, Failure> {
         // Writes and expiry wait for an intent, because applying the intent would overwrite them.
         let is_locked = proposal.holder().is_some();
         let blocked = || Ok(Verdict::Blocked(Err(RegisterError::Locked.into_failure())));
@@ -61,7 +71,11 @@ impl Evaluator<'_> {
             return self.migrate(proposal);
         }
         let altered = self.alter(operation.message, &operation.body, proposal)?;
-        if is_locked && matches!(altered.effect, Effect::Delete) {
+
+        // A stream of writes must not starve a function, but a slow function must not delay a lease's renewal for long.
+        let is_in_turn = self.turn.is_some_and(|turn| self.shared.env.now() < turn.since + PATIENCE);
+        if altered.effect.is_write() && (is_in_turn || proposal.holders().next().is_some()) {
+            self.awaited_sharer = proposal.blocking_sharer(false);
             return blocked();
         }
 
@@ -70,16 +84,57 @@ impl Evaluator<'_> {
         Ok(Verdict::Done(Ok(altered.reply)))
     }
 
-    fn prepare(&self, prepare: Prepare, proposal: &mut Proposal) -> Result<Verdict, Failure> {
-        if let Some(holder) = proposal.holder() {
-            let reply = Ok(Vote::Locked(holder).encode());
-            let waits = prepare.holder.rank() < holder.rank();
-            return Ok(if waits { Verdict::Blocked(reply) } else { Verdict::Done(reply) });
+    fn prepare(&mut self, prepare: &Msg<Prepare>, proposal: &mut Proposal) -> Result<Verdict, Failure> {
+        let own = Holder::decode(&prepare.holder);
+        if let Some(holder) = proposal.holder().or(self.awaited_sharer) {
+            return Ok(self.behind(own, holder));
         }
 
-        let altered = self.alter(prepare.message, &prepare.body.into(), proposal)?;
-        let vote = proposal.lock(prepare.holder, prepare.bytes_max, altered);
+        let body = Bytes::copy_from_slice(&prepare.body);
+        let others_turn = self.turn.map(|turn| turn.holder).filter(|holder| holder.ticket() != own.ticket());
+        if prepare.message == TURN {
+            if let Some(holder) = others_turn {
+                return Ok(self.behind(own, holder));
+            }
+            let hold = Duration::from_millis(decode::<u16>(&body).map_err(refused)?.into());
+            // Asking again does not prolong a turn.
+            let since = self.shared.env.now();
+            self.turn.get_or_insert(GrantedTurn { holder: own, since, until: since + hold });
+            return Ok(Verdict::Done(Ok(Vote::Prepared(Vec::new()).encode())));
+        }
+
+        // A write would make the reads of the turn's function stale.
+        let altered = self.alter(prepare.message.to_native(), &body, proposal)?;
+        if let Some(holder) =
+            others_turn.filter(|holder| altered.effect.is_write() && holder.rank() < own.rank())
+        {
+            return Ok(self.behind(own, holder));
+        }
+
+        // Sharers don't change the value, so a false condition need not wait for them.
+        let is_shared = !altered.effect.is_write() && self.topology.has_upgraded_transactions();
+        self.awaited_sharer =
+            proposal.blocking_sharer(is_shared).filter(|_| !matches!(altered.effect, Effect::Cancel));
+        if let Some(holder) = self.awaited_sharer {
+            return Ok(self.behind(own, holder));
+        }
+
+        let vote = proposal.lock(own, is_shared, prepare.bytes_max.to_native(), altered);
+
+        // The intent's release will wake the turn's waiters. Without an intent, the turn's expiry must.
+        if let Some(turn) = self.turn.take_if(|turn| turn.holder.ticket() == own.ticket())
+            && proposal.holder().is_none()
+        {
+            self.turn = Some(GrantedTurn { until: self.shared.env.now(), ..turn });
+        }
         Ok(Verdict::Done(Ok(vote.encode())))
+    }
+
+    /// Returns the verdict of a prepare that `holder` blocks. In the released protocol, only an older transaction waits.
+    fn behind(&self, own: Holder, holder: Holder) -> Verdict {
+        let reply = Ok(Vote::Locked(holder).encode());
+        let waits = self.topology.has_upgraded_transactions() || own.rank() < holder.rank();
+        if waits { Verdict::Blocked(reply) } else { Verdict::Done(reply) }
     }
 
     fn migrate(&self, proposal: &mut Proposal) -> Result<Verdict, Failure> {
@@ -134,7 +189,7 @@ impl Evaluator<'_> {
         body: &Bytes,
         proposal: &Proposal,
     ) -> Result<Alteration, Failure> {
-        let Self { shared, topology, service, key, time } = *self;
+        let Self { shared, topology, service, key, time, .. } = *self;
 
         // A refusal would cancel a transaction permanently, although another coordinator may be able to read the value.
         if service
@@ -168,17 +223,4 @@ fn refused(why: impl std::fmt::Display) -> Failure {
 
 fn not_upgraded(cause: &NotUpgradedError) -> Failure {
     RegisterError::not_upgraded(cause).into_failure()
-}
-
-/// An operation's place in a round that frees its key: releases, single-key operations, and then transactions from the
-/// oldest. So neither a write nor an old transaction starves.
-pub(super) fn precedence(operation: &Operation) -> (u8, u64) {
-    match operation.message {
-        RELEASE => (0, 0),
-        PREPARE => {
-            let prepare = Msg::<Prepare>::from_bytes(operation.body.clone());
-            (2, prepare.map_or(0, |prepare| prepare.holder.started_ms.to_native()))
-        }
-        _ => (1, 0),
-    }
 }

@@ -3,15 +3,22 @@
 //! The coordinator is the first owner that is up, reachable and not avoiding coordination. Two coordinators for one key
 //! cost time, but never correctness.
 
+mod batch;
 mod coordinator;
 mod error;
 mod evaluation;
+mod large_prepares;
+mod lock_queue;
+mod own_rounds;
 pub(crate) mod phase;
 mod quorum_read;
 
 pub(crate) use crate::dispatch::Operation;
 pub(crate) use coordinator::serve;
 pub use error::RegisterError;
+pub(crate) use large_prepares::LargePrepares;
+pub(crate) use lock_queue::LockQueues;
+pub(crate) use own_rounds::OwnRounds;
 
 use super::{RequestError, read::RawFound};
 use crate::{
@@ -25,6 +32,7 @@ use crate::{
     vnode::{Digest, schema::values::NotUpgradedError},
 };
 use bytes::Bytes;
+use futures_util::FutureExt;
 use rondel_proto::{
     Msg, Wire, boxed,
     frame::{Head, flags},
@@ -51,9 +59,15 @@ pub(crate) struct Target {
     pub(crate) at: RowKey,
     pub(crate) n: u8,
     pub(crate) deadline: Instant,
+    /// If present, this node first tries to run an update's rounds itself.
+    pub(crate) own_rounds: Option<OwnRounds>,
 }
 
 impl Target {
+    pub(crate) fn new(service: usize, at: RowKey, n: u8, deadline: Instant) -> Self {
+        Self { service, at, n, deadline, own_rounds: None }
+    }
+
     /// Returns the same register with another deadline.
     pub(crate) fn until(&self, deadline: Instant) -> Self {
         Self { deadline, ..self.clone() }
@@ -61,6 +75,12 @@ impl Target {
 
     pub(crate) fn quorums<'a>(&self, topology: &'a Topology) -> Quorums<'a> {
         Quorums::new(topology.slots(topology.partition(self.at.position)), self.n)
+    }
+
+    /// Whether enough of the register's owners are up for a write.
+    pub(crate) fn has_majority(&self, shared: &Shared, topology: &Topology) -> bool {
+        let reach = shared.reach(shared.master.services[self.service].code);
+        self.quorums(topology).can_accept(|node| reach.up(node))
     }
 
     /// Counts the start of a request, by whether this node owns the register.
@@ -120,7 +140,13 @@ pub(crate) async fn update(
 ) -> Result<Bytes, RegisterError> {
     let started = shared.env.now();
     target.count_arrival(shared);
-    let mut reply = route(shared, target, &operation).await;
+    let mut reply = match &target.own_rounds {
+        Some(rounds) => rounds.run(shared, target, operation.clone()).await,
+        None => Err(RegisterError::Unavailable),
+    };
+    if reply == Err(RegisterError::Unavailable) {
+        reply = route(shared, target, &operation).await;
+    }
     if reply == Err(RegisterError::Locked) {
         reply = wait_for_lock(shared, target, &operation).await;
     }
@@ -139,8 +165,12 @@ async fn wait_for_lock(
 
     // A try that began just before the deadline would have an unknown outcome.
     while shared.env.now() + RETRY_PAUSE < give_up_at {
-        // The read resolves the intent if its transaction is decided.
-        read(shared, target).await?;
+        // In the released protocol, the key's coordinator leaves it to the sender to resolve an intent.
+        if !lock_queue::is_upgraded(shared)
+            && let Some(intent) = read_stored(shared, target).await?.and_then(|mut item| item.detach().intent)
+        {
+            resolution::resolve(shared, target, intent.holder).await?;
+        }
         match route(shared, target, operation).await {
             Err(RegisterError::Locked) => {}
             outcome => return outcome,
@@ -240,8 +270,9 @@ async fn ask(
     target: &Target,
     operation: &Operation,
 ) -> Result<Bytes, RegisterError> {
-    let (Target { service, at, n, deadline }, (reply, answer)) = (target, ReplyTo::channel());
+    let Target { service, at, n, deadline, .. } = target;
     if node == shared.me {
+        let (reply, answer) = ReplyTo::channel();
         let queued = QueuedOperation {
             operation: operation.clone(),
             n: *n,
@@ -252,33 +283,65 @@ async fn ask(
         coordinator::submit(shared, *service, at.clone(), queued);
         return answer.until(&shared.env, *deadline).await.map_err(RegisterError::of);
     }
+
+    let answer = forward(shared, node, target, operation);
+    let outcome = wait_for(shared, node, target, answer, operation.message == message::GET).await;
+    outcome.ok_or(RegisterError::Unknown)?.map_err(RegisterError::of)
+}
+
+fn forward(shared: &Arc<Shared>, node: NodeId, target: &Target, operation: &Operation) -> PendingReply {
+    let Target { service, at, n, deadline, .. } = target;
+    let (reply, answer) = ReplyTo::channel();
     let flags = flags::COORDINATE | if operation.frees_room { flags::FREES_ROOM } else { 0 };
     let head = Head { flags, position: at.position, ..shared.head(*service, operation.message) };
     let body = [&[*n][..], &operation.body].concat().into();
     shared.send(node, *service, Outgoing { head, key: at.key.clone(), body, deadline: *deadline }, reply);
-    let outcome = wait_for(shared, node, answer, *deadline, operation.message == message::GET).await;
-    outcome.ok_or(RegisterError::Unknown)?.map_err(RegisterError::of)
+    answer
 }
 
 /// Waits for a remote coordinator, and diverts other operations while it is silent. A read stops waiting then.
 async fn wait_for(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     node: NodeId,
+    target: &Target,
     mut answer: PendingReply,
-    deadline: Instant,
     is_read: bool,
 ) -> Option<Outcome> {
     let env = &shared.env;
+    let mut silent_at = env.now() + SILENT_AFTER;
+    let mut probe_at = (!is_read).then(|| env.now() + SILENT_AFTER / 2);
+    let mut probe = None;
+
     loop {
-        if let Ok(outcome) = env.timeout_at(deadline.min(env.now() + SILENT_AFTER), &mut answer).await {
+        if let Ok(outcome) =
+            env.timeout_at(target.deadline.min(probe_at.unwrap_or(silent_at)), &mut answer).await
+        {
             if outcome.is_ok() {
                 shared.registers.set_silent(node, None);
             }
             return Some(outcome);
         }
-        shared.registers.set_silent(node, Some(env.now() + MAJORITY_WAIT));
-        if is_read || env.now() >= deadline {
+        if probe_at.take().is_some() {
+            probe = probe_lock_queue(shared, node, target);
+            continue;
+        }
+
+        // A write that waits for a lock does not make its coordinator silent. A second coordinator would split the queue.
+        let is_queued = matches!(probe.take().and_then(FutureExt::now_or_never), Some(Ok(_)));
+        silent_at = env.now() + SILENT_AFTER;
+        match is_queued {
+            true => silent_at += lock_queue::PATIENCE,
+            false => shared.registers.set_silent(node, Some(env.now() + MAJORITY_WAIT)),
+        }
+        if is_read || env.now() >= target.deadline {
             return None;
         }
     }
+}
+
+/// Asks a coordinator whether operations wait for the key's locks.
+fn probe_lock_queue(shared: &Arc<Shared>, node: NodeId, target: &Target) -> Option<PendingReply> {
+    let probe =
+        Operation { message: message::GET, body: Bytes::from_static(message::QUEUE_PROBE), frees_room: true };
+    lock_queue::is_upgraded(shared).then(|| forward(shared, node, target, &probe))
 }

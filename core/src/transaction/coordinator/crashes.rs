@@ -1,7 +1,7 @@
 //! Keeps an operation that has ended one node's process from being repeated on a second.
 //!
 //! A retry would cost the key its majority. So an attempt pings the nodes that will run the application's operations,
-//! while it creates its record. If a node has answered that ping and then dies, the transaction aborts. A node that was
+//! before it sends the prepares. If a node has answered that ping and then dies, the transaction aborts. A node that was
 //! dead before can't have run the operation, so the transaction goes on without it.
 
 use super::{Coordinator, STEP_TIMEOUT};

@@ -4,53 +4,83 @@ use super::{Coordinator, crashes::OperationHosts, may_retry};
 use crate::{
     caspaxos::{Prepare, READ_BYTES_MAX, Vote, decode, message},
     register::RegisterError,
-    request::register::Operation,
+    request::register::{LOCK_WAIT, Operation},
     transaction::{
-        Cancellation, Participant, TransactionError,
-        requests::{self, Stage},
+        Cancellation, Participant, TransactionError, UnavailablePart,
+        requests::{self, LAST_TRY, RETRY_PAUSE, Stage},
         resolution,
     },
 };
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use rondel_proto::{Wire, boxed};
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
 };
 
-/// Bounds the memory of a transaction whose stored values turn out to be too large.
-const PREPARES_AT_ONCE: usize = 8;
 /// A value that exceeds its operation by more than this is charged to the attempt before it is locked.
 const UNCHARGED_BYTES: u64 = 64 << 10;
 
 /// What the prepares of an attempt share.
-#[derive(Default)]
-struct Progress {
+pub(super) struct PrepareProgress {
     has_failed: AtomicBool,
     charged_bytes: AtomicU64,
+    give_up_at: Mutex<Instant>,
+}
+
+type Votes = Vec<Result<Vote, RegisterError>>;
+
+impl PrepareProgress {
+    pub(super) fn new(give_up_at: Instant) -> Self {
+        Self {
+            has_failed: AtomicBool::default(),
+            charged_bytes: AtomicU64::default(),
+            give_up_at: Mutex::new(give_up_at),
+        }
+    }
+
+    /// Stops the attempt from asking for further locks.
+    pub(super) fn fail(&self) {
+        self.has_failed.store(true, Relaxed);
+    }
+
+    pub(super) fn give_up_at(&self) -> Instant {
+        *self.give_up_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Restarts the wait for locks, since a key has passed to another holder.
+    fn advance(&self, now: Instant) {
+        *self.give_up_at.lock().unwrap_or_else(PoisonError::into_inner) = now + LOCK_WAIT;
+    }
 }
 
 impl Coordinator {
-    /// Locks all keys, and returns the operations' replies.
-    #[boxed]
-    pub(super) async fn prepare_all(
-        &mut self,
-        hosts: OperationHosts,
-    ) -> Result<Vec<Bytes>, TransactionError> {
-        let mut replies = Vec::new();
-        let mut causes = BTreeMap::new();
-        let mut errors: Vec<TransactionError> = Vec::new();
-
-        let votes = self.collect_votes().await;
+    /// Notes which keys an abort must release, and whether another attempt may follow.
+    pub(super) async fn note_locks(&mut self, votes: &Votes, hosts: OperationHosts) {
         let unanswered: Vec<usize> =
             (0..votes.len()).filter(|index| matches!(votes[*index], Err(RegisterError::Unknown))).collect();
         self.suspects_crash = !unanswered.is_empty() && self.has_host_died(hosts, &unanswered).await;
 
-        for (index, vote) in votes.into_iter().enumerate() {
+        for (participant, vote) in self.participants.iter().zip(votes) {
             if matches!(vote, Ok(Vote::Prepared(_)) | Err(RegisterError::Unknown)) {
-                self.locked.push(self.participants[index].target.clone());
+                self.locked.push(participant.target.clone());
             }
+        }
+    }
+
+    /// Returns the operations' replies if all keys are locked.
+    #[boxed]
+    pub(super) async fn tally(&mut self, votes: Votes) -> Result<Vec<Bytes>, TransactionError> {
+        let mut replies = Vec::new();
+        let mut causes = BTreeMap::new();
+        let mut errors: Vec<TransactionError> = Vec::new();
+
+        for (index, vote) in votes.into_iter().enumerate() {
             match vote {
                 Ok(Vote::Prepared(reply)) => replies.push(reply.into()),
                 Ok(Vote::Cancelled(reply)) => _ = causes.insert(index, Ok(reply.into())),
@@ -63,32 +93,43 @@ impl Coordinator {
                     let bytes = usize::try_from(total).unwrap_or(usize::MAX);
                     errors.push(TransactionError::TooLarge { bytes, max: READ_BYTES_MAX });
                 }
-                Err(error) => errors.push(error.into()),
+                Err(error) => {
+                    self.failed_part = UnavailablePart::Key { index };
+                    errors.push(error.into());
+                }
             }
         }
 
-        if !causes.is_empty() {
+        // Beyond the size limit, not all conditions have been evaluated.
+        let is_too_large = errors.iter().any(|error| matches!(error, TransactionError::TooLarge { .. }));
+        if !causes.is_empty() && !is_too_large {
             return Err(self.confirm(Cancellation { causes }).await);
         }
         errors.into_iter().min_by_key(may_retry).map_or(Ok(replies), Err)
     }
 
-    /// Returns the votes of the keys in order. After a vote against the attempt, it asks no further key.
-    async fn collect_votes(&self) -> Vec<Result<Vote, RegisterError>> {
-        let progress = &Progress::default();
-        let indexes = (0..self.participants.len()).take_while(|_| !progress.has_failed.load(Relaxed));
-
-        let votes = stream::iter(indexes).map(|index| async move {
+    /// Prepares all keys at once, and returns their votes in order.
+    #[boxed]
+    pub(super) async fn collect_votes(&self, progress: &PrepareProgress) -> Votes {
+        let has_failed = progress.has_failed.load(Relaxed);
+        let votes = (0..self.participants.len()).map(|index| async move {
+            if has_failed {
+                return Err(RegisterError::Unavailable);
+            }
             let vote = self.prepare(&self.participants[index], progress).await;
             progress.has_failed.fetch_or(!matches!(vote, Ok(Vote::Prepared(_))), Relaxed);
             vote
         });
-        votes.buffered(PREPARES_AT_ONCE).boxed().collect().await
+        join_all(votes).await
     }
 
     /// Locks one key. [`Vote::Exceeds`] has the total of the attempt's charged values.
     #[boxed]
-    async fn prepare(&self, participant: &Participant, progress: &Progress) -> Result<Vote, RegisterError> {
+    async fn prepare(
+        &self,
+        participant: &Participant,
+        progress: &PrepareProgress,
+    ) -> Result<Vote, RegisterError> {
         let uncharged = participant.operation.body.len() as u64 + UNCHARGED_BYTES;
         let mut charged = 0;
 
@@ -107,12 +148,12 @@ impl Coordinator {
         }
     }
 
-    /// Locks a value of up to `bytes_max`. It waits for a younger holder, until the attempt has failed on another key.
+    /// Locks a value of up to `bytes_max`. It waits in the key's queue, until the attempt has failed.
     async fn lock(
         &self,
         participant: &Participant,
         bytes_max: u64,
-        progress: &Progress,
+        progress: &PrepareProgress,
     ) -> Result<Vote, RegisterError> {
         let Participant { target, operation } = participant;
         let prepare = Prepare {
@@ -122,10 +163,16 @@ impl Coordinator {
             body: operation.body.to_vec(),
         };
         let prepare = Operation { message: message::PREPARE, body: prepare.encode(), ..*operation };
-        let must_stop = || progress.has_failed.load(Relaxed) || self.shared.env.now() >= self.give_up_at;
+        let must_stop = || {
+            let now = self.shared.env.now();
+            progress.has_failed.load(Relaxed)
+                || now >= progress.give_up_at()
+                || now + LAST_TRY >= self.deadline
+        };
         let mut blocker = None;
 
         loop {
+            let sent_at = self.shared.env.now();
             let sent =
                 requests::send(&self.shared, Stage::Prepare, &self.for_step(target), prepare.clone()).await;
             let reply = match sent {
@@ -136,11 +183,23 @@ impl Coordinator {
                 reply => reply?,
             };
             let holder = match decode(&reply).map_err(|_| RegisterError::Unknown)? {
-                Vote::Locked(holder) if !must_stop() => *blocker.insert(holder),
+                Vote::Locked(holder) if !must_stop() => holder,
                 vote => return Ok(vote),
             };
 
-            // Only an older transaction waits for a younger one (wait-die), which rules out deadlock.
+            let has_advanced =
+                blocker.replace(holder).is_some_and(|earlier| earlier.attempt != holder.attempt);
+            if self.is_upgraded {
+                // The key's coordinator wounds younger holders, and resolves the locks of dead ones.
+                if has_advanced {
+                    progress.advance(self.shared.env.now());
+                }
+                // A coordinator that has not learnt of the upgrade replies at once.
+                self.shared.env.sleep_until(sent_at + RETRY_PAUSE).await;
+                continue;
+            }
+
+            // In the released protocol only an older transaction waits for a younger one (wait-die), which rules out deadlock.
             let waits = self.holder.rank() < holder.rank();
             let is_resolved = resolution::resolve(&self.shared, &self.for_step(target), holder).await;
             if must_stop() || !is_resolved? && !waits {

@@ -2,9 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 
+mod availability;
 mod crashes;
+mod queues;
 mod reads;
 mod requests;
+mod round_trips;
 mod rules;
 mod snapshots;
 
@@ -15,7 +18,7 @@ use rondel_core::{
     register::{Alter, Draft, Operations, Register, RegisterError, Registers},
     request::{IndexQuery, IndexRange},
     testing::{
-        Shape, Sim, TestCluster,
+        Link, Shape, Sim, TestCluster,
         breakpoints::{Breakpoint, Interruption, Stage},
     },
     transaction::{Committed, Transaction, TransactionError},
@@ -29,6 +32,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const EXPIRED: Duration = Duration::from_secs(4);
 /// Long enough for the sweeper to clean up, and to report that.
 const SWEPT: Duration = Duration::from_secs(16);
+
+const ROUND_TRIP: Duration = Duration::from_millis(40);
 
 type Outcome = Result<Committed, TransactionError>;
 
@@ -141,10 +146,22 @@ impl Bank {
         self.node.breakpoint(stage, key, Interruption::Pause)
     }
 
-    /// Runs a transaction up to a breakpoint, and lets its other requests finish.
-    async fn stop_at(&self, mut at: Breakpoint, transaction: Transaction) -> Stopped {
+    fn start(&self, transaction: Transaction) -> tokio::sync::oneshot::Receiver<Outcome> {
         let (sender, outcome) = tokio::sync::oneshot::channel();
         self.node.env().spawn("client", async move { _ = sender.send(transaction.commit().await) });
+        outcome
+    }
+
+    /// Makes every round trip between nodes take [`ROUND_TRIP`], and lets the connections adapt.
+    async fn spread_over_zones(&self) {
+        let link = Link { latency_min: ROUND_TRIP / 2, latency_max: ROUND_TRIP / 2, ..Link::perfect() };
+        self.cluster.control().net().set_links(link);
+        self.wait(SECOND * 10).await;
+    }
+
+    /// Runs a transaction up to a breakpoint, and lets its other requests finish.
+    async fn stop_at(&self, mut at: Breakpoint, transaction: Transaction) -> Stopped {
+        let outcome = self.start(transaction);
         at.reached().await;
         self.wait(SECOND / 10).await;
         Stopped { at, outcome }
@@ -184,8 +201,12 @@ impl Stopped {
 
 /// Runs a scenario on a cluster that has not enabled transactions.
 fn run(scenario: impl AsyncFnOnce(&Bank)) {
+    run_on(Shape::of(3), scenario);
+}
+
+fn run_on(shape: Shape, scenario: impl AsyncFnOnce(&Bank)) {
     let sim = Sim::new(1);
-    let cluster = TestCluster::new(&sim, Shape::of(3), |node| {
+    let cluster = TestCluster::new(&sim, shape, |node| {
         node.register::<Account>().register::<Document>().transactions()
     });
 
@@ -215,5 +236,23 @@ fn a_range_of_registers_has_the_values_of_a_transaction() {
         let page = bank.accounts.range_values(&range).await.unwrap();
         assert_eq!(Vec::from_iter(page.values.iter().map(|(_, found)| found.value.balance)), [13, 7]);
         assert_eq!(bank.accounts.range_count(&range).await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn a_reverse_range_of_registers_is_refused_without_a_majority_of_upgraded_owners() {
+    run(async |bank| {
+        for (node, is_refused) in [(1, false), (2, true)] {
+            bank.cluster.install(node, |node| {
+                node.register::<Account>().register::<Document>().without_descending_queries()
+            });
+            bank.cluster.restart(node);
+            bank.wait(SWEPT).await;
+
+            match bank.accounts.range_values(&IndexRange::new("all").reverse()).await {
+                Ok(page) => assert!(!is_refused && page.values.len() == 2),
+                Err(error) => assert!(is_refused && format!("{error:?}").contains("Refused("), "{error}"),
+            }
+        }
     });
 }

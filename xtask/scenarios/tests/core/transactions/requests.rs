@@ -163,23 +163,28 @@ fn a_transaction_outlasts_the_locks_of_a_dead_coordinator() {
 
 #[test]
 fn sixteen_clients_on_four_keys_all_commit() {
-    run(async |bank| {
-        let keys = ["w", "x", "y", "z"];
-        join_all(keys.map(|key| bank.add(key, 100))).await;
-
-        let clients = (0..16).map(|client| async move {
-            let bank = Bank::through(&bank.cluster, client % 3).await;
-            for round in 0..6 {
-                bank.transfer(keys[client % 4], keys[(client + 1 + round % 3) % 4], 1)
-                    .commit()
-                    .await
-                    .unwrap();
+    for is_released in [false, true] {
+        run(async |bank| {
+            if is_released {
+                bank.node.enable_released_transactions().await.unwrap();
             }
-            assert_eq!(bank.read_together(&keys).await.iter().sum::<i64>(), 400);
+            let keys = ["w", "x", "y", "z"];
+            join_all(keys.map(|key| bank.add(key, 100))).await;
+
+            let clients = (0..16).map(|client| async move {
+                let bank = Bank::through(&bank.cluster, client % 3).await;
+                for round in 0..6 {
+                    bank.transfer(keys[client % 4], keys[(client + 1 + round % 3) % 4], 1)
+                        .commit()
+                        .await
+                        .unwrap();
+                }
+                assert_eq!(bank.read_together(&keys).await.iter().sum::<i64>(), 400);
+            });
+            join_all(clients).await;
+            assert_eq!(bank.read_together(&keys).await, [100; 4]);
         });
-        join_all(clients).await;
-        assert_eq!(bank.read_together(&keys).await, [100; 4]);
-    });
+    }
 }
 
 #[test]
@@ -208,5 +213,21 @@ fn large_stored_values_are_locked_only_up_to_the_limit() {
         one.set(&documents, "a", &Document { text: "short".into() });
         one.commit().await.unwrap();
         assert_eq!(documents.get("a").await.unwrap().unwrap().value.text, "short");
+    });
+}
+
+#[test]
+fn many_large_values_are_refused_before_all_conditions_are_evaluated() {
+    const VALUE_BYTES: usize = 256 << 10;
+
+    run_enabled(async |bank| {
+        let documents = bank.node.registers::<Document>();
+        let mut transaction = bank.node.transaction();
+        for key in 0..100 {
+            documents.set([key], &Document { text: "x".repeat(VALUE_BYTES) }).await.unwrap();
+            transaction.check(&documents, [key], None);
+        }
+        bank.spread_over_zones().await;
+        assert!(matches!(transaction.commit().await, Err(TransactionError::TooLarge { .. })));
     });
 }

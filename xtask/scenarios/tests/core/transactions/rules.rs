@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn with_token(transaction: Transaction) -> Transaction {
+pub(super) fn with_token(transaction: Transaction) -> Transaction {
     transaction.idempotency_token("token", "request")
 }
 
@@ -42,12 +42,12 @@ fn a_late_begin_does_not_revive_an_expired_attempt() {
     });
 }
 
-/// Stalls a coordinator until a read has discarded one of its intents, and then delivers the `late` request.
+/// Stalls a coordinator until a write has discarded one of its intents, and then delivers the `late` request.
 async fn assert_commits_whole_after_expiry(bank: &Bank, late: Option<Breakpoint>) {
     let _stalled = bank.pause(Stage::Renew, "");
-    let transfer = bank.stop_at(bank.pause(Stage::Commit, ""), bank.transfer("a", "b", 1)).await;
+    let transfer = bank.stop_at(bank.pause(Stage::Commit, ""), with_token(bank.transfer("a", "b", 1))).await;
     bank.wait(EXPIRED).await;
-    assert_eq!(bank.balance("a").await, 10);
+    bank.add("a", 0).await;
 
     drop(late);
     transfer.resume_after(bank, SECOND).await.unwrap();
@@ -192,5 +192,46 @@ fn a_request_is_not_cancelled_by_the_commit_of_its_own_token() {
 
         assert!(first.resume().await.is_ok_and(|committed| committed.is_repeated()));
         assert_eq!(bank.balances().await, [4, 16]);
+    });
+}
+
+#[test]
+fn a_fence_stops_a_late_early_begin() {
+    run_enabled(async |bank| {
+        let transfer = bank.stop_at(bank.pause(Stage::Begin, ""), bank.transfer("a", "b", 1)).await;
+        bank.add("a", 5).await;
+
+        transfer.resume().await.unwrap();
+        assert_eq!(bank.balances().await, [14, 11]);
+    });
+}
+
+#[test]
+fn an_early_begin_fails_after_its_fence_was_collected() {
+    run_enabled(async |bank| {
+        let transfer =
+            bank.stop_at(bank.pause(Stage::Begin, ""), with_token(bank.transfer("a", "b", 1))).await;
+        // A commit that passes a breakpoint gets a new deadline.
+        drop(bank.pause(Stage::Commit, ""));
+        assert!(transfer.resume_after(bank, Duration::from_mins(13)).await.unwrap_err().nothing_was_done());
+
+        with_token(bank.transfer("a", "b", 1)).commit().await.unwrap();
+        assert_eq!(bank.balances().await, [9, 11]);
+    });
+}
+
+#[test]
+fn a_read_does_not_abort_a_transaction_without_a_record() {
+    run_enabled(async |bank| {
+        let transfer = bank.stop_at(bank.pause(Stage::Begin, ""), bank.transfer("a", "b", 1)).await;
+        let mut retry = bank.pause(Stage::Begin, "");
+        assert_eq!(bank.balances().await, [10, 10]);
+
+        tokio::select! {
+        biased;
+        () = retry.reached() => panic!("the read has aborted the attempt"),
+        outcome = transfer.resume() => drop(outcome.unwrap()),
+        }
+        assert_eq!(bank.balances().await, [9, 11]);
     });
 }

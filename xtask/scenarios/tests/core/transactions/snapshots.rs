@@ -114,3 +114,65 @@ fn the_images_of_a_dropped_snapshot_are_removed() {
         assert_eq!(bank.read_together(&["a", "c"]).await, [0, 10]);
     });
 }
+
+/// Moves 1 from `a` to `b`, and stops before the commit's applies.
+async fn unapplied(bank: &Bank) -> (Breakpoint, Stopped) {
+    let first = bank.pause(Stage::Release, "a");
+    (first, bank.stop_at(bank.pause(Stage::Release, "b"), bank.transfer("a", "b", 1)).await)
+}
+
+#[test]
+fn a_snapshot_applies_what_has_seen_an_empty_marker_before_it_takes_the_register() {
+    run_enabled(async |bank| {
+        let (first, _transfer) = unapplied(bank).await;
+        drop(first);
+        bank.wait(SECOND).await;
+        assert_eq!(scan(bank, &bank.node.snapshot().await.unwrap()).await, [9, 11]);
+    });
+}
+
+#[test]
+fn two_nodes_agree_on_the_order_of_a_commit_beside_an_opening_snapshot() {
+    run_enabled(async |bank| {
+        let other = Bank::through(&bank.cluster, 1).await;
+        let mut opening = other.pause(Stage::Snapshot, "");
+        let half_applied = async move {
+            opening.reached().await;
+            let (first, transfer) = unapplied(bank).await;
+            drop(first);
+            bank.wait(SECOND).await;
+            drop(opening);
+            transfer
+        };
+
+        let (snapshot, _transfer) = join(other.node.snapshot(), half_applied).await;
+        assert_eq!(scan(&other, &snapshot.unwrap()).await, [9, 11]);
+    });
+}
+
+#[test]
+fn a_snapshot_aborts_an_attempt_that_stays_pending() {
+    run_enabled(async |bank| {
+        let transfer = bank.stop_at(bank.pause(Stage::Commit, ""), bank.transfer("a", "b", 1)).await;
+        let snapshot = bank.node.snapshot().await.unwrap();
+
+        transfer.resume().await.unwrap();
+        assert_eq!(scan(bank, &snapshot).await, [10, 10]);
+        assert_eq!(bank.balances().await, [9, 11]);
+    });
+}
+
+#[test]
+fn an_upgrade_expires_a_snapshot_and_lets_released_attempts_finish() {
+    run(async |bank| {
+        bank.node.enable_released_transactions().await.unwrap();
+        let snapshot = bank.node.snapshot().await.unwrap();
+        let released = bank.stop_at(bank.pause(Stage::Commit, ""), bank.transfer("a", "b", 1)).await;
+        assert!(!bank.node.transaction_status().is_upgraded);
+
+        bank.node.upgrade_transactions().await.unwrap();
+        _ = join(released.resume_after(bank, SECOND), bank.transfer("a", "b", 2).commit()).await;
+        assert_eq!(bank.balances().await, [7, 13]);
+        assert_eq!(snapshot.finish().await, Err(SnapshotError::Expired));
+    });
+}
