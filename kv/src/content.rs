@@ -55,6 +55,14 @@ impl Content {
         Self { tombstone: true, ..Self::default() }
     }
 
+    /// Checks the index fields and terms, as a put does after its pre-commit hooks.
+    ///
+    /// # Errors
+    /// [`Refused`](crate::RequestError::Refused) with the reason.
+    pub fn check_indexes(&self) -> Result<(), crate::RequestError> {
+        crate::index::check_terms(self)
+    }
+
     /// Returns the approximate size of the value and its metadata in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {

@@ -115,9 +115,14 @@ impl Kind {
     }
 }
 
-/// Refuses a field or a term that no query would find, and entries beyond the limits.
+/// Refuses invalid index entries, and entries beyond the limits.
 pub(crate) fn check(row: &[u8], content: &Content) -> Result<(), RequestError> {
     check_size(row, [content]).map_err(RequestError::Refused)?;
+    check_terms(content)
+}
+
+/// Refuses a field or a term that no query would find.
+pub(crate) fn check_terms(content: &Content) -> Result<(), RequestError> {
     for (field, term) in &content.indexes {
         if field.len().max(term.as_ref().map_or(0, Vec::len)) > TERM_BYTES_MAX {
             let why = format!("an index field or term has at most {TERM_BYTES_MAX} bytes");

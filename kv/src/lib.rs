@@ -58,8 +58,8 @@ pub use backup::{Whole, WholeObjects};
 pub use client::{Client, Config, Limits, OBJECT_BYTES_MAX};
 pub use command::{Condition, List, Put, PutRefusal, PutReply};
 pub use consistent::{
-    ConditionFailure, ConsistentObject, KeyCondition, Preconditions, TransactError, Transacted,
-    TransactionItem, TransactionOptions, VtagMatch,
+    AddFailure, Addition, ConditionFailure, ConsistentObject, KeyCondition, Preconditions, TransactError,
+    Transacted, TransactionItem, TransactionOptions, VtagMatch,
 };
 pub use content::{Content, Link};
 pub use context::{BadContext, Context};

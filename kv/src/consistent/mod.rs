@@ -3,6 +3,7 @@
 //! The registers are a service of their own, at the same ring positions as other objects. [`Client`] selects it by the
 //! bucket's properties.
 
+mod add;
 mod backup;
 mod object;
 mod step;
@@ -10,6 +11,7 @@ mod touch;
 mod transaction;
 mod write;
 
+pub use add::{AddFailure, Addition};
 pub use object::ConsistentObject;
 pub(crate) use object::INCARNATION;
 pub use transaction::{KeyCondition, TransactError, Transacted, TransactionItem, TransactionOptions};

@@ -1,6 +1,7 @@
 //! The stored value of a key in a consistent bucket.
 
 use super::{
+    add::ConsistentAdd,
     backup::ConsistentRestore,
     step::ConsistentStep,
     touch::ConsistentTouch,
@@ -83,7 +84,8 @@ impl Register for ConsistentObject {
         on.add::<ConsistentWrite>()
             .add::<ConsistentRestore>()
             .add::<ConsistentStep>()
-            .add::<ConsistentTouch>();
+            .add::<ConsistentTouch>()
+            .add::<ConsistentAdd>();
     }
 
     fn ttl(&self) -> Option<Duration> {

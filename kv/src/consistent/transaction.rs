@@ -4,6 +4,7 @@
 
 use super::{
     ConsistentObject,
+    add::{AddFailure, AddReply, Addition},
     step::{ConsistentStep, StepReply},
     write::{ConditionFailure, Expected},
 };
@@ -23,7 +24,7 @@ use rondel_core::{
     proto::id::RequestId,
     register::{RegisterError, Registers},
     request::RequestError,
-    transaction::{KEYS_MAX, Step, Transaction, TransactionError},
+    transaction::{Committed, KEYS_MAX, Step, Transaction, TransactionError, Turn, TurnTicket},
 };
 use std::{
     sync::Arc,
@@ -31,7 +32,7 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// A put, delete or check in a transaction.
+/// A put, delete, check or add in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TransactionItem {
@@ -43,8 +44,10 @@ pub struct TransactionItem {
     pub condition: KeyCondition,
     /// The new content: a [tombstone](Content::tombstone) for a delete, and `None` for a check.
     pub content: Option<Content>,
-    /// The time to live of a put, as in [`PutOptions::ttl`](crate::PutOptions::ttl).
+    /// The time to live of a put, as in [`PutOptions::ttl`](crate::PutOptions::ttl), or of a key that an add creates.
     pub ttl: Option<Duration>,
+    /// Makes the item an add, which has no content and the condition [`KeyCondition::Any`].
+    pub addition: Option<Addition>,
 }
 
 impl TransactionItem {
@@ -63,7 +66,17 @@ impl TransactionItem {
     /// Returns an item that only requires a condition.
     #[must_use]
     pub fn check(bucket: &Bucket, key: impl Into<Bytes>, condition: KeyCondition) -> Self {
-        Self { bucket: bucket.clone(), key: key.into(), condition, content: None, ttl: None }
+        Self { bucket: bucket.clone(), key: key.into(), condition, content: None, ttl: None, addition: None }
+    }
+
+    /// Returns an item that adds to a decimal integer, and keeps its metadata and expiry time. An absent key counts as 0.
+    #[must_use]
+    pub fn add(bucket: &Bucket, key: impl Into<Bytes>, addition: Addition) -> Self {
+        Self { addition: Some(addition), ..Self::check(bucket, key, KeyCondition::Any) }
+    }
+
+    fn is_valid(&self) -> bool {
+        self.addition.is_none() || (self.content.is_none() && self.condition == KeyCondition::Any)
     }
 }
 
@@ -89,6 +102,10 @@ pub struct TransactionOptions {
     pub idempotency_token: Option<Vec<u8>>,
     /// The request timeout. Default and maximum: 60 s.
     pub timeout: Option<Duration>,
+    /// The ticket of a [turn](Client::turn), which the commit ends at its keys.
+    pub ticket: Option<TurnTicket>,
+    /// Whether a missing majority is a [`TransactionError::Unavailable`]. Its step's index is that of the item.
+    pub names_unavailable: bool,
 }
 
 /// A committed transaction.
@@ -99,13 +116,15 @@ pub struct Transacted {
     pub is_repeated: bool,
     /// For each item, the context of the value that it has written. Empty if the transaction is repeated.
     pub contexts: Vec<Option<Context>>,
+    /// For each item, the sum if it is an add. Empty if the transaction is repeated.
+    pub sums: Vec<Option<i64>>,
 }
 
 /// Why a transaction or a joint read failed. Nothing was written, unless [`Self::Transaction`] says otherwise.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactError {
-    /// The conditions of the items at these indexes do not hold. Those of other items may fail too.
+    /// The conditions of the items at these indexes do not hold. Keys that are unavailable or stay locked are left out.
     #[error("the transaction was cancelled, because a condition does not hold")]
     Cancelled(Vec<(usize, ConditionFailure)>),
     /// An item names a bucket that is not consistent.
@@ -125,10 +144,20 @@ pub enum TransactError {
     /// The transaction as a whole has failed.
     #[error(transparent)]
     Transaction(#[from] TransactionError),
+    /// At least one add has cancelled the transaction.
+    #[error("the transaction was cancelled, because an add has failed")]
+    AddFailed {
+        /// The failed adds, with the indexes of their items.
+        adds: Vec<(usize, AddFailure)>,
+        /// The conditions that do not hold either, as in [`Self::Cancelled`].
+        conditions: Vec<(usize, ConditionFailure)>,
+    },
 }
 
 impl Client {
     /// Applies all items or none. All nodes must have been built with `transactions()`.
+    ///
+    /// A single add without an idempotency token or a ticket needs no transaction, and costs as much as a put.
     ///
     /// # Errors
     /// [`TransactError`]. A retry with the same idempotency token is safe.
@@ -137,6 +166,17 @@ impl Client {
         items: Vec<TransactionItem>,
         options: TransactionOptions,
     ) -> Result<Transacted, TransactError> {
+        if let Some(index) = items.iter().position(|item| !item.is_valid()) {
+            return Err(at(index)(RequestError::Refused("an add takes no value and no condition".into())));
+        }
+        if let [item] = &items[..]
+            && let Some(addition) = item.addition
+            && options.idempotency_token.is_none()
+            && options.ticket.is_none()
+        {
+            return self.add_alone(item, addition, &options).await;
+        }
+
         let deadline = self.deadline(options.timeout);
         let staged = self.env.timeout_at(deadline, self.stage(items, &options)).await;
         let staged = staged.map_err(|_| TransactionError::Register(RequestError::Overloaded.into()))??;
@@ -158,8 +198,24 @@ impl Client {
         keys: &[(Bucket, Bytes)],
         timeout: Option<Duration>,
     ) -> Result<Vec<Option<Fetched>>, TransactError> {
+        self.read_together_with(keys, &TransactionOptions { timeout, ..TransactionOptions::default() }).await
+    }
+
+    /// As [`Client::read_together`], with the options `timeout` and `names_unavailable`.
+    ///
+    /// # Errors
+    /// [`TransactError`].
+    pub async fn read_together_with(
+        &self,
+        keys: &[(Bucket, Bytes)],
+        options: &TransactionOptions,
+    ) -> Result<Vec<Option<Fetched>>, TransactError> {
         let targets = self.targets(keys.iter().map(|(bucket, key)| (bucket, key)))?;
-        let mut read = self.cluster.read_together().timeout(self.left(self.deadline(timeout)));
+        let mut read = self.cluster.read_together().timeout(self.left(self.deadline(options.timeout)));
+        if options.names_unavailable {
+            read = read.name_unavailable();
+        }
+
         let steps: Vec<_> = targets.iter().map(|target| read.get(&target.registers, &target.row)).collect();
         let values = read.run().await?;
 
@@ -168,6 +224,24 @@ impl Client {
             Ok(found.map(|found| found.value.into()))
         });
         objects.collect()
+    }
+
+    /// Returns a ticket for [`Client::turn`] that is behind all earlier ones.
+    #[must_use]
+    pub fn turn_ticket(&self) -> TurnTicket {
+        self.cluster.turn_ticket()
+    }
+
+    /// Describes a [turn](rondel_core::Cluster::turn) at keys of consistent buckets.
+    ///
+    /// # Errors
+    /// [`TransactError`] if a key is invalid.
+    pub fn turn(&self, keys: &[(Bucket, Bytes)], ticket: TurnTicket) -> Result<Turn, TransactError> {
+        let mut turn = self.cluster.turn(ticket);
+        for target in self.targets(keys.iter().map(|(bucket, key)| (bucket, key)))? {
+            turn.key(&target.registers, &target.row);
+        }
+        Ok(turn)
     }
 
     /// Validates the keys of a request, and locates their registers.
@@ -179,15 +253,21 @@ impl Client {
             return Err(TransactionError::TooManyKeys { count: keys.len() }.into());
         }
 
-        let targets = keys.enumerate().map(|(index, (bucket, key))| {
-            let Located { row, props, .. } = self.buckets.locate(bucket, key).map_err(at(index))?;
-            if !props.is_consistent() {
-                return Err(TransactError::NotConsistent { index });
-            }
-            let registers = self.registers_for(&props, None).map_err(at(index))?;
-            Ok(Target { row, props, registers })
-        });
-        targets.collect()
+        keys.enumerate().map(|(index, (bucket, key))| self.item_target(index, bucket, key)).collect()
+    }
+
+    pub(super) fn item_target(
+        &self,
+        index: usize,
+        bucket: &Bucket,
+        key: &Bytes,
+    ) -> Result<Target, TransactError> {
+        let Located { row, props, .. } = self.buckets.locate(bucket, key).map_err(at(index))?;
+        if !props.is_consistent() {
+            return Err(TransactError::NotConsistent { index });
+        }
+        let registers = self.registers_for(&props, None).map_err(at(index))?;
+        Ok(Target { row, props, registers })
     }
 
     /// Runs the pre-commit hooks, and waits for room for the post-commit hooks. It has no effect on any key.
@@ -198,6 +278,13 @@ impl Client {
     ) -> Result<Staged, TransactError> {
         let targets = self.targets(items.iter().map(|item| (&item.bucket, &item.key)))?;
         let mut transaction = self.cluster.transaction();
+        if let Some(ticket) = options.ticket {
+            transaction = transaction.in_turn(ticket);
+        }
+        if options.names_unavailable {
+            transaction = transaction.name_unavailable();
+        }
+
         let mut retry_id = None;
         if let Some(token) = &options.idempotency_token {
             let fingerprint = fingerprint(token, &items);
@@ -210,26 +297,33 @@ impl Client {
         let mut calls = Vec::new();
         let mut hooked_steps = Vec::new();
         for (index, (item, target)) in items.into_iter().zip(targets).enumerate() {
-            let TransactionItem { bucket, key, condition, mut content, ttl } = item;
+            let TransactionItem { bucket, key, condition, mut content, ttl, addition } = item;
             let Target { row, props, mut registers } = target;
             if let Some(given) = content {
                 content =
                     Some(self.checked_content(&props, &bucket, &key, &row, given).await.map_err(at(index))?);
             }
-            if content.as_ref().is_none_or(|content| content.tombstone) {
-                registers = registers.frees_room();
-            }
 
-            let message = ConsistentStep {
-                expected: condition.expected(),
-                must_exist: condition == KeyCondition::Present,
-                ttl_ms: content.as_mut().and_then(|content| self.start_ttl(content, ttl.or(props.ttl))),
-                content,
-                request,
+            let (step, content) = if let Some(addition) = addition {
+                let message = self.add_message(&props, addition, ttl).map_err(at(index))?;
+                // The reply has the content for the hooks.
+                (ItemStep::Add(transaction.alter(&registers, &row, &message)), Some(Content::default()))
+            } else {
+                if content.as_ref().is_none_or(|content| content.tombstone) {
+                    registers = registers.frees_room();
+                }
+                let message = ConsistentStep {
+                    expected: condition.expected(),
+                    must_exist: condition == KeyCondition::Present,
+                    ttl_ms: content.as_mut().and_then(|content| self.start_ttl(content, ttl.or(props.ttl))),
+                    content,
+                    request,
+                };
+                (ItemStep::Conditional(transaction.alter(&registers, &row, &message)), message.content)
             };
-            let step = transaction.alter(&registers, &row, &message);
+
             steps.push(step);
-            if let Some(content) = message.content.filter(|_| !props.postcommit.is_empty()) {
+            if let Some(content) = content.filter(|_| !props.postcommit.is_empty()) {
                 calls.push(PostCommitCall { props, write: self.hooked(&bucket, &key, content) });
                 hooked_steps.push(step);
             }
@@ -241,20 +335,27 @@ impl Client {
 }
 
 /// The register of an item.
-struct Target {
-    row: Bytes,
-    props: Arc<Props>,
-    registers: Registers<ConsistentObject>,
+pub(super) struct Target {
+    pub(super) row: Bytes,
+    pub(super) props: Arc<Props>,
+    pub(super) registers: Registers<ConsistentObject>,
+}
+
+/// The step of an item in core's transaction.
+#[derive(Clone, Copy)]
+enum ItemStep {
+    Conditional(Step<StepReply>),
+    Add(Step<AddReply>),
 }
 
 /// A transaction that is ready to commit.
 struct Staged {
     transaction: Transaction,
-    steps: Vec<Step<StepReply>>,
+    steps: Vec<ItemStep>,
     /// The writes to buckets with post-commit hooks.
     calls: Vec<PostCommitCall>,
     /// The step of each entry of `calls`.
-    hooked_steps: Vec<Step<StepReply>>,
+    hooked_steps: Vec<ItemStep>,
     /// The room for `calls` in the backlog of scripts.
     reservation: Option<Box<dyn Send>>,
     /// Identifies a request with an idempotency token across its retries.
@@ -271,25 +372,49 @@ impl Staged {
 
         // The request that committed may have ended with an unknown outcome, and so without running its hooks.
         if calls.first().is_some_and(|first| first.record(retry_id) || !is_repeated) {
-            let changed = calls.into_iter().zip(hooked_steps).filter_map(|(call, step)| {
-                (!matches!(committed.reply(step), Some(StepReply::Unchanged))).then_some(call)
-            });
-            let mut calls: Vec<_> = changed.collect();
-            if is_repeated {
-                calls = join_all(calls.into_iter().map(with_committed_content))
-                    .await
-                    .into_iter()
-                    .flatten()
-                    .collect();
-            }
-            client.spawn_post_commit(calls, reservation);
+            let due: Vec<_> = calls
+                .into_iter()
+                .zip(hooked_steps)
+                .map(|(call, step)| step.due_call(call, &committed))
+                .collect();
+            let calls = join_all(due).await;
+            client.spawn_post_commit(calls.into_iter().flatten().collect(), reservation);
         }
 
-        let contexts = steps.iter().filter_map(|step| committed.reply(*step)).map(|reply| match reply {
-            StepReply::Written(dot, hlc) => Some(Context::of_version(dot, hlc)),
-            _ => None,
-        });
-        Ok(Transacted { is_repeated, contexts: contexts.collect() })
+        let (contexts, sums) = steps.iter().filter_map(|step| step.result(&committed)).unzip();
+        Ok(Transacted { is_repeated, contexts, sums })
+    }
+}
+
+impl ItemStep {
+    /// Returns the item's new context and its sum, or `None` if the transaction is repeated.
+    fn result(self, committed: &Committed) -> Option<(Option<Context>, Option<i64>)> {
+        Some(match self {
+            Self::Conditional(step) => match committed.reply(step)? {
+                StepReply::Written(dot, hlc) => (Some(Context::of_version(dot, hlc)), None),
+                _ => (None, None),
+            },
+            Self::Add(step) => match committed.reply(step)? {
+                AddReply::Added { sum, dot, hlc, .. } => (Some(Context::of_version(dot, hlc)), Some(sum)),
+                AddReply::Failed(_) => (None, None),
+            },
+        })
+    }
+
+    /// Returns the item's post-commit call with committed content, unless the item has changed nothing.
+    async fn due_call(self, mut call: PostCommitCall, committed: &Committed) -> Option<PostCommitCall> {
+        match self {
+            Self::Conditional(step) if !committed.is_repeated() || call.props.precommit.is_empty() => {
+                (!matches!(committed.reply(step), Some(StepReply::Unchanged))).then_some(call)
+            }
+            Self::Add(step) if !committed.is_repeated() => {
+                let AddReply::Added { content, .. } = committed.reply(step)? else { return None };
+                call.write.content = content?;
+                Some(call)
+            }
+            // A repetition has no sum, and its pre-commit hooks may have returned another value than the committed one.
+            _ => with_current_content(call).await,
+        }
     }
 }
 
@@ -303,35 +428,44 @@ impl KeyCondition {
     }
 }
 
-/// Makes the call of a repeated transaction safe. Its pre-commit hooks may have returned another value than the committed
-/// one, so the call gets the key's current value. Returns `None` if the key can't be read.
-async fn with_committed_content(mut call: PostCommitCall) -> Option<PostCommitCall> {
-    if !call.props.precommit.is_empty() {
-        let write = &mut call.write;
-        let found = write.client.get(&write.bucket, &write.key, GetOptions::default()).await.ok()?;
-        let sibling = found.and_then(|mut found| found.siblings.pop());
-        write.content = sibling.map_or_else(Content::tombstone, |sibling| sibling.content);
-    }
+/// Gives a call its key's current value. Returns `None` if the key can't be read.
+async fn with_current_content(mut call: PostCommitCall) -> Option<PostCommitCall> {
+    let write = &mut call.write;
+    let found = write.client.get(&write.bucket, &write.key, GetOptions::default()).await.ok()?;
+    let sibling = found.and_then(|mut found| found.siblings.pop());
+    write.content = sibling.map_or_else(Content::tombstone, |sibling| sibling.content);
     Some(call)
 }
 
 /// Attributes a cancellation to the items that have caused it.
-fn commit_error(error: TransactionError, steps: &[Step<StepReply>]) -> TransactError {
+fn commit_error(error: TransactionError, steps: &[ItemStep]) -> TransactError {
     let TransactionError::Cancelled(cancellation) = error else { return error.into() };
 
-    let mut failures = Vec::new();
+    let mut conditions = Vec::new();
+    let mut adds = Vec::new();
     for (index, step) in steps.iter().enumerate() {
         if let Some(why) = cancellation.refusal(index) {
             return at(index)(RequestError::Refused(why.to_owned()));
         }
-        if let Some(StepReply::Failed(failure)) = cancellation.reply(*step) {
-            failures.push((index, failure));
+        if let ItemStep::Conditional(step) = *step
+            && let Some(StepReply::Failed(failure)) = cancellation.reply(step)
+        {
+            conditions.push((index, failure));
+        }
+        if let ItemStep::Add(step) = *step
+            && let Some(AddReply::Failed(failure)) = cancellation.reply(step)
+        {
+            adds.push((index, failure));
         }
     }
-    TransactError::Cancelled(failures)
+    if adds.is_empty() {
+        TransactError::Cancelled(conditions)
+    } else {
+        TransactError::AddFailed { adds, conditions }
+    }
 }
 
-fn at<E: Into<PutError>>(index: usize) -> impl Fn(E) -> TransactError {
+pub(super) fn at<E: Into<PutError>>(index: usize) -> impl Fn(E) -> TransactError {
     move |error| TransactError::Item { index, source: error.into() }
 }
 
@@ -340,11 +474,17 @@ fn at<E: Into<PutError>>(index: usize) -> impl Fn(E) -> TransactError {
 fn fingerprint(token: &[u8], items: &[TransactionItem]) -> [u8; 16] {
     let mut fields = Fields::default();
     fields.bytes(token);
-    for TransactionItem { bucket, key, condition, content, ttl } in items {
+    for TransactionItem { bucket, key, condition, content, ttl, addition } in items {
         fields.bytes(&bucket.prefix());
         fields.bytes(key);
         fields.optional(content.as_ref().map(unordered_hash).as_ref().map(|hash| &hash[..]));
         fields.number(ttl.map_or(u64::MAX, |ttl| ttl.as_secs()));
+        if let Some(Addition { by, min, max }) = *addition {
+            fields.bytes(b"add");
+            for number in [by, min.unwrap_or(i64::MIN), max.unwrap_or(i64::MAX)] {
+                fields.number(number.cast_unsigned());
+            }
+        }
         match condition {
             KeyCondition::Any => fields.bytes(b"any"),
             KeyCondition::Absent => fields.bytes(b"absent"),

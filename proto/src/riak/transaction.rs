@@ -31,7 +31,7 @@ const FIELDS_MAX: usize = 2 * ITEMS_MAX;
 #[derive(Clone, PartialEq, Message)]
 #[non_exhaustive]
 pub struct RondelTransactionReq {
-    /// Only gets, or puts, deletes and checks.
+    /// Puts, deletes, checks and adds, or items that all have the same other operation.
     #[prost(message, repeated, tag = "1")]
     pub items: Vec<RondelTransactionItem>,
     /// 1 to 255 bytes. A user's requests with the same key commit at most once in ten minutes.
@@ -40,6 +40,12 @@ pub struct RondelTransactionReq {
     /// The timeout in milliseconds.
     #[prost(uint32, optional, tag = "3")]
     pub timeout: Option<u32>,
+    /// The 16 bytes from an earlier turn. A commit with them ends the turn at its keys.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub ticket: Option<Bytes>,
+    /// How long a turn lasts at most. It counts as 1,000 to 5,000.
+    #[prost(uint32, optional, tag = "5")]
+    pub hold_ms: Option<u32>,
 }
 
 /// An operation on one key. Its condition is `vclock` or `condition`, never both.
@@ -67,9 +73,18 @@ pub struct RondelTransactionItem {
     /// Whether the key must have a value.
     #[prost(enumeration = "TransactionCondition", optional, tag = "7")]
     pub condition: Option<i32>,
-    /// The time to live of a put, in seconds.
+    /// The time to live of a put, or of a key that an add creates, in seconds.
     #[prost(uint64, optional, tag = "8")]
     pub ttl_s: Option<u64>,
+    /// The amount of an add.
+    #[prost(sint64, optional, tag = "9")]
+    pub by: Option<i64>,
+    /// The lowest sum that an add permits.
+    #[prost(sint64, optional, tag = "10")]
+    pub min: Option<i64>,
+    /// The highest sum that an add permits.
+    #[prost(sint64, optional, tag = "11")]
+    pub max: Option<i64>,
 }
 
 /// The response to a transaction, also to a cancelled one.
@@ -82,9 +97,15 @@ pub struct RondelTransactionResp {
     /// If it has committed: one result for each item, in the order of the request.
     #[prost(message, repeated, tag = "2")]
     pub results: Vec<RondelTransactionResult>,
-    /// If it was cancelled: at least one of the items whose conditions do not hold.
+    /// If it was cancelled: the items whose conditions do not hold.
     #[prost(message, repeated, tag = "3")]
     pub failed: Vec<RondelTransactionFailure>,
+    /// After a request for a turn: its ticket.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub ticket: Option<Bytes>,
+    /// After a request for a turn: whether it has begun. Otherwise ask again with the ticket.
+    #[prost(bool, optional, tag = "5")]
+    pub granted: Option<bool>,
 }
 
 /// The result of one item. It is empty for a delete, a check, and a get of an absent key.
@@ -100,6 +121,9 @@ pub struct RondelTransactionResult {
     /// The fencing token of the value that was read or written.
     #[prost(uint64, optional, tag = "3")]
     pub token: Option<u64>,
+    /// The value that an add has stored.
+    #[prost(sint64, optional, tag = "4")]
+    pub sum: Option<i64>,
 }
 
 /// An item whose condition does not hold.
@@ -127,6 +151,12 @@ pub enum TransactionOp {
     Delete = 2,
     /// Change nothing, but require a condition.
     Check = 3,
+    /// Add `by` to a decimal integer. An absent key counts as 0. It takes no condition.
+    Add = 4,
+    /// Wait for a turn at the key. Turns can't be mixed with other items, and have no results.
+    Turn = 5,
+    /// End the turn of `ticket` without a commit. Such items can't be mixed either.
+    EndTurn = 6,
 }
 
 /// A condition that names no version.
@@ -166,6 +196,14 @@ pub enum TransactionFailureReason {
     MatchFound = 1,
     /// The key has no value.
     NotFound = 2,
+    /// The sum would be below `min`.
+    BelowMin = 3,
+    /// The sum would be above `max`.
+    AboveMax = 4,
+    /// The sum would not fit into 64 bits.
+    Overflow = 5,
+    /// The stored value is not a decimal 64-bit integer.
+    NotAnInteger = 6,
 }
 
 /// Why a payload is not a valid transaction message.

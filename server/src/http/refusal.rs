@@ -169,7 +169,7 @@ impl From<Error> for Refusal {
             Error::Write(PutError::MatchFound | PutError::Modified | PutError::NotFound)
             | Error::ConditionFailed => Self::condition_failed(),
             Error::Props(PropsError::Invalid(wrong)) => props::invalid(&wrong),
-            Error::Props(PropsError::Change(_)) => {
+            Error::Props(PropsError::Change(_)) | Error::KeyUnavailable { .. } => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n"))
             }
             Error::Name(_)

@@ -77,7 +77,11 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     browsers::confine(&mut response, has_login);
     body.finish(http).await;
 
-    if is_poll && let Some(outcome) = outcome {
+    let is_turn = response.extensions().get::<transaction::AwaitedTurn>().is_some();
+    if (is_poll || is_turn)
+        && let Some(outcome) = outcome
+    {
+        observed.exempt();
         http.metrics.clients.record_poll(outcome.given(response.status(), kind));
         return response;
     }

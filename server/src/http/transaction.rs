@@ -13,13 +13,17 @@ use crate::{
 use axum::{http::StatusCode, response::Response};
 use bytes::Bytes;
 use hyper::body::Body as _;
-use rondel_core::transaction::TransactionError;
-use rondel_kv::{ConditionFailure, Fetched, TransactError};
-use rondel_proto::riak::{ErrorCode, batch::REQUEST_BYTES_MAX};
+use rondel_core::transaction::{TransactionError, TurnTicket};
+use rondel_kv::{Fetched, TransactError};
+use rondel_proto::riak::{ErrorCode, batch::REQUEST_BYTES_MAX, transaction::TransactionFailureReason};
 use serde_json::{Value, json};
 
 /// The bucket type, bucket and key of an item.
 type ItemName = [Bytes; 3];
+
+/// Marks the response to a request for a turn. Like a long poll's, its duration is no latency.
+#[derive(Clone)]
+pub(super) struct AwaitedTurn;
 
 /// Runs a transaction.
 pub(super) async fn serve(asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Response, Refusal> {
@@ -62,12 +66,12 @@ async fn receive(asked: &ParsedRequest<'_>, upload: &mut Upload) -> Result<Trans
         asked.headers.get("idempotency-key").map(|key| Bytes::copy_from_slice(key.as_bytes()));
 
     let body = upload.receive_up_to(asked, REQUEST_BYTES_MAX).await?;
-    let mut items = riak_json::transaction::items(&body)
+    let mut request = riak_json::transaction::request(&body)
         .map_err(|why| Refusal::bad_request(format!("invalid transaction: {why}\n")))?;
-    for item in items.iter_mut().filter(|item| item.op == ItemOp::Put) {
+    for item in request.items.iter_mut().filter(|item| matches!(item.op, ItemOp::Put | ItemOp::Add)) {
         item.ttl = item.ttl.or(default_ttl);
     }
-    Ok(Transact { items, idempotency_key, timeout })
+    Ok(Transact { idempotency_key, timeout, ..request })
 }
 
 async fn run(asked: &ParsedRequest<'_>, transaction: Transact) -> Result<Response, Refusal> {
@@ -79,35 +83,49 @@ async fn run(asked: &ParsedRequest<'_>, transaction: Transact) -> Result<Respons
     let outcome = asked.http.server.transact(&asked.who, transaction).await?;
 
     let is_repeated = matches!(outcome, TransactOutcome::Repeated);
-    let results = match outcome {
+    let results: Vec<(ItemResult, Option<i64>)> = match outcome {
         TransactOutcome::Cancelled(failures) => return Err(cancellation(&names, &failures)),
-        TransactOutcome::Repeated => Vec::new(),
-        TransactOutcome::Read(objects) => objects.into_iter().map(read_result).collect(),
-        TransactOutcome::Committed(contexts) => contexts
+        TransactOutcome::Turn { ticket, is_granted } => return Ok(turn_response(ticket, is_granted)),
+        TransactOutcome::Repeated | TransactOutcome::TurnEnded => Vec::new(),
+        TransactOutcome::Read(objects) => {
+            objects.into_iter().map(|object| (read_result(object), None)).collect()
+        }
+        TransactOutcome::Committed { contexts, sums } => contexts
             .into_iter()
             .map(|context| context.map(|context| Fetched { siblings: Vec::new(), context }))
             .map(|head| ItemResult::new(StatusCode::NO_CONTENT, head))
+            .zip(sums)
             .collect(),
     };
 
-    let results = names.iter().zip(results).map(|([.., key], result)| batch::result(key, &Ok(Some(result))));
+    let results = names.iter().zip(results).map(|([.., key], (result, sum))| {
+        let mut result = batch::result(key, &Ok(Some(result)));
+        if let Some(sum) = sum {
+            result["sum"] = sum.to_string().into();
+        }
+        result
+    });
     Ok(json(&Value::from_iter([("repeated", Value::from(is_repeated)), ("results", results.collect())])))
+}
+
+fn turn_response(ticket: TurnTicket, is_granted: bool) -> Response {
+    let ticket = format!("{:032x}", u128::from_be_bytes(ticket.to_bytes()));
+    let mut response =
+        json(&json!({ "repeated": false, "results": [], "ticket": ticket, "granted": is_granted }));
+    response.extensions_mut().insert(AwaitedTurn);
+    response
 }
 
 fn read_result(object: Option<Fetched>) -> ItemResult {
     ItemResult::new(if object.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND }, object)
 }
 
-fn cancellation(names: &[ItemName], failures: &[(usize, ConditionFailure)]) -> Refusal {
+fn cancellation(names: &[ItemName], failures: &[(usize, TransactionFailureReason)]) -> Refusal {
     let mut error = None;
     let mut failed = Vec::new();
     for &(index, failure) in failures {
         let [kind, bucket, key] = names[index].each_ref().map(|name| text(name));
-        let (reason, state) = match failure {
-            ConditionFailure::Modified => ("modified", "has another version"),
-            ConditionFailure::MatchFound => ("match_found", "exists"),
-            ConditionFailure::NotFound => ("notfound", "does not exist"),
-        };
+        let (reason, state) = riak_json::transaction::reason(failure);
 
         error.get_or_insert_with(|| {
             format!(

@@ -2,11 +2,13 @@
 
 use super::feeds::{FEEDS_PER_OWNER_MAX, POLLS_MAX};
 use crate::{admission::AdmissionError, quotas::QuotaError};
-use rondel_access::Denied;
+use bytes::Bytes;
+use rondel_access::{Denied, On};
 use rondel_core::{feed::FeedError, request::RequestError};
 use rondel_dt::UpdateError;
 use rondel_kv::{
-    BadContext, DeleteError, GetError, ListError, NameError, PropsError, PutError, QueryError, TransactError,
+    BadContext, Bucket, DeleteError, GetError, ListError, NameError, PropsError, PutError, QueryError,
+    TransactError,
 };
 use rondel_mapreduce::JobError;
 use rondel_proto::riak::RiakError;
@@ -55,6 +57,9 @@ pub(crate) enum Error {
     /// A transaction has failed.
     #[error(transparent)]
     Transaction(TransactError),
+    /// The key of a transaction's item has no majority.
+    #[error("no majority of the key's replicas responded; nothing was changed: {}/{}", On::Bucket(.bucket), .key.escape_ascii())]
+    KeyUnavailable { bucket: Bucket, key: Bytes },
     /// An item of a transaction was refused. The index comes last, because clients recognize errors by their start.
     #[error("{source} (items[{index}])")]
     Item { index: usize, source: Box<Error> },

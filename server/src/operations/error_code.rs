@@ -29,6 +29,7 @@ impl Error {
             Self::Transaction(TransactError::Transaction(error)) => of_transaction(error),
             Self::Transaction(TransactError::NotConsistent { .. }) => ErrorCode::WrongDataType,
             Self::Transaction(_) => ErrorCode::Internal,
+            Self::KeyUnavailable { .. } => ErrorCode::Unavailable,
             Self::Item { source, .. } => source.code(),
             Self::Job(error) => of_job(error),
             Self::Feed(error) => of_feed(error),

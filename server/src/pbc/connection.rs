@@ -25,7 +25,7 @@ use rondel_proto::riak::{
     pbc::{self, DecodeError, Frame, FrameError},
     range::RondelRangeReq,
     ring::{self, RondelRingReq},
-    transaction::{TransactionOp, TransactionOutcome},
+    transaction::{RondelTransactionReq, TransactionOp, TransactionOutcome},
 };
 use std::{io, pin::pin, time::Instant};
 use tokio::sync::watch;
@@ -181,7 +181,8 @@ impl<'a, S: PbService> Connection<'a, S> {
         }
 
         let mut observed = self.shared.guard.slow_log().observe(Api::Pb, request_kind(code), began, None);
-        if code == feed::POLL_CODE {
+        let mut is_poll = code == feed::POLL_CODE;
+        if is_poll {
             observed.exempt();
         }
 
@@ -189,9 +190,17 @@ impl<'a, S: PbService> Connection<'a, S> {
         let mut outcome = Outcome::Ok;
         let served = match payload {
             Ok(payload) if code == feed::POLL_CODE => Box::pin(self.poll_feed(payload, stopping)).await,
-            Ok(payload) if code == TRANSACTION_CODE => {
-                observed.run(Box::pin(self.transact(payload))).await.map(|ended| outcome = ended)
-            }
+            Ok(payload) if code == TRANSACTION_CODE => match super::transaction::decode(payload) {
+                Ok(request) if request.items.first().is_some_and(|item| item.op() == TransactionOp::Turn) => {
+                    is_poll = true;
+                    observed.exempt();
+                    Box::pin(self.await_turn(request, stopping)).await
+                }
+                Ok(request) => {
+                    observed.run(Box::pin(self.transact(request))).await.map(|ended| outcome = ended)
+                }
+                Err(error) => Err(error.into()),
+            },
             Ok(payload) => observed.run(pin!(self.answer(Frame { code, payload }))).await,
             Err(refusal) => Err(refusal.into()),
         };
@@ -228,7 +237,7 @@ impl<'a, S: PbService> Connection<'a, S> {
         self.active = self.shared.env.now();
         let latency = self.active.saturating_duration_since(began);
         observed.finish(outcome, latency, error_code.map(ErrorCode::name));
-        if code == feed::POLL_CODE {
+        if is_poll {
             self.shared.metrics.clients.record_poll(outcome);
         } else {
             self.shared.metrics.answered(code, ok, latency);
@@ -367,8 +376,7 @@ impl<'a, S: PbService> Connection<'a, S> {
     }
 
     /// Handles a transaction. A cancellation gets a regular response, but counts like any failed condition.
-    async fn transact(&mut self, payload: Bytes) -> Result<Outcome, Refusal> {
-        let request = super::transaction::decode(payload)?;
+    async fn transact(&mut self, request: RondelTransactionReq) -> Result<Outcome, Refusal> {
         if request.items.iter().any(|item| item.op() == TransactionOp::Get) {
             self.read_slot = Some(self.shared.reads.enter(&self.who, b"", b"").await);
         }
@@ -379,6 +387,23 @@ impl<'a, S: PbService> Connection<'a, S> {
             TransactionOutcome::Cancelled => Ok(Outcome::ClientError),
             _ => Ok(Outcome::Ok),
         }
+    }
+
+    /// Handles a request for a turn, which waits like a long poll.
+    async fn await_turn(
+        &mut self,
+        request: RondelTransactionReq,
+        stopping: &mut (impl Future<Output = ()> + Unpin),
+    ) -> Result<(), Refusal> {
+        let who = self.who.clone();
+        let response = self.shared.service.transact(&who, request);
+        let response = tokio::select! {
+            biased;
+            response = self.while_connected(response) => response??,
+            () = stopping => return Err(End::Stopping.into()),
+        };
+        response.put(&mut self.out);
+        Ok(())
     }
 
     /// Handles a long poll. At shutdown, a connection that waits for changes is closed like an idle one.

@@ -9,7 +9,8 @@ use crate::{
     riak::timeout,
 };
 use bytes::Bytes;
-use rondel_kv::{ConditionFailure, Context, Fetched, KeyCondition};
+use rondel_core::transaction::TurnTicket;
+use rondel_kv::{Context, Fetched, KeyCondition};
 use rondel_proto::riak::{ErrorCode, RiakError, batch::REQUEST_BYTES_MAX, transaction::*};
 use std::time::Duration;
 
@@ -31,6 +32,9 @@ pub(super) async fn run(
     who: &Principal,
     request: RondelTransactionReq,
 ) -> Result<RondelTransactionResp, Error> {
+    let ticket = |bytes: Bytes| {
+        TurnTicket::from_bytes(&bytes).ok_or_else(|| Error::Bad("a ticket has 16 bytes".into()))
+    };
     let items = request.items.into_iter().enumerate();
     let transaction = Transact {
         items: items
@@ -38,15 +42,23 @@ pub(super) async fn run(
             .collect::<Result<_, _>>()?,
         idempotency_key: request.idempotency_key,
         timeout: timeout(request.timeout),
+        ticket: request.ticket.map(ticket).transpose()?,
+        hold: Duration::from_millis(request.hold_ms.unwrap_or_default().into()),
     };
 
     let mut response = RondelTransactionResp::default();
     response.set_outcome(TransactionOutcome::Committed);
     match server.transact(who, transaction).await? {
         TransactOutcome::Read(objects) => response.results = objects.into_iter().map(read_result).collect(),
-        TransactOutcome::Committed(contexts) => {
-            response.results = contexts.iter().map(|context| result(context.as_ref())).collect();
+        TransactOutcome::Committed { contexts, sums } => {
+            response.results =
+                contexts.iter().zip(sums).map(|(context, sum)| result(context.as_ref(), sum)).collect();
         }
+        TransactOutcome::Turn { ticket, is_granted } => {
+            response.ticket = Some(Bytes::copy_from_slice(&ticket.to_bytes()));
+            response.granted = Some(is_granted);
+        }
+        TransactOutcome::TurnEnded => {}
         TransactOutcome::Repeated => response.set_outcome(TransactionOutcome::Repeated),
         TransactOutcome::Cancelled(failures) => {
             response.set_outcome(TransactionOutcome::Cancelled);
@@ -63,6 +75,9 @@ fn raw_item(item: RondelTransactionItem) -> Result<RawItem, Error> {
         Ok(TransactionOp::Put) => ItemOp::Put,
         Ok(TransactionOp::Delete) => ItemOp::Delete,
         Ok(TransactionOp::Check) => ItemOp::Check,
+        Ok(TransactionOp::Add) => ItemOp::Add,
+        Ok(TransactionOp::Turn) => ItemOp::Turn,
+        Ok(TransactionOp::EndTurn) => ItemOp::EndTurn,
         _ => return Err(Error::Bad("unknown operation".into())),
     };
     let condition = match item.condition.map(TransactionCondition::try_from) {
@@ -83,29 +98,29 @@ fn raw_item(item: RondelTransactionItem) -> Result<RawItem, Error> {
         ttl: item.ttl_s.map(Duration::from_secs),
         vclock: item.vclock,
         condition,
+        by: item.by,
+        min: item.min,
+        max: item.max,
     })
 }
 
-fn result(context: Option<&Context>) -> RondelTransactionResult {
+fn result(context: Option<&Context>, sum: Option<i64>) -> RondelTransactionResult {
     let mut result = RondelTransactionResult::default();
     result.vclock = context.map(Context::to_bytes);
     result.token = context.and_then(Context::token);
+    result.sum = sum;
     result
 }
 
 fn read_result(object: Option<Fetched>) -> RondelTransactionResult {
-    let mut result = result(object.as_ref().map(|object| &object.context));
+    let mut result = result(object.as_ref().map(|object| &object.context), None);
     result.content = object.and_then(|object| contents(object).pop());
     result
 }
 
-fn failure((index, reason): (usize, ConditionFailure)) -> RondelTransactionFailure {
+fn failure((index, reason): (usize, TransactionFailureReason)) -> RondelTransactionFailure {
     let mut failure = RondelTransactionFailure::default();
     failure.index = u32::try_from(index).expect("a transaction has few items");
-    failure.set_reason(match reason {
-        ConditionFailure::Modified => TransactionFailureReason::Modified,
-        ConditionFailure::MatchFound => TransactionFailureReason::MatchFound,
-        ConditionFailure::NotFound => TransactionFailureReason::NotFound,
-    });
+    failure.set_reason(reason);
     failure
 }

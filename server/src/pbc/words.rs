@@ -32,6 +32,7 @@ impl From<Error> for RiakError {
             | Error::Query(_)
             | Error::Job(_)
             | Error::Transaction(_)
+            | Error::KeyUnavailable { .. }
             | Error::Item { .. }
             | Error::Feed(_)
             | Error::TooManyFeeds

@@ -49,13 +49,22 @@ pub(crate) fn deletes(body: &[u8]) -> Result<Vec<PutItem>, BatchError> {
 }
 
 /// Parses an object whose only field is a list of at most `max` items.
-pub(super) fn list<T>(
+fn list<T>(
     body: &[u8],
     name: &str,
     max: usize,
     read: fn(Json) -> Result<T, String>,
 ) -> Result<Vec<T>, String> {
-    let json = serde_json::from_slice(body).map_err(|error| error.to_string())?;
+    list_in(serde_json::from_slice(body).map_err(|error| error.to_string())?, name, max, read)
+}
+
+/// As [`list`], for parsed JSON.
+pub(super) fn list_in<T>(
+    json: Json,
+    name: &str,
+    max: usize,
+    read: fn(Json) -> Result<T, String>,
+) -> Result<Vec<T>, String> {
     let Some(Json::List(items)) = only_field(json, name) else {
         return Err(format!("expected an object with only the list `{name}`"));
     };
@@ -130,7 +139,7 @@ pub(super) fn set_field(item: &mut PutItem, name: &str, value: Json) -> Result<(
     Ok(())
 }
 
-fn request_id(json: &Json) -> Option<RequestId> {
+pub(super) fn request_id(json: &Json) -> Option<RequestId> {
     let Json::Text(text) = json else { return None };
     parse_request_id(text)
 }

@@ -14,8 +14,10 @@ use serde_json::{Value, json};
 /// # Errors
 /// A sentence that names the invalid item and field.
 pub fn request(body: &[u8]) -> Result<RondelTransactionReq, String> {
+    let parsed = transaction::request(body)?;
     let mut request = RondelTransactionReq::default();
-    request.items = transaction::items(body)?.into_iter().map(item).collect();
+    request.items = parsed.items.into_iter().map(item).collect::<Result<_, _>>()?;
+    request.ticket = parsed.ticket.map(|ticket| ticket.to_bytes().to_vec().into());
     Ok(request)
 }
 
@@ -34,6 +36,7 @@ pub fn result(item: &RondelTransactionItem, result: &RondelTransactionResult) ->
         ("vclock", result.vclock.as_deref().map(base64)),
         ("values", result.content.clone().map(|content| json!([batch::content(&content_of(content))]))),
         ("token", result.token.map(Value::from)),
+        ("sum", result.sum.map(|sum| Value::from(sum.to_string()))),
     ];
     fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
@@ -42,21 +45,19 @@ pub fn result(item: &RondelTransactionItem, result: &RondelTransactionResult) ->
 #[must_use]
 pub fn failure(index: usize, item: &RondelTransactionItem, reason: TransactionFailureReason) -> Value {
     let [kind, bucket, key] = [&item.r#type, &item.bucket, &item.key].map(|name| batch::text(name));
-    let reason = match reason {
-        TransactionFailureReason::MatchFound => "match_found",
-        TransactionFailureReason::NotFound => "notfound",
-        _ => "modified",
-    };
+    let (reason, _) = transaction::reason(reason);
     json!({ "index": index, "type": kind, "bucket": bucket, "key": key, "reason": reason })
 }
 
-fn item(raw: RawItem) -> RondelTransactionItem {
+fn item(raw: RawItem) -> Result<RondelTransactionItem, String> {
     let mut item = RondelTransactionItem::default();
     item.set_op(match raw.op {
         ItemOp::Get => TransactionOp::Get,
         ItemOp::Put => TransactionOp::Put,
         ItemOp::Delete => TransactionOp::Delete,
         ItemOp::Check => TransactionOp::Check,
+        ItemOp::Add => TransactionOp::Add,
+        ItemOp::Turn | ItemOp::EndTurn => return Err("the command takes no turns".to_owned()),
     });
     item.r#type = raw.kind;
     item.bucket = raw.bucket;
@@ -64,6 +65,9 @@ fn item(raw: RawItem) -> RondelTransactionItem {
     item.content = raw.content.map(message_of);
     item.ttl_s = raw.ttl.map(|ttl| ttl.as_secs());
     item.vclock = raw.vclock;
+    item.by = raw.by;
+    item.min = raw.min;
+    item.max = raw.max;
 
     match raw.condition {
         None => {}
@@ -72,5 +76,5 @@ fn item(raw: RawItem) -> RondelTransactionItem {
         Some(KeyCondition::Any) => item.set_condition(TransactionCondition::Any),
         Some(_) => unreachable!("the field `if` has no other values"),
     }
-    item
+    Ok(item)
 }

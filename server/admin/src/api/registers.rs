@@ -26,7 +26,7 @@ pub struct RegisterStatus {
 #[serde(default)]
 #[non_exhaustive]
 pub struct TransactionStatus {
-    /// The keys that transactions have locked.
+    /// The locks that transactions hold on keys.
     pub intents: u64,
     /// The age of the oldest intent; 0 if there is none.
     pub oldest_intent_ms: u64,
@@ -34,6 +34,12 @@ pub struct TransactionStatus {
     pub before_images: u64,
     /// The committed transactions that may have intents left to apply.
     pub committed_records: u64,
+    /// Whether the cluster uses the current protocol. Absent if the node runs release 0.1.4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgraded: Option<bool>,
+    /// The replication factor of transaction records, if some consistent keys have a higher one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lagging_record_n: Option<u8>,
 }
 
 /// The consistent keys that have permanently lost half or more of their replicas, or would under a plan.

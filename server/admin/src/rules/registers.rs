@@ -2,7 +2,7 @@
 
 use super::{
     Finding,
-    Severity::{Critical, Warning},
+    Severity::{Critical, Note, Warning},
     VOTES_UNCONFIRMED,
 };
 use crate::api::{
@@ -66,6 +66,8 @@ pub(super) fn findings(status: &Status) -> Vec<Finding> {
         }
     }
     found.extend(old_intents(status));
+    found.extend(earlier_protocol(status));
+    found.extend(lagging_records(status));
     found.extend(consensus_blocked(status));
     found
 }
@@ -85,6 +87,40 @@ fn old_intents(status: &Status) -> Option<Finding> {
         "start members that are down, and follow the other findings about consistent keys; the nodes then resolve the lock",
     );
     Some(finding.about(name))
+}
+
+/// Detects transactions that follow the protocol of 0.1.4, although every member has the current one.
+fn earlier_protocol(status: &Status) -> Option<Finding> {
+    let can_switch = |member: &MemberStatus| {
+        let node = status.reports().find(|node| node.id == member.id);
+        node.and_then(|node| node.registers.as_ref()?.transactions.as_ref()?.upgraded) == Some(false)
+    };
+
+    (!status.members.is_empty() && status.members.iter().all(can_switch)).then(|| {
+        Finding::new(
+            (Note, "transactions-not-upgraded"),
+            "transactions still use the protocol of release 0.1.4".to_owned(),
+            "They take more round trips, and abort each other on shared keys.",
+            "run `rondel cluster upgrade-transactions`, which rules out a downgrade",
+        )
+    })
+}
+
+/// Detects transaction records that tolerate fewer failures than some consistent keys.
+fn lagging_records(status: &Status) -> Option<Finding> {
+    let transactions = status.node.registers.as_ref()?.transactions.as_ref()?;
+    let n = transactions.lagging_record_n?;
+    let remedy = match transactions.upgraded {
+        Some(true) => "keep all members up for 15 minutes; the records then have the highest n_val",
+        _ => "once all members are upgraded and up, run `rondel cluster upgrade-transactions`",
+    };
+
+    Some(Finding::new(
+        (Note, "transaction-records-lag"),
+        format!("transaction records have an n_val of {n}, and some consistent keys a higher one"),
+        "While members are down, a transaction can fail although its keys are available.",
+        remedy,
+    ))
 }
 
 /// Detects restarted voters that can't confirm themselves, and whose votes would make a majority.
@@ -188,6 +224,25 @@ mod tests {
         status.others[1].registers = with_intent(40_000);
         assert_eq!(rules(&status), ["intents-old"]);
         assert_eq!(findings(&status)[0].what, "a transaction has locked a key on node2 for 45 s");
+    }
+
+    #[test]
+    fn upgrading_transactions_is_suggested_once_every_member_can() {
+        let reporting = |upgraded, lagging_record_n| {
+            let transactions =
+                Some(TransactionStatus { upgraded, lagging_record_n, ..TransactionStatus::default() });
+            Some(RegisterStatus { transactions, ..RegisterStatus::default() })
+        };
+        let mut status = cluster_of(2);
+        status.node.registers = reporting(Some(false), None);
+        status.others[0].registers = reporting(None, None);
+        assert_eq!(findings(&status), []);
+
+        status.others[0].registers = reporting(Some(false), None);
+        assert_eq!(rules(&status), ["transactions-not-upgraded"]);
+
+        status.node.registers = reporting(Some(true), Some(3));
+        assert_eq!(rules(&status), ["transaction-records-lag"]);
     }
 
     #[test]

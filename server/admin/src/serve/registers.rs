@@ -1,4 +1,4 @@
-//! Admin routes that confirm restarted voters, and accept the loss of consistent keys.
+//! Admin routes that confirm restarted voters, accept the loss of consistent keys, and upgrade transactions.
 //!
 //! The audit log records the path of each change, so committing with a loss has its own route and a dry run is a `GET`.
 //! An earlier release also refuses an unknown route, whereas it would ignore an unknown field.
@@ -28,6 +28,7 @@ pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
         .route(Operate, "/v1/cluster/confirm", post(confirm))
         .route(Operate, "/v1/cluster/accept-loss", get(preview_loss).post(accept_loss))
         .route(Operate, "/v1/cluster/commit-accepting-loss", post(commit_accepting_loss))
+        .route(Operate, "/v1/cluster/upgrade-transactions", post(upgrade_transactions))
 }
 
 /// Returns the state of the consistent keys, or `None` if the cluster has none.
@@ -52,6 +53,8 @@ fn transaction_status(cluster: &Cluster) -> Option<TransactionStatus> {
             .map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         before_images: status.before_images,
         committed_records: status.committed_records,
+        upgraded: Some(status.is_upgraded),
+        lagging_record_n: status.lagging_record_n,
     })
 }
 
@@ -77,6 +80,12 @@ async fn confirm(State(node): State<Arc<NodeAdmin>>) -> Answer<VoterConfirmation
     let cluster = running(&node)?;
     let confirmed = cluster.confirm_voters().await?;
     Ok(Json(VoterConfirmation { confirmed: Names::of_members(cluster).sorted(&confirmed) }))
+}
+
+async fn upgrade_transactions(State(node): State<Arc<NodeAdmin>>) -> Answer<TransactionStatus> {
+    let cluster = running(&node)?;
+    explained(&node, cluster, cluster.upgrade_transactions().await).await?;
+    Ok(Json(transaction_status(cluster).unwrap_or_default()))
 }
 
 async fn preview_loss(State(node): State<Arc<NodeAdmin>>) -> Answer<LossAcceptance> {

@@ -9,12 +9,20 @@ fn each_item_needs_its_own_permission() {
         let ann = writer(&node, "ann", &Target::Bucket(bucket())).await;
         for (denied, permission) in [
             (check("b", TransactionCondition::Absent), "riak_kv.get"),
+            (add("b", 1), "riak_kv.get"),
             (delete("b"), "riak_kv.delete"),
             (with(put("b", "1"), |item| item.bucket = "other".into()), "riak_kv.put"),
         ] {
             let response = node.send_as(&ann, None, &[put("a", "1"), denied]).await;
             assert_refused(response, ErrorCode::PermissionDenied, permission);
         }
+
+        let foreign_turn = with(item(TransactionOp::Turn, "a"), |item| item.bucket = "other".into());
+        assert_refused(
+            node.send_as(&ann, None, &[foreign_turn]).await,
+            ErrorCode::PermissionDenied,
+            "riak_kv.put",
+        );
         assert_eq!(node.values(&["a"]).await, [""]);
     });
 }
@@ -80,6 +88,8 @@ fn a_full_quota_refuses_only_transactions_that_grow_a_value() {
         node.advance(130).await;
 
         assert_refused(node.send(&[delete("b"), put("c", "1")]).await, ErrorCode::QuotaExceeded, "items[1]");
+        assert_refused(node.send(&[add("c", 1)]).await, ErrorCode::QuotaExceeded, "items[0]");
+        assert_eq!(node.commit(&[add("a", 89)]).await[0].sum, Some(100));
         assert_eq!(node.values(&["b", "c"]).await, ["1", ""]);
         node.commit(&[put("a", "2"), delete("b"), check("c", TransactionCondition::Absent)]).await;
     });

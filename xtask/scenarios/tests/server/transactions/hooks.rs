@@ -47,6 +47,18 @@ fn post_commit_hooks_run_only_for_committed_changes() {
 }
 
 #[test]
+fn post_commit_hooks_get_the_sum_and_pre_commit_hooks_exclude_adds() {
+    run_with_script(async |node, script| {
+        node.commit(&[add("a", 2)]).await;
+        node.commit(&[add("a", 3), add("b", -1)]).await;
+        assert_eq!(script.calls(node).await, ["a=2", "a=5", "b=-1"]);
+
+        node.set_props(json!({ "precommit": [{ "name": "number" }] })).await;
+        assert_refused(node.send(&[add("a", 1)]).await, ErrorCode::Refused, "pre-commit hooks");
+    });
+}
+
+#[test]
 fn a_transaction_waits_for_room_in_the_backlog_but_needs_only_one_place() {
     run_with_script(async |node, script| {
         let items: Vec<_> = (0..ITEMS_MAX).map(|key| put(&key.to_string(), "1")).collect();

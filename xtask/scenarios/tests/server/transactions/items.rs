@@ -40,6 +40,29 @@ fn a_failed_condition_is_named_and_changes_no_key() {
 }
 
 #[test]
+fn a_cancellation_names_all_of_a_hundred_false_conditions() {
+    run(3, Hooks::default(), async |_, node| {
+        let items: Vec<_> = (0..100).map(|key: u32| check(&key.to_string(), Present)).collect();
+        let all: Vec<_> = (0..100_u32).map(|index| (index, NotFound)).collect();
+        assert_eq!(failures(node.send(&items).await), all);
+    });
+}
+
+#[test]
+fn an_unavailable_key_is_named() {
+    run(3, Hooks::default(), async |cluster, node| {
+        node.add_type("narrow", json!({ "consistent": true, "n_val": 1 })).await;
+        node.commit(&[put("a", "1")]).await;
+        cluster.kill(2);
+        node.advance(15).await;
+
+        let narrow = |key: u32| with(put(&key.to_string(), "1"), |item| item.r#type = "narrow".into());
+        let items: Vec<_> = (0..20).map(narrow).collect();
+        assert_refused(node.send(&items).await, ErrorCode::Unavailable, "nothing was changed: narrow/b/");
+    });
+}
+
+#[test]
 fn an_invalid_item_is_named_and_nothing_is_written() {
     run(1, Hooks::default(), async |_, node| {
         let changed = |change: fn(&mut Item)| with(put("b", "1"), change);
@@ -52,6 +75,15 @@ fn an_invalid_item_is_named_and_nothing_is_written() {
             (changed(|item| item.vclock = Some("x".into())), "not both"),
             (with(delete("b"), |item| item.vclock = Some("".into())), "`absent` instead"),
             (with(delete("b"), |item| item.vclock = Some("x".into())), "leave it out"),
+            (item(TransactionOp::Turn, "b"), "turns with other items"),
+            (item(TransactionOp::Add, "b"), "needs `by`"),
+            (with(add("b", 1), |item| item.set_condition(Present)), "but `min` and `max`"),
+            (changed(|item| item.min = Some(0)), "`min` or `max`"),
+            (changed(|item| item.content.as_mut().unwrap().indexes.push(RpbPair::default())), "_bin or _int"),
+            (
+                changed(|item| item.content.as_mut().unwrap().expires_at_ms = Some(1_800_000_000)),
+                "not seconds",
+            ),
             (changed(|item| item.op = 9), "unknown operation"),
             (changed(|item| item.condition = Some(9)), "unknown condition"),
         ] {

@@ -1,8 +1,10 @@
 //! Transactions on consistent buckets, through a node's Protocol Buffers service.
 
+mod adds;
 mod admission;
 mod hooks;
 mod items;
+mod turns;
 mod visibility;
 
 use futures_util::future::join;
@@ -153,6 +155,14 @@ fn delete(key: &str) -> Item {
 
 fn check(key: &str, condition: TransactionCondition) -> Item {
     with(item(TransactionOp::Check, key), |item| item.set_condition(condition))
+}
+
+fn add(key: &str, by: i64) -> Item {
+    with(item(TransactionOp::Add, key), |item| item.by = Some(by))
+}
+
+fn failures(response: Response) -> Vec<(u32, TransactionFailureReason)> {
+    response.unwrap().failed.iter().map(|failed| (failed.index, failed.reason())).collect()
 }
 
 fn with(mut item: Item, change: impl FnOnce(&mut Item)) -> Item {

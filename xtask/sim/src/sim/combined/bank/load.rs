@@ -36,6 +36,7 @@ impl Bank<'_> {
                 if rng.chance(RACE_CHANCE) {
                     match rng.below(12) {
                         0 => self.transfer_during(self.read_snapshot()).await??,
+                        1 | 2 => Box::pin(self.race_adds()).await?,
                         _ => self.race().await?,
                     }
                 }
@@ -175,6 +176,7 @@ impl Bank<'_> {
             0 => Delivery::Duplicated,
             1 => Delivery::Repeated(None),
             2 => Delivery::Repeated(Some(rng.between(Duration::ZERO, TRANSACTION_TIME))),
+            3 => Delivery::InTurn,
             _ => Delivery::Once,
         }
     }
@@ -184,7 +186,7 @@ impl Bank<'_> {
     }
 
     /// Sleeps until a random step of a transaction that begins now.
-    async fn pause(&self) {
+    pub(super) async fn pause(&self) {
         self.site.run.control.sleep(self.rng().between(Duration::ZERO, TRANSACTION_TIME)).await;
     }
 }

@@ -3,6 +3,7 @@
 //! Its history must be strictly serializable, and every joint read, snapshot and backup must have the same total. Only an
 //! accepted loss, or a restore over existing accounts, may change the total. The accounts are then reset.
 
+mod adds;
 mod books;
 mod load;
 mod requests;

@@ -12,7 +12,10 @@ use crate::sim::combined::{
     workloads::{Failure, KEYS, Objects, Quorum, Reading, Update, VERSION_INDEX, Workload, parse_key},
 };
 use futures_util::future::try_join_all;
-use rondel_core::{register::RegisterError, transaction::TransactionError};
+use rondel_core::{
+    register::RegisterError,
+    transaction::{TransactionError, TurnTicket},
+};
 use rondel_kv::{
     ConsistentObject, Context, KeyCondition, QueryOptions, Terms, TransactError, TransactionItem,
     TransactionOptions,
@@ -22,6 +25,8 @@ use xtask_history::transactions::{Item, Outcome, Transaction};
 
 /// The pause between the reads of a snapshot, in which transfers can commit.
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(25);
+/// Longer than a rival's abandoned turn lasts.
+const TURN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of a joint read of all accounts.
 #[derive(Default)]
@@ -47,6 +52,8 @@ pub(super) enum Delivery {
     Repeated(Option<Duration>),
     /// With a token, twice at once.
     Duplicated,
+    /// With a token, after a turn at its keys. If it does not commit, the turn is left to expire.
+    InTurn,
 }
 
 /// The response to one request for a transaction. Of several with the same token, the least decides the outcome.
@@ -146,18 +153,23 @@ impl Bank<'_> {
     ) -> Checked {
         let what = format!("the transaction {changes:?}, {delivery:?},");
         let token = self.site.run.next_version().to_string().into_bytes();
+        let ticket = match delivery {
+            Delivery::InTurn => self.take_turn(changes).await?.ok(),
+            _ => None,
+        };
         let request = |timeout| {
             let items =
                 changes.iter().map(|(key, change)| statement.request_item(self.objects, *key, *change));
             let mut options = TransactionOptions::default();
             options.idempotency_token = (!matches!(delivery, Delivery::Once)).then(|| token.clone());
             options.timeout = timeout;
+            options.ticket = ticket;
             self.request_transaction(&what, items.collect(), options)
         };
 
         let began = self.now();
         let mut responses = match delivery {
-            Delivery::Once => vec![request(None).await?],
+            Delivery::Once | Delivery::InTurn => vec![request(None).await?],
             Delivery::Repeated(timeout) => vec![request(timeout).await?, request(None).await?],
             Delivery::Duplicated => try_join_all([request(None), request(None)]).await?,
         };
@@ -180,6 +192,18 @@ impl Bank<'_> {
             outcome,
         );
         Ok(result)
+    }
+
+    async fn take_turn(&self, changes: &[(Key, Change)]) -> Checked<TurnTicket> {
+        let keys: Vec<_> =
+            changes.iter().map(|(key, _)| (self.objects.bucket.clone(), key.to_string().into())).collect();
+        self.send("a turn", move |_, node| async move {
+            let ticket = node.kv.turn_ticket();
+            let turn = node.kv.turn(&keys, ticket).map_err(Failure::refused)?.timeout(TURN_TIMEOUT);
+            turn.take(Duration::ZERO).await.map_err(Failure::refused)?;
+            Ok(ticket)
+        })
+        .await
     }
 
     async fn request_transaction(
@@ -266,7 +290,11 @@ impl Bank<'_> {
         checked.map_err(|problem| format!("in a snapshot at {began:.3?}, {problem}"))
     }
 
-    async fn send<T, F>(&self, what: &str, request: impl FnOnce(Arc<Objects>, Arc<Node>) -> F) -> Checked<T>
+    pub(super) async fn send<T, F>(
+        &self,
+        what: &str,
+        request: impl FnOnce(Arc<Objects>, Arc<Node>) -> F,
+    ) -> Checked<T>
     where
         T: Debug + Send + 'static,
         F: Future<Output = Result<T, Failure>> + Send + 'static,
