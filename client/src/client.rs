@@ -20,8 +20,8 @@ use std::{sync::Arc, time::Duration};
 pub struct Options {
     /// Timeout for connecting, and for each frame of a response. Default: 10 s.
     pub timeout: Duration,
-    /// Maximum connections per server, not counting those of [`Client::converse`]. When all are busy, requests are
-    /// pipelined on them. Default: 16.
+    /// Maximum connections per server, not counting those of [`Client::converse`], or the up to 256 on which a client's
+    /// transactions wait for keys. When all are busy, requests are pipelined on them. Default: 16.
     pub connections: usize,
     /// Whether requests go to the servers round robin. Otherwise they go to the first reachable one. Default: true.
     pub spread: bool,

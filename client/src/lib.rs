@@ -33,7 +33,8 @@
 //! ```
 //!
 //! In buckets whose type is `consistent`, every write is a compare-and-set: see [`Bucket::put`], [`Bucket::fetch_update`]
-//! and [`Context::token`]. [`Client::transact`] reads and writes several of their keys atomically.
+//! and [`Context::token`]. [`Client::transact`] reads and writes several of their keys atomically, and [`Bucket::add`]
+//! changes an integer within bounds.
 //!
 //! [`Bucket::get_many`] and [`Bucket::put_many`] send many keys in one message.
 //!
@@ -90,7 +91,7 @@ pub use search::{Document, IndexDefinition, SearchIndex, SearchQuery, SearchResu
 pub use socket::Login;
 pub use tls::BadCertificate;
 pub use transaction::{
-    Committed, Condition, FailedCondition, Transaction, TransactionError, TransactionItem,
+    Addition, Committed, Condition, FailedCondition, Transaction, TransactionError, TransactionItem,
 };
 
 /// The earlier name of [`RetryPolicy`].

@@ -15,9 +15,14 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use tokio::sync::Semaphore;
 
 /// How long an unreachable server is tried last.
 const AVOID: Duration = Duration::from_secs(2);
+/// The most commits, and the most turns, that have a connection of their own. Both fit into 1,024 file descriptors.
+const WAITERS_MAX: usize = 128;
+/// How many of those connections a host keeps while they are idle.
+const SPARE_LINES_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Servers {
@@ -26,6 +31,10 @@ pub(crate) struct Servers {
     /// Whether requests are distributed round robin.
     spread: bool,
     dialer: Arc<Dialer>,
+    /// Places for commits without a turn.
+    pub(crate) commits: Semaphore,
+    /// Places for functions that wait for a turn or hold one. Their commits need no further place.
+    pub(crate) turns: Arc<Semaphore>,
 }
 
 impl Servers {
@@ -35,11 +44,19 @@ impl Servers {
             address,
             dialer: dialer.clone(),
             lines: Mutex::default(),
+            spare_lines: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             idle: Mutex::default(),
             failed_at: Mutex::default(),
         };
-        Self { hosts: addresses.into_iter().map(host).collect(), next: AtomicUsize::new(0), spread, dialer }
+        Self {
+            hosts: addresses.into_iter().map(host).collect(),
+            next: AtomicUsize::new(0),
+            spread,
+            dialer,
+            commits: Semaphore::new(WAITERS_MAX),
+            turns: Arc::new(Semaphore::new(WAITERS_MAX)),
+        }
     }
 
     pub(crate) fn dialer(&self) -> &Arc<Dialer> {
@@ -64,6 +81,8 @@ pub(crate) struct Host {
     pub(crate) address: String,
     dialer: Arc<Dialer>,
     lines: Mutex<Vec<Arc<Line>>>,
+    /// Idle connections for [`Host::ask_alone`].
+    spare_lines: Mutex<Vec<Line>>,
     /// Held while connecting, so that concurrent requests open only one new connection.
     turn: tokio::sync::Mutex<()>,
     /// Idle exclusive connections.
@@ -83,6 +102,30 @@ impl Host {
             None => runtime::timeout(self.dialer.timeout, self.one_more()).await??,
         };
         line.ask(frame, want, self.dialer.timeout).await
+    }
+
+    /// As [`Host::ask`], for a request that may wait for a key. On a shared connection it could block the key's holder.
+    pub(crate) async fn ask_alone(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
+        let line = match self.spare_line() {
+            Some(line) => line,
+            None => {
+                let connection = self.dialer.connect(&self.address).await?;
+                Line::over(connection.into_socket())
+            }
+        };
+        let answer = line.ask(frame, want, self.dialer.timeout).await;
+
+        let mut spare = lock(&self.spare_lines);
+        if !line.is_broken() && spare.len() < SPARE_LINES_MAX {
+            spare.push(line);
+        }
+        answer
+    }
+
+    fn spare_line(&self) -> Option<Line> {
+        let mut spare = lock(&self.spare_lines);
+        spare.retain(|line| !line.is_broken());
+        spare.pop()
     }
 
     async fn one_more(&self) -> Result<Arc<Line>, ConnectionError> {
@@ -128,6 +171,7 @@ impl Host {
     pub(crate) fn has_failed(&self) {
         *lock(&self.failed_at) = Some(runtime::now());
         lock(&self.idle).clear();
+        lock(&self.spare_lines).clear();
     }
 
     pub(crate) fn is_avoided(&self) -> bool {

@@ -1,6 +1,7 @@
 """The retry rules, against a local server that answers from a script. Each runs with both clients."""
 
 import asyncio
+import contextlib
 import json
 import socket
 import threading
@@ -297,10 +298,50 @@ def test_a_lost_commit_is_resent_unchanged(node: MockNode, run: Run, later: list
     assert node.bodies[2:] == [node.bodies[1]] * len(later)
 
 
-def test_a_function_runs_again_once_its_lost_commit_cannot_succeed(node: MockNode, run: Run) -> None:
-    node.script = [READ, HANG_UP, CANCELLED, READ, COMMITTED]
+def test_an_unavailable_record_gets_another_key_unless_an_attempt_may_commit(
+    node: MockNode, run: Run
+) -> None:
+    headers = {
+        "X-Rondel-Error": "no majority of the replicas of the transaction's record",
+        "X-Rondel-Retryable": "true",
+        "X-Rondel-Outcome-Unknown": "false",
+    }
+    node.script = [READ, (503, headers), HANG_UP, (503, headers), COMMITTED]
     run([node.url], read_and_put)
-    assert node.idempotency_keys[4] not in node.idempotency_keys[:4]
+
+    _, first, *later = node.idempotency_keys
+    assert first not in later
+    assert later == [later[0]] * 3
+
+
+def test_a_function_runs_again_once_its_lost_commit_cannot_succeed(node: MockNode, run: Run) -> None:
+    node.script = [READ, HANG_UP, CANCELLED, DENIED, READ, COMMITTED]
+    run([node.url], read_and_put)
+    assert node.idempotency_keys[5] not in node.idempotency_keys[:5]
+    assert b"ticket" not in node.bodies[5]
+
+
+@pytest.mark.parametrize(("rest", "last"), [([READ, COMMITTED], "put"), ([DENIED], "end_turn")])
+def test_a_turn_keeps_its_ticket_until_it_ends(node: MockNode, run: Run, rest: list[Any], last: str) -> None:
+    node.script = [
+        READ,
+        CANCELLED,
+        {"ticket": "t", "granted": False},
+        {"ticket": "t", "granted": True},
+        *rest,
+    ]
+    with contextlib.suppress(rondel.RondelError):
+        run([node.url], read_and_put)
+
+    sent = [(body["items"][0]["op"], body.get("ticket")) for body in map(json.loads, node.bodies[2:])]
+    assert sent == [("turn", None), ("turn", "t"), ("get", None), (last, "t")]
+
+
+def test_a_lost_add_is_not_resent(node: MockNode, run: Run) -> None:
+    node.script = [HANG_UP]
+    with pytest.raises(rondel.OutcomeUnknownError):
+        run([node.url], lambda client: client.bucket("b").add("k"))
+    assert len(node.bodies) == 1
 
 
 @pytest.mark.parametrize("script", [[ABSENT, HANG_UP, CANCELLED], [READ, HANG_UP, DENIED]])

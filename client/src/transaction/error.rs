@@ -11,16 +11,17 @@ use std::fmt;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// These conditions were false, and perhaps others too. Nothing was written.
+    /// These conditions were false, or these adds have failed. Nothing was written.
     #[error("{}; nothing was written", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Cancelled(Vec<FailedCondition>),
     /// A function's reads were inconsistent in each run until its time was up. Nothing was written.
     #[error("keys kept changing while the transaction read them; nothing was written")]
     Contended,
     /// The transaction may have committed, or may still do so.
-    #[error("the transaction with the idempotency key {} may or may not commit", .idempotency_key.escape_ascii())]
+    #[error("{} may or may not commit", subject(.idempotency_key))]
     Unknown {
-        /// The key with which the same items can be committed again, to take effect at most once.
+        /// The key with which the same items can be committed again, to take effect at most once. It is empty after
+        /// [`Bucket::add`](crate::Bucket::add), which can't be repeated safely.
         idempotency_key: Bytes,
         /// The last error that left the outcome unknown.
         source: Error,
@@ -28,6 +29,16 @@ pub enum TransactionError {
     /// A read has failed, or the commit was refused or not served. Nothing was written.
     #[error(transparent)]
     Failed(Error),
+    /// A function has added to this key, and has also read it, written it or added to it again. Nothing was written.
+    #[error("a function that adds to the key {} can't use it otherwise: use get and put instead", .0.escape_ascii())]
+    MixedAdd(Bytes),
+}
+
+fn subject(idempotency_key: &[u8]) -> String {
+    match idempotency_key {
+        [] => "the add".to_owned(),
+        key => format!("the transaction with the idempotency key {}", key.escape_ascii()),
+    }
 }
 
 /// An item of a transaction whose condition was false.
@@ -47,6 +58,13 @@ pub struct FailedCondition {
 }
 
 impl FailedCondition {
+    /// Whether the item is an add, which has found no integer or no permitted sum.
+    #[must_use]
+    pub fn is_add(&self) -> bool {
+        use TransactionFailureReason::{AboveMax, BelowMin, NotAnInteger, Overflow};
+        matches!(self.reason, BelowMin | AboveMax | Overflow | NotAnInteger)
+    }
+
     pub(super) fn all_of(request: &RondelTransactionReq, response: &RondelTransactionResp) -> Vec<Self> {
         let conditions = response.failed.iter().filter_map(|failure| {
             let index = failure.index as usize;
@@ -73,6 +91,10 @@ impl fmt::Display for FailedCondition {
         out.write_str(match self.reason {
             TransactionFailureReason::MatchFound => " already exists",
             TransactionFailureReason::NotFound => " does not exist",
+            TransactionFailureReason::BelowMin => " would fall below the minimum",
+            TransactionFailureReason::AboveMax => " would exceed the maximum",
+            TransactionFailureReason::Overflow => " would overflow",
+            TransactionFailureReason::NotAnInteger => " does not hold a 64-bit integer",
             _ => " has changed",
         })
     }

@@ -1,5 +1,6 @@
 //! The items of a transaction, and their conditions.
 
+use super::{Addition, FailedCondition};
 use crate::{Bucket, Context, Value};
 use bytes::Bytes;
 use rondel_proto::riak::transaction::{RondelTransactionItem, TransactionCondition, TransactionOp};
@@ -28,6 +29,11 @@ impl TransactionItem {
     pub fn check(bucket: &Bucket, key: impl AsRef<[u8]>, condition: Condition) -> Self {
         Location::new(bucket, key).item(TransactionOp::Check, condition)
     }
+
+    /// Returns an item that adds to a decimal integer, and keeps its metadata and expiry. An absent key counts as 0.
+    pub fn add(bucket: &Bucket, key: impl AsRef<[u8]>, addition: impl Into<Addition>) -> Self {
+        Location::new(bucket, key).add(addition.into())
+    }
 }
 
 /// What an item expects of its key.
@@ -49,7 +55,7 @@ pub enum Condition {
 pub(super) struct Location {
     bucket_type: Bytes,
     bucket: Bytes,
-    key: Bytes,
+    pub(super) key: Bytes,
 }
 
 impl Location {
@@ -59,6 +65,23 @@ impl Location {
             bucket: bucket.name.clone(),
             key: Bytes::copy_from_slice(key.as_ref()),
         }
+    }
+
+    pub(super) fn of_failed(failed: &FailedCondition) -> Self {
+        Self {
+            bucket_type: failed.bucket_type.clone(),
+            bucket: failed.bucket.clone(),
+            key: failed.key.clone(),
+        }
+    }
+
+    pub(super) fn add(&self, addition: Addition) -> TransactionItem {
+        let mut item = self.message(TransactionOp::Add);
+        item.by = Some(addition.by);
+        item.min = addition.min;
+        item.max = addition.max;
+        item.ttl_s = addition.ttl.map(|ttl| ttl.as_secs());
+        TransactionItem(item)
     }
 
     pub(super) fn put(&self, value: Value, condition: Condition) -> TransactionItem {

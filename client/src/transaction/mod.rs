@@ -3,17 +3,22 @@
 //! All attempts of a commit are the same bytes, with the same idempotency key. Once an attempt's outcome is unknown, so
 //! is that of the commit, unless a later attempt succeeds or proves that none ever can.
 
+mod add;
 mod error;
 mod item;
 mod optimistic;
 #[cfg(test)]
 mod tests;
+mod turn;
 
+pub use add::Addition;
 pub use error::{FailedCondition, TransactionError};
 pub use item::{Condition, TransactionItem};
 pub use optimistic::Transaction;
 
-use crate::{Client, ConnectionError, Context, Error, batch::invalid, line::Expected, refusal, runtime};
+use crate::{
+    Client, ConnectionError, Context, Error, ErrorCode, batch::invalid, line::Expected, refusal, runtime,
+};
 use bytes::{Bytes, BytesMut};
 use rondel_proto::riak::transaction::{
     RondelTransactionReq, RondelTransactionResp, TransactionOp, TransactionOutcome,
@@ -23,6 +28,8 @@ use std::time::Duration;
 /// How long after its first attempt a commit with an unknown outcome is resent. That outlasts a dead coordinator's locks,
 /// and is far below the ten minutes for which the cluster remembers an idempotency key.
 const RESEND_MAX: Duration = Duration::from_secs(30);
+/// How often a generated idempotency key is replaced.
+const REDRAWS_MAX: u32 = 16;
 /// The longest timeout that a server gets, so that time is left to resend.
 const SERVER_TIMEOUT_MS_MAX: u32 = 20_000;
 
@@ -32,8 +39,10 @@ const SERVER_TIMEOUT_MS_MAX: u32 = 20_000;
 pub struct Committed {
     /// Whether an earlier request with the same idempotency key had committed it.
     pub is_repeated: bool,
-    /// For each item in order, a put's new context or `None`. All are `None` if the transaction is repeated.
+    /// For each item in order, the new context of a put or add, or `None`. All are `None` if the transaction is repeated.
     pub contexts: Vec<Option<Context>>,
+    /// For each item in order, an add's sum or `None`. All are `None` if the transaction is repeated.
+    pub sums: Vec<Option<i64>>,
 }
 
 impl Client {
@@ -42,7 +51,7 @@ impl Client {
     /// # Errors
     /// [`TransactionError`]. Only after [`TransactionError::Unknown`] can anything have been written.
     pub async fn commit(&self, items: &[TransactionItem]) -> Result<Committed, TransactionError> {
-        self.commit_with_key(items, new_idempotency_key()).await
+        self.commit_items(items, None).await
     }
 
     /// Like [`Client::commit`]. Calls with the same items and key, of 1 to 255 bytes, take effect at most once in ten
@@ -55,15 +64,24 @@ impl Client {
         items: &[TransactionItem],
         idempotency_key: impl Into<Bytes>,
     ) -> Result<Committed, TransactionError> {
+        self.commit_items(items, Some(idempotency_key.into())).await
+    }
+
+    async fn commit_items(
+        &self,
+        items: &[TransactionItem],
+        idempotency_key: Option<Bytes>,
+    ) -> Result<Committed, TransactionError> {
         let mut request = RondelTransactionReq::default();
         request.items = items.iter().map(|item| item.0.clone()).collect();
-        request.idempotency_key = Some(idempotency_key.into());
+        request.idempotency_key = idempotency_key;
         let response = self.call_transaction(request).await?;
 
         let context = |index: usize| response.results.get(index)?.vclock.clone().map(Context::from);
         Ok(Committed {
             is_repeated: response.outcome() == TransactionOutcome::Repeated,
             contexts: (0..items.len()).map(context).collect(),
+            sums: (0..items.len()).map(|index| response.results.get(index)?.sum).collect(),
         })
     }
 
@@ -77,15 +95,18 @@ impl Client {
         mut request: RondelTransactionReq,
     ) -> Result<RondelTransactionResp, TransactionError> {
         let is_write = request.items.iter().any(|item| item.op() != TransactionOp::Get);
+        let mut redraws = if is_write && request.idempotency_key.is_none() { REDRAWS_MAX } else { 0 };
         if is_write {
             request.idempotency_key.get_or_insert_with(new_idempotency_key);
         }
-        // The server gives up first, so that its reason arrives in time.
-        request.timeout.get_or_insert((self.timeout_ms() / 10 * 9).clamp(1, SERVER_TIMEOUT_MS_MAX));
+        let mut frame = self.transaction_frame(&mut request);
 
-        let mut frame = BytesMut::new();
-        request.put(&mut frame);
-        let frame = frame.freeze();
+        // A commit may wait for a turn's holder, so it shares a connection only as a last resort.
+        let mut place = None;
+        if is_write && request.ticket.is_none() {
+            place = runtime::timeout(self.options.timeout, self.servers.commits.acquire()).await.ok();
+        }
+        let is_alone = place.is_some() || request.ticket.is_some();
 
         let resend_until = runtime::now() + RESEND_MAX;
         let mut attempts = self.attempts();
@@ -95,7 +116,10 @@ impl Client {
                 break source;
             }
 
-            let payload = attempts.ask(frame.clone(), Expected::Transaction).await;
+            let payload = match is_alone {
+                true => attempts.host().ask_alone(frame.clone(), Expected::Transaction).await,
+                false => attempts.ask(frame.clone(), Expected::Transaction).await,
+            };
             match payload.and_then(|payload| decode(payload, request.items.len())) {
                 Ok(response) if response.outcome() != TransactionOutcome::Cancelled => return Ok(response),
                 Ok(response) => {
@@ -107,15 +131,24 @@ impl Client {
                         _ => return Err(TransactionError::Cancelled(failed)),
                     }
                 }
+                // The key places the record. While no attempt can commit, another key is as good, and has other replicas.
+                Err(cause)
+                    if redraws > 0
+                        && runtime::now() < resend_until
+                        && unknown.is_none()
+                        && is_record_unavailable(&cause) =>
+                {
+                    redraws -= 1;
+                    request.idempotency_key = Some(new_idempotency_key());
+                    frame = self.transaction_frame(&mut request);
+                }
                 Err(cause) => {
                     if is_write && cause.may_be_done() {
                         let host = attempts.address().to_owned();
                         unknown = Some(Error { attempts: attempts.number, host, cause: cause.duplicate() });
                         attempts.lift_limit();
                     }
-                    if let Err(error) =
-                        attempts.failed(refusal::explain_unsupported(cause, "transactions")).await
-                    {
+                    if let Err(error) = attempts.failed(explain_old_server(cause)).await {
                         break unknown.ok_or(TransactionError::Failed(error))?;
                     }
                 }
@@ -126,6 +159,29 @@ impl Client {
             source,
         })
     }
+
+    /// Encodes a request, after giving it a timeout if it has none.
+    fn transaction_frame(&self, request: &mut RondelTransactionReq) -> Bytes {
+        // The server gives up first, so that its reason arrives in time.
+        request.timeout.get_or_insert((self.timeout_ms() / 10 * 9).clamp(1, SERVER_TIMEOUT_MS_MAX));
+
+        let mut frame = BytesMut::new();
+        request.put(&mut frame);
+        frame.freeze()
+    }
+}
+
+/// Adds the remedy to the error of a server that lacks transactions, or an item's operation.
+fn explain_old_server(cause: ConnectionError) -> ConnectionError {
+    if cause.code() == Some(ErrorCode::InvalidRequest) && cause.to_string().starts_with("unknown operation") {
+        let text = format!("the server lacks an operation: upgrade all nodes ({cause})");
+        return refusal::error(text, Some(ErrorCode::Unsupported));
+    }
+    refusal::explain_unsupported(cause, "transactions")
+}
+
+fn is_record_unavailable(cause: &ConnectionError) -> bool {
+    !cause.may_be_done() && cause.to_string().contains("replicas of the transaction's record")
 }
 
 fn new_idempotency_key() -> Bytes {

@@ -3,17 +3,17 @@
 //! Writes are buffered, and each read becomes a condition of the commit. A function's result or error reaches the caller
 //! only if all that it has read was true at one instant.
 
-use super::{Condition, TransactionError, TransactionItem, item::Location};
+use super::{Addition, Condition, TransactionError, TransactionItem, item::Location, turn::Turn};
 use crate::{Bucket, Client, Context, Object, Value, runtime, servers::lock};
 use rondel_proto::riak::transaction::{RondelTransactionReq, TransactionOp};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
-const RETRY_FOR: Duration = Duration::from_secs(30);
-/// The first backoff lasts up to this many failed commits, so that it adapts to the cluster's latency.
+const RETRY_FOR: Duration = Duration::from_secs(60);
+/// Without a turn, the first backoff lasts up to this many failed commits, so that it adapts to the cluster's latency.
 const BACKOFF_COMMITS: u32 = 16;
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The backoff is divided by the number of conflicts, up to this. A growing one would starve the losers.
@@ -22,7 +22,8 @@ const AGING_MAX: u32 = 8;
 impl Client {
     /// Runs `function` as a serializable transaction, and returns its result. An error aborts the transaction.
     ///
-    /// After a conflict the function runs again, for up to 30 s, so it must have no side effects.
+    /// After a conflict the function waits for its turn at the changed keys and runs again, for up to 60 s. So it must
+    /// have no side effects.
     ///
     /// # Errors
     /// The function's own, or a [`TransactionError`]. The function never runs again while its commit may still succeed.
@@ -40,39 +41,66 @@ impl Client {
     pub async fn transact_for<T, E: From<TransactionError>, F: Future<Output = Result<T, E>>>(
         &self,
         retry_for: Duration,
+        function: impl FnMut(Transaction) -> F,
+    ) -> Result<T, E> {
+        let mut turn = Turn::new(self);
+        let result = self.run_in_turns(retry_for, &mut turn, function).await;
+        turn.end().await;
+        result
+    }
+
+    async fn run_in_turns<T, E: From<TransactionError>, F: Future<Output = Result<T, E>>>(
+        &self,
+        retry_for: Duration,
+        turn: &mut Turn,
         mut function: impl FnMut(Transaction) -> F,
     ) -> Result<T, E> {
         let began = runtime::now();
-        let has_time = |pause: Duration| runtime::now().duration_since(began) + pause < retry_for;
+        let time_left = || retry_for.saturating_sub(runtime::now().duration_since(began));
 
         let mut conflicts = 0;
         let mut run = Run::default();
         loop {
+            let run_began = runtime::now();
             let transaction = Transaction::new(self, run);
             let shared = transaction.run.clone();
             let result = function(transaction).await;
             run = lock(&shared).take().unwrap_or_default();
+            run.check_adds()?;
 
-            if result.is_err() || run.writes.is_empty() {
+            if result.is_err() || (run.writes.is_empty() && run.adds.is_empty()) {
                 run = match run.validate(self).await? {
                     None => return result,
-                    Some(next) if has_time(Duration::ZERO) => next,
+                    Some(next) if !time_left().is_zero() => next,
                     Some(_) => return Err(TransactionError::Contended.into()),
                 };
                 continue;
             }
 
+            let mut request = RondelTransactionReq::default();
+            request.items = run.items().into_iter().map(|item| item.0).collect();
+            request.ticket = turn.ticket();
             let sent_at = runtime::now();
-            let Err(error) = self.commit(&run.items()).await else { return result };
+            let Err(error) = self.call_transaction(request).await else {
+                turn.committed(|location| run.uses(location));
+                return result;
+            };
 
-            conflicts += 1;
-            let backoff = (BACKOFF_COMMITS * runtime::now().duration_since(sent_at)).min(BACKOFF_MAX);
-            let pause = runtime::jitter(backoff / AGING_MAX.min(conflicts));
-            if !matches!(error, TransactionError::Cancelled(_)) || !has_time(pause) {
+            let changed = changed_keys(&error);
+            if changed.is_empty() || time_left().is_zero() {
                 return Err(error.into());
             }
 
-            runtime::sleep(pause).await;
+            conflicts += 1;
+            let failed_at = runtime::now();
+            if !turn.take(changed, 2 * failed_at.duration_since(run_began), time_left()).await {
+                let backoff = (BACKOFF_COMMITS * failed_at.duration_since(sent_at)).min(BACKOFF_MAX);
+                let pause = runtime::jitter(backoff / AGING_MAX.min(conflicts));
+                if pause >= time_left() {
+                    return Err(error.into());
+                }
+                runtime::sleep(pause).await;
+            }
             run = Run::default();
         }
     }
@@ -102,6 +130,12 @@ impl Client {
         });
         Ok(locations.into_iter().zip(objects).collect())
     }
+}
+
+/// Returns the keys whose reads a commit has found stale. Only then can another run end differently.
+fn changed_keys(error: &TransactionError) -> Vec<Location> {
+    let TransactionError::Cancelled(failed) = error else { return Vec::new() };
+    failed.iter().filter(|failed| !failed.is_add()).map(Location::of_failed).collect()
 }
 
 /// The argument of a function that [`Client::transact`] runs. Each key that it reads becomes a condition.
@@ -148,7 +182,38 @@ impl Transaction {
 
     /// Replaces the key's value when the transaction commits.
     pub fn put(&self, bucket: &Bucket, key: impl AsRef<[u8]>, value: impl Into<Value>) {
-        self.with_run(|run| run.writes.insert(Location::new(bucket, key), Some(value.into())));
+        let value = Value { expires_at: None, ..value.into() };
+        self.with_run(|run| run.writes.insert(Location::new(bucket, key), Some(value)));
+    }
+
+    /// Like [`Transaction::put`], but reads the key. If it has a value, only the bytes are replaced: its content type,
+    /// metadata, index terms and expiry stay.
+    ///
+    /// # Errors
+    /// [`TransactionError::Failed`].
+    pub async fn put_keeping_metadata(
+        &self,
+        bucket: &Bucket,
+        key: impl AsRef<[u8]>,
+        value: impl Into<Value>,
+    ) -> Result<(), TransactionError> {
+        let location = Location::new(bucket, key);
+        let given: Value = value.into();
+        let value = match self.get(bucket, location.key.clone()).await? {
+            Some(held) => Value { bytes: given.bytes, ..held.value().clone() },
+            None => Value { expires_at: None, ..given },
+        };
+
+        self.with_run(|run| run.writes.insert(location, Some(value)));
+        Ok(())
+    }
+
+    /// Adds to the key's integer when the transaction commits. This reads nothing, and so causes no conflict.
+    ///
+    /// A sum out of bounds ends the transaction with [`TransactionError::Cancelled`], and any other use of the same key
+    /// with [`TransactionError::MixedAdd`].
+    pub fn add(&self, bucket: &Bucket, key: impl AsRef<[u8]>, addition: impl Into<Addition>) {
+        self.with_run(|run| run.adds.push((Location::new(bucket, key), addition.into())));
     }
 
     /// Deletes the key's value, if any, when the transaction commits.
@@ -175,13 +240,28 @@ struct Run {
     requests: usize,
     /// The cached keys that the function has seen.
     reads: BTreeSet<Location>,
-    /// The value of each put, or `None` for a delete.
+    /// The value of each put, or `None` for a delete. A value has an expiry time only if it is to keep it.
     writes: BTreeMap<Location, Option<Value>>,
+    adds: Vec<(Location, Addition)>,
 }
 
 impl Run {
     fn knows(&self, location: &Location) -> bool {
         self.cache.contains_key(location) || self.writes.contains_key(location)
+    }
+
+    fn uses(&self, location: &Location) -> bool {
+        self.reads.contains(location) || self.writes.contains_key(location)
+    }
+
+    fn check_adds(&self) -> Result<(), TransactionError> {
+        let mut added = BTreeSet::new();
+        for (location, _) in &self.adds {
+            if self.uses(location) || !added.insert(location) {
+                return Err(TransactionError::MixedAdd(location.key.clone()));
+            }
+        }
+        Ok(())
     }
 
     fn fill_cache(&mut self, snapshot: Objects) {
@@ -223,11 +303,12 @@ impl Run {
             let condition =
                 if self.reads.contains(location) { self.version(location) } else { Condition::Any };
             match written {
-                Some(value) => location.put(value.clone(), condition),
+                Some(value) => put_with_expiry(location, value, condition),
                 None => location.item(TransactionOp::Delete, condition),
             }
         });
-        checks.chain(writes).collect()
+        let adds = self.adds.iter().map(|(location, addition)| location.add(*addition));
+        checks.chain(writes).chain(adds).collect()
     }
 
     fn version(&self, location: &Location) -> Condition {
@@ -236,4 +317,13 @@ impl Run {
             _ => Condition::Absent,
         }
     }
+}
+
+fn put_with_expiry(location: &Location, value: &Value, condition: Condition) -> TransactionItem {
+    let mut item = location.put(value.clone(), condition);
+    if let Some(content) = &mut item.0.content {
+        let since_epoch = value.expires_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        content.expires_at_ms = since_epoch.and_then(|since| u64::try_from(since.as_millis()).ok());
+    }
+    item
 }

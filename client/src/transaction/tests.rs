@@ -1,4 +1,4 @@
-//! Tests of unknown outcomes, against scripted servers.
+//! Tests of unknown outcomes and turns, against scripted servers.
 
 use super::*;
 use crate::{
@@ -8,6 +8,7 @@ use crate::{
 };
 use TransactionOutcome::{Cancelled, Committed, Repeated};
 use rondel_proto::riak::transaction::{RondelTransactionFailure, RondelTransactionResult};
+use rondel_proto::riak::{RiakError, pbc};
 use std::{
     cell::Cell,
     sync::{Arc, Mutex},
@@ -25,11 +26,57 @@ fn a_lost_commit_is_resent_unchanged() {
 }
 
 #[test]
+fn an_unavailable_record_gets_another_key_unless_an_attempt_may_commit() {
+    let text = "no majority of the replicas of the transaction's record responded";
+    let mut refusal = BytesMut::new();
+    pbc::put_coded_error(&mut refusal, &RiakError::coded(ErrorCode::Unavailable, text));
+
+    let (runs, requests) =
+        read_and_put(vec![found(), refusal.to_vec(), LOST, refusal.to_vec(), ended(Repeated)]);
+    assert_eq!(runs.unwrap(), 1);
+    assert_ne!(requests[1].idempotency_key, requests[2].idempotency_key);
+    assert_eq!([&requests[3], &requests[4]], [&requests[2]; 2]);
+}
+
+#[test]
 fn a_function_runs_again_once_its_lost_commit_cannot_succeed() {
-    let script = vec![found(), LOST, ended(Cancelled), found(), ended(Committed)];
+    let script =
+        vec![found(), LOST, ended(Cancelled), refused("unknown operation"), found(), ended(Committed)];
     let (runs, requests) = read_and_put(script);
     assert_eq!(runs.unwrap(), 2);
-    assert_ne!(requests[1].idempotency_key, requests[4].idempotency_key);
+    assert_ne!(requests[1].idempotency_key, requests[5].idempotency_key);
+    assert_eq!(requests[5].ticket, None);
+}
+
+#[test]
+fn a_function_keeps_its_ticket_and_ends_a_turn_without_a_commit() {
+    use TransactionOp::{EndTurn, Get, Put, Turn};
+
+    let script = vec![
+        found(),
+        ended(Cancelled),
+        turn(false),
+        turn(true),
+        found(),
+        refused("too_large"),
+        ended(Committed),
+    ];
+    let (runs, requests) = read_and_put(script);
+    assert!(matches!(runs, Err(TransactionError::Failed(_))), "{runs:?}");
+
+    let sent: Vec<_> =
+        requests.iter().map(|request| (request.items[0].op(), request.ticket.is_some())).collect();
+    assert_eq!(sent[2..], [(Turn, false), (Turn, true), (Get, false), (Put, true), (EndTurn, true)]);
+}
+
+#[test]
+fn a_lost_add_is_not_resent() {
+    run(async {
+        let server = TestServer::start(|_| None).await;
+        let bucket = Client::new([&server.address]).typed_bucket("strong", "b");
+        assert!(matches!(bucket.add("k", 1).await, Err(TransactionError::Unknown { .. })));
+        assert_eq!(server.connections(), 1);
+    });
 }
 
 #[test]
@@ -91,6 +138,16 @@ fn response(outcome: TransactionOutcome, result: RondelTransactionResult) -> Vec
     response.set_outcome(outcome);
     response.results.extend((outcome == Committed).then_some(result));
     response.failed.extend((outcome == Cancelled).then(RondelTransactionFailure::default));
+
+    let mut out = BytesMut::new();
+    response.put(&mut out);
+    out.to_vec()
+}
+
+fn turn(is_granted: bool) -> Vec<u8> {
+    let mut response = RondelTransactionResp::default();
+    response.ticket = Some("ticket".into());
+    response.granted = Some(is_granted);
 
     let mut out = BytesMut::new();
     response.put(&mut out);

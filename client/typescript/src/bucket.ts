@@ -1,7 +1,8 @@
 /** A bucket of objects. Each write carries the causal context of a read, so it replaces only what was read. */
 
+import { ADD_OPTIONS, addAlone, encodeAdd, type AddOptions } from "./add.js";
 import { BATCH_ITEMS_MAX } from "./batch.js";
-import { bucketPath, displayText, toBuffer, type ByteString } from "./bytes.js";
+import { bucketPath, displayText, toBuffer, toWire, type ByteString } from "./bytes.js";
 import type { Codec } from "./codec.js";
 import {
   decodeContent,
@@ -170,13 +171,9 @@ export class Bucket<T = unknown> {
 
       // `change` may modify its argument, so each run gets its own copy of the default.
       const value = await change(entry ? entry.value : this.#copy(options.default));
-      const encoded = this.encode(value);
-      if (stored && encoded instanceof Uint8Array && !options.contentType && !this.#readsAsBytes(key, stored)) {
-        throw new TypeError("an update that turns text or JSON into bytes needs a contentType");
-      }
 
       // Outside the `try`, so that a ConflictError of another call inside `change` is not mistaken for this write's.
-      const content = encodeContent(encoded, options, stored);
+      const content = this.encodeUpdate(key, value, options, stored);
       try {
         await this.#write(key, content, object.vclock, options, deadline);
         return { value };
@@ -255,6 +252,24 @@ export class Bucket<T = unknown> {
     await this.#requireConsistent(expected, deadline);
     const { status } = onlyResult(await this.#objects.delete([{ key, context: expected.context }], deadline));
     if (status === 404) throw new ConflictError("the key has no value");
+  }
+
+  /**
+   * Atomically adds to an integer in a consistent bucket, and returns the sum: a `bigint` only if it is no safe
+   * integer. An absent key counts as 0.
+   *
+   * @throws TransactionCancelledError if the sum is out of bounds. After an OutcomeUnknownError, another call may add
+   * twice. To add exactly once, commit an `add` item.
+   */
+  async add(
+    key: ByteString,
+    by: number | bigint = 1,
+    options: AddOptions & CallOptions = {},
+  ): Promise<number | bigint> {
+    checkOptions(options, [...ADD_OPTIONS, ...CALL_OPTIONS]);
+
+    const item = encodeAdd({ type: this.type, bucket: toWire(this.name), key: toWire(key) }, by, options);
+    return addAlone(this.#transport, item, this.#transport.deadline(options));
   }
 
   /** Reads any number of keys, and returns a result for each, in order. */
@@ -373,6 +388,15 @@ export class Bucket<T = unknown> {
   /** @internal */
   encode(value: T): unknown {
     return this.#options.codec ? this.#options.codec.encode(value) : value;
+  }
+
+  /** @internal */
+  encodeUpdate(key: ByteString, value: T, options: ContentOptions, stored: WireContent | undefined): WireContent {
+    const encoded = this.encode(value);
+    if (stored && encoded instanceof Uint8Array && !options.contentType && !this.#readsAsBytes(key, stored)) {
+      throw new TypeError("an update that turns text or JSON into bytes needs a contentType");
+    }
+    return encodeContent(encoded, options, stored);
   }
 
   /** Copies through the codec, if there is one, since a structured clone loses an object's class. */

@@ -126,9 +126,9 @@ export class Client {
 
   /**
    * Runs `work` as a serializable transaction, and returns its result. An exception aborts it. After a conflict `work`
-   * runs again, so it must have no side effects.
+   * waits for its turn and runs again, so it must have no side effects.
    *
-   * @throws ConflictError for a conflict after `retryForMs`.
+   * @throws ConflictError if it gives up after `retryForMs`.
    */
   transact<R>(work: (transaction: Transaction) => R | Promise<R>, options: TransactOptions = {}): Promise<R> {
     return transact(this.#transport, work, options);

@@ -12,8 +12,8 @@ export interface CallOptions {
   signal?: AbortSignal;
 }
 
-/** Each kind of request has its own connections, so that long polls delay no call, and calls delay no lease. */
-export type PoolName = "calls" | "locks" | "polls";
+/** Each kind of request has its own connections, so that long waits delay no call, and calls delay no lease. */
+export type PoolName = "calls" | "commits" | "locks" | "polls";
 
 const BACKOFF_MAX_MS = 1000;
 

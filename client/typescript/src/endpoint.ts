@@ -47,6 +47,8 @@ const AVOID_MS = 10_000;
 const PROBE_MS = 1500;
 /** The least time between the probes of a node that is down. */
 const PROBE_INTERVAL_MS = 1000;
+/** Commits and turns may have this many connections, so that a few hot keys can't occupy all. */
+const COMMIT_CONNECTIONS = 64;
 
 export class Endpoint {
   readonly url: string;
@@ -79,6 +81,7 @@ export class Endpoint {
     const open = (): Connection => config.connector(this.#origin, false);
     this.#pools = {
       calls: new ConnectionPool(config.maxConnections, open),
+      commits: new ConnectionPool(Math.max(config.maxConnections, COMMIT_CONNECTIONS), open),
       locks: new ConnectionPool(config.maxConnections, open),
       polls: new ConnectionPool(Infinity, open),
     };

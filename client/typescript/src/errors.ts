@@ -55,11 +55,11 @@ export interface FailedCondition {
   type: ByteString;
   bucket: ByteString;
   key: ByteString;
-  /** The key has another version, has a value, or has none. */
-  reason: "modified" | "match_found" | "notfound";
+  /** The key has another version, has a value, or has none. The other reasons are those of an add. */
+  reason: "modified" | "match_found" | "notfound" | "below_min" | "above_max" | "overflow" | "not_an_integer";
 }
 
-/** A condition of a transaction was false, and nothing has changed. */
+/** A condition of a transaction was false, or an add has failed. Nothing has changed. */
 export class TransactionCancelledError extends ConflictError {
   override name = "TransactionCancelledError";
   /** At least one of the items whose conditions were false. */

@@ -5,12 +5,13 @@ import type { RawResponse } from "./connection.js";
 import type { HttpRequest } from "./endpoint.js";
 import { RondelError, serverError, TransactionCancelledError, type FailedCondition } from "./errors.js";
 
-/** A node is too old to know a request's path. Another node may know it. */
+/** A node is too old to know a request's path or operation. Another node may know it. */
 export class MissingRouteError extends RondelError {}
 
 /** Failures of a `fetch` that precede the first byte of a request. */
 const CONNECT_CODES = /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|ConnectionRefused)$/;
 const HANDSHAKE_CODES = /CERT|^UNABLE_TO_VERIFY|^ERR_SSL_(WRONG_VERSION_NUMBER|.*UNKNOWN_CA)$/;
+const UNKNOWN_ADD = /`op`: expected|`(by|min|max)`: unknown field/;
 const LISTENER_ADVICE = "use a node's `http` listener, by default on port 8098";
 
 export function networkError(url: string, cause: unknown, mayHaveSent: boolean): RondelError {
@@ -50,6 +51,9 @@ export function responseError(
   if (feature && status === 404 && (code === null || code === "not_found")) {
     const remedy = "upgrade all nodes, and check that the URL names an HTTP listener";
     return new MissingRouteError("unsupported", `${url} has no ${feature}: ${remedy}`);
+  }
+  if (feature && status === 400 && UNKNOWN_ADD.test(text)) {
+    return new MissingRouteError("unsupported", `${url} has no adds: upgrade all nodes`);
   }
   if (code === null && status === 404) {
     const remedy = `${LISTENER_ADVICE}, not its admin listener or console`;

@@ -1,5 +1,6 @@
 /** The client for Rondel, a distributed key-value store. Start with {@link connect}. */
 
+export type { AddOptions } from "./add.js";
 export type {
   Bucket,
   BucketOptions,
@@ -45,7 +46,7 @@ export type { FailingKey, Feed, FeedDefinition, FeedStatus, FeedUpdate } from ".
 export { parseJson, stringifyJson } from "./json.js";
 export type { IndexMatch, KeysOptions, PageOptions, QueryOptions, TermRange } from "./listing.js";
 export type { Lock, LockOptions } from "./lock.js";
-export type { BucketKeys, Entries, Transaction, TransactOptions } from "./optimistic.js";
+export type { BucketKeys, Entries, Transaction, TransactionPutOptions, TransactOptions } from "./optimistic.js";
 export type { BucketRange, RangeEntry, RangeOptions, RangePage, RangePageOptions } from "./range.js";
 export {
   quote,

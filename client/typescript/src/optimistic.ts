@@ -5,18 +5,19 @@
  * caller only if all that it has read was true at one instant.
  */
 
-import type { Bucket, Entry } from "./bucket.js";
-import { toBuffer, type ByteString } from "./bytes.js";
+import { ADD_OPTIONS, encodeAdd, type AddOptions } from "./add.js";
+import { ttlOf, type Bucket, type Entry } from "./bucket.js";
+import type { ByteString } from "./bytes.js";
 import type { ContentOptions, WireContent } from "./content.js";
 import { pause, type CallOptions } from "./deadline.js";
-import { ConflictError } from "./errors.js";
+import { ConflictError, TransactionCancelledError } from "./errors.js";
 import type { WireObject } from "./objects.js";
-import { CALL_OPTIONS, checkArgument, checkOptions, CONTENT_OPTIONS } from "./options.js";
+import { CALL_OPTIONS, checkArgument, checkOptions, CONTENT_OPTIONS, tagOf } from "./options.js";
 import {
   commitItems,
   encodeCondition,
-  encodePut,
   locate,
+  locationId,
   readSnapshot,
   versionOf,
   type AnyBucket,
@@ -24,11 +25,17 @@ import {
   type WireLocation,
 } from "./transaction.js";
 import type { Transport } from "./transport.js";
+import { Turn } from "./turn.js";
 
 /** `timeoutMs` applies to each read and each commit. */
 export interface TransactOptions extends CallOptions {
-  /** For how long a conflict makes the function run again. Default: 30,000. */
+  /** For how long a conflict makes the function run again. Default: 60,000. */
   retryForMs?: number;
+}
+
+export interface TransactionPutOptions extends ContentOptions {
+  /** Keeps what the other options leave out, as `update` does. Get the key first. */
+  keepMetadata?: boolean;
 }
 
 /** Keys with their buckets. */
@@ -44,7 +51,12 @@ export interface Transaction {
   /** Like `get` for each `[bucket, key]`, in one request. */
   getMany<const K extends BucketKeys>(keys: K): Promise<Entries<K>>;
   /** Replaces the key's value, metadata, index terms and expiry when the transaction commits. */
-  put<T>(bucket: Bucket<T>, key: ByteString, value: T, options?: ContentOptions): void;
+  put<T>(bucket: Bucket<T>, key: ByteString, value: T, options?: TransactionPutOptions): void;
+  /**
+   * Adds to the key's integer when the transaction commits. It reads nothing, so it can't conflict. A sum out of bounds
+   * makes `transact` throw a `TransactionCancelledError`. Any other use of the same key throws a `TypeError`.
+   */
+  add(bucket: AnyBucket, key: ByteString, by?: number | bigint, options?: AddOptions): void;
   /** Deletes the key's value, if any, when the transaction commits. */
   delete(bucket: AnyBucket, key: ByteString): void;
 }
@@ -56,15 +68,18 @@ interface KeyState {
   /** Whether the function has seen `fetched`. */
   isRead?: boolean;
   /** The content of a put, or null for a delete. */
-  written?: WireContent | null;
+  written?: (WireContent & { ttl?: number }) | null;
+  added?: WireItem;
 }
 
-const RETRY_FOR_MS = 30_000;
-/** The first backoff lasts up to this many failed commits, so that it adapts to the cluster's latency. */
+const RETRY_FOR_MS = 60_000;
+/** Without turns, the first backoff lasts up to this many failed commits, to adapt to the cluster's latency. */
 const BACKOFF_COMMITS = 16;
 const BACKOFF_MAX_MS = 2000;
 /** The backoff is divided by the number of conflicts, up to this. A growing one would starve the losers. */
 const AGING_MAX = 8;
+
+const MIXED_ADD = "a function that adds to a key can't also read it, write it or add to it again: use get and put";
 
 export async function transact<R>(
   transport: Transport,
@@ -76,35 +91,65 @@ export async function transact<R>(
   const { retryForMs = RETRY_FOR_MS } = options;
   if (typeof retryForMs !== "number" || !(retryForMs >= 0))
     throw new RangeError("retryForMs must be a number, at least 0");
-  const endMs = performance.now() + retryForMs;
+
+  const turn = new Turn(transport, options.signal);
+  try {
+    return await runUntilCommitted(transport, work, { ...options, retryForMs }, turn);
+  } finally {
+    await turn.end();
+  }
+}
+
+async function runUntilCommitted<R>(
+  transport: Transport,
+  work: (transaction: Transaction) => R | Promise<R>,
+  options: CallOptions & { retryForMs: number },
+  turn: Turn,
+): Promise<R> {
+  const endMs = performance.now() + options.retryForMs;
+  const gaveUp = `the function gave up, since its keys kept changing (retryForMs: ${options.retryForMs})`;
 
   let run = new Run(transport, options);
   for (let conflicts = 1; ; conflicts += 1) {
+    const startedAtMs = performance.now();
     const outcome = Promise.resolve(run).then(work);
-    const [{ status }] = await Promise.allSettled([outcome]);
+    const [settled] = await Promise.allSettled([outcome]);
     const items = run.end();
-    if (status === "fulfilled" && run.pendingReads > 0) {
+    if (settled.status === "fulfilled" && run.pendingReads > 0) {
       throw new TypeError("the function has returned before its reads: await them all; nothing was written");
     }
+    if (settled.status === "fulfilled" && items.length === 0 && tagOf(settled.value).endsWith("Generator")) {
+      throw new TypeError("transact can't run a generator function: use return instead of yield");
+    }
 
-    if (status === "rejected" || items.every(({ op }) => op === "check")) {
+    if (settled.status === "rejected" || items.every(({ op }) => op === "check")) {
       const next = await run.validate();
       if (!next) return outcome;
-      if (performance.now() >= endMs) throw new ConflictError("keys kept changing while the transaction read them");
+      if (performance.now() >= endMs) throw new ConflictError(`${gaveUp}: its reads saw different instants`);
       run = next;
       continue;
     }
 
     const sentAtMs = performance.now();
     try {
-      await commitItems(transport, items, options);
-      return await outcome;
+      await commitItems(transport, items, options, turn.ticket);
+      turn.noteCommit(items);
+      return settled.value;
     } catch (error) {
+      if (!(error instanceof ConflictError)) throw error;
+
+      const failed = error instanceof TransactionCancelledError ? error.failed : [];
+      const changed = failed.flatMap(({ index }) => items[index] ?? []).filter(({ op }) => op !== "add");
+      // Only adds have failed, and another run would ask for the same ones.
+      if (failed.length > 0 && changed.length === 0) throw error;
+
       const backoffMs = Math.min(BACKOFF_COMMITS * (performance.now() - sentAtMs), BACKOFF_MAX_MS);
       const pauseMs = (Math.random() * backoffMs) / Math.min(conflicts, AGING_MAX);
-      if (!(error instanceof ConflictError) || performance.now() + pauseMs >= endMs) throw error;
-
-      await pause(pauseMs, options.signal);
+      if (!(await turn.take(changed, 2 * (sentAtMs - startedAtMs), endMs))) {
+        const isLate = performance.now() + pauseMs >= endMs;
+        if (isLate) throw new TransactionCancelledError(`${gaveUp}: ${error.message}`, failed);
+        await pause(pauseMs, options.signal);
+      }
       run = new Run(transport, options);
     }
   }
@@ -144,6 +189,7 @@ export class Run implements Transaction {
     }
 
     return named.map(({ bucket, key, state }) => {
+      if (state.added) throw new TypeError(MIXED_ADD);
       if (state.written !== undefined) return state.written && bucket.decode(key, { values: [state.written] });
 
       state.isRead = true;
@@ -151,9 +197,22 @@ export class Run implements Transaction {
     }) as Entries<K>;
   }
 
-  put<T>(bucket: Bucket<T>, key: ByteString, value: T, options: ContentOptions = {}): void {
-    checkOptions(options, CONTENT_OPTIONS);
-    this.#state(bucket, key).written = encodePut(bucket.encode(value), options);
+  put<T>(bucket: Bucket<T>, key: ByteString, value: T, options: TransactionPutOptions = {}): void {
+    checkOptions(options, [...CONTENT_OPTIONS, "keepMetadata"]);
+
+    const state = this.#state(bucket, key);
+    const kept = options.keepMetadata ? knownContent(state) : undefined;
+    // An earlier put of the same transaction has a time to live in place of an expiry time.
+    const ttl = options.ttlSeconds === undefined ? kept?.ttl : ttlOf(options);
+    state.written = { ...bucket.encodeUpdate(key, value, options, kept ?? undefined), ttl };
+  }
+
+  add(bucket: AnyBucket, key: ByteString, by: number | bigint = 1, options: AddOptions = {}): void {
+    checkOptions(options, ADD_OPTIONS);
+
+    const state = this.#state(bucket, key);
+    if (state.isRead || state.written !== undefined) throw new TypeError(MIXED_ADD);
+    state.added = encodeAdd(state.location, by, options);
   }
 
   delete(bucket: AnyBucket, key: ByteString): void {
@@ -164,7 +223,9 @@ export class Run implements Transaction {
   end(): WireItem[] {
     this.#hasEnded = true;
 
-    return [...this.#keys.values()].flatMap(({ location, fetched, isRead, written }): WireItem[] => {
+    return [...this.#keys.values()].flatMap(({ location, fetched, isRead, written, added }): WireItem[] => {
+      if (added) return [added];
+
       const item = { ...location, ...encodeCondition(isRead ? (versionOf(fetched) ?? "absent") : "any") };
       if (written === undefined) return isRead ? [{ op: "check", ...item }] : [];
       return [{ op: written ? "put" : "delete", ...item, ...written }];
@@ -203,9 +264,17 @@ export class Run implements Transaction {
       throw new TypeError("the transaction has ended: await all its work before its function returns");
 
     const location = locate(bucket, key);
-    const id = [bucket.type, bucket.name, key].map((name) => toBuffer(name).toString("base64")).join();
+    const id = locationId(location);
     const state = this.#keys.get(id) ?? { location };
+    if (state.added) throw new TypeError(MIXED_ADD);
+
     this.#keys.set(id, state);
     return state;
   }
+}
+
+function knownContent({ written, isRead, fetched }: KeyState): KeyState["written"] {
+  if (written !== undefined) return written;
+  if (!isRead) throw new TypeError("keepMetadata needs the key's entry: get it in this transaction first");
+  return fetched?.values?.find((content) => "value" in content);
 }

@@ -40,7 +40,7 @@ const OPTIONS_BY_KIND: [Kind, string][] = [
   ["a number", "timeoutMs waitMs idleMs retryForMs ttlSeconds retentionSeconds"],
   ["a number", "limit pageSize attempts attemptsMax maxConnections"],
   ["a whole number", "start rows"],
-  ["true or false", "raw bulk reverse expiries discover"],
+  ["true or false", "raw bulk reverse expiries discover keepMetadata"],
   ["a function", "resolver fetch"],
   ["an object", "metadata indexes quorums parameters rangeFacets"],
   ["an array of strings", "fields"],

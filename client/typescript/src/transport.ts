@@ -12,6 +12,7 @@ import { Deadline, type CallOptions, type PoolName } from "./deadline.js";
 import type { Endpoint, HttpRequest, HttpResponse } from "./endpoint.js";
 import { asResult, onlyResult, OutcomeUnknownError, RondelError } from "./errors.js";
 import { MissingRouteError } from "./http-errors.js";
+import { KeySlots } from "./key-slots.js";
 import { Membership } from "./membership.js";
 import { CALL_OPTIONS, checkOptions } from "./options.js";
 import { UpdateQueues } from "./update-queues.js";
@@ -35,6 +36,7 @@ export class Transport {
   readonly membership: Membership;
   readonly coalescer = new Coalescer(this);
   readonly updateQueues = new UpdateQueues();
+  readonly keySlots = new KeySlots();
   readonly #config: Config;
   readonly #pool: PoolName;
 
@@ -74,12 +76,19 @@ export class Transport {
     return onlyResult(await this.batch(effect, [request], deadline, attempt));
   }
 
-  /** Sends a request to the next node, and throws the error of this attempt alone. */
-  async sendOnce(request: HttpRequest, deadline: Deadline): Promise<HttpResponse> {
+  /** Sends a request to the next node that knows it, and throws the error of this attempt alone. */
+  async sendOnce(request: HttpRequest, deadline: Deadline, outdated: Endpoint[] = []): Promise<HttpResponse> {
     const expiry = deadline.expiry();
     if (expiry) throw expiry;
 
-    return this.membership.next().send(request, deadline);
+    const endpoint = this.membership.next(outdated);
+    try {
+      return await endpoint.send(request, deadline);
+    } catch (error) {
+      const tried = [...outdated, endpoint];
+      if (!(error instanceof MissingRouteError) || !this.membership.hasLiveNodeBesides(tried)) throw error;
+      return this.sendOnce(request, deadline, tried);
+    }
   }
 
   /** Runs `attempt` on the unfinished items until each has a final result. */

@@ -184,6 +184,7 @@ describe("retries of transactions", () => {
   const failed = [{ index: 0, type: "default", bucket: "b", key: "k", reason: "modified" }];
   const cancelled: Reply = (response) =>
     response.writeHead(412, { "x-rondel-error": "conflict" }).end(JSON.stringify({ error: "items[0] failed", failed }));
+  const denied = refusal("permission_denied", false, false);
   const repeated: Reply = (response) => response.end(JSON.stringify({ repeated: true, results: [] }));
 
   /** Runs a function that reads and writes a key, and returns how often it has run. */
@@ -206,12 +207,60 @@ describe("retries of transactions", () => {
     assert.deepEqual(later, [first, first]);
   });
 
+  it("replaces the key of an unavailable record, unless an attempt may commit", async (test) => {
+    const unavailable = refusal("no majority of the replicas of the transaction's record", false, true);
+    const node = await mock(test, found, unavailable, hangUp, unavailable, repeated);
+    assert.equal(await readAndPut(node), 1);
+
+    const [, first, second, ...later] = node.requests.map(({ idempotencyKey }) => idempotencyKey);
+    assert.notEqual(first, second);
+    assert.deepEqual(later, [second, second]);
+  });
+
   it("runs the function again once its lost commit cannot succeed", async (test) => {
-    assert.equal(await readAndPut(await mock(test, found, hangUp, cancelled, found, written)), 2);
+    assert.equal(await readAndPut(await mock(test, found, hangUp, cancelled, denied, found, written)), 2);
+  });
+
+  it("keeps a turn's ticket until the turn ends", async (test) => {
+    const turns = [false, true].map(
+      (granted): Reply =>
+        (response) =>
+          response.end(JSON.stringify({ ticket: "t", granted })),
+    );
+    for (const [last, read] of Object.entries({ put: found, end_turn: denied })) {
+      const node = await mock(test, found, cancelled, ...turns, read, written);
+      await Promise.allSettled([readAndPut(node)]);
+
+      const bodies = node.requests.map(({ body }) => JSON.parse(body) as { items: [{ op: string }]; ticket?: string });
+      const sent = bodies.slice(2).map(({ items, ticket = "-" }) => `${items[0].op} ${ticket}`);
+      assert.deepEqual(sent, ["turn -", "turn t", "get -", `${last} t`]);
+    }
+  });
+
+  it("does not resend a lost add", async (test) => {
+    const node = await mock(test, hangUp);
+    await assert.rejects(connect(node.url).bucket("b").add("k"), OutcomeUnknownError);
+    assert.equal(node.requests.length, 1);
+  });
+
+  it("leaves connections for other keys while commits wait", async (test) => {
+    const node = await mock(test, (response, body) => {
+      if (body.includes("cold")) repeated(response, body);
+    });
+    const client = connect(node.url, { maxConnections: 1 });
+    const abort = new AbortController();
+    const commit = (key: string): Promise<unknown> =>
+      client.commit([{ op: "add", bucket: client.bucket("b"), key }], { signal: abort.signal });
+
+    const waiting = Promise.allSettled(Array.from({ length: 80 }, () => commit("hot")));
+    await commit("cold");
+    abort.abort();
+    await waiting;
+    assert.ok(node.requests.length <= 9);
   });
 
   it("reports a lost commit that may still succeed as unknown", async (test) => {
-    for (const later of [cancelled, refusal("permission_denied", false, false)]) {
+    for (const later of [cancelled, denied]) {
       const node = await mock(test, results({ status: 404 }), hangUp, later);
       const error = await readAndPut(node).catch((thrown: unknown) => thrown);
       assert.ok(error instanceof OutcomeUnknownError);

@@ -58,11 +58,12 @@ from ._sync import (
     Transaction,
     connect,
 )
-from ._transactions import Check, Committed, Condition, Delete, Put
+from ._transactions import Add, Check, Committed, Condition, Delete, Put
 from ._values import Context, Entry
 from ._wire import Key
 
 __all__ = [
+    "Add",
     "AsyncBucket",
     "AsyncClient",
     "AsyncCounter",

@@ -55,19 +55,24 @@ class AsyncClient(AsyncHandle[ClientOperations]):
     ) -> T:
         """Runs `function` as a serializable transaction, and returns its result. An exception aborts it.
 
-        After a conflict the function runs again, so it must have no side effects. A conflict after
-        `retry_for` seconds raises `ConflictError`.
+        After a conflict the function waits for its turn and runs again, so it must have no side effects.
+        After `retry_for` seconds it gives up with a `ConflictError`.
         """
         runs = Runs(self._operations.cluster, retry_for)
-        while True:
-            try:
-                result = await function(AsyncTransaction(self._driver, runs.current))
-            except Exception:
-                if await self._driver.run(runs.finish(has_raised=True)):
-                    raise
-            else:
-                if await self._driver.run(runs.finish(has_raised=False)):
-                    return result
+        try:
+            while True:
+                try:
+                    running = function(AsyncTransaction(self._driver, runs.current))
+                    runs.current.refuse_generator(running)
+                    result = await running
+                except Exception:
+                    if await self._driver.run(runs.finish(has_raised=True)):
+                        raise
+                else:
+                    if await self._driver.run(runs.finish(has_raised=False)):
+                        return result
+        finally:
+            await self._driver.run(runs.turn.end())
 
     @checked
     def bucket(
@@ -157,6 +162,7 @@ class AsyncBucket(AsyncHandle[BucketOperations[V]]):
     delete = awaitable(BucketOperations.delete)
     compare_and_set = awaitable(BucketOperations.compare_and_set)
     compare_and_delete = awaitable(BucketOperations.compare_and_delete)
+    add = awaitable(BucketOperations.add)
     get_many = awaitable(BucketOperations.get_many)
     set_many = awaitable(BucketOperations.set_many)
     delete_many = awaitable(BucketOperations.delete_many)

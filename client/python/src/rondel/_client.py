@@ -9,7 +9,7 @@ from ._cluster import Cluster, Deadline, Effect, Request
 from ._feeds import FeedStatus, decode_status
 from ._optimistic import TransactionOperations
 from ._steps import Steps
-from ._transactions import AnyBucket, Check, Committed, Delete, Put, commit_items
+from ._transactions import Add, AnyBucket, Check, Committed, Delete, Put, commit_items
 from ._values import Entry
 from ._wire import Key, dump_json, segment, unpack
 
@@ -41,7 +41,7 @@ class ClientOperations:
         return [decode_status(feed) for feed in body["feeds"]]
 
     def commit(
-        self, items: Iterable[Put | Delete | Check], *, idempotency_key: str | None = None
+        self, items: Iterable[Put | Delete | Check | Add], *, idempotency_key: str | None = None
     ) -> Steps[Committed]:
         """Applies all items atomically, or raises `TransactionCancelledError` if a condition is false.
 

@@ -8,6 +8,7 @@ import enum
 import json
 import math
 import random
+import re
 import time
 import urllib.parse
 from collections.abc import Mapping
@@ -25,7 +26,7 @@ from ._errors import (
 from ._http import JSON_HEADERS, TARGET_BYTES_MAX, Node, Reply, TransportError
 from ._nodes import Nodes
 from ._settings import Settings
-from ._steps import Send, Sleep, Steps
+from ._steps import Queueing, Send, Sleep, Steps
 from ._wire import load_json, unpack
 
 #: Attempts after each node has had one. With backoff they span about three seconds.
@@ -34,6 +35,10 @@ BACKOFF_FIRST_S = 0.04
 BACKOFF_MAX_S = 1.0
 #: A first attempt gets this share of the deadline, so a frozen node leaves time for the others.
 FIRST_ATTEMPT_SHARE = 1 / 6
+#: A commit that times out loses its place in its keys' queues, so it leaves only the time for one resend.
+QUEUEING_SHARE = 0.95
+
+_UNKNOWN_ADD = re.compile(r"`op`: expected|`(by|min|max)`: unknown field")
 
 
 class Effect(enum.Enum):
@@ -64,6 +69,7 @@ class Request:
     #: Whether this is a batch of one small item, which may share a request with others.
     may_merge: bool = False
     written_key: bytes | None = None
+    queueing: Queueing | None = None
 
 
 class Deadline:
@@ -100,6 +106,8 @@ class Cluster:
         while True:
             try:
                 return (yield from attempts.send(request))
+            except TransactionCancelledError:
+                raise
             except RondelError as error:
                 failure = error
 
@@ -129,11 +137,11 @@ class Attempts:
         node = self._node = self._cluster.nodes.pick(self._node)
         if request.is_long:
             return self._send_after_ping(node, request)
-        if request.feature:
-            return self._send_to_upgraded(node, request)
 
         # Nothing is gained by giving up early on a request that can't be repeated.
-        limit_s = math.inf if request.effect is Effect.WRITE else self._attempt_s
+        limit_s = math.inf if request.effect is Effect.WRITE or request.queueing else self._attempt_s
+        if request.feature:
+            return self._send_to_upgraded(node, request, limit_s)
         return self._send_to(node, request, limit_s, may_merge=request.may_merge and not self._failures)
 
     def back_off(self, *, until_deadline: bool = False) -> Steps[bool]:
@@ -152,13 +160,13 @@ class Attempts:
         yield from self._send_to(node, Request("GET", "/ping", Effect.READ), ping_s)
         return (yield from self._send_to(node, request, math.inf))
 
-    def _send_to_upgraded(self, first: Node, request: Request) -> Steps[Reply]:
+    def _send_to_upgraded(self, first: Node, request: Request, limit_s: float) -> Steps[Reply]:
         for node in dict.fromkeys([first, *self._cluster.nodes.usable()]):
             self._node = node
             try:
-                return (yield from self._send_to(node, request, self._attempt_s))
+                return (yield from self._send_to(node, request, limit_s))
             except RondelError as error:
-                if error.code != "not_found":
+                if error.code != "not_found" and not _UNKNOWN_ADD.search(str(error)):
                     raise
 
         message = f"no available node has {request.feature}: upgrade the nodes"
@@ -171,6 +179,9 @@ class Attempts:
         left_s = ends_at - time.monotonic()
         if left_s <= 0:
             raise request_error("the deadline has passed", "timeout", retryable=True, outcome_unknown=False)
+
+        if request.queueing:
+            ends_at -= left_s * (1 - QUEUEING_SHARE)
 
         target = f"{request.path}?dots=escaped"
         if request.params:
@@ -193,6 +204,7 @@ class Attempts:
                 ends_at,
                 may_merge,
                 request.written_key,
+                request.queueing,
             )
         except TransportError as cause:
             raise self._record_failure(node, cause) from cause.__cause__

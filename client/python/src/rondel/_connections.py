@@ -7,15 +7,24 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
-from typing import Any, Self, cast
+from typing import Any, NamedTuple, Self, TypeVar, cast
 
 from ._http import Node, Reply, TransportError, parse_response
+
+T = TypeVar("T")
 
 #: An idle connection is replaced before its node closes it, after five minutes.
 KEEP_ALIVE_S = 60
 RECEIVE_BYTES = 64 << 10
 #: A socket keeps a timeout that is off by less than this, which saves two system calls for each request.
 TIMEOUT_SLACK_S = 0.005
+
+
+class Watch(NamedTuple):
+    """A test that runs at intervals while a response is awaited, and can end that wait. It never blocks."""
+
+    interval_s: float
+    is_frozen: Callable[[], bool]
 
 
 class Connection:
@@ -35,22 +44,22 @@ class Connection:
             raise _failure(cause, ends_at, may_have_arrived=False) from cause
         self._has_input = _input_check(self.socket.fileno())
 
-    def exchange(self, request: bytes, ends_at: float, *, is_tunnel: bool = False) -> Reply:
+    def exchange(
+        self, request: bytes, ends_at: float, watch: Watch | None = None, *, is_tunnel: bool = False
+    ) -> Reply:
         parser = parse_response(is_tunnel=is_tunnel)
         reply = next(parser)
         unsent = memoryview(request)
         try:
             try:
                 while unsent:
-                    self._limit(ends_at)
-                    unsent = unsent[self.socket.send(unsent) :]
+                    unsent = unsent[self._wait(self.socket.send, unsent, ends_at, watch) :]
             except (ConnectionError, ssl.SSLError):
                 # A node that refuses a request may respond and close before it has read the body.
                 pass
 
             while reply is None:
-                self._limit(ends_at)
-                reply = parser.send(self.socket.recv(RECEIVE_BYTES))
+                reply = parser.send(self._wait(self.socket.recv, RECEIVE_BYTES, ends_at, watch))
         except OSError as cause:
             raise _failure(cause, ends_at, may_have_arrived=True) from cause
 
@@ -72,6 +81,19 @@ class Connection:
         if tls and node.tls_name:
             self._limit(ends_at)
             self.socket = tls.wrap_socket(self.socket, server_hostname=node.tls_name)
+
+    def _wait(self, transfer: Callable[[Any], T], argument: object, ends_at: float, watch: Watch | None) -> T:
+        while watch and (checks_at := time.monotonic() + watch.interval_s) < ends_at:
+            try:
+                self._limit(checks_at)
+                return transfer(argument)
+            except TimeoutError as cause:
+                failure = _failure(cause, checks_at, may_have_arrived=True)
+                if watch.is_frozen():
+                    raise failure from cause
+
+        self._limit(ends_at)
+        return transfer(argument)
 
     def _limit(self, ends_at: float) -> None:
         self._used_at = time.monotonic()
@@ -107,7 +129,7 @@ class AsyncConnection(asyncio.BufferedProtocol):
         except OSError as cause:
             raise _failure(cause, 0, may_have_arrived=False) from cause
 
-    async def exchange(self, request: bytes, ends_at: float) -> Reply:
+    async def exchange(self, request: bytes, ends_at: float, watch: Watch | None = None) -> Reply:
         if self._transport.is_closing():
             raise TransportError("connection", "the connection was closed", may_have_arrived=False)
 
@@ -119,6 +141,10 @@ class AsyncConnection(asyncio.BufferedProtocol):
         timer = self._loop.call_later(ends_at - self._used_at, self.connection_lost, TimeoutError())
         try:
             self._transport.write(request)
+            while watch and not self._reply.done():
+                await asyncio.wait([self._reply], timeout=watch.interval_s)
+                if not self._reply.done() and watch.is_frozen():
+                    self.connection_lost(TimeoutError())
             return await self._reply
         finally:
             timer.cancel()

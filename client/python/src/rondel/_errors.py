@@ -60,11 +60,12 @@ class FailedCondition:
     bucket: Key
     key: Key
     #: `modified` if the key has another version, `match_found` if it has a value, `notfound` if it has none.
+    #: For an add: `below_min`, `above_max`, `overflow` or `not_an_integer`.
     reason: str
 
 
 class TransactionCancelledError(ConflictError):
-    """A condition of a transaction was false. Nothing has changed."""
+    """A condition of a transaction was false, or an add has failed. Nothing has changed."""
 
     #: At least one of the items whose conditions were false.
     failed: Sequence[FailedCondition]

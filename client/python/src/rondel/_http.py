@@ -61,6 +61,8 @@ class Node:
         self.url = url
         #: When the last attempt failed, or 0 if the node is usable.
         self.failed_at = 0.0
+        #: When a ping last went unanswered.
+        self.silent_at = 0.0
         self.address = (host, port)
         self.tls_name = host if parts.scheme == "https" else None
         #: The request that opens a tunnel through the proxy.

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from ._connections import Connection
+from ._connections import Connection, Watch
 from ._errors import ConfigurationError
 from ._http import Node, TransportError
 from ._settings import Settings, base_url, is_loopback
@@ -29,9 +29,10 @@ _BAD_ANSWERS = (TransportError, ConfigurationError, ValueError, LookupError, Typ
 class BackgroundJob:
     """Runs a function in one thread at a time. It has no lock that a fork or an interrupt could strand."""
 
-    def __init__(self, interval_s: float) -> None:
+    def __init__(self, interval_s: float, delay_s: float = START_DELAY_S) -> None:
         self.due_at = 0.0
         self._interval_s = interval_s
+        self._delay_s = delay_s
         self._timer: threading.Timer | None = None
 
     def start(self, function: Callable[[], None]) -> None:
@@ -39,7 +40,7 @@ class BackgroundJob:
         if self._timer and self._timer.is_alive():
             return
 
-        timer = self._timer = threading.Timer(START_DELAY_S, function)
+        timer = self._timer = threading.Timer(self._delay_s, function)
         timer.name = "rondel-nodes"
         timer.daemon = True
         # No thread can start while the interpreter exits.
@@ -65,6 +66,7 @@ class Nodes:
         self._cluster_id: str | None = None
         self._probes = BackgroundJob(PROBE_INTERVAL_S)
         self._discovery = BackgroundJob(DISCOVERY_INTERVAL_S)
+        self._pings: dict[str, BackgroundJob] = {}
 
     def usable(self) -> list[Node]:
         return [node for node in self.all if not node.failed_at]
@@ -87,6 +89,27 @@ class Nodes:
             self._probes.start(self.probe)
         others = [node for node in self.usable() if node is not previous]
         return others[self.turn // len(nodes) % len(others)] if others else min(nodes, key=_failed_at)
+
+    def watch(self, node: Node) -> Watch | None:
+        """Returns what tells a frozen node from a long queue, if there is another node to try."""
+        started_at = time.monotonic()
+        timeout_s = min(PROBE_TIMEOUT_S, self.settings.timeout_s / 8)
+
+        def ping() -> None:
+            try:
+                self._get(Node(node.url, {}, self.settings.proxy), "/ping", timeout_s)
+            except TransportError as error:
+                # A node that refuses may be finishing its requests before it stops.
+                if error.kind == "timeout":
+                    node.silent_at = time.monotonic()
+
+        def is_frozen() -> bool:
+            pings = self._pings.setdefault(node.url, BackgroundJob(timeout_s / 2, delay_s=0))
+            if time.monotonic() >= pings.due_at:
+                pings.start(ping)
+            return node.silent_at > started_at
+
+        return Watch(timeout_s / 2, is_frozen) if len(self.all) > 1 else None
 
     def close(self) -> None:
         self.is_closed = True
@@ -129,13 +152,13 @@ class Nodes:
         """Asks without the password, which only this cluster may see."""
         return bool(json.loads(self._get(Node(url, {}), "/members"))["cluster"] == self._cluster_id)
 
-    def _get(self, node: Node, path: str) -> bytes:
+    def _get(self, node: Node, path: str, timeout_s: float = PROBE_TIMEOUT_S) -> bytes:
         if self.is_closed:
             raise TransportError("connection", "the client is closed")
 
-        connection = Connection(node, self.settings.tls, time.monotonic() + PROBE_TIMEOUT_S)
+        connection = Connection(node, self.settings.tls, time.monotonic() + timeout_s)
         with contextlib.closing(connection):
-            reply = connection.exchange(node.encode("GET", path, {}, b""), time.monotonic() + PROBE_TIMEOUT_S)
+            reply = connection.exchange(node.encode("GET", path, {}, b""), time.monotonic() + timeout_s)
         if reply.status != 200:
             raise TransportError("invalid_response", f"status {reply.status}")
         return reply.body

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Generic, TypedDict, TypeVar, Unpack
 
+from ._adds import AddOptions, add_alone, add_fields
 from ._arguments import require_positive
 from ._batches import ITEMS_MAX, BatchApi, Fields, Outcome, unwrap
 from ._cluster import Cluster, Deadline, Effect, Request, backoff_s
@@ -176,6 +177,15 @@ class BucketOperations(Generic[V]):
         with needing_type("consistent=true"):
             yield from self._require_consistent(key, deadline)
         yield from self.remove(key, context, deadline)
+
+    def add(self, key: Key, by: int = 1, **options: Unpack[AddOptions]) -> Steps[int]:
+        """Atomically adds to an integer in a consistent bucket, and returns the sum. An absent key is 0.
+
+        Raises `TransactionCancelledError` if the sum is out of bounds. After `OutcomeUnknownError`, another
+        call may add twice. To add exactly once, commit an `Add`.
+        """
+        location = {"type": pack(self.type), "bucket": pack(self.name), "key": pack(key)}
+        return (yield from add_alone(self._cluster, add_fields(by, options) | location))
 
     def get_many(self, keys: Iterable[Key]) -> Steps[list[Entry[V] | None]]:
         """Returns each key's entry or `None`, in order. If any fails, `BatchError` has all results."""

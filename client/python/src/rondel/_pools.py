@@ -2,13 +2,18 @@
 
 A request holds one of its node's `max_connections` slots. Its connection returns to the pool only after a
 complete response, so an interrupted or cancelled call can't affect a later one.
+
+Commits and turns may wait long at a node, so they have slots of their own. They first take one for each key,
+in sorted order, so that those of a hot key leave connections for the others.
 """
 
 import asyncio
+import contextlib
 import queue
 import threading
 from collections import defaultdict
 from typing import Generic, TypeVar
+from weakref import WeakValueDictionary
 
 from ._connections import AsyncConnection, Connection
 from ._http import Node, Reply, TransportError
@@ -16,6 +21,10 @@ from ._nodes import Nodes
 from ._steps import Send
 
 AnyConnection = TypeVar("AnyConnection", Connection, AsyncConnection)
+
+#: The commits and turns that are under way for one key, and at least for one node.
+KEY_SLOTS = 8
+QUEUEING_SLOTS = 64
 
 
 class Slots:
@@ -87,6 +96,14 @@ class IdleConnections(Generic[AnyConnection]):
         if len(self._idle) > len(self.nodes.all):
             self.close(keep=self.nodes.all)
 
+    def _queueing_limits(self, step: Send) -> list[tuple[object, int]]:
+        """Returns the name and size of each semaphore that a commit or turn must acquire, in order."""
+        if not step.queueing or step.queueing.has_ticket:
+            return []
+
+        limits: list[tuple[object, int]] = [(key, KEY_SLOTS) for key in sorted(set(step.queueing.keys))]
+        return [*limits, (step.node, max(self._size, QUEUEING_SLOTS))]
+
     def _check_after_waiting(self, node: Node) -> None:
         if self.nodes.is_closed or (node.failed_at and self.nodes.usable()):
             raise _no_slot()
@@ -98,19 +115,30 @@ class Pool(IdleConnections[Connection]):
     def __init__(self, nodes: Nodes) -> None:
         super().__init__(nodes)
         self._slots: dict[str, Slots] = {}
+        self._queues: WeakValueDictionary[object, Slots] = WeakValueDictionary()
 
     def send(self, step: Send) -> Reply:
-        slots = self._slots.get(step.node.url) or self._slots.setdefault(step.node.url, Slots(self._size))
+        if step.queueing:
+            needed = [
+                self._queues.setdefault(name, Slots(size)) for name, size in self._queueing_limits(step)
+            ]
+        else:
+            url = step.node.url
+            needed = [self._slots.get(url) or self._slots.setdefault(url, Slots(self._size))]
+
         try:
             try:
-                if slots.acquire(step):
-                    self._check_after_waiting(step.node)
+                for slots in needed:
+                    if slots.acquire(step):
+                        self._check_after_waiting(step.node)
                 return self.send_now(step)
             finally:
-                slots.release(step)
+                for slots in needed:
+                    slots.release(step)
         except BaseException:
             # A signal handler may have raised within the first release.
-            slots.release(step)
+            for slots in needed:
+                slots.release(step)
             raise
 
     def send_now(self, step: Send) -> Reply:
@@ -119,7 +147,7 @@ class Pool(IdleConnections[Connection]):
         node = step.node
         connection = self._take(node) or Connection(node, self.nodes.settings.tls, step.connects_by())
         try:
-            reply = connection.exchange(*step.start())
+            reply = connection.exchange(*step.start(), self.nodes.watch(node) if step.queueing else None)
         except BaseException:
             connection.close()
             raise
@@ -134,10 +162,11 @@ class AsyncPool(IdleConnections[AsyncConnection]):
     def __init__(self, nodes: Nodes) -> None:
         super().__init__(nodes)
         self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(self._size))
+        self._queues: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
 
-    async def acquire(self, step: Send) -> asyncio.Semaphore:
-        """Takes a slot of the returned semaphore."""
-        slots = self._slots[step.node.url]
+    async def acquire(self, step: Send, slots: asyncio.Semaphore | None = None) -> asyncio.Semaphore:
+        """Takes a slot of the returned semaphore, by default the node's."""
+        slots = slots or self._slots[step.node.url]
         if not slots.locked():
             await slots.acquire()
             return slots
@@ -152,11 +181,13 @@ class AsyncPool(IdleConnections[AsyncConnection]):
         return slots
 
     async def send(self, step: Send) -> Reply:
-        slots = await self.acquire(step)
-        try:
+        with contextlib.ExitStack() as held:
+            if not step.queueing:
+                held.callback((await self.acquire(step)).release)
+            for name, size in self._queueing_limits(step):
+                slots = await self.acquire(step, self._queues.setdefault(name, asyncio.Semaphore(size)))
+                held.callback(slots.release)
             return await self.send_now(step)
-        finally:
-            slots.release()
 
     async def send_now(self, step: Send) -> Reply:
         """Sends without taking a slot."""
@@ -165,7 +196,9 @@ class AsyncPool(IdleConnections[AsyncConnection]):
         tls = self.nodes.settings.tls
         connection = self._take(node) or await AsyncConnection.open(node, tls, step.connects_by())
         try:
-            reply = await connection.exchange(*step.start())
+            reply = await connection.exchange(
+                *step.start(), self.nodes.watch(node) if step.queueing else None
+            )
         except BaseException:
             connection.close()
             raise

@@ -5,13 +5,23 @@ blocking or with asyncio, so both clients share all logic.
 """
 
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from ._http import Node, TransportError
 
 T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class Queueing:
+    """Describes a commit or turn, which a node may keep waiting for other transactions."""
+
+    #: The type, bucket and key of each write or turn.
+    keys: Sequence[tuple[bytes, ...]]
+    #: Others wait for a request with a ticket, so it must never wait for their connections.
+    has_ticket: bool
 
 
 @dataclass(slots=True, eq=False)
@@ -32,8 +42,12 @@ class Send:
     ends_at: float
     may_merge: bool
     written_key: bytes | None
+    queueing: Queueing | None = None
 
     def wait_s(self) -> float:
+        if self.queueing:
+            # Another attempt would start at the back. Some time must remain for the response.
+            return max(0, self.ends_at - time.monotonic()) * 0.9
         return max(0, min(self.attempt_s, self.ends_at - time.monotonic()))
 
     def connects_by(self) -> float:

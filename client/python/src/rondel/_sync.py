@@ -60,21 +60,25 @@ class Client(Handle[ClientOperations]):
     def transact(self, function: Callable[["Transaction"], T], *, retry_for: float = RETRY_FOR_S) -> T:
         """Runs `function` as a serializable transaction, and returns its result. An exception aborts it.
 
-        After a conflict the function runs again, so it must have no side effects. A conflict after
-        `retry_for` seconds raises `ConflictError`.
+        After a conflict the function waits for its turn and runs again, so it must have no side effects.
+        After `retry_for` seconds it gives up with a `ConflictError`.
         """
         runs = Runs(self._operations.cluster, retry_for)
-        while True:
-            try:
-                result = function(Transaction(self._driver, runs.current))
-                if inspect.isawaitable(result):
-                    raise TypeError("an async function needs the client of connect_async")
-            except Exception:
-                if self._driver.run(runs.finish(has_raised=True)):
-                    raise
-            else:
-                if self._driver.run(runs.finish(has_raised=False)):
-                    return result
+        try:
+            while True:
+                try:
+                    result = function(Transaction(self._driver, runs.current))
+                    runs.current.refuse_generator(result)
+                    if inspect.isawaitable(result):
+                        raise TypeError("an async function needs the client of connect_async")
+                except Exception:
+                    if self._driver.run(runs.finish(has_raised=True)):
+                        raise
+                else:
+                    if self._driver.run(runs.finish(has_raised=False)):
+                        return result
+        finally:
+            self._driver.run(runs.turn.end())
 
     @checked
     def bucket(
@@ -160,6 +164,7 @@ class Bucket(Handle[BucketOperations[V]]):
     delete = blocking(BucketOperations.delete)
     compare_and_set = blocking(BucketOperations.compare_and_set)
     compare_and_delete = blocking(BucketOperations.compare_and_delete)
+    add = blocking(BucketOperations.add)
     get_many = blocking(BucketOperations.get_many)
     set_many = blocking(BucketOperations.set_many)
     delete_many = blocking(BucketOperations.delete_many)
@@ -183,6 +188,8 @@ class Range(Handle[RangeOperations[V]]):
     entries = blocking(RangeOperations.entries)
     count = blocking(RangeOperations.count)
     __iter__ = iterating(RangeOperations.all_entries)
+    # Otherwise `key in range` would compare the key with entries, and always be false.
+    __contains__ = None
 
 
 class Transaction(Handle[TransactionOperations], BufferedWrites):

@@ -7,9 +7,10 @@ that of the commit, unless a later attempt succeeds or proves that none ever can
 import re
 import uuid
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeAlias, Unpack
 
+from ._adds import AddOptions, add_fields
 from ._arguments import checked
 from ._batches import Fields
 from ._cluster import Attempts, Cluster, Deadline, Effect, Request, invalid_response, parse_json
@@ -17,9 +18,9 @@ from ._drivers import AsyncHandle, Handle
 from ._errors import RondelError, TransactionCancelledError, final_error, needing_type, request_error
 from ._http import JSON_HEADERS, Reply
 from ._objects import BucketOperations, context_of
-from ._steps import Steps
-from ._values import Attributes, Context, encode, ttl_seconds
-from ._wire import Key, dump_json, pack, to_bytes
+from ._steps import Queueing, Steps
+from ._values import Attributes, Context, Entry, encode, ttl_seconds
+from ._wire import Key, dump_json, pack, to_bytes, unpack_bytes
 
 AnyBucket: TypeAlias = Handle[BucketOperations] | AsyncHandle[BucketOperations]
 #: What an item expects of its key. A `Context` stands for exactly that version.
@@ -27,6 +28,8 @@ Condition: TypeAlias = Context | Literal["absent", "present", "any"]
 
 #: The longest time for which a commit is resent. The cluster remembers its idempotency key for ten minutes.
 RESEND_MAX_S = 120.0
+#: How often a generated idempotency key is replaced.
+REDRAWS_MAX = 16
 
 
 class Location(NamedTuple):
@@ -72,14 +75,24 @@ class Check:
         self._fields = item("check", locate(bucket, key), expect)
 
 
+class Add:
+    """An item that adds to a key's integer. A sum out of bounds cancels the transaction."""
+
+    @checked
+    def __init__(self, bucket: AnyBucket, key: Key, by: int = 1, **options: Unpack[AddOptions]) -> None:
+        self._fields = add_fields(by, options) | locate(bucket, key).fields()
+
+
 @dataclass(frozen=True, slots=True)
 class Committed:
     """A transaction that has taken effect."""
 
     #: Whether an earlier request with the same idempotency key had committed it.
     repeated: bool
-    #: For each item in order, a put's new context or `None`. All are `None` if `repeated`.
+    #: For each item in order, the new context of a put or add, or `None`. All are `None` if `repeated`.
     contexts: Sequence[Context | None]
+    #: For each item in order, an add's sum or `None`. All are `None` if `repeated`.
+    sums: Sequence[int | None] = field(default=(), compare=False)
 
 
 def locate(bucket: AnyBucket, key: Key) -> Location:
@@ -89,6 +102,10 @@ def locate(bucket: AnyBucket, key: Key) -> Location:
     return Location(operations.type, operations.name, to_bytes(key))
 
 
+def location_of(fields: Fields) -> Location:
+    return Location(*(unpack_bytes(fields[name]) for name in Location._fields))
+
+
 def item(operation: str, location: Location, expect: Condition) -> Fields:
     fields = {"op": operation} | location.fields()
     if isinstance(expect, Context):
@@ -96,9 +113,12 @@ def item(operation: str, location: Location, expect: Condition) -> Fields:
     return fields | {"if": expect}
 
 
-def put_fields(bucket: AnyBucket, value: Any, attributes: Attributes) -> Fields:
-    ttl_s = ttl_seconds(attributes.get("ttl"))
-    return encode(value, attributes, None, bucket._operations.codec) | ({"ttl": ttl_s} if ttl_s else {})
+def put_fields(
+    bucket: AnyBucket, value: Any, attributes: Attributes, previous: Entry | None = None
+) -> Fields:
+    # An earlier put of the same transaction has a time to live in place of an expiry time.
+    ttl_s = ttl_seconds(attributes.get("ttl", previous._fields.get("ttl") if previous else None))
+    return encode(value, attributes, previous, bucket._operations.codec) | ({"ttl": ttl_s} if ttl_s else {})
 
 
 def read_snapshot(cluster: Cluster, locations: Sequence[Location]) -> Steps[dict[Location, Fields]]:
@@ -117,16 +137,21 @@ def read_snapshot(cluster: Cluster, locations: Sequence[Location]) -> Steps[dict
 
 
 def commit_items(
-    cluster: Cluster, items: Sequence[Fields], idempotency_key: str | None = None
+    cluster: Cluster, items: Sequence[Fields], idempotency_key: str | None = None, ticket: str | None = None
 ) -> Steps[Committed]:
     """Sends a transaction until its outcome is known, or until attempts or time run out."""
+    redraws = REDRAWS_MAX if idempotency_key is None else 0
     if idempotency_key is None:
         idempotency_key = uuid.uuid4().hex
     elif not re.fullmatch(r"[!-~]{1,255}", idempotency_key):
         raise ValueError("idempotency_key must have 1 to 255 visible ASCII characters, without spaces")
 
-    request = Request("POST", "/transaction", Effect.IDEMPOTENT_WRITE, body=dump_json({"items": items}))
+    fields = {"items": items} | ({"ticket": ticket} if ticket else {})
+    written = [location_of(item) for item in items if item["op"] != "check"]
+    request = Request("POST", "/transaction", Effect.IDEMPOTENT_WRITE, body=dump_json(fields))
     request.headers = JSON_HEADERS | {"Idempotency-Key": idempotency_key}
+    request.feature = "adds" if any(item["op"] == "add" for item in items) else None
+    request.queueing = Queueing(written, has_ticket=bool(ticket))
     attempts = Attempts(cluster, Deadline(min(cluster.timeout_s, RESEND_MAX_S)))
 
     may_have_committed = False
@@ -134,8 +159,9 @@ def commit_items(
         try:
             with needing_type("consistent=true"):
                 body = _parse((yield from attempts.send(request)), request.effect, len(items))
-            contexts = [context_of(result) for result in body["results"]]
-            return Committed(body["repeated"], contexts or [None] * len(items))
+            results = body["results"] or [{}] * len(items)
+            sums = [int(result["sum"]) if "sum" in result else None for result in results]
+            return Committed(body["repeated"], list(map(context_of, results)), sums)
         except TransactionCancelledError as error:
             # No earlier attempt has committed. After a stale version none can, since versions never recur.
             if not may_have_committed or any("vclock" in items[failed.index] for failed in error.failed):
@@ -145,7 +171,11 @@ def commit_items(
             may_have_committed |= error.outcome_unknown
             failure = _explain_missing_route(error)
 
-        if not failure.retryable or not (yield from attempts.back_off(until_deadline=may_have_committed)):
+        # The key places the record. While no attempt can commit, another key may have replicas that are up.
+        if redraws and not may_have_committed and "replicas of the transaction's record" in str(failure):
+            redraws -= 1
+            idempotency_key = request.headers["Idempotency-Key"] = uuid.uuid4().hex
+        elif not failure.retryable or not (yield from attempts.back_off(until_deadline=may_have_committed)):
             break
 
     final = final_error(failure, may_have_written=may_have_committed)
