@@ -49,6 +49,7 @@ rondel cluster recover --unsafe
 rondel cluster confirm --unsafe
 rondel cluster accept-loss --dry-run
 rondel cluster resolve-fork --keep node1 --dry-run
+rondel cluster upgrade-transactions
 rondel cluster may-stop node2 --wait
 rondel cluster auto-replace --after 30m
 rondel cluster maintenance begin
@@ -64,6 +65,8 @@ rondel kv set greetings hello 'Hello, ring'
 rondel kv set cities ghent '{"country":"BE"}' --content-type application/json
 rondel kv put greetings hello 'Hello, ring'
 rondel kv delete greetings hello
+rondel kv add stock lamp -1 --min 0 --type strong
+rondel kv add requests ann --max 100 --ttl 60 --type strong
 rondel kv transact transfer.json
 rondel kv transact transfer.json --idempotency-key payment-17
 rondel kv erase users --prefix b --dry-run

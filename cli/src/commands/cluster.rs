@@ -15,7 +15,9 @@ use rondel_admin::{
     api::forks::{self, ForkResolution},
     api::registers::{LossAcceptance, VoterConfirmation},
     client::Answer,
+    releases::downgrade_notice,
 };
+use rondel_core::consensus::FORMAT_OF_DELIVERY;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use std::io::{self, Write};
@@ -60,6 +62,9 @@ pub(crate) enum Command {
     AcceptLoss(AcceptLoss),
     /// Resolve a fork of the cluster state: keep one node's users, bucket types and members, and list what is dropped
     ResolveFork(ResolveFork),
+    /// Switch transactions from the protocol of release 0.1.4 to the faster one; all members must be upgraded and up
+    #[command(after_help = downgrade_notice("The switch", FORMAT_OF_DELIVERY))]
+    UpgradeTransactions(Hosts),
     #[command(flatten)]
     Availability(super::availability::AvailabilityCommand),
 }
@@ -287,6 +292,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Commit(options) => commit(options, output).await,
             Command::Confirm(options) => confirm(options, output).await,
             Command::AcceptLoss(options) => accept_loss(options, output).await,
+            Command::UpgradeTransactions(Hosts { hosts }) => upgrade_transactions(&hosts, output).await,
             Command::Clear(Hosts { hosts }) => {
                 change::<serde_json::Value>(&hosts, "/v1/cluster/clear", &json!({})).await?;
                 Ok(output.report(&Confirmation { done: "the staged changes are discarded" })?)
@@ -364,6 +370,12 @@ async fn accept_loss(AcceptLoss { dry_run, hosts }: AcceptLoss, output: Output) 
     let acceptance: anyhow::Result<LossAcceptance> =
         if dry_run { get(&hosts, path).await } else { change(&hosts, path, &json!({})).await };
     Ok(output.report(&acceptance.map_err(|error| unsupported(error, "`cluster accept-loss`"))?)?)
+}
+
+async fn upgrade_transactions(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
+    let upgraded = change::<serde_json::Value>(hosts, "/v1/cluster/upgrade-transactions", &json!({})).await;
+    upgraded.map_err(|error| unsupported(error, "`cluster upgrade-transactions`"))?;
+    Ok(output.report(&Confirmation { done: "transactions use the current protocol" })?)
 }
 
 /// Explains a 404 from a route for consistent keys, which only a release without that route returns.

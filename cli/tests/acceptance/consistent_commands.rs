@@ -26,6 +26,7 @@ fn consistent_buckets_serve_commands_clients_and_locks() {
     an_import_creates_and_never_replaces(&dev);
     fifty_clients_lose_no_increment(&dev);
     transaction_clients::the_command_commits_once_and_names_a_false_condition(&dev);
+    transaction_clients::the_command_adds_within_bounds(&dev);
     transaction_clients::functions_are_serializable(&NODES.map(|node| dev.address(node, "pb")));
     a_benchmark_overwrites_keys(&dev);
     a_lock_needs_a_consistent_type(&dev);

@@ -54,10 +54,18 @@ fn each_outcome_of_a_transaction_has_its_status_and_is_counted() {
     assert_eq!(found["vclock"], created["results"][0]["vclock"]);
     assert_eq!(read["results"][1]["status"], 404);
     assert_eq!(send(&[], &[item("put", json!({ "value": "2", "vclock": found["vclock"] }))]).status, 200);
-    assert_eq!(http.get("/types/bank/buckets/b/keys/%FF").text(), "2");
+
+    let add = [item("add", json!({ "by": "3", "max": 5 }))];
+    assert_eq!(json(&send(&[], &add).text())["results"][0]["sum"], "5");
+    assert_eq!(json(&send(&[], &add).text())["failed"][0]["reason"], "above_max");
+
+    // A turn counts as a long poll, and not as a transaction.
+    let turn = json(&send(&[], &[item("turn", json!({}))]).text());
+    assert!(turn["granted"] == true && turn["ticket"].as_str().unwrap().len() == 32, "{turn}");
+    assert_eq!(http.get("/types/bank/buckets/b/keys/%FF").text(), "5");
 
     let metrics = Http::connect(&dev.address("node1", "admin")).get("/metrics").text();
-    for (outcome, count) in [("ok", 4), ("client_error", 10)] {
+    for (outcome, count) in [("ok", 5), ("client_error", 11)] {
         let series = format!(r#"{{api="http",operation="transaction",outcome="{outcome}"}} {count}"#);
         assert!(metrics.lines().any(|line| line.ends_with(&series)), "{series}");
     }

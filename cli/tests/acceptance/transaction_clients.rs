@@ -1,9 +1,10 @@
-//! Transactions through `rondel kv transact` and the Rust client. They share the cluster of `consistent_commands`.
+//! Transactions through `rondel kv` and the Rust client. They share the cluster of `consistent_commands`.
 
-use crate::harness::{Dev, json};
-use rondel_client::{Client, Condition, Object, Transaction, TransactionError, TransactionItem};
+use crate::harness::{Dev, json, rondel};
+use futures_util::future::join_all;
+use rondel_client::{Addition, Client, Condition, Object, Transaction, TransactionError, TransactionItem};
 use serde_json::{Value, json};
-use std::{fs, time::Duration};
+use std::{cell::Cell, fs, time::Duration};
 
 pub(crate) fn the_command_commits_once_and_names_a_false_condition(dev: &Dev) {
     let path = dev.scratch("transaction.json");
@@ -37,6 +38,18 @@ pub(crate) fn the_command_commits_once_and_names_a_false_condition(dev: &Dev) {
     let replace = body(json!([{ "op": "put", "key": "zoë", "value": "2", "vclock": found["vclock"] }]));
     transact(replace.as_bytes(), &[]).ok();
     transact(replace.as_bytes(), &[]).fails(6, &["has changed"]);
+
+    let add = body(json!([{ "op": "add", "key": "zoë", "by": 3 }]));
+    assert_eq!(transact(add.as_bytes(), &[]).ok(), "committed 1 item\nstrong/signups/zoë\t5\n");
+    let upgraded = rondel(["cluster", "upgrade-transactions", "--dir", dev.dir().to_str().unwrap()]).ok();
+    assert!(upgraded.contains("current protocol"), "{upgraded}");
+}
+
+pub(crate) fn the_command_adds_within_bounds(dev: &Dev) {
+    let add = |words: &[&str]| dev.kv(&[&["add", "--type", "strong", "tallies", "k"], words].concat());
+    assert_eq!(add(&[]).ok(), "1\n");
+    assert_eq!(json(&add(&["-3", "--min", "-2", "--format", "json"]).ok())["sum"], -2);
+    add(&["-1", "--min", "-2"]).fails(6, &["strong/tallies/k would fall below the minimum"]);
 }
 
 pub(crate) fn functions_are_serializable(hosts: &[String]) {
@@ -45,6 +58,8 @@ pub(crate) fn functions_are_serializable(hosts: &[String]) {
         reads_are_conditions_and_blind_writes_have_none(&client).await;
         no_result_or_error_rests_on_an_inconsistent_view(&client).await;
         sixteen_tasks_on_four_keys_all_commit(&client).await;
+        buyers_take_turns_until_the_stock_is_sold(&client).await;
+        a_failed_add_ends_a_function_at_once(&client).await;
     });
 }
 
@@ -106,6 +121,48 @@ async fn sixteen_tasks_on_four_keys_all_commit(client: &Client) {
     let bucket = client.typed_bucket("strong", "contended");
     let counts = client.read_together(&[0, 1, 2, 3].map(|key| (&bucket, [key]))).await.unwrap();
     assert_eq!(counts.into_iter().map(number).collect::<Vec<_>>(), [8; 4]);
+}
+
+/// There are more buyers than shared connections.
+async fn buyers_take_turns_until_the_stock_is_sold(client: &Client) {
+    let bucket = client.typed_bucket("strong", "shop");
+    let stock =
+        rondel_client::Value::from("50").indexed("shelf_bin", "top").expiring(Duration::from_secs(3_600));
+    bucket.set("lamp", stock).await.unwrap();
+    let before = bucket.get("lamp").await.unwrap().unwrap().values.remove(0);
+
+    let buy = async |transaction: Transaction| {
+        let left = number(transaction.get(&bucket, "lamp").await?);
+        if left > 0 {
+            transaction.put_keeping_metadata(&bucket, "lamp", (left - 1).to_string()).await?;
+            transaction.add(&bucket, "sold", 1);
+        }
+        Ok::<_, TransactionError>(usize::from(left > 0))
+    };
+    let bought = join_all((0..60).map(|_| client.transact(&buy))).await;
+    assert_eq!(bought.into_iter().map(Result::unwrap).sum::<usize>(), 50);
+    assert_eq!(bucket.add("sold", 0).await.unwrap(), 50);
+
+    let after = bucket.get("lamp").await.unwrap().unwrap().values.remove(0);
+    assert_eq!((after.indexes, after.expires_at), (before.indexes, before.expires_at));
+}
+
+async fn a_failed_add_ends_a_function_at_once(client: &Client) {
+    let bucket = client.typed_bucket("strong", "shop");
+    let runs = Cell::new(0);
+    let sold_out = client.transact(async |transaction| {
+        runs.set(runs.get() + 1);
+        transaction.add(&bucket, "desk", Addition::of(-1).min(0));
+        Ok::<_, TransactionError>(())
+    });
+    assert!(matches!(sold_out.await, Err(TransactionError::Cancelled(failed)) if failed[0].is_add()));
+    assert_eq!(runs.get(), 1);
+
+    let mixed = client.transact(async |transaction| {
+        transaction.add(&bucket, "desk", 1);
+        transaction.get(&bucket, "desk").await
+    });
+    assert!(matches!(mixed.await, Err(TransactionError::MixedAdd(_))));
 }
 
 fn number(object: Option<Object>) -> i64 {

@@ -1,5 +1,6 @@
 //! `rondel kv`: the key-value store from the command line, over Riak's Protocol Buffers interface.
 
+mod add;
 mod counter;
 mod delete;
 mod erase;
@@ -55,6 +56,8 @@ pub(crate) enum Command {
     /// Delete an object
     #[command(visible_alias = "del")]
     Delete(delete::Options),
+    /// Add to an integer in a consistent bucket, and print the sum; beyond a bound the exit code is 6
+    Add(add::Options),
     /// Change or read up to 100 keys of consistent buckets atomically; if a condition is false the exit code is 6
     Transact(transact::Options),
     /// Delete objects in bulk: by bucket, key prefix or age
@@ -85,6 +88,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Set(write) => put::set(&write, output).await,
             Command::Put(options) => put::run(&options, output).await,
             Command::Delete(options) => delete::run(&options, output).await,
+            Command::Add(options) => add::run(&options, output).await,
             Command::Transact(options) => transact::run(&options, output).await,
             Command::Erase(options) => Box::pin(erase::run(&options, output)).await,
             Command::Ttl(options) => ttl::run(&options, output).await,

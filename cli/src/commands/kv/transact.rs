@@ -8,7 +8,7 @@ use crate::{
 use anyhow::Context;
 use bytes::Bytes;
 use clap::{Args, builder::NonEmptyStringValueParser};
-use rondel_client::{ErrorCode, TransactionError};
+use rondel_client::{ErrorCode, FailedCondition, TransactionError};
 use rondel_proto::riak::{
     batch::REQUEST_BYTES_MAX,
     transaction::{
@@ -30,8 +30,9 @@ const EXAMPLE: &str =
 /// Arguments of `rondel kv transact`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
-    /// A JSON object with the list `items`. Each has an `op` (put, delete, check or get), a `type`, a `bucket` and a
-    /// `key`, a put also a `value`. A condition is a `vclock`, or `if`: absent, present or any [default: standard input]
+    /// A JSON object with the list `items`. Each has an `op` (put, delete, check, add or get), a `type`, a `bucket` and a
+    /// `key`, a put also a `value`, and an add `by` with an optional `min` and `max`. A condition is a `vclock`, or `if`:
+    /// absent, present or any [default: standard input]
     file: Option<PathBuf>,
     /// Commands with the same items and this key take effect at most once in ten minutes [default: a random key]
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
@@ -86,7 +87,7 @@ fn read_text(source: impl Read) -> io::Result<String> {
     String::from_utf8(bytes).map_err(|_| io::Error::other("it is not UTF-8; save it as UTF-8"))
 }
 
-fn explain(error: TransactionError) -> anyhow::Error {
+pub(super) fn explain(error: TransactionError) -> anyhow::Error {
     match error {
         TransactionError::Failed(error) if error.code() == Some(ErrorCode::Unsupported) => {
             with_advice(gave_up(error), "repeat the command when all nodes run this release".into())
@@ -97,6 +98,11 @@ fn explain(error: TransactionError) -> anyhow::Error {
             let advice = format!("repeat the command within five minutes with --idempotency-key={key}");
             failure_of(Kind::Unavailable, message(&error.into()), advice)
         }
+        TransactionError::Cancelled(ref failed) if failed.iter().all(FailedCondition::is_add) => failure_of(
+            Kind::Conflict,
+            one_line(&error.to_string()),
+            "`rondel kv get` shows the current value",
+        ),
         _ => failure_of(
             Kind::Conflict,
             one_line(&error.to_string()),
@@ -125,14 +131,16 @@ impl Report for TransactionReport {
             return writeln!(out, "committed by an earlier request with the same idempotency key");
         }
         if self.items.iter().any(|item| item.op() != TransactionOp::Get) {
-            return writeln!(out, "committed {}", counted(self.items.len() as u64, "item"));
+            writeln!(out, "committed {}", counted(self.items.len() as u64, "item"))?;
         }
 
         for (item, result) in self.items.iter().zip(&self.response.results) {
             let name = visible(&[&item.r#type[..], &item.bucket, &item.key].join(&b'/'));
-            match &result.content {
-                Some(content) => writeln!(out, "{name}\t{}", visible(&content.value))?,
-                None => writeln!(out, "{name} does not exist")?,
+            match (&result.content, result.sum) {
+                (Some(content), _) => writeln!(out, "{name}\t{}", visible(&content.value))?,
+                (_, Some(sum)) => writeln!(out, "{name}\t{sum}")?,
+                _ if item.op() == TransactionOp::Get => writeln!(out, "{name} does not exist")?,
+                _ => {}
             }
         }
         Ok(())

@@ -1,0 +1,66 @@
+//! `rondel kv add`: adds to an integer in a consistent bucket atomically.
+
+use super::{Address, Connection, names::JsonNames, transact::explain, write_failed};
+use crate::{
+    commands::times::seconds,
+    output::{Output, Report},
+};
+use clap::Args;
+use rondel_client::{Addition, TransactionError};
+use serde::Serialize;
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
+
+/// Arguments of `rondel kv add`.
+#[derive(Args, Debug)]
+pub(crate) struct Options {
+    #[command(flatten)]
+    address: Address,
+    /// The amount, which may be negative. An absent key counts as 0
+    #[arg(default_value_t = 1, allow_negative_numbers = true)]
+    amount: i64,
+    /// Change nothing if the sum would be below this
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    min: Option<i64>,
+    /// Change nothing if the sum would be above this
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    max: Option<i64>,
+    /// Time to live if this creates the key: seconds, or a duration such as 90s or 12h [default: the bucket's TTL]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    ttl: Option<u64>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Adds the amount, and prints the sum.
+pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()> {
+    let names = options.address.object.names()?;
+    let kind = options.address.bucket_type().unwrap_or_else(|| "default".into());
+    let bucket = options.connection.client()?.typed_bucket(kind, names.bucket.clone());
+
+    let mut addition = Addition::of(options.amount);
+    addition.min = options.min;
+    addition.max = options.max;
+    addition.ttl = options.ttl.map(Duration::from_secs);
+
+    match bucket.add(&names.key, addition).await {
+        Ok(sum) => Ok(output.report(&SumReport { names: names.told(), sum })?),
+        Err(TransactionError::Unknown { source, .. }) => Err(write_failed(source)),
+        Err(error) => Err(explain(error)),
+    }
+}
+
+#[derive(Serialize)]
+struct SumReport {
+    #[serde(flatten)]
+    names: JsonNames,
+    sum: i64,
+}
+
+impl Report for SumReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{}", self.sum)
+    }
+}
