@@ -75,6 +75,8 @@ pub struct Connection {
     stream: TcpStream,
     sending: BytesMut,
     received: BytesMut,
+    /// The ticket of the turn that the next commit uses.
+    ticket: Option<Bytes>,
 }
 
 impl Connection {
@@ -86,7 +88,7 @@ impl Connection {
         let stream = TcpStream::connect(host).await?;
         stream.set_nodelay(true)?;
         let bucket_type = Some(bytes_of(bucket_type));
-        Ok(Self { bucket_type, stream, sending: BytesMut::new(), received: BytesMut::new() })
+        Ok(Self { bucket_type, stream, sending: BytesMut::new(), received: BytesMut::new(), ticket: None })
     }
 
     /// Connects, and waits until the node serves reads of the bucket type.
@@ -168,6 +170,19 @@ impl Connection {
             .collect())
     }
 
+    /// Waits for a turn at the keys, for the next commit. Returns false if the cluster has no turns.
+    ///
+    /// # Errors
+    /// The connection has failed.
+    pub async fn take_turn(&mut self, keys: &[String]) -> Result<bool, Error> {
+        let items = keys.iter().map(|key| item(TransactionOp::Turn, key)).collect();
+        self.ticket = match self.transact(items, None).await {
+            Err(Error::Server(..)) => None,
+            response => response?.ticket,
+        };
+        Ok(self.ticket.is_some())
+    }
+
     /// Sends a transaction on keys of this connection's bucket type. A cancellation is a regular response.
     ///
     /// # Errors
@@ -179,6 +194,7 @@ impl Connection {
     ) -> Result<RondelTransactionResp, Error> {
         let mut request = RondelTransactionReq::default();
         request.idempotency_key = idempotency_key.map(|key| format!("{key:032x}").into());
+        request.ticket = self.ticket.take_if(|_| idempotency_key.is_some());
         request.items = items;
         for item in &mut request.items {
             item.r#type = self.bucket_type.clone().unwrap_or_default();

@@ -34,7 +34,8 @@ const PROBE_FOR: Duration = Duration::from_millis(100);
 pub enum Mode {
     /// A commit that requires the versions that the client has written last. It can't be used under contention.
     Commit,
-    /// A read of both accounts, and a commit that requires their versions. Both are repeated at once after a conflict.
+    /// A read of both accounts, and a commit that requires their versions. After a conflict both are repeated: at once
+    /// in etcd, and after a turn in Rondel, as its clients do.
     ReadAndCommit,
     /// A commit without conditions.
     Unconditional,
@@ -182,6 +183,10 @@ impl Client {
                 ensure!(mode != Mode::Commit, "a commit has failed without contention");
                 ensure!(began.elapsed() < TRANSFER_WITHIN, "a transfer has failed for {TRANSFER_WITHIN:?}");
                 progress.retries += usize::from(Instant::now() >= from);
+
+                if let (Link::Rondel(link), Mode::ReadAndCommit) = (&mut self.link, mode) {
+                    link.take_turn(&[0, 1].map(|index| self.accounts[index].key.clone())).await?;
+                }
             }
 
             if Instant::now() >= from {
