@@ -1,7 +1,7 @@
 //! Markers: registers all over the ring that announce a snapshot, so that commits do not depend on the snapshot register.
 //!
-//! A commit leaves open whether it is later than a snapshot. Whoever applies an intent finds that out from any one marker.
-//! The read must begin after the attempt has its record and all its locks.
+//! A committed record does not say whether its transaction is later than a snapshot. The node that applies an intent reads
+//! any one marker to learn the order. The read must begin after the attempt has its record and all its locks.
 
 use super::{
     record::{self, OrderCommit, Record, UNORDERED},

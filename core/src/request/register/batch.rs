@@ -95,7 +95,8 @@ impl<'a> Batch<'a> {
     /// Repeats rounds until one succeeds, and returns the outcome of each operation.
     #[boxed]
     pub(super) async fn commit(&mut self) -> Result<EvaluatedBatch, RegisterError> {
-        let (shared, env) = (self.shared, &self.shared.env);
+        let shared = self.shared;
+        let env = &shared.env;
         let mut preemptions = 0;
         let mut failing_since = None;
         let error = loop {
@@ -142,7 +143,8 @@ impl<'a> Batch<'a> {
     }
 
     async fn round(&mut self, topology: &Arc<Topology>) -> Result<EvaluatedBatch, Obstacle> {
-        let (shared, at) = (self.shared, &self.target.at);
+        let shared = self.shared;
+        let at = &self.target.at;
         let Basis { ballot, newest, token_floor, is_proven, is_cached } = match self.cached_basis(topology) {
             Some(basis) => basis,
             None => self.prepare(topology).await?,
@@ -239,7 +241,8 @@ impl<'a> Batch<'a> {
 
     /// Returns the next ballot and this node's own row, if the row holds the value that this node has committed last.
     fn own_write(&self) -> Option<(Ballot, Item)> {
-        let (shared, Target { service, at, n, .. }) = (self.shared, self.target);
+        let shared = self.shared;
+        let Target { service, at, n, .. } = self.target;
         let service = &shared.master.services[*service];
         let row = match shared.durable.peek(at) {
             Peek::Known(row) => service.row(at, &row?, true),
@@ -258,7 +261,8 @@ impl<'a> Batch<'a> {
 
     /// Runs phase 1 with a new ballot.
     async fn prepare(&self, topology: &Topology) -> Result<Basis, Obstacle> {
-        let (shared, quorums) = (self.shared, self.target.quorums(topology));
+        let shared = self.shared;
+        let quorums = self.target.quorums(topology);
         let ballot = shared.registers.new_ballot(self.ballot_ver(topology));
         let mut phase = Phase::new(shared, topology, self.target);
         phase.send(&quorums.promisers(), &Encoded::new(self.target.n, Action::Prepare(ballot), false));
