@@ -1,4 +1,4 @@
-//! Models of the transaction protocol (docs/internals/transactions.md), checked exhaustively with `stateright`.
+//! Models of transactions and entities (see their pages in docs/internals), checked exhaustively with `stateright`.
 //!
 //! Registers are linearizable, so each access is one step. No step has to happen, which covers pauses and crashes.
 //! Each model has a `Rule` enum, and the checker must find a failure without any one of the rules.
@@ -6,8 +6,10 @@
 #![cfg(test)]
 
 mod commit;
+mod entity_backups;
 mod generations;
 mod queues;
+mod sends;
 mod snapshots;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
