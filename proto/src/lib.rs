@@ -32,6 +32,6 @@ pub use message::{Message, Msg, Wire};
 pub use rkyv;
 #[doc(hidden)]
 pub use rondel_macros::boxed;
-pub use rondel_macros::{Mergeable, message, table, vnode, wire};
+pub use rondel_macros::{Mergeable, entity, message, table, vnode, wire};
 pub use schema::Schema;
 pub use timestamp::Timestamp;

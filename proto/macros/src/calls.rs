@@ -72,23 +72,37 @@ pub(crate) fn check_name(name: &LitStr) -> Result<()> {
     Ok(())
 }
 
+/// Returns the type whose own, concrete `impl` this is.
+pub(crate) fn type_of(block: &ItemImpl) -> Result<Ident> {
+    if let Some((_, path, _)) = &block.trait_ {
+        return Err(Error::new_spanned(
+            path,
+            "this attribute goes on the type's own `impl`, not on that of a trait",
+        ));
+    }
+    if let Some(generic) = block.generics.params.first() {
+        return Err(Error::new_spanned(generic, "what travels between nodes has no generic parameters"));
+    }
+    let of = match &*block.self_ty {
+        Type::Path(path) => path.path.get_ident().cloned(),
+        _ => None,
+    };
+    of.ok_or_else(|| Error::new_spanned(&block.self_ty, "expected the plain name of a type"))
+}
+
+/// Returns the most public of the visibilities.
+pub(crate) fn widest<'a>(all: impl Iterator<Item = &'a Visibility>) -> Option<&'a Visibility> {
+    all.max_by_key(|vis| match vis {
+        Visibility::Public(_) => 2,
+        Visibility::Restricted(_) => 1,
+        Visibility::Inherited => 0,
+    })
+}
+
 impl Calls {
     /// Parses and removes the attributes `kinds` from the methods. The block is otherwise unchanged.
     pub(crate) fn take(block: &mut ItemImpl, kinds: &[&str]) -> Result<Self> {
-        if let Some((_, path, _)) = &block.trait_ {
-            return Err(Error::new_spanned(
-                path,
-                "this attribute goes on the type's own `impl`, not on that of a trait",
-            ));
-        }
-        if let Some(generic) = block.generics.params.first() {
-            return Err(Error::new_spanned(generic, "what travels between nodes has no generic parameters"));
-        }
-        let of = match &*block.self_ty {
-            Type::Path(path) => path.path.get_ident().cloned(),
-            _ => None,
-        };
-        let of = of.ok_or_else(|| Error::new_spanned(&block.self_ty, "expected the plain name of a type"))?;
+        let of = type_of(block)?;
         let mut all: Vec<Call> = Vec::new();
         let mut warnings = TokenStream::new();
         for item in &mut block.items {
@@ -134,11 +148,7 @@ impl Calls {
         send: impl Fn(&Call) -> TokenStream,
     ) -> (TokenStream, TokenStream) {
         let name = format_ident!("{}Calls", self.of);
-        let widest = self.all.iter().map(|call| &call.vis).max_by_key(|vis| match vis {
-            Visibility::Public(_) => 2,
-            Visibility::Restricted(_) => 1,
-            Visibility::Inherited => 0,
-        });
+        let widest = widest(self.all.iter().map(|call| &call.vis));
         let heads = self.all.iter().map(|call| {
             let (name, answer) = (&call.name, answer(call));
             let args = call.args.iter().map(|(arg, ty)| quote! { #arg: #ty });
@@ -319,7 +329,7 @@ fn check_no_other_kind(method: &ImplItemFn, allowed: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn number_of(attribute: &Attribute, kind: &str) -> Result<LitInt> {
+pub(crate) fn number_of(attribute: &Attribute, kind: &str) -> Result<LitInt> {
     let number = attribute.parse_args::<LitInt>().map_err(|_| {
         let why = format!("write `#[{kind}(1)]`: the number that this request keeps on the wire for ever");
         Error::new_spanned(attribute, why)
@@ -331,7 +341,7 @@ fn number_of(attribute: &Attribute, kind: &str) -> Result<LitInt> {
 }
 
 /// Whether `ty` is meant to be the context. A plain `Ctx` without arguments may be a type of the application.
-fn is_ctx(ty: &Type) -> bool {
+pub(crate) fn is_ctx(ty: &Type) -> bool {
     match ty {
         Type::Reference(by) => is_named(&by.elem, "Ctx"),
         _ => is_named(ty, "Ctx") && !arguments(ty).is_empty(),
@@ -353,12 +363,12 @@ fn check_ctx(arg: &syn::PatType, kind: &str, is_last: bool) -> Result<()> {
 }
 
 /// Returns the reference that keeps a value of `ty` from being sent or returned.
-fn reference_in(ty: &Type) -> Option<&Type> {
+pub(crate) fn reference_in(ty: &Type) -> Option<&Type> {
     if matches!(ty, Type::Reference(_)) { Some(ty) } else { borrowed(ty) }
 }
 
 /// Returns `T` of `Result<T, error>`, or of any `Result` if `error` is `None`.
-fn result_of(ty: &Type, error: Option<&str>) -> Option<Type> {
+pub(crate) fn result_of(ty: &Type, error: Option<&str>) -> Option<Type> {
     if !is_named(ty, "Result") {
         return None;
     }

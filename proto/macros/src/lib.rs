@@ -1,5 +1,5 @@
 //! Procedural macros for Rondel services. `#[wire]` and `#[message]` make a type serializable between nodes.
-//! `#[table]`, `#[vnode]` and `#[derive(Mergeable)]` generate the rest of a service from its methods.
+//! `#[entity]`, `#[table]`, `#[vnode]` and `#[derive(Mergeable)]` generate the rest of a service from its methods.
 //!
 //! The first two add rkyv's derives and the type's two schema hashes (see `rondel_proto::schema`). They use the rkyv
 //! that `rondel_proto` re-exports, so user crates need not depend on it.
@@ -7,6 +7,7 @@
 mod adapted;
 mod boxed;
 mod calls;
+mod entity;
 mod hidden;
 mod key;
 mod mergeable;
@@ -64,6 +65,32 @@ pub fn message(attribute: TokenStream, item: TokenStream) -> TokenStream {
     let args = parse_macro_input!(attribute as MessageArgs);
     let item = parse_macro_input!(item as Item);
     expand_message(&args, &item).unwrap_or_else(syn::Error::into_compile_error).into()
+}
+
+/// Makes a type an entity, with one live instance per key that runs one call at a time: `#[entity("auctions")]` on its
+/// `impl` block. The type needs `#[wire]` and `Default`.
+///
+/// * `#[call(1)]` marks a method that runs on the instance, and may be `async`. It takes `&mut self` or `&self`, wire
+///   types, and optionally `cx: &mut Turn<Self>` last. It returns a wire type, a `Result` with your own wire type as the
+///   error, or a `Result<_, BoxError>`. An error discards the turn's state, timer and sends. The number is permanent:
+///   other argument types need a new one, while the names of the method and its arguments may change.
+/// * `#[read]` marks a method that runs on the caller's node, on the committed state. Its arguments are `Clone`.
+/// * `#[wake]` marks the method that runs when the entity's timer is due. It takes no arguments but the turn, and
+///   returns nothing or a `Result<(), BoxError>`.
+/// * `fn activate(&self) -> Result<Live, BoxError>` makes what `Turn::live` returns, before an instance's first turn.
+///   It may be `async`, take the turn, and return the bare value.
+/// * `fn index(&self, key: &str, out: &mut Index)`, `fn layouts`, and the constants `IDLE`, `ATTEMPTS` and
+///   `INDEX_VERSION` implement the items of `rondel_core::entity::Entity`.
+///
+/// The generated trait `AuctionCalls` adds the calls and reads to `Entities<Auction>`, with the key as first argument:
+/// `auctions.bid("lamp", 5).await?`. `AuctionSends` does so for sends: `cx.send::<Auction>("lamp").bid(5)`. Both have
+/// the visibility of the most public method.
+#[proc_macro_attribute]
+pub fn entity(name: TokenStream, block: TokenStream) -> TokenStream {
+    let parse_name = |input: ParseStream<'_>| calls::parse_name(input, "entity");
+    let name = parse_macro_input!(name with parse_name);
+    let block = calls::impl_block(block.into(), "entity");
+    block.and_then(|block| entity::expand(&name, block)).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
 /// Turns the methods of an `impl` block into the requests of a named table: `#[table("count")]`.

@@ -119,7 +119,7 @@ fn take_wake(calls: &mut Calls, own: &[&Ident]) -> Result<Option<Call>> {
     }
 }
 
-fn is_unit(ty: &Type) -> bool {
+pub(crate) fn is_unit(ty: &Type) -> bool {
     matches!(ty, Type::Tuple(tuple) if tuple.elems.is_empty())
 }
 
