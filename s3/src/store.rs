@@ -236,11 +236,13 @@ impl Store {
 
     #[boxed]
     async fn require_format(&self, format: u32) -> Result<(), Error> {
-        self.0.cluster.require_format(format).await.map_err(|error| match Error::of_change(error) {
-            Error::Invalid(why) => {
-                Error::Invalid(format!("the request needs a feature that not all members have: {why}"))
+        self.0.cluster.operator().require_format(format).await.map_err(|error| {
+            match Error::of_change(error) {
+                Error::Invalid(why) => {
+                    Error::Invalid(format!("the request needs a feature that not all members have: {why}"))
+                }
+                other => other,
             }
-            other => other,
         })
     }
 

@@ -400,7 +400,8 @@ impl Backups {
     pub async fn synced_ms(&self) -> u64 {
         let cluster = self.registry.cluster();
         let now_ms = cluster.env().unix_ms();
-        let links = if cluster.has_links() { cluster.links().await } else { Vec::new() };
+        let links =
+            if cluster.operator().has_links() { cluster.operator().links().await } else { Vec::new() };
         let incoming = links.iter().filter(|link| link.cluster.is_some() && link.way != LinkWay::Gives);
         let lag_ms = |link: &LinkStatus| link.lag.and_then(|lag| u64::try_from(lag.as_millis()).ok());
         now_ms.saturating_sub(incoming.map(|link| lag_ms(link).unwrap_or(now_ms)).max().unwrap_or(0))
@@ -417,12 +418,12 @@ impl Backups {
     }
 
     /// Returns the write time of the oldest late write that has arrived since `since_ms`, or `None` if there was none.
-    /// Both times are in milliseconds since 1970: see [`Cluster::late_writes_since`].
+    /// Both times are in milliseconds since 1970: see [`Operator::late_writes_since`](rondel_core::node::Operator::late_writes_since).
     pub async fn late_writes_since(&self, since_ms: u64) -> Option<u64> {
         if self.old_writes.may_have_come_since(since_ms) {
             return Some(0);
         }
-        self.registry.cluster().late_writes_since(since_ms).await
+        self.registry.cluster().operator().late_writes_since(since_ms).await
     }
 
     /// The earlier name of [`late_writes_since`](Self::late_writes_since).
@@ -484,7 +485,7 @@ impl Backups {
         self.prepare_placed_types(settings).await?;
         self.enable_consistent_types(settings).await?;
         if settings.iter().any(|setting| setting.service == Definitions::SERVICE) {
-            self.registry.cluster().exclude_releases_without_coverage().await?;
+            self.registry.cluster().operator().exclude_releases_without_coverage().await?;
         }
         let mut new = Vec::new();
         for (service, properties) in self.properties() {

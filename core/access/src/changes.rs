@@ -290,7 +290,7 @@ impl Access {
         if closed && self.directory().security != Security::Closed {
             self.check_members_up()?;
         }
-        self.0.cluster.exclude_earlier_releases().await?;
+        self.0.cluster.operator().exclude_earlier_releases().await?;
         self.0.noted.clear();
         let is_closed =
             |held: Option<&PropertySet>| held.is_some_and(|set| switched(set) == Security::Closed);

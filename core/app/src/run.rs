@@ -265,7 +265,7 @@ fn with_advice(program: &Program, error: StartError) -> BoxError {
 /// Waits while the cluster still needs this out-of-service node: for writes that only it has, or to resolve a fork.
 async fn until_dispensable(cluster: &Cluster) {
     cluster.handed_over().await;
-    while cluster.fork().is_some() {
+    while cluster.operator().fork().is_some() {
         cluster.env().sleep(FORK_CHECK_INTERVAL).await;
     }
 }

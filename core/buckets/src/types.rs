@@ -395,7 +395,7 @@ impl Buckets {
     ///
     /// A [consistent](Props::is_consistent) type first [enables registers](Cluster::enable_registers), which can't be
     /// undone and needs all members to be up. A type with a [placement](Props::placement) first
-    /// [excludes earlier releases](Cluster::exclude_releases_without_scale), likewise.
+    /// [excludes earlier releases](rondel_core::node::Operator::exclude_releases_without_scale), likewise.
     ///
     /// # Errors
     /// [`PropsError`]. Nothing has changed, unless the error says that the outcome is unknown.

@@ -64,8 +64,8 @@ impl Cluster {
     ) -> Result<RestoreOutcome, RestoreError> {
         let is_empty = RestoreState::of(self).ok_or(RestoreError::NotAwaited)? == RestoreState::Awaited;
         // The operator may have installed a later release in order to read this backup.
-        if is_empty && self.upgrades().iter().any(|upgrade| !upgrade.is_decided) {
-            self.use_new_layouts().await?;
+        if is_empty && self.operator().upgrades().iter().any(|upgrade| !upgrade.is_decided) {
+            self.operator().use_new_layouts().await?;
         }
 
         let restore = Restore::new(self, without);
@@ -185,7 +185,11 @@ impl<'a> Restore<'a> {
 
         let age_ms = self.cluster.env().unix_ms().saturating_sub(checked.summary.began_ms);
         let margin = TOKEN_MARGIN.saturating_add(age_ms.saturating_mul(TOKENS_PER_MS));
-        Ok(self.cluster.raise_register_tokens(checked.highest_token.saturating_add(margin)).await?)
+        Ok(self
+            .cluster
+            .operator()
+            .raise_register_tokens(checked.highest_token.saturating_add(margin))
+            .await?)
     }
 
     async fn load(

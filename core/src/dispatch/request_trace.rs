@@ -19,7 +19,7 @@ tokio::task_local! {
     static CURRENT: RequestTrace;
 }
 
-/// The timings of one request, for [`Cluster::explain`](crate::Cluster::explain). The default records nothing.
+/// The timings of one request, for [`Operator::explain`](crate::node::Operator::explain). The default records nothing.
 #[derive(Debug, Clone, Default)]
 pub struct RequestTrace(Option<Arc<Mutex<Timeline>>>);
 

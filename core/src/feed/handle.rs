@@ -109,7 +109,7 @@ impl Feed {
         if deferrals.is_empty() {
             return Ok(());
         }
-        self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+        self.cluster.operator().require_format(FORMAT_OF_DELIVERY).await?;
         self.coordinator()?.defer(deferrals).await
     }
 
@@ -120,7 +120,7 @@ impl Feed {
     /// [`FeedError::Unavailable`]. The call may be repeated.
     #[boxed]
     pub async fn retry(&self, key: &[u8]) -> Result<bool, FeedError> {
-        self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+        self.cluster.operator().require_format(FORMAT_OF_DELIVERY).await?;
         self.coordinator()?.requeue(key).await
     }
 
@@ -176,7 +176,7 @@ impl Feed {
         if definition.rounded() == self.definition {
             return Ok(self.clone());
         }
-        self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+        self.cluster.operator().require_format(FORMAT_OF_DELIVERY).await?;
 
         let updated = FeedRecord { id: own.id, ..wanted };
         let change = |held: Option<&PropertySet>| {

@@ -1,6 +1,6 @@
 //! The capacity of the catalog of property sets, and the removal of many sets at once.
 
-use super::{ChangeError, Cluster, Node, properties::change_to};
+use super::{ChangeError, Cluster, Node, Operator, properties::change_to};
 use crate::consensus::{
     AnyDelta, CATALOG_BYTES_MAX, Change, ChangeId, DecidedState, FORMAT_OF_CHANGES, PROPERTY_SET_BYTES_MAX,
     PropertySet, Seen,
@@ -19,10 +19,10 @@ pub struct CatalogUse {
     pub largest_set: f64,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns how full the catalog of property sets is.
     #[must_use]
-    pub fn catalog_use(&self) -> CatalogUse {
+    pub fn catalog_use(self) -> CatalogUse {
         let catalog = self.0.catalog.borrow().clone();
         CatalogUse {
             total: live_bytes(&catalog) as f64 / CATALOG_BYTES_MAX as f64,
@@ -31,22 +31,11 @@ impl Cluster {
         }
     }
 
-    /// Returns the encoded size of the cluster state, without its bounded list of recent change ids.
-    #[cfg(feature = "testing")]
-    pub async fn state_bytes(&self) -> u64 {
-        let state = self.0.consensus.driver.state().await;
-        rondel_proto::Wire::encode(&DecidedState {
-            recent_changes: Vec::new(),
-            ..DecidedState::clone(&state)
-        })
-        .len() as u64
-    }
-
     /// Atomically removes sets of any service, as [`Properties::current`](super::Properties::current) has returned them.
     ///
     /// # Errors
     /// [`ChangeError`]: `Refused` if one of them has changed since.
-    pub async fn remove_property_sets(&self, sets: &[PropertySet]) -> Result<(), ChangeError> {
+    pub async fn remove_property_sets(self, sets: &[PropertySet]) -> Result<(), ChangeError> {
         if sets.is_empty() {
             return Ok(());
         }
@@ -56,10 +45,23 @@ impl Cluster {
             sets.iter().map(|set| AnyDelta::Seen(Seen { name: set.name.clone(), hash: Some(set.hash()) }));
         let removals = sets.iter().map(|set| change_to(&state, &set.name, None));
         let deltas = seen.chain(removals).chain(self.0.placeholder_removal(&state, sets.len())).collect();
-        self.0.propose(ChangeId(self.env().random_u128()), deltas).await?;
+        self.0.propose(ChangeId(self.0.shared.env.random_u128()), deltas).await?;
 
         self.0.until_known(state.epoch).await;
         Ok(())
+    }
+}
+
+impl Cluster {
+    /// Returns the encoded size of the cluster state, without its bounded list of recent change ids.
+    #[cfg(feature = "testing")]
+    pub async fn state_bytes(&self) -> u64 {
+        let state = self.0.consensus.driver.state().await;
+        rondel_proto::Wire::encode(&DecidedState {
+            recent_changes: Vec::new(),
+            ..DecidedState::clone(&state)
+        })
+        .len() as u64
     }
 }
 

@@ -40,7 +40,7 @@ pub struct NodeConfig {
     /// The storage engine's configuration.
     pub store: StoreConfig,
     /// The rate limit for incoming ownership handoff, in bytes per second. Default 64 MiB.
-    /// [`Cluster::limit_transfers`](crate::Cluster::limit_transfers) changes it at run time.
+    /// [`Operator::limit_transfers`](crate::node::Operator::limit_transfers) changes it at run time.
     pub transfer_bytes_per_s: u64,
     /// The interval between anti-entropy rounds. Default 10 s.
     #[doc(alias = "anti-entropy")]

@@ -18,6 +18,7 @@ mod gc_horizon;
 mod lifecycle;
 mod links;
 mod membership;
+mod operator;
 pub(crate) mod peers;
 mod properties;
 mod registers;
@@ -57,6 +58,7 @@ pub use membership::{
     members::{Members, PlanView, PlannedMember, Transfer, Transfers},
     ring_changes::FallbackBound,
 };
+pub use operator::Operator;
 pub use peers::time::ClusterTime;
 pub use properties::{Properties, PropertySets};
 pub use registers::RegisterStatus;

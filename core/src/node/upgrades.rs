@@ -4,7 +4,7 @@
 //! The commit is irreversible. It therefore waits for members that are down, which may return with the previous build,
 //! and for a period after the last restart of any member, in which an operator can still downgrade.
 
-use super::{ChangeError, Cluster, Node, lifecycle::schema_check};
+use super::{ChangeError, Node, Operator, lifecycle::schema_check};
 use crate::{
     consensus::{AnyDelta, Change, ChangeId, FORMAT_OF_LAYOUTS, UseLayout},
     maintenance::{migrate, migrate_values},
@@ -56,17 +56,17 @@ struct ShapeMismatchError {
 /// The boot number and nonce of each member, which reveal restarts.
 type Runs = Vec<(u64, u64)>;
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the services with an unfinished schema upgrade: the cluster has not committed to this build's version,
     /// or this node is still migrating rows. Once this is empty on all nodes, the next build can drop the earlier
     /// versions.
     ///
     /// A version that does not convert back needs no commit in a cluster that has never committed one. Its service
-    /// stays in the list until [`Cluster::use_new_layouts`] is called, so that earlier releases of Rondel can still
+    /// stays in the list until [`Operator::use_new_layouts`] is called, so that earlier releases of Rondel can still
     /// read the data directory.
     #[must_use]
-    pub fn upgrades(&self) -> Vec<Upgrade> {
-        let (node, shared) = (&self.0, &self.0.shared);
+    pub fn upgrades(self) -> Vec<Upgrade> {
+        let (node, shared) = (self.0, &self.0.shared);
         let Some(topology) = shared.topology() else { return Vec::new() };
         let undecided = node.undecided(&topology);
         let services = shared.master.in_use(&topology).into_iter();
@@ -96,8 +96,8 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError::Refused`] names the members that are down or do not support the versions.
     #[doc(alias = "schema version")]
-    pub async fn use_new_layouts(&self) -> Result<(), ChangeError> {
-        let node = &self.0;
+    pub async fn use_new_layouts(self) -> Result<(), ChangeError> {
+        let node = self.0;
         let since = node.consensus.driver.state().await.epoch;
         let Some(topology) = node.shared.topology() else {
             return Err(ChangeError::Refused("the cluster has not been formed yet".to_owned()));

@@ -94,7 +94,7 @@ pub trait Register: Wire {
         None
     }
 
-    /// Writes back a value that an accepted loss has dropped: see [`Cluster::salvage`]. The default restores a value that has
+    /// Writes back a value that an accepted loss has dropped: see [`Operator::salvage`](crate::node::Operator::salvage). The default restores a value that has
     /// no time to live and was not overwritten. Override it if values contain their token, or refer to other rows.
     ///
     /// The write **must** be conditional on [`LostWrite::current`].

@@ -1,4 +1,4 @@
-//! The typed side of a [salvage](crate::Cluster::salvage): writes back a value that an accepted loss has dropped.
+//! The typed side of a [salvage](crate::node::Operator::salvage): writes back a value that an accepted loss has dropped.
 
 use super::{Register, RegisterError, Registers, Versioned, versioned};
 use crate::{Cluster, caspaxos::Item, handoff::lost_writes::DetachedRegister};

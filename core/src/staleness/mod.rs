@@ -7,7 +7,7 @@
 //! A read's delay runs from the coordinator's acknowledgement until the read leaves the coordinator's machine. The read
 //! travels to a uniformly chosen owner, which answers itself and asks R − 1 uniformly chosen others.
 //!
-//! The prediction excludes failures. See [`Cluster::predict_staleness`](crate::Cluster::predict_staleness).
+//! The prediction excludes failures. See [`Operator::predict_staleness`](crate::node::Operator::predict_staleness).
 
 mod histogram;
 #[cfg(test)]

@@ -406,7 +406,7 @@ impl TestCluster {
     /// # Panics
     /// If the token does not parse.
     pub async fn admit(&self, node: u32) -> Result<(), ChangeError> {
-        let token = self.expect_operator().new_join_token().await?;
+        let token = self.ready_member().operator().new_join_token().await?;
         *lock(&self.0.token) = Some(token.parse().expect("a member gives a token that can be read"));
         lock(&self.0.members).insert(node);
         self.start(node);
@@ -424,9 +424,9 @@ impl TestCluster {
     /// # Errors
     /// [`ChangeError`].
     pub async fn commit(&self) -> Result<PlanView, ChangeError> {
-        let operator = self.expect_operator();
-        let plan = operator.plan().await?;
-        operator.commit(Some(plan.id)).await?;
+        let member = self.ready_member();
+        let plan = member.operator().plan().await?;
+        member.operator().commit(Some(plan.id)).await?;
         Ok(plan)
     }
 
@@ -437,7 +437,7 @@ impl TestCluster {
     #[doc(alias = "decommission")]
     pub async fn leave(&self, node: u32) -> Result<PlanView, ChangeError> {
         let leaver = self.node(node).await.node();
-        self.expect_operator().stage(Wish::Leave { node: leaver, forced: false }).await?;
+        self.ready_member().operator().stage(Wish::Leave { node: leaver, forced: false }).await?;
         self.commit().await
     }
 
@@ -446,7 +446,7 @@ impl TestCluster {
     /// # Errors
     /// [`ChangeError`].
     pub async fn stage(&self, wish: Wish) -> Result<(), ChangeError> {
-        self.expect_operator().stage(wish).await
+        self.ready_member().operator().stage(wish).await
     }
 
     /// Splits the ring into `partitions`: stages the count, plans and commits. [`TestCluster::shape`] does not change.
@@ -454,7 +454,7 @@ impl TestCluster {
     /// # Errors
     /// [`ChangeError`]; `Refused` while slots are moving. The count then remains staged.
     pub async fn split(&self, partitions: u32) -> Result<PlanView, ChangeError> {
-        self.expect_operator().stage_partitions(partitions).await?;
+        self.ready_member().operator().stage_partitions(partitions).await?;
         self.commit().await
     }
 
@@ -463,7 +463,7 @@ impl TestCluster {
     /// # Errors
     /// [`ChangeError`].
     pub async fn bound_fallbacks(&self, count: Option<u8>) -> Result<PlanView, ChangeError> {
-        self.expect_operator().stage_fallbacks(count).await?;
+        self.ready_member().operator().stage_fallbacks(count).await?;
         self.commit().await
     }
 
@@ -473,7 +473,7 @@ impl TestCluster {
     /// If the cluster issues no join token.
     pub async fn rejoin(&self, node: u32) {
         self.wipe(node);
-        let token = self.expect_operator().new_join_token().await.expect("the cluster decides");
+        let token = self.ready_member().operator().new_join_token().await.expect("the cluster decides");
         *lock(&self.0.token) = Some(token.parse().expect("a member gives a token that can be read"));
         self.start(node);
     }
@@ -507,7 +507,7 @@ impl TestCluster {
         self.running(*asked.min_by_key(|node| cut_off(**node))?)
     }
 
-    fn expect_operator(&self) -> Cluster {
+    fn ready_member(&self) -> Cluster {
         self.operator().expect("a node serves")
     }
 
@@ -581,7 +581,7 @@ impl TestCluster {
             if let Some(first) = moving.first() {
                 left.push(format!("node {node} knows of {} slots that are to move: {first}", moving.len()));
             }
-            let rebuilding = cluster.register_status().rebuilding;
+            let rebuilding = cluster.operator().register_status().rebuilding;
             if !rebuilding.is_empty() && all {
                 left.push(format!("node {node} must rebuild the registers of partitions {rebuilding:?}"));
             }

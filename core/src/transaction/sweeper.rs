@@ -3,9 +3,9 @@
 
 use super::{index, record::Record, resolution, snapshot};
 use crate::{
-    Cluster,
     caspaxos::{AttemptId, Holder, Release},
     dispatch::Shared,
+    node::Operator,
     register::RegisterError,
     request::register::{self, Target},
     store::{RowKey, StoreError},
@@ -47,17 +47,18 @@ pub struct TransactionStatus {
     pub committed_records: u64,
     /// How long the node has seen its oldest intent.
     pub oldest_intent: Option<Duration>,
-    /// Whether the cluster uses the current protocol: see [`Cluster::upgrade_transactions`].
+    /// Whether the cluster uses the current protocol: see [`Operator::upgrade_transactions`].
     pub is_upgraded: bool,
     /// The lowest replication factor of the records that a commit may need, if some registers have a higher one.
     pub lagging_record_n: Option<u8>,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the state of transactions on this node, without asking other members.
     #[must_use]
-    pub fn transaction_status(&self) -> TransactionStatus {
-        let topology = self.shared().topology();
+    pub fn transaction_status(self) -> TransactionStatus {
+        let cluster = self.cluster();
+        let topology = cluster.shared().topology();
         let settings = topology.as_ref().and_then(|topology| topology.transactions()).unwrap_or_default();
         let highest_n = topology.and_then(|topology| topology.register_n_vals().max());
         let record_n = Some(settings.retiring_n.unwrap_or(settings.record_n()));
@@ -66,7 +67,7 @@ impl Cluster {
             is_enabled: settings.is_enabled,
             is_upgraded: settings.is_upgraded(),
             lagging_record_n: record_n.filter(|_| settings.is_enabled && record_n < highest_n),
-            ..*status(self.shared())
+            ..*status(cluster.shared())
         }
     }
 }
@@ -150,7 +151,7 @@ async fn scan(shared: &Shared, field: &'static [u8]) -> Result<Vec<Leftover>, St
 
     for service in shared.master.register_services() {
         let of = &shared.master.services[service];
-        if of.holds_tasks || of.holds_transaction_records() != (field == index::COMMITTED) {
+        if of.schedules_work() || of.holds_transaction_records() != (field == index::COMMITTED) {
             continue;
         }
 

@@ -107,7 +107,7 @@ pub trait State: Send + 'static {
 
     /// Returns the time of the item's latest write in Unix milliseconds, if the item records it. Core uses it to track
     /// late writes, which a query for recent changes would miss. See
-    /// [`Cluster::late_writes_since`](crate::Cluster::late_writes_since).
+    /// [`Operator::late_writes_since`](crate::node::Operator::late_writes_since).
     #[doc(alias = "late write")]
     fn written_ms(item: &Msg<Self::Item>) -> Option<u64> {
         let _ = item;

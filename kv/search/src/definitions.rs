@@ -95,7 +95,7 @@ impl Definitions {
         let schema_name = schema.to_owned();
         self.cluster.job_threads().run(async move { definitions.schema(&schema_name) }).await??;
 
-        self.cluster.exclude_releases_without_coverage().await?;
+        self.cluster.operator().exclude_releases_without_coverage().await?;
         let set_name = format!("{INDEX_PREFIX}{name}");
         let to = |held: Option<&PropertySet>| {
             if let Some(index) = held.and_then(StoredIndex::read) {
@@ -135,7 +135,7 @@ impl Definitions {
                 )));
             }
             // A replication link copies every missing set, so a tombstone must take the place of this one.
-            Ok(self.cluster.has_links().then(stored::tombstone))
+            Ok(self.cluster.operator().has_links().then(stored::tombstone))
         };
         self.properties.change(&format!("{INDEX_PREFIX}{name}"), to).await
     }
@@ -207,7 +207,7 @@ impl Definitions {
                 Some(index) => Err(Error::Conflict(format!(
                     "the search index `{index}` uses the schema `{name}`: delete it first"
                 ))),
-                None => Ok(self.cluster.has_links().then(stored::tombstone)),
+                None => Ok(self.cluster.operator().has_links().then(stored::tombstone)),
             }
         };
         self.properties.change(&set_name, to).await

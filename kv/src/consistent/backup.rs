@@ -102,7 +102,7 @@ impl Client {
     /// Restores an item of [`Client::back_up_consistent`] under a new token, if the key has no value or `replace` is set. The
     /// value keeps its expiry time, and commit hooks do not run. A dry run only reports the outcome.
     ///
-    /// Call [`Cluster::raise_register_tokens`](rondel_core::Cluster::raise_register_tokens) first, or tokens may go back.
+    /// Call [`Operator::raise_register_tokens`](rondel_core::node::Operator::raise_register_tokens) first, or tokens may go back.
     ///
     /// # Errors
     /// [`PutError`]. Trying again is harmless.

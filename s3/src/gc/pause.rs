@@ -15,7 +15,7 @@ impl Store {
     #[must_use]
     pub fn is_gc_paused(&self) -> bool {
         let reviewed = loss_number(self.0.properties.current().get(REVIEWED_LOSS));
-        self.0.cluster.register_loss_number() > reviewed
+        self.0.cluster.operator().register_loss_number() > reviewed
     }
 
     /// Ends the pause on all nodes.
@@ -24,7 +24,7 @@ impl Store {
             return Ok(());
         }
 
-        let loss = self.0.cluster.register_loss_number();
+        let loss = self.0.cluster.operator().register_loss_number();
         let reviewed = |held: Option<&PropertySet>| {
             Ok::<_, ChangeError>(Some(PropertySet::new(
                 1,

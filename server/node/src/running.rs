@@ -68,7 +68,8 @@ impl Node {
         self.stop_serving(StopReason::Left).await;
         let mut reason = StopReason::Left;
 
-        if let Some(departure) = self.cluster.departure().filter(|_| !self.config.peers.is_empty()) {
+        if let Some(departure) = self.cluster.operator().departure().filter(|_| !self.config.peers.is_empty())
+        {
             let is_reusable = departure.is_empty
                 && retirement::mark(&self.config.dir)
                     .inspect_err(|error| tracing::warn!(%error, "cannot mark the data directory as empty"))

@@ -40,7 +40,7 @@ pub(crate) fn start(
     let registry = ServiceRegistry::new(cluster, client.clone()).with_s3(s3);
     rondel_server::cleanup::start(&registry, access.clone());
     cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry).with_access(access)));
-    cluster.advertise_to_links(config.advertise_links);
+    cluster.operator().advertise_to_links(config.advertise_links);
     cluster.env().worker("n-val-change").spawn(registry.clone(), copies::run_with_registry);
     (client, registry)
 }

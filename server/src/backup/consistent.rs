@@ -50,7 +50,7 @@ impl Backups {
     /// Enables registers for the consistent types among `types`, and makes all future fencing tokens exceed those of a backup.
     /// Call it once per restore, before [`Backups::adopt`], even if the types have no keys. A dry run only validates.
     ///
-    /// `highest_token` is the maximum of [`Cluster::register_token_bound`](rondel_core::Cluster::register_token_bound) at the
+    /// `highest_token` is the maximum of [`Operator::register_token_bound`](rondel_core::node::Operator::register_token_bound) at the
     /// time of the backup, and of each [`Row::token`]. Take it from the newest backup, whichever is restored, and add
     /// [`TOKEN_MARGIN`] for each other cluster that was restored from these backups.
     ///
@@ -86,7 +86,7 @@ impl Backups {
     /// As [`Backups::raise_tokens`].
     pub async fn raise_s3_sequencers(&self, highest_token: u64) -> Result<(), ChangeError> {
         let cluster = self.registry.cluster();
-        cluster.raise_register_tokens(token_floor(highest_token, cluster.env().unix_ms())?).await
+        cluster.operator().raise_register_tokens(token_floor(highest_token, cluster.env().unix_ms())?).await
     }
 
     async fn raise_token_floor(
@@ -100,7 +100,7 @@ impl Backups {
             return Ok(());
         }
         self.enable_consistent_types(types).await?;
-        self.registry.cluster().raise_register_tokens(floor).await
+        self.registry.cluster().operator().raise_register_tokens(floor).await
     }
 
     /// Refuses settings that would mix consistent and ordinary keys in one type.

@@ -71,7 +71,13 @@ pub async fn delete_type(registry: &ServiceRegistry, kind: &[u8]) -> Result<(), 
     }
 
     let set_name = format!("{SERVICE}/type/{}", escaped(kind));
-    if registry.cluster().sets_of_linked_clusters().await.is_ok_and(|names| names.contains(&set_name)) {
+    if registry
+        .cluster()
+        .operator()
+        .sets_of_linked_clusters()
+        .await
+        .is_ok_and(|names| names.contains(&set_name))
+    {
         return Err(DeleteTypeError::Linked);
     }
     Ok(buckets.close_type(kind).await?)
@@ -129,7 +135,7 @@ async fn finish(
 
     // A link, a backup or a later type of this name would misread tombstones that have outlived their type.
     let services: Vec<_> = registry.all().map(|service| service.name()).collect();
-    if registry.cluster().has_garbage(&services, &buckets.place(&type_prefix(kind))).await? {
+    if registry.cluster().operator().has_garbage(&services, &buckets.place(&type_prefix(kind))).await? {
         return Ok(());
     }
 

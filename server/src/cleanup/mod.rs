@@ -84,8 +84,8 @@ impl RemainsSweeper {
         self.unused_since = unused.iter().map(|set| (set.name.clone(), since(set))).collect();
         unused.retain(|set| now - self.unused_since[&set.name] >= UNUSED_FOR);
 
-        unused.extend(cluster.expired_link_offers());
-        cluster.remove_property_sets(&unused).await?;
+        unused.extend(cluster.operator().expired_link_offers());
+        cluster.operator().remove_property_sets(&unused).await?;
         access.drop_expired_revocations().await?;
         Ok(sweep_markers(registry).await?)
     }
@@ -98,17 +98,17 @@ async fn sweep_markers(registry: &ServiceRegistry) -> Result<(), ChangeError> {
 
     let mut markers = buckets.reset_markers();
     // The markers make way before the catalog is reported as nearly full.
-    let bytes_max = if cluster.catalog_use().total < 0.8 { MARKER_BYTES_MAX } else { 0 };
+    let bytes_max = if cluster.operator().catalog_use().total < 0.8 { MARKER_BYTES_MAX } else { 0 };
     let mut due = take_due(&mut markers, cluster.env().passed_ms(), bytes_max);
     let definitions = cluster.properties_of(Definitions::SERVICE).current();
     due.extend(definitions.iter().map(|(_, set)| set).filter(|set| Definitions::is_tombstone(set)).cloned());
 
     // A link that is paused or down has findings of its own.
     if !due.is_empty()
-        && let Ok(elsewhere) = cluster.sets_of_linked_clusters().await
+        && let Ok(elsewhere) = cluster.operator().sets_of_linked_clusters().await
     {
         due.retain(|set| !elsewhere.contains(&set.name));
-        cluster.remove_property_sets(&due).await?;
+        cluster.operator().remove_property_sets(&due).await?;
     }
     for marker in markers.iter().filter(|marker| marker.reset_ms.is_none()) {
         buckets.date_marker(marker).await?;

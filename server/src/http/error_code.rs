@@ -34,7 +34,7 @@ pub(super) fn insert_headers(headers: &mut HeaderMap, code: ErrorCode) {
 
 /// Names the unhealthy members in a header, because clients compare the body with Riak's texts.
 pub(super) fn insert_causes(headers: &mut HeaderMap, cluster: &Cluster) {
-    let mut causes = cluster.member_faults();
+    let mut causes = cluster.operator().member_faults();
     causes.truncate(CAUSES_MAX);
     if !causes.is_empty()
         && let Ok(causes) = HeaderValue::try_from(causes.join(", ").escape_default().to_string())

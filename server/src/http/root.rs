@@ -38,7 +38,7 @@ const RESOURCES: [(&str, &str); 17] = [
 pub(super) fn ping(asked: &ParsedRequest<'_>) -> Result<Response, Refusal> {
     let cluster = &asked.http.cluster;
     let reason = cluster.state().borrow().reason();
-    match reason.or_else(|| cluster.has_stepped_aside().then(|| "its disk hangs".to_owned())) {
+    match reason.or_else(|| cluster.operator().has_stepped_aside().then(|| "its disk hangs".to_owned())) {
         None => Ok(answer("text/html", "OK")),
         Some(why) => {
             Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the node does not serve: {why}\n"))

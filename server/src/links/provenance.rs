@@ -75,7 +75,7 @@ impl Provenance {
     pub(super) async fn of(registry: &ServiceRegistry) -> Result<Self, ProvenanceError> {
         let cluster = registry.cluster();
         let related: BTreeSet<String> =
-            cluster.related_lineages().await.iter().map(ToString::to_string).collect();
+            cluster.operator().related_lineages().await.iter().map(ToString::to_string).collect();
         // A cluster that has been linked to the source of its backup has caught up with it.
         let restores =
             Origin::all(cluster).into_iter().filter(|origin| !related.contains(&origin.lineage)).collect();

@@ -303,7 +303,7 @@ impl Server {
     async fn prepare_cluster_for(&self, spec: &FeedSpec) -> Result<(), FeedError> {
         let cluster = self.feed_cluster();
         if spec.expiries || spec.dead_letters.is_some() {
-            cluster.require_format(FORMAT_OF_DELIVERY).await?;
+            cluster.operator().require_format(FORMAT_OF_DELIVERY).await?;
         }
 
         // Without call logs the feed still delivers every change, and `rondel doctor` reports it.

@@ -259,6 +259,11 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
                     ImplItem::Fn(method) if is_public(&method.vis) => {
                         lines.add(&format!("fn {of}::{}{}", method.sig.ident, signature(&method.sig)));
                     }
+                    ImplItem::Macro(table) => {
+                        for sig in declared_methods(&table.mac) {
+                            lines.add(&format!("fn {of}::{}{}", sig.ident, signature(&sig)));
+                        }
+                    }
                     ImplItem::Const(constant) if is_public(&constant.vis) => {
                         lines.add(&format!("const {of}::{}: {}", constant.ident, text(&constant.ty)));
                     }
@@ -268,6 +273,20 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
         }
         _ => {}
     }
+}
+
+/// The methods that a macro defines from a table of `pub fn name(..);`. Any other macro defines none.
+fn declared_methods(table: &syn::Macro) -> Vec<Signature> {
+    let parse = |input: syn::parse::ParseStream<'_>| {
+        let mut signatures = Vec::new();
+        while !input.is_empty() {
+            input.parse::<syn::Token![pub]>()?;
+            signatures.push(input.parse()?);
+            input.parse::<syn::Token![;]>()?;
+        }
+        Ok(signatures)
+    };
+    table.parse_body_with(parse).unwrap_or_default()
 }
 
 /// What an implementation must have.
@@ -399,6 +418,12 @@ mod tests {
             assert!(!is_compatible(alias));
             assert!(!is_compatible(&format!("pub mod elsewhere {{ {alias} }} {methods}")));
         }
+    }
+
+    #[test]
+    fn a_table_of_aliases_is_listed_like_its_methods() {
+        let table = listed("impl Node { moved! { pub async fn plan(&self, n: u8) -> u8; } }");
+        assert_eq!(table, listed("impl Node { pub async fn plan(&self, n: u8) -> u8 { n } }"));
     }
 
     #[test]

@@ -241,7 +241,7 @@ impl Access {
         let after = from.after(step)?;
         if after != *from {
             // Earlier releases trust only the issuer.
-            self.0.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+            self.0.cluster.operator().require_format(FORMAT_OF_DELIVERY).await?;
         }
 
         let swap = |held: Option<&PropertySet>| match held.and_then(Authorities::decode) {

@@ -48,12 +48,14 @@ impl AvailabilityCommand {
             }
             Self::AutoReplace { after: None, off: false } => {}
             Self::AutoReplace { after, .. } => {
-                cluster.replace_members_after(after.map(Duration::from_secs)).await?
+                cluster.operator().replace_members_after(after.map(Duration::from_secs)).await?
             }
-            Self::Maintenance { step } => cluster.set_maintenance(step == MaintenanceStep::Begin).await?,
+            Self::Maintenance { step } => {
+                cluster.operator().set_maintenance(step == MaintenanceStep::Begin).await?
+            }
         }
 
-        let policy = cluster.replacement_policy();
+        let policy = cluster.operator().replacement_policy();
         let suspension =
             if policy.is_maintenance { "; maintenance is declared, so no member is removed" } else { "" };
         Ok(match policy.after {
@@ -65,7 +67,7 @@ impl AvailabilityCommand {
 
 async fn may_stop(cluster: &Cluster, node: NodeId, waits: bool) -> Result<String> {
     loop {
-        match cluster.may_stop(node).await {
+        match cluster.operator().may_stop(node).await {
             Ok(()) => return Ok("the node may be stopped\n".into()),
             Err(UnsafeStopError::NotYet(_)) if waits => cluster.env().sleep(RETRY_PAUSE).await,
             Err(error) => return Err(format!("the node is needed: {error}").into()),

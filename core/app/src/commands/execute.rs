@@ -60,9 +60,10 @@ impl Executor<'_> {
                 self.commit(plan, give_up_consistent).await
             }
             ClusterCommand::Clear => {
-                let staged = cluster.staged().await.len() + cluster.staged_ring_changes().await.len();
+                let staged = cluster.operator().staged().await.len()
+                    + cluster.operator().staged_ring_changes().await.len();
                 // Clear even if nothing seems staged: this node may not have received the latest change yet.
-                cluster.clear_staged().await?;
+                cluster.operator().clear_staged().await?;
                 Ok(format!("nothing is staged now; changes discarded: {staged}\n"))
             }
             ClusterCommand::Leave { node, force: forced } => {
@@ -83,7 +84,10 @@ impl Executor<'_> {
             }
             ClusterCommand::Fallbacks { change } => self.stage_ring(change).await,
             ClusterCommand::Forget { node } => {
-                cluster.forget_removed(find(&cluster.removed().await, &node, "removed member")?).await?;
+                cluster
+                    .operator()
+                    .forget_removed(find(&cluster.operator().removed().await, &node, "removed member")?)
+                    .await?;
                 Ok(format!("the cluster no longer waits for the data of {node}\n"))
             }
             ClusterCommand::Recover { is_confirmed: false } => {
@@ -93,12 +97,12 @@ impl Executor<'_> {
                     .into())
             }
             ClusterCommand::Recover { is_confirmed: true } => {
-                Ok(report::recovered(cluster, program, &cluster.recover().await?))
+                Ok(report::recovered(cluster, program, &cluster.operator().recover().await?))
             }
             ClusterCommand::Confirm { is_confirmed } => self.confirm(is_confirmed).await,
             ClusterCommand::AcceptLoss { dry_run } => self.accept_loss(dry_run).await,
             ClusterCommand::ResolveFork { keep, dry_run } => {
-                let resolution = cluster.resolve_fork(self.member(&keep)?, dry_run).await?;
+                let resolution = cluster.operator().resolve_fork(self.member(&keep)?, dry_run).await?;
                 Ok(report::fork_resolution(&keep, dry_run, &resolution))
             }
             ClusterCommand::Availability(command) => command.run(cluster).await,
@@ -113,7 +117,7 @@ impl Executor<'_> {
     async fn token(&self) -> Result<String> {
         // The bootstrap token expires at the first commit, and never lets a wiped node rejoin in its old place.
         if self.cluster.status().cluster.is_some() {
-            return Ok(self.cluster.new_join_token().await? + "\n");
+            return Ok(self.cluster.operator().new_join_token().await? + "\n");
         }
         // A new token would lock out the initial members that have not joined yet.
         let token = self.cluster.join_token();
@@ -123,9 +127,9 @@ impl Executor<'_> {
 
     async fn stage(&self, wish: Wish) -> Result<String> {
         let Self { cluster, program } = *self;
-        cluster.stage(wish.clone()).await?;
+        cluster.operator().stage(wish.clone()).await?;
         let change = report::wish(&report::Names::of(cluster), &wish);
-        if !cluster.staged().await.contains(&wish) {
+        if !cluster.operator().staged().await.contains(&wish) {
             return Ok(format!("already in effect, so the staged change is discarded: {change}\n"));
         }
         let warning = self.warning(&wish).unwrap_or_default();
@@ -136,8 +140,8 @@ impl Executor<'_> {
 
     async fn stage_ring(&self, change: RingChange) -> Result<String> {
         let Self { cluster, program } = *self;
-        cluster.stage_ring_change(change).await?;
-        if !cluster.staged_ring_changes().await.contains(&change) {
+        cluster.operator().stage_ring_change(change).await?;
+        if !cluster.operator().staged_ring_changes().await.contains(&change) {
             return Ok("already in effect, so the staged change is discarded\n".to_owned());
         }
         Ok(format!(
@@ -147,7 +151,13 @@ impl Executor<'_> {
 
     /// Returns a line for each staged ring change.
     async fn ring_changes(&self) -> String {
-        self.cluster.staged_ring_changes().await.iter().map(|change| change.to_string() + "\n").collect()
+        self.cluster
+            .operator()
+            .staged_ring_changes()
+            .await
+            .iter()
+            .map(|change| change.to_string() + "\n")
+            .collect()
     }
 
     /// Returns a line of warning if `--force` does not fit the state of the member that leaves.
@@ -168,7 +178,7 @@ impl Executor<'_> {
 
     async fn plan(&self) -> Result<String> {
         let Self { cluster, program } = *self;
-        let plan = cluster.plan().await?;
+        let plan = cluster.operator().plan().await?;
         let (moves, id) = (self.ring_changes().await + &report::plan(&plan), plan.id);
         let (warning, flag) = match self.planned_loss().await {
             Some(loss) => (format!("warning: {loss}"), " --give-up-consistent"),
@@ -181,13 +191,13 @@ impl Executor<'_> {
 
     /// Describes the registers that the current plan would leave without a majority, if there are any.
     async fn planned_loss(&self) -> Option<String> {
-        let partitions = self.cluster.planned_register_loss().await;
+        let partitions = self.cluster.operator().planned_register_loss().await;
         (!partitions.is_empty()).then(|| registers::loss(self.cluster, &partitions, "will have"))
     }
 
     async fn commit(&self, id: Option<ChangeId>, give_up_consistent: bool) -> Result<String> {
         let Self { cluster, program } = *self;
-        let plan = cluster.planned().await.filter(|plan| id.is_none_or(|id| id == plan.id));
+        let plan = cluster.operator().planned().await.filter(|plan| id.is_none_or(|id| id == plan.id));
         let plan = plan.ok_or_else(|| {
             format!("there is no such plan, or the cluster has changed since: run `{program} cluster plan`")
         })?;
@@ -196,7 +206,7 @@ impl Executor<'_> {
             self.commit_without_loss(plan.id).await?;
             return Ok(ring_changes + &self.committed(&plan));
         }
-        let lost = cluster.commit_accepting_loss(Some(plan.id)).await?;
+        let lost = cluster.operator().commit_accepting_loss(Some(plan.id)).await?;
         let accepted = if lost.is_empty() { String::new() } else { self.accepted(&lost) };
         Ok(format!("{ring_changes}{}{accepted}", self.committed(&plan)))
     }
@@ -208,7 +218,7 @@ impl Executor<'_> {
                 "{loss}nothing was committed: `{} cluster commit --give-up-consistent` accepts this loss",
                 self.program
             ))),
-            None => self.cluster.commit(Some(id)).await,
+            None => self.cluster.operator().commit(Some(id)).await,
         }
     }
 
@@ -219,7 +229,7 @@ impl Executor<'_> {
                 back, start them; if not, check the data directories, and add --unsafe"
                 .into());
         }
-        let confirmed = self.cluster.confirm_voters().await?;
+        let confirmed = self.cluster.operator().confirm_voters().await?;
         if confirmed.is_empty() {
             return Ok("no member that is up was unconfirmed; nothing was changed\n".into());
         }
@@ -228,8 +238,11 @@ impl Executor<'_> {
 
     async fn accept_loss(&self, is_dry_run: bool) -> Result<String> {
         let Self { cluster, program } = *self;
-        let lost =
-            if is_dry_run { cluster.lost_registers().await } else { cluster.accept_register_loss().await? };
+        let lost = if is_dry_run {
+            cluster.operator().lost_registers().await
+        } else {
+            cluster.operator().accept_register_loss().await?
+        };
         if lost.is_empty() {
             return Ok(
                 "no registers have lost most of their replicas; a member that is down counts as lost only \
@@ -250,7 +263,7 @@ impl Executor<'_> {
     }
 
     async fn plan_and_commit(&self) -> Result<PlanView, ChangeError> {
-        let plan = self.cluster.plan().await?;
+        let plan = self.cluster.operator().plan().await?;
         self.commit_without_loss(plan.id).await?;
         Ok(plan)
     }
@@ -263,15 +276,15 @@ impl Executor<'_> {
     async fn leave_itself(&self) -> Result<String> {
         let Self { cluster, program } = *self;
         let leave = Wish::Leave { node: cluster.node(), forced: false };
-        let has_ring_changes = !cluster.staged_ring_changes().await.is_empty();
-        if has_ring_changes || cluster.staged().await.iter().any(|staged| *staged != leave) {
+        let has_ring_changes = !cluster.operator().staged_ring_changes().await.is_empty();
+        if has_ring_changes || cluster.operator().staged().await.iter().any(|staged| *staged != leave) {
             return Err(format!(
                 "other changes are staged, and would be committed too: see `{program} cluster plan`, and commit or clear \
                  them first"
             )
             .into());
         }
-        cluster.stage(leave.clone()).await?;
+        cluster.operator().stage(leave.clone()).await?;
         match self.plan_and_commit().await {
             Ok(plan) => Ok(format!(
                 "{}then this node stops, and its data directory can be deleted\n",
@@ -279,8 +292,8 @@ impl Executor<'_> {
             )),
             Err(error) => {
                 let is_withdrawn = matches!(error, ChangeError::Refused(_))
-                    && cluster.staged().await == [leave]
-                    && cluster.clear_staged().await.is_ok();
+                    && cluster.operator().staged().await == [leave]
+                    && cluster.operator().clear_staged().await.is_ok();
                 if is_withdrawn {
                     return Err(error.into());
                 }
@@ -291,9 +304,9 @@ impl Executor<'_> {
 
     async fn set_aside(&self, restore: bool, discard: bool) -> Result<String> {
         let (counts, outcome) = match (restore, discard) {
-            (true, _) => (self.cluster.restore_quarantined().await, "restored"),
-            (_, true) => (self.cluster.discard_quarantined().await, "discarded"),
-            _ => (self.cluster.quarantined().await, "set aside"),
+            (true, _) => (self.cluster.operator().restore_quarantined().await, "restored"),
+            (_, true) => (self.cluster.operator().discard_quarantined().await, "discarded"),
+            _ => (self.cluster.operator().quarantined().await, "set aside"),
         };
         let members = self.cluster.members().borrow().members.clone();
         let line = |member: &Member| match counts.get(&member.node) {

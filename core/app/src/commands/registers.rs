@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 /// A line for each problem of the registers that this node knows of.
 pub(super) fn alerts(cluster: &Cluster, program: &Program) -> String {
-    let (status, mut text) = (cluster.register_status(), String::new());
+    let (status, mut text) = (cluster.operator().register_status(), String::new());
     if !status.lost.is_empty() {
         let _ = writeln!(
             text,
@@ -33,7 +33,9 @@ pub(super) fn alerts(cluster: &Cluster, program: &Program) -> String {
 /// Returns advice if restarted voters may block consensus, which needs registers and a voter that is down.
 pub(super) fn unconfirmed_voters(cluster: &Cluster, program: &Program) -> Option<String> {
     let down = voters_down(cluster);
-    let may_help = cluster.uses_registers() && !cluster.is_rolled_back() && cluster.fork().is_none();
+    let may_help = cluster.uses_registers()
+        && !cluster.operator().is_rolled_back()
+        && cluster.operator().fork().is_none();
     (may_help && !down.is_empty()).then(|| {
         format!(
             "a voter that has restarted does not vote until it is confirmed: start {}, or, if no data directory was \

@@ -98,7 +98,7 @@ fn unhealthy_workers(cluster: &Cluster) -> String {
 
 /// A table of the members, followed by staged changes and removed members.
 pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
-    let transfers = cluster.transfers().await;
+    let transfers = cluster.operator().transfers().await;
     let (decided, seen) = (cluster.members().borrow().clone(), cluster.status().members);
     let rows = decided.members.iter().map(|member| {
         let seen = seen.iter().find(|seen| seen.node == member.node);
@@ -118,13 +118,13 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
     });
     let head = ["NAME", "STATUS", "STATE", "ZONE", "CAPACITY", "VOTER", "SLOTS", "ARRIVING", "LEAVING"];
     let (mut text, names) = (table(head, rows.collect()), Names::of(cluster));
-    for staged in cluster.staged().await {
+    for staged in cluster.operator().staged().await {
         let _ = writeln!(text, "staged: {}", wish(&names, &staged));
     }
-    for staged in cluster.staged_ring_changes().await {
+    for staged in cluster.operator().staged_ring_changes().await {
         let _ = writeln!(text, "staged: {staged}");
     }
-    if let Some(bound) = cluster.fallback_bound() {
+    if let Some(bound) = cluster.operator().fallback_bound() {
         let _ = writeln!(text, "each partition has at most {} fallbacks", bound.count);
         if !bound.draining.is_empty() {
             let _ = writeln!(
@@ -134,7 +134,7 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
             );
         }
     }
-    for removed in cluster.removed().await {
+    for removed in cluster.operator().removed().await {
         let _ = writeln!(
             text,
             "removed: {0} may still hand off writes, and tombstones stay until it has; if its disk is \
@@ -220,7 +220,7 @@ pub(super) fn fork_resolution(kept: &str, is_dry_run: bool, resolution: &ForkRes
 /// Returns advice if too few voters are up for consensus.
 pub(super) fn lost_majority(cluster: &Cluster, program: &Program) -> Option<String> {
     // The missing voters may run on another branch. A recovery would only add a third.
-    if cluster.fork().is_some() || !cluster.on_other_lineage().is_empty() {
+    if cluster.operator().fork().is_some() || !cluster.operator().on_other_lineage().is_empty() {
         return None;
     }
     let voters = cluster.members().borrow().voters.clone();
@@ -246,12 +246,13 @@ pub(super) fn voters_down(cluster: &Cluster) -> Vec<String> {
 
 /// A line for the condition that blocks all changes, if there is one, and for each problem of the registers.
 fn alerts(cluster: &Cluster, program: &Program) -> String {
-    if cluster.fork().is_some() {
+    if cluster.operator().fork().is_some() {
         return format!(
             "the cluster state has forked: see `{program} cluster resolve-fork --keep NODE --dry-run`\n"
         );
     }
-    let unconfirmed = || registers::unconfirmed_voters(cluster, program).filter(|_| cluster.is_unconfirmed());
+    let unconfirmed =
+        || registers::unconfirmed_voters(cluster, program).filter(|_| cluster.operator().is_unconfirmed());
     let blocked = lost_majority(cluster, program).or_else(unconfirmed).map(|advice| advice + "\n");
     blocked.unwrap_or_default() + registers::alerts(cluster, program).as_str()
 }

@@ -15,8 +15,8 @@ pub(crate) enum UpgradeCommand {
 impl UpgradeCommand {
     pub(super) async fn run(self, cluster: &Cluster, program: &Program) -> Result<String> {
         if self == Self::Commit {
-            let is_needed = !cluster.upgrades().is_empty();
-            cluster.use_new_layouts().await?;
+            let is_needed = !cluster.operator().upgrades().is_empty();
+            cluster.operator().use_new_layouts().await?;
             if !is_needed {
                 return Err("nothing was committed: this node's release has no unfinished upgrade. If other nodes have a \
                            later release, upgrade this one first".into());
@@ -45,5 +45,5 @@ pub(super) fn progress(cluster: &Cluster, program: &Program) -> String {
         };
         format!("`{}` {stage}\n", upgrade.service)
     };
-    cluster.upgrades().into_iter().map(line).collect()
+    cluster.operator().upgrades().into_iter().map(line).collect()
 }

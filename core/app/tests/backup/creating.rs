@@ -168,7 +168,7 @@ fn a_backup_of_several_batches_is_complete_while_slots_move() {
 
         old.join(3).await;
         old.commit().await.unwrap();
-        assert!(!node.transfers().await.arriving.is_empty());
+        assert!(!node.operator().transfers().await.arriving.is_empty());
         let backup = back_up(&node).await.unwrap();
         kill_all(&old);
 

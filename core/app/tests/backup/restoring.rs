@@ -114,7 +114,7 @@ fn a_restore_keeps_expiry_times_and_properties_and_raises_tokens() {
         node.registers().set("long", &Session { seconds: 70 }).await.unwrap();
         sim.sleep(Duration::from_secs(20)).await;
         let backup = back_up(&node).await.unwrap();
-        node.raise_register_tokens(1 << 40).await.unwrap();
+        node.operator().raise_register_tokens(1 << 40).await.unwrap();
         let last_token = node.registers().set("long", &Session { seconds: 1 }).await.unwrap();
         kill_all(&old);
 

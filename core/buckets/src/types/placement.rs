@@ -128,12 +128,12 @@ impl Buckets {
     /// another cluster: the type is unusable until then.
     ///
     /// # Errors
-    /// As [`Cluster::exclude_releases_without_scale`](rondel_core::Cluster::exclude_releases_without_scale).
+    /// As [`Operator::exclude_releases_without_scale`](rondel_core::node::Operator::exclude_releases_without_scale).
     #[doc(hidden)]
     pub async fn prepare_for_set(&self, set: &PropertySet) -> Result<(), ChangeError> {
         match placement_of_set(set) {
             Placement::Key => Ok(()),
-            _ => self.cluster.exclude_releases_without_scale().await,
+            _ => self.cluster.operator().exclude_releases_without_scale().await,
         }
     }
 
@@ -142,12 +142,12 @@ impl Buckets {
         if self.properties.current().get(&type_name(kind)).is_some_and(is_active) {
             return Err(PropsError::Active(lossy(kind)));
         }
-        Ok(self.cluster.exclude_releases_without_scale().await?)
+        Ok(self.cluster.operator().exclude_releases_without_scale().await?)
     }
 
     /// Whether every member understands placed rows. True before the node knows its cluster, since no request succeeds then.
     pub(super) fn may_place(&self) -> bool {
-        self.cluster.state_format().is_none_or(|format| format >= FORMAT_OF_SCALE)
+        self.cluster.operator().state_format().is_none_or(|format| format >= FORMAT_OF_SCALE)
     }
 }
 

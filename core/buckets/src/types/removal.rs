@@ -69,10 +69,12 @@ impl Buckets {
             let most_n_val = committed.most_n_val.max(Some(own.n_val)).filter(|most| *most > n_val);
             // A TTL deletes data, so it must not return through a later link either, to a restored cluster for instance.
             let guards_ttl =
-                own.ttl != of_type.props.ttl && self.cluster.catalog_use().total < MARKER_USE_MAX;
+                own.ttl != of_type.props.ttl && self.cluster.operator().catalog_use().total < MARKER_USE_MAX;
 
-            let is_needed =
-                least_n_val.is_some() || most_n_val.is_some() || self.cluster.has_links() || guards_ttl;
+            let is_needed = least_n_val.is_some()
+                || most_n_val.is_some()
+                || self.cluster.operator().has_links()
+                || guards_ttl;
             let removed_ms = Some(self.cluster.env().unix_ms());
             let marker = CommittedProps { least_n_val, most_n_val, removed_ms, ..CommittedProps::default() };
             Ok::<_, PropsError>(is_needed.then(|| marker.write(n_val)))
@@ -159,7 +161,7 @@ impl Buckets {
             .filter(|(name, set)| set.name != closed.name && type_of_set(name).is_some_and(|of| of == kind));
 
         let removed: Vec<_> = of_buckets.map(|(_, set)| set).chain([closed]).cloned().collect();
-        self.cluster.remove_property_sets(&removed).await
+        self.cluster.operator().remove_property_sets(&removed).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     dispatch::StoreCondition,
-    node::{Cluster, Node},
+    node::{Cluster, Node, Operator},
     store::Admission,
     vnode::{schema::layout_book::LayoutBook, service::items_table},
 };
@@ -81,10 +81,10 @@ impl StallDetector {
     }
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Whether this node stores no writes, because its disk hangs. It forwards its clients' requests until the disk recovers.
     #[must_use]
-    pub fn has_stepped_aside(&self) -> bool {
+    pub fn has_stepped_aside(self) -> bool {
         self.0.shared.has_stepped_aside()
     }
 }
@@ -158,7 +158,7 @@ impl Node {
                 || with_registers.is_some_and(|topology| !self.lost_partitions(&topology).is_empty()),
             has_sole_replicas: has_sole_replicas.unwrap_or(last.has_sole_replicas),
             // A failed store can't tell, but it accepts no more items, so the last sample holds.
-            is_replaceable: Cluster(self.clone()).replacement_policy().after.is_some()
+            is_replaceable: Cluster(self.clone()).operator().replacement_policy().after.is_some()
                 && if has_failed { last.is_replaceable } else { has_sole_replicas == Some(false) },
         }
     }

@@ -47,7 +47,7 @@ impl Cluster {
 
         let topology = self.0.shared.topology().ok_or(UnreadyError::Unconfirmed)?;
         let name = topology.name_of(self.node());
-        let mut impaired = self.replica_health().impaired;
+        let mut impaired = self.operator().replica_health().impaired;
         impaired.retain(|member| member.fault != ReplicaFault::CatchingUp);
 
         let lacks_data = |fault| matches!(fault, ReplicaFault::Unfilled | ReplicaFault::Rebuilding);
@@ -68,7 +68,9 @@ impl Cluster {
                 Some(fault) if *fault != ReplicaFault::DiskFull => {
                     return Err(UnreadyError::Incomplete(*fault));
                 }
-                _ if lacks_voters || self.is_unconfirmed() => return Err(UnreadyError::Unconfirmed),
+                _ if lacks_voters || self.operator().is_unconfirmed() => {
+                    return Err(UnreadyError::Unconfirmed);
+                }
                 _ => {}
             }
         }

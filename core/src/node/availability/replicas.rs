@@ -3,7 +3,7 @@
 use crate::{
     caspaxos::Quorums,
     dispatch::StoreCondition,
-    node::{Cluster, Node},
+    node::{Node, Operator},
     ring::Phase,
     topology::Topology,
 };
@@ -141,10 +141,10 @@ impl ReplicaHealth {
     }
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the health of all partitions, from the failure detector and gossip. It sends no request, and lags by seconds.
     #[must_use]
-    pub fn replica_health(&self) -> ReplicaHealth {
+    pub fn replica_health(self) -> ReplicaHealth {
         let topology = self.0.shared.topology();
         topology
             .map(|topology| ReplicaHealth::count(&topology, &self.0.member_faults(&topology)))
@@ -153,7 +153,7 @@ impl Cluster {
 
     /// Describes the unhealthy members, worst first, as in `node2 is down`. It is cheap enough for each failed request.
     #[must_use]
-    pub fn member_faults(&self) -> Vec<String> {
+    pub fn member_faults(self) -> Vec<String> {
         let Some(topology) = self.0.shared.topology() else { return Vec::new() };
         let faults = self.0.member_faults(&topology).into_iter();
 

@@ -3,7 +3,7 @@
 use super::{replicas::ReplicaFault, survey::ConditionSurvey};
 use crate::{
     caspaxos::Quorums,
-    node::{Cluster, REPLICAS_DEFAULT},
+    node::{Operator, REPLICAS_DEFAULT},
     ring::{PartitionSlots, Phase, SlotEntry},
     topology::Topology,
 };
@@ -22,7 +22,7 @@ pub enum UnsafeStopError {
     NoRedundancy,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Asks all members whether every partition, and the voters, would keep a healthy majority without `node`.
     ///
     /// The answer reserves nothing, so stop one node at a time. Keys with an `n_val` below 3 are not considered.
@@ -30,9 +30,9 @@ impl Cluster {
     /// # Errors
     /// [`UnsafeStopError`] names the members and the causes.
     #[boxed]
-    pub async fn may_stop(&self, node: NodeId) -> Result<(), UnsafeStopError> {
+    pub async fn may_stop(self, node: NodeId) -> Result<(), UnsafeStopError> {
         let not_yet = |cause: &str| UnsafeStopError::NotYet(vec![cause.to_owned()]);
-        let is_current = self.catch_up().await;
+        let is_current = self.cluster().catch_up().await;
         let topology = self.0.shared.topology().ok_or_else(|| not_yet("the cluster has not formed yet"))?;
         let survey = self.0.survey_conditions(&topology).await;
 
@@ -49,7 +49,7 @@ impl Cluster {
             lacks_redundancy: false,
         };
         topology.placement().partitions.iter().for_each(|partition| check.partition(partition));
-        check.voters(&self.members().borrow().voters);
+        check.voters(&self.0.members.borrow().voters);
         check.hints();
 
         match check {

@@ -11,7 +11,7 @@ use crate::{
         FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE, Member, Presence, Step,
     },
     membership::gossip::Facts,
-    node::{ChangeError, Cluster, Node},
+    node::{ChangeError, Cluster, Node, Operator},
     reply::Outcome,
 };
 use bytes::Bytes;
@@ -51,14 +51,14 @@ pub(crate) enum Proposed {
     Undecided(String),
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Permanently excludes members whose release can't read format 5 of the cluster state. Call it before committing a
     /// setting that such a release would ignore with harmful results.
     ///
     /// # Errors
     /// [`ChangeError::Refused`] names the members that run an earlier release, or are down and have not reported
     /// theirs.
-    pub async fn exclude_earlier_releases(&self) -> Result<(), ChangeError> {
+    pub async fn exclude_earlier_releases(self) -> Result<(), ChangeError> {
         self.0.raise_format(FORMAT_OF_LAYOUTS).await
     }
 
@@ -66,8 +66,8 @@ impl Cluster {
     /// before committing a setting that needs every owner to answer them.
     ///
     /// # Errors
-    /// As [`Cluster::exclude_earlier_releases`].
-    pub async fn exclude_releases_without_coverage(&self) -> Result<(), ChangeError> {
+    /// As [`Operator::exclude_earlier_releases`].
+    pub async fn exclude_releases_without_coverage(self) -> Result<(), ChangeError> {
         // Both features came with the same release.
         self.0.raise_format(FORMAT_OF_REGISTERS).await
     }
@@ -76,20 +76,22 @@ impl Cluster {
     /// that such a release would ignore with harmful results, such as a placement of keys by group.
     ///
     /// # Errors
-    /// As [`Cluster::exclude_earlier_releases`].
-    pub async fn exclude_releases_without_scale(&self) -> Result<(), ChangeError> {
+    /// As [`Operator::exclude_earlier_releases`].
+    pub async fn exclude_releases_without_scale(self) -> Result<(), ChangeError> {
         self.0.raise_format(FORMAT_OF_SCALE).await
     }
 
     /// Permanently excludes members whose release can't read this format of the cluster state.
     ///
     /// # Errors
-    /// As [`Cluster::exclude_earlier_releases`].
+    /// As [`Operator::exclude_earlier_releases`].
     #[rondel_proto::boxed]
-    pub async fn require_format(&self, format: u32) -> Result<(), ChangeError> {
+    pub async fn require_format(self, format: u32) -> Result<(), ChangeError> {
         self.0.raise_format(format).await
     }
+}
 
+impl Cluster {
     /// Whether this node knows that the cluster state has this format or a later one.
     #[must_use]
     pub fn has_format(&self, format: u32) -> bool {

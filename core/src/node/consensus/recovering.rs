@@ -6,7 +6,7 @@
 use super::forks::FORKED;
 use crate::{
     consensus::{ChangeId, DecidedState, Member, Recovery},
-    node::{ChangeError, Cluster, Node},
+    node::{ChangeError, Node, Operator},
     reply::Outcome,
     ring::Occupant,
 };
@@ -52,19 +52,19 @@ pub struct Recovered {
     pub lost: Vec<NodeId>,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Restores consensus among the reachable members after the loss of a majority of the voters.
     ///
     /// The lost voters must be gone permanently, and the changes that they committed last are unknown. Afterwards,
     /// remove them with a forced [`Wish::Leave`](crate::consensus::Wish::Leave).
     ///
     /// A lost node that returns rejoins, or hands off its data if it was removed. If it has committed changes that the
-    /// survivors lack, it stays out of service until the [fork](Cluster::fork) is resolved.
+    /// survivors lack, it stays out of service until the [fork](Operator::fork) is resolved.
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` if a majority of the voters is up, so that there is nothing to recover.
     #[doc(alias = "disaster recovery")]
-    pub async fn recover(&self) -> Result<Recovered, ChangeError> {
+    pub async fn recover(self) -> Result<Recovered, ChangeError> {
         self.0.recover().await
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     cause::NOTHING_CHANGED,
     consensus::{Accept, AcceptReply, Prepare, PrepareReply, Voting},
     liveness::Status,
-    node::{ChangeError, Cluster, Node},
+    node::{ChangeError, Node, Operator},
 };
 use futures_util::future::join_all;
 use rondel_proto::{
@@ -105,18 +105,18 @@ impl VotingEligibility {
     }
 }
 
-impl Cluster {
-    /// Whether this node abstains from consensus, because it was [rolled back](Cluster::is_rolled_back) or has just
+impl Operator<'_> {
+    /// Whether this node abstains from consensus, because it was [rolled back](Operator::is_rolled_back) or has just
     /// restarted in a cluster with registers. That ends by itself once a majority of confirmed voters, or all voters,
     /// are up.
     #[must_use]
-    pub fn is_unconfirmed(&self) -> bool {
+    pub fn is_unconfirmed(self) -> bool {
         self.0.is_unconfirmed()
     }
 
     /// Whether this node has found that its data directory was rolled back, and is not confirmed yet.
     #[must_use]
-    pub fn is_rolled_back(&self) -> bool {
+    pub fn is_rolled_back(self) -> bool {
         self.0.consensus.safeguards.current().is_unconfirmed
     }
 
@@ -127,8 +127,8 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError::Refused`] if a member is known to be rolled back. No member is confirmed then.
-    pub async fn confirm_voters(&self) -> Result<Vec<NodeId>, ChangeError> {
-        let node = &self.0;
+    pub async fn confirm_voters(self) -> Result<Vec<NodeId>, ChangeError> {
+        let node = self.0;
         let state = self.0.consensus.driver.state().await;
         let mut members = node.members_up(&state);
         members.push(node.shared.me);

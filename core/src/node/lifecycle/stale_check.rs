@@ -9,7 +9,7 @@ use crate::{
         stale_replica::{self, Aside},
         tombstones,
     },
-    node::{Cluster, Node},
+    node::{Cluster, Node, Operator},
     register::SalvageOutcome,
     reply::{Failure, FailureCode, Outcome},
     topology::Topology,
@@ -51,24 +51,24 @@ pub(crate) struct SetAside {
     items: u64,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the number of quarantined items on each member that answers.
     ///
     /// A member quarantines an item if its data directory predates a garbage collection and no other member has the
     /// item. It also quarantines a stray register whose write an accepted loss has dropped.
-    pub async fn quarantined(&self) -> BTreeMap<NodeId, u64> {
+    pub async fn quarantined(self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: false, discard: false }).await
     }
 
     /// Restores all quarantined items as ordinary data. Returns their number on each member that answers.
     #[doc(alias = "quarantine")]
-    pub async fn restore_quarantined(&self) -> BTreeMap<NodeId, u64> {
+    pub async fn restore_quarantined(self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: true, discard: false }).await
     }
 
     /// Discards all quarantined items. Returns their number on each member that answers.
     #[doc(alias = "quarantine")]
-    pub async fn discard_quarantined(&self) -> BTreeMap<NodeId, u64> {
+    pub async fn discard_quarantined(self) -> BTreeMap<NodeId, u64> {
         self.0.set_aside(&AskAside { restore: false, discard: true }).await
     }
 }

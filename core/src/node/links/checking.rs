@@ -4,7 +4,7 @@
 use super::{EARLIER_LINEAGES, ENDED_LINKS, LinkError, answering::refused};
 use crate::{
     membership::JoinToken,
-    node::{ChangeError, Cluster, Node, peers::control::owned},
+    node::{ChangeError, Node, Operator, peers::control::owned},
     replication::{
         message::{LinkCheck, LinkChecked, LinkDoor},
         record::LinkRecord,
@@ -20,16 +20,18 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 /// The other cluster scans a sample of its data before it answers.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the lineages under which this cluster's data may have been backed up: its own, those from before a
     /// recovery, and those of the clusters to which it is or was linked.
-    pub async fn related_lineages(&self) -> BTreeSet<Lineage> {
-        let (node, state) = (&self.0, self.0.consensus.driver.state().await);
+    pub async fn related_lineages(self) -> BTreeSet<Lineage> {
+        let (node, state) = (self.0, self.0.consensus.driver.state().await);
         let mut related = BTreeSet::from([state.lineage]);
         related.extend(state.ancestor.iter().map(|ancestor| ancestor.lineage));
         related.extend(&node.consensus.safeguards.current().earlier_lineages);
         related.extend(node.links().into_values().filter_map(|link| Some(link.with?.lineage)));
-        for sets in [ENDED_LINKS, EARLIER_LINEAGES].map(|service| self.properties_of(service).current()) {
+        for sets in
+            [ENDED_LINKS, EARLIER_LINEAGES].map(|service| self.cluster().properties_of(service).current())
+        {
             related
                 .extend(sets.iter().filter_map(|(name, _)| u128::from_str_radix(name, 16).ok()).map(Lineage));
         }

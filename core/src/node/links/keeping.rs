@@ -5,7 +5,7 @@ use super::{LinkStatus, LinkWay};
 use crate::{
     consensus::PropertySet,
     env::Backoff,
-    node::{ChangeError, Cluster, Node},
+    node::{ChangeError, Cluster, Node, Operator},
     replication::{
         live,
         message::{LinkAnswer, LinkDoor, LinkMap, LinkQuestion, hash_of},
@@ -67,11 +67,11 @@ pub(in crate::node) struct LinkNotes {
     remarks: BTreeMap<String, Vec<String>>,
 }
 
-impl Cluster {
-    /// Returns this node's [remarks](LinkStatus::remarks) as pairs of link name and text. Unlike [`Cluster::links`],
+impl Operator<'_> {
+    /// Returns this node's [remarks](LinkStatus::remarks) as pairs of link name and text. Unlike [`Operator::links`],
     /// this contacts no other node.
     #[must_use]
-    pub fn link_remarks(&self) -> Vec<(String, String)> {
+    pub fn link_remarks(self) -> Vec<(String, String)> {
         let remarks = lock(&self.0.links.remarks);
         remarks
             .iter()

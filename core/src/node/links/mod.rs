@@ -11,7 +11,7 @@ mod remains;
 
 pub(super) use keeping::{AskLinkNotes, AskLinks};
 
-use super::{ChangeError, Cluster, Node, Properties};
+use super::{ChangeError, Cluster, Node, Operator, Properties};
 use crate::{
     consensus::PropertySet,
     membership::{
@@ -279,10 +279,12 @@ impl Cluster {
             });
         }
     }
+}
 
+impl Operator<'_> {
     /// Sets the IP address at which remote clusters reach this node's bulk port. `None` uses the address that its own
     /// cluster uses. The change is committed in the background, as soon as possible.
-    pub fn advertise_to_links(&self, host: Option<IpAddr>) {
+    pub fn advertise_to_links(self, host: Option<IpAddr>) {
         self.0.start_worker("link-address", move |node| node.tell_link_host(host));
     }
 
@@ -292,24 +294,24 @@ impl Cluster {
     /// # Errors
     /// [`LinkError`]; nothing has changed.
     #[doc(alias = "replication link")]
-    pub async fn offer_link(&self, name: &str) -> Result<String, LinkError> {
+    pub async fn offer_link(self, name: &str) -> Result<String, LinkError> {
         self.offer_link_for(name, LinkWay::BothWays).await
     }
 
-    /// Like [`Cluster::offer_link`], with a direction.
+    /// Like [`Operator::offer_link`], with a direction.
     ///
     /// # Errors
     /// [`LinkError`]; nothing has changed.
-    pub async fn offer_link_for(&self, name: &str, way: LinkWay) -> Result<String, LinkError> {
+    pub async fn offer_link_for(self, name: &str, way: LinkWay) -> Result<String, LinkError> {
         self.offer_link_of(name, &LinkOffer { way, ..LinkOffer::default() }).await
     }
 
-    /// Like [`Cluster::offer_link`], with a direction and a filter on the data.
+    /// Like [`Operator::offer_link`], with a direction and a filter on the data.
     ///
     /// # Errors
     /// [`LinkError`]; nothing has changed.
-    pub async fn offer_link_of(&self, name: &str, offer: &LinkOffer) -> Result<String, LinkError> {
-        let (node, topology) = (&self.0, self.0.topology_for_links()?);
+    pub async fn offer_link_of(self, name: &str, offer: &LinkOffer) -> Result<String, LinkError> {
+        let (node, topology) = (self.0, self.0.topology_for_links()?);
         check_name(name)?;
         check_parts(&offer.only)?;
         if node.links().get(name).is_some_and(|link| link.with.is_some()) {
@@ -336,25 +338,25 @@ impl Cluster {
     /// # Errors
     /// [`LinkError`]; no link is created. [`LinkError::Before`] if the two clusters were linked before;
     /// [`ChangeError::Refused`] if [`Carries::check_provenance`] finds the link unsafe.
-    pub async fn accept_link(&self, name: &str, token: &str) -> Result<(), LinkError> {
+    pub async fn accept_link(self, name: &str, token: &str) -> Result<(), LinkError> {
         let (_, offered) = LinkOffer::read(token)?;
-        match self.properties_of(ENDED_LINKS).current().get(&set_of(offered.lineage())) {
+        match self.cluster().properties_of(ENDED_LINKS).current().get(&set_of(offered.lineage())) {
             Some(_) => Err(LinkError::Before),
             None => self.take_up_link(name, token, true).await,
         }
     }
 
-    /// Like [`Cluster::accept_link`], without its safety checks. Keys that one cluster has deleted may be resurrected
+    /// Like [`Operator::accept_link`], without its safety checks. Keys that one cluster has deleted may be resurrected
     /// by the other, and restored or folded counters may count twice.
     ///
     /// # Errors
     /// [`LinkError`]; no link is created.
-    pub async fn accept_link_again(&self, name: &str, token: &str) -> Result<(), LinkError> {
+    pub async fn accept_link_again(self, name: &str, token: &str) -> Result<(), LinkError> {
         self.take_up_link(name, token, false).await
     }
 
-    async fn take_up_link(&self, name: &str, token: &str, is_checked: bool) -> Result<(), LinkError> {
-        let (node, topology) = (&self.0, self.0.topology_for_links()?);
+    async fn take_up_link(self, name: &str, token: &str, is_checked: bool) -> Result<(), LinkError> {
+        let (node, topology) = (self.0, self.0.topology_for_links()?);
         check_name(name)?;
         let (offer, token) = LinkOffer::read(token)?;
         if token.lineage() == topology.lineage {
@@ -391,7 +393,7 @@ impl Cluster {
         let answer = Other::new(&node.shared, token.secret()).ask_any(&doors, question).await;
         let failure = match answer {
             Ok(_) => {
-                let ended = self.properties_of(ENDED_LINKS);
+                let ended = self.cluster().properties_of(ENDED_LINKS);
                 ended.change(&set_of(token.lineage()), |_| Ok::<_, ChangeError>(None)).await?;
                 return Ok(());
             }
@@ -405,8 +407,8 @@ impl Cluster {
     ///
     /// # Errors
     /// [`LinkError`]; the link remains.
-    pub async fn remove_link(&self, name: &str) -> Result<bool, LinkError> {
-        let node = &self.0;
+    pub async fn remove_link(self, name: &str) -> Result<bool, LinkError> {
+        let node = self.0;
         let link = node.links().remove(name).ok_or_else(|| LinkError::Unknown(name.to_owned()))?;
         let has_heard = match &link.with {
             None => true,
@@ -426,8 +428,8 @@ impl Cluster {
     ///
     /// # Errors
     /// [`LinkError`]; nothing has changed.
-    pub async fn change_link(&self, name: &str, change: LinkChange) -> Result<(), LinkError> {
-        let (node, topology) = (&self.0, self.0.topology_for_links()?);
+    pub async fn change_link(self, name: &str, change: LinkChange) -> Result<(), LinkError> {
+        let (node, topology) = (self.0, self.0.topology_for_links()?);
         if !node.links().contains_key(name) {
             return Err(LinkError::Unknown(name.to_owned()));
         }
@@ -441,15 +443,15 @@ impl Cluster {
         Ok(node.set_link_terms(name, &terms).await?)
     }
 
-    /// Whether the cluster has a link or an open offer. Unlike [`Cluster::links`], this contacts no other node.
+    /// Whether the cluster has a link or an open offer. Unlike [`Operator::links`], this contacts no other node.
     #[must_use]
-    pub fn has_links(&self) -> bool {
+    pub fn has_links(self) -> bool {
         !self.0.links().is_empty()
     }
 
     /// Queries all members, and returns the status of every link, sorted by name.
     #[doc(alias = "cross-cluster replication")]
-    pub async fn links(&self) -> Vec<LinkStatus> {
+    pub async fn links(self) -> Vec<LinkStatus> {
         self.0.link_status().await
     }
 }

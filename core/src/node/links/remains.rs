@@ -3,7 +3,7 @@
 use super::{LinkError, OFFERED_FOR};
 use crate::{
     consensus::PropertySet,
-    node::Cluster,
+    node::Operator,
     replication::{
         message::{LinkAnswer, LinkQuestion},
         record::{LinkRecord, linked},
@@ -13,12 +13,12 @@ use crate::{
 };
 use std::{collections::BTreeSet, time::Duration};
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the [names](PropertySet::name) of the property sets that links would create here if they were missing.
     ///
     /// # Errors
     /// [`LinkError`]: a link is paused, or its cluster does not answer.
-    pub async fn sets_of_linked_clusters(&self) -> Result<BTreeSet<String>, LinkError> {
+    pub async fn sets_of_linked_clusters(self) -> Result<BTreeSet<String>, LinkError> {
         let mut names = BTreeSet::new();
         for link in linked(&*self.0.topology_for_links()?).into_iter().filter(|link| link.terms.takes) {
             let failed = |failure| LinkError::of_request(&failure, &link.with.doors);
@@ -37,10 +37,10 @@ impl Cluster {
 
     /// Returns the property sets of the link offers that expired over a day ago.
     #[must_use]
-    pub fn expired_link_offers(&self) -> Vec<PropertySet> {
+    pub fn expired_link_offers(self) -> Vec<PropertySet> {
         let Some(topology) = self.0.shared.topology() else { return Vec::new() };
         let is_expired = |record: LinkRecord| {
-            let age = Duration::from_millis(self.env().passed_ms().saturating_sub(record.offered_ms));
+            let age = Duration::from_millis(self.0.shared.env.passed_ms().saturating_sub(record.offered_ms));
             record.with.is_none() && age > OFFERED_FOR * 2
         };
 

@@ -33,7 +33,7 @@ pub trait PeerDirectory: Send + Sync {
     /// Asks every peer, including this node. It must cache no answer, and must list a peer that it can't reach as silent.
     fn survey(&self) -> BoxFuture<'_, PeerSurvey>;
 
-    /// Gets a [new join token](crate::Cluster::new_join_token) from the peer at an address of a survey.
+    /// Gets a [new join token](crate::node::Operator::new_join_token) from the peer at an address of a survey.
     fn join_token<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<JoinToken, BoxError>>;
 }
 

@@ -3,7 +3,7 @@
 use crate::{
     consensus::{Change, ChangeId, DecidedState, MemberStatus},
     node::{
-        Cluster, Node,
+        Node, Operator,
         consensus::proposing::{Propose, Proposed},
     },
     reply::FailureCode,
@@ -50,10 +50,10 @@ impl DepartureState {
     }
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the result of this node's decommissioning, once the cluster has removed it.
     #[must_use]
-    pub fn departure(&self) -> Option<Departure> {
+    pub fn departure(self) -> Option<Departure> {
         self.0.departure.result.get().copied()
     }
 }

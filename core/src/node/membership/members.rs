@@ -8,7 +8,7 @@ use crate::{
         token::{DOORS_MAX, Door},
     },
     node::{
-        ChangeError, Cluster, Node,
+        ChangeError, Cluster, Node, Operator,
         reports::transfers::{AskReport, Report, bytes_to_receive},
     },
     ring::{Occupant, Placement},
@@ -58,7 +58,7 @@ pub struct PlanView {
     /// The plan's id. A commit with this id applies exactly this plan, or fails.
     pub id: ChangeId,
     /// The staged changes in the plan. The plan also includes all members that are joining, and the
-    /// [staged ring changes](Cluster::staged_ring_changes).
+    /// [staged ring changes](Operator::staged_ring_changes).
     pub wishes: Vec<Wish>,
     /// All members of the cluster, with what the plan changes for each.
     pub members: Vec<PlannedMember>,
@@ -126,13 +126,15 @@ impl Cluster {
         // The node lives as long as its handle.
         let _ = self.0.shared.lifecycle.left.subscribe().wait_for(|left| *left).await;
     }
+}
 
+impl Operator<'_> {
     /// Generates a new join token, and revokes the previous one.
     ///
     /// # Errors
     /// [`ChangeError`] if the change could not be committed.
-    pub async fn new_join_token(&self) -> Result<String, ChangeError> {
-        let node = &self.0;
+    pub async fn new_join_token(self) -> Result<String, ChangeError> {
+        let node = self.0;
         let secret = JoinSecret::draw(&node.shared.env);
         let change = vec![Delta::SetJoinSecret(Some(secret.hash_once_formed())).into()];
         node.propose(ChangeId(node.shared.env.random_u128()), change).await?;
@@ -146,7 +148,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` also if the change would have no effect.
-    pub async fn stage(&self, wish: Wish) -> Result<(), ChangeError> {
+    pub async fn stage(self, wish: Wish) -> Result<(), ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
         let judged = self.0.consensus.driver.state().await.judge(&wish).map_err(ChangeError::Refused)?;
         let change = match judged {
@@ -160,13 +162,13 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`] if the change could not be committed.
-    pub async fn clear_staged(&self) -> Result<(), ChangeError> {
+    pub async fn clear_staged(self) -> Result<(), ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
         self.0.propose(id, vec![Change::Unstage(None).into()]).await
     }
 
-    /// Returns the staged membership changes. See also [`Cluster::staged_ring_changes`].
-    pub async fn staged(&self) -> Vec<Wish> {
+    /// Returns the staged membership changes. See also [`Operator::staged_ring_changes`].
+    pub async fn staged(self) -> Vec<Wish> {
         self.0.consensus.driver.state().await.wishes().into_iter().map(|stage| stage.wish).collect()
     }
 
@@ -174,8 +176,8 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` if there is nothing to plan, or no valid plan exists.
-    pub async fn plan(&self) -> Result<PlanView, ChangeError> {
-        let node = &self.0;
+    pub async fn plan(self) -> Result<PlanView, ChangeError> {
+        let node = self.0;
         let id = ChangeId(node.shared.env.random_u128());
         let state = node.consensus.driver.state().await;
         let plan = if state.topology.members.len() * state.topology.bits.count() <= PLANNED_INLINE_MAX
@@ -199,14 +201,14 @@ impl Cluster {
     }
 
     /// Returns the plan that is waiting to be committed, unless it is out of date.
-    pub async fn planned(&self) -> Option<PlanView> {
+    pub async fn planned(self) -> Option<PlanView> {
         let state = self.0.consensus.driver.state().await;
         let plan = state.plan().filter(|plan| plan.basis == state.basis())?;
         Some(self.0.view_of(&state, &plan).await)
     }
 
     /// Returns a member that reports too little room for the data that the current plan would give it.
-    pub async fn planned_lack_of_room(&self) -> Option<NodeId> {
+    pub async fn planned_lack_of_room(self) -> Option<NodeId> {
         let state = self.0.consensus.driver.state().await;
         let plan =
             state.plan().filter(|plan| plan.basis == state.basis() && state.ring_changes().is_empty())?;
@@ -221,8 +223,8 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` if the cluster has changed since the plan was made, or if the plan would
-    /// [lose registers](Cluster::planned_register_loss).
-    pub async fn commit(&self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
+    /// [lose registers](Operator::planned_register_loss).
+    pub async fn commit(self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
         match self.planned_register_loss().await.len() {
             0 => self.commit_plan(plan).await,
             partitions => Err(ChangeError::Refused(format!(
@@ -233,12 +235,12 @@ impl Cluster {
         }
     }
 
-    /// Commits a plan even if it loses registers, and then [accepts the loss](Cluster::accept_register_loss). Returns
+    /// Commits a plan even if it loses registers, and then [accepts the loss](Operator::accept_register_loss). Returns
     /// the affected partitions.
     ///
     /// # Errors
-    /// As [`Cluster::commit`] and [`Cluster::accept_register_loss`].
-    pub async fn commit_accepting_loss(&self, plan: Option<ChangeId>) -> Result<Vec<u16>, ChangeError> {
+    /// As [`Operator::commit`] and [`Operator::accept_register_loss`].
+    pub async fn commit_accepting_loss(self, plan: Option<ChangeId>) -> Result<Vec<u16>, ChangeError> {
         self.commit_plan(plan).await?;
         self.accept_register_loss().await.map_err(|error| {
             ChangeError::Undecided(format!(
@@ -247,7 +249,7 @@ impl Cluster {
         })
     }
 
-    async fn commit_plan(&self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
+    async fn commit_plan(self, plan: Option<ChangeId>) -> Result<(), ChangeError> {
         let last = self.0.consensus.driver.state().await.plan().map(|plan| plan.id);
         let Some(plan) = plan.or(last) else {
             return Err(ChangeError::Refused("there is no plan: make one, and see what it moves".into()));
@@ -258,7 +260,7 @@ impl Cluster {
 
     /// Returns the forcibly removed nodes that may still hand off writes that only they have. Tombstone garbage
     /// collection waits until each of them has done so or is forgotten.
-    pub async fn removed(&self) -> Vec<Member> {
+    pub async fn removed(self) -> Vec<Member> {
         self.0.consensus.driver.state().await.formers().collect()
     }
 
@@ -266,7 +268,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` if the cluster is not waiting for this node.
-    pub async fn forget_removed(&self, node: NodeId) -> Result<(), ChangeError> {
+    pub async fn forget_removed(self, node: NodeId) -> Result<(), ChangeError> {
         if !self.removed().await.iter().any(|removed| removed.node == node) {
             return Err(ChangeError::Refused("no member is waiting for this node's data".into()));
         }
@@ -276,13 +278,13 @@ impl Cluster {
 
     /// Returns the progress of ownership handoff in the whole cluster.
     #[doc(alias = "ownership handoff")]
-    pub async fn transfers(&self) -> Transfers {
+    pub async fn transfers(self) -> Transfers {
         self.0.transfers().await
     }
 
     /// Sets this node's rate limit for incoming transfers, in bytes per second.
     #[doc(alias = "rate limit")]
-    pub fn limit_transfers(&self, bytes_per_s: u64) {
+    pub fn limit_transfers(self, bytes_per_s: u64) {
         self.0.shared.handoff.transfer_limit.set(bytes_per_s);
     }
 }

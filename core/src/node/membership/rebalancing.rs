@@ -109,7 +109,7 @@ impl Cluster {
         let Some(rebalance) = planned.map_err(no_plan)?? else { return Ok(()) };
 
         let name_of = |node| state.member(node).map(|member| member.name.clone()).unwrap_or_default();
-        if self.replacement_policy().is_maintenance {
+        if self.operator().replacement_policy().is_maintenance {
             return Err(RebalanceError::Maintenance);
         }
         if let Some(node) = self.first_down() {

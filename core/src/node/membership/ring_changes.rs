@@ -2,7 +2,7 @@
 
 use crate::{
     consensus::{Change, ChangeId, FORMAT_OF_SCALE, RingChange},
-    node::{ChangeError, Cluster},
+    node::{ChangeError, Operator},
 };
 use rondel_proto::id::NodeId;
 
@@ -16,15 +16,15 @@ pub struct FallbackBound {
     pub draining: Vec<NodeId>,
 }
 
-impl Cluster {
-    /// Stages a split of the ring into `count` partitions, for the next [plan](Cluster::plan). To unstage it, stage the
+impl Operator<'_> {
+    /// Stages a split of the ring into `count` partitions, for the next [plan](Operator::plan). To unstage it, stage the
     /// current count. Staging permanently excludes releases that can't read [`FORMAT_OF_SCALE`].
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` unless `count` is a power of two above the current count and at most 32,768, and all
     /// members are upgraded.
     #[doc(alias = "split")]
-    pub async fn stage_partitions(&self, count: u32) -> Result<(), ChangeError> {
+    pub async fn stage_partitions(self, count: u32) -> Result<(), ChangeError> {
         self.stage_ring_change(RingChange::Partitions(count)).await
     }
 
@@ -34,16 +34,16 @@ impl Cluster {
     /// # Errors
     /// [`ChangeError`]; `Refused` unless `count` is from 1 to [`FALLBACKS_MAX`](crate::consensus::FALLBACKS_MAX) and
     /// differs from the current bound, and all members are upgraded.
-    pub async fn stage_fallbacks(&self, count: Option<u8>) -> Result<(), ChangeError> {
+    pub async fn stage_fallbacks(self, count: Option<u8>) -> Result<(), ChangeError> {
         self.stage_ring_change(RingChange::Fallbacks(count)).await
     }
 
     /// Stages either kind of ring change.
     ///
     /// # Errors
-    /// As [`Cluster::stage_partitions`] and [`Cluster::stage_fallbacks`].
-    pub async fn stage_ring_change(&self, change: RingChange) -> Result<(), ChangeError> {
-        let node = &self.0;
+    /// As [`Operator::stage_partitions`] and [`Operator::stage_fallbacks`].
+    pub async fn stage_ring_change(self, change: RingChange) -> Result<(), ChangeError> {
+        let node = self.0;
         node.consensus.driver.state().await.judge_ring(change).map_err(ChangeError::Refused)?;
         node.raise_format(FORMAT_OF_SCALE).await?;
         let id = ChangeId(node.shared.env.random_u128());
@@ -51,13 +51,13 @@ impl Cluster {
     }
 
     /// Returns the staged ring changes. A plan includes them, besides its [`wishes`](crate::node::PlanView::wishes).
-    pub async fn staged_ring_changes(&self) -> Vec<RingChange> {
+    pub async fn staged_ring_changes(self) -> Vec<RingChange> {
         self.0.consensus.driver.state().await.ring_changes()
     }
 
     /// Returns the bound on fallbacks, or `None` if every member is a fallback of every partition.
     #[must_use]
-    pub fn fallback_bound(&self) -> Option<FallbackBound> {
+    pub fn fallback_bound(self) -> Option<FallbackBound> {
         let topology = self.0.shared.topology()?;
         Some(FallbackBound { count: topology.fallback_count()?, draining: topology.draining().collect() })
     }

@@ -3,7 +3,7 @@
 
 use crate::{
     consensus::{FORMAT_OF_DELIVERY, TransactionSettings},
-    node::{ChangeError, Cluster},
+    node::{ChangeError, Cluster, Operator},
     topology::Topology,
 };
 use rondel_proto::boxed;
@@ -14,21 +14,23 @@ const OCCASION: &str = "to upgrade transactions";
 const RETIRE_AFTER: Duration = Duration::from_mins(12);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-impl Cluster {
+impl Operator<'_> {
     /// Switches a cluster that enabled transactions with release 0.1.4 to the current protocol, which is faster and lets
     /// transactions share keys. This needs all members to be up, excludes 0.1.4, and can't be undone.
     ///
     /// # Errors
     /// [`ChangeError::Refused`] names the members that are down or run an earlier release.
     #[boxed]
-    pub async fn upgrade_transactions(&self) -> Result<(), ChangeError> {
+    pub async fn upgrade_transactions(self) -> Result<(), ChangeError> {
         // A call that must fail should not rule out a downgrade.
         self.0.all_have_persisted(self.0.consensus.driver.state().await.epoch, OCCASION).await?;
         self.0.raise_format(FORMAT_OF_DELIVERY).await?;
-        self.enable_transactions().await?;
-        self.start_generation().await
+        self.cluster().enable_transactions().await?;
+        self.cluster().start_generation().await
     }
+}
 
+impl Cluster {
     /// Starts and retires generations for as long as the node runs. Any member may take the next step.
     pub(in crate::node) async fn run_record_generations(self) {
         let has_work = |topology: &Option<Arc<Topology>>| {

@@ -5,7 +5,7 @@ use crate::{
     caspaxos::Quorums,
     consensus::{Change, DecidedState, FORMAT_OF_SCALE, PropertySet, RaiseVersions},
     handoff::lost_writes::{LOSS_VERSIONS_MIN, VERSIONS_SKIPPED},
-    node::{ChangeError, Cluster, Node},
+    node::{ChangeError, Cluster, Node, Operator},
     reply::{Failure, FailureCode},
     ring::{Bits, Placement},
     topology::Topology,
@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use rondel_proto::{id::NodeId, message, wire};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// The service and the name of the property set that holds [`Cluster::register_loss_number`].
+/// The service and the name of the property set that holds [`Operator::register_loss_number`].
 const LOSS_NUMBER: (&str, &str) = ("rondel-registers", "loss");
 
 /// Asks a member in which partitions it has lost registers.
@@ -50,35 +50,35 @@ pub(in crate::node) struct AcceptLossInRing {
     pub(in crate::node) partitions: Vec<u16>,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Asks all members for the partitions whose registers have permanently lost half or more of their replicas.
     /// A member that is down does not count as lost until it is removed by force.
-    pub async fn lost_registers(&self) -> Vec<u16> {
+    pub async fn lost_registers(self) -> Vec<u16> {
         let state = self.0.consensus.driver.state().await;
         self.0.lost_majorities(&state, &state).await
     }
 
-    /// Like [`Cluster::lost_registers`], but returns the partitions that committing the current plan would add.
-    pub async fn planned_register_loss(&self) -> Vec<u16> {
+    /// Like [`Operator::lost_registers`], but returns the partitions that committing the current plan would add.
+    pub async fn planned_register_loss(self) -> Vec<u16> {
         self.0.planned_register_loss().await
     }
 
-    /// Makes the [lost registers](Cluster::lost_registers) available again, and returns their partitions.
+    /// Makes the [lost registers](Operator::lost_registers) available again, and returns their partitions.
     ///
     /// Each key continues with the newest value that any remaining replica has. **Acknowledged writes may be lost,**
     /// and deleted values may return. Tokens jump ahead, so that none is issued twice.
     ///
     /// # Errors
     /// [`ChangeError`]. The call may be repeated.
-    pub async fn accept_register_loss(&self) -> Result<Vec<u16>, ChangeError> {
-        let (node, state) = (&self.0, self.0.consensus.driver.state().await);
+    pub async fn accept_register_loss(self) -> Result<Vec<u16>, ChangeError> {
+        let (node, state) = (self.0, self.0.consensus.driver.state().await);
         let (bits, partitions) = (state.topology.bits, node.lost_majorities(&state, &state).await);
         if partitions.is_empty() {
             return Ok(partitions);
         }
         // This entry comes first, so that a node which can read an outdated register also knows of the loss.
-        self.record_register_loss().await?;
-        self.expire_register_feeds().await?;
+        self.cluster().record_register_loss().await?;
+        self.cluster().expire_register_feeds().await?;
         let raise = RaiseVersions { partitions: partitions.clone(), by: VERSIONS_SKIPPED };
         node.commit_here(Change::raising(raise, bits, state.format)).await?;
         node.until_known(state.epoch).await;
@@ -101,14 +101,16 @@ impl Cluster {
         }
     }
 
-    /// Returns a number that grows before each accepted loss, and before each [salvage](Cluster::salvage) that follows one.
+    /// Returns a number that grows before each accepted loss, and before each [salvage](Operator::salvage) that follows one.
     /// It starts at 0. A service that deletes data because no register refers to it should pause when the number grows.
     #[must_use]
-    pub fn register_loss_number(&self) -> u64 {
+    pub fn register_loss_number(self) -> u64 {
         let (service, name) = LOSS_NUMBER;
-        self.properties_of(service).current().get(name).and_then(PropertySet::number).unwrap_or(0)
+        self.cluster().properties_of(service).current().get(name).and_then(PropertySet::number).unwrap_or(0)
     }
+}
 
+impl Cluster {
     /// Raises the loss number if a loss has ever been accepted, even by an earlier release.
     pub(in crate::node) async fn renew_register_loss(&self, topology: &Topology) -> Result<(), ChangeError> {
         let has_loss = topology.placement().partitions.iter().any(|slots| slots.ver.0 >= LOSS_VERSIONS_MIN);

@@ -8,7 +8,7 @@ mod transactions;
 
 pub(super) use loss::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing};
 
-use super::{ChangeError, Cluster, Node};
+use super::{ChangeError, Cluster, Node, Operator};
 use crate::{
     caspaxos::Quorums,
     consensus::{
@@ -40,7 +40,7 @@ pub struct RegisterStatus {
     /// The partitions in which this node has lost registers, and does not vote until it has rebuilt them.
     pub rebuilding: Vec<u16>,
     /// The partitions that have lost half or more of their replicas permanently. Only nodes that are waiting to
-    /// rebuild report them. See [`Cluster::accept_register_loss`].
+    /// rebuild report them. See [`Operator::accept_register_loss`].
     pub lost: Vec<u16>,
 }
 
@@ -54,7 +54,7 @@ impl Cluster {
     /// Enables registers with the replication factor `n`. The first write does this by itself.
     ///
     /// The first call in a cluster needs all members to be up, and can't be undone. It excludes earlier releases, and
-    /// from then on a restarted member must be [confirmed](Cluster::confirm_voters) before it votes.
+    /// from then on a restarted member must be [confirmed](Operator::confirm_voters) before it votes.
     ///
     /// # Errors
     /// [`ChangeError::Refused`] names the members that are down or run an earlier release.
@@ -79,11 +79,13 @@ impl Cluster {
     pub async fn prepare_registers(&self) -> Result<(), ChangeError> {
         self.0.enable_registers(None).await
     }
+}
 
+impl Operator<'_> {
     /// Returns a number above the tokens that this cluster has issued to keys that no longer have a row. A backup
-    /// records it, for [`Cluster::raise_register_tokens`].
+    /// records it, for [`Operator::raise_register_tokens`].
     #[must_use]
-    pub fn register_token_bound(&self) -> u64 {
+    pub fn register_token_bound(self) -> u64 {
         let Some(topology) = self.0.shared.topology() else { return 0 };
         let Some(settings) = topology.registers() else { return 0 };
         let bounds = topology.placement().partitions.iter().map(|slots| settings.token_limit(slots.ver));
@@ -95,7 +97,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` also if registers are not enabled, or `floor` exceeds 2⁶².
-    pub async fn raise_register_tokens(&self, floor: u64) -> Result<(), ChangeError> {
+    pub async fn raise_register_tokens(self, floor: u64) -> Result<(), ChangeError> {
         let Some(settings) = self.0.consensus.driver.state().await.registers() else {
             return Err(ChangeError::Refused("the cluster has not enabled registers".into()));
         };
@@ -117,7 +119,7 @@ impl Cluster {
 
     /// Returns the state of the registers as this node sees it, without asking other members.
     #[must_use]
-    pub fn register_status(&self) -> RegisterStatus {
+    pub fn register_status(self) -> RegisterStatus {
         self.0.register_status()
     }
 }

@@ -1,6 +1,6 @@
 //! What keeps garbage collection and pruning from making progress on this node.
 
-use crate::{dispatch::LongHistory, gc::pruning, node::Cluster};
+use crate::{dispatch::LongHistory, gc::pruning, node::Operator};
 use rondel_proto::id::NodeId;
 
 /// The obstacles that the last pass of garbage collection has met on one node.
@@ -15,10 +15,10 @@ pub struct CollectionStatus {
     pub longest_history: Option<LongHistory>,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns what holds up garbage collection in the partitions whose first slot this node owns.
     #[must_use]
-    pub fn collection_status(&self) -> CollectionStatus {
+    pub fn collection_status(self) -> CollectionStatus {
         let shared = &self.0.shared;
         let (.., blocked_by) = shared.gc.progress.figures();
         CollectionStatus {

@@ -4,7 +4,7 @@
 use crate::{
     dispatch::request_trace::{Call, RequestTrace},
     env::BoxFuture,
-    node::{Cluster, Node},
+    node::{Node, Operator},
     reply::FailureCode,
     vnode::load::waits::WaitKind,
 };
@@ -94,11 +94,11 @@ pub(crate) struct WaitReport {
     is_hot: bool,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Explains a request that has just ended after `latency`. The future sends one message to each replica and waits up
     /// to two seconds, so limit the rate of calls.
     #[must_use]
-    pub fn explain(&self, trace: &RequestTrace, latency: Duration) -> BoxFuture<Explanation> {
+    pub fn explain(self, trace: &RequestTrace, latency: Duration) -> BoxFuture<Explanation> {
         let node = self.0.clone();
         let ended = node.shared.env.now();
         let mut timeline = trace.timeline();

@@ -1,7 +1,7 @@
 //! Whether any member still stores tombstones or expired items under a key prefix.
 
 use crate::{
-    node::{Cluster, Node},
+    node::{Node, Operator},
     reply::{Failure, FailureCode},
     store::StoreError,
     vnode::entries::{DueRow, behind, due_until},
@@ -30,20 +30,20 @@ pub struct GarbageSearchError {
     failure: Failure,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns whether any member has an item of these services that awaits garbage collection, and whose key starts with
     /// `prefix`. It reads the index entries of garbage collection, and no item.
     ///
     /// # Errors
     /// [`GarbageSearchError`].
-    pub async fn has_garbage(&self, services: &[&str], prefix: &[u8]) -> Result<bool, GarbageSearchError> {
-        let members = self.members().borrow().members.clone();
+    pub async fn has_garbage(self, services: &[&str], prefix: &[u8]) -> Result<bool, GarbageSearchError> {
+        let members = self.0.members.borrow().members.clone();
         let services: Vec<String> = services.iter().map(|name| (*name).to_owned()).collect();
 
         for part in 0..PARTS {
             let ask = AskGarbage { services: services.clone(), prefix: prefix.to_vec(), part };
             for member in &members {
-                let answer = match member.node == self.node() {
+                let answer = match member.node == self.0.shared.me {
                     true => self.0.find_garbage(&ask).await,
                     false => self.0.ask_within(member.node, &ask, PART_DEADLINE).await,
                 };

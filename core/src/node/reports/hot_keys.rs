@@ -1,7 +1,7 @@
 //! Hot keys and partitions for operators: merges the members' traffic counts on demand.
 
 use crate::{
-    node::{Cluster, Node},
+    node::{Node, Operator},
     ring::{Bits, Partition},
     vnode::load::hot_keys::{CountedKey, Traffic, TrafficReport, keep_busiest},
 };
@@ -47,9 +47,9 @@ pub struct HotKey {
     pub traffic: Traffic,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the busiest keys and partitions of all members.
-    pub async fn hot_spots(&self) -> HotSpots {
+    pub async fn hot_spots(self) -> HotSpots {
         let ask = self.0.traffic_question();
         let (others, silent) = self.0.poll_others(&ask).await;
         let reports = others.into_iter().map(|(_, report)| report);
@@ -58,7 +58,7 @@ impl Cluster {
 
     /// Returns the busiest keys and partitions of this node's replicas.
     #[must_use]
-    pub fn local_hot_spots(&self) -> HotSpots {
+    pub fn local_hot_spots(self) -> HotSpots {
         let ask = self.0.traffic_question();
         merged([self.0.traffic(&ask)], ask.bits, Vec::new())
     }

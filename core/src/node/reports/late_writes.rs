@@ -3,7 +3,7 @@
 
 use crate::{
     dispatch::Presence,
-    node::{Cluster, Node},
+    node::{Node, Operator},
     reply::{Failure, FailureCode},
     ring::Position,
     store::RangeQuery,
@@ -30,7 +30,7 @@ pub(crate) struct Belated {
     written_ms: Option<u64>,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the timestamp of the oldest late write that any member has received since `since_ms`.
     ///
     /// A write is late if it arrives more than a minute after it was made, over a replication link or from quarantine.
@@ -40,7 +40,7 @@ impl Cluster {
     /// The result may overstate the write's age by up to a factor of two, and marks are kept for a week. Members that
     /// do not answer are skipped: a write that only they have is marked again when the other owners receive it.
     #[doc(alias = "late write")]
-    pub async fn late_writes_since(&self, since_ms: u64) -> Option<u64> {
+    pub async fn late_writes_since(self, since_ms: u64) -> Option<u64> {
         self.0.late_writes_since(&AskBelated { since_ms }).await
     }
 
@@ -49,7 +49,7 @@ impl Cluster {
     ///
     /// Writes that only such a node has reach the others later, with their original timestamps and without a late-write
     /// mark. A caller that reads changes since some time must therefore go back to when all members were up.
-    pub async fn down_within(&self, time: Duration) -> Vec<NodeId> {
+    pub async fn down_within(self, time: Duration) -> Vec<NodeId> {
         let (shared, state) = (&self.0.shared, self.0.consensus.driver.state().await);
         let (peers, now) = (shared.peers(), shared.env.now());
         let was_here = |node: NodeId| {

@@ -2,7 +2,7 @@
 
 use crate::{
     anti_entropy::exchange,
-    node::{Cluster, Node},
+    node::{Node, Operator},
 };
 use rondel_proto::{id::NodeId, message, wire};
 use std::{
@@ -87,17 +87,17 @@ pub struct Repairs {
     pub silent: Vec<NodeId>,
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the anti-entropy status of every member.
     #[doc(alias = "anti-entropy")]
-    pub async fn repairs(&self) -> Repairs {
+    pub async fn repairs(self) -> Repairs {
         self.0.repairs(&AskRepair { now: false, partition: None }).await
     }
 
     /// Starts an anti-entropy round on every member, for one partition or for all. Rounds also run by themselves every
-    /// few seconds. Poll [`Cluster::repairs`] for the result.
+    /// few seconds. Poll [`Operator::repairs`] for the result.
     #[doc(alias = "anti-entropy")]
-    pub async fn repair_now(&self, partition: Option<u16>) -> Repairs {
+    pub async fn repair_now(self, partition: Option<u16>) -> Repairs {
         self.0.repairs(&AskRepair { now: true, partition }).await
     }
 }

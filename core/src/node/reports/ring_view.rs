@@ -1,7 +1,7 @@
 //! Ring inspection: read-only views of the placement and of a key's preference list.
 
 use crate::{
-    node::Cluster,
+    node::{Cluster, Operator},
     ring::{Phase, Use},
     vnode::Vnode,
 };
@@ -75,13 +75,6 @@ impl Cluster {
         self.0.shared.topology_for_requests().ok().map(|topology| topology.replicas())
     }
 
-    /// Returns the committed format of the cluster state, which every member can read, or `None` until the cluster is
-    /// formed.
-    #[must_use]
-    pub fn state_format(&self) -> Option<u32> {
-        Some(self.0.shared.topology()?.format())
-    }
-
     /// Returns the placement as this node knows it, or `None` until the cluster is formed.
     #[must_use]
     pub fn ring(&self) -> Option<RingView> {
@@ -98,5 +91,14 @@ impl Cluster {
             slots.collect()
         });
         Some(RingView { epoch: topology.epoch, partitions: partitions.collect() })
+    }
+}
+
+impl Operator<'_> {
+    /// Returns the committed format of the cluster state, which every member can read, or `None` until the cluster is
+    /// formed.
+    #[must_use]
+    pub fn state_format(self) -> Option<u32> {
+        Some(self.0.shared.topology()?.format())
     }
 }

@@ -1,7 +1,7 @@
 //! Staleness measurement across the cluster: collects the members' samples for a prediction, and checks it by a probe.
 
 use crate::{
-    node::{Cluster, Node},
+    node::{Cluster, Node, Operator},
     quorum::{Quorum, ReadRule},
     reply::{Failure, FailureCode},
     request::{
@@ -107,19 +107,6 @@ impl Cluster {
         shared.requests.write_samples.enable(shared.env.now(), named.map(|service| service.home).collect());
     }
 
-    /// Predicts write latency and staleness for each R and W, from the writes that all members have
-    /// [sampled](Cluster::sample_writes) within [`WINDOW`](crate::staleness::WINDOW).
-    ///
-    /// # Errors
-    /// [`RequestError::NotServing`], or [`RequestError::TooFewReplicas`] for an impossible replication factor.
-    pub async fn predict_staleness(&self, selection: Selection) -> Result<Prediction, RequestError> {
-        let ask = AskStaleness { selection };
-        let mut summary = self.0.replay_writes(&ask)?;
-        let (others, silent) = self.0.poll_others(&ask).await;
-        others.iter().for_each(|(_, other)| summary.merge(other));
-        Ok(summary.predict(ask.selection.n, silent))
-    }
-
     /// Observes staleness for `duration`: writes new keys, and reads each once through a random owner after one of
     /// [`DELAYS`]. Quorums that overlap are read without delay only.
     ///
@@ -128,7 +115,7 @@ impl Cluster {
     /// a delay that the probe can't measure. The caller removes the keys, for example by letting them expire.
     ///
     /// # Errors
-    /// As [`Cluster::predict_staleness`].
+    /// As [`Operator::predict_staleness`].
     pub async fn probe_staleness<V: Vnode, F: Future<Output = Result<Bytes, RequestError>>>(
         &self,
         selection: Selection,
@@ -161,7 +148,7 @@ impl Cluster {
             }
         };
         let outcomes = join_all(std::iter::repeat_with(worker).take(PROBE_WORKERS)).await;
-        let prediction = self.predict_staleness(selection.within(elapsed())).await?;
+        let prediction = self.operator().predict_staleness(selection.within(elapsed())).await?;
         let (mut failed, mut error) = (0, None);
         for (case, read) in outcomes.into_iter().flatten() {
             match read {
@@ -203,6 +190,21 @@ impl Cluster {
         };
         let found = found.map_err(|failure| format!("the read through {} failed: {failure}", owner.name))?;
         Ok((delay, found))
+    }
+}
+
+impl Operator<'_> {
+    /// Predicts write latency and staleness for each R and W, from the writes that all members have
+    /// [sampled](Cluster::sample_writes) within [`WINDOW`](crate::staleness::WINDOW).
+    ///
+    /// # Errors
+    /// [`RequestError::NotServing`], or [`RequestError::TooFewReplicas`] for an impossible replication factor.
+    pub async fn predict_staleness(self, selection: Selection) -> Result<Prediction, RequestError> {
+        let ask = AskStaleness { selection };
+        let mut summary = self.0.replay_writes(&ask)?;
+        let (others, silent) = self.0.poll_others(&ask).await;
+        others.iter().for_each(|(_, other)| summary.merge(other));
+        Ok(summary.predict(ask.selection.n, silent))
     }
 }
 

@@ -148,11 +148,11 @@ pub struct NodeStatus {
     pub connections: Vec<PeerStats>,
 }
 
-impl crate::node::Cluster {
+impl crate::node::Operator<'_> {
     /// Returns the ranges that this node has lost and can't rebuild, because no other owner has all their rows. Reads of
     /// missing keys and listings there fail until an operator accepts the loss on one owner.
     #[must_use]
-    pub fn lost_ranges(&self) -> Vec<RangeInclusive<Position>> {
+    pub fn lost_ranges(self) -> Vec<RangeInclusive<Position>> {
         self.0.shared.handoff.lost_ranges.borrow().clone()
     }
 }

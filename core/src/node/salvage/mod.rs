@@ -5,7 +5,7 @@
 
 mod directory;
 
-use super::Cluster;
+use super::{Cluster, Operator};
 use crate::{
     anti_entropy::compare::{self, Part},
     caspaxos::Item,
@@ -27,7 +27,7 @@ const ROWS_AT_ONCE: usize = 64;
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The result of [`Cluster::salvage`].
+/// The result of [`Operator::salvage`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Salvaged {
@@ -58,21 +58,21 @@ pub enum SalvageError {
     Unavailable(String),
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Copies the data of removed nodes into the cluster, from their data directories on this node's machine.
     ///
-    /// A register gets its value back if an [accepted loss](Cluster::accept_register_loss) has dropped it, and it has not been
+    /// A register gets its value back if an [accepted loss](Operator::accept_register_loss) has dropped it, and it has not been
     /// written since. Of several directories, the one with the newest value counts. **Deleted keys may return.**
     ///
     /// # Errors
     /// [`SalvageError`]. The removed nodes must be stopped, and all members up.
-    pub async fn salvage(&self, directories: Vec<PathBuf>) -> Result<Salvaged, SalvageError> {
+    pub async fn salvage(self, directories: Vec<PathBuf>) -> Result<Salvaged, SalvageError> {
         let mut salvage =
-            Salvage { cluster: self.clone(), directories: Vec::new(), report: Salvaged::default() };
+            Salvage { cluster: self.cluster(), directories: Vec::new(), report: Salvaged::default() };
         let (done, outcome) = oneshot::channel();
 
         // A task of its own closes the stores even if the caller is cancelled.
-        self.env().spawn("salvage", async move {
+        self.0.shared.env.spawn("salvage", async move {
             let outcome = salvage.run(directories).await;
             for directory in salvage.directories {
                 if let Err(error) = directory.store.close().await {
@@ -83,7 +83,9 @@ impl Cluster {
         });
         outcome.await.map_err(|_| unavailable("the node is stopping"))?
     }
+}
 
+impl Cluster {
     /// Writes a register's row back if an accepted loss has dropped it. Returns `None` if no loss has.
     pub(super) async fn salvage_register(
         &self,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// Returns the used share of each of the cluster's fixed capacities.
 pub(super) fn capacities(cluster: &Cluster) -> BTreeMap<String, f64> {
-    let catalog = cluster.catalog_use();
+    let catalog = cluster.operator().catalog_use();
     let search = Definitions::new(cluster);
     let shares = [
         ("cluster_state", catalog.total),
@@ -21,7 +21,7 @@ pub(super) fn capacities(cluster: &Cluster) -> BTreeMap<String, f64> {
 }
 
 pub(super) fn garbage_collection(cluster: &Cluster) -> GarbageCollection {
-    let status = cluster.collection_status();
+    let status = cluster.operator().collection_status();
     let members = cluster.members().borrow().members.clone();
     let name_of = |node| match members.iter().find(|member| member.node == node) {
         Some(member) => member.name.clone(),

@@ -58,7 +58,7 @@ pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
 
 /// Returns the health of the replicas, once the cluster has formed.
 pub(super) fn replication(cluster: &Cluster) -> Option<Replication> {
-    let health = cluster.replica_health();
+    let health = cluster.operator().replica_health();
     let causes = health.impaired.iter().map(|member| ReplicaCause {
         node: member.name.clone(),
         cause: member.fault.name().to_owned(),
@@ -98,7 +98,7 @@ async fn may_stop(State(node): State<Arc<NodeAdmin>>, Query(query): Query<StopQu
 }
 
 async fn verdict(cluster: &Cluster, member: NodeId) -> StopVerdict {
-    let refusal = cluster.may_stop(member).await.err();
+    let refusal = cluster.operator().may_stop(member).await.err();
     StopVerdict {
         node: Names::of_members(cluster).of(member),
         may_stop: refusal.is_none(),
@@ -116,7 +116,7 @@ async fn set_delay(
     change: Result<Json<DelayChange>, JsonRejection>,
 ) -> Answer<Replacement> {
     let cluster = running(&node)?;
-    cluster.replace_members_after(change?.after_s.map(Duration::from_secs)).await?;
+    cluster.operator().replace_members_after(change?.after_s.map(Duration::from_secs)).await?;
     Ok(Json(replacement(cluster)))
 }
 
@@ -125,11 +125,11 @@ async fn set_maintenance(
     change: Result<Json<MaintenanceChange>, JsonRejection>,
 ) -> Answer<Replacement> {
     let cluster = running(&node)?;
-    cluster.set_maintenance(change?.maintenance).await?;
+    cluster.operator().set_maintenance(change?.maintenance).await?;
     Ok(Json(replacement(cluster)))
 }
 
 fn replacement(cluster: &Cluster) -> Replacement {
-    let policy = cluster.replacement_policy();
+    let policy = cluster.operator().replacement_policy();
     Replacement { after_s: policy.after.map(|after| after.as_secs()), maintenance: policy.is_maintenance }
 }

@@ -100,7 +100,7 @@ async fn origin(
 async fn tokens(State(node): State<Arc<NodeAdmin>>) -> Answer<Tokens> {
     let cluster = running(&node)?;
     Ok(Json(Tokens {
-        highest_token: cluster.register_token_bound(),
+        highest_token: cluster.operator().register_token_bound(),
         uses_transactions: cluster.uses_transactions(),
         ..Tokens::default()
     }))
@@ -132,7 +132,7 @@ async fn members(
     Query(Within { within_ms }): Query<Within>,
 ) -> Answer<Members> {
     let cluster = running(&node)?;
-    let away = cluster.down_within(Duration::from_millis(within_ms)).await;
+    let away = cluster.operator().down_within(Duration::from_millis(within_ms)).await;
     let members = cluster.members().borrow().members.iter().map(|member| member.node.to_string()).collect();
     Ok(Json(Members { members, away: away.iter().map(ToString::to_string).collect() }))
 }

@@ -90,8 +90,8 @@ struct Observed {
 impl Observed {
     fn of(cluster: &Cluster, n_vals: impl FnOnce() -> BTreeSet<u8>) -> Self {
         let status = cluster.status();
-        let registers = cluster.register_status();
-        let health = cluster.replica_health();
+        let registers = cluster.operator().register_status();
+        let health = cluster.operator().replica_health();
         let count = |is_counted: fn(ReplicaFault) -> bool| {
             health.impaired.iter().filter(|member| is_counted(member.fault)).count()
         };
@@ -104,8 +104,8 @@ impl Observed {
             causes: health.impaired.iter().map(ToString::to_string).collect(),
             partitions: status.partitions,
             without_majority: BTreeSet::from_iter(registers.unavailable.iter().chain(&registers.lost)).len(),
-            has_lost_data: !cluster.lost_ranges().is_empty(),
-            is_forked: cluster.fork().is_some(),
+            has_lost_data: !cluster.operator().lost_ranges().is_empty(),
+            is_forked: cluster.operator().fork().is_some(),
             has_lost_voters: warnings::majority_lost(cluster).is_some(),
             ..Self::default()
         };

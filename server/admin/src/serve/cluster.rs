@@ -123,7 +123,7 @@ async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
     let cluster = running(&node)?;
     let now = cluster.members().borrow().clone();
     let names = Names(now.members.clone());
-    let transfers = cluster.transfers().await;
+    let transfers = cluster.operator().transfers().await;
     let count =
         |of: &std::collections::BTreeMap<NodeId, usize>, node| of.get(&node).copied().unwrap_or(0) as u64;
     let mut members: Vec<Member> = now
@@ -142,19 +142,20 @@ async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
         })
         .collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut staged: Vec<Wish> = cluster.staged().await.iter().map(|wish| names.told(wish)).collect();
+    let mut staged: Vec<Wish> =
+        cluster.operator().staged().await.iter().map(|wish| names.told(wish)).collect();
     staged.extend(ring_wishes(cluster).await);
-    let bound = cluster.fallback_bound();
+    let bound = cluster.operator().fallback_bound();
     let (fallbacks, draining) =
         bound.map_or((None, Vec::new()), |it| (Some(it.count), names.sorted(&it.draining)));
     let trouble = warnings::majority_lost(cluster);
-    let removed = cluster.removed().await.into_iter().map(|member| member.name).collect();
+    let removed = cluster.operator().removed().await.into_iter().map(|member| member.name).collect();
     Ok(Json(Members { epoch: now.epoch.0, members, staged, removed, trouble, fallbacks, draining }))
 }
 
 /// Returns the staged changes of the ring as a whole.
 async fn ring_wishes(cluster: &Cluster) -> impl Iterator<Item = Wish> + use<> {
-    cluster.staged_ring_changes().await.into_iter().filter_map(|change| match change {
+    cluster.operator().staged_ring_changes().await.into_iter().filter_map(|change| match change {
         RingChange::Partitions(partitions) => Some(Wish::Partitions { partitions }),
         RingChange::Fallbacks(fallbacks) => Some(Wish::Fallbacks { fallbacks }),
         _ => None,
@@ -176,8 +177,10 @@ async fn stage(
     let wish = match names.meant(wish)? {
         Staging::Members(wish) => wish,
         Staging::Ring(change) => {
-            explained(&node, cluster, cluster.stage_ring_change(change).await).await?;
-            return Ok(Json(json!({ "withdrawn": !cluster.staged_ring_changes().await.contains(&change) })));
+            explained(&node, cluster, cluster.operator().stage_ring_change(change).await).await?;
+            return Ok(Json(
+                json!({ "withdrawn": !cluster.operator().staged_ring_changes().await.contains(&change) }),
+            ));
         }
     };
     let member = |node: &NodeId| names.0.iter().find(|member| member.node == *node);
@@ -190,22 +193,22 @@ async fn stage(
         consensus::Wish::SetReplicas { replicas } => cluster.status().replicas == *replicas,
         consensus::Wish::Leave { .. } | consensus::Wish::Replace { .. } => false,
     };
-    explained(&node, cluster, cluster.stage(wish).await).await?;
+    explained(&node, cluster, cluster.operator().stage(wish).await).await?;
     Ok(Json(json!({ "withdrawn": withdrawn })))
 }
 
 async fn clear(State(node): State<Arc<NodeAdmin>>) -> Answer<serde_json::Value> {
     let cluster = running(&node)?;
-    explained(&node, cluster, cluster.clear_staged().await).await?;
+    explained(&node, cluster, cluster.operator().clear_staged().await).await?;
     Ok(Json(json!({})))
 }
 
 async fn plan(State(node): State<Arc<NodeAdmin>>) -> Answer<Plan> {
     let cluster = running(&node)?;
-    let plan = refused(&node, cluster, cluster.plan().await).await?;
-    let register_loss = registers::loss(&node, cluster, cluster.planned_register_loss().await);
+    let plan = refused(&node, cluster, cluster.operator().plan().await).await?;
+    let register_loss = registers::loss(&node, cluster, cluster.operator().planned_register_loss().await);
     let names = Names::of_members(cluster);
-    let lacks_room = cluster.planned_lack_of_room().await.map(|node| names.of(node));
+    let lacks_room = cluster.operator().planned_lack_of_room().await.map(|node| names.of(node));
     let mut plan = Plan { register_loss, lacks_room, ..names.plan(&plan) };
     plan.staged.extend(ring_wishes(cluster).await);
     Ok(Json(plan))
@@ -217,7 +220,7 @@ async fn commit(
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(Commit { plan })) = (running(&node)?, commit?);
     let plan = plan.map(plan_id).transpose()?;
-    match cluster.commit(plan).await {
+    match cluster.operator().commit(plan).await {
         Err(ChangeError::Refused(message)) if Cause::of(&message) == Some(Cause::PlanLosesRegisters) => {
             let advice =
                 "`rondel cluster plan` shows what would be lost; `rondel cluster clear` discards the plan";
@@ -270,7 +273,7 @@ async fn peer_state(State(node): State<Arc<NodeAdmin>>) -> Json<crate::api::peer
 
 async fn token(State(node): State<Arc<NodeAdmin>>) -> Answer<Token> {
     let cluster = running(&node)?;
-    Ok(Json(Token { token: explained(&node, cluster, cluster.new_join_token().await).await? }))
+    Ok(Json(Token { token: explained(&node, cluster, cluster.operator().new_join_token().await).await? }))
 }
 
 async fn forget(
@@ -278,20 +281,20 @@ async fn forget(
     forget: Result<Json<Forget>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(Forget { node })) = (running(&admin)?, forget?);
-    let removed = cluster.removed().await;
+    let removed = cluster.operator().removed().await;
     let is_meant = |member: &&consensus::Member| member.name == node || member.node.to_string() == node;
     let gone = removed.iter().find(is_meant).ok_or_else(|| ErrorResponse {
         status: StatusCode::NOT_FOUND,
         message: format!("the cluster is not waiting for a removed node `{node}`"),
         advice: "`rondel cluster members` lists the removed nodes that may still hand off data",
     })?;
-    explained(&admin, cluster, cluster.forget_removed(gone.node).await).await?;
+    explained(&admin, cluster, cluster.operator().forget_removed(gone.node).await).await?;
     Ok(Json(json!({})))
 }
 
 async fn recover(State(node): State<Arc<NodeAdmin>>) -> Answer<Recovered> {
     let cluster = running(&node)?;
-    let recovered = cluster.recover().await?;
+    let recovered = cluster.operator().recover().await?;
     let names = Names::of_members(cluster);
     let named = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| names.of(node)).collect();
     Ok(Json(Recovered {
@@ -339,7 +342,7 @@ async fn history(State(node): State<Arc<NodeAdmin>>) -> Answer<History> {
 async fn transfers(State(node): State<Arc<NodeAdmin>>) -> Answer<Transfers> {
     let cluster = running(&node)?;
     let names = Names::of_members(cluster);
-    let all = cluster.transfers().await;
+    let all = cluster.operator().transfers().await;
     let running = all.running.iter().map(|transfer| Transfer {
         partition: transfer.partition,
         slot: transfer.slot,
@@ -372,7 +375,7 @@ async fn limit(
     limit: Result<Json<Limit>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(Limit { bytes_per_s })) = (running(&node)?, limit?);
-    cluster.limit_transfers(bytes_per_s.max(1));
+    cluster.operator().limit_transfers(bytes_per_s.max(1));
     Ok(Json(json!({})))
 }
 

@@ -8,12 +8,11 @@ use axum::{
     middleware::Next,
     response::Response,
 };
-use rondel_core::Cluster;
 use std::sync::Arc;
 
 /// Serves a request. A failed request gets the warning too, because the format is raised before the change that needs it.
 pub(super) async fn warn(State(node): State<Arc<NodeAdmin>>, request: Request, next: Next) -> Response {
-    let format = || node.cluster().and_then(Cluster::state_format);
+    let format = || node.cluster().and_then(|cluster| cluster.operator().state_format());
     let before = format().filter(|_| !request.method().is_safe());
     let mut response = next.run(request).await;
 

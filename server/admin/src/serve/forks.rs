@@ -27,7 +27,8 @@ pub(super) async fn resolve(
     request: Result<Json<ResolveFork>, JsonRejection>,
 ) -> Answer<ForkResolution> {
     let (cluster, Json(ResolveFork { keep, dry_run })) = (running(&node)?, request?);
-    let resolution = cluster.resolve_fork(Names::of_members(cluster).node(&keep)?, dry_run).await?;
+    let resolution =
+        cluster.operator().resolve_fork(Names::of_members(cluster).node(&keep)?, dry_run).await?;
     let dropped = resolution.dropped.into_iter().map(|branch| DroppedBranch {
         nodes: branch.nodes,
         entries: branch.entries,

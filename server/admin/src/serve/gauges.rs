@@ -97,13 +97,13 @@ fn publish_ageing(cluster: &Cluster) {
         gauge!(CAPACITY_USED, "capacity" => capacity).set(share);
     }
 
-    let collection = cluster.collection_status();
+    let collection = cluster.operator().collection_status();
     gauge!(COLLECTION_BLOCKED).set(u8::from(!collection.blocked_by.is_empty()));
     gauge!(LONGEST_HISTORY).set(collection.longest_history.map_or(0, |history| history.actors) as f64);
 }
 
 fn publish_replicas(cluster: &Cluster) {
-    let health = cluster.replica_health();
+    let health = cluster.operator().replica_health();
     let Some(healthy_min) = health.partitions.keys().next() else { return };
     gauge!(HEALTHY_REPLICAS).set(*healthy_min as f64);
     gauge!(DEGRADED).set(health.degraded as f64);

@@ -37,7 +37,7 @@ pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
 
 async fn top(State(node): State<Arc<NodeAdmin>>) -> Answer<Top> {
     let cluster = running(&node)?;
-    let HotSpots { total, keys, partitions, silent, .. } = cluster.hot_spots().await;
+    let HotSpots { total, keys, partitions, silent, .. } = cluster.operator().hot_spots().await;
     let (names, ring) = (Names::of_members(cluster), cluster.ring().map(|ring| ring.partitions));
     let owners = |partition: Partition| {
         // The ring may have been split while the members answered.
@@ -83,7 +83,7 @@ fn rounded(traffic: node::Traffic) -> Traffic {
 
 /// Returns how concentrated this node's traffic is. It names no key, since every user who may view the cluster sees it.
 pub(super) fn shares(cluster: &Cluster) -> Option<LoadShares> {
-    let HotSpots { total, keys, partitions, .. } = cluster.local_hot_spots();
+    let HotSpots { total, keys, partitions, .. } = cluster.operator().local_hot_spots();
     let share = |per_s: f64| (per_s / total.per_s() * 100.0).round() / 100.0;
     let key = keys.first().map(|key| key.traffic).unwrap_or_default();
     partitions.first().map(|(_, partition)| LoadShares {

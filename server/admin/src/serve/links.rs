@@ -114,7 +114,7 @@ fn told(status: LinkStatus) -> Link {
 
 async fn links(State(node): State<Arc<NodeAdmin>>) -> Answer<Links> {
     let cluster = running(&node)?;
-    let links = cluster.links().await.into_iter().map(told).collect();
+    let links = cluster.operator().links().await.into_iter().map(told).collect();
     Ok(Json(Links { links, not_carried: consistent_types(cluster) }))
 }
 
@@ -149,7 +149,7 @@ async fn offer(
             advice: "leave it out; `rondel backup` copies its keys to another cluster",
         });
     }
-    Ok(Json(Token { token: cluster.offer_link_of(&name, &LinkOffer { way, only }).await? }))
+    Ok(Json(Token { token: cluster.operator().offer_link_of(&name, &LinkOffer { way, only }).await? }))
 }
 
 async fn accept(
@@ -158,8 +158,8 @@ async fn accept(
 ) -> Answer<Value> {
     let Json(Accept { name, token, again }) = offer?;
     match again {
-        true => running(&node)?.accept_link_again(&name, &token).await?,
-        false => running(&node)?.accept_link(&name, &token).await?,
+        true => running(&node)?.operator().accept_link_again(&name, &token).await?,
+        false => running(&node)?.operator().accept_link(&name, &token).await?,
     }
     Ok(Json(json!({})))
 }
@@ -169,11 +169,11 @@ async fn remove(
     link: Result<Json<LinkName>, JsonRejection>,
 ) -> Answer<Removed> {
     let Json(LinkName { name }) = link?;
-    Ok(Json(Removed { told: running(&node)?.remove_link(&name).await? }))
+    Ok(Json(Removed { told: running(&node)?.operator().remove_link(&name).await? }))
 }
 
 async fn change(node: &NodeAdmin, name: &str, change: LinkChange) -> Answer<Value> {
-    running(node)?.change_link(name, change).await?;
+    running(node)?.operator().change_link(name, change).await?;
     Ok(Json(json!({})))
 }
 

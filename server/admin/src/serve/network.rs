@@ -31,13 +31,13 @@ impl NetworkProber {
         let mut probed_at = self.probed_at.lock().unwrap_or_else(PoisonError::into_inner);
         if probed_at.is_none_or(|at| now >= at + PROBE_INTERVAL) {
             *probed_at = Some(now);
-            cluster.probe_network();
+            cluster.operator().probe_network();
         }
     }
 }
 
 pub(super) fn add_paths(report: &mut NodeStatus, cluster: &Cluster, names: &Names) {
-    let network = cluster.network();
+    let network = cluster.operator().network();
     let by_name = |paths: Vec<PeerPath>| -> BTreeMap<String, NetworkPath> {
         paths.into_iter().map(|path| (names.of(path.node), describe(path, names))).collect()
     };

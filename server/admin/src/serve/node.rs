@@ -249,15 +249,15 @@ impl NodeAdmin {
             }
         }
         let names = Names::of_members(cluster);
-        for name in cluster.on_other_lineage().into_iter().map(|node| names.of(node)) {
+        for name in cluster.operator().on_other_lineage().into_iter().map(|node| names.of(node)) {
             told.node.connections.iter_mut().for_each(|to| to.other_lineage |= to.member == name);
         }
         network::add_paths(&mut told.node, cluster, &names);
         told.node.forked_from =
-            cluster.fork().map(|fork| fork.others.iter().map(|node| names.of(*node)).collect());
-        told.node.store.lost_ranges = cluster.lost_ranges().len() as u64;
-        told.node.unconfirmed = cluster.is_rolled_back();
-        told.node.awaits_confirmation = cluster.is_unconfirmed() && !told.node.unconfirmed;
+            cluster.operator().fork().map(|fork| fork.others.iter().map(|node| names.of(*node)).collect());
+        told.node.store.lost_ranges = cluster.operator().lost_ranges().len() as u64;
+        told.node.unconfirmed = cluster.operator().is_rolled_back();
+        told.node.awaits_confirmation = cluster.operator().is_unconfirmed() && !told.node.unconfirmed;
         told.node.registers = registers::status(cluster, &names);
         let voters: Vec<String> = members.voters.iter().map(NodeId::to_string).collect();
         told.members.iter_mut().for_each(|member| member.votes = voters.contains(&member.id));
@@ -274,7 +274,7 @@ impl NodeAdmin {
         told.node.open_listeners = self.services().map(exposure::open_listeners).unwrap_or_default();
         told.node.search = self.search().and_then(|indexes| search::status(cluster.name(), indexes));
         told.node.s3 = self.s3().map(|store| s3::report(self, cluster, store));
-        let remarks = cluster.link_remarks().into_iter();
+        let remarks = cluster.operator().link_remarks().into_iter();
         told.node.link_remarks =
             remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
         told.cluster.trouble = warnings::majority_lost(cluster);
@@ -346,7 +346,7 @@ impl NodeAdmin {
         {
             return items;
         }
-        let asked = cluster.env().timeout(ASIDE_WITHIN, cluster.quarantined()).await;
+        let asked = cluster.env().timeout(ASIDE_WITHIN, cluster.operator().quarantined()).await;
         let items = asked.map_or(0, |items| items.values().sum());
         *self.aside.lock().unwrap_or_else(PoisonError::into_inner) = Some((now, items));
         items
@@ -387,8 +387,8 @@ impl AdminService for NodeAdmin {
     async fn status(&self, of_all: bool) -> Result<Status, String> {
         let Some(cluster) = self.cluster() else { return Err(self.phase.borrow().to_string()) };
         let mut told = self.told(cluster);
-        told.cluster.staged =
-            (cluster.staged().await.len() + cluster.staged_ring_changes().await.len()) as u64;
+        told.cluster.staged = (cluster.operator().staged().await.len()
+            + cluster.operator().staged_ring_changes().await.len()) as u64;
         if of_all {
             self.network.probe(cluster);
             let large_groups = async {
@@ -415,13 +415,13 @@ impl AdminService for NodeAdmin {
 
     fn health(&self) -> Health {
         match self.cluster() {
-            Some(cluster) if cluster.departure().is_some() => {
+            Some(cluster) if cluster.operator().departure().is_some() => {
                 Health { reason: Some("it has left its cluster".into()), ..health(&NodeState::Stopped) }
             }
             Some(cluster) => {
                 let mut health = health(&cluster.state().borrow());
                 // The node still forwards requests, but any that reads its disk may hang too.
-                if health.serving && cluster.has_stepped_aside() {
+                if health.serving && cluster.operator().has_stepped_aside() {
                     health.serving = false;
                     health.reason = Some("its disk hangs".into());
                 }

@@ -33,7 +33,7 @@ pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
 
 /// Returns the state of the consistent keys, or `None` if the cluster has none.
 pub(super) fn status(cluster: &Cluster, names: &Names) -> Option<RegisterStatus> {
-    let status = Some(cluster.register_status()).filter(|status| status.is_enabled)?;
+    let status = Some(cluster.operator().register_status()).filter(|status| status.is_enabled)?;
     let missing = names.sorted(&status.missing);
     Some(RegisterStatus {
         unavailable: status.unavailable,
@@ -45,7 +45,7 @@ pub(super) fn status(cluster: &Cluster, names: &Names) -> Option<RegisterStatus>
 }
 
 fn transaction_status(cluster: &Cluster) -> Option<TransactionStatus> {
-    let status = cluster.transaction_status();
+    let status = cluster.operator().transaction_status();
     status.is_enabled.then(|| TransactionStatus {
         intents: status.intents,
         oldest_intent_ms: status
@@ -78,25 +78,25 @@ pub(super) fn loss(node: &NodeAdmin, cluster: &Cluster, mut partitions: Vec<u16>
 
 async fn confirm(State(node): State<Arc<NodeAdmin>>) -> Answer<VoterConfirmation> {
     let cluster = running(&node)?;
-    let confirmed = cluster.confirm_voters().await?;
+    let confirmed = cluster.operator().confirm_voters().await?;
     Ok(Json(VoterConfirmation { confirmed: Names::of_members(cluster).sorted(&confirmed) }))
 }
 
 async fn upgrade_transactions(State(node): State<Arc<NodeAdmin>>) -> Answer<TransactionStatus> {
     let cluster = running(&node)?;
-    explained(&node, cluster, cluster.upgrade_transactions().await).await?;
+    explained(&node, cluster, cluster.operator().upgrade_transactions().await).await?;
     Ok(Json(transaction_status(cluster).unwrap_or_default()))
 }
 
 async fn preview_loss(State(node): State<Arc<NodeAdmin>>) -> Answer<LossAcceptance> {
     let cluster = running(&node)?;
-    let partitions = cluster.lost_registers().await;
+    let partitions = cluster.operator().lost_registers().await;
     Ok(Json(LossAcceptance { dry_run: true, loss: loss(&node, cluster, partitions) }))
 }
 
 async fn accept_loss(State(node): State<Arc<NodeAdmin>>) -> Answer<LossAcceptance> {
     let cluster = running(&node)?;
-    let partitions = explained(&node, cluster, cluster.accept_register_loss().await).await?;
+    let partitions = explained(&node, cluster, cluster.operator().accept_register_loss().await).await?;
     Ok(Json(LossAcceptance { dry_run: false, loss: loss(&node, cluster, partitions) }))
 }
 
@@ -106,12 +106,12 @@ async fn commit_accepting_loss(
 ) -> Answer<LossAcceptance> {
     let (cluster, Json(Commit { plan })) = (running(&node)?, commit?);
     let plan = plan.map(plan_id).transpose()?;
-    let was_pending = cluster.planned().await.is_some();
-    let outcome = cluster.commit_accepting_loss(plan).await;
+    let was_pending = cluster.operator().planned().await.is_some();
+    let outcome = cluster.operator().commit_accepting_loss(plan).await;
     // Only the second step has failed. After a 503 the client would repeat the commit, and report that as the error.
     if let Err(error @ ChangeError::Undecided(_)) = &outcome
         && was_pending
-        && cluster.planned().await.is_none()
+        && cluster.operator().planned().await.is_none()
     {
         return Err(ErrorResponse {
             status: StatusCode::CONFLICT,

@@ -32,7 +32,7 @@ pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
 async fn status(State(node): State<Arc<NodeAdmin>>) -> Answer<Repairs> {
     let cluster = running(&node)?;
     let names = Names::of_members(cluster);
-    Ok(Json(shown(&names, &cluster.repairs().await)))
+    Ok(Json(shown(&names, &cluster.operator().repairs().await)))
 }
 
 async fn now(
@@ -49,12 +49,12 @@ async fn now(
         });
     }
     let names = Names::of_members(cluster);
-    Ok(Json(shown(&names, &cluster.repair_now(partition).await)))
+    Ok(Json(shown(&names, &cluster.operator().repair_now(partition).await)))
 }
 
 async fn set_aside(State(node): State<Arc<NodeAdmin>>) -> Answer<SetAside> {
     let cluster = running(&node)?;
-    Ok(Json(aside(cluster, &cluster.quarantined().await, false)))
+    Ok(Json(aside(cluster, &cluster.operator().quarantined().await, false)))
 }
 
 async fn deal_with_aside(
@@ -63,8 +63,8 @@ async fn deal_with_aside(
 ) -> Answer<SetAside> {
     let (cluster, Json(AsideFate { restore })) = (running(&node)?, fate?);
     let items = match restore {
-        true => cluster.restore_quarantined().await,
-        false => cluster.discard_quarantined().await,
+        true => cluster.operator().restore_quarantined().await,
+        false => cluster.operator().discard_quarantined().await,
     };
     Ok(Json(aside(cluster, &items, true)))
 }
@@ -88,7 +88,7 @@ async fn salvage(
         },
     };
     let Salvaged { merged, restored, superseded, unreadable, .. } =
-        cluster.salvage(directories).await.map_err(refusal)?;
+        cluster.operator().salvage(directories).await.map_err(refusal)?;
     Ok(Json(SalvageReport { merged, restored, superseded, unreadable }))
 }
 

@@ -142,7 +142,8 @@ impl<'a> Subject<'a> {
     }
 
     async fn predict(&self) -> Result<Staleness, ErrorResponse> {
-        let prediction = self.cluster.predict_staleness(self.selection.clone()).await.map_err(unavailable)?;
+        let prediction =
+            self.cluster.operator().predict_staleness(self.selection.clone()).await.map_err(unavailable)?;
         Ok(Staleness {
             kind: self.kind.clone(),
             n: self.props.n_val,

@@ -28,7 +28,7 @@ pub(super) fn of(told: &Status) -> Vec<String> {
 /// Returns the warning for a cluster in which a majority of the voters is down.
 pub(super) fn majority_lost(cluster: &Cluster) -> Option<String> {
     // The missing voters may run, on another branch. A recovery would only add a third.
-    if cluster.fork().is_some() || !cluster.on_other_lineage().is_empty() {
+    if cluster.operator().fork().is_some() || !cluster.operator().on_other_lineage().is_empty() {
         return None;
     }
     let (status, voters) = (&cluster.status(), &cluster.members().borrow().voters.clone());

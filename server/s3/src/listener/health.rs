@@ -39,7 +39,7 @@ impl Service {
     fn is_ready(&self) -> bool {
         self.store.is_enabled()
             && self.cluster.state().borrow().reason().is_none()
-            && !self.cluster.has_stepped_aside()
+            && !self.cluster.operator().has_stepped_aside()
             && !self.has_wrong_clock()
     }
 
@@ -60,7 +60,7 @@ impl Service {
     }
 
     fn has_majorities(&self) -> bool {
-        let registers = self.cluster.register_status();
+        let registers = self.cluster.operator().register_status();
         registers.unavailable.is_empty() && registers.lost.is_empty()
     }
 }

@@ -124,7 +124,7 @@ impl ObservedRequest<'_> {
             ..SlowRequest::default()
         };
 
-        let explanation = log.cluster.explain(&self.trace, latency);
+        let explanation = log.cluster.operator().explain(&self.trace, latency);
         let log = log.clone();
         env.spawn("slow-request", async move {
             let entry = entry.explained(explanation.await);

@@ -92,7 +92,7 @@ impl PeerDirectory for SimulatedPeers {
             member
                 .env()
                 .clone()
-                .spawn("token", async move { _ = sender.send(member.new_join_token().await) });
+                .spawn("token", async move { _ = sender.send(member.operator().new_join_token().await) });
             Ok(token.await??.parse()?)
         })
     }
@@ -206,13 +206,13 @@ fn an_emptied_founder_waits_for_its_peers_and_is_ready_only_with_its_data() {
 
         // A cold start must not wait for the third node.
         start_all(cluster, 1..3).await;
-        cluster.node(1).await.confirm_voters().await.unwrap();
+        cluster.node(1).await.operator().confirm_voters().await.unwrap();
         let node = cluster.node(0).await;
         node.serving().await.unwrap();
         node.readiness().await.unwrap_err();
 
         until_ready(cluster, 0..1).await;
-        assert_eq!(node.replica_health().degraded, 0);
+        assert_eq!(node.operator().replica_health().degraded, 0);
         cluster.stop(1).await;
         assert!(node.registers::<Flag>().get("key").await.unwrap().is_some());
     });
@@ -223,14 +223,14 @@ fn new_nodes_get_their_share_unless_a_change_is_staged_and_zones_are_adopted_lat
     run(1, 3, 3, async |cluster, listeners| {
         start_all(cluster, 0..3).await;
         let node = cluster.node(0).await;
-        node.stage(Wish::SetCapacity { node: node.node(), capacity: 1 }).await.unwrap();
+        node.operator().stage(Wish::SetCapacity { node: node.node(), capacity: 1 }).await.unwrap();
         start_all(cluster, 3..6).await;
         wait(cluster, 40).await;
         let workers: Vec<_> =
             (0..6).flat_map(|node| cluster.running(node).unwrap().env().workers()).collect();
         assert_says(&format!("{workers:?}"), "an operator has staged a change");
 
-        node.clear_staged().await.unwrap();
+        node.operator().clear_staged().await.unwrap();
         wait(cluster, 60).await;
         assert!(node.members().borrow().members.iter().all(|member| member.status == MemberStatus::Valid));
         assert!(node.status().members.iter().all(|member| member.slots == 4));
@@ -238,7 +238,7 @@ fn new_nodes_get_their_share_unless_a_change_is_staged_and_zones_are_adopted_lat
         listeners.lock().unwrap().has_zones = true;
         start_all(cluster, 0..6).await;
         wait(cluster, 40).await;
-        let plan = cluster.node(0).await.plan().await.unwrap();
+        let plan = cluster.node(0).await.operator().plan().await.unwrap();
         assert!(plan.members.iter().all(|member| member.zone.starts_with("zone-")));
         assert_eq!((plan.moves, plan.sharing_zones), (0, 0));
     });

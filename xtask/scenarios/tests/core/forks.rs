@@ -100,7 +100,7 @@ async fn fork(cluster: &TestCluster, names: &[&str]) {
 
 async fn assert_forked(cluster: &TestCluster) {
     for node in 0..3 {
-        assert!(cluster.node(node).await.fork().is_some(), "node {node}");
+        assert!(cluster.node(node).await.operator().fork().is_some(), "node {node}");
         let why = decide(cluster, node, "meanwhile").await.unwrap_err().to_string();
         assert!(why.contains("resolve-fork"), "node {node}: {why}");
     }
@@ -111,7 +111,10 @@ async fn assert_one_state(cluster: &TestCluster, names: &[&str]) {
     for node in 0..3 {
         assert_eq!(decided(cluster, node).await, names, "node {node}");
         let member = cluster.node(node).await;
-        assert_eq!((member.fork(), member.is_unconfirmed(), cluster.refusal(node)), (None, false, None));
+        assert_eq!(
+            (member.operator().fork(), member.operator().is_unconfirmed(), cluster.refusal(node)),
+            (None, false, None)
+        );
     }
 }
 
@@ -119,7 +122,7 @@ async fn assert_one_state(cluster: &TestCluster, names: &[&str]) {
 fn a_voter_that_learns_of_its_rollback_abstains_until_it_has_caught_up() {
     run(1, async |cluster| {
         roll_back_a_voter(cluster, true).await;
-        assert!(cluster.node(1).await.is_unconfirmed());
+        assert!(cluster.node(1).await.operator().is_unconfirmed());
         decide(cluster, 2, "second").await.unwrap_err();
         cluster.restart(1);
         settle(cluster).await;
@@ -161,7 +164,10 @@ fn a_fork_is_detected_at_equal_and_unequal_epochs_and_after_restarts() {
             (0..3).for_each(|node| cluster.kill(node));
             [1, 2].into_iter().for_each(|node| cluster.start(node));
             settle(cluster).await;
-            assert!(cluster.node(1).await.fork().is_some(), "the other branch is down, and not forgotten");
+            assert!(
+                cluster.node(1).await.operator().fork().is_some(),
+                "the other branch is down, and not forgotten"
+            );
             cluster.start(0);
             settle(cluster).await;
             assert_forked(cluster).await;
@@ -176,10 +182,10 @@ fn a_fork_is_resolved_in_either_branch_and_the_dropped_changes_are_listed() {
             fork(cluster, &["second"]).await;
             count_all(cluster, 2).await;
             let (operator, keep) = (cluster.node(asked).await, cluster.node(keep).await.node());
-            let planned = operator.resolve_fork(keep, true).await.unwrap();
+            let planned = operator.operator().resolve_fork(keep, true).await.unwrap();
             assert_forked(cluster).await;
 
-            let resolution = operator.resolve_fork(keep, false).await.unwrap();
+            let resolution = operator.operator().resolve_fork(keep, false).await.unwrap();
             assert_eq!(resolution, planned);
             let [branch] = &resolution.dropped[..] else { panic!("{resolution:?}") };
             let lost = branch.differences.iter().filter(|difference| difference.kept.is_none());
@@ -189,7 +195,8 @@ fn a_fork_is_resolved_in_either_branch_and_the_dropped_changes_are_listed() {
             assert_one_state(cluster, &[kept, "shared", "then"]).await;
             cluster.settle().await.unwrap();
             assert_totals(cluster, 2).await;
-            let needless = cluster.node(0).await.resolve_fork(keep, false).await.unwrap_err().to_string();
+            let needless =
+                cluster.node(0).await.operator().resolve_fork(keep, false).await.unwrap_err().to_string();
             assert!(needless.contains("no fork to resolve"), "{needless}");
         });
     }
@@ -201,7 +208,7 @@ fn a_node_that_is_down_during_the_resolution_adopts_the_state_when_it_returns() 
         fork(cluster, &["second"]).await;
         cluster.kill(0);
         let operator = cluster.node(1).await;
-        let resolution = operator.resolve_fork(operator.node(), false).await.unwrap();
+        let resolution = operator.operator().resolve_fork(operator.node(), false).await.unwrap();
         assert_eq!(resolution.pending, [TestCluster::name_of(0)]);
         cluster.start(0);
         assert_one_state(cluster, &["second", "shared"]).await;
@@ -213,8 +220,8 @@ fn branches_that_place_data_differently_lose_no_write() {
     run(7, async |cluster| {
         // The first change of members raises the state's format, which needs all of them.
         let first = cluster.node(0).await;
-        first.stage(Wish::SetCapacity { node: first.node(), capacity: 200 }).await.unwrap();
-        first.clear_staged().await.unwrap();
+        first.operator().stage(Wish::SetCapacity { node: first.node(), capacity: 200 }).await.unwrap();
+        first.operator().clear_staged().await.unwrap();
         drop(first);
         roll_back_a_voter(cluster, false).await;
         cluster.join(3).await;
@@ -228,7 +235,7 @@ fn branches_that_place_data_differently_lose_no_write() {
         assert_eq!(cluster.refusal(1), None);
 
         let operator = cluster.node(2).await;
-        let resolution = operator.resolve_fork(operator.node(), false).await.unwrap();
+        let resolution = operator.operator().resolve_fork(operator.node(), false).await.unwrap();
         assert_eq!(resolution.to_restart, [TestCluster::name_of(0)]);
         cluster.restart(0);
         assert_one_state(cluster, &["shared"]).await;

@@ -67,7 +67,7 @@ async fn write_all(node: &Cluster) {
 }
 
 async fn assert_whole(node: &Cluster, count: u64) {
-    assert_eq!(node.replica_health().partitions, [(3, 8)].into());
+    assert_eq!(node.operator().replica_health().partitions, [(3, 8)].into());
     for number in 0..KEYS {
         assert_eq!(node.table::<Tally>().count([number]).need(Need::All).await, Ok(count));
         assert_eq!(node.registers::<Flag>().get([number]).await.unwrap().unwrap().value.number, number);
@@ -75,12 +75,12 @@ async fn assert_whole(node: &Cluster, count: u64) {
 }
 
 async fn enable_replacement(cluster: &TestCluster) {
-    cluster.node(0).await.replace_members_after(Some(DELAY)).await.unwrap();
+    cluster.node(0).await.operator().replace_members_after(Some(DELAY)).await.unwrap();
     wait(cluster, 4).await;
 }
 
 fn causes(node: &Cluster) -> Vec<String> {
-    node.replica_health().impaired.iter().map(ToString::to_string).collect()
+    node.operator().replica_health().impaired.iter().map(ToString::to_string).collect()
 }
 
 fn members(node: &Cluster) -> usize {
@@ -107,8 +107,8 @@ fn a_node_whose_disk_hangs_steps_aside_and_returns() {
         wait(cluster, 14).await;
 
         assert_eq!(causes(&node), ["the disk of node-2 hangs"]);
-        assert_eq!(node.replica_health().partitions, [(2, 8)].into());
-        assert_says(&node.may_stop(node.node()).await.unwrap_err(), "the disk of node-2 hangs");
+        assert_eq!(node.operator().replica_health().partitions, [(2, 8)].into());
+        assert_says(&node.operator().may_stop(node.node()).await.unwrap_err(), "the disk of node-2 hangs");
         assert_says(
             &node.table::<Tally>().add("all").need(Need::All).await.unwrap_err(),
             "the disk of node-2 hangs",
@@ -118,7 +118,7 @@ fn a_node_whose_disk_hangs_steps_aside_and_returns() {
         (0..2).for_each(|number| cluster.control().disk(number).set_sync_delay(Duration::from_secs(2)));
         let idempotent = Options { retry_elsewhere: true, ..Options::default() };
         sick.table::<Tally>().add("slow").options(idempotent).await.unwrap();
-        assert!(sick.has_stepped_aside());
+        assert!(sick.operator().has_stepped_aside());
 
         (0..3).for_each(|number| cluster.control().disk(number).set_sync_delay(Duration::ZERO));
         wait(cluster, 45).await;
@@ -133,8 +133,8 @@ fn a_paused_process_is_no_hung_disk_and_a_single_node_waits_for_its_disk() {
         wait(cluster, 20).await;
         cluster.resume(0);
         wait(cluster, 1).await;
-        assert_eq!(node.replica_health().degraded, 0);
-        assert_eq!(node.may_stop(node.node()).await, Err(UnsafeStopError::NoRedundancy));
+        assert_eq!(node.operator().replica_health().degraded, 0);
+        assert_eq!(node.operator().may_stop(node.node()).await, Err(UnsafeStopError::NoRedundancy));
 
         cluster.control().disk(0).set_sync_delay(Duration::from_secs(15));
         let later = async {
@@ -156,7 +156,7 @@ fn an_update_that_too_few_disks_can_store_is_refused_with_their_names() {
         let error = node.table::<Tally>().add("tea").await.unwrap_err();
         assert!(error.nothing_was_done(), "{error}");
         assert_says(&error, "the disk of node-1 is full");
-        assert_eq!(node.replica_health().without_write_majority, 8);
+        assert_eq!(node.operator().replica_health().without_write_majority, 8);
     });
 }
 
@@ -169,11 +169,20 @@ fn unfilled_slots_lower_the_health_and_keep_the_other_nodes_from_stopping() {
         cluster.wipe(2);
         wait(cluster, 10).await;
         cluster.rejoin(2).await;
-        cluster.node(2).await.limit_transfers(1);
+        cluster.node(2).await.operator().limit_transfers(1);
         wait(cluster, 2).await;
 
-        assert!(node.replica_health().impaired.iter().any(|member| member.fault == ReplicaFault::Unfilled));
-        assert_says(&node.may_stop(node.node()).await.unwrap_err(), "node-2 is still being filled");
+        assert!(
+            node.operator()
+                .replica_health()
+                .impaired
+                .iter()
+                .any(|member| member.fault == ReplicaFault::Unfilled)
+        );
+        assert_says(
+            &node.operator().may_stop(node.node()).await.unwrap_err(),
+            "node-2 is still being filled",
+        );
     });
 }
 
@@ -183,12 +192,12 @@ fn a_rolling_restart_that_waits_only_for_may_stop_fails_no_request() {
         let is_over = Cell::new(false);
         let restarts = async {
             for number in [1, 2, 3, 1] {
-                while node.may_stop(cluster.node(number).await.node()).await.is_err() {
+                while node.operator().may_stop(cluster.node(number).await.node()).await.is_err() {
                     cluster.control().sleep(Duration::from_millis(20)).await;
                 }
                 cluster.stop(number).await;
                 assert_says(
-                    &node.may_stop(node.node()).await.unwrap_err(),
+                    &node.operator().may_stop(node.node()).await.unwrap_err(),
                     &format!("node-{number} is down"),
                 );
                 wait(cluster, 2).await;
@@ -233,13 +242,13 @@ fn members_that_die_in_turn_are_replaced_until_three_remain() {
 fn maintenance_suspends_replacement_and_a_replaced_node_hands_off_its_own_writes() {
     run(4, async |cluster, node| {
         enable_replacement(cluster).await;
-        node.set_maintenance(true).await.unwrap();
+        node.operator().set_maintenance(true).await.unwrap();
         let isolated = cluster.node(3).await;
         cluster.isolate(3);
         wait(cluster, 50).await;
         isolated.table::<Tally>().add("alone").await.unwrap();
 
-        node.set_maintenance(false).await.unwrap();
+        node.operator().set_maintenance(false).await.unwrap();
         wait(cluster, 25).await;
         assert_eq!(members(&node), 4);
         wait(cluster, 25).await;
@@ -299,7 +308,7 @@ fn a_disk_whose_reads_hang_is_reported() {
             node.registers::<Flag>().get([number]).await.unwrap();
         }
         wait(cluster, 20).await;
-        assert_eq!(node.member_faults(), ["the disk of node-2 hangs"]);
+        assert_eq!(node.operator().member_faults(), ["the disk of node-2 hangs"]);
     });
 }
 
@@ -308,7 +317,7 @@ fn all_nodes_restart_after_their_state_files_were_deleted_or_truncated() {
     for (truncates, stops_at_once) in [(false, false), (true, false), (false, true)] {
         run(3, async |cluster, node| {
             // This raises the cluster's format to one with a consensus log.
-            node.stage_ring_change(RingChange::Partitions(16)).await.unwrap();
+            node.operator().stage_ring_change(RingChange::Partitions(16)).await.unwrap();
             wait(cluster, 1).await;
 
             for number in 0..3 {
@@ -323,7 +332,7 @@ fn all_nodes_restart_after_their_state_files_were_deleted_or_truncated() {
                     harmed.unwrap();
                 }
             }
-            node.set_maintenance(true).await.unwrap();
+            node.operator().set_maintenance(true).await.unwrap();
 
             for number in 0..3 {
                 if stops_at_once { cluster.stop(number).await } else { wait(cluster, 2).await }
@@ -331,7 +340,7 @@ fn all_nodes_restart_after_their_state_files_were_deleted_or_truncated() {
             (0..3).for_each(|number| cluster.restart(number));
             wait(cluster, 15).await;
             let node = cluster.node(0).await;
-            assert!(node.replacement_policy().is_maintenance);
+            assert!(node.operator().replacement_policy().is_maintenance);
             assert_whole(&node, 1).await;
         });
     }
@@ -358,6 +367,6 @@ fn a_node_whose_release_lacks_a_service_gets_the_hints_of_the_others() {
         cluster.start(2);
         wait(cluster, 20).await;
         assert_eq!(node.status().members.iter().map(|member| member.hints).sum::<u64>(), 0);
-        assert_eq!(node.may_stop(node.node()).await, Ok(()));
+        assert_eq!(node.operator().may_stop(node.node()).await, Ok(()));
     });
 }

@@ -114,7 +114,7 @@ fn hot_keys_of_all_nodes_are_reported_with_reads_from_memory_and_across_a_split(
         }
         add(&counts, hot(500).chain(others()), Need::All).await;
 
-        let before = observer.hot_spots().await;
+        let before = observer.operator().hot_spots().await;
         let [read, written] = &before.keys[..] else { panic!("{before:?}") };
         assert_eq!((&*read.service, &*read.key, &*written.key), ("count", &b"read"[..], &b"hot"[..]));
         assert!(read.traffic.reads_per_s > 0.5 * before.total.per_s(), "{before:?}");
@@ -124,7 +124,7 @@ fn hot_keys_of_all_nodes_are_reported_with_reads_from_memory_and_across_a_split(
         cluster.split(64).await.unwrap();
         cluster.kill(1);
         cluster.control().sleep(Duration::from_secs(1)).await;
-        let after = observer.hot_spots().await;
+        let after = observer.operator().hot_spots().await;
         let (busiest, _) = after.partitions[0];
         assert_eq!((busiest.bits().count(), busiest, after.silent.len()), (64, after.keys[0].partition, 1));
         assert!(read.partition.contains(busiest.first()), "{busiest}");

@@ -292,13 +292,13 @@ fn requests_succeed_during_a_join_with_one_node_down() {
         load(cluster).await;
         cluster.join(3).await;
         let newcomer = cluster.node(3).await;
-        newcomer.limit_transfers(1);
+        newcomer.operator().limit_transfers(1);
         cluster.commit().await.unwrap();
         cluster.kill(IMPAIRED);
         cluster.control().sleep(DETECTED).await;
 
         assert_available(cluster).await;
         assert_exact(&newcomer, KEYS + 10).await;
-        assert!(!newcomer.transfers().await.running.is_empty(), "the join has ended too early");
+        assert!(!newcomer.operator().transfers().await.running.is_empty(), "the join has ended too early");
     });
 }

@@ -210,7 +210,7 @@ fn an_answer_survives_a_new_partition_version_that_takes_no_slot_from_its_node()
         // A new floor for fencing tokens raises the version of every partition.
         let raise_versions = async {
             sim.sleep(RESPONDER_TIME / 4).await;
-            entry.raise_register_tokens(1 << 40).await.unwrap();
+            entry.operator().raise_register_tokens(1 << 40).await.unwrap();
         };
         let began = sim.elapsed();
         let (covered, ()) =

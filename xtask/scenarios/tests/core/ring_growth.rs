@@ -47,20 +47,20 @@ fn invalid_counts_are_refused_and_a_staged_split_can_be_withdrawn() {
     run(3, async |cluster| {
         let node = cluster.node(1).await;
         for count in [0, 48, 65_536] {
-            refused(node.stage_partitions(count).await, "a power of two");
+            refused(node.operator().stage_partitions(count).await, "a power of two");
         }
-        refused(node.stage_partitions(8).await, "has 16 partitions, and can only grow");
-        refused(node.stage_partitions(16).await, "16 partitions already");
-        refused(node.stage_fallbacks(Some(0)).await, "1 to 32 fallbacks");
-        refused(node.stage_fallbacks(None).await, "already");
-        node.stage_partitions(64).await.unwrap();
-        node.stage_partitions(32).await.unwrap();
-        assert_eq!(node.staged_ring_changes().await, [RingChange::Partitions(32)]);
-        node.stage_partitions(16).await.unwrap();
-        refused(node.plan().await, "nothing to plan");
-        node.stage_partitions(32).await.unwrap();
-        node.clear_staged().await.unwrap();
-        assert_eq!(node.staged_ring_changes().await, []);
+        refused(node.operator().stage_partitions(8).await, "has 16 partitions, and can only grow");
+        refused(node.operator().stage_partitions(16).await, "16 partitions already");
+        refused(node.operator().stage_fallbacks(Some(0)).await, "1 to 32 fallbacks");
+        refused(node.operator().stage_fallbacks(None).await, "already");
+        node.operator().stage_partitions(64).await.unwrap();
+        node.operator().stage_partitions(32).await.unwrap();
+        assert_eq!(node.operator().staged_ring_changes().await, [RingChange::Partitions(32)]);
+        node.operator().stage_partitions(16).await.unwrap();
+        refused(node.operator().plan().await, "nothing to plan");
+        node.operator().stage_partitions(32).await.unwrap();
+        node.operator().clear_staged().await.unwrap();
+        assert_eq!(node.operator().staged_ring_changes().await, []);
     });
 }
 
@@ -68,7 +68,7 @@ fn invalid_counts_are_refused_and_a_staged_split_can_be_withdrawn() {
 fn a_split_waits_for_pending_moves_and_is_then_rebalanced() {
     run(3, async |cluster| {
         cluster.join(3).await;
-        cluster.node(0).await.exclude_releases_without_scale().await.unwrap();
+        cluster.node(0).await.operator().exclude_releases_without_scale().await.unwrap();
         cluster.pause(3);
         cluster.commit().await.unwrap();
         refused(cluster.split(32).await, "12 slots have yet to move");

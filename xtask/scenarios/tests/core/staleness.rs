@@ -92,7 +92,7 @@ fn observation_agrees_with_prediction(seed: u64, mut stalls: impl FnMut(usize) -
                 sim.sleep(PAUSE).await;
             }
         }
-        let prediction = nodes[0].predict_staleness(Selection::new(3)).await.unwrap();
+        let prediction = nodes[0].operator().predict_staleness(Selection::new(3)).await.unwrap();
         assert_eq!((prediction.samples, prediction.hinted_share), ((WRITES.len() * TRIALS) as u64, 0.0));
         let observed = observed.concat();
         assert!(observed[0].3 > 0.1, "the stalls must cause stale reads: {observed:?}");
@@ -159,7 +159,7 @@ fn a_probe_agrees_with_the_writes_of_its_own_period() {
         // After 50 ms a write would count as a hint, and reads at node 2 would consult the coordinator.
         let stalled =
             probe(&nodes[0], "stalled", Duration::from_secs(6), || sim.hold_threads(2, ms(15))).await;
-        let prediction = nodes[0].predict_staleness(Selection::new(3)).await.unwrap();
+        let prediction = nodes[0].operator().predict_staleness(Selection::new(3)).await.unwrap();
         for seen in &stalled.observations {
             let (predicted, reads) = (seen.predicted.unwrap(), seen.reads as f64);
             let observed = seen.stale as f64 / reads;
@@ -184,9 +184,10 @@ fn a_probe_agrees_with_the_writes_of_its_own_period() {
             assert_eq!((seen.stale, seen.predicted), (0, Some(0.0)), "{seen:?}");
         }
 
-        let other = nodes[0].predict_staleness(Selection::new(3).with_prefix("other")).await.unwrap();
+        let other =
+            nodes[0].operator().predict_staleness(Selection::new(3).with_prefix("other")).await.unwrap();
         assert_eq!((other.samples, other.quorums.len()), (0, 0));
-        let impossible = nodes[0].predict_staleness(Selection::new(4)).await;
+        let impossible = nodes[0].operator().predict_staleness(Selection::new(4)).await;
         assert_eq!(impossible, Err(RequestError::TooFewReplicas { n: 4, replicas: 3 }));
     });
 }
@@ -210,7 +211,7 @@ fn a_sampled_write_waits_for_the_disks_and_a_hinted_one_is_reported_apart() {
         sim.sleep(Duration::from_secs(10)).await;
         counts.update("hinted", Add { amount: 1 }).await.unwrap();
         sim.sleep(Duration::from_secs(5)).await;
-        let prediction = nodes[1].predict_staleness(Selection::new(3)).await.unwrap();
+        let prediction = nodes[1].operator().predict_staleness(Selection::new(3)).await.unwrap();
         assert_eq!((prediction.samples, prediction.hinted_share, prediction.silent.len()), (1, 0.5, 1));
         assert!(quorum(&prediction, 1, 2).write_latency(0.5) > Duration::from_secs(1));
         assert_eq!(

@@ -32,7 +32,11 @@ fn what_comes_late_over_a_link_says_how_far_back_a_copy_has_to_go() {
         east.control().sleep(Duration::from_secs(120)).await;
         let before_ms = now_ms().await;
         put(west, FAR, "new", "w").await;
-        assert_eq!(west.node(FAR).await.late_writes_since(before_ms).await, None, "nothing has come");
+        assert_eq!(
+            west.node(FAR).await.operator().late_writes_since(before_ms).await,
+            None,
+            "nothing has come"
+        );
 
         link([east, west], ["west", "east"]).await;
         east.control().sleep(COMPARED).await;
@@ -43,7 +47,7 @@ fn what_comes_late_over_a_link_says_how_far_back_a_copy_has_to_go() {
                 west.client(FAR).await;
                 west.come_to_rest().await;
             }
-            let back_to_ms = west.node(FAR).await.late_writes_since(before_ms).await.unwrap();
+            let back_to_ms = west.node(FAR).await.operator().late_writes_since(before_ms).await.unwrap();
             assert!(back_to_ms <= written_ms, "{back_to_ms} {written_ms}");
             let all = BTreeSet::from(["new".to_owned(), "old".to_owned()]);
             assert_eq!(copied(west, FAR, back_to_ms).await, all);
@@ -64,7 +68,7 @@ fn a_member_that_was_away_sends_no_copy_back() {
         nodes.start(2);
         nodes.client(2).await;
         nodes.come_to_rest().await;
-        assert_eq!(nodes.node(0).await.late_writes_since(0).await, None);
+        assert_eq!(nodes.node(0).await.operator().late_writes_since(0).await, None);
     });
 }
 
@@ -75,7 +79,7 @@ fn what_was_written_alone_is_in_a_copy_that_goes_back_to_when_nobody_was_away() 
     with_nodes(33, 3, |nodes| async move {
         let control = nodes.control();
         let now_ms = async || nodes.node(0).await.env().unix_ms();
-        let away = async |time: Duration| nodes.node(0).await.down_within(time).await;
+        let away = async |time: Duration| nodes.node(0).await.operator().down_within(time).await;
         nodes.come_to_rest().await;
         control.sleep(Duration::from_secs(60)).await;
         assert_eq!(away(Duration::from_secs(30)).await, []);
@@ -92,7 +96,7 @@ fn what_was_written_alone_is_in_a_copy_that_goes_back_to_when_nobody_was_away() 
         nodes.come_to_rest().await;
 
         assert_eq!(copied(&nodes, 0, before_ms).await, BTreeSet::new());
-        assert_eq!(nodes.node(0).await.late_writes_since(before_ms).await, None);
+        assert_eq!(nodes.node(0).await.operator().late_writes_since(before_ms).await, None);
         assert_eq!(away(Duration::ZERO).await, []);
         let passed = Duration::from_millis(now_ms().await - before_ms);
         assert_eq!(away(passed).await, [lonely], "it was not there all the while");

@@ -291,7 +291,7 @@ fn the_n_val_of_a_type_that_was_never_activated_needs_no_majority() {
         let node = cluster.node(2).await.node();
         cluster.give_up(2);
         cluster.control().sleep(Duration::from_secs(15)).await;
-        assert!(cluster.node(0).await.register_status().unavailable.is_empty());
+        assert!(cluster.node(0).await.operator().register_status().unavailable.is_empty());
         cluster.stage(Wish::Leave { node, forced: true }).await.unwrap();
         cluster.commit().await.unwrap();
     });
@@ -311,16 +311,16 @@ fn a_salvaged_object_has_a_higher_token_and_can_be_replaced() {
         cluster.give_up(0);
         cluster.give_up(1);
         let survivor = cluster.node(2).await;
-        survivor.recover().await.unwrap();
+        survivor.operator().recover().await.unwrap();
         for node in ids {
-            survivor.stage(Wish::Leave { node, forced: true }).await.unwrap();
+            survivor.operator().stage(Wish::Leave { node, forced: true }).await.unwrap();
         }
         cluster.commit().await.unwrap_err();
-        survivor.commit_accepting_loss(None).await.unwrap();
+        survivor.operator().commit_accepting_loss(None).await.unwrap();
         cluster.settle().await.unwrap();
         assert_eq!(texts(get(&c).await.as_ref()), ["old"]);
 
-        survivor.salvage(vec![cluster.copy_data_dir(0, 2)]).await.unwrap();
+        survivor.operator().salvage(vec![cluster.copy_data_dir(0, 2)]).await.unwrap();
         let salvaged = get(&c).await.unwrap();
         assert_eq!(texts(Some(&salvaged)), ["new"]);
         assert!(token(&salvaged) > token(&lost));

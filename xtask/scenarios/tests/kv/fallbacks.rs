@@ -39,7 +39,7 @@ fn run<T: Default>(schedule: impl AsyncFn(&Nodes, Roles) -> T) -> T {
         async move {
             bound(&nodes).await;
             let node = nodes.node(0).await;
-            assert_eq!(node.fallback_bound().map(|bound| bound.draining), Some(Vec::new()));
+            assert_eq!(node.operator().fallback_bound().map(|bound| bound.draining), Some(Vec::new()));
             let position = position_of(&[bucket().kind(), bucket().name(), KEY]);
             let (holders, mut others) = (node.holders_of(position), nodes.outsiders_of(position));
             others.sort_by_key(|other| holders.contains(&nodes.running(*other).unwrap().node()));
@@ -171,7 +171,7 @@ fn collection_ignores_a_released_member_and_its_old_data_directory_is_quarantine
         assert!(delete_and_collect(nodes, roles).await);
         disk.restore(&copy);
         assert!(!is_resurrected(nodes, roles).await);
-        let restored = nodes.node(0).await.restore_quarantined().await;
+        let restored = nodes.node(0).await.operator().restore_quarantined().await;
         assert_eq!(restored.values().sum::<u64>(), 1);
         assert!(exists(nodes, 0, KEY, Some(Need::All)).await && !has_rows(nodes, roles.unlisted).await);
     });
@@ -213,7 +213,7 @@ fn keys_survive_a_split_a_join_a_leave_and_a_power_failure_and_all_members_are_r
         nodes.left(4).await;
         nodes.settle().await.unwrap();
         nodes.control().sleep(NOTICED).await;
-        assert_eq!(nodes.node(0).await.fallback_bound().unwrap().draining, []);
+        assert_eq!(nodes.node(0).await.operator().fallback_bound().unwrap().draining, []);
         for key in keys() {
             assert!(exists(nodes, 5, &key, Some(Need::All)).await);
         }

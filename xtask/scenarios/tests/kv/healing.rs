@@ -70,7 +70,7 @@ fn what_disks_have_lost_without_a_word_comes_back_though_nobody_reads() {
                 now == whole.iter().map(|(row, item)| (row.key.clone(), item.clone())).collect::<Vec<_>>()
             );
         }
-        let repairs = nodes.node(2).await.repairs().await;
+        let repairs = nodes.node(2).await.operator().repairs().await;
         assert_eq!((repairs.members.len(), repairs.silent.len()), (3, 0));
         for repair in repairs.members.values() {
             assert!(repair.partitions.values().all(|of| of.alike.is_some() && of.differing == 0));
@@ -119,7 +119,7 @@ fn a_member_that_is_away_keeps_what_was_deleted_from_being_forgotten() {
             kept += items(&nodes, *node).await.len();
         }
         assert!(kept >= 2, "{kept}");
-        let repairs = nodes.node(others[0]).await.repairs().await;
+        let repairs = nodes.node(others[0]).await.operator().repairs().await;
         assert_eq!(repairs.silent.len(), 1);
         nodes.start(owner);
         nodes.client(owner).await;
@@ -155,7 +155,7 @@ async fn put_a_disk_back(nodes: &Nodes) {
 
 /// Each member's quarantined keys, sorted.
 async fn set_aside(nodes: &Nodes) -> Vec<u64> {
-    let mut aside: Vec<u64> = nodes.node(0).await.quarantined().await.into_values().collect();
+    let mut aside: Vec<u64> = nodes.node(0).await.operator().quarantined().await.into_values().collect();
     aside.sort_unstable();
     aside
 }
@@ -184,7 +184,7 @@ fn an_old_copy_of_a_disk_brings_back_nothing_that_was_deleted() {
         assert_nothing_is_back(&nodes).await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 1]);
         // The operator restores the quarantined row.
-        nodes.node(0).await.restore_quarantined().await;
+        nodes.node(0).await.operator().restore_quarantined().await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 0]);
         nodes.control().sleep(COMPARED).await;
         for node in 0..3 {
@@ -200,10 +200,10 @@ fn what_was_set_aside_can_be_forgotten() {
         nodes.start(2);
         nodes.client(2).await;
         assert_eq!(set_aside(&nodes).await, [0, 0, 1]);
-        let forgotten = nodes.node(0).await.discard_quarantined().await;
+        let forgotten = nodes.node(0).await.operator().discard_quarantined().await;
         assert_eq!(forgotten.into_values().sum::<u64>(), 1);
         assert_eq!(set_aside(&nodes).await, [0, 0, 0]);
-        nodes.node(0).await.restore_quarantined().await;
+        nodes.node(0).await.operator().restore_quarantined().await;
         assert_nothing_is_back(&nodes).await;
     });
 }
@@ -237,7 +237,7 @@ fn a_quarantined_item_leaves_no_hint_and_is_restored_to_all_owners() {
         assert_eq!(hints().await, 0);
         nodes.come_to_rest().await;
 
-        nodes.node(0).await.restore_quarantined().await;
+        nodes.node(0).await.operator().restore_quarantined().await;
         for owner in owners {
             assert_eq!(items(&nodes, owner).await.len(), 1, "node {owner}");
         }
@@ -295,7 +295,7 @@ fn a_clock_that_is_ahead_keeps_no_node_out() {
         }
         nodes.start(0);
         nodes.come_to_rest().await;
-        assert_eq!(nodes.node(1).await.quarantined().await.into_values().sum::<u64>(), 0);
+        assert_eq!(nodes.node(1).await.operator().quarantined().await.into_values().sum::<u64>(), 0);
     });
 }
 

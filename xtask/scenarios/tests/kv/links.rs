@@ -77,8 +77,8 @@ pub(crate) async fn link_of([east, west]: [&Nodes; 2], [to_west, to_east]: [&str
         }
     }
     let [offers, accepts] = [east, west].map(|nodes| nodes.node(nodes.nodes()[0]));
-    let token = offers.await.offer_link_of(to_west, offer).await.unwrap();
-    accepts.await.accept_link(to_east, &token).await.unwrap();
+    let token = offers.await.operator().offer_link_of(to_west, offer).await.unwrap();
+    accepts.await.operator().accept_link(to_east, &token).await.unwrap();
 }
 
 pub(crate) async fn put(nodes: &Nodes, by: u32, key: &str, text: &str) {
@@ -169,15 +169,15 @@ fn a_token_opens_one_link_to_another_cluster() {
         let [east, west] = &clusters;
         link([east, west], ["west", "east"]).await;
         let (east, west) = (east.node(0).await, west.node(FAR).await);
-        assert!(west.remove_link("east").await.unwrap(), "the other side hears of it");
-        assert!(east.links().await.is_empty() && west.links().await.is_empty());
-        let token = east.offer_link("west").await.unwrap();
-        let refused = east.accept_link_again("oneself", &token).await.unwrap_err();
+        assert!(west.operator().remove_link("east").await.unwrap(), "the other side hears of it");
+        assert!(east.operator().links().await.is_empty() && west.operator().links().await.is_empty());
+        let token = east.operator().offer_link("west").await.unwrap();
+        let refused = east.operator().accept_link_again("oneself", &token).await.unwrap_err();
         assert!(refused.to_string().contains("issued by this cluster"), "{refused}");
-        let newer = east.offer_link("west").await.unwrap();
-        let refused = west.accept_link_again("east", &token).await.unwrap_err();
+        let newer = east.operator().offer_link("west").await.unwrap();
+        let refused = west.operator().accept_link_again("east", &token).await.unwrap_err();
         assert!(refused.to_string().contains("no such offer"), "{refused}");
-        west.accept_link_again("east", &newer).await.unwrap();
+        west.operator().accept_link_again("east", &newer).await.unwrap();
     });
 }
 
@@ -187,15 +187,15 @@ fn whoever_links_two_clusters_again_is_told_what_may_return() {
         let [east, west] = &clusters;
         link([east, west], ["west", "east"]).await;
         let (east, west) = (east.node(0).await, west.node(FAR).await);
-        west.remove_link("east").await.unwrap();
+        west.operator().remove_link("east").await.unwrap();
         for (offers, accepts) in [(&east, &west), (&west, &east)] {
-            let token = offers.offer_link("again").await.unwrap();
-            let refused = accepts.accept_link("other", &token).await.unwrap_err();
+            let token = offers.operator().offer_link("again").await.unwrap();
+            let refused = accepts.operator().accept_link("other", &token).await.unwrap_err();
             assert!(matches!(refused, LinkError::Before), "{refused}");
         }
-        let token = east.offer_link("again").await.unwrap();
-        west.accept_link_again("other", &token).await.unwrap();
-        assert_eq!(west.links().await.len(), 2, "and the offer that nobody has taken up");
+        let token = east.operator().offer_link("again").await.unwrap();
+        west.operator().accept_link_again("other", &token).await.unwrap();
+        assert_eq!(west.operator().links().await.len(), 2, "and the offer that nobody has taken up");
     });
 }
 
@@ -208,7 +208,7 @@ fn a_link_carries_only_the_parts_that_it_is_for() {
         put_into(east, 0, &other, "before", "e").await;
         link_of([east, west], ["west", "east"], &offer).await;
         for (nodes, by) in [(east, 0), (west, FAR)] {
-            assert_eq!(nodes.node(by).await.links().await[0].only, offer.only);
+            assert_eq!(nodes.node(by).await.operator().links().await[0].only, offer.only);
         }
         east.control().sleep(COMPARED).await;
         put(east, 0, "after", "e").await;
@@ -274,7 +274,7 @@ fn what_belongs_to_a_lost_node_alone_does_not_hold_up_the_rest() {
         for key in 0..KEYS {
             assert_eq!(texts(west, 0, &format!("all {key}")).await, ["e"], "{key}");
         }
-        let links = west.node(0).await.links().await;
+        let links = west.node(0).await.operator().links().await;
         assert!(links[0].errors.iter().any(|(_, error)| error.contains("owners are down")), "{links:?}");
     });
 }
@@ -297,7 +297,7 @@ fn what_was_deleted_at_the_end_of_a_link_does_not_count_as_copied_again() {
             east.control().sleep(Duration::from_secs(5)).await;
             delete(west, FAR, &key).await;
         }
-        let rows = async || west.node(FAR).await.links().await[0].rows;
+        let rows = async || west.node(FAR).await.operator().links().await[0].rows;
         let before = rows().await;
         for round in 0..20 {
             put(east, 0, &written, &format!("{round}")).await;
@@ -313,20 +313,21 @@ fn nothing_travels_while_a_link_is_paused() {
     with_clusters(11, shapes(), set_up, |clusters| async move {
         let [east, west] = &clusters;
         link([east, west], ["west", "east"]).await;
-        east.node(1).await.change_link("west", LinkChange::Pause).await.unwrap();
+        east.node(1).await.operator().change_link("west", LinkChange::Pause).await.unwrap();
         put(east, 0, "east", "e").await;
         put(west, FAR, "west", "w").await;
         east.control().sleep(COMPARED).await;
         assert_eq!(texts(west, FAR, "east").await, [] as [&str; 0]);
         assert_eq!(texts(east, 0, "west").await, [] as [&str; 0]);
-        let links = east.node(0).await.links().await;
+        let links = east.node(0).await.operator().links().await;
         assert!(links[0].is_paused && links[0].cluster.is_some(), "{links:?}");
-        east.node(2).await.change_link("west", LinkChange::Resume).await.unwrap();
-        east.node(2).await.change_link("west", LinkChange::Limit(Some(1 << 20))).await.unwrap();
+        east.node(2).await.operator().change_link("west", LinkChange::Resume).await.unwrap();
+        east.node(2).await.operator().change_link("west", LinkChange::Limit(Some(1 << 20))).await.unwrap();
         east.control().sleep(COMPARED).await;
         assert_eq!(texts(west, FAR, "east").await, ["e"]);
         assert_eq!(texts(east, 0, "west").await, ["w"]);
-        let refused = east.node(0).await.change_link("north", LinkChange::Pause).await.unwrap_err();
+        let refused =
+            east.node(0).await.operator().change_link("north", LinkChange::Pause).await.unwrap_err();
         assert!(refused.to_string().contains("no link `north`"), "{refused}");
     });
 }

@@ -52,7 +52,11 @@ async fn listed(nodes: &Nodes) -> Option<usize> {
 }
 
 fn reporting_nodes(nodes: &Nodes) -> usize {
-    nodes.nodes().into_iter().filter(|node| !nodes.running(*node).unwrap().lost_ranges().is_empty()).count()
+    nodes
+        .nodes()
+        .into_iter()
+        .filter(|node| !nodes.running(*node).unwrap().operator().lost_ranges().is_empty())
+        .count()
 }
 
 #[test]

@@ -54,12 +54,12 @@ async fn recover_on_last_node(cluster: &TestCluster) -> rondel_core::Cluster {
     cluster.give_up(1);
     cluster.heal();
     let survivor = cluster.node(2).await;
-    survivor.recover().await.unwrap();
+    survivor.operator().recover().await.unwrap();
     for node in lost {
-        survivor.stage(Wish::Leave { node, forced: true }).await.unwrap();
+        survivor.operator().stage(Wish::Leave { node, forced: true }).await.unwrap();
     }
     cluster.commit().await.unwrap_err();
-    survivor.commit_accepting_loss(None).await.unwrap();
+    survivor.operator().commit_accepting_loss(None).await.unwrap();
     cluster.settle().await.unwrap();
 
     cluster.start(0);
@@ -77,7 +77,7 @@ async fn in_new_bucket(store: &Store, name: &str) -> Client {
 }
 
 async fn salvage(cluster: &TestCluster, node: u32) -> rondel_core::node::Salvaged {
-    cluster.node(2).await.salvage(vec![cluster.copy_data_dir(node, 2)]).await.unwrap()
+    cluster.node(2).await.operator().salvage(vec![cluster.copy_data_dir(node, 2)]).await.unwrap()
 }
 
 #[test]

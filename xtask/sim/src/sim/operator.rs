@@ -148,14 +148,14 @@ async fn try_to(cluster: &TestCluster, kind: Kind) -> Result<(), ChangeError> {
             if operator.ring().is_some_and(|ring| ring.partitions.len() >= partitions as usize) {
                 return Ok(());
             }
-            operator.stage_partitions(partitions).await?;
+            operator.operator().stage_partitions(partitions).await?;
             commit(&operator).await
         }
         Kind::BoundFallbacks { count } => {
-            if operator.fallback_bound().is_some() {
+            if operator.operator().fallback_bound().is_some() {
                 return Ok(());
             }
-            operator.stage_fallbacks(Some(count)).await?;
+            operator.operator().stage_fallbacks(Some(count)).await?;
             commit(&operator).await
         }
     }
@@ -174,7 +174,7 @@ async fn joined(cluster: &TestCluster, operator: &Cluster, node: u32) -> Result<
 async fn remove(operator: &Cluster, node: u32, wish: impl FnOnce(NodeId) -> Wish) -> Result<(), ChangeError> {
     match id_of(operator, node) {
         Some((id, MemberStatus::Valid)) => {
-            operator.stage(wish(id)).await?;
+            operator.operator().stage(wish(id)).await?;
             commit(operator).await
         }
         _ => Ok(()),
@@ -182,8 +182,8 @@ async fn remove(operator: &Cluster, node: u32, wish: impl FnOnce(NodeId) -> Wish
 }
 
 async fn commit(operator: &Cluster) -> Result<(), ChangeError> {
-    let plan = operator.plan().await?;
-    operator.commit(Some(plan.id)).await
+    let plan = operator.operator().plan().await?;
+    operator.operator().commit(Some(plan.id)).await
 }
 
 fn id_of(operator: &Cluster, node: u32) -> Option<(NodeId, MemberStatus)> {

@@ -2,7 +2,7 @@
 
 use crate::{
     consensus::{DecidedState, FORMAT_OF_FORMERS, PropertySet, Seen},
-    node::{ChangeError, Cluster},
+    node::{ChangeError, Cluster, Operator},
 };
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire as _, wire};
@@ -56,11 +56,11 @@ impl StoredPolicy {
     }
 }
 
-impl Cluster {
+impl Operator<'_> {
     /// Returns the policy for automatic replacement, as this node knows it.
     #[must_use]
-    pub fn replacement_policy(&self) -> ReplacementPolicy {
-        let stored = self.stored_policy();
+    pub fn replacement_policy(self) -> ReplacementPolicy {
+        let stored = self.cluster().stored_policy();
         ReplacementPolicy {
             after: stored.after_s.map(Duration::from_secs),
             is_maintenance: stored.is_maintenance,
@@ -71,7 +71,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`]; `Refused` also for less than 30 s.
-    pub async fn replace_members_after(&self, after: Option<Duration>) -> Result<(), ChangeError> {
+    pub async fn replace_members_after(self, after: Option<Duration>) -> Result<(), ChangeError> {
         if after.is_some_and(|after| after < DELAY_MIN) {
             return Err(ChangeError::Refused(
                 "a member must be down for at least 30 s before it is replaced".into(),
@@ -88,21 +88,17 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ChangeError`].
-    pub async fn set_maintenance(&self, is_maintenance: bool) -> Result<(), ChangeError> {
+    pub async fn set_maintenance(self, is_maintenance: bool) -> Result<(), ChangeError> {
         self.change_policy(&|policy| policy.is_maintenance = is_maintenance).await
     }
 
-    pub(super) fn stored_policy(&self) -> StoredPolicy {
-        StoredPolicy::decode(self.properties_of(SERVICE).current().get(NAME))
-    }
-
-    async fn change_policy(&self, change: &(dyn Fn(&mut StoredPolicy) + Sync)) -> Result<(), ChangeError> {
+    async fn change_policy(self, change: &(dyn Fn(&mut StoredPolicy) + Sync)) -> Result<(), ChangeError> {
         // On an outdated state, the change could pass for one that is already made.
-        if !self.catch_up().await {
+        if !self.cluster().catch_up().await {
             return Err(ChangeError::Undecided("most voters do not answer".into()));
         }
 
-        let nonce = self.env().random_u64();
+        let nonce = self.0.shared.env.random_u64();
         let changed = |held: Option<&PropertySet>| {
             let before = StoredPolicy::decode(held);
             let mut policy = before;
@@ -112,7 +108,13 @@ impl Cluster {
             }
             Ok((policy.after_s.is_some() || policy.is_maintenance).then(|| policy.to_set()))
         };
-        self.properties_of(SERVICE).change(NAME, changed).await
+        self.cluster().properties_of(SERVICE).change(NAME, changed).await
+    }
+}
+
+impl Cluster {
+    pub(super) fn stored_policy(&self) -> StoredPolicy {
+        StoredPolicy::decode(self.properties_of(SERVICE).current().get(NAME))
     }
 }
 

@@ -15,7 +15,7 @@ use super::safeguards::{Branch, KnownFork};
 use crate::{
     consensus::{DecidedState, Member, Root},
     liveness::Status,
-    node::{Cluster, Node},
+    node::{Node, Operator},
 };
 use rondel_proto::id::{Epoch, Lineage, NodeId};
 use std::{
@@ -77,17 +77,17 @@ struct Evidence {
 /// answered.
 type Laggards = BTreeMap<(NodeId, Root), Option<Instant>>;
 
-impl Cluster {
-    /// Returns the fork that this node knows of, if any. [`Cluster::resolve_fork`] ends it.
+impl Operator<'_> {
+    /// Returns the fork that this node knows of, if any. [`Operator::resolve_fork`] ends it.
     #[must_use]
-    pub fn fork(&self) -> Option<Fork> {
+    pub fn fork(self) -> Option<Fork> {
         self.0.fork()
     }
 
     /// Returns the reachable members that follow another lineage: either they or this node have missed a recovery. They
-    /// are a subset of the [mismatched](Cluster::mismatched_members) members.
+    /// are a subset of the [mismatched](crate::Cluster::mismatched_members) members.
     #[must_use]
-    pub fn on_other_lineage(&self) -> Vec<NodeId> {
+    pub fn on_other_lineage(self) -> Vec<NodeId> {
         self.0.shared.transport.on_other_lineage()
     }
 }

@@ -6,7 +6,7 @@
 use super::survey::{Survey, Surveyed};
 use crate::{
     consensus::{ChangeId, DecidedState, Difference, Recovery},
-    node::{ChangeError, Cluster, Node},
+    node::{ChangeError, Node, Operator},
 };
 use rondel_proto::id::{Lineage, NodeId};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -17,7 +17,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// A branch that still has a majority may commit a change during the survey. The resolution then begins again.
 const ATTEMPTS_MAX: usize = 4;
 
-/// The outcome of [`Cluster::resolve_fork`]. Nodes are given by name, since a dropped branch may have other members.
+/// The outcome of [`Operator::resolve_fork`]. Nodes are given by name, since a dropped branch may have other members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ForkResolution {
@@ -41,13 +41,13 @@ pub struct DroppedBranch {
     pub differences: Vec<Difference>,
 }
 
-impl Cluster {
-    /// Resolves a [fork](Cluster::fork) by keeping the branch of the member `keep` and dropping the changes of all
+impl Operator<'_> {
+    /// Resolves a [fork](Operator::fork) by keeping the branch of the member `keep` and dropping the changes of all
     /// other branches. No stored item is dropped. A dry run only reports the outcome.
     ///
     /// # Errors
     /// [`ChangeError::Refused`] if there is no fork, or the branch cannot be kept. Nothing has changed.
-    pub async fn resolve_fork(&self, keep: NodeId, is_dry_run: bool) -> Result<ForkResolution, ChangeError> {
+    pub async fn resolve_fork(self, keep: NodeId, is_dry_run: bool) -> Result<ForkResolution, ChangeError> {
         let mut attempts = 1;
         loop {
             match self.0.resolve_fork(keep, is_dry_run).await {

@@ -84,11 +84,12 @@ fn a_dead_member_is_taken_out_by_force_and_withdraws_when_it_returns() {
         cluster.settle().await.unwrap();
         assert_totals(&cluster, 0, 0..60, 2).await;
         let operator = cluster.node(0).await;
-        let waited_for = || async { operator.removed().await.iter().map(|it| it.node).collect::<Vec<_>>() };
+        let waited_for =
+            || async { operator.operator().removed().await.iter().map(|it| it.node).collect::<Vec<_>>() };
         assert_eq!(waited_for().await, [dead], "it may have what nobody else has");
-        operator.forget_removed(dead).await.unwrap();
+        operator.operator().forget_removed(dead).await.unwrap();
         assert_eq!(waited_for().await, []);
-        assert!(matches!(operator.forget_removed(dead).await, Err(ChangeError::Refused(_))));
+        assert!(matches!(operator.operator().forget_removed(dead).await, Err(ChangeError::Refused(_))));
 
         cluster.start(3);
         sim.sleep(Duration::from_secs(15)).await;
@@ -220,7 +221,7 @@ async fn recover_a_stale_member(cluster: &TestCluster) {
         let set = |_: Option<&PropertySet>| Ok::<_, ChangeError>(Some(PropertySet::new(1, vec![1])));
         properties.change(name, set).await.unwrap();
     }
-    cluster.node(2).await.recover().await.unwrap();
+    cluster.node(2).await.operator().recover().await.unwrap();
 }
 
 #[test]
@@ -238,7 +239,7 @@ fn a_lost_node_that_was_ahead_of_the_survivor_withdraws() {
         assert_eq!(cluster.refusal(2), None);
 
         let survivor = cluster.node(2).await;
-        let resolution = survivor.resolve_fork(survivor.node(), false).await.unwrap();
+        let resolution = survivor.operator().resolve_fork(survivor.node(), false).await.unwrap();
         let dropped = resolution.dropped.iter().flat_map(|branch| &branch.differences);
         assert_eq!(dropped.filter(|difference| difference.name.starts_with("test/")).count(), 3);
         assert_eq!(resolution.to_restart, [TestCluster::name_of(0)]);
@@ -286,7 +287,7 @@ async fn recover_without_a_frozen_survivor(cluster: &TestCluster) {
     cluster.pause(2);
     cluster.start(1);
     wait().await;
-    cluster.node(1).await.recover().await.unwrap();
+    cluster.node(1).await.operator().recover().await.unwrap();
 }
 
 #[test]
@@ -301,9 +302,9 @@ fn a_survivor_that_was_frozen_during_a_recovery_hands_over_its_keys() {
             let removed = if is_removed { &[0, 2][..] } else { &[0] };
             for name in removed.iter().map(|node| TestCluster::name_of(*node)) {
                 let node = members.iter().find(|member| member.name == name).unwrap().node;
-                operator.stage(Wish::Leave { node, forced: true }).await.unwrap();
+                operator.operator().stage(Wish::Leave { node, forced: true }).await.unwrap();
             }
-            operator.commit(Some(operator.plan().await.unwrap().id)).await.unwrap();
+            operator.operator().commit(Some(operator.operator().plan().await.unwrap().id)).await.unwrap();
             cluster.give_up(0);
             cluster.resume(2);
             sim.sleep(Duration::from_secs(90)).await;
@@ -341,7 +342,7 @@ fn a_survivor_that_hangs_is_waited_for() {
             cluster.resume(left[1].0);
             cluster.control().disk(left[0].0).set_slowness(1.0);
         };
-        let (recovered, ()) = join(operator.recover(), hangs).await;
+        let (recovered, ()) = join(operator.operator().recover(), hangs).await;
         assert_eq!(recovered.unwrap().survivors.len(), 2);
         sim.sleep(Duration::from_secs(15)).await;
         assert_eq!(cluster.refusal(left[1].0), None);
@@ -365,12 +366,13 @@ fn what_a_slow_voter_may_still_decide_is_not_said_to_have_failed() {
         nodes.sort_unstable();
         let [(_, slow), (down, killed), (_, asked)] = nodes[..] else { unreachable!("there are three") };
         let operator = cluster.node(asked).await;
-        operator.stage(Wish::SetCapacity { node: down, capacity: 200 }).await.unwrap();
-        operator.clear_staged().await.unwrap();
+        operator.operator().stage(Wish::SetCapacity { node: down, capacity: 200 }).await.unwrap();
+        operator.operator().clear_staged().await.unwrap();
         cluster.kill(killed);
         sim.sleep(Duration::from_secs(5)).await;
         cluster.control().disk(slow).set_slowness(1_000_000.0);
-        let told = operator.stage(Wish::SetCapacity { node: down, capacity: 200 }).await.unwrap_err();
+        let told =
+            operator.operator().stage(Wish::SetCapacity { node: down, capacity: 200 }).await.unwrap_err();
         assert!(told.to_string().ends_with("a voter that was asked before may still commit it"), "{told}");
     });
 }
@@ -385,14 +387,14 @@ fn those_that_are_left_decide_again_when_most_voters_are_gone() {
         sim.sleep(Duration::from_secs(10)).await;
         let (lost, left) = most_voters_and_the_others(&cluster).await;
         let operator = cluster.node(left[0].0).await;
-        let needless = operator.recover().await.unwrap_err().to_string();
+        let needless = operator.operator().recover().await.unwrap_err().to_string();
         assert!(needless.contains("nothing to recover"), "{needless}");
 
         lost.iter().for_each(|(number, _)| cluster.kill(*number));
         sim.sleep(Duration::from_secs(5)).await;
         let leave = Wish::Leave { node: lost[0].1, forced: true };
-        assert!(matches!(operator.stage(leave).await, Err(ChangeError::Undecided(_))));
-        let recovered = operator.recover().await.unwrap();
+        assert!(matches!(operator.operator().stage(leave).await, Err(ChangeError::Undecided(_))));
+        let recovered = operator.operator().recover().await.unwrap();
         let ids = |of: &[(u32, NodeId)]| of.iter().map(|(_, node)| *node).collect::<BTreeSet<_>>();
         assert_eq!(recovered.survivors.into_iter().collect::<BTreeSet<_>>(), ids(&left));
         assert_eq!(recovered.lost.into_iter().collect::<BTreeSet<_>>(), ids(&lost));
@@ -431,14 +433,19 @@ fn what_could_not_be_decided_is_not_staged_once_the_voters_are_back() {
         let operator = cluster.node(0).await;
         let [one, other] = [cluster.node(1).await.node(), cluster.node(2).await.node()];
         // The first change of a cluster also raises its format, which takes all members.
-        operator.stage(Wish::SetCapacity { node: one, capacity: 200 }).await.unwrap();
-        operator.clear_staged().await.unwrap();
+        operator.operator().stage(Wish::SetCapacity { node: one, capacity: 200 }).await.unwrap();
+        operator.operator().clear_staged().await.unwrap();
         for wait in [Duration::ZERO, Duration::from_secs(5)] {
             cluster.kill(1);
             cluster.kill(2);
             sim.sleep(wait).await;
             let began = sim.elapsed();
-            let told = operator.stage(Wish::Leave { node: one, forced: true }).await.unwrap_err().to_string();
+            let told = operator
+                .operator()
+                .stage(Wish::Leave { node: one, forced: true })
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(told.contains("most of the voters") && told.contains("node-1, node-2"), "{told}");
             assert!(told.ends_with("nothing was changed"), "{told}");
             assert!(sim.elapsed() - began < Duration::from_secs(10), "nobody waits for what can't come");
@@ -446,9 +453,9 @@ fn what_could_not_be_decided_is_not_staged_once_the_voters_are_back() {
             cluster.start(2);
             sim.sleep(Duration::from_secs(30)).await;
             let wish = Wish::SetCapacity { node: other, capacity: 200 };
-            operator.stage(wish.clone()).await.unwrap();
-            assert_eq!(operator.staged().await, [wish]);
-            operator.clear_staged().await.unwrap();
+            operator.operator().stage(wish.clone()).await.unwrap();
+            assert_eq!(operator.operator().staged().await, [wish]);
+            operator.operator().clear_staged().await.unwrap();
         }
     });
     assert_eq!(sim.panicked_work(), 0);
@@ -463,10 +470,10 @@ fn what_is_so_already_is_refused_and_takes_back_what_was_staged_about_it() {
         let operator = cluster.node(0).await;
         let node = operator.node();
         let share = |capacity| Wish::SetCapacity { node, capacity };
-        assert!(matches!(operator.stage(share(100)).await, Err(ChangeError::Refused(_))));
-        operator.stage(share(200)).await.unwrap();
-        operator.stage(share(100)).await.unwrap();
-        assert_eq!(operator.staged().await, []);
+        assert!(matches!(operator.operator().stage(share(100)).await, Err(ChangeError::Refused(_))));
+        operator.operator().stage(share(200)).await.unwrap();
+        operator.operator().stage(share(100)).await.unwrap();
+        assert_eq!(operator.operator().staged().await, []);
     });
     assert_eq!(sim.panicked_work(), 0);
 }
@@ -482,22 +489,22 @@ fn what_can_not_be_is_refused_with_the_reason() {
             Err(ChangeError::Refused(why)) => assert!(why.contains(word), "{why}"),
             other => panic!("{word}: {other:?}"),
         };
-        refused(operator.plan().await.map(drop), "nothing to plan");
-        refused(operator.commit(None).await, "no plan");
+        refused(operator.operator().plan().await.map(drop), "nothing to plan");
+        refused(operator.operator().commit(None).await, "no plan");
         let leaver = cluster.node(1).await.node();
-        operator.stage(Wish::Leave { node: leaver, forced: false }).await.unwrap();
-        refused(operator.plan().await.map(drop), "2 members would be left for 3 replicas");
-        operator.clear_staged().await.unwrap();
-        refused(operator.stage(Wish::SetReplicas { replicas: 2 }).await, "can only get more");
-        operator.stage(Wish::SetReplicas { replicas: 5 }).await.unwrap();
-        let early = operator.plan().await.unwrap();
+        operator.operator().stage(Wish::Leave { node: leaver, forced: false }).await.unwrap();
+        refused(operator.operator().plan().await.map(drop), "2 members would be left for 3 replicas");
+        operator.operator().clear_staged().await.unwrap();
+        refused(operator.operator().stage(Wish::SetReplicas { replicas: 2 }).await, "can only get more");
+        operator.operator().stage(Wish::SetReplicas { replicas: 5 }).await.unwrap();
+        let early = operator.operator().plan().await.unwrap();
         assert!(early.under_replicated > 0, "its copies are made when others join");
-        operator.clear_staged().await.unwrap();
+        operator.operator().clear_staged().await.unwrap();
 
         cluster.join(3).await;
-        let plan = operator.plan().await.unwrap();
+        let plan = operator.operator().plan().await.unwrap();
         cluster.join(4).await;
-        refused(operator.commit(Some(plan.id)).await, "stale");
+        refused(operator.operator().commit(Some(plan.id)).await, "stale");
         let counts = operator.table::<Count>();
         counts.update("still", Add { amount: 1 }).await.unwrap();
     });

@@ -91,7 +91,7 @@ fn stray_replicas_are_deleted_after_the_last_large_slot_has_moved() {
         let mut strays_max = 0;
         loop {
             let (items, strays) = items_and_strays(&cluster).await;
-            if cluster.node(3).await.transfers().await.running.is_empty() && strays_max > 0 {
+            if cluster.node(3).await.operator().transfers().await.running.is_empty() && strays_max > 0 {
                 break;
             }
             assert_eq!(items, before, "a replica was deleted during handoff");
@@ -125,11 +125,11 @@ fn slots_move_in_small_slices_and_one_at_a_time_while_clients_are_active() {
         cluster.commit().await.unwrap();
         let (joiner, mut received, mut later_slices) = (cluster.node(3).await, BTreeMap::new(), 0);
         // The new member may learn of the commit after the operator does.
-        while joiner.transfers().await.arriving.is_empty() {
+        while joiner.operator().transfers().await.arriving.is_empty() {
             sim.sleep(Duration::from_millis(1)).await;
         }
         loop {
-            let transfers = joiner.transfers().await;
+            let transfers = joiner.operator().transfers().await;
             if transfers.arriving.is_empty() {
                 break;
             }

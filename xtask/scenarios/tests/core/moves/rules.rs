@@ -188,7 +188,7 @@ async fn a_source_has_rotten(cluster: TestCluster) -> usize {
     cluster.control().sleep(Duration::from_secs(10)).await;
     cluster.join(3).await;
     cluster.commit().await.unwrap();
-    while !cluster.node(0).await.transfers().await.arriving.is_empty() {
+    while !cluster.node(0).await.operator().transfers().await.arriving.is_empty() {
         cluster.control().sleep(Duration::from_millis(10)).await;
     }
     cluster.kill(1);

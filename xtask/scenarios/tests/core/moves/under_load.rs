@@ -163,7 +163,7 @@ fn that_a_key_is_not_there_can_be_said_while_a_slow_node_joins() {
             cluster.control().net().set_link(3, other, slow.clone());
             cluster.control().net().set_link(other, 3, slow.clone());
         }
-        (0..4).for_each(|node| cluster.running(node).unwrap().limit_transfers(2_000));
+        (0..4).for_each(|node| cluster.running(node).unwrap().operator().limit_transfers(2_000));
         let clients = load(&cluster, &[0, 1, 2, 3]);
         cluster.commit().await.unwrap();
         let counts = cluster.node(0).await.table::<Count>();

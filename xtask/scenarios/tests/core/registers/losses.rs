@@ -103,18 +103,18 @@ fn a_lost_majority_stays_unavailable_until_the_loss_is_accepted() {
         wait(cluster, DETECTED).await;
         let operator = cluster.node(c).await;
         assert_eq!(get(cluster, c).await, Err(RegisterError::Unavailable));
-        assert!(operator.lost_registers().await.is_empty(), "members that are down may return");
+        assert!(operator.operator().lost_registers().await.is_empty(), "members that are down may return");
         for node in ids {
-            operator.stage(Wish::Leave { node, forced: true }).await.unwrap();
+            operator.operator().stage(Wish::Leave { node, forced: true }).await.unwrap();
         }
         let refused = cluster.commit().await;
         assert!(matches!(refused, Err(ChangeError::Refused(why)) if why.contains("--give-up-consistent")));
-        let planned = operator.planned_register_loss().await;
-        assert_eq!(operator.commit_accepting_loss(None).await.unwrap(), planned);
+        let planned = operator.operator().planned_register_loss().await;
+        assert_eq!(operator.operator().commit_accepting_loss(None).await.unwrap(), planned);
         cluster.settle().await.unwrap();
         assert_eq!(get(cluster, c).await, Ok(Some(1)), "the newest remaining value counts");
         assert!(set(cluster, c, 3).await >= lost_token + (1 << 39));
-        assert!(operator.lost_registers().await.is_empty());
+        assert!(operator.operator().lost_registers().await.is_empty());
     });
 }
 
@@ -133,9 +133,9 @@ fn two_rolled_back_owners_report_a_lost_majority() {
         }
         wait(cluster, DETECTED * 4).await;
         assert!(matches!(get(cluster, c).await, Err(RegisterError::LostMajority { .. })));
-        let reported = cluster.node(a).await.register_status().lost;
+        let reported = cluster.node(a).await.operator().register_status().lost;
         assert!(!reported.is_empty());
-        assert_eq!(cluster.node(c).await.accept_register_loss().await.unwrap(), reported);
+        assert_eq!(cluster.node(c).await.operator().accept_register_loss().await.unwrap(), reported);
         cluster.settle().await.unwrap();
         assert_eq!(get(cluster, a).await, Ok(Some(2)));
     });
@@ -168,7 +168,7 @@ fn an_accepted_loss_leaves_the_keys_alone_that_have_a_majority() {
         control.disk(a).restore(&image);
         cluster.start(a);
         wait(cluster, DETECTED * 4).await;
-        assert!(!cluster.node(b).await.accept_register_loss().await.unwrap().is_empty());
+        assert!(!cluster.node(b).await.operator().accept_register_loss().await.unwrap().is_empty());
         cluster.settle().await.unwrap();
         cluster.kill(b);
         assert_eq!(get(cluster, a).await, Ok(None));
@@ -190,7 +190,10 @@ fn a_node_without_the_register_type_receives_no_slot() {
         cluster.join(3).await;
         let planned = cluster.commit().await.unwrap().moves;
         wait(&cluster, DETECTED * 4).await;
-        assert_eq!(cluster.node(0).await.transfers().await.arriving.values().sum::<usize>(), planned);
+        assert_eq!(
+            cluster.node(0).await.operator().transfers().await.arriving.values().sum::<usize>(),
+            planned
+        );
         has_type.store(true, Relaxed);
         cluster.restart(3);
         cluster.settle().await.unwrap();

@@ -63,7 +63,7 @@ fn a_ballot_from_before_a_move_loses_to_later_ones() {
         cluster.heal();
         cluster.node(c).await.serving().await.unwrap();
         wait(cluster, DETECTED).await;
-        cluster.node(b).await.confirm_voters().await.unwrap();
+        cluster.node(b).await.operator().confirm_voters().await.unwrap();
         replace(cluster, c).await;
         wait(cluster, DETECTED * 2).await;
         for expected in [2, 3] {

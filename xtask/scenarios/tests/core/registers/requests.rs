@@ -69,7 +69,7 @@ fn a_minority_fails_and_its_writes_never_take_effect() {
         wait(cluster, DETECTED).await;
         assert_eq!(numbers(cluster, a).await.set(KEY, &number(2)).await, Err(RegisterError::Unavailable));
         assert_eq!(get(cluster, a).await, Err(RegisterError::Unavailable));
-        assert_eq!(cluster.node(a).await.register_status().unavailable.len(), 16);
+        assert_eq!(cluster.node(a).await.operator().register_status().unavailable.len(), 16);
         assert_eq!(get(cluster, b).await, Ok(Some(1)));
         cluster.heal();
         wait(cluster, DETECTED).await;
@@ -126,8 +126,8 @@ fn tokens_exceed_a_raised_floor() {
     run(3, async |cluster| {
         let before = set(cluster, 0, 1).await;
         let node = cluster.node(1).await;
-        assert!(node.register_token_bound() > before);
-        node.raise_register_tokens(1 << 50).await.unwrap();
+        assert!(node.operator().register_token_bound() > before);
+        node.operator().raise_register_tokens(1 << 50).await.unwrap();
         assert!(set(cluster, 2, 2).await > 1 << 50);
     });
 }

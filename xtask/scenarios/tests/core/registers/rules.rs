@@ -127,7 +127,7 @@ fn a_refused_write_does_not_take_effect_later() {
         wait(cluster, DETECTED * 8).await;
         // The syncs that have begun keep their random lengths.
         for _ in 0..100 {
-            if cluster.node(a).await.has_stepped_aside() {
+            if cluster.node(a).await.operator().has_stepped_aside() {
                 wait(cluster, DETECTED).await;
             }
         }

@@ -12,10 +12,10 @@ async fn lose(cluster: &TestCluster, lost: [u32; 2], operator: u32) {
 
     let operator = cluster.node(operator).await;
     for node in ids {
-        operator.stage(Wish::Leave { node, forced: true }).await.unwrap();
+        operator.operator().stage(Wish::Leave { node, forced: true }).await.unwrap();
     }
     cluster.commit().await.unwrap_err();
-    operator.commit_accepting_loss(None).await.unwrap();
+    operator.operator().commit_accepting_loss(None).await.unwrap();
     cluster.settle().await.unwrap();
 }
 
@@ -33,7 +33,7 @@ fn a_returning_node_keeps_its_registers_for_a_salvage() {
         cluster.give_up(a);
         assert_eq!(get(cluster, c).await, Ok(Some(1)));
 
-        cluster.node(c).await.salvage(vec![cluster.copy_data_dir(a, c)]).await.unwrap();
+        cluster.node(c).await.operator().salvage(vec![cluster.copy_data_dir(a, c)]).await.unwrap();
         assert_eq!(get(cluster, c).await, Ok(Some(2)));
     });
 }
@@ -48,18 +48,21 @@ fn a_salvage_takes_the_newest_of_several_directories_and_keeps_later_writes() {
         let older = cluster.copy_data_dir(a, c);
         let operator = cluster.node(c).await;
         for refused in [older.clone(), "/missing".into()] {
-            assert!(matches!(operator.salvage(vec![refused]).await, Err(SalvageError::Directory { .. })));
+            assert!(matches!(
+                operator.operator().salvage(vec![refused]).await,
+                Err(SalvageError::Directory { .. })
+            ));
         }
         set_without(cluster, a, c, 3).await;
         lose(cluster, [a, b], c).await;
 
         let directories = vec![older, cluster.copy_data_dir(b, c)];
-        assert_eq!(operator.salvage(directories).await.unwrap().restored, 1);
+        assert_eq!(operator.operator().salvage(directories).await.unwrap().restored, 1);
         assert_eq!(get(cluster, c).await, Ok(Some(3)));
 
         numbers(cluster, c).await.delete(KEY).await.unwrap();
         let identical = vec![cluster.copy_data_dir(a, c), cluster.copy_data_dir(b, c)];
-        assert_eq!(operator.salvage(identical).await.unwrap().superseded, 1);
+        assert_eq!(operator.operator().salvage(identical).await.unwrap().superseded, 1);
         assert_eq!(get(cluster, c).await, Ok(None));
     });
 }
@@ -86,7 +89,8 @@ fn a_stray_register_with_a_lost_write_is_quarantined_and_can_be_restored() {
         keys.retain(|key| owners_of(key).contains(&third));
         lose(cluster, [third, NEWCOMER], STALE).await;
 
-        let restored: u64 = cluster.node(STALE).await.restore_quarantined().await.into_values().sum();
+        let restored: u64 =
+            cluster.node(STALE).await.operator().restore_quarantined().await.into_values().sum();
         assert!(restored > 0);
         for key in &keys {
             assert!(numbers(cluster, STALE).await.get(key).await.unwrap().is_some(), "key {key}");

@@ -22,7 +22,10 @@ fn an_undetected_rollback_does_not_fork_the_cluster_state() {
         cluster.start(1);
         cluster.heal();
         wait(cluster, DETECTED).await;
-        assert!(!cluster.node(1).await.is_rolled_back(), "no running member knows of the rollback");
+        assert!(
+            !cluster.node(1).await.operator().is_rolled_back(),
+            "no running member knows of the rollback"
+        );
         assert!(change(cluster, 2, "second").await.is_err());
     });
 }
@@ -36,7 +39,7 @@ fn the_voters_confirm_each_other_after_a_power_cut() {
         change(cluster, 2, "after").await.unwrap();
         wait(cluster, DETECTED).await;
         for node in cluster.nodes() {
-            assert!(!cluster.node(node).await.is_unconfirmed());
+            assert!(!cluster.node(node).await.operator().is_unconfirmed());
         }
     });
 }
@@ -51,7 +54,10 @@ fn an_operator_confirms_a_restarted_voter_while_another_is_down() {
         set(cluster, 1, 2).await;
         let blocked = change(cluster, 1, "blocked").await.unwrap_err();
         assert!(blocked.to_string().contains("rondel cluster confirm"), "{blocked}");
-        assert_eq!(cluster.node(2).await.confirm_voters().await.unwrap(), [cluster.node(1).await.node()]);
+        assert_eq!(
+            cluster.node(2).await.operator().confirm_voters().await.unwrap(),
+            [cluster.node(1).await.node()]
+        );
         change(cluster, 1, "confirmed").await.unwrap();
     });
 }
@@ -84,7 +90,10 @@ fn restarted_voters_are_confirmed_while_another_keeps_proposing() {
             cluster.start(1);
             cluster.start(2);
             wait(cluster, DETECTED).await;
-            assert!(!cluster.node(1).await.is_unconfirmed() && !cluster.node(2).await.is_unconfirmed());
+            assert!(
+                !cluster.node(1).await.operator().is_unconfirmed()
+                    && !cluster.node(2).await.operator().is_unconfirmed()
+            );
         };
         futures_util::future::join(futures_util::future::join_all(proposers), restart).await;
     });

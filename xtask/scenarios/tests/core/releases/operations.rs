@@ -124,7 +124,7 @@ fn a_table_refuses_an_update_that_its_earlier_type_would_lose() {
             }
 
             upgrade(cluster, &[1, 2], |node| node.table::<Order>(Durable)).await;
-            node.use_new_layouts().await.unwrap();
+            node.operator().use_new_layouts().await.unwrap();
             assert_eq!(node.table::<Order>().add("a", 1, 9000).await, Ok(3));
         },
     );

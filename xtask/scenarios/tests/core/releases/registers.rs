@@ -110,7 +110,7 @@ fn a_new_field_is_refused_until_the_commit_so_a_node_can_roll_back() {
             assert!(matches!(error, RegisterError::NotUpgraded(_)));
             assert_says(&error, "node-1, node-2");
             assert_eq!(users.alter("ada", &SetPhone { phone: Some(1) }).await, Err(error.clone()));
-            assert_eq!(node.upgrades()[0].lacking.len(), 2);
+            assert_eq!(node.operator().upgrades()[0].lacking.len(), 2);
 
             let mut set = node.transaction();
             set.set(&users, "ada", &with_phone);
@@ -141,7 +141,7 @@ fn after_the_commit_values_are_rewritten_with_their_tokens_and_the_old_type_can_
             let set_phone =
                 async || node.registers::<Second>().alter("bob", &SetPhone { phone: Some(1) }).await;
             assert_says(&set_phone().await.unwrap_err(), "which the cluster commits");
-            node.use_new_layouts().await.unwrap();
+            node.operator().use_new_layouts().await.unwrap();
             assert_eq!(set_phone().await, Ok(true));
 
             assert_says(
@@ -156,7 +156,7 @@ fn after_the_commit_values_are_rewritten_with_their_tokens_and_the_old_type_can_
 
             wait(cluster, 140).await;
             for number in 0..3 {
-                assert_eq!(cluster.node(number).await.upgrades(), []);
+                assert_eq!(cluster.node(number).await.operator().upgrades(), []);
             }
             upgrade(cluster, &[0, 1, 2], |node| node.register::<Unconverted>()).await;
             let found = cluster.node(0).await.registers::<Unconverted>().get("ada").await.unwrap().unwrap();
@@ -177,11 +177,11 @@ fn migrate_and_downgrade_use_the_new_shape_once_no_member_lacks_it() {
             set(None).await.unwrap();
             cluster.stop(2).await;
             assert_says(&set(Some(1)).await.unwrap_err(), "node-2");
-            assert!(!node.upgrades()[0].is_decided);
+            assert!(!node.operator().upgrades()[0].is_decided);
 
             upgrade(cluster, &[2], |node| node.register::<Migrating>()).await;
             set(Some(1)).await.unwrap();
-            assert_eq!(node.upgrades(), []);
+            assert_eq!(node.operator().upgrades(), []);
         },
     );
 }

@@ -86,7 +86,7 @@ fn tasks_keep_their_earlier_shape_until_the_commit_and_are_then_rewritten() {
 
             assert_says(&cluster.upgrade(1, |node| node.task::<Unconverted>()).await.unwrap_err(), "`later`");
             upgrade(cluster, &[1, 2], |node| node.task::<Second>()).await;
-            node.use_new_layouts().await.unwrap();
+            node.operator().use_new_layouts().await.unwrap();
             wait(cluster, 140).await;
 
             upgrade(cluster, &[0, 1, 2], |node| node.task::<Unconverted>()).await;

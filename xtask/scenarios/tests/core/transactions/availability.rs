@@ -56,9 +56,9 @@ fn a_transaction_fails_only_on_its_own_key_and_names_it() {
 fn records_follow_the_highest_replication_factor() {
     run_grown(async |bank| {
         deposit(bank, 5, "five").commit().await.unwrap();
-        assert_eq!(bank.node.transaction_status().lagging_record_n, Some(3));
+        assert_eq!(bank.node.operator().transaction_status().lagging_record_n, Some(3));
         bank.wait(RETIRED).await;
-        assert_eq!(bank.node.transaction_status().lagging_record_n, None);
+        assert_eq!(bank.node.operator().transaction_status().lagging_record_n, None);
 
         without_pairs(bank, async |pair| {
             for token in 0..8 {

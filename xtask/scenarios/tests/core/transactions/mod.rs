@@ -175,7 +175,7 @@ impl Bank {
     fn leftovers(&self) -> u64 {
         let nodes = self.cluster.nodes().into_iter().filter_map(|node| self.cluster.running(node));
         nodes
-            .map(|node| node.transaction_status())
+            .map(|node| node.operator().transaction_status())
             .map(|status| status.intents + status.before_images + status.committed_records)
             .sum()
     }

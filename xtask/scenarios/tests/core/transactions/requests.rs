@@ -108,7 +108,7 @@ fn requests_that_meet_a_pending_transaction_name_the_cause() {
         assert_eq!(transfer("two", "first").commit().await, Err(TransactionError::Conflict));
         assert_eq!(bank.accounts.clone().timeout(SECOND).delete("c").await, Err(RegisterError::Locked));
         assert_eq!(bank.listed().await, 2);
-        assert!(bank.node.transaction_status().oldest_intent.is_some());
+        assert!(bank.node.operator().transaction_status().oldest_intent.is_some());
 
         pending.resume().await.unwrap();
         assert_eq!(bank.read_together(&["a", "c"]).await, [9, 1]);

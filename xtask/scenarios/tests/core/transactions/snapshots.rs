@@ -168,9 +168,9 @@ fn an_upgrade_expires_a_snapshot_and_lets_released_attempts_finish() {
         bank.node.enable_released_transactions().await.unwrap();
         let snapshot = bank.node.snapshot().await.unwrap();
         let released = bank.stop_at(bank.pause(Stage::Commit, ""), bank.transfer("a", "b", 1)).await;
-        assert!(!bank.node.transaction_status().is_upgraded);
+        assert!(!bank.node.operator().transaction_status().is_upgraded);
 
-        bank.node.upgrade_transactions().await.unwrap();
+        bank.node.operator().upgrade_transactions().await.unwrap();
         _ = join(released.resume_after(bank, SECOND), bank.transfer("a", "b", 2).commit()).await;
         assert_eq!(bank.balances().await, [7, 13]);
         assert_eq!(snapshot.finish().await, Err(SnapshotError::Expired));

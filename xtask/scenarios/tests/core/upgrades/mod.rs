@@ -411,9 +411,9 @@ fn nodes_are_upgraded_one_by_one_and_no_request_fails() {
             each().await;
         }
         let new = roll.cluster.node(0).await;
-        let lacking = new.upgrades().remove(0).lacking;
+        let lacking = new.operator().upgrades().remove(0).lacking;
         assert_eq!(lacking, [roll.cluster.node(3).await.node()], "it has the old program");
-        let refused = new.use_new_layouts().await.unwrap_err().to_string();
+        let refused = new.operator().use_new_layouts().await.unwrap_err().to_string();
         assert!(refused.contains(&TestCluster::name_of(3)), "{refused}");
         let early = new.table::<New>().update("ada", Own { owner: "Ada".to_owned() }).await.unwrap_err();
         assert!(early.to_string().contains("no owners yet"), "{early}");
@@ -422,8 +422,8 @@ fn nodes_are_upgraded_one_by_one_and_no_request_fails() {
         let balance = each().await;
         assert_eq!(roll.settled("ada").await, Old { balance }.encode());
         let new = roll.cluster.node(2).await;
-        new.use_new_layouts().await.unwrap();
-        assert!(new.upgrades().iter().all(|upgrade| upgrade.is_decided));
+        new.operator().use_new_layouts().await.unwrap();
+        assert!(new.operator().upgrades().iter().all(|upgrade| upgrade.is_decided));
         new.table::<New>().update("ada", Own { owner: "Ada".to_owned() }).await.unwrap();
         let balance = each().await;
         for node in roll.cluster.nodes() {
@@ -455,7 +455,7 @@ fn nothing_is_lost_while_the_cluster_goes_over_to_the_new_layout() {
             let decides = (killed + 1) % 5;
             let changes = async {
                 sim.sleep(Duration::from_millis(100 + 50 * seed)).await;
-                roll.cluster.node(decides).await.use_new_layouts().await.unwrap();
+                roll.cluster.node(decides).await.operator().use_new_layouts().await.unwrap();
                 if seed % 2 == 0 {
                     roll.cluster.kill(killed);
                     sim.sleep(Duration::from_secs(3)).await;
@@ -528,8 +528,9 @@ fn the_cluster_decides_by_itself_once_all_members_have_known_the_layout_for_a_wh
         roll.start(1, 2).await;
         roll.cluster.kill(2);
         sim.sleep(QUIET * 2).await;
-        let is_decided =
-            async || !roll.cluster.node(0).await.upgrades().iter().any(|upgrade| !upgrade.is_decided);
+        let is_decided = async || {
+            !roll.cluster.node(0).await.operator().upgrades().iter().any(|upgrade| !upgrade.is_decided)
+        };
         assert!(!is_decided().await);
         roll.raise(0, "ada", 1).await;
         roll.start(2, 1).await;
@@ -544,7 +545,7 @@ fn the_cluster_decides_by_itself_once_all_members_have_known_the_layout_for_a_wh
         // Then the rows are written anew, and the next program need not know the old account.
         sim.sleep(RENEWED).await;
         for node in roll.cluster.nodes() {
-            assert_eq!(roll.cluster.node(node).await.upgrades(), []);
+            assert_eq!(roll.cluster.node(node).await.operator().upgrades(), []);
             roll.start(node, 3).await;
             roll.raise(node, "ada", 4 + u64::from(node)).await;
         }
@@ -563,7 +564,7 @@ fn a_layout_is_not_decided_for_while_a_member_is_away() {
         roll.start(1, 2).await;
         roll.cluster.kill(2);
         sim.sleep(NOTICED).await;
-        roll.cluster.node(0).await.use_new_layouts().await.unwrap_err();
+        roll.cluster.node(0).await.operator().use_new_layouts().await.unwrap_err();
         roll.restart(2, 1);
         sim.sleep(NOTICED).await;
         assert_eq!(roll.cluster.refusal(2), None);
@@ -585,7 +586,7 @@ fn a_node_that_numbers_its_messages_by_an_old_state_says_so_and_serves_after_ano
         // The others decide before they notice the cut. No proposal waits for the voter with the highest id.
         let absent = (0..3).max_by_key(|node| roll.cluster.running(*node).unwrap().node()).unwrap();
         roll.cluster.isolate(absent);
-        roll.cluster.node((absent + 1) % 3).await.use_new_layouts().await.unwrap();
+        roll.cluster.node((absent + 1) % 3).await.operator().use_new_layouts().await.unwrap();
         roll.cluster.kill(absent);
         sim.sleep(NOTICED).await;
         roll.cluster.heal();
@@ -610,10 +611,10 @@ fn a_layout_that_was_decided_for_can_be_dropped_after_a_change_without_a_way_bac
         roll.cluster.nodes().into_iter().for_each(|node| roll.restart(node, 4));
         sim.sleep(NOTICED * 2).await;
         roll.raise(0, "ada", 2).await;
-        assert!(!roll.cluster.node(0).await.upgrades().is_empty());
+        assert!(!roll.cluster.node(0).await.operator().upgrades().is_empty());
         sim.sleep(QUIET * 2 + RENEWED).await;
         for node in roll.cluster.nodes() {
-            assert_eq!(roll.cluster.node(node).await.upgrades(), []);
+            assert_eq!(roll.cluster.node(node).await.operator().upgrades(), []);
         }
         for node in roll.cluster.nodes() {
             roll.start(node, 5).await;
@@ -636,9 +637,9 @@ fn earlier_layouts_are_remembered_until_earlier_releases_are_excluded() {
         sim.sleep(NOTICED).await;
         assert!(roll.cluster.refusal(0).is_some_and(|why| why.contains("`accounts`")));
         roll.start(0, 4).await;
-        roll.cluster.node(0).await.use_new_layouts().await.unwrap();
+        roll.cluster.node(0).await.operator().use_new_layouts().await.unwrap();
         sim.sleep(RENEWED).await;
-        assert_eq!(roll.cluster.node(0).await.upgrades(), []);
+        assert_eq!(roll.cluster.node(0).await.operator().upgrades(), []);
         roll.start(0, 5).await;
         roll.raise(0, "ada", 2).await;
     });
@@ -661,7 +662,7 @@ fn entries_that_end_change_their_layout_in_the_same_way() {
         roll.start(2, 2).await;
         let visits = roll.cluster.node(1).await.table::<Visit>();
         visits.update("ada", Open {}).await.unwrap();
-        roll.cluster.node(2).await.use_new_layouts().await.unwrap();
+        roll.cluster.node(2).await.operator().use_new_layouts().await.unwrap();
         visits.update("ada", Open {}).await.unwrap();
         visits.update("ada", Open {}).await.unwrap();
         assert_eq!(pages(2).await, (true, 2));
@@ -679,6 +680,6 @@ fn a_new_cluster_begins_with_the_layout_of_its_program() {
         let accounts = roll.new_table(1).await;
         accounts.update("ada", Own { owner: "Ada".to_owned() }).await.unwrap();
         assert_eq!(roll.new_table(2).await.get("ada", Owner).await.unwrap(), "Ada");
-        assert_eq!(roll.cluster.node(0).await.upgrades(), []);
+        assert_eq!(roll.cluster.node(0).await.operator().upgrades(), []);
     });
 }

@@ -110,7 +110,8 @@ async fn change_over(roll: &Roll, rng: &mut Rng) {
         loop {
             control.sleep(rng.between(Duration::ZERO, Duration::from_secs(5))).await;
             let Some(node) = roll.cluster.operator() else { continue };
-            let decided = at(control, &node.clone(), async move { node.use_new_layouts().await }).await;
+            let decided =
+                at(control, &node.clone(), async move { node.operator().use_new_layouts().await }).await;
             if decided.is_some_and(|decided| decided.is_ok()) {
                 return;
             }

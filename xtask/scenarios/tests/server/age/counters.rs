@@ -97,8 +97,8 @@ fn a_disk_from_before_the_fold_counts_nothing_twice() {
         cluster.nodes.start(0);
         cluster.wait(20).await;
         let rolled_back = cluster.node(0).await;
-        assert_eq!(rolled_back.cluster.quarantined().await.values().sum::<u64>(), 1);
-        rolled_back.cluster.restore_quarantined().await;
+        assert_eq!(rolled_back.cluster.operator().quarantined().await.values().sum::<u64>(), 1);
+        rolled_back.cluster.operator().restore_quarantined().await;
         cluster.wait(60).await;
         assert_eq!([node.sums().await, rolled_back.sums().await], [[70, 70]; 2]);
     });
@@ -113,16 +113,16 @@ fn linked_clusters_name_the_value_and_fold_it_a_month_after_the_link() {
         east.write_old_counters().await;
         cluster.wait(100).await;
 
-        east.cluster.remove_link("other").await.unwrap();
+        east.cluster.operator().remove_link("other").await.unwrap();
         cluster.wait(100).await;
-        let status = west.cluster.collection_status();
+        let status = west.cluster.operator().collection_status();
         assert_eq!((status.is_linked, status.longest_history.unwrap().actors), (true, 70));
 
         sim.skip_time(MONTH);
         cluster.wait(100).await;
         assert!(west.counter_bytes().await < SMALL_BYTES);
         assert_eq!(
-            (west.sums().await, west.cluster.collection_status().longest_history),
+            (west.sums().await, west.cluster.operator().collection_status().longest_history),
             (vec![70, 70], None)
         );
     });

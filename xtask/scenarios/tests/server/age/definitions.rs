@@ -46,15 +46,18 @@ fn a_full_cluster_state_takes_revocations_and_a_nearly_full_one_takes_any_churn(
             while node.store_set("test", &names.next().unwrap(), &"x".repeat(bytes)).await.is_ok() {}
         }
         node.access.revoke_certificate("ann", &Fingerprint::of(b"stolen"), u64::MAX).await.unwrap();
-        assert!(node.cluster.catalog_use().total > 1.0);
+        assert!(node.cluster.operator().catalog_use().total > 1.0);
 
         node.store_set("test", "room", "").await.unwrap();
-        let before = node.cluster.catalog_use();
+        let before = node.cluster.operator().catalog_use();
         for round in 0..6 {
             node.set_and_reset_ttl(&format!("job{round}")).await;
             node.churn_user(&format!("user{round}")).await;
         }
-        assert_eq!((node.cluster.catalog_use(), node.cluster.state_format()), (before, Some(2)));
+        assert_eq!(
+            (node.cluster.operator().catalog_use(), node.cluster.operator().state_format()),
+            (before, Some(2))
+        );
     });
 }
 
@@ -68,7 +71,7 @@ fn the_remains_of_earlier_releases_expire() {
         node.store_set("access", "quota/user/gone", r#"{"requests":1}"#).await.unwrap();
         let tomorrow_s = sim.true_time().as_secs() + 86_400;
         node.access.revoke_certificate("gone", &Fingerprint::of(b"external"), tomorrow_s).await.unwrap();
-        node.cluster.offer_link("forgotten").await.unwrap();
+        node.cluster.operator().offer_link("forgotten").await.unwrap();
 
         cluster.wait(700).await;
         assert_eq!(
@@ -79,7 +82,7 @@ fn the_remains_of_earlier_releases_expire() {
         sim.skip_time(MONTH);
         cluster.wait(700).await;
         assert_eq!([node.set_names("kv"), node.set_names("access")].concat(), [""; 0]);
-        assert!(node.cluster.links().await.is_empty());
+        assert!(node.cluster.operator().links().await.is_empty());
     });
 }
 

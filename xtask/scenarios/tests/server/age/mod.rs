@@ -120,8 +120,8 @@ impl AgeingNode {
     }
 
     async fn link_to(&self, other: &Self) {
-        let token = self.cluster.offer_link("other").await.unwrap();
-        other.cluster.accept_link("other", &token).await.unwrap();
+        let token = self.cluster.operator().offer_link("other").await.unwrap();
+        other.cluster.operator().accept_link("other", &token).await.unwrap();
     }
 
     fn set_names(&self, service: &'static str) -> Vec<String> {

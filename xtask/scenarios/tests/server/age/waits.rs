@@ -21,7 +21,7 @@ fn a_busy_counter_is_folded_although_no_process_outlasts_the_grace_period() {
 fn a_member_that_is_down_is_named_and_then_replaced_although_the_others_restart() {
     simulate(4, GRACE, async |_, cluster| {
         let first = cluster.node(0).await;
-        first.cluster.replace_members_after(Some(Duration::from_mins(16))).await.unwrap();
+        first.cluster.operator().replace_members_after(Some(Duration::from_mins(16))).await.unwrap();
         for number in 0..20 {
             first.put(&bucket("sessions"), &number.to_string(), Some(1)).await;
         }
@@ -29,7 +29,7 @@ fn a_member_that_is_down_is_named_and_then_replaced_although_the_others_restart(
         let dead = cluster.node(3).await.cluster.node();
         cluster.nodes.kill(3);
         cluster.wait(300).await;
-        assert_eq!(first.cluster.collection_status().blocked_by, [dead]);
+        assert_eq!(first.cluster.operator().collection_status().blocked_by, [dead]);
 
         for number in 0..3 {
             cluster.restart(number).await;

@@ -94,7 +94,7 @@ impl AgeingNode {
         self.set_and_reset_ttl(name).await;
         self.churn_user(name).await;
         self.churn_search(name).await;
-        self.cluster.offer_link(name).await.unwrap();
+        self.cluster.operator().offer_link(name).await.unwrap();
 
         self.create_type(name).await;
         delete_type(&self.registry, name.as_bytes()).await.unwrap();

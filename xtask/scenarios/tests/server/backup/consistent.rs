@@ -18,7 +18,7 @@ fn a_restore_into_a_new_cluster_never_takes_tokens_back() {
     with_clusters(60, async |[old, new]| {
         let source = with_locks(old).await;
         // The tokens are far above any clock, as after earlier restores.
-        source.cluster.raise_register_tokens(1 << 60).await.unwrap();
+        source.cluster.operator().raise_register_tokens(1 << 60).await.unwrap();
         source.write("held", "ann").await;
         let freed = source.write("freed", "bob").await;
         source.remove("freed").await;
@@ -62,7 +62,7 @@ fn a_restore_in_place_leaves_the_token_margin_to_the_next_cluster() {
         let source = with_locks(old).await;
         // Each of these raises all partition versions.
         for floor in 1..=3 {
-            source.cluster.raise_register_tokens(floor).await.unwrap();
+            source.cluster.operator().raise_register_tokens(floor).await.unwrap();
         }
         let backup = Backup::of(&source).await;
         source.backups.raise_tokens_in_place(&backup.sets, backup.highest_token, false).await.unwrap();
@@ -78,7 +78,7 @@ fn a_restore_in_place_leaves_the_token_margin_to_the_next_cluster() {
 fn a_backup_without_keys_raises_the_tokens_too() {
     with_clusters(61, async |[old, new]| {
         let source = with_locks(old).await;
-        source.cluster.raise_register_tokens(1 << 60).await.unwrap();
+        source.cluster.operator().raise_register_tokens(1 << 60).await.unwrap();
         let freed = source.write("freed", "bob").await;
         source.remove("freed").await;
         let (backup, target) = (Backup::of(&source).await, Node::of(new, 0).await);
@@ -189,7 +189,7 @@ fn a_link_carries_neither_consistent_types_nor_rows_for_them() {
         assert_eq!(keys, ["default/carts/k", "locks/b/east"]);
 
         assert_eq!(consistent_types(&here.cluster), ["locks", "names"]);
-        let remarks = here.cluster.links().await.remove(0).remarks;
+        let remarks = here.cluster.operator().links().await.remove(0).remarks;
         assert!(
             remarks.len() == 1 && remarks[0].contains("locks is strongly consistent only here"),
             "{remarks:?}"
@@ -211,7 +211,7 @@ impl Backup {
 
     pub(super) fn with_rows(node: &Node, rows: Vec<Row>) -> Self {
         let sets = node.backups.settings().sets;
-        let bound = node.cluster.register_token_bound();
+        let bound = node.cluster.operator().register_token_bound();
         Self { sets, highest_token: rows.iter().filter_map(Row::token).fold(bound, u64::max), rows }
     }
 

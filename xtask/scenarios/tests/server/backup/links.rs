@@ -9,7 +9,7 @@ use rondel_core::{
 /// Links two clusters, or returns the reason for the refusal.
 async fn try_link(offering: &TestCluster, accepting: &TestCluster) -> Result<(), String> {
     let token = offer(offering, accepting).await;
-    let accepted = Node::of(accepting, 0).await.cluster.accept_link("one", &token).await;
+    let accepted = Node::of(accepting, 0).await.cluster.operator().accept_link("one", &token).await;
     offering.control().sleep(SETTLE).await;
     accepted.map_err(|error| error.to_string())
 }
@@ -35,7 +35,7 @@ fn a_link_is_refused_if_the_survivor_has_collected_tombstones_since_the_backup()
 
             // The way that the error names.
             if is_survivor_offering {
-                survivor.cluster.remove_link("other").await.unwrap();
+                survivor.cluster.operator().remove_link("other").await.unwrap();
             }
             link(east, empty).await;
             let rebuilt = Node::of(empty, 0).await;
@@ -78,7 +78,7 @@ fn a_link_resumes_after_all_nodes_of_one_side_were_replaced_during_a_pause() {
     with_clusters(53, async |[east, west]| {
         link(east, west).await;
         let here = Node::of(east, 0).await;
-        here.cluster.change_link("other", LinkChange::Pause).await.unwrap();
+        here.cluster.operator().change_link("other", LinkChange::Pause).await.unwrap();
         for old in west.nodes() {
             west.join(old + 10).await;
             Node::on(west.node(old + 10).await).keep_links();
@@ -86,7 +86,7 @@ fn a_link_resumes_after_all_nodes_of_one_side_were_replaced_during_a_pause() {
             west.left(old).await;
             west.settle().await.unwrap();
         }
-        here.cluster.change_link("other", LinkChange::Resume).await.unwrap();
+        here.cluster.operator().change_link("other", LinkChange::Resume).await.unwrap();
         let there = Node::of(west, 0).await;
         here.set("b", "east", "v").await;
         there.set("b", "west", "v").await;

@@ -108,7 +108,7 @@ fn a_link_reports_a_type_with_different_placements_and_carries_none_of_its_keys(
             (west, Placement::Key, "objects has placement=key here and placement=bucket there"),
         ] {
             assert_rows_have(cluster, placement).await;
-            let remarks = Node::of(cluster, 0).await.cluster.links().await.remove(0).remarks;
+            let remarks = Node::of(cluster, 0).await.cluster.operator().links().await.remove(0).remarks;
             assert!(remarks.iter().any(|text| text.contains(remark)), "{remarks:?}");
         }
     });

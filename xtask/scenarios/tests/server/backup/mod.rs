@@ -304,13 +304,13 @@ async fn offer(one: &TestCluster, other: &TestCluster) -> String {
             Node::of(cluster, index).await.keep_links();
         }
     }
-    Node::of(one, 0).await.cluster.offer_link_of("other", &LinkOffer::default()).await.unwrap()
+    Node::of(one, 0).await.cluster.operator().offer_link_of("other", &LinkOffer::default()).await.unwrap()
 }
 
 /// Links two clusters, and waits until they are equal.
 async fn link(one: &TestCluster, other: &TestCluster) {
     let token = offer(one, other).await;
-    Node::of(other, 0).await.cluster.accept_link("one", &token).await.unwrap();
+    Node::of(other, 0).await.cluster.operator().accept_link("one", &token).await.unwrap();
     one.control().sleep(SETTLE).await;
 }
 

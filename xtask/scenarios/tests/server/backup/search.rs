@@ -58,8 +58,8 @@ fn a_partial_link_copies_only_the_definitions_that_its_buckets_use() {
         // This starts replication on all nodes. Its own offer stays unused.
         offer(east, west).await;
         let partial = LinkOffer { only: vec!["default/users".to_owned()], ..LinkOffer::default() };
-        let token = Node::of(east, 0).await.cluster.offer_link_of("west", &partial).await.unwrap();
-        Node::of(west, 0).await.cluster.accept_link("east", &token).await.unwrap();
+        let token = Node::of(east, 0).await.cluster.operator().offer_link_of("west", &partial).await.unwrap();
+        Node::of(west, 0).await.cluster.operator().accept_link("east", &token).await.unwrap();
         east.control().sleep(SETTLE).await;
         let there = definitions_of(west).await;
         assert_eq!([there.index("people").is_ok(), there.index("logs").is_ok()], [true, false]);

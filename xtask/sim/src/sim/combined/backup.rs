@@ -85,7 +85,7 @@ impl Backup {
             highest_token: rows
                 .iter()
                 .filter_map(Row::token)
-                .fold(node.cluster.register_token_bound(), u64::max),
+                .fold(node.cluster.operator().register_token_bound(), u64::max),
             settings,
             rows,
             gaps: scan.gaps(),

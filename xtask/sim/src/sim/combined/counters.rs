@@ -106,7 +106,7 @@ impl Driver {
                 };
             }
         }
-        let status = self.site.first_node().await?.cluster.collection_status();
+        let status = self.site.first_node().await?.cluster.operator().collection_status();
         Err(format!("the counters are not folded: {status:?}"))
     }
 
@@ -121,19 +121,19 @@ impl Driver {
         self.site.settle().await?;
 
         let cluster = self.site.first_node().await?.cluster.clone();
-        for removed in cluster.removed().await {
+        for removed in cluster.operator().removed().await {
             eventually(&self.control, async || {
-                cluster.forget_removed(removed.node).await.map_err(failed("forgetting a node"))
+                cluster.operator().forget_removed(removed.node).await.map_err(failed("forgetting a node"))
             })
             .await?;
         }
-        for link in cluster.links().await {
+        for link in cluster.operator().links().await {
             eventually(&self.control, async || {
-                cluster.remove_link(&link.name).await.map_err(failed("removing a link"))
+                cluster.operator().remove_link(&link.name).await.map_err(failed("removing a link"))
             })
             .await?;
         }
-        if cluster.collection_status().is_linked {
+        if cluster.operator().collection_status().is_linked {
             // A restart right after a skip leaves steady time behind, until a confirmation period has passed.
             let lag =
                 Duration::from_millis(cluster.env().unix_ms().saturating_sub(cluster.env().passed_ms()));

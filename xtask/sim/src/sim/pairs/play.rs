@@ -439,7 +439,7 @@ fn is_whole(cluster: &TestCluster, node: u32) -> bool {
 /// Whether the members still wait for data from a removed node.
 async fn is_waited_for(cluster: &TestCluster, node: u32) -> bool {
     let (Some(removed), Some(operator)) = (cluster.running(node), cluster.operator()) else { return false };
-    operator.removed().await.iter().any(|member| member.node == removed.node())
+    operator.operator().removed().await.iter().any(|member| member.node == removed.node())
 }
 
 /// Performs the operator's recovery steps, and waits until the cluster is idle.

@@ -155,7 +155,7 @@ impl<'a> Bank<'a> {
     async fn expect_cleanup(&self) -> CheckResult {
         eventually(&self.site.run.control, async || {
             for number in self.site.cluster.nodes() {
-                let status = self.site.node(number).await?.cluster.transaction_status();
+                let status = self.site.node(number).await?.cluster.operator().transaction_status();
                 if status.intents + status.before_images + status.committed_records > 0 {
                     return Err(format!("node {number} does not clean up after transactions: {status:?}"));
                 }

@@ -100,7 +100,7 @@ impl Driver {
         self.site.cluster.heal();
         self.control.sleep(DETECTION).await;
         let operator = self.node_among(&survivors).await?;
-        operator.cluster.recover().await.map_err(failed("the recovery"))?;
+        operator.cluster.operator().recover().await.map_err(failed("the recovery"))?;
         if self.rng.chance(0.7) {
             kept.extend(self.decide(&survivors).await?);
         }
@@ -185,8 +185,9 @@ impl Driver {
     async fn expect_fork(&mut self) -> CheckResult {
         for number in self.site.cluster.nodes() {
             let node = self.site.node(number).await?;
-            let reported =
-                async || node.cluster.fork().ok_or(format!("node {number} does not detect the fork"));
+            let reported = async || {
+                node.cluster.operator().fork().ok_or(format!("node {number} does not detect the fork"))
+            };
             eventually(&self.control, reported).await?;
             if propose(&node.cluster, &self.unique("marker")).await.is_ok() {
                 return Err(format!("node {number} decides a change during a fork"));
@@ -217,7 +218,7 @@ impl Driver {
     async fn resolve(&self, operator: &Node, keeper: u32, dropped: &Markers) -> CheckResult {
         let keep = self.site.node(keeper).await?.cluster.node();
         for is_dry_run in [true, false] {
-            let resolution = operator.cluster.resolve_fork(keep, is_dry_run).await;
+            let resolution = operator.cluster.operator().resolve_fork(keep, is_dry_run).await;
             let branches = resolution.map_err(failed("resolving the fork"))?.dropped;
             let listed: Vec<&str> =
                 branches.iter().flat_map(|it| &it.differences).map(|it| &*it.name).collect();
@@ -239,8 +240,8 @@ impl Driver {
             let first = state_of(&nodes[0].1);
             for (number, node) in &nodes {
                 let state @ (_, markers) = &state_of(node);
-                if node.fork().is_some() || node.is_unconfirmed() || !node.on_other_lineage().is_empty() {
-                    let (fork, is_unconfirmed) = (node.fork(), node.is_unconfirmed());
+                if node.operator().fork().is_some() || node.operator().is_unconfirmed() || !node.operator().on_other_lineage().is_empty() {
+                    let (fork, is_unconfirmed) = (node.operator().fork(), node.operator().is_unconfirmed());
                     return Err(format!("node {number} has not healed: {fork:?}, unconfirmed: {is_unconfirmed}"));
                 }
                 if *state != first || !kept.is_subset(markers) || !dropped.is_disjoint(markers) {

@@ -130,8 +130,9 @@ impl Driver {
     pub(super) async fn accept_lost_registers(&mut self) -> CheckResult {
         self.control.sleep(DETECTION).await;
         let operator = self.any_node().await?;
-        let accept =
-            async || operator.cluster.accept_register_loss().await.map_err(failed("accepting the loss"));
+        let accept = async || {
+            operator.cluster.operator().accept_register_loss().await.map_err(failed("accepting the loss"))
+        };
         eventually(&self.control, accept).await.map(drop)
     }
 
@@ -140,7 +141,7 @@ impl Driver {
         cluster
             .nodes()
             .into_iter()
-            .find(|node| cluster.running(*node).is_some_and(|it| !it.lost_ranges().is_empty()))
+            .find(|node| cluster.running(*node).is_some_and(|it| !it.operator().lost_ranges().is_empty()))
     }
 
     /// Returns the name of one of a simulated store's data files.

@@ -61,6 +61,7 @@ impl Driver {
                 .first_node()
                 .await?
                 .cluster
+                .operator()
                 .replace_members_after(after)
                 .await
                 .map_err(failed("a change of the policy"))
@@ -86,7 +87,7 @@ impl Driver {
                     .or_default() += 1;
             }
 
-            let health = cluster.replica_health();
+            let health = cluster.operator().replica_health();
             let reported: Vec<_> =
                 health.impaired.iter().map(|member| (member.name.clone(), member.fault)).collect();
             if reported != expected || health.partitions != partitions {

@@ -71,12 +71,14 @@ impl Driver {
         let operator = &node.cluster;
         let partitions = operator.ring().map_or(0, |ring| ring.partitions.len());
         let staged = match self.rng.below(3) {
-            0 if partitions < 16 => operator.stage_partitions(16).await,
-            1 if operator.fallback_bound().is_none() => operator.stage_fallbacks(Some(2)).await,
+            0 if partitions < 16 => operator.operator().stage_partitions(16).await,
+            1 if operator.operator().fallback_bound().is_none() => {
+                operator.operator().stage_fallbacks(Some(2)).await
+            }
             _ => {
                 // The version makes the capacity differ from any earlier one.
                 let capacity = 300 + self.run.next_version();
-                operator.stage(Wish::SetCapacity { node: operator.node(), capacity }).await
+                operator.operator().stage(Wish::SetCapacity { node: operator.node(), capacity }).await
             }
         };
         staged.map_err(failed("staging a change of the ring"))?;
@@ -84,9 +86,11 @@ impl Driver {
         self.expect_availability(&self.site.cluster.nodes()).await?;
 
         // The clients' hints and stray rows may keep the cluster from settling, so only the moves are awaited.
-        eventually(&self.control, async || match operator.transfers().await.arriving.values().sum() {
-            0_usize => Ok(()),
-            slots => Err(format!("{slots} slots do not move")),
+        eventually(&self.control, async || {
+            match operator.operator().transfers().await.arriving.values().sum() {
+                0_usize => Ok(()),
+                slots => Err(format!("{slots} slots do not move")),
+            }
         })
         .await?;
         for row in operator.stored_rows().await.map_err(failed("listing rows"))? {
@@ -141,7 +145,7 @@ impl Driver {
     fn limit_transfers(&self, bytes_per_s: u64) {
         let cluster = &self.site.cluster;
         for node in cluster.nodes().into_iter().filter_map(|number| cluster.running(number)) {
-            node.limit_transfers(bytes_per_s);
+            node.operator().limit_transfers(bytes_per_s);
         }
     }
 }

@@ -52,8 +52,9 @@ impl Driver {
         let mut ends = [self.any_node().await?, restored.first_node().await?];
         ends.rotate_left(self.rng.index(2));
         let [offers, accepts] = &ends;
-        let offer = offers.cluster.offer_link_of("peer", &LinkOffer::default()).await;
-        let Err(refusal) = accepts.cluster.accept_link("peer", &offer.map_err(failed("a link offer"))?).await
+        let offer = offers.cluster.operator().offer_link_of("peer", &LinkOffer::default()).await;
+        let Err(refusal) =
+            accepts.cluster.operator().accept_link("peer", &offer.map_err(failed("a link offer"))?).await
         else {
             return Ok(true);
         };

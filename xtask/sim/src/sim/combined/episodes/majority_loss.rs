@@ -62,18 +62,23 @@ impl Driver {
         let cluster = &operator.cluster;
         let voters = cluster.members().borrow().voters.clone();
         if lost.iter().filter(|node| voters.contains(node)).count() * 2 > voters.len() {
-            cluster.recover().await.map_err(failed("the recovery"))?;
+            cluster.operator().recover().await.map_err(failed("the recovery"))?;
         } else {
-            cluster.confirm_voters().await.map_err(failed("confirming the voters"))?;
+            cluster.operator().confirm_voters().await.map_err(failed("confirming the voters"))?;
         }
 
         for node in lost {
-            let stage =
-                async || cluster.stage(Wish::Leave { node, forced: true }).await.map_err(failed("a removal"));
+            let stage = async || {
+                cluster
+                    .operator()
+                    .stage(Wish::Leave { node, forced: true })
+                    .await
+                    .map_err(failed("a removal"))
+            };
             eventually(&self.control, stage).await?;
         }
-        let plan = cluster.plan().await.map_err(failed("planning the removal"))?;
-        match cluster.commit_accepting_loss(Some(plan.id)).await {
+        let plan = cluster.operator().plan().await.map_err(failed("planning the removal"))?;
+        match cluster.operator().commit_accepting_loss(Some(plan.id)).await {
             Err(error) if error.to_string().contains("cluster accept-loss") => {
                 self.accept_lost_registers().await?
             }
@@ -109,7 +114,7 @@ impl Driver {
         operator.s3().sweep(false).await.map_err(failed("a sweep"))?;
         for number in removed {
             let directory = cluster.copy_data_dir(number, operator.number);
-            operator.cluster.salvage(vec![directory]).await.map_err(failed("a salvage"))?;
+            operator.cluster.operator().salvage(vec![directory]).await.map_err(failed("a salvage"))?;
         }
         Ok(())
     }
@@ -117,7 +122,12 @@ impl Driver {
     /// Gives up the removed nodes' data, and continues with what the survivors and the last backup have.
     async fn restore_after_loss(&self, operator: &Arc<Node>, removed: [NodeId; 2]) -> CheckResult {
         for node in removed {
-            operator.cluster.forget_removed(node).await.map_err(failed("forgetting a removed node"))?;
+            operator
+                .cluster
+                .operator()
+                .forget_removed(node)
+                .await
+                .map_err(failed("forgetting a removed node"))?;
         }
         // Lost hints leave the owners different until anti-entropy has run.
         self.control.sleep(ANTI_ENTROPY).await;

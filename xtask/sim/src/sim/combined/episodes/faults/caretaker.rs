@@ -84,10 +84,11 @@ impl Caretaker {
 
     async fn confirm_voters(&self) {
         let cluster = &self.cluster;
-        let is_unconfirmed = |node| cluster.running(node).is_some_and(|process| process.is_unconfirmed());
+        let is_unconfirmed =
+            |node| cluster.running(node).is_some_and(|process| process.operator().is_unconfirmed());
         let is_needed = cluster.nodes().into_iter().any(is_unconfirmed);
         if let Some(operator) = cluster.operator().filter(|_| is_needed) {
-            let confirmed = operator.confirm_voters().await;
+            let confirmed = operator.operator().confirm_voters().await;
             cluster.control().note(&format!("the operator confirms the voters: {confirmed:?}"));
         }
     }

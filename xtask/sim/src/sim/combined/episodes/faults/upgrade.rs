@@ -127,8 +127,8 @@ impl Site {
         eventually(&self.run.control, async || {
             let node = self.first_node().await?;
             let cluster = node.cluster.clone();
-            let committed =
-                node.call(async move { cluster.use_new_layouts().await.map_err(Failure::refused) });
+            let committed = node
+                .call(async move { cluster.operator().use_new_layouts().await.map_err(Failure::refused) });
             committed.await.map_err(|failure| format!("the new layouts are not committed: {failure:?}"))
         })
         .await
@@ -208,7 +208,7 @@ impl UpgradeLoad<'_> {
         site.commit_layouts().await?;
 
         for number in site.cluster.nodes() {
-            eventually(control, async || match &site.node(number).await?.cluster.upgrades()[..] {
+            eventually(control, async || match &site.node(number).await?.cluster.operator().upgrades()[..] {
                 [] => Ok(()),
                 left => Err(format!("node {number} does not finish its upgrade: {left:?}")),
             })

@@ -157,11 +157,11 @@ fn check_health(site: &Site) -> CheckResult {
     for node in site.cluster.nodes() {
         let process = site.cluster.running(node).filter(|_| site.cluster.is_serving(node));
         let process = process.ok_or_else(|| format!("node {node} is not ready"))?;
-        if process.is_unconfirmed() {
+        if process.operator().is_unconfirmed() {
             return Err(format!("node {node} stays unconfirmed"));
         }
 
-        let status = process.register_status();
+        let status = process.operator().register_status();
         if !(status.unavailable.is_empty() && status.rebuilding.is_empty() && status.lost.is_empty()) {
             return Err(format!("node {node} reports {status:?}"));
         }

@@ -146,9 +146,15 @@ impl LinkedSites<'_> {
         for (link, [from, to]) in self.plan.links.iter().enumerate() {
             let offers = self.sites[*from].first_node().await?;
             let accepts = self.sites[*to].first_node().await?;
-            let token = offers.cluster.offer_link(&link_name(link)).await.map_err(failed("a link offer"))?;
+            let token = offers
+                .cluster
+                .operator()
+                .offer_link(&link_name(link))
+                .await
+                .map_err(failed("a link offer"))?;
             accepts
                 .cluster
+                .operator()
                 .accept_link(&link_name(link), &token)
                 .await
                 .map_err(failed("accepting a link"))?;
@@ -195,7 +201,11 @@ impl LinkedSites<'_> {
     async fn change_link(&self, link: usize, change: LinkChange) -> CheckResult {
         let [offers, _] = self.plan.links[link];
         let operator = self.sites[offers].cluster.operator().ok_or("no node serves")?;
-        operator.change_link(&link_name(link), change).await.map_err(failed("a change of a link"))?;
+        operator
+            .operator()
+            .change_link(&link_name(link), change)
+            .await
+            .map_err(failed("a change of a link"))?;
         Ok(())
     }
 
