@@ -1,55 +1,70 @@
-//! A framework for Dynamo-style distributed applications that stay available while nodes fail.
+//! A framework for distributed applications that keep their data, and keep working, while nodes fail.
 //!
-//! You define the value of a key, how two replicas of it merge, and the operations on it. Core provides consistent
-//! hashing, replication with sloppy quorums, hinted handoff, read repair and anti-entropy, and a deterministic
-//! simulator for your tests.
+//! You write an *entity*: an object with a key, plain fields and methods. Core runs its calls one at a time, stores each
+//! change on a majority of its replicas, and moves it when a node dies. A deterministic simulator runs your tests.
 //!
 //! ```
 //! use rondel_core::prelude::*;
+//! use std::time::Duration;
 //!
 //! #[wire]
-//! #[derive(Default, Mergeable)]
-//! struct Count {
-//!     total: Counter,
+//! #[derive(Default)]
+//! struct Seat {
+//!     holder: Option<String>,
 //! }
 //!
-//! #[table("count")]
-//! impl Count {
-//!     #[update(1)]
-//!     fn add(&mut self, amount: u64, ctx: &mut Ctx<Self>) -> Result<u64, Refusal> {
-//!         self.total.add(amount, ctx)
+//! #[entity("seats")]
+//! impl Seat {
+//!     /// Holds the seat for ten minutes. Returns false if it is taken.
+//!     #[call(1)]
+//!     fn hold(&mut self, by: String, cx: &mut Turn<Self>) -> bool {
+//!         if self.holder.is_some() {
+//!             return false;
+//!         }
+//!         self.holder = Some(by);
+//!         cx.wake_in(Duration::from_secs(600));
+//!         true
 //!     }
 //!
-//!     #[read]
-//!     fn total(&self) -> u64 {
-//!         self.total.get()
+//!     #[wake]
+//!     fn release(&mut self) {
+//!         self.holder = None;
 //!     }
 //! }
 //!
-//! async fn count(node: &Cluster) -> Result<u64, RequestError> {
-//!     let counts = node.table::<Count>();
-//!     counts.add("visits", 1).await?;
-//!     counts.total("visits").await
+//! async fn book(node: &Cluster) -> Result<bool, EntityError> {
+//!     node.entities::<Seat>().hold("14c", "ada".into()).await
 //! }
 //! ```
 //!
 //! The crate `rondel-app` turns this into a program with flags, logs, metrics and graceful shutdown, and `rondel new
 //! NAME` generates a starter project. To run a node without that crate, start with [`Cluster::builder`].
 //!
-//! | topic | see |
+//! # What most programs need
+//!
+//! | item | purpose |
 //! |---|---|
-//! | common imports | [`prelude`] |
-//! | tables, CRDTs and version vectors | [`table`](mod@table), [`merge`], [`causal`] |
-//! | compare-and-set | [`register`] |
-//! | locks, leader election and scheduled work | [`lease`], [`task`] |
-//! | backup and restore | [`backup`] |
-//! | reacting to changes | [`feed`] |
-//! | functions that run where the data is | [`pipe`] |
-//! | indexes that each node derives from its rows | [`local`] |
-//! | services with a custom item format or key placement, and stateless services | [`vnode`](mod@vnode) |
-//! | quorums, durability, deadlines and errors | [`request`] |
-//! | starting a node, membership changes and node status | [`node`], [`Cluster`] |
-//! | tests with fault injection, in virtual time | [`testing`](testing/index.html) |
+//! | [`prelude`] | the common imports |
+//! | [`#[wire]`](macro@wire) | gives states, arguments and replies an encoding |
+//! | [`#[entity]`](macro@entity) | makes a type's methods its calls, reads and timer |
+//! | [`Turn`](entity::Turn) | inside a call: sets the timer, sends to other entities, deletes |
+//! | [`Entities`](entity::Entities) | calls, reads and watches entities from any node |
+//! | [`EntityError`](entity::EntityError) | says whether a failed call may have taken effect |
+//! | [`#[table]`](macro@table) | for values that must stay writable in a network partition |
+//! | [`merge`] | the CRDTs of which a table's values consist |
+//! | [`Builder`](node::Builder) | adds your types to a node |
+//! | [`Cluster`] | a running node |
+//! | [`Env`](env::Env) | time, concurrency and randomness that the simulator controls |
+//! | [`TestCluster`](testing/struct.TestCluster.html) | a simulated cluster, with faults |
+//!
+//! # The rest
+//!
+//! * **Coordination:** compare-and-set in [`register`] and [`transaction`]; locks and leader election in [`lease`].
+//! * **Background work:** [`task`] for long jobs, and [`feed`] to react to changes.
+//! * **Queries:** [`pipe`] runs functions where the data is, and [`local`] derives indexes from a node's rows.
+//! * **Operations:** [`backup`], and [`node`] for membership and status.
+//! * **Lower levels:** [`vnode`](mod@vnode) for custom formats and placement, [`request`] for quorums and deadlines, and
+//!   [`causal`] for version vectors.
 //!
 //! # Testing in the simulator
 //!
@@ -75,6 +90,7 @@ pub mod causal;
 pub mod cause;
 mod cluster_time;
 mod dispatch;
+pub mod entity;
 pub mod feed;
 mod gc;
 mod handler;
@@ -125,5 +141,5 @@ mod worker_names;
 pub use consensus as sequence;
 pub use node::Cluster;
 pub use rondel_env as env;
-pub use rondel_proto::{self as proto, Mergeable, message, table, vnode, wire};
+pub use rondel_proto::{self as proto, Mergeable, entity, message, table, vnode, wire};
 pub use rondel_store::{self as store, durable};

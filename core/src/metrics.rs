@@ -3,6 +3,7 @@
 //! Names are `rondel_core_<noun>_<unit>`; labels have few values (services, operations, outcomes). Each node has its
 //! own recorder: nothing here is global, so that many nodes can run in one process.
 
+mod entities;
 mod feeds;
 mod relay;
 mod runs;
@@ -96,6 +97,7 @@ pub(crate) struct Metrics {
     pub(crate) workers: WorkerMetrics,
     pub(crate) feeds: FeedMetrics,
     pub(crate) transactions: TransactionMetrics,
+    pub(crate) entities: entities::EntityMetrics,
     pub(crate) fast_reads: Counter,
     pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
@@ -193,6 +195,7 @@ impl Metrics {
                 workers: WorkerMetrics::register(recorder),
                 feeds: FeedMetrics::register(),
                 transactions: TransactionMetrics::register(),
+                entities: entities::EntityMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),

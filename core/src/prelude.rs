@@ -1,7 +1,8 @@
 //! The prelude of common imports: `use rondel_core::prelude::*;`.
 
 pub use crate::{
-    Cluster,
+    Cluster, entity,
+    entity::{EntityError, Turn},
     env::Env,
     merge::{Counter, Greatest, Id, Items, Latest, Mergeable},
     message,

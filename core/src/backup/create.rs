@@ -7,6 +7,7 @@ use super::{
 use crate::{
     Cluster,
     consensus::PropertySet,
+    entity,
     register::scan::ItemScan,
     request::{RequestError, scan::stored::StoredScan},
     transaction::Snapshot,
@@ -36,7 +37,7 @@ impl Cluster {
         let of_kind =
             |kind| services.iter().copied().filter(|service| service.kind() == kind).collect::<Vec<_>>();
         let writer = BackupWriter::open(output, header(self, &services)).await?;
-        let mut backup = Backup { cluster: self, writer, highest_token: 0 };
+        let mut backup = Backup { cluster: self, writer, highest_token: 0, cut: None };
 
         // A task that ends during the backup must run again, because the backup may lack its effects.
         for service in of_kind(ServiceKind::Tasks) {
@@ -47,8 +48,12 @@ impl Cluster {
             backup.save_table(service).await?;
         }
 
+        let (entities, registers): (Vec<_>, _) =
+            of_kind(ServiceKind::Registers).into_iter().partition(|service| service.of.holds_entities);
+        backup.save_entities(&entities).await?;
+
         let snapshot = self.snapshot().await?;
-        for service in of_kind(ServiceKind::Registers) {
+        for service in registers {
             backup.save_registers(service, Some(&snapshot)).await?;
         }
         snapshot.finish().await?;
@@ -63,7 +68,7 @@ impl Cluster {
             }
         }
 
-        Ok(backup.writer.finish(backup.highest_token.max(self.register_token_bound())).await?)
+        Ok(backup.writer.finish(backup.highest_token.max(self.operator().register_token_bound())).await?)
     }
 }
 
@@ -87,9 +92,27 @@ struct Backup<'a> {
     cluster: &'a Cluster,
     writer: BackupWriter<'a>,
     highest_token: u64,
+    /// The id under which entities keep their images for this backup.
+    cut: Option<u64>,
 }
 
 impl Backup<'_> {
+    async fn save_entities(&mut self, services: &[SavedService<'_>]) -> Result<(), BackupError> {
+        // The leases of a cut would enable registers, which needs all members.
+        if services.is_empty() || self.cluster.catch_up().await && !self.cluster.uses_registers() {
+            return Ok(());
+        }
+
+        let saved = entity::backup::with_cut(self.cluster, |cut| async move {
+            self.cut = Some(cut);
+            for service in services {
+                self.save_registers(*service, None).await?;
+            }
+            Ok(())
+        });
+        saved.await?
+    }
+
     async fn save_registers(
         &mut self,
         service: SavedService<'_>,
@@ -100,7 +123,12 @@ impl Backup<'_> {
         self.writer.begin_pass(service.of.name).await?;
 
         while let Some((target, item)) = scan.next(&|_| true).await.map_err(incomplete)? {
-            let Some(payload) = item.payload else { continue };
+            let payload = match (item.payload, self.cut.filter(|_| service.of.holds_entities)) {
+                (Some(payload), Some(cut)) => entity::backup::at_cut(&payload, cut).map_err(incomplete)?,
+                (payload, _) => payload,
+            };
+            let Some(payload) = payload else { continue };
+
             let left_ms = payload.ttl_ms.map(|ttl_ms| item.due_ms.unwrap_or(ttl_ms));
             let expires_ms = left_ms.map(|left_ms| self.cluster.env().unix_ms().saturating_add(left_ms));
 

@@ -46,7 +46,8 @@ impl Shared {
         self.transport.peers_with_only(values.entry_of_list(), values.entry_of(shape))
     }
 
-    fn make_value_storable(
+    /// As [`Shared::make_storable`], for one value of a type whose shape is not committed.
+    pub(crate) fn make_value_storable(
         &self,
         topology: &Topology,
         service: &ErasedService,

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     Cluster,
+    entity::Entity,
     env::{Backoff, BoxFuture, Callback},
     handler::run_handler,
     node::{Builder, Role},
@@ -64,6 +65,20 @@ impl Builder {
         handler: impl ChangeHandler<Versioned<R>>,
     ) -> Self {
         self.handle_changes(name, R::NAME, erased(RawChange::register, handler))
+    }
+
+    /// As [`Builder::on_register_change`], for the states of a type of entity. A change of an entity's timer or sends repeats
+    /// the call with the same state.
+    ///
+    /// # Panics
+    /// As [`Builder::on_change`].
+    #[must_use]
+    pub fn on_entity_change<E: Entity>(
+        self,
+        name: &'static str,
+        handler: impl ChangeHandler<Versioned<E>>,
+    ) -> Self {
+        self.handle_changes(name, E::NAME, erased(RawChange::entity, handler))
     }
 
     fn handle_changes(self, name: &'static str, service: &'static str, call: HandlerFn) -> Self {

@@ -7,6 +7,7 @@ use crate::{
     Cluster,
     caspaxos::Item,
     consensus::FORMAT_OF_DELIVERY,
+    entity::{self, Entity},
     register::{self, Register, Versioned},
     table::Entry,
 };
@@ -117,7 +118,7 @@ impl<T> FeedBuilder<T> {
     /// As [`Feeds::create`](super::Feeds::create).
     pub async fn open(self) -> Result<FeedReader<T>, FeedError> {
         if self.poll.expiries {
-            self.cluster.require_format(FORMAT_OF_DELIVERY).await?;
+            self.cluster.operator().require_format(FORMAT_OF_DELIVERY).await?;
         }
         let feeds = self.cluster.feeds();
         feeds.create(&self.name, &self.definition).await?;
@@ -233,6 +234,11 @@ impl RawChange {
     pub fn register<R: Register>(&self) -> Result<Option<Versioned<R>>, FeedError> {
         let Some(item) = self.item::<Item>()? else { return Ok(None) };
         register::versioned(&item.to_owned()).map_err(|error| self.undecodable(&error))
+    }
+
+    pub(super) fn entity<E: Entity>(&self) -> Result<Option<Versioned<E>>, FeedError> {
+        let Some(item) = self.item::<Item>()? else { return Ok(None) };
+        entity::versioned(&item.to_owned()).map_err(|error| self.undecodable(&error))
     }
 
     pub(super) fn entry<E: Entry>(&self) -> Result<Option<E>, FeedError> {

@@ -15,7 +15,7 @@ pub(crate) struct Holder {
     /// The random id of the acquisition, by which a retry recognises its own earlier write.
     acquisition: u64,
     /// The token of the write that granted the lease. The register's own token changes with each renewal.
-    token: u64,
+    pub(super) token: u64,
     ttl_ms: u64,
 }
 

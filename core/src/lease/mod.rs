@@ -30,9 +30,9 @@ use std::{ops::RangeInclusive, time::Duration};
 /// The name of the service that holds all leases.
 pub(crate) const LEASES: &str = "rondel-leases";
 
-const TTL_DEFAULT: Duration = Duration::from_secs(10);
+pub(crate) const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// A shorter lease would not survive one slow request.
-const TTL_RANGE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
+pub(crate) const TTL_RANGE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_hours(24);
 
 /// A named lease that this node may acquire: see [`Cluster::lease`].
 #[derive(Debug, Clone)]
@@ -84,6 +84,11 @@ impl Cluster {
     /// Names a [lease](crate::lease). The first acquisition in a cluster [enables registers](Self::enable_registers).
     pub fn lease(&self, name: impl Into<String>) -> LeaseRequest {
         LeaseRequest { node: self.clone(), name: name.into(), ttl: TTL_DEFAULT }
+    }
+
+    /// Returns the fencing token of a lease's current holder.
+    pub(crate) async fn lease_token(&self, name: &str) -> Result<Option<u64>, RegisterError> {
+        Ok(self.registers::<Holder>().timeout(TTL_DEFAULT).get(name).await?.map(|found| found.value.token))
     }
 }
 

@@ -69,7 +69,7 @@ impl Expiry {
         let now_ms = shared.gc.uptime.now_ms();
         for service in shared.master.register_services() {
             let of = &shared.master.services[service];
-            let Some(timers) = of.wake.as_ref().filter(|_| !of.holds_tasks) else { continue };
+            let Some(timers) = of.wake.as_ref().filter(|_| !of.schedules_work()) else { continue };
             for part in 0..PARTS {
                 if self.is_full() || !timers.take(part, now_ms) {
                     continue;

@@ -17,6 +17,15 @@ impl Builder {
         self.contexts.0.push(Box::new(value));
         self
     }
+
+    /// Returns the state of one of core's optional features, and adds it at the first use.
+    pub(crate) fn context_or_default<T: Default + Send + Sync + 'static>(&mut self) -> &mut T {
+        let values = &mut self.contexts.0;
+        if !values.iter().any(|value| value.is::<T>()) {
+            values.push(Box::new(T::default()));
+        }
+        values.iter_mut().find_map(|value| value.downcast_mut()).expect("the value was just added")
+    }
 }
 
 impl Cluster {
@@ -26,9 +35,12 @@ impl Cluster {
     /// If the builder got no such value, like [`Cluster::service`].
     #[must_use]
     pub fn context<T: Send + Sync + 'static>(&self) -> &T {
-        let found = self.0.contexts.0.iter().find_map(|value| value.downcast_ref());
-        found.unwrap_or_else(|| {
+        self.try_context().unwrap_or_else(|| {
             panic!("no `{}` was given to the builder: add `.context(…)`", type_name::<T>())
         })
+    }
+
+    pub(crate) fn try_context<T: 'static>(&self) -> Option<&T> {
+        self.0.contexts.0.iter().find_map(|value| value.downcast_ref())
     }
 }

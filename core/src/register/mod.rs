@@ -84,7 +84,7 @@ pub struct Versioned<R> {
 #[doc(alias = "CAS")]
 #[doc(alias = "strong consistency")]
 pub struct Registers<R: Register> {
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
     pub(crate) service: Service<RegisterVnode<R>>,
     n: Option<u8>,
     timeout: Duration,
@@ -303,6 +303,19 @@ impl<R: Register> Registers<R> {
 
     async fn swap(&self, key: &[u8], expected: Expectation, value: Option<&R>) -> Result<u64, RegisterError> {
         let operation = self.swap_operation(expected, value)?;
+        self.update::<Option<u64>>(key, operation).await?.ok_or(RegisterError::Conflict)
+    }
+
+    /// Runs a compare-and-set with a payload that is already [storable](Self::storable).
+    pub(crate) async fn swap_payload(
+        &self,
+        key: &[u8],
+        expected: Expectation,
+        payload: Option<Payload>,
+        frees_room: bool,
+    ) -> Result<u64, RegisterError> {
+        let operation =
+            Operation { message: message::SWAP, body: Swap { expected, payload }.encode(), frees_room };
         self.update::<Option<u64>>(key, operation).await?.ok_or(RegisterError::Conflict)
     }
 

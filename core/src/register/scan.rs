@@ -56,15 +56,7 @@ impl<R: Register> RegisterScan<'_, R> {
     /// [`RegisterError`], if a partition has no majority or a value can't be decoded. The scan is then incomplete, as it is
     /// after this future was dropped, so start another one.
     pub async fn next(&mut self) -> Result<Option<(Bytes, Versioned<R>)>, RegisterError> {
-        self.next_where(&|_| true).await
-    }
-
-    /// As [`RegisterScan::next`], and saves the reads of the keys that are not wanted.
-    pub(crate) async fn next_where(
-        &mut self,
-        is_wanted: KeyFilter<'_>,
-    ) -> Result<Option<(Bytes, Versioned<R>)>, RegisterError> {
-        let Some((target, item)) = self.items.next(is_wanted).await? else { return Ok(None) };
+        let Some((target, item)) = self.items.next(&|_| true).await? else { return Ok(None) };
         Ok(versioned(&item)?.map(|value| (target.at.key, value)))
     }
 }

@@ -32,7 +32,7 @@ mod legacy;
 #[cfg(test)]
 mod model;
 mod operator;
-mod queue;
+pub(crate) mod queue;
 pub(crate) mod record;
 mod service;
 mod transitions;

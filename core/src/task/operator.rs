@@ -7,8 +7,10 @@ use super::{
 };
 use crate::{
     Cluster,
-    register::{RegisterError, Registers},
-    request::{IndexEntry, IndexPage, IndexQuery},
+    caspaxos::Item,
+    entity,
+    register::{RegisterError, Registers, scan::ItemScan, versioned},
+    request::{IndexEntry, IndexPage, IndexQuery, register},
 };
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -58,10 +60,11 @@ pub struct UnknownTaskTypeError {
 }
 
 impl Cluster {
-    /// Returns a handle for each type of task that was added to the builder, sorted by name.
+    /// Returns a handle for each type of task or entity that was added to the builder, sorted by name. An entity with a
+    /// timer or undelivered sends counts as one task, whose name is its key.
     #[must_use]
     pub fn task_types(&self) -> Vec<UntypedTasks> {
-        let services = self.shared().master.services.iter().filter(|service| service.holds_tasks);
+        let services = self.shared().master.services.iter().filter(|service| service.schedules_work());
         let mut names: Vec<&'static str> = services.map(|service| service.name).collect();
         names.sort_unstable();
         names.into_iter().map(|name| UntypedTasks { name, records: self.registers_named(name) }).collect()
@@ -122,16 +125,38 @@ impl UntypedTasks {
     /// [`RegisterError`].
     #[boxed]
     pub async fn retry(&self, name: &str) -> Result<bool, RegisterError> {
+        if self.holds_entities() {
+            return entity::operator::retry(&self.records.cluster, self.name, name).await;
+        }
         self.records.alter(name, &RetryNow {}).await
     }
 
-    /// As [`Tasks::cancel`].
+    /// As [`Tasks::cancel`]. An entity keeps its state, and drops only the timer and sends whose last attempt has failed.
     ///
     /// # Errors
     /// [`RegisterError`].
     #[boxed]
     pub async fn cancel(&self, name: &str) -> Result<bool, RegisterError> {
+        if self.holds_entities() {
+            return entity::operator::cancel(&self.records.cluster, self.name, name).await;
+        }
         self.records.delete(name).await
+    }
+
+    fn holds_entities(&self) -> bool {
+        self.records.service.shared.master.services[self.records.service.index].holds_entities
+    }
+
+    fn record_in(&self, item: &Item) -> Result<Option<Record>, RegisterError> {
+        match self.holds_entities() {
+            true => Ok(item.payload.as_ref().and_then(entity::operator::as_task)),
+            false => Ok(versioned(item)?.map(|found| found.value)),
+        }
+    }
+
+    async fn get(&self, name: &[u8]) -> Result<Option<Record>, RegisterError> {
+        let item = register::read(&self.records.service.shared, &self.records.target(name)?).await?;
+        self.record_in(&item.unwrap_or_default())
     }
 
     #[boxed]
@@ -142,16 +167,16 @@ impl UntypedTasks {
 
         // The scan is in ring order, so the page keeps the first names that it has seen so far.
         let mut page = RecordPage::default();
-        let mut scan = self.records.scan();
+        let mut scan = ItemScan::new(&self.records.cluster, self.records.service.index, None);
         loop {
             let is_wanted = |key: &[u8]| {
                 after.is_none_or(|after| key > after.as_bytes())
                     && page.next.as_deref().is_none_or(|last| key < last)
             };
-            let Some((key, found)) = scan.next_where(&is_wanted).await? else { return Ok(page) };
+            let Some((target, item)) = scan.next(&is_wanted).await? else { return Ok(page) };
 
-            if filter.includes(&found.value) {
-                page.records.insert(key, found.value);
+            if let Some(record) = self.record_in(&item)?.filter(|record| filter.includes(record)) {
+                page.records.insert(target.at.key, record);
             }
             if page.records.len() > PAGE_TASKS_MAX {
                 page.records.pop_last();
@@ -164,9 +189,8 @@ impl UntypedTasks {
         let IndexPage { entries, more } = self.failed_names(after, PAGE_TASKS_MAX).await?;
         let next = entries.last().filter(|_| more).map(|entry| entry.key.clone());
 
-        let found = try_join_all(entries.iter().map(|entry| self.records.get(&entry.key))).await?;
-        let records =
-            entries.into_iter().zip(found).filter_map(|(entry, found)| Some((entry.key, found?.value)));
+        let found = try_join_all(entries.iter().map(|entry| self.get(&entry.key))).await?;
+        let records = entries.into_iter().zip(found).filter_map(|(entry, found)| Some((entry.key, found?)));
         Ok(RecordPage {
             records: records.filter(|(_, record)| TaskFilter::Failed.includes(record)).collect(),
             next,
@@ -176,9 +200,10 @@ impl UntypedTasks {
     #[boxed]
     async fn failed_names(&self, after: Option<&str>, limit: usize) -> Result<IndexPage, RegisterError> {
         let after = after.map(|name| IndexEntry { term: Bytes::new(), key: name.to_owned().into() });
+        let field = if self.holds_entities() { entity::operator::FAILED } else { FAILED };
         Ok(self
             .records
-            .query(&IndexQuery { field: FAILED.into(), after, limit, ..IndexQuery::default() })
+            .query(&IndexQuery { field: field.into(), after, limit, ..IndexQuery::default() })
             .await?)
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     Cluster,
     dispatch::Shared,
     maintenance::due::{self, TURN_MS},
-    request::register,
+    request::register::{self, RegisterError},
     store::{Peek, RowKey},
     topology::Topology,
     vnode::{
@@ -29,19 +29,27 @@ const POLL_MS_MIN: u64 = 5;
 const BATCH_MAX: usize = 32;
 
 /// A task that is due according to this node's replica. The queue does not yield it again while this value exists.
-pub(super) struct DueTask {
+pub(crate) struct DueTask {
     entry: RowKey,
-    pub(super) row: DueRow,
+    pub(crate) row: DueRow,
 }
 
 impl DueTask {
     /// Whether this node's replica is known to have changed since the scan.
-    pub(super) fn is_outdated(&self, shared: &Shared) -> bool {
+    fn is_outdated(&self, shared: &Shared) -> bool {
         matches!(shared.durable.peek(&self.entry), Peek::Known(None))
+    }
+
+    /// Updates this node's replica if it has missed a write, so that the node stops finding the task due.
+    pub(crate) async fn repair(&self, shared: &Arc<Shared>, service: usize) -> Result<(), RegisterError> {
+        if self.is_outdated(shared) {
+            return Ok(());
+        }
+        register::expire(shared, &due::target(shared, service, &self.row), None).await
     }
 }
 
-pub(super) struct Queue {
+pub(crate) struct Queue {
     node: Cluster,
     service: usize,
     timers: Arc<Wake>,
@@ -53,7 +61,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(node: Cluster, service: usize) -> Self {
+    pub(crate) fn new(node: Cluster, service: usize) -> Self {
         let shared = node.shared();
         let timers = shared.master.services[service].wake.clone().expect("registers have timers");
         timers.look_at_all();
@@ -64,7 +72,7 @@ impl Queue {
     }
 
     /// Waits for the next task.
-    pub(super) async fn next(&mut self) -> Arc<DueTask> {
+    pub(crate) async fn next(&mut self) -> Arc<DueTask> {
         loop {
             match self.batch.pop_front() {
                 Some(task) if task.is_outdated(self.node.shared()) => {}

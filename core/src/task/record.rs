@@ -66,6 +66,11 @@ impl Record {
         Self { schema, payload, run_id, due_ms, wake_ms: Some(due_ms), claim: None, attempts: 0, error: None }
     }
 
+    /// Describes other work, for an operator's listing.
+    pub(crate) fn without_payload(wake_ms: Option<u64>, attempts: u32, error: Option<String>) -> Self {
+        Self { wake_ms, attempts, error, ..Self::of_archive(0, Vec::new(), 0, 0) }
+    }
+
     /// Decodes the value of a task's register.
     pub(super) fn of_payload(payload: &Payload) -> Option<Self> {
         let bytes = (payload.schema == Self::SHAPE).then(|| Bytes::copy_from_slice(&payload.bytes))?;

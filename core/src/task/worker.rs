@@ -13,9 +13,7 @@ use crate::{
     env::{BoxFuture, Callback},
     handler::run_handler,
     lease::renewal::{RETRY_PAUSE, Term, retry},
-    maintenance::due,
     register::{RegisterError, Registers},
-    request::register,
     vnode::BoxError,
 };
 use futures_util::{StreamExt as _, future::select, stream};
@@ -103,7 +101,9 @@ impl Worker {
         let (term, reply) = begun;
         let (record, token) = match reply {
             BeginReply::Granted { record, token } => (record, token),
-            BeginReply::NotDue | BeginReply::NeedsTurn => return self.repair(task).await,
+            BeginReply::NotDue | BeginReply::NeedsTurn => {
+                return task.repair(shared, self.records.service.index).await;
+            }
             BeginReply::Failed { attempt, error, is_exhausted } => {
                 self.report_failure(name, attempt, &error, is_exhausted);
                 return Ok(());
@@ -185,15 +185,6 @@ impl Worker {
 
         let end = End { claim, outcome };
         retry(self.node.env(), || records.alter(name, &end)).await
-    }
-
-    /// Updates this node's replica if it has missed a write, so that the node stops finding the task due.
-    async fn repair(&self, task: &DueTask) -> Result<(), RegisterError> {
-        let shared = self.shared();
-        if task.is_outdated(shared) {
-            return Ok(());
-        }
-        register::expire(shared, &due::target(shared, self.records.service.index, &task.row), None).await
     }
 
     fn report_failure(&self, name: &str, attempt: u32, error: &str, is_exhausted: bool) {

@@ -191,8 +191,10 @@ pub(crate) struct ErasedService {
     pub(crate) entries: Option<(Arc<IndexFn>, u32)>,
     /// The service's timers, if it has any.
     pub(crate) wake: Option<Arc<Wake>>,
-    /// Whether the timers of these registers start tasks. Those of other registers expire values.
+    /// Whether the timers of these registers start tasks.
     pub(crate) holds_tasks: bool,
+    /// Whether the timers of these registers wake entities.
+    pub(crate) holds_entities: bool,
     /// Returns whether two items are known to have the same index entries.
     pub(crate) has_same_entries: Arc<AlikeFn>,
     /// Returns what readers see of an item at a time in Unix milliseconds. Set only if parts of items expire, or items
@@ -267,6 +269,7 @@ impl ErasedService {
             entries: (V::ENTRIES != 0).then(|| (Arc::new(entries::<V>) as Arc<IndexFn>, V::ENTRIES)),
             wake: None,
             holds_tasks: false,
+            holds_entities: false,
             has_same_entries: Arc::new(has_same_entries::<V>),
             view: None,
             up: None,
@@ -295,6 +298,17 @@ impl ErasedService {
     pub(crate) fn for_tasks(self, name: &'static str) -> Self {
         let code = service_code(name);
         Self { name, code, wire: code, holds_tasks: true, ..self }
+    }
+
+    /// As [`ErasedService::for_tasks`], for one type of entity.
+    pub(crate) fn for_entities(self, name: &'static str) -> Self {
+        let code = service_code(name);
+        Self { name, code, wire: code, holds_entities: true, ..self }
+    }
+
+    /// Whether the timers of these registers start work. Those of other registers expire values.
+    pub(crate) fn schedules_work(&self) -> bool {
+        self.holds_tasks || self.holds_entities
     }
 
     /// Replaces the vnode constructor.

@@ -103,6 +103,11 @@ impl crate::node::Cluster {
         self.0.life.delays.subscribe()
     }
 
+    /// Whether the node is shutting down, out of service or decommissioned.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.0.life.stops() || self.0.life.fault.borrow().is_some() || *self.0.shared.lifecycle.left.borrow()
+    }
+
     /// Runs `work`. Drops it and returns `None` once the node is shutting down, out of service or decommissioned.
     pub(crate) async fn unless_stopping<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {

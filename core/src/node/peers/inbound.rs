@@ -9,8 +9,9 @@ use super::{
 use crate::{
     caspaxos,
     consensus::StatePull,
+    entity,
     node::{
-        Node,
+        Cluster, Node,
         consensus::{
             forks::AskState,
             proposing::{Propose, strikes_off},
@@ -225,6 +226,8 @@ impl Node {
         } else if coordinate {
             let update = routing::serve(self.shared.clone(), topology, service, request);
             self.shared.env.spawn("coordinate", coordination.track(update));
+        } else if head.message == entity::REQUEST {
+            entity::serve(Cluster(self), request);
         } else if let Some(serve) = handlers::SERVICE.get(head.message) {
             let RowRequest { head, key, body, deadline, reply } = request;
             let shared = self.shared.clone();

@@ -28,7 +28,7 @@ pub enum RegisterError {
     #[error("no majority of the key's replicas responded; nothing was changed")]
     Unavailable,
     /// Half or more of the replicas are permanently lost. See
-    /// [`Cluster::accept_register_loss`](crate::Cluster::accept_register_loss).
+    /// [`Operator::accept_register_loss`](crate::node::Operator::accept_register_loss).
     #[error(
         "{}: partition {partition} has lost most replicas of its consistent keys, which stay unavailable \
          until an operator accepts the loss",
@@ -85,7 +85,7 @@ impl RegisterError {
     }
 
     /// Encodes a coordinator's error for the node that has forwarded the request.
-    pub(super) fn into_failure(self) -> Failure {
+    pub(crate) fn into_failure(self) -> Failure {
         match self {
             Self::Unknown => Failure::new(FailureCode::Unknown),
             Self::Unavailable => Failure::new(FailureCode::NotReady),
@@ -105,7 +105,7 @@ impl RegisterError {
     }
 
     /// Decodes the failure of a forwarded request.
-    pub(super) fn of(failure: Failure) -> Self {
+    pub(crate) fn of(failure: Failure) -> Self {
         match (failure.code, failure.detail.as_ref()) {
             (code, _) if is_ambiguous(code) => Self::Unknown,
             (FailureCode::Corrupt, &[low, high]) => {

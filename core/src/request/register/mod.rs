@@ -244,7 +244,7 @@ async fn route(shared: &Arc<Shared>, target: &Target, operation: &Operation) -> 
 }
 
 /// Fails if the register has no majority because some owners run a program without its type.
-fn check_owners_have_type(
+pub(crate) fn check_owners_have_type(
     shared: &Shared,
     topology: &Topology,
     target: &Target,

@@ -1,0 +1,171 @@
+//! The receiver's side of a send: reads the sender's outbox, applies what follows its receipt, and later drops the receipt.
+//!
+//! A notice carries no send, so a late one can repeat nothing. A receipt is therefore needed only while its send is in the
+//! outbox, and no clock decides when to drop it.
+
+use super::{EntityInstance, IfVacant, InstanceError, turns::TurnCause};
+use crate::{
+    Cluster,
+    entity::{
+        error::refused,
+        host::EntityHost,
+        mailbox::MailBatch,
+        message::{DeliveryReport, EntityAction, FailedAttempt, HostOutcome, HostReply},
+        record::{Address, EntityRecord, Invocation, SendReceipt},
+    },
+    register::RegisterError,
+    request::{RequestError, register},
+};
+use futures_util::future::join_all;
+use std::time::{Duration, Instant};
+
+/// The most senders that a receiver remembers. Further ones wait.
+const RECEIPTS_MAX: usize = 256;
+/// From this number on, a receiver drops receipts without waiting for its next cleanup.
+const RECEIPTS_CROWDED: usize = RECEIPTS_MAX / 2;
+/// The receiver's callers wait during the read of a sender.
+const SENDER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a batch goes on applying sends, before the next requests have their turn.
+const TIME_SLICE: Duration = Duration::from_secs(1);
+
+/// The sends for this entity that a batch has found in the outboxes of its senders.
+#[derive(Default)]
+pub(super) struct ObservedSenders {
+    outboxes: Vec<(Address, Result<Vec<Invocation>, RegisterError>)>,
+    first_send_at: Option<Instant>,
+}
+
+impl EntityInstance {
+    /// Reads what a batch needs from other entities, and drops the receipts that this shows to be obsolete.
+    pub(super) async fn observe_others(
+        &mut self,
+        batch: &MailBatch,
+    ) -> Result<ObservedSenders, InstanceError> {
+        let notices = batch.requests.iter().filter_map(|request| match &request.action {
+            EntityAction::Receive(sender) => Some(sender.clone()),
+            _ => None,
+        });
+        let mut senders: Vec<Address> = notices.collect();
+        let now_ms = self.node.env().unix_ms();
+        let is_cleanup = self.record.cleanup_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        if senders.is_empty() && batch.deliveries.is_empty() && !is_cleanup {
+            return Ok(ObservedSenders::default());
+        }
+
+        // Without a token, a paused instance could apply a send that its successor has applied, and deleted with the entity.
+        if !senders.is_empty() && self.token().is_none() {
+            self.is_changed = true;
+            self.commit(IfVacant::Keep).await?;
+        }
+        if is_cleanup || !senders.is_empty() && self.record.receipts.len() >= RECEIPTS_CROWDED {
+            senders.extend(self.record.receipts.iter().map(|receipt| receipt.sender.clone()));
+        }
+
+        // Of two reads of one sender, the later could drop the receipt that the earlier needs.
+        senders.sort_unstable_by(|a, b| (&a.kind, &a.key).cmp(&(&b.kind, &b.key)));
+        senders.dedup();
+        let reads: Vec<_> =
+            senders.iter().map(|sender| read_sends(&self.node, sender, &self.mailbox.address)).collect();
+        let found = join_all(reads).await;
+        let outboxes: Vec<_> = senders.into_iter().zip(found).collect();
+
+        // This comes after the reads: if no backup runs now, any later one includes the versions that they have seen.
+        let backup = self.shard.marker.running_backup(&self.node).await.map_err(InstanceError)?;
+        self.record.keep_image_for(backup);
+
+        for (sender, sends) in &outboxes {
+            let Ok(sends) = sends else { continue };
+            let is_needed = |receipt: &SendReceipt| sends.iter().any(|send| send.id == receipt.id);
+            self.record.receipts.retain(|receipt| receipt.sender != *sender || is_needed(receipt));
+        }
+        if is_cleanup {
+            self.record.cleanup_ms = None;
+            self.is_changed = true;
+        }
+        Ok(ObservedSenders { outboxes, first_send_at: None })
+    }
+
+    /// Applies a sender's sends in order, until one fails.
+    pub(super) async fn receive(
+        &mut self,
+        sender: &Address,
+        observed: &mut ObservedSenders,
+    ) -> Result<HostOutcome, InstanceError> {
+        let sends = match observed.outboxes.iter().find(|(address, _)| address == sender) {
+            Some((_, Ok(sends))) => sends,
+            Some((_, Err(error))) => return Ok(Err(error.clone())),
+            None => return Ok(Err(RegisterError::Unavailable)),
+        };
+        let applied =
+            self.record.receipts.iter().find(|receipt| receipt.sender == *sender).map(|receipt| receipt.id);
+        if applied.is_none() && self.record.receipts.len() >= RECEIPTS_MAX {
+            return Ok(Err(RequestError::Overloaded.into()));
+        }
+
+        let first = sends.iter().position(|send| Some(send.id) == applied).map_or(0, |last| last + 1);
+        let mut report = DeliveryReport { applied, failed: None };
+        for send in &sends[first..] {
+            let now = self.node.env().now();
+            if now > *observed.first_send_at.get_or_insert(now) + TIME_SLICE || self.mailbox.is_closed() {
+                // A report without progress would cost the sender a write.
+                if first == 0 && report.applied == applied {
+                    return Ok(Ok(HostReply::Elsewhere(None)));
+                }
+                break;
+            }
+            if let Some(error) = self.apply_send(send).await? {
+                report.failed = Some((send.id, error));
+                break;
+            }
+
+            self.record.receipts.retain(|receipt| receipt.sender != *sender);
+            self.record.receipts.push(SendReceipt { sender: sender.clone(), id: send.id });
+            self.is_changed = true;
+            report.applied = Some(send.id);
+        }
+        Ok(Ok(HostReply::Received(report)))
+    }
+
+    /// Returns the error of a send that has failed.
+    async fn apply_send(&mut self, send: &Invocation) -> Result<Option<FailedAttempt>, InstanceError> {
+        let kind = self.mailbox.kind.clone();
+        let method = match kind.method(send, None) {
+            Ok(method) => method,
+            Err(error) => return Ok(Some(error.into())),
+        };
+
+        let cause = TurnCause { id: send.id, arguments: &send.arguments, stores_reply: false };
+        let error =
+            self.take_turn(method, cause).await?.map_or_else(Some, |reply| reply.rejection.map(refused));
+        let failure = error.map(FailedAttempt::from);
+        Ok(failure.map(|failure| FailedAttempt {
+            error: format!("`{}` failed: {}", method.name, failure.error),
+            ..failure
+        }))
+    }
+}
+
+/// Returns the sends for `receiver` in the sender's committed outbox.
+async fn read_sends(
+    node: &Cluster,
+    sender: &Address,
+    receiver: &Address,
+) -> Result<Vec<Invocation>, RegisterError> {
+    let shared = node.shared();
+    let records = node.registers_named::<EntityRecord>(EntityHost::kind(node, &sender.kind)?.name);
+    let target = records.timeout(SENDER_TIMEOUT).target(sender.key.as_bytes())?;
+    if !shared.topology().is_some_and(|topology| target.has_majority(shared, &topology)) {
+        return Err(RegisterError::Unavailable);
+    }
+
+    let _permit = node.entity_host().loads.acquire().await;
+    let Some(payload) = register::read(shared, &target).await?.and_then(|item| item.payload) else {
+        return Ok(Vec::new());
+    };
+    let outbox = EntityRecord::parse(payload.schema, &payload.bytes)?.outbox;
+    Ok(outbox
+        .into_iter()
+        .find(|queue| queue.receiver == *receiver)
+        .map(|queue| queue.sends)
+        .unwrap_or_default())
+}

@@ -1,0 +1,75 @@
+//! The sender's side of a send: notifies the receivers, and removes from the outbox what they have applied.
+
+use super::{EntityInstance, turns::count_failure};
+use crate::{
+    entity::{
+        message::{DeliveryReport, EntityAction, HostOutcome, HostReply},
+        record::Address,
+        route::{self, TIMEOUT_DEFAULT},
+    },
+    register::RegisterError,
+};
+
+/// The receivers that one entity notifies at once.
+const DELIVERIES_MAX: usize = 64;
+
+impl EntityInstance {
+    /// Notifies the receivers of the sends that are due. The record must be committed.
+    pub(super) fn start_deliveries(&mut self) {
+        let now_ms = self.node.env().unix_ms();
+        for queue in self.record.outbox.iter().filter(|queue| queue.retry.is_due(now_ms)) {
+            if self.deliveries.len() >= DELIVERIES_MAX {
+                return;
+            }
+            if self.deliveries.iter().any(|(receiver, _)| *receiver == queue.receiver) {
+                continue;
+            }
+
+            // The instance takes turns meanwhile, since the receiver may call it, or be the sender itself.
+            let node = self.node.clone();
+            let mailbox = self.mailbox.clone();
+            let receiver = queue.receiver.clone();
+            let delivery = self.node.env().spawn("entity-send", async move {
+                let notice = EntityAction::Receive(mailbox.address.clone());
+                let outcome = route::ask(&node, receiver.clone(), notice, TIMEOUT_DEFAULT).await;
+                mailbox.post_delivery(receiver, outcome);
+            });
+            self.deliveries.push((queue.receiver.clone(), delivery.abort_on_drop()));
+        }
+    }
+
+    pub(super) fn finish_delivery(&mut self, receiver: &Address, outcome: HostOutcome) {
+        self.deliveries.retain(|(notified, _)| notified != receiver);
+        let outbox = &mut self.record.outbox;
+        let Some(place) = outbox.iter().position(|queue| queue.receiver == *receiver) else { return };
+
+        // The queue goes to the end, so that busy receivers can't starve the others.
+        let mut queue = outbox.remove(place);
+        let work = || format!("send to {receiver}");
+        match outcome {
+            Ok(HostReply::Received(DeliveryReport { applied, failed })) => {
+                if let Some(last) = queue.sends.iter().position(|send| Some(send.id) == applied) {
+                    queue.remove_prefix(last + 1);
+                }
+                if let Some((_, failure)) =
+                    failed.filter(|(id, _)| queue.sends.first().is_some_and(|send| send.id == *id))
+                {
+                    count_failure(&self.node, &self.mailbox, &mut queue.retry, &work(), &failure);
+                }
+            }
+            Err(error @ (RegisterError::Refused(_) | RegisterError::NotUpgraded(_))) => {
+                count_failure(&self.node, &self.mailbox, &mut queue.retry, &work(), &error.into());
+            }
+            Ok(_) | Err(RegisterError::Unknown) => {
+                queue.retry.defer(self.node.env(), &format!("{}: no answer", work()))
+            }
+            Err(error) => queue.retry.defer(self.node.env(), &format!("{}: {error}", work())),
+        }
+
+        if !queue.sends.is_empty() {
+            outbox.push(queue);
+        }
+        outbox.shrink_to(2 * outbox.len());
+        self.is_changed = true;
+    }
+}

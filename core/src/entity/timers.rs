@@ -1,0 +1,48 @@
+//! Wakes the entities that are due in this node's timer index. The owners take turns, as for tasks.
+
+use super::{
+    message::{EntityAction, HostReply},
+    record::{Address, EntityRecord},
+    route::{self, TIMEOUT_DEFAULT},
+};
+use crate::{
+    Cluster,
+    lease::renewal::RETRY_PAUSE,
+    register::RegisterError,
+    task::queue::{DueTask, Queue},
+};
+use futures_util::{StreamExt as _, stream};
+use rondel_proto::boxed;
+use std::{sync::Arc, time::Duration};
+
+const WAKES_AT_ONCE: usize = 256;
+/// A wake that can't commit, as on a full disk, stores no backoff, and each try repeats its outside effects.
+const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+
+#[boxed]
+pub(super) async fn run(node: Cluster, kind: &'static str) {
+    node.shared().until_registers_are_used().await;
+
+    let service = node.registers_named::<EntityRecord>(kind).service.index;
+    let entries = stream::unfold(Queue::new(node.clone(), service), |mut queue| async {
+        let entry = node.unless_stopping(queue.next()).await?;
+        Some((entry, queue))
+    });
+    entries.for_each_concurrent(WAKES_AT_ONCE, |entry| wake(&node, service, entry)).await;
+}
+
+async fn wake(node: &Cluster, service: usize, entry: Arc<DueTask>) {
+    let shared = node.shared();
+    let kind = shared.master.services[service].name;
+    let address = Address::new(kind, &String::from_utf8_lossy(&entry.row.key));
+
+    // Waiting for the lease of a dead host would hold up the timers of all other shards.
+    let outcome = match route::ask_once(node, address, EntityAction::Wake, TIMEOUT_DEFAULT).await {
+        Ok(HostReply::Acted(false)) => entry.repair(shared, service).await,
+        outcome => outcome.map(drop),
+    };
+    if let Err(error) = outcome {
+        tracing::debug!(entity = kind, %error, "cannot wake an entity; it stays due");
+        node.env().sleep(if error == RegisterError::Unavailable { RETRY_PAUSE } else { FAILURE_PAUSE }).await;
+    }
+}
