@@ -5,29 +5,23 @@
 //! use rondel_app::prelude::*;
 //!
 //! #[wire]
-//! #[derive(Default, Mergeable)]
+//! #[derive(Default)]
 //! struct Count {
-//!     total: Counter,
+//!     total: u64,
 //! }
 //!
-//! #[table("count")]
+//! #[entity("counts")]
 //! impl Count {
-//!     #[update(1)]
-//!     fn add(&mut self, amount: u64, ctx: &mut Ctx<Self>) -> Result<u64, Refusal> {
-//!         self.total.add(amount, ctx)
-//!     }
-//!
-//!     #[read]
-//!     fn total(&self) -> u64 {
-//!         self.total.get()
+//!     #[call(1)]
+//!     fn add(&mut self, amount: u64) -> u64 {
+//!         self.total += amount;
+//!         self.total
 //!     }
 //! }
 //!
 //! fn main() -> ExitCode {
-//!     app().args(&[]).table::<Count>(Durable).run(async |node| {
-//!         let counts = node.table::<Count>();
-//!         counts.add("visits", 1).await?;
-//!         println!("{}", counts.total("visits").await?);
+//!     app().args(&[]).entity::<Count>().run(async |node| {
+//!         println!("{}", node.entities::<Count>().add("visits", 1).await?);
 //!         Ok(())
 //!     })
 //! }
@@ -40,11 +34,11 @@
 //! count --data b --port 7410 --join TOKEN     7410 for requests, 7411 for transfers, 7412 for HTTP
 //! count --data a token | status | commit | leave    asks the node that runs there
 //! count --data a cluster --help               lists the commands that remove, replace and recover members
-//! count --data a cluster backup create FILE    saves all tables, registers and tasks
+//! count --data a cluster backup create FILE    saves all entities, tables, registers and tasks
 //! count --data a cluster task list             also: retry, cancel
 //! ```
 //!
-//! A program with [registers](rondel_core::register) may also need these after a failure:
+//! A program with entities or [registers](rondel_core::register) may also need these after a failure:
 //!
 //! ```text
 //! count --data a cluster confirm --unsafe               lets restarted nodes vote while another voter is down
@@ -84,6 +78,7 @@ pub use run::Running;
 
 use flag::AnyFlag;
 use rondel_core::{
+    entity::Entity,
     node::{Builder, NodeConfig},
     table::Entry,
     vnode::{BoxError, Storage, Vnode},
@@ -169,6 +164,11 @@ impl App {
         self.with(move |node| node.context(value))
     }
 
+    /// Adds an entity type. See [`Builder::entity`].
+    pub fn entity<E: Entity>(self) -> Self {
+        self.with(Builder::entity::<E>)
+    }
+
     /// Adds a table.
     pub fn table<E: Entry>(self, storage: Storage) -> Self {
         self.with(move |node| node.table::<E>(storage))
@@ -190,6 +190,10 @@ impl App {
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/tables.md")]
 mod tables {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/entities.md")]
+mod entities {}
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/background-work.md")]

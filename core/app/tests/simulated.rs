@@ -6,10 +6,11 @@ mod backup;
 mod bank;
 #[path = "../examples/chat.rs"]
 mod chat;
-#[path = "../examples/coordination/main.rs"]
-mod coordination;
+mod entities;
 #[path = "../examples/jobs.rs"]
 mod jobs;
+#[path = "../examples/orders/main.rs"]
+mod orders;
 #[path = "../examples/sessions.rs"]
 mod sessions;
 mod task_listing;

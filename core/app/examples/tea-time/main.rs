@@ -1,10 +1,11 @@
-//! A tea shop that takes orders over HTTP, and brews each of them although nodes fail.
+//! A tea shop that books seats and takes orders over HTTP, and brews each order although nodes fail.
 
 mod api;
 mod backlog;
 mod board;
 mod kitchen;
 mod orders;
+mod seats;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +16,8 @@ use std::net::SocketAddr;
 
 /// Adds everything that a node runs, in production and in tests.
 fn shop(node: Builder, workers: usize) -> Builder {
-    node.table::<Order>(Durable)
+    node.entity::<seats::Seat>()
+        .table::<Order>(Durable)
         .register::<board::Board>()
         .leases()
         .task_with_workers::<kitchen::Brew>(workers)

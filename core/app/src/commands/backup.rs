@@ -31,7 +31,7 @@ pub(crate) enum BackupCommand {
     Restore {
         /// The backup
         file: PathBuf,
-        /// Leave out this table, register type or task type. May be repeated
+        /// Leave out this table, or this type of entity, register or task. May be repeated
         #[arg(long, value_name = "NAME")]
         without: Vec<String>,
         /// Only check that the node's program can read every value. This works in any cluster

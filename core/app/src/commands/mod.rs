@@ -158,10 +158,10 @@ pub(crate) enum ClusterCommand {
     /// List and delete change feeds, or skip a change
     #[command(subcommand)]
     Feed(feeds::FeedCommand),
-    /// Create, verify and restore backups of all tables, registers and tasks
+    /// Create, verify and restore backups of all entities, tables, registers and tasks
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// List, retry and cancel tasks
+    /// List, retry and cancel tasks, and the timers and sends of entities
     #[command(subcommand)]
     Task(tasks::TaskCommand),
     /// Show or commit the types that a new release has changed

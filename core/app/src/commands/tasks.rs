@@ -1,4 +1,4 @@
-//! The commands and alerts for tasks.
+//! The commands and alerts for tasks. An entity with a timer or sends counts as a task, whose name is its key.
 
 use super::report;
 use crate::{Result, escape::escape_controls, gauges::FAILED_TASKS_MAX, program::Program};
@@ -16,9 +16,10 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Subcommand, Debug, PartialEq, Eq)]
 pub(crate) enum TaskCommand {
-    /// List up to 100 tasks of each type, with their attempts and last errors
+    /// List up to 100 tasks of each type, with their attempts and last errors. An entity is listed while it has a
+    /// timer or sends
     List {
-        /// The type of task [default: all]
+        /// The type of task or entity [default: all]
         #[arg(value_name = "TYPE")]
         kind: Option<String>,
         /// List only the tasks in this state
@@ -28,24 +29,25 @@ pub(crate) enum TaskCommand {
         #[arg(long, value_name = "NAME", requires = "kind")]
         after: Option<String>,
     },
-    /// Run a failed task again with all its attempts, or end the backoff of one that has attempts left
+    /// Run a failed task, timer or send again with all its attempts, or end the backoff of one that has attempts left
     Retry {
-        /// The type of task
+        /// The type of task or entity
         #[arg(value_name = "TYPE")]
         kind: String,
-        /// The task's name
+        /// The task's name, or the entity's key
         #[arg(required_unless_present = "all")]
         name: Option<String>,
         /// Retry all failed tasks of the type
         #[arg(long, conflicts_with = "name")]
         all: bool,
     },
-    /// Delete a task. A run in progress is dropped
+    /// Delete a task, and drop its run in progress. Of an entity, drop only the timer or sends whose last attempt has
+    /// failed, and keep its state
     Cancel {
-        /// The type of task
+        /// The type of task or entity
         #[arg(value_name = "TYPE")]
         kind: String,
-        /// The task's name
+        /// The task's name, or the entity's key
         name: String,
     },
 }
@@ -70,15 +72,15 @@ impl TaskCommand {
             Self::Retry { kind, name: None, .. } => retry_all(&cluster.task_type(&kind)?).await,
             Self::Retry { kind, name: Some(name), .. } => {
                 if !cluster.task_type(&kind)?.retry(&name).await? {
-                    return Err(not_found("failed task", &kind, &name).into());
+                    return Err(not_found("failed task, timer or send", &kind, &name).into());
                 }
-                Ok(format!("the task `{}` is due again\n", escape_controls(&name)))
+                Ok(format!("the work of `{}` is due again\n", escape_controls(&name)))
             }
             Self::Cancel { kind, name } => {
                 if !cluster.task_type(&kind)?.cancel(&name).await? {
-                    return Err(not_found("task", &kind, &name).into());
+                    return Err(not_found("task, failed timer or failed send", &kind, &name).into());
                 }
-                Ok(format!("cancelled the task `{}`\n", escape_controls(&name)))
+                Ok(format!("cancelled the work of `{}`\n", escape_controls(&name)))
             }
         }
     }
@@ -168,5 +170,5 @@ async fn retry_all(tasks: &UntypedTasks) -> Result<String> {
 }
 
 fn not_found(what: &str, kind: &str, name: &str) -> String {
-    format!("`{kind}` has no {what} `{}`: see `rondel cluster task list {kind}`", escape_controls(name))
+    format!("`{kind}` has no {what} under `{}`: see `rondel cluster task list {kind}`", escape_controls(name))
 }
