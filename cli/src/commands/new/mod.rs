@@ -1,4 +1,4 @@
-//! `rondel new`: scaffolds a project on `rondel-core`, with a table, a `main` and simulator tests.
+//! `rondel new`: scaffolds a project on `rondel-core`, with an entity, a `main` and simulator tests.
 
 use crate::{
     failure::{Advise as _, Kind, failure, failure_of},
