@@ -531,6 +531,20 @@ tests:
         eval_time: 8m
         exp_samples: [{ labels: '{alertname="RondelMemberReplaced"}', value: 1 }]
 
+  - name: entities refuse calls and lose leases, repeatedly on one node and once on another
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_entity_refusals_total{job="rondel", instance="a"}', values: 0+5x30 }
+      - { series: 'rondel_core_entity_refusals_total{job="rondel", instance="b"}', values: 0x25 900x5 }
+      - { series: 'rondel_core_entity_leases_lost_total{job="rondel", instance="a"}', values: 0x3 20x9 40x9 60x9 }
+      - { series: 'rondel_core_entity_leases_lost_total{job="rondel", instance="b"}', values: 0x15 20x15 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 28m
+        exp_samples:
+          - { labels: '{alertname="RondelEntitiesOverloaded", instance="a"}', value: 1 }
+          - { labels: '{alertname="RondelEntityLeasesLost", instance="a"}', value: 1 }
+
   - name: a callback panics once
     interval: 1m
     input_series:

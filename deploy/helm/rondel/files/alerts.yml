@@ -482,6 +482,27 @@ groups:
           description: "{{ $value | humanizePercentage }} of the jobs in {{ $labels.job }} fail, time out or are refused."
           runbook: docs/operating/monitoring.md#jobs-fail
 
+  - name: rondel-entities
+    rules:
+      - alert: RondelEntitiesOverloaded
+        expr: rate(rondel_core_entity_refusals_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Entities keep refusing calls.
+          description: "{{ $labels.instance }} refuses {{ $value | humanize }} calls a second, because too many are waiting."
+          runbook: docs/building/operating.md#entities-refuse-calls
+
+      - alert: RondelEntityLeasesLost
+        # One stall loses many leases at once, so only losses that recur count.
+        expr: increase(rondel_core_entity_leases_lost_total[15m]) > 0
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: A node keeps losing the leases for its entities.
+          description: "{{ $labels.instance }} does not renew its leases in time, and drops its instances."
+          runbook: docs/building/operating.md#entities-lose-their-leases
+
   - name: rondel-workers
     rules:
       - alert: RondelCallbackFaults
