@@ -1,0 +1,211 @@
+//! The entity of these tests, whose turns follow a script, and the outside world that observes it.
+
+use rondel_core::prelude::*;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, Weak},
+    time::Duration,
+};
+
+/// The entry that a timer books.
+pub(super) const WOKE: i64 = 777;
+
+#[wire]
+#[derive(Default)]
+pub(super) struct Account {
+    pub(super) entries: Vec<i64>,
+    padding: String,
+}
+
+#[wire]
+pub(super) enum Step {
+    Book(i64),
+    /// Sends an entry to this account.
+    Credit(String, i64),
+    /// Sends an entry to the [`Vault`].
+    Deposit(i64),
+    /// Sends this many bytes.
+    Mail(u32),
+    /// Pads the state with this many bytes.
+    Pad(u32),
+    WakeInSecs(u64),
+    WakeAt(u64),
+    CancelWake,
+    Delete,
+    Reject,
+    Panic,
+}
+
+#[wire]
+#[derive(PartialEq, Eq)]
+pub(super) struct Rejected;
+
+#[entity("accounts")]
+impl Account {
+    const IDLE: Duration = Duration::from_secs(40);
+    const ATTEMPTS: u32 = 3;
+
+    fn activate(&self, cx: &mut Turn<Self>) -> Result<Arc<()>, BoxError> {
+        if cx.key() == "offline" {
+            return Err("no connection".into());
+        }
+
+        let live = Arc::new(());
+        let mut world = world(cx.node());
+        world.overlaps += world.hosts(cx.key()).len();
+        world.instances.push(Instance {
+            key: cx.key().into(),
+            node: cx.node().name().trim_start_matches("node-").parse()?,
+            token: cx.token(),
+            live: Arc::downgrade(&live),
+        });
+        Ok(live)
+    }
+
+    fn index(&self, _key: &str, out: &mut Index) {
+        if self.entries.iter().sum::<i64>() < 0 {
+            out.add(b"overdrawn", b"");
+        }
+    }
+
+    /// Returns the number of entries.
+    #[call(1)]
+    pub(super) fn run(&mut self, script: Vec<Step>, cx: &mut Turn<Self>) -> Result<u64, Rejected> {
+        for step in script {
+            match step {
+                Step::Book(entry) => self.entries.push(entry),
+                Step::Credit(to, entry) => cx.send::<Self>(to).credit(entry),
+                Step::Deposit(entry) => cx.send::<Vault>("vault").deposit(entry),
+                Step::Mail(bytes) => cx.send::<Self>("mail").repeat(text(bytes), 0),
+                Step::Pad(bytes) => self.padding = text(bytes),
+                Step::WakeInSecs(delay) => cx.wake_in(Duration::from_secs(delay)),
+                Step::WakeAt(unix_ms) => cx.wake_at(unix_ms),
+                Step::CancelWake => cx.cancel_wake(),
+                Step::Delete => cx.delete(),
+                Step::Reject => return Err(Rejected),
+                Step::Panic => panic!("a planned panic"),
+            }
+        }
+        Ok(self.entries.len() as u64)
+    }
+
+    /// Runs the script, and then waits at the gate.
+    #[call(2)]
+    pub(super) async fn run_slowly(
+        &mut self,
+        script: Vec<Step>,
+        cx: &mut Turn<Self>,
+    ) -> Result<u64, Rejected> {
+        let reply = self.run(script, cx);
+        pass_gate(cx.node()).await;
+        reply
+    }
+
+    #[call(3)]
+    pub(super) fn credit(&mut self, entry: i64, cx: &mut Turn<Self>) -> Result<(), BoxError> {
+        self.entries.push(entry);
+
+        let mut world = world(cx.node());
+        world.attempts.push((entry, cx.call_id()));
+        if world.declined.contains(&entry) { Err("declined".into()) } else { Ok(()) }
+    }
+
+    /// Calls along `path`, and returns the description of a cycle, if any.
+    #[call(4)]
+    pub(super) async fn relay(
+        &self,
+        path: Vec<String>,
+        cx: &mut Turn<Self>,
+    ) -> Result<Option<String>, BoxError> {
+        pass_gate(cx.node()).await;
+        let Some((next, rest)) = path.split_first() else { return Ok(None) };
+        match cx.node().entities::<Self>().relay(next, rest.to_vec()).await {
+            Err(EntityError::Cycle(cycle)) => Ok(Some(cycle)),
+            reply => Ok(reply?),
+        }
+    }
+
+    #[call(5)]
+    pub(super) fn repeat(&self, text: String, times: u32) -> String {
+        text.repeat(times as usize)
+    }
+
+    #[call(6)]
+    pub(super) async fn is_committed(&self, cx: &mut Turn<Self>) -> Result<bool, BoxError> {
+        Ok(cx.node().entities::<Self>().entries(cx.key()).await? == self.entries)
+    }
+
+    #[wake]
+    fn wake(&mut self, cx: &mut Turn<Self>) -> Result<(), BoxError> {
+        self.credit(WOKE, cx)
+    }
+
+    #[read]
+    pub(super) fn entries(&self) -> Vec<i64> {
+        self.entries.clone()
+    }
+}
+
+/// A second type, which a backup reads at another time than the accounts.
+#[wire]
+#[derive(Default)]
+pub(super) struct Vault {
+    pub(super) entries: Vec<i64>,
+}
+
+#[entity("vaults")]
+impl Vault {
+    #[call(1)]
+    fn deposit(&mut self, entry: i64) {
+        self.entries.push(entry);
+    }
+}
+
+/// The context of all nodes. Nothing in it is rolled back.
+#[derive(Default)]
+pub(super) struct World {
+    pub(super) is_gate_closed: bool,
+    /// How many turns have reached the gate.
+    pub(super) arrivals: usize,
+    /// The entries whose credit fails.
+    pub(super) declined: Vec<i64>,
+    /// The entry and the call id of each attempt at a credit.
+    pub(super) attempts: Vec<(i64, u128)>,
+    pub(super) instances: Vec<Instance>,
+    /// How often an instance has started while its key had another.
+    pub(super) overlaps: usize,
+    /// The arguments of the change handler.
+    pub(super) changes: Vec<(Vec<u8>, Option<Vec<i64>>)>,
+}
+
+pub(super) struct Instance {
+    pub(super) key: String,
+    pub(super) token: u64,
+    node: u32,
+    live: Weak<()>,
+}
+
+impl World {
+    /// Returns the nodes that have a live instance of `key`.
+    pub(super) fn hosts(&self, key: &str) -> Vec<u32> {
+        let live = self.instances.iter().filter(|it| it.key == key && it.live.strong_count() > 0);
+        live.map(|instance| instance.node).collect()
+    }
+}
+
+pub(super) fn world(node: &Cluster) -> MutexGuard<'_, World> {
+    node.context::<Arc<Mutex<World>>>().lock().unwrap()
+}
+
+pub(super) fn text(bytes: u32) -> String {
+    "x".repeat(bytes as usize)
+}
+
+async fn pass_gate(node: &Cluster) {
+    world(node).arrivals += 1;
+    loop {
+        node.env().sleep(Duration::from_millis(20)).await;
+        if !world(node).is_gate_closed {
+            return;
+        }
+    }
+}
