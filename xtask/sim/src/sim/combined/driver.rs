@@ -121,7 +121,8 @@ impl Driver {
 
             let earlier_site = self.site.clone();
             self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
-            self.perform_with_consumers(*episode, &mut mirrors).await.map_err(context("in"))?;
+            let performed = Box::pin(self.perform_with_consumers(*episode, &mut mirrors));
+            earlier_site.with_entities(Some(*episode), performed).await.map_err(context("in"))?;
             self.checkpoint().await.map_err(context("after"))?;
 
             self.check_idle_counters().await.map_err(context("after"))?;
@@ -138,8 +139,11 @@ impl Driver {
             }
         }
 
-        Box::pin(self.with_wrong_clock(Self::check_availability)).await?;
-        self.audit().await.map_err(|violation| format!("at the end: {violation}"))?;
+        let site = self.site.clone();
+        site.with_entities(None, Box::pin(self.with_wrong_clock(Self::check_availability))).await?;
+        site.with_deleted_entities(Box::pin(self.audit()))
+            .await
+            .map_err(|violation| format!("at the end: {violation}"))?;
         if scenario.has_failover {
             Box::pin(self.check_failover())
                 .await

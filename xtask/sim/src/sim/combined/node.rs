@@ -1,6 +1,11 @@
 //! The services of one node, assembled as `rondel-node` does.
 
-use super::{Focus, episodes::Cell, tasks::Probe, workloads::Failure};
+use super::{
+    Focus,
+    episodes::Cell,
+    tasks::Probe,
+    workloads::{Failure, entities::Journal},
+};
 use metrics::NoopRecorder;
 use rondel_core::{Cluster, node::Builder};
 use rondel_dt::DtVnode;
@@ -30,6 +35,7 @@ impl Node {
         match focus {
             Focus::Product => rondel_s3::add_services(add_buckets(builder).register::<ConsistentObject>())
                 .task::<Probe>()
+                .entity::<Journal>()
                 .transactions()
                 .call_logs()
                 .audit_deltas(),

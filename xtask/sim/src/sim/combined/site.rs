@@ -8,7 +8,7 @@ use super::{
     hook::Hook,
     ledger::{Key, KeyRecord, Ledger, Semantics, Version},
     node::Node,
-    workloads::{self, BANK, Objects, PLAIN, Workload},
+    workloads::{self, BANK, Objects, PLAIN, Workload, entities::JournalHistories},
 };
 use crate::sim::{
     pairs::Answers,
@@ -57,6 +57,7 @@ pub(super) struct Run {
     /// The bucket of the bank, in runs with registers.
     pub(super) accounts: Option<Arc<Objects>>,
     pub(super) bank_rng: Mutex<Rng>,
+    pub(super) entity_rng: Mutex<Rng>,
     /// The node that has the replicas of the archives, in runs with an archive.
     pub(super) remote: OnceLock<Weak<Node>>,
     pub(super) answers: Mutex<Answers>,
@@ -83,6 +84,7 @@ pub(super) struct Site {
     pub(super) hook: Option<Arc<Hook>>,
     /// The way to the other cluster of a failover.
     pub(super) route: OnceLock<Arc<Route>>,
+    pub(super) journals: Mutex<JournalHistories>,
     ledger: Mutex<Ledger>,
     /// The first callback that has panicked.
     panic: OnceLock<CallbackFaults>,
@@ -94,6 +96,7 @@ impl Run {
     pub(super) fn new(control: Control, plan: &Plan, scenario: &Scenario) -> Self {
         Self {
             bank_rng: Mutex::new(control.rng("bank")),
+            entity_rng: Mutex::new(control.rng("entities")),
             control,
             plan: plan.clone(),
             scenario: scenario.clone(),
@@ -209,6 +212,7 @@ impl Site {
             archive: ArchiveState::new(run),
             hook: Hook::new(run),
             route: OnceLock::new(),
+            journals: Mutex::default(),
             ledger: Mutex::default(),
             panic: OnceLock::new(),
             nodes: Mutex::default(),

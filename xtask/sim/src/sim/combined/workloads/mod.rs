@@ -3,6 +3,7 @@
 //! A service joins the combined runs with a [`Workload`] in [`all`], and its vnodes and client in [`Node`]. The clients,
 //! the ledger and all episodes then cover it.
 
+pub(super) mod entities;
 mod maps;
 mod objects;
 pub(super) mod s3;
