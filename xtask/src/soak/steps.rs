@@ -67,6 +67,8 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
     upgrade.args(["--from", PREVIOUS_RELEASE]);
     let mut transactions = bench_command("linearizability")?;
     transactions.arg("--transactions");
+    let mut entities = cargo(["run", "--locked", "--package=xtask-bench", "--example=entities"])?;
+    entities.arg("soak");
     steps.extend([
         Step::new("outside", own_command("outside")?),
         Step::new("elastic", bench_command("elastic")?),
@@ -75,6 +77,7 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("upgrade-cut-link", netns(&["upgrade", "--from", PREVIOUS_RELEASE])?),
         Step::new("linearizability", bench_command("linearizability")?),
         Step::new("transactions", transactions),
+        Step::new("entities", entities),
         Step::new("links", bench_command("links")?),
     ]);
     Ok(steps)
