@@ -8,6 +8,7 @@ use crate::{
     caspaxos::Item,
     dispatch::Shared,
     env::BoxFuture,
+    lease::LEASES,
     request::register::{self, Target},
     store::{
         RowKey,
@@ -27,6 +28,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The pause before the next scan once all running expiries have ended.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const EXPIRED_AT_ONCE: usize = 256;
+/// A lease that ends later than this after a start is long enough to bear the delay.
+const INHERITED_WITHIN_MS: u64 = 300_000;
+const INHERITED_MAX: usize = 4_096;
 
 struct Expiry {
     shared: Arc<Shared>,
@@ -44,6 +48,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 
     let mut expiry =
         Expiry { shared: shared.clone(), keys: FxHashSet::default(), running: FuturesUnordered::new() };
+    let _inherited = shared.env.spawn("inherited-leases", expire_inherited(shared.clone())).abort_on_drop();
     let mut look_at = shared.env.now();
     loop {
         tokio::select! {
@@ -107,16 +112,58 @@ impl Expiry {
 
 /// Has the local row's write deleted, unless it was replaced since the scan. A failure is retried by a later scan.
 async fn expire(shared: &Arc<Shared>, target: &Target) -> Option<()> {
+    let item = local_item(shared, target).await?;
+    let is_due = item.due_ms? <= shared.gc.uptime.now_ms();
+    let write = item.recent.last().filter(|_| is_due && item.payload.is_some())?.id;
+    register::expire(shared, target, Some(write)).await.ok()
+}
+
+/// Expires the short leases of earlier processes after their time to live. A crash sets the uptime clock back by up to a
+/// minute, so after a crash of all owners their timers would be that late.
+async fn expire_inherited(shared: Arc<Shared>) {
+    let Some(service) = shared.master.services.iter().position(|service| service.name == LEASES) else {
+        return;
+    };
+    let until_ms = shared.gc.uptime.now_ms() + INHERITED_WITHIN_MS;
+
+    let mut rows = Vec::new();
+    for part in 0..PARTS {
+        let scan = due::scan(&shared, service, part, until_ms, |_, row| {
+            rows.push(row);
+            if rows.len() < INHERITED_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        // The ordinary timers cover what this misses.
+        _ = scan.await;
+    }
+
+    let expiries: FuturesUnordered<_> =
+        rows.iter().map(|row| expire_after_ttl(&shared, service, row)).collect();
+    expiries.count().await;
+}
+
+async fn expire_after_ttl(shared: &Arc<Shared>, service: usize, row: &DueRow) -> Option<()> {
+    let target = || due::target(shared, service, row);
+    let item = local_item(shared, &target()).await?;
+    let write = item.recent.last()?;
+    shared.env.sleep(Duration::from_millis(item.payload?.ttl_ms?)).await;
+
+    while shared.gc.uptime.now_ms() < row.after_ms
+        && local_item(shared, &target()).await?.recent.last() == Some(write)
+    {
+        _ = register::expire(shared, &target(), Some(write.id)).await;
+        shared.env.sleep(Duration::from_millis(TURN_MS)).await;
+    }
+    Some(())
+}
+
+async fn local_item(shared: &Shared, target: &Target) -> Option<Item> {
     let bytes = shared.durable.read(vec![target.at.clone()]).await.ok()?.pop()??;
     let Ok(Row { body: Body::Item(item), .. }) =
         shared.master.services[target.service].row(&target.at, &bytes, false)
     else {
         return None;
     };
-    let item = Msg::<Item>::from_bytes(item).ok()?;
-    let is_due = item.due_ms.as_ref()?.to_native() <= shared.gc.uptime.now_ms();
-    let write = item.recent.last().filter(|_| is_due && item.payload.is_some())?.id.to_native();
-    register::expire(shared, target, Some(write)).await.ok()
+    Some(Msg::<Item>::from_bytes(item).ok()?.to_owned())
 }
 
 #[cfg(test)]

@@ -142,3 +142,16 @@ fn an_idle_entity_has_no_instance_or_lease_and_its_timer_still_fires() {
         bank.until(vec![1, WOKE], async || bank.entries("ada").await).await;
     });
 }
+
+#[test]
+fn a_call_outlasts_the_lease_after_a_crash_has_set_back_all_uptime_clocks() {
+    simulate(async |bank| {
+        bank.run("ada", &[Book(1)]).await;
+        bank.sim.sleep(MOMENT * 50).await;
+        (0..3).for_each(|node| bank.cluster.crash(node, CrashMode::LoseAll));
+        (0..3).for_each(|node| bank.cluster.start(node));
+
+        bank.cluster.settle().await.unwrap();
+        assert_eq!(bank.run("ada", &[Book(2)]).await, 2);
+    });
+}
