@@ -69,7 +69,8 @@ impl EntityMailbox {
             WAITING_BYTES_MAX
         };
         state.waiting.requests.retain(|waiting| !waiting.reply.is_closed());
-        if state.waiting.requests.iter().map(|waiting| waiting.permit.num_permits()).sum::<usize>() >= limit {
+        let waiting: usize = state.waiting.requests.iter().map(|waiting| waiting.permit.num_permits()).sum();
+        if waiting + request.permit.num_permits() > limit {
             return request.answer(Err(RequestError::Overloaded.into()));
         }
 

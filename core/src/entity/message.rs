@@ -27,8 +27,10 @@ pub(super) enum EntityAction {
     Wake,
     /// Make the timer and the sends due whose last attempt has failed.
     Retry,
-    /// Drop the timer and the sends whose last attempt has failed.
-    Cancel,
+    /// Drop the timer and the sends whose last attempt has failed, and optionally the sends that wait behind them.
+    Cancel {
+        with_backlog: bool,
+    },
     /// List the calls that the running turn waits for. This bypasses the mailbox.
     ListAwaited,
 }

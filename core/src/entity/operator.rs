@@ -14,7 +14,11 @@ pub(crate) const FAILED: &[u8] = b"\xff\xffrondel/failed";
 pub(crate) fn as_task(payload: &Payload) -> Option<Record> {
     let record = EntityRecord::parse(payload.schema, &payload.bytes).ok()?;
     let worst = record.retries().min_by_key(|retry| (retry.error.is_none(), retry.at_ms))?;
-    Some(Record::without_payload(worst.at_ms, worst.attempts, worst.error.clone()))
+    let sends: usize = record.outbox.iter().map(|queue| queue.sends.len()).sum();
+    let error = worst.error.as_ref().map(|error| {
+        if sends > 1 { format!("{error} ({sends} sends are undelivered)") } else { error.clone() }
+    });
+    Some(Record::without_payload(worst.at_ms, worst.attempts, error))
 }
 
 /// Returns whether the entity had a failing timer or send, which is now due.
@@ -23,8 +27,13 @@ pub(crate) async fn retry(node: &Cluster, kind: &str, key: &str) -> Result<bool,
 }
 
 /// Returns whether the entity had a failing timer or send, which is now dropped.
-pub(crate) async fn cancel(node: &Cluster, kind: &str, key: &str) -> Result<bool, RegisterError> {
-    act(node, Address::new(kind, key), EntityAction::Cancel).await
+pub(crate) async fn cancel(
+    node: &Cluster,
+    kind: &str,
+    key: &str,
+    with_backlog: bool,
+) -> Result<bool, RegisterError> {
+    act(node, Address::new(kind, key), EntityAction::Cancel { with_backlog }).await
 }
 
 async fn act(node: &Cluster, address: Address, action: EntityAction) -> Result<bool, RegisterError> {
@@ -45,14 +54,14 @@ impl EntityRecord {
     }
 
     /// Keeps the sends that only wait for an unreachable receiver.
-    pub(super) fn cancel_failing(&mut self) -> bool {
+    pub(super) fn cancel_failing(&mut self, with_backlog: bool) -> bool {
         let has_any = self.retries().any(|retry| retry.attempts > 0);
 
         self.timer.take_if(|timer| timer.retry.attempts > 0);
         self.outbox
             .iter_mut()
             .filter(|queue| queue.retry.attempts > 0)
-            .for_each(|queue| queue.remove_prefix(1));
+            .for_each(|queue| queue.remove_prefix(if with_backlog { queue.sends.len() } else { 1 }));
         self.outbox.retain(|queue| !queue.sends.is_empty());
         has_any
     }

@@ -5,10 +5,11 @@ use super::{
     error::{check_limit, refused},
     millis,
     replies::StoredReplies,
+    timers::is_doubtful,
 };
 use crate::{
     caspaxos::{Payload, decode},
-    env::{Backoff, Env},
+    env::{Backoff, ClockReading, Env},
     handler::{backoff, shortened},
     register::{Register, RegisterError},
 };
@@ -42,6 +43,8 @@ pub(super) struct EntityRecord {
     pub(super) cleanup_ms: Option<u64>,
     /// The record's entry in the timer index.
     pub(super) due_ms: Option<u64>,
+    /// Whether core has scheduled its own work by a time that may be far ahead.
+    pub(super) has_doubtful_time: bool,
 }
 
 #[wire(crate = rondel_proto, released = none)]
@@ -148,7 +151,8 @@ impl EntityRecord {
     }
 
     /// Sets the time at which the entity needs an instance again.
-    pub(super) fn schedule(&mut self, now_ms: u64) {
+    pub(super) fn schedule(&mut self, time: ClockReading) {
+        let now_ms = time.now_ms;
         let cleanup_in_ms = if !self.receipts.is_empty() || self.image.is_some() || self.is_vacant() {
             Some(CLEANUP_INTERVAL_MS)
         } else {
@@ -162,6 +166,17 @@ impl EntityRecord {
             false => queue.retry.at_ms,
         });
         self.due_ms = sends_ms.chain(timer_ms).chain(self.cleanup_ms).min();
+
+        let has_own_work = !self.outbox.is_empty()
+            || self.cleanup_ms.is_some()
+            || self.retries().any(|retry| retry.error.is_some());
+        self.has_doubtful_time = has_own_work && is_doubtful(time);
+    }
+
+    /// Whether the record needs an instance now.
+    pub(super) fn is_due(&self, time: ClockReading) -> bool {
+        self.due_ms.is_some_and(|due_ms| due_ms <= time.now_ms)
+            || self.has_doubtful_time && !is_doubtful(time)
     }
 
     /// Appends all of a turn's sends to the outbox, or none.
@@ -245,3 +260,6 @@ impl RetryState {
         self.error = Some(shortened(error));
     }
 }
+
+// Stored records name their shape, so another layout needs a conversion.
+const _: () = assert!(EntityRecord::SHAPE == 0x197d_f7aa_007c_84b0);

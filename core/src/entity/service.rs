@@ -6,6 +6,7 @@ use super::{
     operator::FAILED,
     record::EntityRecord,
     states::decode_state,
+    timers::DOUBTFUL,
 };
 use crate::{
     Cluster,
@@ -70,6 +71,9 @@ fn index_record(key: &[u8], row: &Bytes, index_state: IndexStateFn, out: &mut In
     }
     if record.retries().any(|retry| retry.at_ms.is_none()) {
         out.add(FAILED, b"");
+    }
+    if record.has_doubtful_time {
+        out.add(DOUBTFUL, b"");
     }
     if let Some(state) = &record.state {
         out.extend_with(|out| index_state(&String::from_utf8_lossy(key), state, out));

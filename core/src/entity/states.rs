@@ -1,6 +1,9 @@
 //! Reads of committed states, which go to the entities' registers and need no instance.
 
-use super::{Entity, EntityError, record::EntityRecord};
+use super::{
+    Entity, EntityError,
+    record::{Address, EntityRecord},
+};
 use crate::{
     Cluster,
     caspaxos::{Item, Payload},
@@ -31,6 +34,7 @@ impl<E: Entity> EntityStates<E> {
     /// # Errors
     /// [`EntityError`]. A retry is always safe.
     pub async fn get(&self, key: impl AsRef<str>) -> Result<Option<E>, EntityError> {
+        Address::new(E::NAME, key.as_ref()).check()?;
         let target = self.records.target(key.as_ref().as_bytes()).map_err(RegisterError::from)?;
         let item = register::read(self.node.shared(), &target).await?.unwrap_or_default();
         Ok(versioned(&item)?.map(|found| found.value))

@@ -138,9 +138,21 @@ impl UntypedTasks {
     #[boxed]
     pub async fn cancel(&self, name: &str) -> Result<bool, RegisterError> {
         if self.holds_entities() {
-            return entity::operator::cancel(&self.records.cluster, self.name, name).await;
+            return entity::operator::cancel(&self.records.cluster, self.name, name, false).await;
         }
         self.records.delete(name).await
+    }
+
+    /// As [`UntypedTasks::cancel`]. An entity also drops the sends that wait behind a failed one.
+    ///
+    /// # Errors
+    /// [`RegisterError`].
+    #[boxed]
+    pub async fn cancel_with_backlog(&self, name: &str) -> Result<bool, RegisterError> {
+        match self.holds_entities() {
+            true => entity::operator::cancel(&self.records.cluster, self.name, name, true).await,
+            false => self.cancel(name).await,
+        }
     }
 
     fn holds_entities(&self) -> bool {

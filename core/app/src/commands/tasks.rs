@@ -49,6 +49,9 @@ pub(crate) enum TaskCommand {
         kind: String,
         /// The task's name, or the entity's key
         name: String,
+        /// Also drop the sends that wait behind a failed one, for the same receiver
+        #[arg(long)]
+        backlog: bool,
     },
 }
 
@@ -74,13 +77,19 @@ impl TaskCommand {
                 if !cluster.task_type(&kind)?.retry(&name).await? {
                     return Err(not_found("failed task, timer or send", &kind, &name).into());
                 }
-                Ok(format!("the work of `{}` is due again\n", escape_controls(&name)))
+                Ok(format!("the task `{}` is due again\n", escape_controls(&name)))
             }
-            Self::Cancel { kind, name } => {
-                if !cluster.task_type(&kind)?.cancel(&name).await? {
+            Self::Cancel { kind, name, backlog } => {
+                let tasks = cluster.task_type(&kind)?;
+                let is_found = if backlog {
+                    tasks.cancel_with_backlog(&name).await?
+                } else {
+                    tasks.cancel(&name).await?
+                };
+                if !is_found {
                     return Err(not_found("task, failed timer or failed send", &kind, &name).into());
                 }
-                Ok(format!("cancelled the work of `{}`\n", escape_controls(&name)))
+                Ok(format!("cancelled the task `{}`\n", escape_controls(&name)))
             }
         }
     }

@@ -92,6 +92,13 @@ fn a_failed_send_holds_back_only_its_successors_until_it_is_retried_or_cancelled
         assert_eq!(bank.entries("bob").await, [1, 7, 2, 3, 5]);
         assert_eq!(bank.entries("ada").await, [0]);
         assert_eq!(attempts_by_call_id(bank, &[2, 4]), [4, 3]);
+
+        bank.run("ada", &[credit("bob", 4), credit("bob", 8)]).await;
+        await_failure(bank).await;
+        assert!(bank.tasks(TaskFilter::Failed).await.remove(0).error.unwrap().contains("2 sends"));
+        assert_eq!(tasks.cancel_with_backlog("ada").await, Ok(true));
+        bank.drain().await;
+        assert_eq!(bank.entries("bob").await, [1, 7, 2, 3, 5]);
     });
 }
 
@@ -139,6 +146,31 @@ fn a_deleted_entity_delivers_its_sends_and_then_leaves_no_record() {
         assert_eq!(bank.run_once("ada", "id", &[credit("bob", 2)]).await, 0);
         bank.drain().await;
         assert_eq!(bank.entries("bob").await, [2]);
+    });
+}
+
+#[test]
+fn a_send_that_was_postponed_by_clocks_a_year_ahead_arrives_after_their_correction() {
+    simulate(async |bank| {
+        let set_clocks =
+            |ahead| (0..3).for_each(|node| bank.sim.set_unix_time(node, bank.sim.true_time() + ahead));
+        let is_ahead =
+            async || Duration::from_millis(bank.node().env().unix_ms()) > bank.sim.true_time() + MOMENT * 60;
+        bank.run("ada", &[]).await;
+        set_clocks(Duration::from_hours(365 * 24));
+        bank.until(true, &is_ahead).await;
+        bank.sim.sleep(MOMENT * 30).await;
+
+        bank.world().declined = vec![1];
+        bank.run("ada", &[credit("bob", 1)]).await;
+        bank.until(1, async || bank.tasks(TaskFilter::All).await[0].attempts).await;
+        (0..3).for_each(|node| bank.cluster.crash(node, CrashMode::LoseAll));
+
+        set_clocks(Duration::ZERO);
+        bank.world().declined.clear();
+        (0..3).for_each(|node| bank.cluster.start(node));
+        bank.cluster.settle().await.unwrap();
+        bank.until(vec![1], async || bank.entries("bob").await).await;
     });
 }
 

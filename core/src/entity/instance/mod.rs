@@ -132,7 +132,7 @@ impl EntityInstance {
         if self.stored.is_none() {
             self.load().await.map_err(InstanceError)?;
         }
-        let is_due = self.record.due_ms.is_some_and(|due_ms| due_ms <= self.node.env().unix_ms());
+        let is_due = self.record.is_due(self.node.env().read_clock());
 
         let mut senders = self.observe_others(batch).await?;
         for (receiver, outcome) in batch.deliveries.drain(..) {
@@ -149,7 +149,9 @@ impl EntityInstance {
                 EntityAction::Receive(sender) => self.receive(sender, &mut senders).await?,
                 EntityAction::Wake => Ok(HostReply::Acted(is_due)),
                 EntityAction::Retry => Ok(self.operate(EntityRecord::retry_failing)),
-                EntityAction::Cancel => Ok(self.operate(EntityRecord::cancel_failing)),
+                EntityAction::Cancel { with_backlog } => {
+                    Ok(self.operate(|record| record.cancel_failing(*with_backlog)))
+                }
                 EntityAction::ListAwaited => Ok(HostReply::Awaited(Vec::new())),
             };
             self.uncommitted.extend(batch.requests.pop_front().map(|request| (request, outcome)));
@@ -160,7 +162,7 @@ impl EntityInstance {
         self.commit(IfVacant::Remove).await
     }
 
-    fn operate(&mut self, operation: fn(&mut EntityRecord) -> bool) -> HostReply {
+    fn operate(&mut self, operation: impl FnOnce(&mut EntityRecord) -> bool) -> HostReply {
         let has_acted = operation(&mut self.record);
         self.is_changed |= has_acted;
         HostReply::Acted(has_acted)
@@ -222,7 +224,7 @@ impl EntityInstance {
             }
             false => {
                 self.record.term = self.term;
-                self.record.schedule(time.now_ms);
+                self.record.schedule(time);
                 Some(self.payload()?)
             }
         };
