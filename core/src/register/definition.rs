@@ -34,6 +34,11 @@ pub trait Register: Wire {
     #[doc(hidden)]
     const IS_BUILT_IN: bool = false;
 
+    /// Whether the type belongs to an optional feature of Rondel, which must [enable](Cluster::enable_register_types) it before
+    /// the first write. Until then, other members need not have the type.
+    #[doc(hidden)]
+    const IS_OPTIONAL: bool = false;
+
     /// Registers the type's [`Alter`] operations.
     fn operations(on: &mut Operations<Self>) {
         let _ = on;

@@ -2,7 +2,9 @@
 
 use super::{Register, RegisterError, Registers, Versioned};
 use crate::{
-    request::{IndexEntry, IndexPage, IndexRange, RequestError, ValuePage, query::range::with_values},
+    request::{
+        CandidatePage, IndexEntry, IndexPage, IndexRange, RequestError, ValuePage, query::range::with_values,
+    },
     vnode::Index,
 };
 use rondel_proto::Msg;
@@ -14,6 +16,14 @@ impl<R: Register> Registers<R> {
     /// As [`Registers::query`].
     pub async fn range(&self, range: &IndexRange) -> Result<IndexPage, RequestError> {
         self.service.range(&self.with_own_n(range)).await
+    }
+
+    /// As [`Registers::range`], for terms that change with every write. See [`Registers::query_candidates`].
+    ///
+    /// # Errors
+    /// As [`Registers::query`].
+    pub async fn range_candidates(&self, range: &IndexRange) -> Result<CandidatePage, RequestError> {
+        self.service.range_candidates(&self.with_own_n(range)).await
     }
 
     /// As [`Registers::range`], with a linearizable read of each key. A value that has lost its term in between is left

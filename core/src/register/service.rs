@@ -70,6 +70,7 @@ pub(crate) fn erased<R: Register>() -> ErasedService {
     let mut service = ErasedService::new::<RegisterVnode<R>>((), Storage::Durable)
         .woken_by::<RegisterVnode<R>>(Some(timers));
     service.registers = Some(Operations::<R>::of_type().functions);
+    service.is_optional = R::IS_OPTIONAL;
     service.salvage = Some(salvage::erased::<R>);
     service.import = Some(super::import::value::<R>);
     service

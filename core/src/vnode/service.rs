@@ -195,6 +195,8 @@ pub(crate) struct ErasedService {
     pub(crate) holds_tasks: bool,
     /// Whether the timers of these registers wake entities.
     pub(crate) holds_entities: bool,
+    /// See [`Register::IS_OPTIONAL`](crate::register::Register::IS_OPTIONAL).
+    pub(crate) is_optional: bool,
     /// Returns whether two items are known to have the same index entries.
     pub(crate) has_same_entries: Arc<AlikeFn>,
     /// Returns what readers see of an item at a time in Unix milliseconds. Set only if parts of items expire, or items
@@ -270,6 +272,7 @@ impl ErasedService {
             wake: None,
             holds_tasks: false,
             holds_entities: false,
+            is_optional: false,
             has_same_entries: Arc::new(has_same_entries::<V>),
             view: None,
             up: None,
@@ -325,7 +328,7 @@ impl ErasedService {
 
     /// Whether the cluster state lists this register type only once its feature is used.
     pub(crate) fn is_listed_on_first_use(&self) -> bool {
-        self.holds_transaction_records() || self.name == crate::feed::CALL_LOGS
+        self.is_optional || self.holds_transaction_records() || self.name == crate::feed::CALL_LOGS
     }
 
     /// Whether the service can't have rows yet, so that other members need not have it.

@@ -1,8 +1,8 @@
 //! Cluster-wide administration of [registers](crate::register): enabling them, their token floor, and their status.
 
-mod call_logs;
 mod generations;
 mod loss;
+mod optional_types;
 mod rebuild;
 mod transactions;
 

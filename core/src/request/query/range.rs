@@ -1,6 +1,6 @@
 //! Range reads: the keys, values or count of a range of an index, in either direction.
 
-use super::{IndexEntry, IndexPage, IndexQuery, PAGE_BYTES_MAX};
+use super::{CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_BYTES_MAX};
 use crate::{
     request::{Options, RequestError, Service},
     vnode::{Index, Vnode},
@@ -143,6 +143,14 @@ impl<V: Vnode> Service<V> {
     /// As [`Service::query`].
     pub async fn range(&self, range: &IndexRange) -> Result<IndexPage, RequestError> {
         Ok(self.index_page(&range.query, 0, true, range.within, range.direction).await?.into_verified())
+    }
+
+    /// As [`Service::range`], for terms that change with every write. See [`Service::query_candidates`].
+    ///
+    /// # Errors
+    /// As [`Service::query`].
+    pub async fn range_candidates(&self, range: &IndexRange) -> Result<CandidatePage, RequestError> {
+        self.index_page(&range.query, 0, false, range.within, range.direction).await
     }
 
     /// As [`Service::range`], with a quorum read of each key. An item that has lost its term in between is left out. A

@@ -99,6 +99,7 @@ impl ErasedService {
             wake: today.wake.clone(),
             holds_tasks: false,
             holds_entities: false,
+            is_optional: false,
             has_same_entries: with!(|of, up, held, new| {
                 up(held).zip(up(new)).is_some_and(|(held, new)| (of.has_same_entries)(&held, &new))
             }),

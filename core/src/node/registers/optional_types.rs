@@ -1,4 +1,4 @@
-//! Enabling the call logs of pushed feeds in a cluster.
+//! Enabling the register types of optional features in a cluster, such as the call logs of pushed feeds.
 
 use crate::{
     consensus::{Change, FORMAT_OF_DELIVERY, UseRegisters},
@@ -25,7 +25,6 @@ impl Cluster {
     /// Unless a member runs an earlier release, the consumers of feeds keep trying.
     #[boxed]
     pub async fn enable_call_logs(&self) -> Result<(), ChangeError> {
-        let node = &self.0;
         if !self.has_service(CALL_LOGS) {
             return Err(ChangeError::Refused(
                 "this node has no call logs: add `.call_logs()` to the builder".into(),
@@ -34,6 +33,17 @@ impl Cluster {
         if self.uses_call_logs() {
             return Ok(());
         }
+        self.enable_register_types(&[CALL_LOGS], "call logs").await
+    }
+
+    /// Enables the register types of an optional feature, with the default replication factor. This can't be undone.
+    ///
+    /// # Errors
+    /// [`ChangeError::Refused`] names the members that are down or lack a type.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn enable_register_types(&self, names: &[&str], feature: &str) -> Result<(), ChangeError> {
+        let node = &self.0;
         node.raise_format(FORMAT_OF_DELIVERY).await?;
 
         // Nothing shows whether a member that is down has the service.
@@ -41,13 +51,15 @@ impl Cluster {
         let peers = self.shared().peers();
         let is_up = |member| member == self.node() || peers.get(&member).is_some_and(|peer| peer.up);
         if let Some(down) = state.topology.members.iter().find(|member| !is_up(member.node)) {
-            let why = format!("all members must be up to enable call logs, and {} is down", down.name);
+            let why = format!("all members must be up to enable {feature}, and {} is down", down.name);
             return Err(ChangeError::Refused(why));
         }
-        self.check_members_have(CALL_LOGS, "call logs").await?;
+        for name in names {
+            self.check_members_have(name, feature).await?;
+        }
         self.enable_registers(N_DEFAULT.min(state.topology.replicas)).await?;
 
-        let services = vec![service_code(CALL_LOGS)];
+        let services = names.iter().map(|name| service_code(name)).collect();
         node.commit_here(Change::UseRegisters(UseRegisters { services, ..UseRegisters::default() })).await?;
         node.until_known(state.epoch).await;
         Ok(())
