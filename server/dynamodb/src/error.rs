@@ -1,0 +1,242 @@
+//! Errors with DynamoDB's types, from which an SDK decides whether to retry.
+//!
+//! Status 500 means that a write may have taken effect. After 503 or a `ThrottlingException`, nothing was changed.
+
+use rondel_core::{register::RegisterError, request::RequestError, transaction::TransactionError};
+use rondel_dynamodb::{
+    CancellationReason, KeyError, TableError,
+    model::{self, ExpressionError, ValueError},
+};
+use serde_json::{Value, json};
+
+const CONDITION_FAILED: &str = "The conditional request failed";
+const CONFLICT: &str = "Transaction is ongoing for the item";
+
+/// The response to a request that has failed.
+#[derive(Debug, Clone)]
+pub(crate) struct ApiError {
+    pub(crate) status: u16,
+    /// The exception's name, such as `ValidationException`.
+    pub(crate) kind: &'static str,
+    pub(crate) message: String,
+    /// A further member of the response.
+    detail: Option<Box<(&'static str, Value)>>,
+}
+
+impl ApiError {
+    /// Returns an error with status 400.
+    pub(crate) fn new(kind: &'static str, message: impl Into<String>) -> Self {
+        Self { status: 400, kind, message: message.into(), detail: None }
+    }
+
+    pub(crate) fn validation(message: impl Into<String>) -> Self {
+        Self::new("ValidationException", message)
+    }
+
+    /// Returns a `ValidationException` that begins with "One or more parameter values were invalid".
+    pub(crate) fn invalid_parameter(why: impl AsRef<str>) -> Self {
+        Self::validation(format!("One or more parameter values were invalid: {}", why.as_ref()))
+    }
+
+    /// Converts the error of a transaction with this many actions.
+    pub(crate) fn of_transaction(error: TableError, actions: usize) -> Self {
+        match error {
+            // Core does not say which key was held.
+            TableError::Transaction(
+                TransactionError::Conflict | TransactionError::Register(RegisterError::Locked),
+            )
+            | TableError::Register(RegisterError::Locked) => {
+                Self::cancelled(vec![json!({ "Code": "TransactionConflict", "Message": CONFLICT }); actions])
+            }
+            // SDKs do not retry a cancellation, although a pause is all that this one needs.
+            TableError::Cancelled(reasons)
+                if reasons
+                    .iter()
+                    .flatten()
+                    .all(|reason| matches!(reason, CancellationReason::Throttled(_))) =>
+            {
+                TableError::Throttled("the transaction's items change too fast; nothing was changed").into()
+            }
+            other => other.into(),
+        }
+    }
+
+    pub(crate) fn with_status(self, status: u16) -> Self {
+        Self { status, ..self }
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let namespace = match self.kind {
+            "ValidationException" => "com.amazon.coral.validate",
+            "ThrottlingException" => "com.amazon.coral.availability",
+            "AccessDeniedException"
+            | "IncompleteSignatureException"
+            | "InvalidSignatureException"
+            | "MissingAuthenticationTokenException"
+            | "SerializationException"
+            | "UnknownOperationException"
+            | "UnrecognizedClientException" => "com.amazon.coral.service",
+            _ => "com.amazonaws.dynamodb.v20120810",
+        };
+        // Typed SDKs read only the spelling that the service model has for the exception.
+        let message = match self.kind {
+            "IdempotentParameterMismatchException"
+            | "TransactionCanceledException"
+            | "TransactionInProgressException" => "Message",
+            _ => "message",
+        };
+
+        let mut body = json!({ "__type": format!("{namespace}#{}", self.kind), message: self.message });
+        if let Some((name, value)) = self.detail.as_deref() {
+            body[name] = value.clone();
+        }
+        body
+    }
+
+    fn cancelled(reasons: Vec<Value>) -> Self {
+        let codes: Vec<_> = reasons.iter().filter_map(|reason| reason["Code"].as_str()).collect();
+        let message = format!(
+            "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
+            codes.join(", ")
+        );
+        Self {
+            detail: Some(Box::new(("CancellationReasons", reasons.into()))),
+            ..Self::new("TransactionCanceledException", message)
+        }
+    }
+
+    pub(crate) fn internal(message: String) -> Self {
+        Self::new("InternalServerError", message).with_status(500)
+    }
+
+    pub(crate) fn unavailable(message: impl ToString) -> Self {
+        Self::new("ServiceUnavailable", message.to_string()).with_status(503)
+    }
+}
+
+impl From<TableError> for ApiError {
+    fn from(error: TableError) -> Self {
+        let message = error.to_string();
+        match error {
+            TableError::NotEnabled => Self::new("AccessDeniedException", message),
+            TableError::NoSuchTable(_) => {
+                Self::new("ResourceNotFoundException", "Requested resource not found")
+            }
+            TableError::TableExists(name) => {
+                Self::new("ResourceInUseException", format!("Table already exists: {name}"))
+            }
+            TableError::Protected(_) => Self::validation(
+                "Resource cannot be deleted as it is currently protected against deletion. Disable deletion protection first.",
+            ),
+            TableError::Key(_) | TableError::Invalid(_) => Self::validation(message),
+            TableError::LimitExceeded(_) => Self::new("LimitExceededException", message),
+            TableError::ConditionFailed(item) => Self {
+                detail: item.map(|item| Box::new(("Item", model::item_to_json(&item)))),
+                ..Self::new("ConditionalCheckFailedException", CONDITION_FAILED)
+            },
+            TableError::Throttled(_) => Self::new("ThrottlingException", message),
+            TableError::Cancelled(reasons) => {
+                Self::cancelled(reasons.into_iter().map(reason_to_json).collect())
+            }
+            TableError::Trimmed => Self::new("TrimmedDataAccessException", message),
+            TableError::Register(error) => error.into(),
+            TableError::Transaction(error) => error.into(),
+            _ => Self::internal(message),
+        }
+    }
+}
+
+impl From<RegisterError> for ApiError {
+    fn from(error: RegisterError) -> Self {
+        let message = error.to_string();
+        match error {
+            RegisterError::Unknown
+            | RegisterError::Refused(_)
+            | RegisterError::Request(RequestError::Unknown) => Self::internal(message),
+            RegisterError::Request(RequestError::TooLarge { .. } | RequestError::KeyTooLong { .. }) => {
+                Self::validation(message)
+            }
+            RegisterError::Locked => Self::new("TransactionConflictException", CONFLICT),
+            RegisterError::Conflict | RegisterError::Request(RequestError::Overloaded) => {
+                Self::new("ThrottlingException", message)
+            }
+            _ => Self::unavailable(message),
+        }
+    }
+}
+
+impl From<TransactionError> for ApiError {
+    fn from(error: TransactionError) -> Self {
+        let message = error.to_string();
+        match error {
+            TransactionError::Register(error) => error.into(),
+            TransactionError::InProgress => Self::new("TransactionInProgressException", message),
+            TransactionError::TokenMismatch => Self::new("IdempotentParameterMismatchException", message),
+            TransactionError::RepeatedKey { .. }
+            | TransactionError::TooManyKeys { .. }
+            | TransactionError::TooLarge { .. } => Self::validation(message),
+            _ if error.nothing_was_done() => Self::unavailable(message),
+            _ => Self::internal(message),
+        }
+    }
+}
+
+impl From<KeyError> for ApiError {
+    fn from(error: KeyError) -> Self {
+        Self::validation(error.to_string())
+    }
+}
+
+impl From<ValueError> for ApiError {
+    fn from(error: ValueError) -> Self {
+        Self::new(
+            if error.is_serialization() { "SerializationException" } else { "ValidationException" },
+            error.to_string(),
+        )
+    }
+}
+
+impl From<ExpressionError> for ApiError {
+    fn from(error: ExpressionError) -> Self {
+        Self::validation(error.to_string())
+    }
+}
+
+fn reason_to_json(reason: Option<CancellationReason>) -> Value {
+    match reason {
+        None => json!({ "Code": "None" }),
+        Some(CancellationReason::Invalid(why)) => json!({ "Code": "ValidationError", "Message": why }),
+        Some(CancellationReason::Throttled(why)) => json!({ "Code": "ThrottlingError", "Message": why }),
+        Some(CancellationReason::ConditionFailed(item)) => {
+            let mut reason = json!({ "Code": "ConditionalCheckFailed", "Message": CONDITION_FAILED });
+            if let Some(item) = item {
+                reason["Item"] = model::item_to_json(&item);
+            }
+            reason
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_types_tell_unknown_outcomes_from_transient_and_final_refusals() {
+        let throttled = Some(CancellationReason::Throttled("full"));
+        let failed = Some(CancellationReason::ConditionFailed(None));
+        for (error, expected) in [
+            (RegisterError::Unknown.into(), (500, "InternalServerError")),
+            (TransactionError::Unknown.into(), (500, "InternalServerError")),
+            (RegisterError::Unavailable.into(), (503, "ServiceUnavailable")),
+            (RequestError::Overloaded.into(), (400, "ThrottlingException")),
+            (RequestError::TooLarge { len: 2, max: 1 }.into(), (400, "ValidationException")),
+            (TransactionError::Conflict.into(), (400, "TransactionCanceledException")),
+            (TableError::Cancelled(vec![throttled.clone(), None]), (400, "ThrottlingException")),
+            (TableError::Cancelled(vec![throttled, failed]), (400, "TransactionCanceledException")),
+        ] {
+            let error = ApiError::of_transaction(error, 2);
+            assert_eq!((error.status, error.kind), expected, "{}", error.message);
+        }
+    }
+}
