@@ -1,4 +1,4 @@
-//! Backup and restore: a cluster's objects and CRDTs, and its bucket, user, search and feed settings.
+//! Backup and restore: a cluster's objects, CRDTs and tables, and its bucket, user, search and feed settings.
 //!
 //! Core's scan includes every write that was acknowledged before it began.
 //!
@@ -15,17 +15,20 @@ mod rows;
 pub mod s3;
 mod skipped;
 mod snapshot;
+mod tables;
 
 pub use consistent::TOKEN_MARGIN;
 pub(crate) use origin::Origin;
 pub use range::RingRange;
 pub use rows::{Gap, Rows};
 pub use skipped::Skipped;
+pub use tables::TableRecord;
 
 use crate::services::{BackupMode, BucketService, RestoreOptions, ServiceRegistry};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use old_writes::OldWrites;
+use rondel_access::{DYNAMODB_TYPE, S3_TYPE};
 use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set, unescaped};
 use rondel_core::{
     Cluster,
@@ -35,6 +38,7 @@ use rondel_core::{
     vnode::Vnode as _,
 };
 use rondel_dt::{DtVnode, UpdateError};
+use rondel_dynamodb::TableStore;
 use rondel_kv::{Client, KvVnode, PutError, Restored};
 use rondel_proto::boxed;
 use rondel_search::Definitions;
@@ -113,6 +117,10 @@ impl Row {
     }
 
     fn of_service(service: &dyn BucketService, row: Bytes, item: Bytes) -> Self {
+        // The rows of tables come in the scan of consistent objects, and name their own service.
+        if row.starts_with(&SERVICE_MARKER) {
+            return Self { holds: Holds::Value, row, item };
+        }
         let holds = Holds::of_service(service);
         if service.name() == holds.default_service() {
             return Self { holds, row, item };
@@ -330,7 +338,7 @@ impl Backups {
     }
 
     /// Restores a row through its service: see [`BucketService::restore`]. [`Backups::raise_tokens`] must precede the rows
-    /// of consistent types.
+    /// of consistent types. A [table's record](Row::table_record) goes to [`Backups::restore_table`] instead.
     ///
     /// # Errors
     /// [`RestoreError`], also if the row's service is not registered; trying again is harmless.
@@ -346,6 +354,9 @@ impl Backups {
     pub async fn restore_with(&self, row: Row, options: RestoreOptions) -> Result<Restored, RestoreError> {
         if row.holds == Holds::AsBefore {
             return Err(RestoreError::Bad("its value is in the previous backup".to_owned()));
+        }
+        if let Some(table) = row.table_name() {
+            return self.restore_item(table, &row.item, options).await;
         }
         let (name, key) = row.service_and_key();
         let Some(service) = self.registry.named(name) else {
@@ -478,7 +489,7 @@ impl Backups {
     /// # Errors
     /// [`ChangeError`]; some sets may have been committed. `Refused` also if a bucket type is strongly consistent in only
     /// one of the backup and the cluster, or if the backup has search indexes or types with a placement and a member may run
-    /// a release without them, or if it has a bucket type `s3` and S3 is enabled.
+    /// a release without them, or if it has a bucket type `s3` or `dynamodb` and that API is enabled.
     pub async fn adopt(&self, settings: &[Setting]) -> Result<Vec<String>, ChangeError> {
         self.check_consistent_types(settings)?;
         self.check_reserved_type(settings)?;
@@ -513,6 +524,23 @@ impl Backups {
         Ok(new)
     }
 
+    /// Refuses a bucket type whose name grants and quotas use for S3 buckets or tables.
+    fn check_reserved_type(&self, settings: &[Setting]) -> Result<(), ChangeError> {
+        let reserved = [
+            (S3_TYPE, "S3", self.registry.s3().is_some_and(rondel_s3::Store::is_enabled)),
+            (DYNAMODB_TYPE, "tables", self.registry.tables().is_some_and(TableStore::is_enabled)),
+        ];
+        for (name, feature, is_enabled) in reserved {
+            if is_enabled && settings.iter().filter_map(Setting::bucket_type).any(|kind| kind == name) {
+                return Err(ChangeError::Refused(format!(
+                    "the backup has a bucket type `{}`, which a cluster with {feature} can't have; select the other types with --type",
+                    name.escape_ascii()
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Excludes earlier releases if the restore creates a bucket type with a placement. A type that the cluster has keeps
     /// its own placement, and its rows are re-encoded.
     async fn prepare_placed_types(&self, settings: &[Setting]) -> Result<(), ChangeError> {
@@ -523,6 +551,13 @@ impl Backups {
         }
         Ok(())
     }
+}
+
+fn user_id(cluster: &Cluster, name: &str) -> Option<u64> {
+    let sets = cluster.properties_of(ACCESS).current();
+    let set = sets.get(&format!("role/{name}"))?;
+    let role: serde_json::Value = serde_json::from_slice(&set.properties).ok()?;
+    role["id"].as_u64().filter(|_| role["is_group"] != true)
 }
 
 fn is_backed_up(service: &str, setting: &str) -> bool {

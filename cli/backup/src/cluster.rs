@@ -17,6 +17,8 @@ pub(crate) const ORIGIN_PATH: &str = "/v1/backup/origin";
 pub(crate) const TOKENS_PATH: &str = "/v1/backup/tokens";
 /// The route that records the last complete backup.
 pub(crate) const BACKUPS_PATH: &str = "/v1/backups";
+/// The route that finds and creates DynamoDB tables.
+pub(crate) const TABLES_PATH: &str = "/v1/backup/tables";
 /// The parent of the routes for S3 buckets.
 pub(crate) const S3_PATH: &str = "/v1/backup/s3";
 

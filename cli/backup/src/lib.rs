@@ -16,6 +16,7 @@ mod list;
 mod remote;
 mod restore;
 mod runtime;
+mod table_import;
 mod verify;
 
 pub use cluster::{Cluster, ClusterError, Endpoints};

@@ -94,6 +94,18 @@ pub fn read(
     records(file::text(file, options.encoding)?, options, &mut take)
 }
 
+/// As [`read`], for a caller with its own parser: passes the number and text of each line that is not blank.
+///
+/// # Errors
+/// A [`ReadError`] if the rest of the file cannot be read, or if a line reaches `bytes_max`.
+pub fn read_lines(
+    file: impl Read,
+    bytes_max: u64,
+    mut take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
+) -> Result<(), ReadError> {
+    lines(file::text(file, None)?, bytes_max, |number, _, text| take(number, text))
+}
+
 /// The consumer of records. It stops the reading by returning a break.
 pub(crate) trait RowConsumer: FnMut(Row) -> ControlFlow<()> {}
 
@@ -133,7 +145,9 @@ fn records(
         Some(b'{') if ends && matches!(Record::parse(&first, key_column), Err(RecordError::Incomplete)) => {
             values(text, options, take, false)
         }
-        Some(b'{') | None => lines(text, options, take),
+        Some(b'{') | None => lines(text, options.record_bytes_max, |line, bytes, json| {
+            take(Row::of_json(line, bytes, json, key_column))
+        }),
         Some(_) => table::read(text, &first, options, take),
     }
 }
@@ -147,12 +161,12 @@ fn skip_line(text: &mut impl BufRead) -> io::Result<()> {
     Ok(())
 }
 
+/// Passes the number, size and trimmed text of each line that is not blank.
 fn lines(
     mut text: impl BufRead,
-    options: &ReadOptions,
-    take: &mut impl RowConsumer,
+    bytes_max: u64,
+    mut take: impl FnMut(u64, u64, &[u8]) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
-    let (key_column, bytes_max) = (options.key_column.as_deref(), options.record_bytes_max);
     let mut line = Vec::new();
     for number in 1.. {
         line.clear();
@@ -164,7 +178,7 @@ fn lines(
         if bytes == 0 {
             break;
         }
-        if !json.is_empty() && take(Row::of_json(number, bytes, json, key_column)).is_break() {
+        if !json.is_empty() && take(number, bytes, json).is_break() {
             break;
         }
     }

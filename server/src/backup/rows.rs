@@ -63,6 +63,7 @@ struct Scan {
 enum Pass {
     Objects,
     DataTypes,
+    /// Consistent objects and tables.
     Consistent,
     /// The rows of another service that have this many slots.
     Other(u8),
@@ -118,6 +119,13 @@ impl Rows {
         services.sort_by_key(|service| Holds::of_service(service.as_ref()));
         let scans = services.into_iter().rev().flat_map(|service| match service.name() {
             KvVnode::NAME => vec![(service.clone(), Pass::Objects)],
+            // Tables need the snapshot even on a node without consistent objects.
+            DtVnode::NAME
+                if registry.named(ConsistentObject::NAME.as_bytes()).is_none()
+                    && registry.tables().is_some() =>
+            {
+                vec![(service.clone(), Pass::Consistent), (service.clone(), Pass::DataTypes)]
+            }
             DtVnode::NAME => vec![(service.clone(), Pass::DataTypes)],
             ConsistentObject::NAME => vec![(service.clone(), Pass::Consistent)],
             _ => counts.iter().map(|n| (service.clone(), Pass::Other(*n))).collect(),
@@ -144,7 +152,7 @@ impl Rows {
         Self { range: Some(range), ..self }
     }
 
-    /// Keeps only the rows that no [range](Self::in_range) has: consistent keys, and those of further services.
+    /// Keeps only the rows that no [range](Self::in_range) has: consistent keys, tables, and those of further services.
     #[must_use]
     pub fn outside_ranges(mut self) -> Self {
         self.left.retain(|(_, pass)| !matches!(pass, Pass::Objects | Pass::DataTypes));

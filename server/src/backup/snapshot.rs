@@ -1,8 +1,9 @@
-//! The backup scan of consistent objects, under one [`Snapshot`] so that it has each transaction wholly or not at all.
+//! The backup scan of consistent objects and tables, under one [`Snapshot`] so that it has each transaction wholly or not at all.
 //!
 //! A cluster has one snapshot at a time. The scan therefore runs in its own task, which can release the snapshot even if the
 //! client has stopped reading.
 
+use super::tables;
 use crate::services::{RowStream, ServiceRegistry};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -11,6 +12,7 @@ use rondel_core::{
     request::RequestError,
     transaction::{Snapshot, SnapshotError},
 };
+use rondel_dynamodb::TableStore;
 use std::{pin::pin, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 
@@ -25,9 +27,12 @@ const BUFFERED_PAGES: usize = 16;
 
 type Page = Result<Vec<(Bytes, Bytes)>, RequestError>;
 
-/// Streams the objects of all consistent bucket types. The stream ends with an error unless the snapshot was valid throughout.
+/// Streams the objects of all consistent bucket types, and then the tables. The stream ends with an error unless the snapshot was valid throughout.
 pub(super) fn scan(registry: ServiceRegistry) -> RowStream {
-    if !registry.kv().buckets().types().iter().any(|kind| kind.active && kind.props.is_consistent()) {
+    let has_tables = registry.tables().is_some_and(TableStore::is_enabled);
+    if !has_tables
+        && !registry.kv().buckets().types().iter().any(|kind| kind.active && kind.props.is_consistent())
+    {
         return Box::pin(stream::empty());
     }
 
@@ -51,7 +56,11 @@ async fn send_pages(registry: &ServiceRegistry, sender: &mpsc::Sender<Page>) -> 
     let cluster = registry.cluster();
     let snapshot = Arc::new(wait_for_snapshot(cluster).await?);
 
-    let mut pages = pin!(registry.kv().back_up_snapshot(&snapshot));
+    let tables: RowStream = match registry.tables() {
+        Some(store) if store.is_enabled() => tables::scan(store.clone(), snapshot.clone()),
+        _ => Box::pin(stream::empty()),
+    };
+    let mut pages = pin!(registry.kv().back_up_snapshot(&snapshot).chain(tables));
     while let Some(page) = pages.next().await {
         if page.as_ref().is_err_and(|error| error.corrupt_key().is_none()) {
             return page.map(drop);

@@ -31,15 +31,22 @@ pub(super) async fn rows(
 
     let in_parts = async {
         let ranges = download.ranges(&format!("/v1/backup/range?since_ms={since_ms}")).await?;
-        download.single(&format!("/v1/backup/rest?since_ms={since_ms}"), &ranges, CreateEvent::Resuming).await
+        download
+            .single(
+                &format!("/v1/backup/rest?tables=true&since_ms={since_ms}"),
+                &ranges,
+                CreateEvent::Resuming,
+            )
+            .await
     };
     match in_parts.await {
         Err(CreateError::Cluster(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. })) => {}
         result => return result,
     }
 
-    let path =
-        format!("/v1/backup/rows?notices=true&consistent=true&s3=true&skip_damaged=true&since_ms={since_ms}");
+    let path = format!(
+        "/v1/backup/rows?notices=true&consistent=true&s3=true&tables=true&skip_damaged=true&since_ms={since_ms}"
+    );
     download.single(&path, &Downloaded::default(), CreateEvent::Retrying).await
 }
 

@@ -12,8 +12,8 @@ use crate::{
     Cluster, ClusterError, Summary,
     cluster::{BACKUPS_PATH, ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
     directory::{
-        DataFile, Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, Manifest,
-        SettingsFile, date_of, name_after, name_at,
+        DataFile, Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, FORMAT_TABLES,
+        Manifest, SettingsFile, date_of, name_after, name_at,
     },
     runtime,
 };
@@ -118,7 +118,7 @@ pub async fn create(
     let base =
         if options.full { None } else { base::find(directory, cluster, &settings, &mut on_event).await? };
     let token_bound = token_bound(cluster, &settings).await?;
-    let Downloaded { files, gaps, highest_token, mut skipped } =
+    let Downloaded { files, gaps, highest_token, mut skipped, tables, has_table_rows } =
         download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
     let settings_file = settings_file(cluster, settings.clone(), highest_token.is_some()).await?;
     let no_base = s3::S3Base::default();
@@ -135,7 +135,7 @@ pub async fn create(
     let (format, mut gaps) = gaps.map_or((1, Vec::new()), |gaps| (format, gaps));
     let format = if skipped.is_empty() { format } else { FORMAT_SKIPPED };
     let (s3, s3_format) = s3.unzip();
-    let format = format.max(s3_format.unwrap_or(0));
+    let format = if has_table_rows { FORMAT_TABLES } else { format.max(s3_format.unwrap_or(0)) };
     // Without a readable earlier backup, the rows of the reachable nodes are the only evidence.
     let _ = mark_known_rows(directory, &files, &mut gaps);
     let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
@@ -158,7 +158,7 @@ pub async fn create(
         members,
         away,
         // Written after the rows, because each download attempt collects the files that no manifest names.
-        settings: directory.put_settings(&settings_file)?,
+        settings: directory.put_settings(&SettingsFile { tables, ..settings_file })?,
         files,
         gaps,
         highest_token,
@@ -230,7 +230,7 @@ async fn settings_file(
             None => settings.sets.push(kind),
         }
     }
-    Ok(SettingsFile { settings, uses_transactions: true })
+    Ok(SettingsFile { uses_transactions: true, ..settings.into() })
 }
 
 /// Sets [`Gap::has_rows`] where the `new` files have rows, perhaps from a range without a gap. So it does where the newest

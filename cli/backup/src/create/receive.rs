@@ -13,7 +13,7 @@ use rondel_admin::{
     api::backup::Notice,
     client::{AdminClient, AdminError, Sink},
 };
-use rondel_server::backup::{BadFrame, Frame, Gap, Holds, RingRange, Row, Skipped};
+use rondel_server::backup::{BadFrame, Frame, Gap, Holds, RingRange, Row, Skipped, TableRecord};
 use std::{
     collections::BTreeSet,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -28,6 +28,9 @@ pub(super) struct Downloaded {
     /// The highest fencing token among the consistent keys, if there are any.
     pub(super) highest_token: Option<u64>,
     pub(super) skipped: BTreeSet<Skipped>,
+    pub(super) tables: Vec<TableRecord>,
+    /// Whether any row was of a table, if only of one that was deleted meanwhile.
+    pub(super) has_table_rows: bool,
 }
 
 /// The destination of responses. A directory can have only one at a time.
@@ -128,6 +131,12 @@ struct Output<'a> {
 
 impl Output<'_> {
     fn put(&mut self, row: Row) -> Result<(), DirectoryError> {
+        self.downloaded.has_table_rows |= row.table_name().is_some();
+        if let Some(record) = row.table_record() {
+            self.downloaded.tables.push(record?);
+            return Ok(());
+        }
+
         self.rows += 1;
         (self.on_event)(CreateEvent::Downloaded(self.rows));
         self.downloaded.highest_token = self.downloaded.highest_token.max(row.token());

@@ -12,7 +12,7 @@
 //! S3 catalog. Format 7 is the [envelope](super::encryption) of an encrypted manifest, which has one of the other formats.
 
 use super::{DirectoryError, Pack, S3Files};
-use rondel_server::backup::{Gap, Settings, Skipped};
+use rondel_server::backup::{Gap, Settings, Skipped, TableRecord};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path};
 
@@ -30,8 +30,10 @@ pub(crate) const FORMAT_S3_EXTENDED: u32 = 6;
 pub(super) const FORMAT_ENCRYPTED: u32 = 7;
 /// The format version of a backup with the current record of an S3 key.
 pub(crate) const FORMAT_S3_CURRENT: u32 = 8;
+/// The format version of a backup with a DynamoDB table.
+pub(crate) const FORMAT_TABLES: u32 = 9;
 /// The newest format of backups that this release reads.
-pub const FORMAT_MAX: u32 = FORMAT_S3_CURRENT;
+pub const FORMAT_MAX: u32 = FORMAT_TABLES;
 /// The length of what follows the checksummed bytes: see [`trailer`].
 const TRAILER_BYTES: usize = 84;
 
@@ -83,11 +85,14 @@ pub(crate) struct SettingsFile {
     pub(crate) settings: Settings,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) uses_transactions: bool,
+    /// The tables of which the backup has all items.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tables: Vec<TableRecord>,
 }
 
 impl From<Settings> for SettingsFile {
     fn from(settings: Settings) -> Self {
-        Self { settings, uses_transactions: false }
+        Self { settings, uses_transactions: false, tables: Vec::new() }
     }
 }
 

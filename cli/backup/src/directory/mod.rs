@@ -32,7 +32,7 @@ pub use error::DirectoryError;
 pub use manifest::FORMAT_MAX;
 pub(crate) use manifest::{
     DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED, FORMAT_SKIPPED,
-    Manifest, SettingsFile,
+    FORMAT_TABLES, Manifest, SettingsFile,
 };
 pub use names::name_at;
 pub(crate) use names::{date_of, name_after};

@@ -1,4 +1,4 @@
-//! Restores a backup into a running cluster: first its settings, then each row in its newest version within the chain, and
+//! Restores a backup into a running cluster: first its settings and tables, then each row in its newest version within the chain, and
 //! then its S3 buckets.
 //!
 //! A restore is idempotent, so an interrupted one can be run again.
@@ -8,13 +8,15 @@ mod credentials;
 mod delegations;
 mod later;
 mod merge;
+mod owners;
 mod receipts;
 mod rows;
 mod s3;
 mod s3_access;
 mod select;
 mod settings;
-mod upload;
+mod tables;
+pub(crate) mod upload;
 
 use crate::{
     Cluster, ClusterError,
@@ -33,12 +35,13 @@ pub struct RestoreOptions {
     /// Restores the newest backup whose date is not later than that of this name. [`name_at`](crate::name_at) turns a time into a
     /// name.
     pub at: Option<String>,
-    /// Restores only the rows and settings of this bucket type. The type `s3` has all S3 buckets.
+    /// Restores only the rows and settings of this bucket type. The type `s3` has all S3 buckets, and `dynamodb` all tables.
     pub bucket_type: Option<String>,
     /// Restores only the rows of this bucket, its own properties, and its type if the cluster lacks that. The type is
-    /// `default` unless one is named. Without a type, `s3/NAME` selects an S3 bucket if the backup has it.
+    /// `default` unless one is named. Without a type, `s3/NAME` selects an S3 bucket if the backup has it, and
+    /// `dynamodb/NAME` a table.
     pub bucket: Option<Bytes>,
-    /// Restores only the rows with this key, and no properties of buckets.
+    /// Restores only the rows with this key, and no properties of buckets. The key of a table's item is in DynamoDB's JSON.
     pub key: Option<Bytes>,
     /// Overwrites values that the cluster has.
     pub replace: bool,
@@ -95,7 +98,7 @@ pub struct RestoreReport {
     pub tally: Tally,
     /// The number of rows that the cluster refused. The restore is incomplete unless it is 0.
     pub refused: usize,
-    /// The S3 buckets that the cluster refused, including empty ones. The restore is incomplete if there are any.
+    /// The S3 buckets and tables that the cluster refused, including empty ones. The restore is incomplete if there are any.
     pub refused_buckets: Vec<String>,
 }
 
@@ -155,6 +158,9 @@ pub enum RestoreError {
     /// The named listener runs a release without S3, or without a feature that the buckets use. The cluster is unchanged.
     #[error("{0} runs an earlier release, which can't restore S3 buckets like these")]
     S3Unsupported(String),
+    /// The named listener runs a release without tables.
+    #[error("{0} runs an earlier release, which can't restore DynamoDB tables")]
+    TablesUnsupported(String),
 }
 
 /// Restores a backup of `directory` into `cluster`.
@@ -171,8 +177,10 @@ pub async fn restore(
 
     let name = select::backup(directory, options.at.as_deref())?;
     let chain = directory.chain(&name)?;
-    let SettingsFile { settings: Settings { sets, .. }, uses_transactions } =
+    let SettingsFile { settings: Settings { sets, .. }, uses_transactions, tables } =
         directory.settings_file(&chain[0])?;
+    let options = &options.resolve_table(tables.iter().map(|table| &*table.name));
+    let has_table = options.key.is_none() && tables.iter().any(|table| options.includes_table(table));
     // A corrupt file must not leave the cluster half restored.
     let s3_needs = s3::check(directory, options, &chain)?;
     let has_s3 = s3_needs.is_some();
@@ -184,7 +192,7 @@ pub async fn restore(
         |gap: &&Gap| !is_s3_only && gap.overlaps(options.selected_type(), options.bucket.as_deref());
     let gaps: Vec<Gap> = chain[0].gaps.iter().filter(overlaps).cloned().collect();
     let skipped = selected_skipped(directory, options, &chain[0])?;
-    if let Some(selection) = options.selection().filter(|_| !has_s3 && skipped.is_empty())
+    if let Some(selection) = options.selection().filter(|_| !has_s3 && !has_table && skipped.is_empty())
         && !has_selection(directory, options, &chain, &sets)?
     {
         let selection = gaps.iter().fold(selection, |text, gap| format!("{text}; it lacks {gap}"));
@@ -206,10 +214,12 @@ pub async fn restore(
     if is_s3_only {
         on_event(RestoreEvent::UploadStarted);
     } else {
+        restore.check_tables(&tables).await?;
         has_raised_tokens = restore.raise_tokens(&mut report).await?;
         let added = restore.restore_settings(&mut report).await?;
+        let tables = restore.restore_tables(&tables, &mut report, &mut on_event).await?;
         on_event(RestoreEvent::UploadStarted);
-        restore.restore_rows(&added, &mut report, &mut on_event).await?;
+        restore.restore_rows(&added, &tables, &mut report, &mut on_event).await?;
         if uses_transactions {
             restore.warn_of_partial_transactions(&mut report)?;
         }
@@ -293,12 +303,12 @@ impl RestoreOptions {
 
     /// Describes what is selected; `None` if everything is.
     fn selection(&self) -> Option<String> {
-        let names_s3 =
-            self.bucket_type.is_none() && self.bucket.as_ref().is_some_and(|name| name.starts_with(b"s3/"));
+        let has_prefix = |name: &Bytes| name.starts_with(b"s3/") || name.starts_with(b"dynamodb/");
+        let names_type = self.bucket_type.is_none() && self.bucket.as_ref().is_some_and(has_prefix);
         let parts = [
             ("key", self.key.as_deref()),
             ("bucket", self.bucket.as_deref()),
-            ("bucket type", self.selected_type().filter(|_| !names_s3)),
+            ("bucket type", self.selected_type().filter(|_| !names_type)),
         ];
         let named = parts.into_iter().filter_map(|(what, name)| {
             Some(format!("{what} `{}`", String::from_utf8_lossy(name?).escape_debug()))

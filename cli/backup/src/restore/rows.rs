@@ -11,7 +11,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::StatusCode;
 use rondel_admin::api::backup::{Origin, Taken, Trial};
 use rondel_server::backup::{Holds, Row, Setting};
-use std::{collections::BTreeMap, pin::pin};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::pin,
+};
 
 /// The number of uploads in flight.
 const CONCURRENCY: usize = 4;
@@ -25,9 +28,11 @@ struct NeededScript {
 
 impl Restore<'_> {
     /// Uploads the rows, and adds their outcomes to `report`. `added` are the settings that this restore has added.
+    /// Items are restored only into `tables`.
     pub(super) async fn restore_rows(
         &self,
         added: &[Setting],
+        tables: &BTreeSet<String>,
         report: &mut RestoreReport,
         on_event: &mut impl FnMut(RestoreEvent),
     ) -> Result<(), RestoreError> {
@@ -41,6 +46,9 @@ impl Restore<'_> {
         for (index, manifest) in self.chain.iter().enumerate() {
             merge.begin_backup(index, self.chain.len());
             let mut to_upload = |row: Row| {
+                if row.table_name().is_some_and(|table| !tables.contains(table)) {
+                    return None;
+                }
                 if let Some(script) = row.script_key().and_then(|key| scripts.get_mut(key)) {
                     script.row.get_or_insert(row);
                     return None;

@@ -6,7 +6,7 @@
 
 use super::{
     Restore, RestoreOptions, RestoreReport, credentials::CredentialHistory, later::LaterBackup,
-    receipts::RestoreReceipts, s3::selected,
+    owners::OwnedResource, receipts::RestoreReceipts, s3::selected,
 };
 use crate::directory::{Directory, Entry};
 use rondel_server::backup::{
@@ -231,44 +231,22 @@ impl<'a> AccessReview<'a> {
         self.newest_catalog(identity).is_some_and(|catalog| !catalog.buckets.contains_key(identity))
     }
 
-    /// Decides whether the cluster's user of the owner's name may get the bucket. An operator may have created that user in a
-    /// new cluster to stand for the owner, but a user who follows a removed one is someone else.
     fn review_owner(&mut self, bucket: &mut ReviewedBucket) {
-        let owner = bucket.record.owner();
-        let name = bucket.record.name.clone();
-        let Some(namesake_id) = self.credentials.present_id(&owner.name).filter(|id| *id != owner.id) else {
-            let is_left_out = !self.options.includes_users()
-                || !self.options.revive_users && self.credentials.was_removed(&owner);
-            if is_left_out && self.credentials.present_id(&owner.name).is_none() {
-                bucket.warning = Some(format!(
-                    "s3/{name} has no owner, because the cluster lacks `{}`; `rondel s3 set-owner {name} USER` gives it one",
-                    owner.name
-                ));
-            }
-            // The restore itself, or an administrator meanwhile, may add another user of that name.
-            return bucket.record.require_owner_id();
+        let record = &bucket.record;
+        let resource = OwnedResource {
+            name: &format!("s3/{}", record.name),
+            owner: record.owner(),
+            is_orphaned: record.requires_owner_id(),
+            remedy: &format!("`rondel s3 set-owner {} USER` gives it to a user", record.name),
         };
+        let review = resource.review(self.options, &self.credentials, &mut self.receipts);
 
-        let [any_match, this_match] =
-            [format!("owner {}", owner.id), format!("owner {} is {namesake_id}", owner.id)];
-        let follows_another = self.receipts.recorded_ms(&any_match).is_some()
-            && self.receipts.recorded_ms(&this_match).is_none();
-        if bucket.record.requires_owner_id() || follows_another || self.credentials.was_removed(&owner) {
+        bucket.held_back.extend(review.held_back);
+        bucket.warning = review.warning;
+        // The restore itself, or an administrator meanwhile, may add another user of the owner's name.
+        if review.stand_in.is_none() {
             bucket.record.require_owner_id();
-            bucket.held_back.push(format!(
-                "the ownership of s3/{name}, because its owner was an earlier user named `{}`; \
-                 `rondel s3 set-owner {name} USER` gives it to a user",
-                owner.name
-            ));
-            return;
         }
-
-        self.receipts.record(&any_match);
-        self.receipts.record(&this_match);
-        bucket.warning = Some(format!(
-            "s3/{name} goes to this cluster's user `{}`, who has the name of its owner",
-            owner.name
-        ));
     }
 
     /// Returns the time up to which the cluster once had the bucket's versions, or `None` if it has never had the bucket.

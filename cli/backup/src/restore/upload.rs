@@ -50,7 +50,7 @@ impl<R: Iterator<Item = Result<Row, DirectoryError>>> Iterator for Batches<R> {
 }
 
 /// Uploads a batch, and resends the rows that the cluster defers until each one is accepted or refused.
-pub(super) async fn send(
+pub(crate) async fn send(
     cluster: &Cluster<'_>,
     Trial { replace, dry_run, keep_history }: Trial,
     mut rows: Vec<Row>,

@@ -50,7 +50,7 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
             error,
             "check the spelling and --type, or name an earlier backup with --at",
         ),
-        RestoreError::S3Unsupported(_) => {
+        RestoreError::S3Unsupported(_) | RestoreError::TablesUnsupported(_) => {
             failure(error, "upgrade all nodes of the cluster, and run the command again")
         }
         RestoreError::MissingValues(_) => {
@@ -95,7 +95,7 @@ fn directory_advice(error: &DirectoryError) -> Option<&'static str> {
     })
 }
 
-fn cluster_failure(error: ClusterError, retry_advice: &str) -> anyhow::Error {
+pub(super) fn cluster_failure(error: ClusterError, retry_advice: &str) -> anyhow::Error {
     match error {
         ClusterError::Discovery(error) => match error.downcast::<DiscoveryError>() {
             Ok(error) => error.0,

@@ -5,6 +5,9 @@ mod errors;
 mod key;
 mod location;
 mod restore;
+mod table_import;
+
+pub(crate) use table_import::TableImport;
 
 use crate::{
     admin_client,
@@ -38,7 +41,7 @@ pub(crate) enum Command {
     List(Of),
     /// Read all backups and check their integrity
     Verify(Of),
-    /// Restore what a backup has and the cluster lacks: objects, CRDTs, S3 buckets, bucket types and users
+    /// Restore what a backup has and the cluster lacks: objects, CRDTs, S3 buckets, tables, bucket types and users
     Restore(Restore),
     /// Generate the keys that encrypt backups
     #[command(subcommand)]
@@ -85,16 +88,16 @@ pub(crate) struct Restore {
     /// backup]
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<String>,
-    /// Only this bucket type; s3 for all S3 buckets
+    /// Only this bucket type; s3 for all S3 buckets, dynamodb for all tables
     #[arg(long = "type", value_name = "TYPE")]
     bucket_type: Option<String>,
-    /// Only this bucket; s3/NAME for an S3 bucket [default type: default]
+    /// Only this bucket; s3/NAME for an S3 bucket, dynamodb/NAME for a table [default type: default]
     #[arg(long, value_name = "BUCKET")]
     bucket: Option<OsString>,
     /// The bucket is in Base64, as `--format json` prints binary names
     #[arg(long, requires = "bucket", help_heading = ENCODING_OPTIONS)]
     bucket_base64: bool,
-    /// Only this key of the bucket
+    /// Only this key of the bucket; for a table, in DynamoDB's JSON
     #[arg(long, value_name = "KEY", requires = "bucket")]
     key: Option<OsString>,
     /// The key is in Base64, as `--format json` prints binary names

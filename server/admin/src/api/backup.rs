@@ -55,6 +55,17 @@ pub(crate) struct SkipQuery {
     pub(crate) skip_damaged: bool,
 }
 
+/// The query of `/v1/backup/tables`, and a part of those of `GET /v1/backup/rows` and `GET /v1/backup/rest`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct TablesQuery {
+    /// Whether the client can store tables. Clients of earlier releases can't.
+    pub(crate) tables: bool,
+    pub(crate) name: Option<String>,
+    /// As [`S3RestoreQuery::unnamed`].
+    pub(crate) unnamed: bool,
+}
+
 /// The query of `GET /v1/backup/s3/buckets`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct S3BucketsQuery {

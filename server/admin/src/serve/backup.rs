@@ -7,8 +7,8 @@ use super::{
     node::NodeAdmin,
 };
 use crate::api::backup::{
-    Adopted, Belated, Members, Notice, Origin, OwnOrigin, RowsQuery, Since, SkipQuery, Taken, Tokens, Trial,
-    Within,
+    Adopted, Belated, Members, Notice, Origin, OwnOrigin, RowsQuery, Since, SkipQuery, TablesQuery, Taken,
+    Tokens, Trial, Within,
 };
 use axum::{
     Json, Router,
@@ -24,7 +24,7 @@ use rondel_access::Permission::Administer;
 use rondel_core::{env::Env, request::RequestError};
 use rondel_kv::Restored;
 use rondel_server::{
-    backup::{Backups, Frame, RingRange, Row, Rows, Settings},
+    backup::{Backups, Frame, RingRange, Row, Rows, Settings, TableRecord, s3::BucketOutcome},
     links::consistent_types,
     services::RestoreOptions,
 };
@@ -55,6 +55,8 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/origin", post(origin))
         .route(Administer, "/v1/backup/tokens", get(tokens))
         .route(Administer, "/v1/backup/tokens", post(raise_tokens))
+        .route(Administer, "/v1/backup/tables", get(has_table))
+        .route(Administer, "/v1/backup/tables", post(restore_table))
         .with_state(node.clone())
         .merge(super::backup_s3::router(authorizer, node))
 }
@@ -142,7 +144,9 @@ async fn rows(
     State(node): State<Arc<NodeAdmin>>,
     Query(RowsQuery { since_ms, notices, consistent, s3 }): Query<RowsQuery>,
     Query(SkipQuery { skip_damaged }): Query<SkipQuery>,
+    Query(TablesQuery { tables, .. }): Query<TablesQuery>,
 ) -> Result<Response, ErrorResponse> {
+    check_client_stores_tables(&node, tables).await?;
     let backups = backups(&node)?;
     let rows = backups.rows(since_ms);
     if let Some(storage) = backups.s3().filter(|_| !s3)
@@ -183,10 +187,40 @@ async fn range(
 async fn rest(
     State(node): State<Arc<NodeAdmin>>,
     Query(Since { since_ms }): Query<Since>,
+    Query(TablesQuery { tables, .. }): Query<TablesQuery>,
 ) -> Result<Response, ErrorResponse> {
+    check_client_stores_tables(&node, tables).await?;
     let rows = backups(&node)?.rows(since_ms).outside_ranges().with_gaps().skipping_damaged();
     let env = running(&node)?.env().clone();
     Ok(respond(BackupStream { rows, notices: true, announces_gap: false, sent: 0, env }))
+}
+
+/// Refuses a client that would write tables in a format from which no release restores them.
+async fn check_client_stores_tables(node: &NodeAdmin, stores_tables: bool) -> Result<(), ErrorResponse> {
+    if stores_tables || !backups(node)?.has_table(None).await.map_err(unavailable)? {
+        return Ok(());
+    }
+    Err(ErrorResponse {
+        status: StatusCode::CONFLICT,
+        message: "the cluster has DynamoDB tables, which this client can't back up".to_owned(),
+        advice: "run `rondel backup` of the same release as the nodes",
+    })
+}
+
+async fn has_table(State(node): State<Arc<NodeAdmin>>, Query(query): Query<TablesQuery>) -> Answer<bool> {
+    Ok(Json(backups(&node)?.has_table(query.name.as_deref()).await.map_err(unavailable)?))
+}
+
+async fn restore_table(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(trial): Query<Trial>,
+    Query(query): Query<TablesQuery>,
+    record: Result<Json<TableRecord>, JsonRejection>,
+) -> Answer<BucketOutcome> {
+    let mut options = RestoreOptions::default();
+    options.replace = trial.replace;
+    options.dry_run = trial.dry_run;
+    Ok(Json(backups(&node)?.restore_table(&record?.0, options, !query.unnamed).await?))
 }
 
 fn respond(sending: BackupStream) -> Response {

@@ -24,9 +24,8 @@ pub use restore::{BucketOutcome, VersionOutcome};
 pub use sharing::AccessSetting;
 pub use version_access::VersionAccess;
 
-use super::{ACCESS, Backups, Setting};
-use rondel_access::S3_TYPE;
-use rondel_core::{Cluster, node::ChangeError};
+use super::Backups;
+use rondel_core::Cluster;
 use rondel_s3::{Error, Store};
 
 /// Backs up and restores the S3 buckets of a node's cluster. Cheap to clone.
@@ -76,26 +75,5 @@ impl Backups {
             store: self.registry.s3()?.clone(),
             revives_acls: false,
         })
-    }
-
-    /// Refuses a bucket type named `s3` once S3 is enabled: grants and quotas use that name for S3 buckets.
-    pub(super) fn check_reserved_type(&self, settings: &[Setting]) -> Result<(), ChangeError> {
-        let is_reserved = |setting: &Setting| setting.bucket_type().is_some_and(|kind| kind == S3_TYPE);
-        if self.registry.s3().is_some_and(Store::is_enabled) && settings.iter().any(is_reserved) {
-            return Err(ChangeError::Refused(
-                "the backup has a bucket type `s3`, which a cluster with S3 can't have; select the other types with --type"
-                    .to_owned(),
-            ));
-        }
-        Ok(())
-    }
-}
-
-impl S3Backups {
-    fn user_id(&self, name: &str) -> Option<u64> {
-        let sets = self.cluster.properties_of(ACCESS).current();
-        let set = sets.get(&format!("role/{name}"))?;
-        let role: serde_json::Value = serde_json::from_slice(&set.properties).ok()?;
-        role["id"].as_u64().filter(|_| role["is_group"] != true)
     }
 }

@@ -80,7 +80,8 @@ impl S3Backups {
         for batch in listed.chunks(READS_AT_ONCE) {
             for bucket in join_all(batch.iter().map(|summary| self.find_bucket(&summary.name))).await {
                 let Some(bucket) = bucket? else { continue };
-                let is_orphaned = self.user_id(&bucket.owner.name) != Some(bucket.owner.id);
+                let is_orphaned =
+                    crate::backup::user_id(&self.cluster, &bucket.owner.name) != Some(bucket.owner.id);
                 let record = BucketRecord::new(&bucket, is_orphaned);
                 bytes += serde_json::to_vec(&record).map_or(0, |json| json.len());
                 records.push(record);

@@ -19,7 +19,7 @@ pub(super) const UNFINISHED: &str = "restoring";
 /// The number of keys that are restored at once.
 pub(super) const KEYS_AT_ONCE: usize = 32;
 
-/// What a restore did with a bucket, or would do in a dry run.
+/// What a restore did with a bucket or table, or would do in a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(clippy::exhaustive_enums, reason = "a restore must account for every outcome")]
@@ -224,7 +224,8 @@ impl S3Backups {
     pub(super) fn with_local_owner(&self, record: &BucketRecord) -> BucketRecord {
         let mut record = record.clone();
         // Users keep their ids in a restore, so an absent owner gets the bucket if it is restored later.
-        if let Some(id) = self.user_id(&record.owner).filter(|_| !record.is_orphaned) {
+        if let Some(id) = crate::backup::user_id(&self.cluster, &record.owner).filter(|_| !record.is_orphaned)
+        {
             record.set_owner(Owner { name: record.owner.clone(), id });
         }
         record

@@ -8,6 +8,7 @@ mod locality;
 mod ranges;
 mod repeated;
 mod search;
+mod tables;
 mod transactions;
 
 use bytes::Bytes;

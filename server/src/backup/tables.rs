@@ -1,0 +1,286 @@
+//! DynamoDB tables in backups. A table appears as a bucket of the type `dynamodb`, with one [`Row`] for each item.
+//!
+//! A table's [`TableRecord`] follows its items, and is left out if the table is deleted during the scan. Items without a
+//! record are therefore incomplete, and must not be restored. A restore is ordinary writes, which rebuild the indexes.
+
+use super::{Backups, Holds, RestoreError, Row, SERVICE_MARKER, s3::BucketOutcome, user_id};
+use crate::{
+    links::{has_type, part_name},
+    services::{RestoreOptions, RowStream},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rondel_access::DYNAMODB_TYPE;
+use rondel_buckets::put_part;
+use rondel_core::{node::ChangeError, request::RequestError, transaction::Snapshot};
+use rondel_dynamodb::{
+    ItemWrite, SecondaryIndex, Table, TableDefinition, TableError, TableOwner, TableStore, WriteAction,
+    model::{self, AttributePath, Condition, Item},
+};
+use rondel_kv::Restored;
+use rondel_proto::{Msg, Wire as _, boxed};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The service in the rows of items and records. The row of a record has an empty key.
+const SERVICE: &[u8] = b"dynamodb";
+const TABLES_PER_PAGE: usize = 100;
+
+/// A table without its items. The field names are part of the backup format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableRecord {
+    /// The table's name.
+    pub name: String,
+    /// The name of its owner.
+    pub owner: String,
+    /// The id of its owner.
+    pub owner_id: u64,
+    /// Whether the owner had been removed, so that no user of that name may get the table.
+    pub is_orphaned: bool,
+    account: u64,
+    /// The encoded [`portable_definition`], in Base64.
+    definition: String,
+}
+
+impl TableRecord {
+    fn new(store: &TableStore, table: &Table) -> Result<Self, TableError> {
+        let owner = &table.definition.owner;
+        Ok(Self {
+            name: table.name().into(),
+            owner: owner.name.clone(),
+            owner_id: owner.id,
+            is_orphaned: user_id(store.cluster(), &owner.name) != Some(owner.id),
+            account: store.account()?,
+            definition: BASE64_STANDARD.encode(portable_definition(table).encode()),
+        })
+    }
+
+    fn to_definition(&self) -> Option<TableDefinition> {
+        let encoded = BASE64_STANDARD.decode(&self.definition).ok()?;
+        let definition = Msg::<TableDefinition>::from_bytes(encoded.into()).ok()?.to_owned();
+        let owner = TableOwner { id: self.owner_id, name: self.owner.clone() };
+        (definition.name == self.name).then_some(TableDefinition { owner, ..definition })
+    }
+}
+
+impl Row {
+    /// Returns the row of a table's item. `label` names it in selections and errors, and must not be empty. A backup
+    /// uses the item's key in DynamoDB's JSON.
+    ///
+    /// # Panics
+    /// If the table's name has 64 KiB or more.
+    #[must_use]
+    pub fn of_table_item(table: &str, label: &str, item: &Item) -> Self {
+        Self::in_table(table, label, model::encode_item(item))
+    }
+
+    /// Returns the table whose item or record the row holds, or `None` for other rows.
+    #[must_use]
+    pub fn table_name(&self) -> Option<&str> {
+        let [_, table, _] = (self.service_and_key().0 == SERVICE).then(|| self.names())??;
+        str::from_utf8(table).ok()
+    }
+
+    /// Returns the record that the row holds, or `None` for other rows.
+    #[must_use]
+    pub fn table_record(&self) -> Option<serde_json::Result<TableRecord>> {
+        let is_record = self.table_name().is_some() && matches!(self.names(), Some([_, _, []]));
+        is_record.then(|| serde_json::from_slice(&self.item))
+    }
+
+    fn in_table(table: &str, label: &str, item: Vec<u8>) -> Self {
+        let mut row = SERVICE_MARKER.to_vec();
+        for part in [SERVICE, DYNAMODB_TYPE, table.as_bytes()] {
+            put_part(&mut row, part);
+        }
+        row.extend(label.as_bytes());
+        Self { holds: Holds::Value, row: row.into(), item: item.into() }
+    }
+}
+
+impl Backups {
+    /// Returns whether the cluster has the named table, or any table.
+    ///
+    /// # Errors
+    /// [`TableError`] if a partition has no majority.
+    pub async fn has_table(&self, name: Option<&str>) -> Result<bool, TableError> {
+        match (name, self.registry.tables().filter(|store| store.is_enabled())) {
+            (_, None) => Ok(false),
+            (Some(name), Some(store)) => Ok(find_table(store, name).await?.is_some()),
+            (None, Some(store)) => Ok(!store.list_tables(None, 1).await?.is_empty()),
+        }
+    }
+
+    /// Enables tables and creates this one, unless its name is taken. It must precede the table's items.
+    ///
+    /// A table of another owner is refused, because that user could read the restored items. `replace` overrides this if the
+    /// operator `has_named` the table.
+    ///
+    /// # Errors
+    /// [`ChangeError`]. `Refused` if the cluster can't have tables. Trying again is harmless.
+    #[boxed]
+    pub async fn restore_table(
+        &self,
+        record: &TableRecord,
+        options: RestoreOptions,
+        has_named: bool,
+    ) -> Result<BucketOutcome, ChangeError> {
+        let refused = |why: &str| ChangeError::Refused(why.into());
+        let undecided = |error: TableError| ChangeError::Undecided(error.to_string());
+        let store = self.registry.tables().ok_or_else(|| refused("this node can't store tables"))?;
+        let definition =
+            record.to_definition().ok_or_else(|| refused("a table's definition is malformed"))?;
+        if !store.is_enabled() && has_type(store.cluster(), &part_name(DYNAMODB_TYPE, None)) {
+            return Err(refused(
+                "the cluster has a bucket type `dynamodb`, so it can't have tables; select the other types with --type",
+            ));
+        }
+
+        if let Some(table) = find_table(store, &record.name).await.map_err(undecided)? {
+            let allows_other_owner = options.replace && has_named;
+            return Ok(compare(&portable_definition(&table), &definition, allows_other_owner));
+        }
+        if !options.dry_run {
+            store.enable_with_account(record.account).await?;
+            store.create_table(definition).await.map_err(undecided)?;
+        }
+        Ok(BucketOutcome::Created)
+    }
+
+    #[boxed]
+    pub(super) async fn restore_item(
+        &self,
+        table: &str,
+        item: &[u8],
+        options: RestoreOptions,
+    ) -> Result<Restored, RestoreError> {
+        let store =
+            self.registry.tables().ok_or_else(|| RestoreError::Bad("this node can't store tables".into()))?;
+        match write_item(store, table, item, options).await {
+            Ok(()) => Ok(Restored::Done),
+            Err(TableError::ConditionFailed(_)) => Ok(Restored::Stays),
+            // The real restore creates the table first.
+            Err(TableError::NotEnabled | TableError::NoSuchTable(_)) if options.dry_run => Ok(Restored::Done),
+            Err(error @ (TableError::NotEnabled | TableError::Throttled(_) | TableError::Register(_))) => {
+                Err(request_error(error).into())
+            }
+            Err(error) => Err(RestoreError::Bad(error.to_string())),
+        }
+    }
+}
+
+/// Streams the [`Row::row`] and [`Row::item`] of all items and records, one in each page.
+pub(super) fn scan(store: TableStore, snapshot: Arc<Snapshot>) -> RowStream {
+    let scan = TableScan { store, snapshot, tables: Vec::new(), last_table: None, cursor: None };
+    let pages = stream::try_unfold(scan, |mut scan| async move {
+        let rows = scan.next_page().await.map_err(request_error)?;
+        Ok::<_, RequestError>(
+            rows.map(|rows| (stream::iter(rows).map(|row| Ok(vec![(row.row, row.item)])), scan)),
+        )
+    });
+    Box::pin(pages.try_flatten())
+}
+
+struct TableScan {
+    store: TableStore,
+    snapshot: Arc<Snapshot>,
+    /// The listed tables that are not finished, the current one last.
+    tables: Vec<Table>,
+    last_table: Option<String>,
+    cursor: Option<Vec<u8>>,
+}
+
+impl TableScan {
+    #[boxed]
+    async fn next_page(&mut self) -> Result<Option<Vec<Row>>, TableError> {
+        if self.tables.is_empty() {
+            self.tables = self.store.list_tables(self.last_table.as_deref(), TABLES_PER_PAGE).await?;
+            self.tables.reverse();
+        }
+        let Some(table) = self.tables.pop() else { return Ok(None) };
+        self.last_table = Some(table.name().into());
+
+        let (items, cursor) = match self.store.snapshot_page(&self.snapshot, &table, self.cursor.take()).await
+        {
+            Err(TableError::NoSuchTable(_)) => return Ok(Some(Vec::new())),
+            page => page?,
+        };
+        let label = |item| model::item_to_json(&table.schema().keys.extract(item)).to_string();
+        let mut rows: Vec<Row> =
+            items.iter().map(|item| Row::of_table_item(table.name(), &label(item), item)).collect();
+
+        self.cursor = cursor;
+        if self.cursor.is_some() {
+            self.tables.push(table);
+        } else {
+            let record = serde_json::json!(TableRecord::new(&self.store, &table)?);
+            rows.push(Row::in_table(table.name(), "", record.to_string().into()));
+        }
+        Ok(Some(rows))
+    }
+}
+
+/// Fails with [`TableError::ConditionFailed`] if the table keeps its own item.
+async fn write_item(
+    store: &TableStore,
+    table: &str,
+    item: &[u8],
+    options: RestoreOptions,
+) -> Result<(), TableError> {
+    let item = model::decode_item(item)?;
+    let table = store.table(table).await?;
+    let keys = &table.schema().keys;
+    if options.dry_run {
+        let stays = !options.replace && store.get_item(&table, &keys.extract(&item)).await?.is_some();
+        return if stays { Err(TableError::ConditionFailed(None)) } else { Ok(()) };
+    }
+
+    let is_absent = keys.partition.first().map(|key| Condition::NotExists(AttributePath::new(&key.name)));
+    let write =
+        ItemWrite { condition: is_absent.filter(|_| !options.replace), ..WriteAction::Restore(item).into() };
+    store.write_item(&table, &write).await.map(drop)
+}
+
+async fn find_table(store: &TableStore, name: &str) -> Result<Option<Arc<Table>>, TableError> {
+    match store.table(name).await {
+        Err(TableError::NotEnabled | TableError::NoSuchTable(_)) => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Returns a table's definition without the ids and versions of its indexes, which a restore does not keep.
+fn portable_definition(table: &Table) -> TableDefinition {
+    let mut definition = table.definition.clone();
+    for index in &mut definition.schema.indexes {
+        *index = SecondaryIndex::new(
+            index.name.clone(),
+            index.keys.clone(),
+            index.scope,
+            index.projection.clone(),
+        );
+    }
+    definition
+}
+
+fn compare(held: &TableDefinition, saved: &TableDefinition, allows_other_owner: bool) -> BucketOutcome {
+    if held.schema.keys != saved.schema.keys {
+        return BucketOutcome::Refused("the table has another primary key here than in the backup".into());
+    }
+    if held.owner.id != saved.owner.id && !allows_other_owner {
+        return BucketOutcome::Refused(format!(
+            "the table belongs to `{}` here, and to another user, `{}`, in the backup; --replace with --bucket dynamodb/{} \
+             restores into it all the same",
+            held.owner.name.escape_debug(),
+            saved.owner.name.escape_debug(),
+            held.name,
+        ));
+    }
+    if held == saved { BucketOutcome::Equal } else { BucketOutcome::Differs }
+}
+
+fn request_error(error: TableError) -> RequestError {
+    match error {
+        TableError::Register(error) => error.into_request_error(),
+        error => RequestError::NotServing(error.to_string()),
+    }
+}
