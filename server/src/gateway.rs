@@ -12,18 +12,35 @@ use crate::{
     interfaces::{ListenerContext, Node},
     quotas::QuotaError,
     shares,
+    sigv4::CLOCK_SKEW_MAX_S,
 };
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::combinators::UnsyncBoxBody;
 use hyper::{
     HeaderMap, Request, Response,
     body::{Body, Incoming},
     http::uri::Scheme,
 };
 use metrics::{Counter, Gauge};
-use rondel_access::{Access, On, Principal};
+use rondel_access::{
+    Access, AccessError, DYNAMODB_TYPE, Limited, On, Permission, Principal, Quota, S3_TYPE, Target,
+};
+use rondel_buckets::Bucket;
 use rondel_core::env::Listener;
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 use tokio::sync::watch;
+
+/// Wrong credentials are answered this long after the request began. That slows guessing, and hides that `s3s` does not
+/// compare version 2 signatures in constant time.
+pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
+
+/// Answers a request that the listener of another interface has accepted. The arguments are as for [`Gateway::serve`].
+pub type RequestHandler =
+    Arc<dyn Fn(Principal, Request<Incoming>) -> BoxFuture<'static, Response<HandlerBody>> + Send + Sync>;
+
+/// The body of a [`RequestHandler`]'s response.
+pub type HandlerBody = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A node's shared services for one listener. Cheap to clone.
 #[derive(Clone)]
@@ -176,13 +193,68 @@ impl Gateway {
     /// # Errors
     /// A quota is full.
     pub fn check_s3_room(&self, bucket: &rondel_s3::Bucket) -> Result<(), LimitError> {
-        let room = self.guard().quotas().check_s3_room(bucket).map_err(LimitError);
-        room.inspect_err(|_| self.guard().metrics().quota_exceeded.increment(1))
+        self.check_room(S3_TYPE, &bucket.name, &bucket.owner.name, bucket.owner.id)
+    }
+
+    /// Checks that the storage quotas of a DynamoDB table and its owner have room.
+    ///
+    /// # Errors
+    /// A quota is full.
+    pub fn check_table_room(&self, table: &rondel_dynamodb::Table) -> Result<(), LimitError> {
+        let owner = &table.definition.owner;
+        self.check_room(DYNAMODB_TYPE, table.name(), &owner.name, owner.id)
+    }
+
+    /// Removes the grants and the quota of an S3 bucket or a table that `who` is deleting, and audits each revocation.
+    ///
+    /// # Errors
+    /// The cluster has not committed a change, which is logged. Some grants may be gone.
+    pub async fn revoke_grants_and_quota(&self, who: &Principal, bucket: Bucket) -> Result<(), AccessError> {
+        let Some(access) = self.access() else { return Ok(()) };
+        let target = Target::Bucket(bucket);
+        let on = target.to_string();
+        let warn = |error: &AccessError| tracing::warn!(on, %error, "cannot remove grants and quota before a deletion");
+
+        for (name, role) in access.roles() {
+            let Some(permissions) = role.grants.get(&on) else { continue };
+            let more = Some(serde_json::json!({ "from": name, "permissions": permissions }));
+            access.revoke(Permission::ALL, &target, &[name]).await.inspect_err(warn)?;
+            self.audit(&Event { who, what: "revoke", on: Some(on.clone()), result: "ok", more });
+        }
+        access.set_quota(&Limited::On(target), Quota::default()).await.inspect_err(warn)
+    }
+
+    /// Whether this node's wall clock is so wrong that it would reject the signatures of clients with right clocks.
+    #[must_use]
+    pub fn has_wrong_clock(&self) -> bool {
+        let env = self.node.cluster.env();
+        let wall_ms = env.wall_ms();
+        let is_far = |unix_ms: u64| unix_ms.abs_diff(wall_ms) / 1_000 > CLOCK_SKEW_MAX_S;
+
+        // After most clocks have jumped, either of these may be the right time.
+        let now_ms = env.unix_ms();
+        if !is_far(now_ms) || !is_far(env.passed_ms()) {
+            return false;
+        }
+
+        // So may the median, if most clocks have jumped back to a time between the two.
+        wall_ms > now_ms || self.node.cluster.time().is_some_and(|time| is_far(time.median_ms))
     }
 
     /// Records an event in the audit log, whatever the security mode.
     pub fn audit(&self, event: &Event<'_>) {
         self.node.guard.note_change(event, true);
+    }
+
+    fn check_room(
+        &self,
+        kind: &'static [u8],
+        name: &str,
+        owner: &str,
+        owner_id: u64,
+    ) -> Result<(), LimitError> {
+        let room = self.guard().quotas().check_owned_room(kind, name, owner, owner_id).map_err(LimitError);
+        room.inspect_err(|_| self.guard().metrics().quota_exceeded.increment(1))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Client interfaces: the protocols that a node can serve, each on a listener of its own. [`all`] lists them.
 
-use crate::{Guard, NodeServices, http, pbc};
+use crate::{Guard, NodeServices, gateway::RequestHandler, http, pbc};
 use metrics::Recorder;
 use rondel_core::{
     Cluster,
@@ -43,6 +43,8 @@ pub struct ListenerContext<'a> {
     pub connections_max: usize,
     /// Lowers one listener's memory for large bodies, on a small machine. The largest body always fits.
     pub buffer_bytes_max: usize,
+    /// Answers the DynamoDB requests that reach the S3 listener, so that one endpoint serves both APIs.
+    pub dynamodb: Option<RequestHandler>,
 }
 
 impl<'a> ListenerContext<'a> {
@@ -53,7 +55,7 @@ impl<'a> ListenerContext<'a> {
         read_metrics: Arc<dyn Fn() -> String + Send + Sync>,
         connections_max: usize,
     ) -> Self {
-        Self { node, recorder, read_metrics, connections_max, buffer_bytes_max: usize::MAX }
+        Self { node, recorder, read_metrics, connections_max, buffer_bytes_max: usize::MAX, dynamodb: None }
     }
 }
 

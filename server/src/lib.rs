@@ -37,6 +37,8 @@ pub mod s3_delivery;
 pub mod s3_error;
 pub mod services;
 mod shares;
+#[doc(hidden)]
+pub mod sigv4;
 pub mod snapshot;
 mod target_files;
 #[cfg(test)]

@@ -95,10 +95,9 @@ impl CarriesBuckets {
         indexes.iter().any(|index| definitions.attachments(index).iter().any(overlaps))
     }
 
-    /// Whether the name of a bucket type stands for S3 buckets in this cluster. A link must not create such a type.
+    /// Whether the name of a bucket type stands for S3 buckets or tables here. A link must not create such a type.
     fn is_reserved(&self, kind: &[u8]) -> bool {
-        let s3 = || self.registry.as_ref().and_then(ServiceRegistry::s3);
-        kind == rondel_access::S3_TYPE && s3().is_some_and(rondel_s3::Store::is_enabled)
+        self.registry.as_ref().is_some_and(|registry| registry.is_reserved_type(kind))
     }
 
     fn props(&self, key: &[u8]) -> Option<Arc<Props>> {

@@ -13,7 +13,7 @@ use crate::{
     rates::{Beyond, Limits, Rates},
     usage::{Measurement, Usage},
 };
-use rondel_access::{Access, Limited, On, Principal, Quota, QuotaUsage, Quotas as All, S3_TYPE, Target};
+use rondel_access::{Access, Limited, On, Principal, Quota, QuotaUsage, Quotas as All, Target};
 use rondel_core::{env::Env, request::Total};
 use rondel_kv::Bucket;
 use std::{
@@ -238,17 +238,23 @@ impl Quotas {
         self.with_quotas(|quotas| self.has_room(quotas, on))
     }
 
-    /// Fails if a quota that covers this S3 bucket is full: that of the bucket, the type `s3`, the cluster or the owner.
-    pub(crate) fn check_s3_room(&self, bucket: &rondel_s3::Bucket) -> Result<(), QuotaError> {
+    /// Fails if a quota that covers an S3 bucket or a table is full: its own, or that of its type, the cluster or the owner.
+    pub(crate) fn check_owned_room(
+        &self,
+        kind: &'static [u8],
+        name: &str,
+        owner: &str,
+        owner_id: u64,
+    ) -> Result<(), QuotaError> {
         self.with_quotas(|quotas| {
-            let typed = Bucket::typed(S3_TYPE, bucket.name.clone());
-            self.has_room(quotas, typed.as_ref().map_or(On::Type(S3_TYPE), On::Bucket))?;
+            let typed = Bucket::typed(kind, name.to_owned());
+            self.has_room(quotas, typed.as_ref().map_or(On::Type(kind), On::Bucket))?;
             // A later user of the same name does not own the bucket.
-            let user = self.0.access.as_ref().and_then(|access| access.user_id(&bucket.owner.name));
-            if user != Some(bucket.owner.id) {
+            let user = self.0.access.as_ref().and_then(|access| access.user_id(owner));
+            if user != Some(owner_id) {
                 return Ok(());
             }
-            self.has_room_in(quotas, &Limited::User(bucket.owner.name.clone()))
+            self.has_room_in(quotas, &Limited::User(owner.to_owned()))
         })
     }
 

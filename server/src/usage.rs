@@ -1,14 +1,16 @@
 //! Storage usage: the items and bytes in a bucket, a bucket type or the whole cluster.
 //!
-//! Once S3 is enabled, its buckets count as those of the type `s3`, and also for the users who own them.
+//! Once S3 is enabled, its buckets count as those of the type `s3`, and also for the users who own them. So do
+//! DynamoDB tables, with the type `dynamodb`.
 
 use crate::services::ServiceRegistry;
 use futures_util::StreamExt as _;
-use rondel_access::{Access, Limited, S3_TYPE, Target};
+use rondel_access::{Access, DYNAMODB_TYPE, Limited, S3_TYPE, Target};
 use rondel_core::{
     Cluster,
     request::{RequestError, Total},
 };
+use rondel_dynamodb::{Table, TableError, TableStore};
 use rondel_kv::{Bucket, Client, ListError, ListOptions};
 use rondel_s3::{BucketSummary, Store};
 use std::{fmt, sync::Arc, time::Duration};
@@ -45,31 +47,31 @@ pub(crate) struct Measurement {
     pub(crate) s3_buckets: Vec<u64>,
 }
 
-/// The S3 buckets that a quota covers.
+/// The S3 buckets or tables that a quota covers.
 #[derive(Debug, Clone, Copy)]
-enum S3Scope<'a> {
+enum OwnedScope<'a> {
     All,
     Named(&'a [u8]),
     OwnedBy(u64),
 }
 
-impl<'a> S3Scope<'a> {
-    fn of(limited: &'a Limited, access: Option<&Access>) -> Option<Self> {
+impl<'a> OwnedScope<'a> {
+    fn of(limited: &'a Limited, reserved_type: &[u8], access: Option<&Access>) -> Option<Self> {
         match limited {
             Limited::On(Target::Any) => Some(Self::All),
-            Limited::On(Target::Type(kind)) => (kind == S3_TYPE).then_some(Self::All),
+            Limited::On(Target::Type(kind)) => (kind == reserved_type).then_some(Self::All),
             Limited::On(Target::Bucket(bucket)) => {
-                (bucket.kind() == S3_TYPE).then(|| Self::Named(bucket.name()))
+                (bucket.kind() == reserved_type).then(|| Self::Named(bucket.name()))
             }
             Limited::User(name) => access?.user_id(name).map(Self::OwnedBy),
         }
     }
 
-    fn covers(self, bucket: &BucketSummary) -> bool {
+    fn covers(self, name: &str, owner_id: u64) -> bool {
         match self {
             Self::All => true,
-            Self::Named(name) => bucket.name.as_bytes() == name,
-            Self::OwnedBy(user) => bucket.owner.id == user,
+            Self::Named(wanted) => name.as_bytes() == wanted,
+            Self::OwnedBy(user) => owner_id == user,
         }
     }
 }
@@ -97,7 +99,7 @@ impl Usage {
     }
 
     /// Returns the stored data that each quota covers, or why that is unknown. For a user, whose id `access` provides,
-    /// that is the data of the S3 buckets that the user owns.
+    /// that is the data of the S3 buckets and tables that the user owns.
     pub async fn of_quotas(
         &self,
         scopes: &[Limited],
@@ -106,7 +108,7 @@ impl Usage {
         self.measure(scopes, access).await.into_iter().map(|measured| Ok(measured?.total)).collect()
     }
 
-    /// Measures each scope. A failure of S3 affects only the scopes that cover S3 buckets.
+    /// Measures each scope. A failure to count S3 buckets or tables affects only the scopes that cover them.
     pub(crate) async fn measure(
         &self,
         scopes: &[Limited],
@@ -120,16 +122,27 @@ impl Usage {
         };
         let prefixes: Vec<Vec<u8>> = scopes.iter().filter_map(prefix).collect();
         let mut totals = self.0.totals(&prefixes).await.map(Vec::into_iter);
-        let s3_scopes: Vec<_> = scopes.iter().map(|scope| S3Scope::of(scope, access)).collect();
+        let s3_scopes: Vec<_> = scopes.iter().map(|scope| OwnedScope::of(scope, S3_TYPE, access)).collect();
         let s3_buckets = self.of_s3_scopes(&s3_scopes.iter().flatten().copied().collect::<Vec<_>>()).await;
-        let measure = |(scope, s3_scope): (&Limited, Option<S3Scope<'_>>)| {
+        let table_scopes: Vec<_> =
+            scopes.iter().filter_map(|scope| OwnedScope::of(scope, DYNAMODB_TYPE, access)).collect();
+        let tables = self.of_table_scopes(&table_scopes).await;
+
+        let measure = |(scope, s3_scope): (&Limited, Option<OwnedScope<'_>>)| {
             let mut measured = Measurement::default();
             if let Limited::On(_) = scope {
                 measured.total = totals.as_mut().map_err(|error| error.clone())?.next().unwrap_or_default();
             }
+            if let Some(table_scope) = OwnedScope::of(scope, DYNAMODB_TYPE, access) {
+                let tables = tables.as_ref().map_err(RequestError::clone)?.iter();
+                let covered =
+                    tables.filter(|(table, _)| table_scope.covers(table.name(), table.definition.owner.id));
+                measured.total = covered.fold(measured.total, |sum, (_, total)| sum.plus(*total));
+            }
+
             let Some(s3_scope) = s3_scope else { return Ok(measured) };
             for (bucket, total) in s3_buckets.as_ref().map_err(s3_unavailable)? {
-                if s3_scope.covers(bucket) {
+                if s3_scope.covers(&bucket.name, bucket.owner.id) {
                     measured.total = measured.total.plus(*total);
                     measured.s3_buckets.push(bucket.id);
                 }
@@ -144,19 +157,38 @@ impl Usage {
     /// # Errors
     /// As [`Store::list_buckets`] and [`Store::usage`].
     pub async fn of_s3_buckets(&self) -> Result<Vec<(BucketSummary, Total)>, rondel_s3::Error> {
-        self.of_s3_scopes(&[S3Scope::All]).await
+        self.of_s3_scopes(&[OwnedScope::All]).await
     }
 
     async fn of_s3_scopes(
         &self,
-        scopes: &[S3Scope<'_>],
+        scopes: &[OwnedScope<'_>],
     ) -> Result<Vec<(BucketSummary, Total)>, rondel_s3::Error> {
         let Some(store) = self.s3().filter(|_| !scopes.is_empty()) else { return Ok(Vec::new()) };
         let mut buckets = store.list_buckets(None).await?;
-        buckets.retain(|bucket| scopes.iter().any(|scope| scope.covers(bucket)));
+        buckets.retain(|bucket| scopes.iter().any(|scope| scope.covers(&bucket.name, bucket.owner.id)));
         let ids: Vec<u64> = buckets.iter().map(|bucket| bucket.id).collect();
         let totals = store.usage(&ids).await?;
         Ok(buckets.into_iter().zip(totals).collect())
+    }
+
+    /// A table's bytes include those of its indexes and streams.
+    async fn of_table_scopes(&self, scopes: &[OwnedScope<'_>]) -> Result<Vec<(Table, Total)>, RequestError> {
+        let Some(store) = self.tables().filter(|_| !scopes.is_empty()) else { return Ok(Vec::new()) };
+        let unavailable =
+            |error: TableError| RequestError::NotServing(format!("it can't count the tables: {error}"));
+
+        let mut tables = store.list_tables(None, usize::MAX).await.map_err(unavailable)?;
+        tables
+            .retain(|table| scopes.iter().any(|scope| scope.covers(table.name(), table.definition.owner.id)));
+
+        let usages = store.usage(&Vec::from_iter(&tables)).await.map_err(unavailable)?;
+        let totals = usages.into_iter().map(|usage| Total { items: usage.items.items, bytes: usage.bytes });
+        Ok(tables.into_iter().zip(totals).collect())
+    }
+
+    fn tables(&self) -> Option<&TableStore> {
+        self.0.tables().filter(|store| store.is_enabled())
     }
 
     /// Returns the number of members, each of which a measurement asks.
@@ -181,6 +213,9 @@ impl Usage {
         if self.s3().is_some() {
             buckets.extend(self.of_buckets(S3_TYPE).await?);
         }
+        if self.tables().is_some() {
+            buckets.extend(self.of_buckets(DYNAMODB_TYPE).await?);
+        }
         Ok(buckets)
     }
 
@@ -196,6 +231,17 @@ impl Usage {
                 Some((Bucket::typed(S3_TYPE, bucket.name).ok()?, total))
             };
             return Ok(buckets.filter_map(typed).collect());
+        }
+        if kind == DYNAMODB_TYPE && self.tables().is_some() {
+            let tables = self
+                .of_table_scopes(&[OwnedScope::All])
+                .await?
+                .into_iter()
+                .filter(|(_, total)| *total != Total::default());
+            let typed = |(table, total): (Table, Total)| {
+                Some((Bucket::typed(DYNAMODB_TYPE, table.definition.name).ok()?, total))
+            };
+            return Ok(tables.filter_map(typed).collect());
         }
         let options = ListOptions { timeout: Some(LISTED_WITHIN) };
         let mut names = self.0.list_buckets(kind, options);

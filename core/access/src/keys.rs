@@ -1,4 +1,4 @@
-//! Access keys, with which S3 clients sign their requests.
+//! Access keys, with which S3 and DynamoDB clients sign their requests.
 //!
 //! Each key is a property set that names its user by id, so a later user of the same name does not inherit it. A node
 //! needs the secret itself to check a signature, so secrets are stored in clear text.
@@ -17,6 +17,9 @@ use std::{fmt, net::IpAddr};
 
 /// Permissions on an S3 bucket are granted on the bucket of its name in this bucket type.
 pub const S3_TYPE: &[u8] = b"s3";
+
+/// Permissions on a DynamoDB table are granted on the bucket of its name in this bucket type.
+pub const DYNAMODB_TYPE: &[u8] = b"dynamodb";
 
 /// The permissions that allow something in S3 buckets.
 pub const S3_PERMISSIONS: &[Permission] = &[

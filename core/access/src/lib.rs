@@ -33,7 +33,7 @@ pub use demand::{Demand, DemandReports, DemandVnode, Demands};
 pub use directory::{Authority, Proof, Role, Security};
 pub use grants::Target;
 pub use journal::{JournalEntry, JournaledProperties};
-pub use keys::{AccessKey, KeyError, S3_PERMISSIONS, S3_TYPE};
+pub use keys::{AccessKey, DYNAMODB_TYPE, KeyError, S3_PERMISSIONS, S3_TYPE};
 pub use login::LoginAttempt;
 pub use month::{Month, NoMonth};
 pub use noted::WouldRefuse;

@@ -14,7 +14,7 @@ use crate::{
     policy::{self, Context, Effect, Policy, PolicyError, Request, principals},
     public_access::PublicAccessBlock,
 };
-use rondel_access::{Login, On, Permission, Principal, S3_PERMISSIONS, S3_TYPE, Target};
+use rondel_access::{Login, On, Permission, Principal, S3_PERMISSIONS, S3_TYPE};
 use rondel_s3::{Bucket, KEY_BYTES_MAX, Owner, Store};
 use rondel_server::{NodeServices, audit::Event, gateway::Gateway};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
@@ -217,31 +217,10 @@ impl Gate {
 
     /// Revokes all grants on a bucket that the caller is deleting, and audits that.
     pub(crate) async fn revoke_grants(&self, caller: &Caller, bucket: &str) -> S3Result<()> {
-        let Some((access, on)) = self.gateway.access().zip(target(bucket)) else { return Ok(()) };
-        let on = Target::Bucket(on);
-        let key = on.to_string();
-
-        for (name, role) in access.roles() {
-            let Some(permissions) = role.grants.get(&key) else { continue };
-            let more = Some(serde_json::json!({ "from": name, "permissions": permissions }));
-            access.revoke(Permission::ALL, &on, &[name]).await.map_err(|error| {
-                tracing::warn!(bucket, %error, "cannot revoke the grants on a bucket");
-                s3_error!(ServiceUnavailable, "the grants on the bucket can't be revoked now")
-            })?;
-            self.gateway.audit(&Event {
-                who: &caller.who,
-                what: "revoke",
-                on: Some(key.clone()),
-                result: "ok",
-                more,
-            });
-        }
-        access.set_quota(&rondel_access::Limited::On(on), rondel_access::Quota::default()).await.map_err(
-            |error| {
-                tracing::warn!(bucket, %error, "cannot remove the quota of a bucket");
-                s3_error!(ServiceUnavailable, "the bucket's quota can't be removed now")
-            },
-        )
+        let Some(bucket) = target(bucket) else { return Ok(()) };
+        let revoked = self.gateway.revoke_grants_and_quota(&caller.who, bucket).await;
+        revoked
+            .map_err(|_| s3_error!(ServiceUnavailable, "the bucket's grants and quota can't be removed now"))
     }
 
     /// Fails with `QuotaExceeded` if a quota of the bucket or its owner is full.

@@ -37,6 +37,7 @@ use bytes::Bytes;
 use headers::Encoding;
 use host::Domain;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::BodyDataStream;
 use hyper::body::{Body as _, Incoming};
 use metrics::{Metrics, request_kind};
 use query::Query;
@@ -49,7 +50,7 @@ use rondel_core::{
 use rondel_s3::Store;
 use rondel_server::{
     admission::{Api, Outcome, StreamOutcome},
-    gateway::{Gateway, ListenerConfig},
+    gateway::{FAILED_LOGIN_DELAY, Gateway, ListenerConfig, RequestHandler},
     http::is_passive_media,
     interfaces::ListenerContext,
 };
@@ -70,7 +71,6 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 use tokio::sync::watch;
 
@@ -78,9 +78,6 @@ use tokio::sync::watch;
 const OVERLOAD_RESPONSE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/xml\r\nContent-Length: 75\r\n\
       Connection: close\r\n\r\n<Error><Code>SlowDown</Code><Message>too many connections</Message></Error>";
-/// Wrong credentials are answered this long after the request began. That slows guessing, and hides that `s3s` does not
-/// compare version 2 signatures in constant time.
-const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
 /// Gives a stored page an origin of its own. Otherwise it could read other buckets from its viewer's address, and intercept
 /// their presigned URLs. A browser has no login for S3, so the page may keep its scripts.
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-modals allow-popups allow-popups-to-escape-sandbox allow-downloads";
@@ -105,6 +102,7 @@ pub(crate) struct Service {
     budget: Arc<Budget>,
     metrics: Metrics,
     next_request_id: AtomicU64,
+    dynamodb: Option<RequestHandler>,
 }
 
 impl Service {
@@ -153,6 +151,7 @@ impl Service {
             cors_rules: DocumentCache::new("cors"),
             budget: node.budget(body::MEMORY_BYTES),
             metrics: Metrics::new(context.recorder),
+            dynamodb: context.dynamodb.clone(),
         }
     }
 
@@ -172,6 +171,16 @@ impl Service {
         guest: Principal,
         request: Request<Incoming>,
     ) -> Response<StreamedBody> {
+        if let Some(dynamodb) = &self.dynamodb
+            && request
+                .headers()
+                .get("x-amz-target")
+                .is_some_and(|target| target.as_bytes().starts_with(b"DynamoDB"))
+        {
+            let response = dynamodb(guest, request).await;
+            return response.map(|body| StreamedBody::new(Box::pin(BodyDataStream::new(body)), None));
+        }
+
         let started = self.env.now();
         let has_body = !request.body().is_end_stream();
         // Old versions of botocore misread the next response on a connection if they got no `100 Continue`.
@@ -289,7 +298,7 @@ impl Service {
         let (mut parts, body) = request.into_parts();
         let query = Query::parse(parts.uri.query().unwrap_or_default());
         if (parts.headers.contains_key(header::AUTHORIZATION) || query.is_presigned())
-            && self.has_wrong_clock()
+            && self.gateway.has_wrong_clock()
         {
             return Err(s3_error!(
                 ServiceUnavailable,

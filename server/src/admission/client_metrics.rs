@@ -23,11 +23,13 @@ pub enum Api {
     S3,
     /// The data routes of the admin listener.
     Admin,
+    /// The DynamoDB API.
+    DynamoDb,
 }
 
 impl Api {
     /// All APIs of this release.
-    pub const ALL: &[Self] = &[Self::Pb, Self::Http, Self::S3, Self::Admin];
+    pub const ALL: &[Self] = &[Self::Pb, Self::Http, Self::S3, Self::Admin, Self::DynamoDb];
 
     /// Returns the value of the label.
     #[must_use]
@@ -37,6 +39,7 @@ impl Api {
             Self::Http => "http",
             Self::S3 => "s3",
             Self::Admin => "admin",
+            Self::DynamoDb => "dynamodb",
         }
     }
 }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use rondel_core::env::Env;
 use rondel_spool::SpoolError;
 use std::{
     collections::VecDeque,
@@ -22,21 +23,42 @@ use std::{
     io,
     pin::Pin,
     task::{Context, Poll},
+    time::Duration,
 };
 
 /// An unneeded body is drained up to this size, so that the client receives the response.
 const DISCARDED_BYTES_MAX: usize = 256 << 20;
 
 /// A request body that has not been read yet.
-pub(super) struct Upload {
+pub struct Upload {
     body: Incoming,
     /// No bytes will arrive unprompted: the client has stalled, or awaits `100 Continue`, which the first read of the
     /// body sends.
     is_silent: bool,
 }
 
+/// Why a request body was not received.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum UploadError {
+    /// The body has more than this many bytes.
+    #[error("the body is too large: at most {0} bytes are taken")]
+    TooLarge(usize),
+    /// The client sends too slowly.
+    #[error("the body took too long to arrive")]
+    Timeout,
+    /// The connection has failed.
+    #[error("the body did not arrive whole: {0}")]
+    Broken(io::Error),
+    /// Other transfers hold the listener's memory.
+    #[error(transparent)]
+    NoMemory(#[from] SpoolError),
+}
+
 impl Upload {
-    pub(super) fn new(headers: &HeaderMap, body: Incoming) -> Self {
+    /// Wraps the body of a request with these headers.
+    #[must_use]
+    pub fn new(headers: &HeaderMap, body: Incoming) -> Self {
         Self { body, is_silent: headers.contains_key(header::EXPECT) }
     }
 
@@ -55,20 +77,34 @@ impl Upload {
         http.guard.screen(&asked.who).map_err(Error::from)?;
 
         let max = max.min(http.limits.body_bytes_max);
+        Ok(self.receive_into(&http.env, &asked.memory, max, http.limits.transfer).await?)
+    }
+
+    /// Receives a body of up to `max` bytes. The timeout is `transfer`, and longer for a large body.
+    ///
+    /// # Errors
+    /// [`UploadError`].
+    pub async fn receive_into(
+        &mut self,
+        env: &Env,
+        memory: &RequestMemory,
+        max: usize,
+        transfer: Duration,
+    ) -> Result<Vec<u8>, UploadError> {
         let announced = self.announced_bytes();
         let capacity = announced.unwrap_or(0);
         if capacity > max {
-            return Err(too_large(max));
+            return Err(UploadError::TooLarge(max));
         }
-        let buffer = asked.memory.buffer(capacity).await?.with_capacity(capacity);
+        let buffer = memory.buffer(capacity).await?.with_capacity(capacity);
 
         self.is_silent = false;
-        let timeout = timeouts::to_send(announced.unwrap_or(max), http.limits.transfer);
-        let Ok(buffer) = http.env.timeout(timeout, self.fill(&asked.memory, max, buffer)).await else {
+        let timeout = timeouts::to_send(announced.unwrap_or(max), transfer);
+        let Ok(buffer) = env.timeout(timeout, self.fill(memory, max, buffer)).await else {
             self.is_silent = true;
-            return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body took too long to arrive\n"));
+            return Err(UploadError::Timeout);
         };
-        Ok(asked.memory.load(buffer?).await?)
+        Ok(memory.load(buffer?).await?)
     }
 
     async fn fill(
@@ -76,17 +112,15 @@ impl Upload {
         memory: &RequestMemory,
         max: usize,
         mut buffer: BodyBuffer,
-    ) -> Result<BodyBuffer, Refusal> {
+    ) -> Result<BodyBuffer, UploadError> {
         let mut capacity = self.announced_bytes().unwrap_or(RequestMemory::SMALL_BYTES);
         let mut received = 0;
         while let Some(frame) = self.body.frame().await {
-            let frame = frame.map_err(|error| {
-                Refusal::new(StatusCode::BAD_REQUEST, format!("the body did not arrive whole: {error}\n"))
-            })?;
+            let frame = frame.map_err(|error| UploadError::Broken(io::Error::other(error)))?;
             let Ok(data) = frame.into_data() else { continue };
             received += data.len();
             if received > max {
-                return Err(too_large(max));
+                return Err(UploadError::TooLarge(max));
             }
 
             if received > capacity {
@@ -128,9 +162,16 @@ impl Upload {
     }
 }
 
-fn too_large(max: usize) -> Refusal {
-    let text = format!("the body is too large: at most {max} bytes are taken\n");
-    Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+impl From<UploadError> for Refusal {
+    fn from(error: UploadError) -> Self {
+        let status = match error {
+            UploadError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            UploadError::Timeout => StatusCode::REQUEST_TIMEOUT,
+            UploadError::Broken(_) => StatusCode::BAD_REQUEST,
+            UploadError::NoMemory(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, format!("{error}\n"))
+    }
 }
 
 /// [Parks](RequestMemory::park) the body of a response if it is large. A stream of unknown length is left as it is.

@@ -43,7 +43,7 @@ mod tests;
 mod transaction;
 mod walk;
 
-pub use body::park;
+pub use body::{Upload, UploadError, park};
 pub use browsers::is_passive_media;
 pub use discovery::LISTENER;
 pub use metrics::HttpMetrics;

@@ -3,11 +3,9 @@
 //! A remote accepts a replica only with its signature in the `Authorization` header. `rusty-s3` can only presign URLs,
 //! and the signer of `s3s` is private, so this file computes the signature.
 
-use super::utc_seconds;
+use crate::sigv4::{self, ALGORITHM, RequestSignature};
 use hyper::{Request, header, http::request::Builder};
-use ring::{digest, hmac};
 
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 const PAYLOAD_HASH: &str = "UNSIGNED-PAYLOAD";
 
@@ -28,17 +26,15 @@ impl Credentials {
 
     /// Begins a signed POST. `target` is a path and a query in canonical form.
     pub(super) fn post(&self, host: &str, target: &str, unix_ms: u64) -> Builder {
-        let time = utc_seconds(unix_ms).replace(['-', ':'], "") + "Z";
+        let time = sigv4::timestamp(unix_ms);
         // Rondel accepts any region.
         let scope = format!("{time:.8}/us-east-1/s3/aws4_request");
 
         let resource = target.replacen('?', "\n", 1);
         let headers = format!("host:{host}\nx-amz-content-sha256:{PAYLOAD_HASH}\nx-amz-date:{time}\n");
         let canonical = format!("POST\n{resource}\n{headers}\n{SIGNED_HEADERS}\n{PAYLOAD_HASH}");
-        let hash = hex::encode(digest::digest(&digest::SHA256, canonical.as_bytes()));
 
-        let key = scope.split('/').fold(format!("AWS4{}", self.secret).into_bytes(), sign);
-        let signature = hex::encode(sign(key, &format!("{ALGORITHM}\n{time}\n{scope}\n{hash}")));
+        let signature = RequestSignature::new(&self.secret, &time, &scope, canonical.as_bytes()).to_hex();
         let authorization = format!(
             "{ALGORITHM} Credential={}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={signature}",
             self.id
@@ -50,10 +46,6 @@ impl Credentials {
             .header("x-amz-content-sha256", PAYLOAD_HASH)
             .header("x-amz-date", time)
     }
-}
-
-fn sign(key: Vec<u8>, text: &str) -> Vec<u8> {
-    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()
 }
 
 /// Returns the value of the only line that assigns to `name`.

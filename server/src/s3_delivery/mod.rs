@@ -214,7 +214,7 @@ enum TransportError {
 }
 
 /// Formats a time as `2026-12-31T23:59:59`, in UTC.
-fn utc_seconds(unix_ms: u64) -> String {
+pub(crate) fn utc_seconds(unix_ms: u64) -> String {
     let time = OffsetDateTime::from_unix_timestamp((unix_ms / 1_000).cast_signed());
     let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
     format!("{}T{:02}:{:02}:{:02}", time.date(), time.hour(), time.minute(), time.second())

@@ -2,11 +2,13 @@
 
 use super::{BucketService, DataTypes, NameStream, consistent::ConsistentObjects, objects::Objects};
 use futures_util::{StreamExt as _, future::join_all, stream};
+use rondel_access::{DYNAMODB_TYPE, S3_TYPE};
 use rondel_core::{
     Cluster,
     request::{RequestError, Total},
     vnode::Vnode as _,
 };
+use rondel_dynamodb::TableStore;
 use rondel_kv::{Bucket, Client, KvVnode, ListOptions, Props};
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -22,6 +24,7 @@ pub struct ServiceRegistry {
     kv: Client,
     services: Arc<[RegistryEntry]>,
     s3: Option<rondel_s3::Store>,
+    tables: Option<TableStore>,
 }
 
 /// A service with its position in the registry.
@@ -42,7 +45,7 @@ impl ServiceRegistry {
     pub fn new(cluster: &Cluster, kv: Client) -> Self {
         let (objects, data_types) = (Objects(kv.clone()), DataTypes::new(cluster, kv.buckets().clone()));
         let consistent = ConsistentObjects::of(cluster, &kv);
-        let empty = Self { cluster: cluster.clone(), kv, services: Arc::new([]), s3: None };
+        let empty = Self { cluster: cluster.clone(), kv, services: Arc::new([]), s3: None, tables: None };
         let registry = empty.with(objects).with(data_types);
         match consistent {
             Some(consistent) => registry.with_rank(KV_RANK, consistent),
@@ -73,6 +76,28 @@ impl ServiceRegistry {
     #[must_use]
     pub fn s3(&self) -> Option<&rondel_s3::Store> {
         self.s3.as_ref()
+    }
+
+    /// Adds the node's DynamoDB tables, for quotas, usage, backups and the admin API.
+    #[must_use]
+    pub fn with_tables(self, store: TableStore) -> Self {
+        Self { tables: Some(store), ..self }
+    }
+
+    /// Returns the node's DynamoDB tables, enabled or not, or `None` if the node was assembled without them.
+    #[must_use]
+    pub fn tables(&self) -> Option<&TableStore> {
+        self.tables.as_ref()
+    }
+
+    /// Whether the name of a bucket type stands for S3 buckets or DynamoDB tables, because the cluster has enabled them.
+    #[must_use]
+    pub fn is_reserved_type(&self, kind: &[u8]) -> bool {
+        match kind {
+            S3_TYPE => self.s3().is_some_and(rondel_s3::Store::is_enabled),
+            DYNAMODB_TYPE => self.tables().is_some_and(TableStore::is_enabled),
+            _ => false,
+        }
     }
 
     fn with_rank(self, rank: u8, service: impl BucketService) -> Self {

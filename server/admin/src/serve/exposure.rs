@@ -29,10 +29,10 @@ fn select_open(security: Security, listeners: &BTreeMap<String, SocketAddr>) -> 
         return Vec::new();
     }
 
-    // S3 checks access keys in every mode.
-    let open = listeners
-        .iter()
-        .filter(|(name, address)| *name != "s3" && !address.ip().to_canonical().is_loopback());
+    // S3 and DynamoDB check access keys in every mode.
+    let open = listeners.iter().filter(|(name, address)| {
+        !["s3", "dynamodb"].contains(&name.as_str()) && !address.ip().to_canonical().is_loopback()
+    });
     open.map(|(name, _)| format!("listen.{name}")).collect()
 }
 

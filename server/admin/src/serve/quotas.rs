@@ -18,7 +18,7 @@ use axum::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use rondel_access::{
-    Access, Limited, On,
+    Access, DYNAMODB_TYPE, Limited, On,
     Permission::{Administer, View},
     Principal, S3_TYPE, Target,
 };
@@ -120,11 +120,17 @@ async fn set(State(node): State<Node>, wanted: Result<Json<Quota>, JsonRejection
     if let Limited::User(user) = &of
         && bytes.or(objects).is_some()
     {
-        if node.node.s3().is_none() {
-            return Err(bad("without S3, a user has rate limits, not a storage quota", "limit the bucket"));
+        if node.node.s3().is_none() && node.node.tables().is_none() {
+            return Err(bad(
+                "without S3 or tables, a user has rate limits, not a storage quota",
+                "limit the bucket",
+            ));
         }
         if user == "guest" {
-            return Err(bad("guests own no S3 buckets, and so have no storage quota", "limit the bucket"));
+            return Err(bad(
+                "guests own no S3 buckets or tables, and so have no storage quota",
+                "limit the bucket",
+            ));
         }
     }
     if !is_of_user && (requests.is_some() || bandwidth.is_some()) {
@@ -169,7 +175,8 @@ fn lifted(before: rondel_access::Quota, after: rondel_access::Quota) -> Vec<&'st
 
 fn check_type(node: &NodeAdmin, kind: &[u8]) -> Result<(), ErrorResponse> {
     let client = node.client().ok_or_else(|| unable("the node is starting"))?;
-    if client.types().iter().any(|known| known.name == kind) || (kind == S3_TYPE && node.s3().is_some()) {
+    let is_reserved = node.registry().is_some_and(|registry| registry.is_reserved_type(kind));
+    if is_reserved || client.types().iter().any(|known| known.name == kind) {
         return Ok(());
     }
     Err(ErrorResponse {
@@ -198,7 +205,10 @@ async fn usage(
         }
         None => {
             let active = client.types().into_iter().filter(|kind| kind.active).map(|kind| kind.name);
-            active.chain(node.node.s3().map(|_| S3_TYPE.into())).collect()
+            active
+                .chain(node.node.s3().map(|_| S3_TYPE.into()))
+                .chain(node.node.tables().map(|_| DYNAMODB_TYPE.into()))
+                .collect()
         }
     };
     let mut users = Vec::new();

@@ -246,7 +246,9 @@ impl WatchState {
         let jobs = |outcome| count(metrics.sum_where("rondel_mapreduce_jobs_total", "outcome", outcome));
         let data_requests = self.rate(|_, kind| !matches!(kind, RequestKind::MapReduce | RequestKind::Other));
         let key_requests = [RequestKind::Read, RequestKind::Write].map(|wanted| {
-            self.rate(|api, kind| kind == wanted && !matches!(api, Some(Api::S3 | Api::Admin)))
+            self.rate(|api, kind| {
+                kind == wanted && !matches!(api, Some(Api::S3 | Api::DynamoDb | Api::Admin))
+            })
         });
 
         self.points.push_back(Point {
@@ -266,6 +268,7 @@ impl WatchState {
                 "rondel_cli_pb_connections_refused_total",
                 "rondel_cli_http_connections_refused_total",
                 "rondel_s3_connections_refused_total",
+                "rondel_dynamodb_connections_refused_total",
             ]),
             unknown_writes: counted(&["rondel_core_foreign_dots_total"]),
             lacked_items: counted(&["rondel_core_exchanged_rows_total"]),

@@ -6,13 +6,12 @@
 use super::{normalize::parse_date, query::Query};
 use crate::operations::{is_checksum_of_nothing, is_encryption_header, is_stored_header};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
+use rondel_server::sigv4::CLOCK_SKEW_MAX_S;
 use s3s::{S3Result, region::Region, s3_error};
 use std::time::Duration;
 
 /// S3's limit for the lifetime of a presigned URL.
 const PRESIGNED_LIFETIME_MAX_S: u64 = 7 * 24 * 3_600;
-/// How far a client's clock may be from the node's.
-pub(super) const CLOCK_SKEW_MAX_S: u64 = 15 * 60;
 /// The most `x-amz-` parameters in a query.
 const HOISTED_MAX: usize = 256;
 const CONTENT_SHA256: &str = "x-amz-content-sha256";

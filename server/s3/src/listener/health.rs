@@ -40,23 +40,7 @@ impl Service {
         self.store.is_enabled()
             && self.cluster.state().borrow().reason().is_none()
             && !self.cluster.operator().has_stepped_aside()
-            && !self.has_wrong_clock()
-    }
-
-    /// Whether this node's wall clock is so wrong that it would reject the signatures of clients with right clocks.
-    pub(super) fn has_wrong_clock(&self) -> bool {
-        let env = self.cluster.env();
-        let wall_ms = env.wall_ms();
-        let is_far = |unix_ms: u64| unix_ms.abs_diff(wall_ms) / 1_000 > super::headers::CLOCK_SKEW_MAX_S;
-
-        // After most clocks have jumped, either of these may be the right time.
-        let now_ms = env.unix_ms();
-        if !is_far(now_ms) || !is_far(env.passed_ms()) {
-            return false;
-        }
-
-        // So may the median, if most clocks have jumped back to a time between the two.
-        wall_ms > now_ms || self.cluster.time().is_some_and(|time| is_far(time.median_ms))
+            && !self.gateway.has_wrong_clock()
     }
 
     fn has_majorities(&self) -> bool {

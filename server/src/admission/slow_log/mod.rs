@@ -47,7 +47,8 @@ impl SlowLog {
         let slow_requests = metrics::with_local_recorder(recorder, || {
             let name = "rondel_client_slow_requests_total";
             describe_counter!(name, "Requests that took at least log.slow_request_ms, by API");
-            [Api::Pb, Api::Http, Api::S3].map(|api| (api, counter!(name, "api" => api.label())))
+            [Api::Pb, Api::Http, Api::S3, Api::DynamoDb]
+                .map(|api| (api, counter!(name, "api" => api.label())))
         });
         let shared = Shared {
             cluster: cluster.clone(),

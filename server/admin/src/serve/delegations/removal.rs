@@ -7,6 +7,7 @@ use crate::serve::{
 };
 use futures_util::future::try_join_all;
 use rondel_access::{AccessError, Limited};
+use rondel_dynamodb::TableStore;
 use rondel_s3::{Bucket, Store};
 use rondel_server::delegation::WorkOwner;
 use serde_json::Value;
@@ -50,6 +51,10 @@ pub(in crate::serve) async fn remove_user(node: &Node, name: &str) -> Result<Vec
         warnings.push(format!("remove {name} from the policies of these buckets, or storing one again admits a later user of that name: {}", list(&naming)));
     }
 
+    if let Some(store) = node.node.tables() {
+        warnings.extend(review_tables(store, &user).await);
+    }
+
     // S3 rules without an owner have run for the owner of their bucket.
     let inventory = Inventory::take(&node.node).await;
     warnings.extend(inventory.warnings(|work| match &work.owner {
@@ -73,6 +78,20 @@ pub(in crate::serve) fn name_reuse_warning(node: &Node, name: &str) -> Option<St
 fn list(buckets: &[String]) -> String {
     let more = if buckets.len() > WARNINGS_MAX { ", …" } else { "" };
     buckets[..buckets.len().min(WARNINGS_MAX)].join(", ") + more
+}
+
+/// Returns the warning about a removed user's tables.
+async fn review_tables(store: &TableStore, user: &WorkOwner) -> Option<String> {
+    let listed = store.cluster().env().timeout(WARNING_TIMEOUT, store.list_tables(None, usize::MAX)).await;
+    let Ok(Ok(tables)) = listed else {
+        return Some(format!("the tables of {} could not be listed", user.name));
+    };
+
+    let owned = tables.iter().filter(|table| table.definition.owner.id == user.id);
+    let owned = Vec::from_iter(owned.map(|table| format!("dynamodb/{}", table.name())));
+    (!owned.is_empty()).then(|| {
+        format!("these tables keep their data, and only grants give access to them now: {}", list(&owned))
+    })
 }
 
 /// Adds the buckets of a user to `owned`, and those whose policies name the user to `naming`.

@@ -6,7 +6,7 @@ use crate::{
     serve::cluster::{Answer, ErrorResponse},
 };
 use axum::{Json, extract::State};
-use rondel_access::{Access, INDEX_TYPE, Permission, S3_TYPE, SCHEMA_TYPE, Target};
+use rondel_access::{Access, DYNAMODB_TYPE, INDEX_TYPE, Permission, S3_TYPE, SCHEMA_TYPE, Target};
 
 pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> Answer<Outcome> {
     let (access, Json(wanted)) = (node.access()?, wanted?);
@@ -15,9 +15,10 @@ pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> 
         .collect::<Result<_, _>>()
         .map_err(|unknown| bad(unknown, "`rondel security permissions` lists them"))?;
     let types = node.node.client().map(|client| client.types()).unwrap_or_default();
-    // Permissions on search indexes, schemas and S3 buckets are granted on types that hold no data.
+    // Permissions on search indexes, schemas, S3 buckets and tables are granted on types that hold no data.
     let type_exists = |name: &[u8]| {
-        [INDEX_TYPE, SCHEMA_TYPE, S3_TYPE].contains(&name) || types.iter().any(|kind| kind.name == name)
+        [INDEX_TYPE, SCHEMA_TYPE, S3_TYPE, DYNAMODB_TYPE].contains(&name)
+            || types.iter().any(|kind| kind.name == name)
     };
     // The name of a type may contain a slash.
     let on = match wanted.bucket.is_some() || type_exists(wanted.r#type.as_bytes()) {
@@ -95,9 +96,10 @@ async fn revoke(
     access.revoke(permissions, on, names).await?;
     let remaining = pairs().flat_map(|(name, permission)| {
         let grants = access.grants_reaching(name, permission, on).into_iter();
-        // On the type `s3`, this permission only lets a user create buckets.
+        // On the types `s3` and `dynamodb`, this permission only lets a user create buckets or tables.
         let grants = grants.filter(move |(_, target)| {
-            !matches!((permission, target, on), (Permission::SetBucket, Target::Type(kind), Target::Bucket(_)) if kind == S3_TYPE)
+            !matches!((permission, target, on), (Permission::SetBucket, Target::Type(kind), Target::Bucket(_))
+                if kind == S3_TYPE || kind == DYNAMODB_TYPE)
         });
         grants.map(move |(holder, target)| {
             format!("{name} still has {permission} by the grant on {target} to {holder}")
