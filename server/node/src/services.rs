@@ -8,6 +8,7 @@ use rondel_access::Access;
 use rondel_admin::serve::{StatusCache, StatusVnode};
 use rondel_core::node::{Builder, Cluster};
 use rondel_dt::DtVnode;
+use rondel_dynamodb::TableStore;
 use rondel_kv::{Client, ConsistentObject, Hooks, KvVnode, VnodeConfig};
 use rondel_mapreduce::Scripts;
 use rondel_s3::Store;
@@ -23,7 +24,7 @@ pub(crate) fn add_vnodes(builder: Builder, status: StatusCache) -> Builder {
         .register::<ConsistentObject>()
         .transactions()
         .call_logs();
-    rondel_access::counting(rondel_s3::add_services(builder))
+    rondel_dynamodb::add_services(rondel_access::counting(rondel_s3::add_services(builder)))
 }
 
 /// Starts the services' background work on a started node. Returns its key-value client and its service registry.
@@ -32,12 +33,13 @@ pub(crate) fn start(
     config: &Config,
     scripts: &Scripts,
     s3: Store,
+    tables: TableStore,
     access: Access,
 ) -> (Client, ServiceRegistry) {
     let hooks = Hooks::default().script_runner(scripts.hook_runner());
     let client = Client::new(cluster, rondel_kv::Config { hooks, ..kv_config(config) });
     // A new registry has objects and CRDTs. Further services are added with `ServiceRegistry::with`.
-    let registry = ServiceRegistry::new(cluster, client.clone()).with_s3(s3);
+    let registry = ServiceRegistry::new(cluster, client.clone()).with_s3(s3).with_tables(tables);
     rondel_server::cleanup::start(&registry, access.clone());
     cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry).with_access(access)));
     cluster.operator().advertise_to_links(config.advertise_links);

@@ -5,7 +5,7 @@
 
 use crate::{
     Node, NodeError,
-    config::{Config, ReadText, S3_LISTENER},
+    config::{Config, DYNAMODB_LISTENER, ReadText, S3_LISTENER},
     files::write_private,
     listeners::{
         BoundInterface, advertised, bound_addresses, certificate_names, connections_max, listen,
@@ -30,6 +30,8 @@ use rondel_core::{
     node::{Builder, Cluster, NodeState, StartPhase},
     proto::boxed,
 };
+use rondel_dynamodb::TableStore;
+use rondel_dynamodb_api::TableListener;
 use rondel_mapreduce::{Launcher, MapReduce, Scripts};
 use rondel_s3::Store;
 use rondel_search::Search;
@@ -199,9 +201,10 @@ impl StartingNode {
         if let Some(file) = &self.key_file {
             file.watch(&env, s3_store.clone()).await;
         }
+        let tables = TableStore::start(&cluster, &*self.recorder);
         let access = Access::new(&cluster, config.security_required);
         let (client, registry) =
-            services::start(&cluster, &config, &scripts, s3_store.clone(), access.clone());
+            services::start(&cluster, &config, &scripts, s3_store.clone(), tables.clone(), access.clone());
         let (recorder, disk_reserve_bytes) = (self.recorder.clone(), config.store_disk_reserve_bytes);
         let search = Search::start(&cluster, rondel_search::Config { recorder, disk_reserve_bytes });
         // TLS must recognize the cluster's certificates before the first login. `keep` reports any error.
@@ -252,7 +255,8 @@ impl StartingNode {
             let bound = self.interfaces.iter().find(|bound| bound.key == key);
             bound.map_or_else(|| "none".to_owned(), |bound| bound.address.to_string())
         };
-        let [pb, http, s3] = ["listen.pb", "listen.http", S3_LISTENER].map(address_of);
+        let [pb, http, s3, dynamodb] =
+            ["listen.pb", "listen.http", S3_LISTENER, DYNAMODB_LISTENER].map(address_of);
         for (listener, address) in advertised(&config, &self.interfaces) {
             cluster.advertise(listener, &address);
         }
@@ -269,15 +273,21 @@ impl StartingNode {
         let mut context =
             ListenerContext::new(node, &*self.recorder, admin.metrics_reader(), self.connections_max);
         context.buffer_bytes_max = config.buffer_bytes_max;
+        let serves_tables = self.interfaces.iter().any(|bound| bound.key == DYNAMODB_LISTENER);
+        let table_listener = serves_tables.then(|| TableListener::new(&context, tables));
+        context.dynamodb = table_listener.clone().map(TableListener::handler);
+
         let open = |key: &str| match key {
             "listen.pb" => rondel_server::pbc::open_with(&context),
             "listen.http" => rondel_server::http::open_with(&context),
             S3_LISTENER => rondel_s3_api::open_with(&context, s3_store.clone(), s3_api_config(&config)),
+            DYNAMODB_LISTENER => table_listener.clone().expect("its address is bound").open(),
             _ => unreachable!("the configuration has no client listener `{key}`"),
         };
         let clients_drained = serve_clients(&cluster, self.interfaces, open, clients_stopping);
         tracing::info!(
-            node = cluster.name(), %pb, %http, %s3, admin = %self.admin_address, cluster = %cluster.listen_addr(), "listening"
+            node = cluster.name(), %pb, %http, %s3, %dynamodb, admin = %self.admin_address,
+            cluster = %cluster.listen_addr(), "listening"
         );
         Ok(Node { config, cluster, guard, admin, stop_clients, clients_drained })
     }

@@ -111,6 +111,13 @@ pub const KEYS: &[Key] = &[
             until `rondel s3 enable` has been run.",
     },
     Key {
+        name: "listen.dynamodb",
+        kind: Kind::AddressOrNone,
+        default: "none",
+        about: "Listen address for the DynamoDB API (HTTP and HTTPS over TCP), such as 0.0.0.0:8000. It needs \
+            `rondel dynamodb enable`. If it is set, the S3 listener serves this API too.",
+    },
+    Key {
         name: "listen.admin",
         kind: Kind::Address,
         default: "127.0.0.1:8093",

@@ -40,6 +40,8 @@ use std::{
 
 /// The key of the S3 listener. [`interfaces::all`] lacks it, because that listener is a crate of its own.
 pub(crate) const S3_LISTENER: &str = "listen.s3";
+/// The key of the DynamoDB listener, which is a crate of its own too.
+pub(crate) const DYNAMODB_LISTENER: &str = "listen.dynamodb";
 
 /// A validated configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -384,7 +386,7 @@ pub(crate) struct ClientListener {
 
 /// Returns the keys of all client listeners, in the order in which a node opens them.
 fn client_keys() -> impl Iterator<Item = &'static str> {
-    interfaces::all().iter().map(|interface| interface.key).chain([S3_LISTENER])
+    interfaces::all().iter().map(|interface| interface.key).chain([S3_LISTENER, DYNAMODB_LISTENER])
 }
 
 fn clients(layers: &Layers) -> Vec<ClientListener> {

@@ -1,0 +1,263 @@
+//! What an operation knows of its request, and its checks of permissions and quotas.
+//!
+//! A request is allowed if its user owns the table or has a grant on it. The cluster's security mode plays no part.
+
+use crate::error::ApiError;
+use futures_util::future::BoxFuture;
+use rondel_access::{DYNAMODB_TYPE, Denied, On, Permission, Principal, S3_PERMISSIONS};
+use rondel_buckets::Bucket;
+use rondel_dynamodb::{Table, TableError, TableOwner, TableStore};
+use rondel_server::{
+    admission::{Permit, RequestContext},
+    audit::Event,
+    gateway::Gateway,
+};
+use serde_json::Value;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(crate) const ACCESS_DENIED: &str = "AccessDeniedException";
+const TABLE_NAME_BYTES_MAX: usize = 255;
+
+/// An admitted request.
+pub(crate) struct ApiContext {
+    pub(crate) store: TableStore,
+    pub(crate) account: u64,
+    pub(crate) caller: Arc<Caller>,
+    pub(crate) request: RequestContext,
+}
+
+/// The authenticated client of one request.
+pub(crate) struct Caller {
+    pub(crate) gateway: Gateway,
+    pub(crate) who: Principal,
+    /// `None` for a call from within the process.
+    pub(crate) key_id: Option<String>,
+    pub(crate) operation: &'static str,
+    pub(crate) region: String,
+    pub(crate) host: String,
+    /// A read ends if the user loses one of these grants. `None` stands for all tables.
+    pub(crate) used_grants: Mutex<Vec<(Permission, Option<Bucket>)>>,
+}
+
+/// What a request does with a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TableAccess {
+    Describe,
+    Get,
+    /// Scans and streams need this besides `Get`.
+    List,
+    Put,
+    Delete,
+    Administer,
+}
+
+impl ApiContext {
+    pub(crate) fn store(&self) -> &TableStore {
+        &self.store
+    }
+
+    /// Returns the region that the client has signed for. All regions have the same tables.
+    pub(crate) fn region(&self) -> &str {
+        &self.caller.region
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        &self.caller.host
+    }
+
+    pub(crate) fn account(&self) -> u64 {
+        self.account
+    }
+
+    pub(crate) fn user(&self) -> TableOwner {
+        let who = &self.caller.who;
+        TableOwner { id: who.login_id().unwrap_or_default(), name: who.to_string() }
+    }
+
+    pub(crate) fn table_arn(&self, name: &str) -> String {
+        format!("arn:aws:dynamodb:{}:{}:table/{name}", self.region(), self.account())
+    }
+
+    /// Returns the name in a table's ARN. Any other text is taken as a name.
+    pub(crate) fn table_name<'a>(&self, name_or_arn: &'a str) -> Result<&'a str, ApiError> {
+        if !name_or_arn.starts_with("arn:") {
+            return Ok(name_or_arn);
+        }
+
+        match split_arn(name_or_arn).filter(|(_, name)| !name.contains('/')) {
+            Some((account, name)) if account.parse() == Ok(self.account) => Ok(name),
+            Some(_) => Err(ApiError::new(
+                ACCESS_DENIED,
+                format!("The ARN is not of this cluster's account, {}", self.account),
+            )),
+            None => Err(ApiError::validation(
+                "Invalid TableArn: the form is arn:aws:dynamodb:REGION:ACCOUNT:table/NAME",
+            )),
+        }
+    }
+
+    /// Resolves a table, and authorizes the request for it.
+    pub(crate) async fn table(
+        &self,
+        name_or_arn: &str,
+        needs: &[TableAccess],
+    ) -> Result<Arc<Table>, ApiError> {
+        let table = self.store.table(self.table_name(name_or_arn)?).await?;
+        self.authorize(&table, needs)?;
+        Ok(table)
+    }
+
+    pub(crate) fn authorize(&self, table: &Table, needs: &[TableAccess]) -> Result<(), ApiError> {
+        if self.owns(table) {
+            return Ok(());
+        }
+        needs.iter().try_for_each(|access| self.use_grant(access.permission(), grant_target(table)))
+    }
+
+    /// Whether the user may do anything with a table, and so sees it in listings.
+    pub(crate) fn may_see(&self, table: &Table) -> bool {
+        let target = grant_target(table);
+        // On all tables, `SetBucket` only lets a user create one.
+        let mut permissions =
+            S3_PERMISSIONS.iter().filter(|it| target.is_some() || **it != Permission::SetBucket);
+        self.owns(table) || permissions.any(|permission| self.caller.has_grant(*permission, target.as_ref()))
+    }
+
+    pub(crate) fn authorize_create(&self, name: &str) -> Result<(), ApiError> {
+        if self.caller.has_grant(Permission::SetBucket, None) {
+            return Ok(());
+        }
+        self.use_grant(Permission::SetBucket, target_named(name))
+    }
+
+    /// Fails if a storage quota of the table or its owner is full.
+    pub(crate) fn check_room(&self, table: &Table) -> Result<(), ApiError> {
+        self.caller
+            .gateway
+            .check_table_room(table)
+            .map_err(|full| ApiError::new(ACCESS_DENIED, full.to_string()))
+    }
+
+    /// Counts each item of a batch or transaction as a request. The user's next requests pay for any excess.
+    pub(crate) fn charge_items(&self, count: usize) {
+        self.request.count_items(count.saturating_sub(1) as u64);
+    }
+
+    /// Deletes a table with its grants and its quota.
+    pub(crate) async fn delete_table(&self, table: &Table) -> Result<(), ApiError> {
+        if table.definition.is_protected {
+            return Err(TableError::Protected(table.name().into()).into());
+        }
+
+        // The grants go first, so that no crash can leave them to the next table of this name.
+        if let Some(target) = grant_target(table) {
+            let revoked = self.caller.gateway.revoke_grants_and_quota(&self.caller.who, target).await;
+            revoked
+                .map_err(|_| ApiError::unavailable("The table's grants and quota can't be removed now"))?;
+        }
+        Ok(self.store.delete_table(table).await?)
+    }
+
+    fn owns(&self, table: &Table) -> bool {
+        self.caller.who.login_id() == Some(table.definition.owner.id)
+    }
+
+    fn use_grant(&self, permission: Permission, target: Option<Bucket>) -> Result<(), ApiError> {
+        let checked = self.caller.check_grant(permission, target.as_ref());
+        checked.map_err(|denied| ApiError::new(ACCESS_DENIED, denied.to_string()))?;
+
+        self.caller.used_grants().push((permission, target));
+        Ok(())
+    }
+}
+
+impl Caller {
+    pub(crate) fn audit(&self, target: Option<&Bucket>, result: &'static str, more: Option<Value>) {
+        let what = &format!("dynamodb:{}", self.operation);
+        self.gateway.audit(&Event {
+            who: &self.who,
+            what,
+            on: Some(resource(target).to_string()),
+            result,
+            more,
+        });
+    }
+
+    /// A node without access control allows everything. Its listener knows no key, and so admits nobody.
+    fn has_grant(&self, permission: Permission, target: Option<&Bucket>) -> bool {
+        self.gateway
+            .access()
+            .is_none_or(|access| access.is_granted_to_key(&self.who, permission, resource(target)))
+    }
+
+    fn check_grant(&self, permission: Permission, target: Option<&Bucket>) -> Result<(), Denied> {
+        if self.has_grant(permission, target) {
+            return Ok(());
+        }
+
+        self.audit(target, "denied", None);
+        Err(Denied::Lacks { user: self.who.to_string(), permission, on: resource(target).to_string() })
+    }
+
+    fn used_grants(&self) -> MutexGuard<'_, Vec<(Permission, Option<Bucket>)>> {
+        self.used_grants.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Permit for Caller {
+    fn check(&self) -> BoxFuture<'_, Result<(), Denied>> {
+        Box::pin(async {
+            if let Some(key_id) = &self.key_id
+                && log_in(&self.gateway, &self.who, key_id).and_then(|who| who.login_id())
+                    != self.who.login_id()
+            {
+                self.audit(None, "denied", None);
+                return Err(Denied::NeedsLogin);
+            }
+            self.used_grants()
+                .iter()
+                .try_for_each(|(permission, target)| self.check_grant(*permission, target.as_ref()))
+        })
+    }
+}
+
+impl TableAccess {
+    fn permission(self) -> Permission {
+        match self {
+            Self::Describe => Permission::GetBucket,
+            Self::Get => Permission::Get,
+            Self::List => Permission::ListKeys,
+            Self::Put => Permission::Put,
+            Self::Delete => Permission::Delete,
+            Self::Administer => Permission::SetBucket,
+        }
+    }
+}
+
+/// Returns the user of an access key, if that user may log in from the client's address.
+pub(crate) fn log_in(gateway: &Gateway, client: &Principal, key_id: &str) -> Option<Principal> {
+    let (login, _) = gateway.access()?.log_in_with_key(key_id, client.from?.ip().to_canonical())?;
+    Some(Principal { login: Some(login), ..*client })
+}
+
+/// Returns the target of a table's grants, quota and bills.
+pub(crate) fn target_named(name_or_arn: &str) -> Option<Bucket> {
+    let name = split_arn(name_or_arn).map_or(name_or_arn, |(_, path)| path).split('/').next()?;
+    (name.len() <= TABLE_NAME_BYTES_MAX).then(|| Bucket::typed(DYNAMODB_TYPE, name.to_owned()).ok())?
+}
+
+pub(crate) fn resource(target: Option<&Bucket>) -> On<'_> {
+    target.map_or(On::Type(DYNAMODB_TYPE), On::Bucket)
+}
+
+/// A deleted table has no target: the grants on its name are for the next table, and must not open this one's stream.
+fn grant_target(table: &Table) -> Option<Bucket> {
+    target_named(table.name()).filter(|_| table.deleted_ms.is_none())
+}
+
+/// Returns an ARN's account, and what follows `table/`.
+fn split_arn(arn: &str) -> Option<(&str, &str)> {
+    let (_partition, rest) = arn.strip_prefix("arn:")?.split_once(":dynamodb:")?;
+    let (_region, rest) = rest.split_once(':')?;
+    rest.split_once(":table/")
+}

@@ -1,0 +1,334 @@
+//! The HTTP layer: authentication, the memory of requests and responses, response headers, metrics and the slow log.
+
+use crate::{
+    TableApi, body,
+    context::{ACCESS_DENIED, ApiContext, Caller, log_in},
+    dispatch::{Operation, THROTTLING, unknown_operation},
+    error::ApiError,
+    metrics::ListenerMetrics,
+    signature::ClaimedSignature,
+};
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, header, request::Parts};
+use http_body_util::{BodyExt as _, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use rondel_access::Principal;
+use rondel_core::env::Env;
+use rondel_dynamodb::TableStore;
+use rondel_server::{
+    admission::{Api, Outcome, RequestKind, RequestMemory},
+    audit::Event,
+    gateway::{FAILED_LOGIN_DELAY, HandlerBody, ListenerConfig, RequestHandler},
+    http::{Upload, UploadError},
+    interfaces::{ListenerContext, Serve},
+};
+use rondel_spool::Budget;
+use serde_json::Value;
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+const BODY_BYTES_MAX: usize = 16 << 20;
+/// The memory for bodies in transit, and again for parsed requests and their results.
+const MEMORY_BYTES: usize = 128 << 20;
+/// The longest wait for memory, and for a small body.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The response to a client beyond the connection limit.
+const OVERLOAD_RESPONSE: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/x-amz-json-1.0\r\n\
+    Connection: close\r\n\r\n{\"__type\":\"ServiceUnavailable\",\"message\":\"too many connections\"}";
+
+/// The DynamoDB interface of a node. It refuses all requests until tables are enabled.
+pub struct TableListener {
+    env: Env,
+    api: TableApi,
+    bodies: Arc<Budget>,
+    /// A request keeps its body while it waits for this memory, so one budget for both could deadlock.
+    parsed: Arc<Budget>,
+    metrics: ListenerMetrics,
+    next_request_id: AtomicU64,
+}
+
+/// How far a request has come.
+#[derive(Default)]
+struct RequestProgress {
+    is_received: bool,
+    is_login_refused: bool,
+    is_admitted: bool,
+}
+
+impl TableListener {
+    /// Prepares the interface.
+    #[must_use]
+    pub fn new(context: &ListenerContext<'_>, store: TableStore) -> Arc<Self> {
+        let env = context.node.cluster.env();
+        let memory_bytes = MEMORY_BYTES.min(context.buffer_bytes_max).max(BODY_BYTES_MAX);
+        Arc::new(Self {
+            env: env.clone(),
+            api: TableApi::new(context, store),
+            bodies: context.node.budget(memory_bytes),
+            // Only the working half of this budget is used.
+            parsed: context.node.budget(2 * memory_bytes),
+            metrics: ListenerMetrics::new(context.recorder),
+            next_request_id: AtomicU64::new(env.random_u64()),
+        })
+    }
+
+    /// Returns the function that serves the interface on a listener of its own.
+    #[must_use]
+    pub fn open(self: Arc<Self>) -> Serve {
+        let mut config = ListenerConfig::new("DynamoDB connection", Bytes::from_static(OVERLOAD_RESPONSE));
+        config.connections = self.metrics.connections.clone();
+        config.refused = self.metrics.refused.clone();
+
+        let gateway = self.api.gateway.clone();
+        let respond = move |guest, request| Arc::clone(&self).respond(guest, request);
+        Box::new(move |listener, stop| Box::pin(gateway.serve(listener, stop, config, respond)))
+    }
+
+    /// Returns the handler for [requests that reach the S3 listener](ListenerContext::dynamodb).
+    #[must_use]
+    pub fn handler(self: Arc<Self>) -> RequestHandler {
+        Arc::new(move |guest, request| Box::pin(Arc::clone(&self).respond(guest, request)))
+    }
+
+    async fn respond(self: Arc<Self>, guest: Principal, request: Request<Incoming>) -> Response<HandlerBody> {
+        let started = self.env.now();
+        let (head, body) = request.into_parts();
+        let routed = route(&head);
+        let operation = routed.as_ref().ok().copied();
+        let kind = operation.map_or(RequestKind::Other, Operation::kind);
+
+        let observed =
+            self.api.gateway.guard().slow_log().observe(Api::DynamoDb, kind, started, Some(&head.headers));
+        let mut progress = RequestProgress::default();
+        let answered = match routed {
+            Ok(operation) => {
+                observed.run(pin!(self.answer(&mut progress, operation, &guest, &head.headers, body))).await
+            }
+            Err(error) => Err(error),
+        };
+        if progress.is_login_refused {
+            let key_id = ClaimedSignature::parse(&head.headers).map(|signature| signature.key_id).ok();
+            self.audit_login(&guest, key_id, "denied");
+            self.env.sleep_until(started + FAILED_LOGIN_DELAY).await;
+        }
+
+        let (mut response, error) = answered.unwrap_or_else(|error| {
+            (self.response(error.status, &error.to_json()).map(full_body), Some(error))
+        });
+        if !progress.is_received {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+
+        let outcome = error.as_ref().map_or(Outcome::Ok, |error| progress.outcome_of(error));
+        let latency = self.env.now().saturating_duration_since(started);
+        self.metrics.count(operation, response.status().as_u16());
+        self.metrics.clients.record(kind, outcome, latency);
+        observed.finish(outcome, latency, error.map(|error| error.kind));
+        response
+    }
+
+    /// Returns the response to an admitted request, and the error that it reports, if any.
+    async fn answer(
+        &self,
+        progress: &mut RequestProgress,
+        operation: &Operation,
+        guest: &Principal,
+        headers: &HeaderMap,
+        body: Incoming,
+    ) -> Result<(Response<HandlerBody>, Option<ApiError>), ApiError> {
+        let signature = self
+            .screen(guest, headers)
+            .inspect_err(|error| progress.is_login_refused = error.status < 500)?;
+
+        // Anyone can name a key, so the body takes the share of its address, not of the user.
+        let body_memory = self.memory(guest, &self.bodies);
+        let text =
+            Upload::new(headers, body).receive_into(&self.env, &body_memory, BODY_BYTES_MAX, TIMEOUT).await?;
+        let received = text.len() as u64;
+        progress.is_received = true;
+        self.metrics.received.increment(received);
+
+        let caller = Caller {
+            gateway: self.api.gateway.clone(),
+            who: self
+                .authenticate(guest, &signature, &text)
+                .inspect_err(|_| progress.is_login_refused = true)?,
+            key_id: Some(signature.key_id.into()),
+            operation: operation.name,
+            region: signature.region.into(),
+            host: header_text(headers, "host").into(),
+            used_grants: Mutex::default(),
+        };
+
+        let parsed_memory = self.memory(&caller.who, &self.parsed);
+        let parsed = parse(text, operation, &parsed_memory).await;
+        drop(body_memory);
+
+        // A request that does not parse counts towards the rate limits too.
+        let cx = self.api.admit(caller, parsed.as_ref().unwrap_or(&Value::Null))?;
+        progress.is_admitted = true;
+        cx.request.count_received(received);
+
+        let (response, error) = match operation.run(&cx, &parsed?).await {
+            Ok(result) => (self.response(200, &result), None),
+            Err(error) => (self.response(error.status, &error.to_json()), Some(error)),
+        };
+        Ok((self.park(&cx, operation, response).await?, error))
+    }
+
+    /// Checks as much of a signature as is possible without the body.
+    fn screen<'a>(
+        &self,
+        guest: &Principal,
+        headers: &'a HeaderMap,
+    ) -> Result<ClaimedSignature<'a>, ApiError> {
+        if self.api.gateway.has_wrong_clock() {
+            return Err(ApiError::unavailable("This node's clock is wrong, so it can't check signatures"));
+        }
+
+        let signature = ClaimedSignature::parse(headers)?;
+        signature.check_time(self.env.wall_ms())?;
+        self.look_up_key(guest, signature.key_id)?;
+        Ok(signature)
+    }
+
+    fn authenticate(
+        &self,
+        guest: &Principal,
+        signature: &ClaimedSignature<'_>,
+        body: &[u8],
+    ) -> Result<Principal, ApiError> {
+        let (who, secret) = self.look_up_key(guest, signature.key_id)?;
+        signature.verify(&secret, body)?;
+
+        if self.api.gateway.guard().is_audited() {
+            self.audit_login(&who, Some(signature.key_id), "ok");
+        }
+        Ok(who)
+    }
+
+    /// Returns the user and the secret of an access key.
+    fn look_up_key(&self, guest: &Principal, key_id: &str) -> Result<(Principal, String), ApiError> {
+        let Some(secret) = self.api.gateway.access().and_then(|access| access.key_secret(key_id)) else {
+            return Err(ApiError::new(
+                "UnrecognizedClientException",
+                "The access key does not exist. Use the key that `rondel dev --dynamodb` prints, or create one with \
+                 `rondel security add-key USER`.",
+            ));
+        };
+
+        let no_source =
+            || ApiError::new(ACCESS_DENIED, "The user of this access key has no source for your address");
+        Ok((log_in(&self.api.gateway, guest, key_id).ok_or_else(no_source)?, secret))
+    }
+
+    fn audit_login(&self, who: &Principal, key_id: Option<&str>, result: &'static str) {
+        let more =
+            key_id.map_or_else(|| "DynamoDB signature".into(), |id| format!("DynamoDB access key {id}"));
+        self.api.gateway.audit(&Event { who, what: "login", on: None, result, more: Some(more.into()) });
+    }
+
+    fn response(&self, status: u16, document: &Value) -> Response<Bytes> {
+        let text = serde_json::to_vec(document).expect("a JSON value can be encoded");
+        self.metrics.sent.increment(text.len() as u64);
+
+        Response::builder()
+            .status(status)
+            .header(header::CONTENT_TYPE, "application/x-amz-json-1.0")
+            .header(header::CONTENT_LENGTH, text.len())
+            .header(
+                "x-amzn-requestid",
+                format!("{:016X}", self.next_request_id.fetch_add(1, Ordering::Relaxed)),
+            )
+            .header("x-amz-crc32", crc32fast::hash(&text))
+            .body(text.into())
+            .expect("the status and the headers are valid")
+    }
+
+    /// Bills a response, and moves a large one to where it can wait for a slow client.
+    async fn park(
+        &self,
+        cx: &ApiContext,
+        operation: &Operation,
+        response: Response<Bytes>,
+    ) -> Result<Response<HandlerBody>, ApiError> {
+        cx.request.count_sent(response.body().len() as u64);
+        if response.body().len() <= RequestMemory::SMALL_BYTES {
+            return Ok(response.map(full_body));
+        }
+
+        let (head, text) = response.into_parts();
+        match Box::pin(self.memory(&cx.caller.who, &self.bodies).park(vec![text])).await {
+            Ok(pieces) => {
+                Ok(Response::from_parts(head, StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync()))
+            }
+            Err(error) if operation.is_write() => {
+                let message =
+                    format!("The write may have taken effect, but its response was dropped: {error}");
+                Err(ApiError::internal(message))
+            }
+            Err(error) => Err(ApiError::unavailable(error)),
+        }
+    }
+
+    fn memory(&self, who: &Principal, budget: &Arc<Budget>) -> RequestMemory {
+        RequestMemory::new(self.api.gateway.guard(), who, budget, TIMEOUT)
+    }
+}
+
+impl RequestProgress {
+    fn outcome_of(&self, error: &ApiError) -> Outcome {
+        match error.kind {
+            // After admission, the cause is the cluster's load and not the user's rate limit.
+            THROTTLING if self.is_admitted => Outcome::Failed,
+            THROTTLING | ACCESS_DENIED => Outcome::Refused,
+            _ if self.is_login_refused => Outcome::Refused,
+            _ if error.status >= 500 => Outcome::Failed,
+            _ => Outcome::ClientError,
+        }
+    }
+}
+
+impl From<UploadError> for ApiError {
+    fn from(error: UploadError) -> Self {
+        match error {
+            UploadError::TooLarge(_) => Self::validation(error.to_string()).with_status(413),
+            UploadError::NoMemory(_) => ApiError::unavailable(error),
+            _ => Self::new("RequestTimeoutException", error.to_string()).with_status(408),
+        }
+    }
+}
+
+fn route(head: &Parts) -> Result<&'static Operation, ApiError> {
+    if head.method != Method::POST || head.uri.path() != "/" || head.uri.query().is_some() {
+        return Err(
+            ApiError::new("UnknownOperationException", "DynamoDB's requests are POSTs to /").with_status(404)
+        );
+    }
+
+    let target = header_text(&head.headers, "x-amz-target");
+    let name = target.strip_prefix("DynamoDB_20120810.").or(target.strip_prefix("DynamoDBStreams_20120810."));
+    name.and_then(Operation::named).ok_or_else(|| unknown_operation(name.unwrap_or(target)))
+}
+
+async fn parse(text: Vec<u8>, operation: &Operation, memory: &RequestMemory) -> Result<Value, ApiError> {
+    let bytes = body::parsed_bytes(&text)? + operation.result_bytes();
+    memory.reserve(bytes).await.map_err(ApiError::unavailable)?;
+    serde_json::from_slice(&text).map_err(|error| ApiError::new("SerializationException", error.to_string()))
+}
+
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn full_body(text: Bytes) -> HandlerBody {
+    Full::new(text).map_err(|never| match never {}).boxed_unsync()
+}
