@@ -15,7 +15,7 @@ pub(crate) const DIR_DEFAULT: &str = "rondel-dev";
 pub(crate) struct ClusterFile {
     /// The nodes in order.
     pub(crate) nodes: Vec<ClusterFileNode>,
-    /// The access key that `rondel dev --s3` has created.
+    /// The access key that `rondel dev` has created for S3 and DynamoDB.
     #[serde(flatten)]
     pub(crate) s3_key: Option<S3Key>,
 }
@@ -48,6 +48,9 @@ pub(crate) struct ClusterFileNode {
     /// Its S3 listener, if any, as `host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) s3: Option<String>,
+    /// Its DynamoDB listener, if any, as `host:port`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) dynamodb: Option<String>,
 }
 
 /// Returns the path of `cluster.json`.
@@ -84,6 +87,7 @@ mod tests {
             admin: "127.0.0.1:2".into(),
             http: Some("127.0.0.1:3".into()),
             s3: None,
+            dynamodb: None,
         };
         let text = serde_json::to_string(&ClusterFile { nodes: vec![node], s3_key: None }).unwrap();
         let before =

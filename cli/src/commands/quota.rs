@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use rondel_admin::api::{
     bucket_types::BucketTypes,
     quotas::{Quota, QuotaScope, Quotas},
+    status::Status,
 };
 use rondel_node::config::{parse_bytes, parse_rate};
 use serde_json::Value;
@@ -41,7 +42,7 @@ pub(crate) struct Of {
     #[arg(long = "type", value_name = "TYPE", id = "type")]
     kind: Option<String>,
     /// A bucket, of the type `default` unless --type names another; or TYPE/BUCKET, as `rondel quota list` prints it.
-    /// S3 buckets have the type `s3`
+    /// S3 buckets have the type `s3`, and tables `dynamodb`
     #[arg(long)]
     bucket: Option<String>,
 }
@@ -50,7 +51,7 @@ pub(crate) struct Of {
 pub(crate) struct Set {
     #[command(flatten)]
     of: Of,
-    /// For a bucket, a type, or a user's S3 buckets: bytes=10GiB, objects=NUMBER.
+    /// For a bucket, a type, or a user's S3 buckets and tables: bytes=10GiB, objects=NUMBER.
     /// For a user, per second: requests=NUMBER, bandwidth=10MiB
     #[arg(required = true, value_name = "LIMIT")]
     limits: Vec<String>,
@@ -76,7 +77,9 @@ impl Of {
         {
             let types: BucketTypes = get(hosts, "/v1/bucket-types").await?;
             let is_type = types.bucket_types.iter().any(|known| known.name == prefix);
-            if is_type || (prefix == "s3" && super::s3::is_enabled(hosts).await?) {
+            let is_table =
+                prefix == "dynamodb" && get::<Status>(hosts, "/v1/status").await?.node.dynamodb.is_some();
+            if is_type || is_table || (prefix == "s3" && super::s3::is_enabled(hosts).await?) {
                 return Ok(QuotaScope { user, r#type: Some(prefix.into()), bucket: Some(rest.into()) });
             }
             output.note(format!(

@@ -32,6 +32,8 @@ mod data_types;
 mod deployment;
 mod doctor;
 mod durability;
+mod dynamodb;
+mod dynamodb_commands;
 mod error_codes;
 mod failures;
 mod fallbacks;

@@ -297,7 +297,7 @@ fn serves_browsers(client: &S3, address: &str) {
 
 /// Runs `rondel` with these words on the cluster, and returns its JSON output.
 #[track_caller]
-fn admin(dev: &Dev, words: &str) -> Value {
+pub(crate) fn admin(dev: &Dev, words: &str) -> Value {
     let dir = dev.dir();
     json(&rondel(words.split(' ').chain(["--format", "json", "--dir", dir.to_str().unwrap()])).ok())
 }

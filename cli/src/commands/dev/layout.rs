@@ -3,7 +3,7 @@
 //! `DIR/dev.json` stores the cluster's parameters, so that a later `rondel dev` restarts the same cluster.
 //! `DIR/cluster.json` lists the nodes for other programs. `DIR/NODE/data` is a node's data directory, and
 //! `DIR/NODE/log` its log file. With S3, `DIR/s3.env` has the environment variables for S3 clients, and
-//! `DIR/s3.keys` the master keys.
+//! `DIR/s3.keys` the master keys. `DIR/dynamodb.env` has the variables for DynamoDB clients.
 
 use crate::{
     cluster_file::{ClusterFile, cluster_file},
@@ -29,7 +29,7 @@ pub(super) const NODES_MAX: u16 = 32;
 pub(super) const BASE_PORT_DEFAULT: u16 = 18_000;
 /// Ports from one node to the next.
 const PORTS_PER_NODE: u16 = 10;
-/// The ports of a node, from its first: Protocol Buffers, admin, cluster, bulk, HTTP. S3 takes one more.
+/// The ports of a node, from its first: Protocol Buffers, admin, cluster, bulk, HTTP. S3 and DynamoDB follow.
 const PORTS_USED: u16 = 5;
 
 /// The parameters of a local cluster, stored in `dev.json`.
@@ -45,6 +45,9 @@ pub(super) struct Plan {
     /// Whether the nodes have S3 listeners.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) s3: bool,
+    /// Whether the nodes have DynamoDB listeners.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) dynamodb: bool,
 }
 
 /// A local cluster's directory.
@@ -75,6 +78,8 @@ pub(super) struct NodeHome {
     pub(super) http: Option<SocketAddr>,
     /// The S3 listener, if the cluster serves S3.
     pub(super) s3: Option<SocketAddr>,
+    /// The DynamoDB listener, if the cluster serves tables.
+    pub(super) dynamodb: Option<SocketAddr>,
 }
 
 impl Layout {
@@ -98,6 +103,7 @@ impl Layout {
                     base_port: base_port.unwrap_or(BASE_PORT_DEFAULT),
                     left: Vec::new(),
                     s3: false,
+                    dynamodb: false,
                 };
                 check_ports(&plan)?;
                 make(dir)?;
@@ -120,12 +126,13 @@ impl Layout {
         &self.dir
     }
 
-    /// Gives every node an S3 listener, in later runs too.
+    /// Gives every node an S3 listener, a DynamoDB listener or both, in later runs too.
     ///
     /// # Errors
     /// The last node has no port left, or `dev.json` can't be written.
-    pub(super) fn add_s3(&mut self) -> anyhow::Result<()> {
-        let plan = Plan { s3: true, ..self.plan.clone() };
+    pub(super) fn add_listeners(&mut self, s3: bool, dynamodb: bool) -> anyhow::Result<()> {
+        let plan =
+            Plan { s3: s3 || self.plan.s3, dynamodb: dynamodb || self.plan.dynamodb, ..self.plan.clone() };
         check_ports(&plan)?;
         keep(&self.dir, &plan)?;
         self.plan = plan;
@@ -198,6 +205,7 @@ impl Layout {
             bulk: at(3),
             http: first.checked_add(4).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
             s3: self.plan.s3.then(|| at(PORTS_USED)),
+            dynamodb: self.plan.dynamodb.then(|| at(PORTS_USED + 1)),
             name,
         }
     }
@@ -214,6 +222,7 @@ impl NodeHome {
         let tcp = [("pb", self.pb), ("admin", self.admin)]
             .into_iter()
             .chain(self.s3.map(|at| ("s3", at)))
+            .chain(self.dynamodb.map(|at| ("dynamodb", at)))
             .map(|(what, at)| (what, at, TcpListener::bind(at).err()));
         let udp = [("cluster", self.cluster), ("bulk", self.bulk)]
             .map(|(what, at)| (what, at, UdpSocket::bind(at).err()));
@@ -241,7 +250,8 @@ fn agree(dir: &Path, plan: &Plan, nodes: Option<u16>, base_port: Option<u16>) ->
 }
 
 fn check_ports(plan: &Plan) -> anyhow::Result<()> {
-    let span = (plan.nodes - 1) * PORTS_PER_NODE + PORTS_USED + u16::from(plan.s3);
+    let optional = if plan.dynamodb { 2 } else { u16::from(plan.s3) };
+    let span = (plan.nodes - 1) * PORTS_PER_NODE + PORTS_USED + optional;
     if plan.base_port == 0 || plan.base_port.checked_add(span - 1).is_none() {
         return Err(failure(
             format!(
@@ -330,6 +340,7 @@ mod tests {
             bulk: free,
             http: Some(address),
             s3: None,
+            dynamodb: None,
         };
         let told = home.taken_ports();
         assert_eq!(told.len(), 1, "a cluster starts without HTTP, too");

@@ -1,8 +1,8 @@
 //! `rondel dev`: a local development cluster of real processes, and commands that control it from another terminal.
 
+mod aws;
 mod control;
 mod layout;
-mod s3;
 mod supervisor;
 
 use crate::{
@@ -26,7 +26,7 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
 };
-use supervisor::{OWN_KEYS, S3_LISTENER, Supervisor};
+use supervisor::{DYNAMODB_LISTENER, OWN_KEYS, S3_LISTENER, Supervisor};
 
 /// The flags of `rondel dev`.
 #[derive(Args, Debug)]
@@ -40,28 +40,37 @@ pub(crate) struct Options {
     /// Number of nodes [default: 3, or that of the existing cluster]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
-    /// The first port [default: 18000]: node i, from 0, has P + 10 i for Protocol Buffers, and the next five for admin,
-    /// cluster, bulk, HTTP and S3
+    /// The first port [default: 18000]: node i, from 0, has P + 10 i for Protocol Buffers, and the next six for admin,
+    /// cluster, bulk, HTTP, S3 and DynamoDB
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
     /// Serve S3, in later runs too: enable it, create the user `dev` with an access key, and print what clients need
     #[arg(long)]
     s3: bool,
+    /// Serve DynamoDB's API in the same way. With --s3, one endpoint serves both
+    #[arg(long)]
+    dynamodb: bool,
     /// Set a key of every node's configuration; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
 
 impl Options {
-    /// Returns a warning if a flag has no effect. Fails for S3 flags that cannot be honoured.
+    /// Returns a warning if a flag has no effect. Fails for S3 and DynamoDB flags that cannot be honoured.
     fn check(&self) -> anyhow::Result<Option<String>> {
         let mut keys = self.set.iter().filter_map(|assignment| Some(assignment.split_once('=')?.0.trim()));
-        if (self.s3 && self.steer.is_some()) || keys.clone().any(|key| key == S3_LISTENER) {
-            return Err(failure_of(
-                Kind::Usage,
-                format!("`rondel dev` sets {S3_LISTENER} itself, when it starts the cluster"),
-                "give --s3 to the `rondel dev` that starts the cluster, or run the nodes with `rondel start`",
-            ));
+        for (is_given, flag, listener) in
+            [(self.s3, "--s3", S3_LISTENER), (self.dynamodb, "--dynamodb", DYNAMODB_LISTENER)]
+        {
+            if (is_given && self.steer.is_some()) || keys.clone().any(|key| key == listener) {
+                return Err(failure_of(
+                    Kind::Usage,
+                    format!("`rondel dev` sets {listener} itself, when it starts the cluster"),
+                    format!(
+                        "give {flag} to the `rondel dev` that starts the cluster, or run the nodes with `rondel start`"
+                    ),
+                ));
+            }
         }
 
         let configures = self.nodes.is_some() || self.base_port.is_some() || !self.set.is_empty();
@@ -150,16 +159,15 @@ async fn supervise(options: &Options, output: Output) -> anyhow::Result<()> {
     let mut ends = rt::Ends::listen()?;
     let mut layout = Layout::open(&options.dir, options.nodes, options.base_port)?;
     let _lock = lock(layout.dir())?;
-    if options.s3 {
-        layout.add_s3()?;
+    if options.s3 || options.dynamodb {
+        layout.add_listeners(options.s3, options.dynamodb)?;
     }
     let supervisor = Supervisor::new(layout.clone(), options.set.clone(), output)?;
     let control = Control::open(layout.dir(), Env::production().random_u128()).await?;
     let run = async {
         supervisor.start_all().await?;
-        let s3_variables =
-            s3::prepare(&supervisor, layout.dir(), &options.set).await.context("cannot set up S3")?;
-        output.report(&Ready { cluster: supervisor.cluster(), dir: options.dir.clone(), s3_variables })?;
+        let aws_variables = aws::prepare(&supervisor, layout.dir(), &options.set).await?;
+        output.report(&Ready { cluster: supervisor.cluster(), dir: options.dir.clone(), aws_variables })?;
         std::future::pending::<anyhow::Result<()>>().await
     };
     let ended = tokio::select! {
@@ -198,9 +206,9 @@ struct Ready {
     #[serde(flatten)]
     cluster: ClusterFile,
     dir: PathBuf,
-    /// The shell commands that set the variables for S3 clients, if the cluster serves S3.
+    /// The shell commands that set the variables for AWS clients, if the cluster serves any.
     #[serde(skip)]
-    s3_variables: Option<String>,
+    aws_variables: Option<String>,
 }
 
 impl Report for Ready {
@@ -222,11 +230,17 @@ impl Report for Ready {
             writeln!(out, "  {program} {line}{dir}")?;
         }
         writeln!(out, "  {program} dev kill node2{dir}")?;
-        let Some(variables) = &self.s3_variables else { return Ok(()) };
-        let file = self.dir.join(s3::VARIABLES_FILE).display().to_string();
-        writeln!(out, "\nFor S3 clients, set these variables, or run `. {}`:", shell_word(&file))?;
+
+        let apis = aws::served(&self.cluster);
+        let Some((variables, (first, _))) = self.aws_variables.as_ref().zip(apis.first()) else {
+            return Ok(());
+        };
+        let file = self.dir.join(format!("{}.env", first.name)).display().to_string();
+        let titles = Vec::from_iter(apis.iter().map(|(api, _)| api.title)).join(" and ");
+        writeln!(out, "\nFor {titles} clients, set these variables, or run `. {}`:", shell_word(&file))?;
         variables.lines().try_for_each(|line| writeln!(out, "  {line}"))?;
-        writeln!(out, "Then try:\n  aws s3 mb s3://photos")
+        writeln!(out, "Then try:")?;
+        apis.iter().try_for_each(|(api, _)| writeln!(out, "  {}", api.example))
     }
 }
 
@@ -265,7 +279,7 @@ mod tests {
         for flags in ["--nodes 2 add", "--set log.level=debug start node1", "--set listen.pb=127.0.0.1:1"] {
             assert!(check(flags).unwrap().unwrap().contains("no effect"), "{flags}");
         }
-        for flags in ["--s3 add", "--set listen.s3=127.0.0.1:1"] {
+        for flags in ["--s3 add", "--dynamodb add", "--set listen.s3=127.0.0.1:1"] {
             assert!(check(flags).is_err(), "{flags}");
         }
     }

@@ -4,8 +4,8 @@
 //! task runs, so a signal never reaches a process that has reused the pid.
 
 use super::{
+    aws,
     layout::{Layout, NodeHome},
-    s3,
 };
 use crate::{
     admin_client,
@@ -54,6 +54,8 @@ pub(super) const OWN_KEYS: [&str; 11] = [
 ];
 /// The configuration key that the supervisor sets for each node of a cluster with S3.
 pub(super) const S3_LISTENER: &str = "listen.s3";
+/// The configuration key that the supervisor sets for each node of a cluster with tables.
+pub(super) const DYNAMODB_LISTENER: &str = "listen.dynamodb";
 /// How long a node may take to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// How long a node may take to stop when asked to.
@@ -118,7 +120,7 @@ impl Supervisor {
         let s3_key = read_cluster_file(layout.dir()).ok().flatten().and_then(|cluster| cluster.s3_key);
         Ok(Arc::new(Self {
             s3_key: Mutex::new(s3_key),
-            key_file_variable: s3::provide_key_file(&layout, &extra)?,
+            key_file_variable: aws::provide_key_file(&layout, &extra)?,
             nodes: Mutex::new(nodes.collect()),
             layout: Mutex::new(layout),
             env: Env::production(),
@@ -323,6 +325,7 @@ impl Supervisor {
             admin: node.home.admin.to_string(),
             http: node.http().map(|at| at.to_string()),
             s3: node.home.s3.map(|at| at.to_string()),
+            dynamodb: node.home.dynamodb.map(|at| at.to_string()),
         });
         let s3_key = self.s3_key.lock().unwrap_or_else(PoisonError::into_inner).clone();
         ClusterFile { nodes: nodes.collect(), s3_key }
@@ -423,6 +426,7 @@ impl Supervisor {
         let share = (rondel_node::config::cores() / nodes.len().max(1)).max(1);
         let shares = ["node.workers", "node.lanes"].map(|key| format!("{key}={share}"));
         let settings = settings.into_iter().chain(home.s3.map(|at| (S3_LISTENER, at.to_string())));
+        let settings = settings.chain(home.dynamodb.map(|at| (DYNAMODB_LISTENER, at.to_string())));
         let settings = settings.map(|(key, value)| format!("{key}={value}"));
         let mut arguments = vec!["start".to_owned(), "--until-stdin-closes".to_owned()];
         for assignment in shares.into_iter().chain(self.extra.iter().cloned()).chain(settings) {

@@ -62,7 +62,12 @@ impl Dev {
 
     /// A new cluster. `flags` are given only to the first `rondel dev`, and `settings` after restarts too.
     #[track_caller]
-    fn with_flags(nodes: u16, flags: &[&str], settings: &[&str], environment: Vec<(String, String)>) -> Self {
+    pub(crate) fn with_flags(
+        nodes: u16,
+        flags: &[&str],
+        settings: &[&str],
+        environment: Vec<(String, String)>,
+    ) -> Self {
         let extra = settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]).collect();
         let mut dev = Self::of_names(nodes);
         (dev.extra, dev.environment) = (extra, environment);

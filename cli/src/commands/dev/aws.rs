@@ -1,4 +1,4 @@
-//! `rondel dev --s3`: enables S3 in a local cluster, and provides a master key and a user with an access key.
+//! `rondel dev --s3` and `--dynamodb`: enables these APIs, and provides a master key and a user with an access key.
 
 use super::{layout::Layout, supervisor::Supervisor};
 use crate::{
@@ -28,15 +28,30 @@ use std::{
     time::Duration,
 };
 
-/// The file in the cluster's directory that sets the environment variables for S3 clients.
-pub(super) const VARIABLES_FILE: &str = "s3.env";
-/// The user who owns the key, and may create buckets.
+/// The user who owns the key, and may create buckets and tables.
 const USER: &str = "dev";
 const KEY_FILE_KEY: &str = "s3.key_file";
 const REGION_KEY: &str = "s3.region";
 /// How long the nodes may take to reach each other, and to learn of the key.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An API of AWS that a local cluster can serve.
+pub(super) struct AwsApi {
+    /// Its name in admin routes, in grants, and in the file `NAME.env` that sets the variables for its clients.
+    pub(super) name: &'static str,
+    pub(super) title: &'static str,
+    pub(super) example: &'static str,
+}
+
+const S3: AwsApi = AwsApi { name: "s3", title: "S3", example: "aws s3 mb s3://photos" };
+const DYNAMODB: AwsApi = AwsApi { name: "dynamodb", title: "DynamoDB", example: "aws dynamodb list-tables" };
+
+/// Returns the APIs of a cluster, each with its address on the first node. The first address serves them all.
+pub(super) fn served(cluster: &ClusterFile) -> Vec<(AwsApi, &String)> {
+    let apis = cluster.nodes.iter().take(1).flat_map(|node| [(S3, &node.s3), (DYNAMODB, &node.dynamodb)]);
+    apis.filter_map(|(api, address)| Some((api, address.as_ref()?))).collect()
+}
 
 /// Returns the environment variable that gives nodes the cluster's key file, and creates the file if it is missing.
 /// Returns `None` without S3, or if the user has configured another file.
@@ -58,7 +73,7 @@ pub(super) fn provide_key_file(
     Ok(KEYS.iter().find(|key| key.name == KEY_FILE_KEY).map(|key| (key.variable(), path)))
 }
 
-/// Makes a cluster with S3 listeners usable, and returns the content of [`VARIABLES_FILE`]. The key of an earlier run
+/// Makes the [`served`] APIs usable, and returns the commands that set their variables. The key of an earlier run
 /// stays in use for as long as the cluster has it. `settings` are the nodes' `KEY=VALUE` assignments.
 pub(super) async fn prepare(
     supervisor: &Supervisor,
@@ -66,14 +81,26 @@ pub(super) async fn prepare(
     settings: &[String],
 ) -> anyhow::Result<Option<String>> {
     let cluster = supervisor.cluster();
-    let Some(address) = cluster.nodes.first().and_then(|node| node.s3.as_ref()) else { return Ok(None) };
+    let apis = served(&cluster);
+    let Some((_, address)) = apis.first() else { return Ok(None) };
     let hosts = AdminHosts::of_local(dir);
-    enable(&hosts).await?;
+    let file_of = |api: &AwsApi| dir.join(format!("{}.env", api.name));
+
+    for (api, _) in &apis {
+        enable(&hosts, api).await.with_context(|| format!("cannot set up {}", api.title))?;
+    }
     let key = match cluster.s3_key.clone() {
         Some(key) if has_key(&hosts, &key).await? => key,
         _ => create_key(&hosts).await?,
     };
-    await_key(&cluster, &key).await?;
+
+    // A restart must not restore a grant that was revoked on purpose.
+    let is_new_key = cluster.s3_key.as_ref() != Some(&key);
+    for (api, _) in apis.iter().filter(|(api, _)| is_new_key || !file_of(api).exists()) {
+        allow_creation(&hosts, &cluster, api).await?;
+    }
+    await_nodes(&cluster, async |node| has_key(node, &key).await).await?;
+
     let variables = [
         ("AWS_ENDPOINT_URL", format!("http://{address}")),
         ("AWS_ACCESS_KEY_ID", key.s3_access_key.clone()),
@@ -82,18 +109,20 @@ pub(super) async fn prepare(
         ("AWS_DEFAULT_REGION", region(settings).to_owned()),
     ];
     let variables = variables.map(|(name, value)| format!("export {name}={}\n", shell_word(&value))).concat();
-    let file = dir.join(VARIABLES_FILE);
-    write_private(&file, variables.as_bytes()).with_context(|| format!("cannot write {}", file.display()))?;
+    for file in apis.iter().map(|(api, _)| file_of(api)) {
+        write_private(&file, variables.as_bytes())
+            .with_context(|| format!("cannot write {}", file.display()))?;
+    }
     supervisor.publish_s3_key(key);
     Ok(Some(variables))
 }
 
-/// Enables S3. That is refused until all members have connected to each other, which may be after they are ready.
-async fn enable(hosts: &AdminHosts) -> anyhow::Result<()> {
+/// Enables an API. That is refused until all members have connected to each other, which may be after they are ready.
+async fn enable(hosts: &AdminHosts, api: &AwsApi) -> anyhow::Result<()> {
     let deadline = rt::now() + SPREAD_TIMEOUT;
-    while let Err(error) = change::<Value>(hosts, "/v1/s3/enable", &json!({})).await {
+    while let Err(error) = change::<Value>(hosts, &format!("/v1/{}/enable", api.name), &json!({})).await {
         let types: BucketTypes = get(hosts, "/v1/bucket-types").await?;
-        let is_permanent = types.bucket_types.iter().any(|kind| kind.name == "s3");
+        let is_permanent = types.bucket_types.iter().any(|kind| kind.name == api.name);
         if is_permanent || rt::now() >= deadline {
             return Err(error);
         }
@@ -119,27 +148,40 @@ async fn create_key(hosts: &AdminHosts) -> anyhow::Result<S3Key> {
         };
         change::<Value>(hosts, "/v1/security/role", &user).await?;
     }
-    let grant = Grant {
-        permissions: vec!["riak_core.set_bucket".into()],
-        r#type: "s3".into(),
-        bucket: None,
-        whose: vec![USER.into()],
-        revoke: false,
-    };
-    change::<Value>(hosts, "/v1/security/grant", &grant).await?;
     let key: NewKey = change(hosts, "/v1/security/add-key", &AddKey::new(USER, None)).await?;
     let secret = key.secret.context("the node has not returned the key's secret")?;
     Ok(S3Key { s3_access_key: key.id, s3_secret_key: secret })
 }
 
-/// Waits until every node knows the key, and so the changes before it too.
-async fn await_key(cluster: &ClusterFile, key: &S3Key) -> anyhow::Result<()> {
+/// Lets the user create buckets or tables.
+async fn allow_creation(hosts: &AdminHosts, cluster: &ClusterFile, api: &AwsApi) -> anyhow::Result<()> {
+    let grant = Grant {
+        permissions: vec!["riak_core.set_bucket".into()],
+        r#type: api.name.into(),
+        bucket: None,
+        whose: vec![USER.into()],
+        revoke: false,
+    };
+    change::<Value>(hosts, "/v1/security/grant", &grant).await?;
+
+    let has_grant = async |node: &AdminHosts| {
+        let known: Roles = get(node, "/v1/security/roles").await?;
+        Ok(known.roles.get(USER).is_some_and(|user| user.grants.contains_key(api.name)))
+    };
+    await_nodes(cluster, has_grant).await
+}
+
+/// Waits until every node knows of a change, and so of the changes before it too.
+async fn await_nodes(
+    cluster: &ClusterFile,
+    knows: impl AsyncFn(&AdminHosts) -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
     let deadline = rt::now() + SPREAD_TIMEOUT;
     for node in &cluster.nodes {
-        while !has_key(&AdminHosts::of_address(&node.admin), key).await? {
+        while !knows(&AdminHosts::of_address(&node.admin)).await? {
             if rt::now() >= deadline {
                 return Err(failure(
-                    format!("{} has not learned of the access key", node.name),
+                    format!("{} has not learned of the access key and its grants", node.name),
                     "see its log",
                 ));
             }

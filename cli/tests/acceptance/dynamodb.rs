@@ -1,0 +1,239 @@
+//! The DynamoDB listener of a real node. The tests of its crates cover what the operations do.
+
+use crate::{
+    harness::{Answer, Dev, Http, eventually, json},
+    s3::admin,
+};
+use rondel_server::sigv4::{self, ALGORITHM, RequestSignature};
+use serde_json::{Value, json};
+
+const DENIED: &str = "AccessDeniedException";
+const TABLE: &str = r#"{"TableName": "carts"}"#;
+const KEY: &str = r#"{"TableName": "carts", "Key": {"id": {"S": "a"}}}"#;
+const ITEM: &str = r#"{"TableName": "carts", "Item": {"id": {"S": "a"}}}"#;
+const DEFINITION: &str = r#"{
+    "TableName": "carts", "BillingMode": "PAY_PER_REQUEST",
+    "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+    "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+    "StreamSpecification": {"StreamEnabled": true, "StreamViewType": "KEYS_ONLY"}
+}"#;
+
+#[test]
+fn tables_are_served_within_signatures_grants_and_quotas() {
+    let dev = Dev::with_flags(1, &["--s3", "--dynamodb"], &[], Vec::new());
+    let (key_id, secret) = dev.s3_key();
+    let owner = TableClient { address: dev.address("node1", "dynamodb"), key_id, secret };
+    let table = owner.ok("CreateTable", DEFINITION)["TableDescription"].take();
+
+    refused_requests_change_nothing(&owner);
+    item_operations_work(&TableClient { address: dev.address("node1", "s3"), ..owner.clone() });
+    table_operations_work(&owner, &table);
+    let poll = stream_has_records(&owner, &table);
+    quotas_apply_and_requests_are_billed(&dev, &owner);
+    grants_and_ownership_are_not_inherited(&dev, &owner, &poll);
+
+    for event in ["dynamodb:DeleteTable", "dynamodb:Scan", "DynamoDB access key invented"] {
+        eventually(event, || dev.log("node1").contains(event).then_some(()));
+    }
+}
+
+fn refused_requests_change_nothing(owner: &TableClient) {
+    TableClient { secret: "wrong".into(), ..owner.clone() }.fails(
+        "PutItem",
+        ITEM,
+        "InvalidSignatureException",
+    );
+    TableClient { key_id: "invented".into(), ..owner.clone() }.fails(
+        "PutItem",
+        ITEM,
+        "UnrecognizedClientException",
+    );
+
+    owner.fails("ExecuteStatement", "{}", "UnknownOperationException");
+    owner.fails("PutItem", &ITEM[1..], "SerializationException");
+    owner.fails("PutItem", with(ITEM, json!({ "DryRun": true })), "ValidationException");
+    owner.fails("DeleteTable", with(TABLE, json!({ "DryRun": true })), "ValidationException");
+    assert_eq!(owner.send("PutItem", &(" ".repeat(16 << 20) + ITEM)).status, 413);
+
+    let absent = owner.send("GetItem", KEY);
+    assert_eq!((&*absent.text(), absent.header("x-amz-crc32")), ("{}", "2745614147"));
+    assert!(!absent.header("x-amzn-RequestId").is_empty());
+}
+
+fn item_operations_work(owner: &TableClient) {
+    let large = json!({ "id": { "S": "b" }, "text": { "S": "x".repeat(200_000) } });
+    owner.ok("BatchWriteItem", json!({ "RequestItems": { "carts": [{ "PutRequest": { "Item": large } }] } }));
+    let batch =
+        owner.ok("BatchGetItem", json!({ "RequestItems": { "carts": { "Keys": [{ "id": large["id"] }] } } }));
+    assert_eq!(batch["Responses"]["carts"][0], large);
+
+    let add = with(
+        KEY,
+        json!({ "UpdateExpression": "ADD n :n", "ExpressionAttributeValues": { ":n": { "N": "1" } } }),
+    );
+    owner.ok("PutItem", ITEM);
+    owner.ok("UpdateItem", &add);
+    owner.ok("TransactWriteItems", json!({ "TransactItems": [{ "Update": add }] }));
+    let read = owner.ok("TransactGetItems", json!({ "TransactItems": [{ "Get": json(KEY) }] }));
+    assert_eq!(read["Responses"][0]["Item"]["n"]["N"], "2");
+
+    let query =
+        json!({ "KeyConditionExpression": "id = :a", "ExpressionAttributeValues": { ":a": { "S": "a" } } });
+    assert_eq!(owner.ok("Query", with(TABLE, query))["Count"], 1);
+    owner.ok("DeleteItem", KEY);
+    assert_eq!(owner.ok("Scan", TABLE)["Count"], 1);
+}
+
+fn table_operations_work(owner: &TableClient, table: &Value) {
+    let arn = &table["TableArn"];
+    let tags = json!([{ "Key": "a", "Value": "1" }, { "Key": "b", "Value": "2" }]);
+    owner.ok("TagResource", json!({ "ResourceArn": arn, "Tags": tags }));
+    owner.ok("UntagResource", json!({ "ResourceArn": arn, "TagKeys": ["a"] }));
+    assert_eq!(owner.ok("ListTagsOfResource", json!({ "ResourceArn": arn }))["Tags"], json!([tags[1]]));
+
+    let expiry = json!({ "TimeToLiveSpecification": { "Enabled": true, "AttributeName": "until" } });
+    owner.ok("UpdateTimeToLive", with(TABLE, expiry));
+    assert_eq!(owner.ok("DescribeTimeToLive", TABLE)["TimeToLiveDescription"]["AttributeName"], "until");
+
+    assert_eq!(owner.ok("DescribeTable", json!({ "TableName": arn }))["Table"]["TableName"], "carts");
+    assert_eq!(owner.ok("DescribeEndpoints", "{}")["Endpoints"][0]["Address"], "node");
+    owner.ok("DescribeContinuousBackups", TABLE);
+    owner.ok("DescribeLimits", "{}");
+}
+
+/// Returns a `GetRecords` request that finds records.
+fn stream_has_records(owner: &TableClient, table: &Value) -> Value {
+    let arn = &table["LatestStreamArn"];
+    assert_eq!(owner.ok("ListStreams", TABLE)["Streams"][0]["StreamArn"], *arn);
+
+    let stream = owner.ok("DescribeStream", json!({ "StreamArn": arn }));
+    let polls = stream["StreamDescription"]["Shards"].as_array().unwrap().iter().map(|shard| {
+        let start =
+            json!({ "StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON" });
+        owner.ok("GetShardIterator", start)
+    });
+    eventually("a record", || {
+        polls.clone().find(|poll| owner.ok("GetRecords", poll)["Records"][0].is_object())
+    })
+}
+
+fn quotas_apply_and_requests_are_billed(dev: &Dev, owner: &TableClient) {
+    eventually("the table's usage", || {
+        admin(dev, "usage")["buckets"][0]["objects"].as_u64().filter(|items| *items > 0)
+    });
+    admin(dev, "quota set --user dev bytes=1000");
+    admin(dev, "quota set --bucket dynamodb/carts objects=1");
+    owner.fails_soon("PutItem", ITEM, "the quota of dynamodb/carts is used up");
+    owner.ok("DeleteItem", KEY);
+    admin(dev, "quota set --bucket dynamodb/carts objects=100");
+    owner.fails_soon("PutItem", ITEM, "of 1000 bytes");
+
+    admin(dev, "quota set --user dev bandwidth=1");
+    owner.fails_soon("GetItem", KEY, "ThrottlingException");
+    admin(dev, "quota remove --user dev");
+
+    eventually("a bill", || {
+        owner.ok("GetItem", KEY);
+        let now = timestamp();
+        let bill = admin(dev, &format!("usage --month {}-{}", &now[..4], &now[4..6]));
+        bill["lines"]
+            .as_array()?
+            .iter()
+            .any(|line| line["user"] == "dev" && line["bucket"] == "carts")
+            .then_some(())
+    });
+}
+
+fn grants_and_ownership_are_not_inherited(dev: &Dev, owner: &TableClient, poll: &Value) {
+    let add_user = |name: &str| {
+        admin(dev, &format!("security add-user {name}"));
+        let key = admin(dev, &format!("security add-key {name}"));
+        let [key_id, secret] = ["id", "secret"].map(|field| key[field].as_str().unwrap().to_owned());
+        TableClient { key_id, secret, ..owner.clone() }
+    };
+    let bob = add_user("bob");
+    bob.fails("CreateTable", DEFINITION, DENIED);
+    admin(dev, "security grant riak_core.set_bucket on dynamodb to bob");
+    bob.fails("DeleteTable", TABLE, DENIED);
+    assert_eq!(bob.ok("ListTables", "{}")["TableNames"], json!([]));
+
+    admin(dev, "security grant riak_kv.get on dynamodb carts to bob");
+    assert_eq!(bob.ok("ListTables", "{}")["TableNames"], json!(["carts"]));
+    bob.fails("PutItem", ITEM, DENIED);
+    bob.fails("Scan", TABLE, DENIED);
+    bob.fails("GetRecords", poll, DENIED);
+
+    // A refused deletion keeps the grants.
+    owner.ok("UpdateTable", with(TABLE, json!({ "DeletionProtectionEnabled": true })));
+    owner.fails("DeleteTable", TABLE, "protected");
+    bob.ok("GetItem", KEY);
+    owner.ok("UpdateTable", with(TABLE, json!({ "DeletionProtectionEnabled": false })));
+
+    owner.ok("DeleteTable", TABLE);
+    owner.ok("CreateTable", DEFINITION);
+    bob.fails("GetItem", KEY, DENIED);
+    assert_eq!(admin(dev, "quota list")["quotas"], json!([]));
+
+    // A grant on the new table does not open the stream of the old one.
+    admin(dev, "security grant riak_kv.get,riak_kv.list_keys on dynamodb carts to bob");
+    bob.ok("Scan", TABLE);
+    bob.fails("GetRecords", poll, DENIED);
+    owner.ok("GetRecords", poll);
+
+    assert!(admin(dev, "security del-user dev").to_string().contains("dynamodb/carts"));
+    add_user("dev").fails("GetItem", KEY, DENIED);
+    owner.fails("GetItem", KEY, "UnrecognizedClientException");
+}
+
+#[derive(Clone)]
+struct TableClient {
+    address: String,
+    key_id: String,
+    secret: String,
+}
+
+impl TableClient {
+    #[track_caller]
+    fn ok(&self, operation: &str, body: impl ToString) -> Value {
+        let answer = self.send(operation, &body.to_string());
+        assert_eq!(answer.status, 200, "{operation}: {}", answer.text());
+        json(&answer.text())
+    }
+
+    #[track_caller]
+    fn fails(&self, operation: &str, body: impl ToString, expected: &str) {
+        let answer = self.send(operation, &body.to_string());
+        assert!(answer.status == 400 && answer.text().contains(expected), "{operation}: {}", answer.text());
+    }
+
+    #[track_caller]
+    fn fails_soon(&self, operation: &str, body: &str, expected: &str) {
+        eventually(expected, || self.send(operation, body).text().contains(expected).then_some(()));
+    }
+
+    fn send(&self, operation: &str, body: &str) -> Answer {
+        let time = timestamp();
+        let date = format!("x-amz-date:{time}");
+        let target = format!("x-amz-target:DynamoDB_20120810.{operation}");
+        let names = "host;x-amz-date;x-amz-target";
+        let hash = sigv4::sha256_hex(body.as_bytes());
+        let canonical = format!("POST\n/\n\nhost:node\n{date}\n{target}\n\n{names}\n{hash}");
+
+        let scope = format!("{time:.8}/local/dynamodb/aws4_request");
+        let signature = RequestSignature::new(&self.secret, &time, &scope, canonical.as_bytes()).to_hex();
+        let authorization = format!(
+            "authorization: {ALGORITHM} Credential={}/{scope}, SignedHeaders={names}, Signature={signature}",
+            self.key_id
+        );
+        Http::connect(&self.address).ask("POST", "/", &[&date, &target, &authorization], body.as_bytes())
+    }
+}
+
+fn with(request: &str, mut fields: Value) -> Value {
+    fields.as_object_mut().unwrap().append(json(request).as_object_mut().unwrap());
+    fields
+}
+
+fn timestamp() -> String {
+    sigv4::timestamp(time::OffsetDateTime::now_utc().unix_timestamp().cast_unsigned() * 1_000)
+}
