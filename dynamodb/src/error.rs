@@ -1,0 +1,96 @@
+//! The errors of requests to tables.
+
+use crate::{
+    KeyError,
+    model::{DecodeError, Item},
+};
+use rondel_core::{register::RegisterError, request::RequestError, transaction::TransactionError};
+
+/// Why a request to a table failed.
+#[derive(Debug, Clone, thiserror::Error)]
+#[non_exhaustive]
+pub enum TableError {
+    /// The cluster has not [enabled](crate::TableStore::enable) tables.
+    #[error("DynamoDB's API is not enabled in this cluster: run `rondel dynamodb enable`")]
+    NotEnabled,
+    /// No table has this name, or another table has taken it.
+    #[error("the table `{0}` does not exist")]
+    NoSuchTable(String),
+    /// A table has this name already.
+    #[error("the table `{0}` exists already")]
+    TableExists(String),
+    /// The table has deletion protection.
+    #[error("the table `{0}` is protected against deletion")]
+    Protected(String),
+    /// A key attribute is missing or invalid.
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    /// The request can't apply to this table or item. The text is that of DynamoDB's `ValidationException`.
+    #[error("{0}")]
+    Invalid(String),
+    /// A change would take a table's definition past a limit.
+    #[error("{0}")]
+    LimitExceeded(&'static str),
+    /// The write's condition does not hold. This is the stored item, if the write has asked for items.
+    #[error("the conditional request failed")]
+    ConditionFailed(Option<Item>),
+    /// Nothing was changed, and a retry after a pause can succeed.
+    #[error("{0}")]
+    Throttled(&'static str),
+    /// A transaction was cancelled. Each of its writes has an entry.
+    #[error("the transaction was cancelled")]
+    Cancelled(Vec<Option<CancellationReason>>),
+    /// The stream no longer has the records at this position.
+    #[error("the records at this position are older than 24 hours, and were removed")]
+    Trimmed,
+    /// A stored item can't be read.
+    #[error("a stored item does not decode: {0}")]
+    Undecodable(#[from] DecodeError),
+    /// A request for a register or an index has failed.
+    #[error(transparent)]
+    Register(#[from] RegisterError),
+    /// A transaction has failed for another reason than one of its writes.
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
+}
+
+/// Why a write has cancelled its transaction.
+#[derive(Debug, Clone)]
+pub enum CancellationReason {
+    /// As [`TableError::ConditionFailed`].
+    ConditionFailed(Option<Item>),
+    /// As [`TableError::Invalid`].
+    Invalid(String),
+    /// As [`TableError::Throttled`].
+    Throttled(&'static str),
+}
+
+impl TableError {
+    pub(crate) const DEFINITION_CHANGING: Self = Self::Throttled("the table's definition keeps changing");
+
+    /// Whether the request certainly has had no effect and never will.
+    #[must_use]
+    pub fn nothing_was_done(&self) -> bool {
+        match self {
+            Self::Register(error) => error.nothing_was_done(),
+            Self::Transaction(error) => error.nothing_was_done(),
+            _ => true,
+        }
+    }
+}
+
+impl From<RequestError> for TableError {
+    fn from(error: RequestError) -> Self {
+        Self::Register(error.into())
+    }
+}
+
+impl From<CancellationReason> for TableError {
+    fn from(reason: CancellationReason) -> Self {
+        match reason {
+            CancellationReason::ConditionFailed(item) => Self::ConditionFailed(item),
+            CancellationReason::Invalid(why) => Self::Invalid(why),
+            CancellationReason::Throttled(why) => Self::Throttled(why),
+        }
+    }
+}

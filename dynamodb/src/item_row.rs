@@ -1,0 +1,149 @@
+//! An item's row: its attributes, its index terms, and the outbox of what the stream and the global indexes still lack.
+
+use crate::{
+    TableError,
+    keys::{self, BY_KEY, ID_BYTES},
+    model::{self, Item},
+    streams::StoredChange,
+    write::WriteItem,
+};
+use rondel_core::{
+    Cluster, message,
+    proto::{Msg, id::Position},
+    register::{Alter, Draft, LostWrite, Operations, Register, RegisterError, SalvageOutcome},
+    vnode::{Index, Refusal},
+    wire,
+};
+
+/// The index field of the terms of all local indexes.
+pub(crate) const LOCAL: &[u8] = b"local";
+/// The index field of the items that expire. The term is the table's id and the time in Unix seconds.
+pub(crate) const EXPIRING: &[u8] = b"expiring";
+/// The index field of the items with an outbox. The term is the table's id and the time of the oldest entry.
+pub(crate) const PENDING: &[u8] = b"pending";
+
+/// Each write rewrites the outbox, so an item whose outbox has reached one of these bounds takes no more.
+const RECORDS_MAX: usize = 64;
+const NOTES_MAX: usize = 256;
+const RECORD_BYTES_MAX: usize = 2 << 20;
+
+#[wire(released = none)]
+#[derive(Default, PartialEq)]
+pub(crate) struct ItemRow {
+    /// `None` while a deleted item waits for its outbox to be emptied.
+    pub(crate) attributes: Option<Vec<u8>>,
+    /// The token of the last write that has changed the attributes.
+    pub(crate) changed_token: u64,
+    /// The version of the table from which the following three were computed.
+    pub(crate) version: u64,
+    pub(crate) local_terms: Vec<Vec<u8>>,
+    pub(crate) pointers: Vec<Vec<u8>>,
+    pub(crate) expires_s: Option<u64>,
+    pub(crate) notes: Vec<PointerNote>,
+    pub(crate) records: Vec<PendingRecord>,
+}
+
+/// A pointer that must be added if the item has it, and removed otherwise.
+#[wire(released = none)]
+#[derive(PartialEq)]
+pub(crate) struct PointerNote {
+    pub(crate) pointer: Vec<u8>,
+    pub(crate) token: u64,
+    pub(crate) at_ms: u64,
+}
+
+#[wire(released = none)]
+#[derive(PartialEq)]
+pub(crate) struct PendingRecord {
+    pub(crate) stream: u64,
+    /// The token of the write. Unlike a counter in the row, it keeps rising across deletes.
+    pub(crate) token: u64,
+    pub(crate) change: StoredChange,
+}
+
+/// Removes a stream's records, or without a stream the notes, up to a token. Later entries were not delivered.
+#[message(id = 2, reply = (), released = none)]
+pub(crate) struct TrimOutbox {
+    pub(crate) stream: Option<u64>,
+    pub(crate) token: u64,
+}
+
+impl ItemRow {
+    pub(crate) fn item(&self) -> Result<Option<Item>, TableError> {
+        Ok(self.attributes.as_deref().map(model::decode_item).transpose()?)
+    }
+
+    pub(crate) fn has_outbox(&self) -> bool {
+        !self.notes.is_empty() || !self.records.is_empty()
+    }
+
+    pub(crate) fn is_outbox_full(&self) -> bool {
+        self.records.len() >= RECORDS_MAX
+            || self.notes.len() >= NOTES_MAX
+            || self.records.iter().map(|record| record.change.bytes()).sum::<usize>() >= RECORD_BYTES_MAX
+    }
+
+    pub(crate) fn store(&self, draft: &mut Draft<'_, Self>) {
+        if self.attributes.is_some() || self.has_outbox() { draft.set(self) } else { draft.delete() }
+    }
+}
+
+impl Register for ItemRow {
+    const NAME: &'static str = "ddb-items";
+    const INDEX_VERSION: u32 = 1;
+    const IS_BUILT_IN: bool = true;
+    const IS_OPTIONAL: bool = true;
+
+    fn operations(on: &mut Operations<Self>) {
+        on.add::<WriteItem>().add::<TrimOutbox>();
+    }
+
+    fn position(key: &[u8]) -> Position {
+        keys::position(key, 1)
+    }
+
+    fn prefix_len(_: &[u8]) -> usize {
+        ID_BYTES
+    }
+
+    fn index(key: &[u8], row: &Msg<Self>, out: &mut Index) {
+        // A deleted item keeps this term, since a snapshot or a sweep may still need its row.
+        out.add(BY_KEY, key);
+        if row.attributes.is_none() {
+            out.exclude_from_totals();
+        }
+
+        let table = keys::leading_number(key);
+        row.local_terms.iter().for_each(|term| out.add(LOCAL, term));
+        if let Some(expires_s) = row.expires_s.as_ref() {
+            out.add(EXPIRING, &keys::prefix(table, expires_s.to_native()));
+        }
+
+        let of_records = row.records.iter().map(|record| record.change.at_ms.to_native());
+        if let Some(since_ms) = row.notes.iter().map(|note| note.at_ms.to_native()).chain(of_records).min() {
+            out.add(PENDING, &keys::prefix(table, since_ms));
+        }
+    }
+
+    async fn salvage(cluster: &Cluster, lost: LostWrite<Self>) -> Result<SalvageOutcome, RegisterError> {
+        crate::upkeep::salvage_item(cluster, lost).await
+    }
+}
+
+impl Alter<ItemRow> for TrimOutbox {
+    fn alter(message: &Msg<Self>, draft: &mut Draft<'_, ItemRow>) -> Result<(), Refusal> {
+        let Self { stream, token } = message.to_owned();
+        let Some(mut row) = draft.value().map(Msg::to_owned) else { return Ok(()) };
+
+        let trimmed = match stream {
+            Some(stream) => {
+                row.records.extract_if(.., |record| record.stream == stream && record.token <= token).count()
+            }
+            None => row.notes.extract_if(.., |note| note.token <= token).count(),
+        };
+        if trimmed > 0 {
+            row.store(draft);
+        }
+        Ok(())
+    }
+}
