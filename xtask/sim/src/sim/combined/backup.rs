@@ -5,6 +5,7 @@ use super::{
     ledger::{Freshness, Key, Versions},
     node::Node,
     site::{CheckResult, Site, eventually, failed},
+    tables::TableBackup,
     workloads::PLAIN,
 };
 use bytes::Bytes;
@@ -32,6 +33,7 @@ pub(super) struct Backup {
     /// Whether the cluster to restore into is another than the one that was backed up.
     pub(super) is_foreign: bool,
     pub(super) highest_token: u64,
+    pub(super) table: TableBackup,
     s3_buckets: Vec<BucketBackup>,
     began: Duration,
     /// The versions by workload name and key, once the backup has been checked.
@@ -81,6 +83,8 @@ impl Backup {
             s3_buckets.push(BucketBackup::create(&s3, record, &mut skipped).await?);
         }
 
+        let table = TableBackup::take_from(&mut rows);
+
         Ok(Self {
             highest_token: rows
                 .iter()
@@ -91,6 +95,7 @@ impl Backup {
             gaps: scan.gaps(),
             skipped,
             is_foreign: false,
+            table,
             s3_buckets,
             began,
             contents: BTreeMap::new(),
@@ -121,6 +126,7 @@ impl Backup {
                 .map_err(context)?;
             self.contents.insert((profile.name, key), versions);
         }
+        self.table.observe(site, self.began)?;
         if let Some(bank) = site.bank() {
             bank.check_backup(&self, self.began)?;
         }

@@ -122,7 +122,9 @@ impl Driver {
             let earlier_site = self.site.clone();
             self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
             let performed = Box::pin(self.perform_with_consumers(*episode, &mut mirrors));
+            let performed = Box::pin(earlier_site.with_table(Some(*episode), performed));
             earlier_site.with_entities(Some(*episode), performed).await.map_err(context("in"))?;
+            Box::pin(self.restore_table(*episode)).await.map_err(context("in"))?;
             self.checkpoint().await.map_err(context("after"))?;
 
             self.check_idle_counters().await.map_err(context("after"))?;
@@ -140,7 +142,8 @@ impl Driver {
         }
 
         let site = self.site.clone();
-        site.with_entities(None, Box::pin(self.with_wrong_clock(Self::check_availability))).await?;
+        let cuts = Box::pin(self.with_wrong_clock(Self::check_availability));
+        site.with_entities(None, Box::pin(site.with_table(None, cuts))).await?;
         site.with_deleted_entities(Box::pin(self.audit()))
             .await
             .map_err(|violation| format!("at the end: {violation}"))?;
@@ -174,6 +177,7 @@ impl Driver {
         self.create_old_counters("idle").await?;
         self.site.with_bank(Bank::reset).await?;
         self.site.with_archive(Archive::create).await?;
+        Box::pin(self.site.create_table()).await?;
         self.use_healthy_cluster().await?;
         self.back_up().await
     }

@@ -2,7 +2,7 @@
 //!
 //! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
 //! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
-//! every key. A [`bank`] does the same for transactions, and an [`archive`] for S3 versions. Consumers keep
+//! every key. A [`bank`] does the same for transactions, an [`archive`] for S3 versions, and [`tables`] for DynamoDB. Consumers keep
 //! copies through [`feeds`] and a [`hook`]. Checks of [`availability`], [`failover`] and [`time`] follow the last episode.
 //! The first violation ends the run.
 //!
@@ -23,6 +23,7 @@ mod hook;
 mod ledger;
 mod node;
 mod site;
+mod tables;
 mod tasks;
 mod time;
 mod workloads;
@@ -54,7 +55,7 @@ const FAILOVER_REMAINDER: u64 = 3;
 pub(crate) struct Scenario {
     focus: Focus,
     shape: Shape,
-    /// Whether the cluster has consistent keys and S3. Restarted voters follow other rules without registers, so some
+    /// Whether the cluster has consistent keys, S3 and a table. Restarted voters follow other rules without registers, so some
     /// runs have buckets with one and two replicas instead.
     has_registers: bool,
     /// Whether the cluster has a versioned S3 bucket, which needs registers.

@@ -1,7 +1,7 @@
 //! The services of one node, assembled as `rondel-node` does.
 
 use super::{
-    Focus,
+    Focus, Scenario,
     episodes::Cell,
     tasks::Probe,
     workloads::{Failure, entities::Journal},
@@ -9,6 +9,7 @@ use super::{
 use metrics::NoopRecorder;
 use rondel_core::{Cluster, node::Builder};
 use rondel_dt::DtVnode;
+use rondel_dynamodb::TableStore;
 use rondel_kv::{ConsistentObject, KvVnode, VnodeConfig};
 use rondel_search::Search;
 use rondel_server::{backup::Backups, links::CarriesBuckets, services::ServiceRegistry};
@@ -23,16 +24,17 @@ pub(super) struct Node {
     pub(super) kv: rondel_kv::Client,
     pub(super) dt: rondel_dt::Client,
     s3: Option<rondel_s3::Store>,
+    tables: Option<TableStore>,
     pub(super) search: Search,
     pub(super) backups: Backups,
 }
 
 impl Node {
     /// Adds only the services that a run needs, since even an idle one takes part in handoff and anti-entropy.
-    pub(super) fn add_vnodes(builder: Builder, focus: &Focus) -> Builder {
+    pub(super) fn add_vnodes(builder: Builder, scenario: &Scenario) -> Builder {
         let add_buckets =
             |builder: Builder| builder.service::<KvVnode>(VnodeConfig::default()).service::<DtVnode>(());
-        match focus {
+        let builder = match scenario.focus {
             Focus::Product => rondel_s3::add_services(add_buckets(builder).register::<ConsistentObject>())
                 .task::<Probe>()
                 .entity::<Journal>()
@@ -41,17 +43,19 @@ impl Node {
                 .audit_deltas(),
             Focus::Replication(_) => add_buckets(builder),
             Focus::Registers(_) => builder.register::<Cell>(),
-        }
+        };
+        if scenario.has_registers { rondel_dynamodb::add_services(builder) } else { builder }
     }
 
     /// Starts the services' background work. Call it once per process.
-    pub(super) fn start(number: u32, cluster: Cluster, focus: &Focus) -> Self {
+    pub(super) fn start(number: u32, cluster: Cluster, scenario: &Scenario) -> Self {
         let kv = rondel_kv::Client::new(&cluster, rondel_kv::Config::default());
         let dt = rondel_dt::Client::new(&cluster, rondel_dt::Config::default());
-        let s3 = matches!(focus, Focus::Product).then(|| {
+        let s3 = matches!(scenario.focus, Focus::Product).then(|| {
             let spool = Spool::new(cluster.env(), cluster.data_dir(), 0, &NoopRecorder);
             rondel_s3::Store::start_with_spool(&cluster, s3_config(), spool)
         });
+        let tables = scenario.has_registers.then(|| TableStore::start(&cluster, &NoopRecorder));
         let search_config = rondel_search::Config { recorder: Arc::new(NoopRecorder), disk_reserve_bytes: 0 };
         let search = Search::start(&cluster, search_config);
 
@@ -59,14 +63,21 @@ impl Node {
         if let Some(s3) = &s3 {
             registry = registry.with_s3(s3.clone());
         }
+        if let Some(tables) = &tables {
+            registry = registry.with_tables(tables.clone());
+        }
         cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&registry)));
         rondel_server::cleanup::start(&registry, rondel_access::Access::new(&cluster, false));
         let backups = Backups::from_registry(&registry);
-        Self { number, cluster, kv, dt, s3, search, backups }
+        Self { number, cluster, kv, dt, s3, tables, search, backups }
     }
 
     pub(super) fn s3(&self) -> &rondel_s3::Store {
         self.s3.as_ref().expect("only runs of the whole product use S3")
+    }
+
+    pub(super) fn tables(&self) -> &TableStore {
+        self.tables.as_ref().expect("only runs with a table use it")
     }
 
     /// Runs a request as a task of this node, so that it dies with the node and outlives its sender.

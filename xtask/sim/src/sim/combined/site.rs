@@ -8,6 +8,7 @@ use super::{
     hook::Hook,
     ledger::{Key, KeyRecord, Ledger, Semantics, Version},
     node::Node,
+    tables::TableHistory,
     workloads::{self, BANK, Objects, PLAIN, Workload, entities::JournalHistories},
 };
 use crate::sim::{
@@ -58,6 +59,7 @@ pub(super) struct Run {
     pub(super) accounts: Option<Arc<Objects>>,
     pub(super) bank_rng: Mutex<Rng>,
     pub(super) entity_rng: Mutex<Rng>,
+    pub(super) table_rng: Mutex<Rng>,
     /// The node that has the replicas of the archives, in runs with an archive.
     pub(super) remote: OnceLock<Weak<Node>>,
     pub(super) answers: Mutex<Answers>,
@@ -85,6 +87,7 @@ pub(super) struct Site {
     /// The way to the other cluster of a failover.
     pub(super) route: OnceLock<Arc<Route>>,
     pub(super) journals: Mutex<JournalHistories>,
+    pub(super) table: Mutex<TableHistory>,
     ledger: Mutex<Ledger>,
     /// The first callback that has panicked.
     panic: OnceLock<CallbackFaults>,
@@ -97,6 +100,7 @@ impl Run {
         Self {
             bank_rng: Mutex::new(control.rng("bank")),
             entity_rng: Mutex::new(control.rng("entities")),
+            table_rng: Mutex::new(control.rng("tables")),
             control,
             plan: plan.clone(),
             scenario: scenario.clone(),
@@ -183,7 +187,7 @@ impl Overrides {
 impl Site {
     /// Forms an empty cluster whose nodes are numbered from `first`.
     pub(super) async fn form(run: &Arc<Run>, shape: Shape, first: u32) -> Arc<Self> {
-        let focus = run.scenario.focus.clone();
+        let scenario = run.scenario.clone();
         let shared = run.clone();
         let outbox = run.scenario.episodes.contains(&Episode::UpgradeApplication).then(|| run.outbox.clone());
         // In a quarter of the runs, the founders start with B-trees, and convert them at their next start.
@@ -195,7 +199,7 @@ impl Site {
             move |builder| {
                 let mut options = StoreOptions::default();
                 options.runs = Some(starts.fetch_add(1, Ordering::Relaxed) >= btree_starts);
-                let builder = Node::add_vnodes(builder.store_options(options), &focus);
+                let builder = Node::add_vnodes(builder.store_options(options), &scenario);
                 match &outbox {
                     Some(outbox) => Release::First.add_to(builder, outbox),
                     None => builder,
@@ -213,6 +217,7 @@ impl Site {
             hook: Hook::new(run),
             route: OnceLock::new(),
             journals: Mutex::default(),
+            table: Mutex::default(),
             ledger: Mutex::default(),
             panic: OnceLock::new(),
             nodes: Mutex::default(),
@@ -253,7 +258,7 @@ impl Site {
         };
         let starts = self.run.control.starts(number);
         if nodes.get(&number).is_none_or(|(known, _)| *known != starts) {
-            let node = Node::start(number, cluster, &self.run.scenario.focus);
+            let node = Node::start(number, cluster, &self.run.scenario);
             if let Some(archive) = &self.archive {
                 archive.attach(&node);
             }

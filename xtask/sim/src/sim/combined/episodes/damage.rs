@@ -80,8 +80,13 @@ impl Driver {
 
         let operator = self.any_node().await?;
         self.last_backup().restore(&self.site, &operator, self.rng.chance(0.5)).await?;
+        let table = self.last_backup().table;
         // The restored values share no history with the old backup, so a cluster restored from that could not be linked.
-        self.back_up().await
+        self.back_up().await?;
+
+        // The table is restored only after the episode.
+        self.backup.iter_mut().for_each(|backup| backup.table = table.clone());
+        Ok(())
     }
 
     pub(super) async fn lose_chunk(&mut self) -> CheckResult {

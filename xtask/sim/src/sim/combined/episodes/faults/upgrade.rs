@@ -106,7 +106,7 @@ impl Site {
     fn install(&self, node: u32, release: Release) {
         let run = self.run.clone();
         self.cluster.install(node, move |builder| {
-            release.add_to(Node::add_vnodes(builder, &run.scenario.focus), &run.outbox)
+            release.add_to(Node::add_vnodes(builder, &run.scenario), &run.outbox)
         });
     }
 
