@@ -2,9 +2,9 @@
 
 use crate::{
     commands::{
-        backup, bench, bucket, bucket_type, cluster, config, dev, doctor, dt, feed, hook, jobs, kv, link,
-        lock, log, manual, mapreduce, new, profile, quota, repair, s3, search, security, shell, staleness,
-        start, status, store, support_bundle, top, transfers, usage,
+        backup, bench, bucket, bucket_type, cluster, config, dev, doctor, dt, dynamodb, feed, hook, jobs, kv,
+        link, lock, log, manual, mapreduce, new, profile, quota, repair, s3, search, security, shell,
+        staleness, start, status, store, support_bundle, top, transfers, usage,
     },
     examples, help,
     output::Format,
@@ -13,7 +13,7 @@ use crate::{
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::{OsStr, OsString};
 
-/// A Dynamo-style key-value store, with eventual or strong consistency, and with the APIs of Riak and S3.
+/// A Dynamo-style key-value store, with eventual or strong consistency, and with the APIs of Riak, S3 and DynamoDB.
 #[derive(Parser, Debug)]
 #[command(name = "rondel", version, disable_help_subcommand = true)]
 #[command(max_term_width = help::COLUMNS_MAX, after_help = AFTER_HELP)]
@@ -67,6 +67,9 @@ pub(crate) enum Command {
     /// Enable, inspect and maintain S3 object storage
     #[command(subcommand)]
     S3(s3::Command),
+    /// Enable DynamoDB's API, and inspect or import its tables
+    #[command(subcommand)]
+    Dynamodb(dynamodb::Command),
     /// Run a MapReduce job on a bucket, or from a file
     Mapreduce(mapreduce::Options),
     /// List and stop MapReduce jobs

@@ -130,6 +130,9 @@ rondel s3 forget-lost photos 2026/cat.jpg
 rondel s3 key generate /etc/rondel/s3.keys
 rondel s3 key status
 rondel s3 key rotate
+rondel dynamodb enable
+rondel dynamodb status
+rondel dynamodb import orders export/
 rondel mapreduce orders --field total --reduce reduce_sum
 rondel mapreduce orders --map @map.js --reduce Riak.reduceMax
 rondel mapreduce --job job.json

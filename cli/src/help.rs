@@ -45,7 +45,18 @@ pub(crate) const GROUPS: [CommandGroup; 4] = [
     },
     CommandGroup {
         heading: "Administration commands",
-        commands: &["bucket-type", "bucket", "security", "quota", "usage", "backup", "s3", "hook", "jobs"],
+        commands: &[
+            "bucket-type",
+            "bucket",
+            "security",
+            "quota",
+            "usage",
+            "backup",
+            "s3",
+            "dynamodb",
+            "hook",
+            "jobs",
+        ],
     },
     CommandGroup {
         heading: "Tools",

@@ -11,6 +11,7 @@ mod decommission;
 pub(crate) mod dev;
 pub(crate) mod doctor;
 pub(crate) mod dt;
+pub(crate) mod dynamodb;
 pub(crate) mod feed;
 pub(crate) mod hook;
 pub(crate) mod jobs;
@@ -77,6 +78,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Quota(command) => quota::run(command, output),
         Command::Repair(command) => repair::run(command, output),
         Command::S3(command) => s3::run(command, output),
+        Command::Dynamodb(command) => dynamodb::run(command, output),
         Command::Search(options) => search::run(*options, output),
         Command::Security(command) => security::run(command, output),
         Command::Shell(options) => shell::run(&options, output),

@@ -33,7 +33,7 @@ use std::{
 };
 
 /// The timeout of the status. It exceeds that of the node's own requests, whose errors say more.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a page of a check, which may hold an object of 5 TiB, and of a garbage collection.
 const WORK_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 
@@ -186,7 +186,7 @@ async fn status(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
     Err(failure_of(Kind::Unavailable, format!("cannot list the S3 buckets: {error}"), advice))
 }
 
-async fn get_within<T: DeserializeOwned>(
+pub(super) async fn get_within<T: DeserializeOwned>(
     hosts: &AdminHosts,
     path: &str,
     timeout: Duration,

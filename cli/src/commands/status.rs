@@ -107,6 +107,7 @@ async fn status(hosts: &[String]) -> anyhow::Result<Status> {
         base.cluster.large_groups = whole.cluster.large_groups;
         base.cluster.feed_problems = whole.cluster.feed_problems;
         base.cluster.s3_backlogs = whole.cluster.s3_backlogs;
+        base.cluster.dynamodb_lag_s = whole.cluster.dynamodb_lag_s;
         base.cluster.delegation_problems = whole.cluster.delegation_problems;
         whole.others.into_iter().for_each(|node| base.add_report(node));
     }

@@ -2,6 +2,7 @@
 
 mod bucket_types;
 pub(crate) mod cluster;
+mod dynamodb;
 mod forks;
 mod links;
 pub(crate) mod network;

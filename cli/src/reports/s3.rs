@@ -7,7 +7,7 @@ use rondel_admin::api::{
     master_keys::{MasterKeys, NodeKeys, Rotation},
     s3::{
         Backlog, Bucket, Defect, Enabled, ForgetLostReport, GcReport, LostFoundReport, NodeReport, Overview,
-        RetentionLimit, SetOwner, Sweep,
+        RetentionLimit, SetOwner, Sweep, UserAccess,
     },
 };
 use std::io::{self, Write};
@@ -16,14 +16,7 @@ impl Report for Enabled {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let state = if self.was_enabled { "was already" } else { "is" };
         writeln!(out, "S3 {state} enabled, with {}", counted(self.replicas.into(), "replica"))?;
-        if !self.access.is_empty() {
-            writeln!(out, "\nGrants on `any` cover all S3 buckets, once these users have access keys:")?;
-            let mut table = Table::new(["USER", "PERMISSIONS"]);
-            self.access
-                .iter()
-                .for_each(|access| table.row([one_line(&access.user), access.permissions.join(", ")]));
-            table.write(out)?;
-        }
+        write_access(&self.access, "S3 buckets", out)?;
         if !self.was_enabled {
             writeln!(
                 out,
@@ -32,6 +25,18 @@ impl Report for Enabled {
         }
         Ok(())
     }
+}
+
+/// Lists the users whose grants on `any` cover all `resources`, if there are any.
+pub(super) fn write_access(users: &[UserAccess], resources: &str, out: &mut dyn Write) -> io::Result<()> {
+    if users.is_empty() {
+        return Ok(());
+    }
+
+    writeln!(out, "\nGrants on `any` cover all {resources}, once these users have access keys:")?;
+    let mut table = Table::new(["USER", "PERMISSIONS"]);
+    users.iter().for_each(|access| table.row([one_line(&access.user), access.permissions.join(", ")]));
+    table.write(out)
 }
 
 impl Report for Overview {

@@ -10,7 +10,7 @@ pub const MEMBERSHIP: &str = "membership";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Capability {
-    /// `objects`, `data-types`, `consistent-keys`, `search`, `mapreduce`, `s3` or [`MEMBERSHIP`].
+    /// `objects`, `data-types`, `consistent-keys`, `search`, `mapreduce`, `s3`, `dynamodb` or [`MEMBERSHIP`].
     pub name: String,
     /// How much of it works.
     pub state: CapabilityState,

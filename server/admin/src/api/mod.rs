@@ -11,6 +11,7 @@ pub mod capabilities;
 pub mod certificates;
 pub mod cluster;
 pub mod delegations;
+pub mod dynamodb;
 pub mod feeds;
 pub mod forks;
 pub mod hooks;

@@ -155,7 +155,7 @@ pub struct Enabled {
     pub access: Vec<UserAccess>,
 }
 
-/// What a user may do in all S3 buckets, because of grants on `any`.
+/// What a user may do in all S3 buckets or tables, because of grants on `any`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UserAccess {

@@ -3,6 +3,7 @@
 use super::{
     capabilities::{Capability, CapabilityState, MEMBERSHIP},
     delegations::DelegationProblems,
+    dynamodb::TablesReport,
     feeds::FeedProblem,
     network::NetworkPath,
     registers::RegisterStatus,
@@ -103,6 +104,9 @@ pub struct NodeStatus {
     /// The state of the background work for S3. Absent until S3 is enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<NodeReport>,
+    /// The state of DynamoDB's API. Absent unless it is enabled or the node has its listener.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dynamodb: Option<TablesReport>,
     /// Whether the node refuses certificates that the cluster has revoked. Earlier releases do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checks_revocations: bool,
@@ -232,6 +236,9 @@ pub struct ClusterStatus {
     /// The pending S3 replication and events, without bucket names. Only `GET /v1/status?of=all` looks for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub s3_backlogs: Vec<Backlog>,
+    /// The age of the oldest change that a table's stream or global index lacks. Only `GET /v1/status?of=all` looks for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dynamodb_lag_s: Option<u64>,
     /// The hooks, feeds and S3 rules that are paused or have no owner. Only `GET /v1/status?of=all` looks for them.
     #[serde(default, skip_serializing_if = "DelegationProblems::is_empty")]
     pub delegation_problems: DelegationProblems,

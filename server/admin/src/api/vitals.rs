@@ -17,7 +17,7 @@ pub struct Vitals {
     pub reads: Option<Rate>,
     /// Clients' writes and deletes in the last seconds; none until there are two samples.
     pub writes: Option<Rate>,
-    /// All requests in the last seconds, for each API that has had any: `pb`, `http`, `s3` or `admin`.
+    /// All requests in the last seconds, for each API that has had any: `pb`, `http`, `s3`, `dynamodb` or `admin`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub apis: BTreeMap<String, Rate>,
     /// CPUs available to the node.

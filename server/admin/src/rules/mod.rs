@@ -8,6 +8,7 @@ mod cluster;
 mod credentials;
 mod data_files;
 mod delegations;
+mod dynamodb;
 pub(crate) mod exposure;
 mod feeds;
 mod load;
@@ -152,6 +153,7 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     found.extend(s3::findings(&speaking));
     found.extend(s3::backlog_findings(&status.cluster.s3_backlogs));
     found.extend(master_keys::findings(&speaking));
+    found.extend(dynamodb::findings(&speaking, status.cluster.dynamodb_lag_s));
     found.extend(feeds::findings(status));
 
     replicas::add_findings(status, &mut found);
@@ -415,6 +417,7 @@ mod tests {
             include_str!("credentials.rs"),
             include_str!("data_files.rs"),
             include_str!("delegations.rs"),
+            include_str!("dynamodb.rs"),
             include_str!("exposure.rs"),
             include_str!("load.rs"),
             include_str!("master_keys.rs"),

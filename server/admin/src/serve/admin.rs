@@ -47,7 +47,7 @@ pub(crate) trait AdminService: Send + Sync + 'static {
 }
 
 /// The paths that the index lists. From the fifth on, they belong to other modules.
-const RESOURCES: [&str; 16] = [
+const RESOURCES: [&str; 17] = [
     "/health",
     "/live",
     "/metrics",
@@ -63,6 +63,7 @@ const RESOURCES: [&str; 16] = [
     "/v1/bucket-types",
     "/v1/search",
     "/v1/s3",
+    "/v1/dynamodb",
     "/listeners",
 ];
 /// The media type of Prometheus' text format.
@@ -203,8 +204,8 @@ mod tests {
         client::{AdminClient, Answer},
         rt,
         serve::{
-            bucket_types, cluster, data, discovery, links, listener::AdminListener, node::NodeAdmin, s3,
-            search,
+            bucket_types, cluster, data, discovery, dynamodb, links, listener::AdminListener,
+            node::NodeAdmin, s3, search,
         },
     };
     use ::metrics::NoopRecorder;
@@ -328,6 +329,7 @@ mod tests {
                 .merge(bucket_types::router(authorizer, node.clone()))
                 .merge(search::router(authorizer, node.clone()))
                 .merge(s3::router(authorizer, node.clone()))
+                .merge(dynamodb::router(authorizer, node.clone()))
                 .merge(data::router(authorizer, node.clone(), Arc::default()))
                 .merge(discovery::router(authorizer, node.clone()))
                 .merge(links::router(authorizer, node))

@@ -13,7 +13,7 @@ use axum::{
     routing::{get, post},
 };
 use rondel_access::{
-    On,
+    DYNAMODB_TYPE, On,
     Permission::{Operate, View},
     S3_TYPE,
 };
@@ -104,10 +104,15 @@ async fn create(
 ) -> Answer<Value> {
     let (client, Json(TypeChange { name, props })) = (client(&node)?, wanted?);
     refuse_closed(client, &name)?;
-    if name.as_bytes() == S3_TYPE && node.s3().is_some() {
+    let reserved_for = match name.as_bytes() {
+        S3_TYPE => node.s3().map(|_| "S3 buckets"),
+        DYNAMODB_TYPE => node.tables().map(|_| "tables"),
+        _ => None,
+    };
+    if let Some(resources) = reserved_for {
         return Err(ErrorResponse {
             status: StatusCode::BAD_REQUEST,
-            message: "the name `s3` is reserved: grants and quotas use it for S3 buckets".into(),
+            message: format!("the name `{name}` is reserved: grants and quotas use it for {resources}"),
             advice: "choose another name",
         });
     }

@@ -2,7 +2,7 @@
 //!
 //! It sends no request, and so predicts what requests with the default quorums would meet. Objects and CRDTs use sloppy
 //! quorums. Listings, searches and jobs are coverage queries, which need enough owners of every partition to intersect
-//! each write quorum. Consistent keys and S3 metadata need a majority of their partition's owners.
+//! each write quorum. Consistent keys, tables and S3 metadata need a majority of their partition's owners.
 
 use super::{node::NodeAdmin, warnings};
 use crate::api::capabilities::{
@@ -19,8 +19,8 @@ use rondel_proto::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names of all capabilities.
-pub(super) const NAMES: [&str; 7] =
-    ["objects", "data-types", "consistent-keys", "search", "mapreduce", "s3", MEMBERSHIP];
+pub(super) const NAMES: [&str; 8] =
+    ["objects", "data-types", "consistent-keys", "search", "mapreduce", "s3", "dynamodb", MEMBERSHIP];
 
 /// Returns the health of each capability that is in use.
 pub(super) fn of(node: &NodeAdmin, cluster: &Cluster) -> Vec<Capability> {
@@ -46,6 +46,7 @@ pub(super) fn of(node: &NodeAdmin, cluster: &Cluster) -> Vec<Capability> {
         ),
         ("mapreduce", node.services().is_some_and(|node| node.map_reduce.is_some()), observed.coverage()),
         ("s3", node.s3().is_some(), observed.majorities()),
+        ("dynamodb", node.tables().is_some(), observed.majorities()),
         (MEMBERSHIP, true, observed.consensus()),
     ];
 

@@ -19,6 +19,7 @@ mod data;
 mod delegations;
 mod discovery;
 mod downgrades;
+mod dynamodb;
 mod exposure;
 mod feeds;
 mod forks;

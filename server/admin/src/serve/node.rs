@@ -2,10 +2,11 @@
 
 use super::{
     admin::AdminService,
+    cached_query::CachedQuery,
     capabilities,
     cluster::{ErrorResponse, Names},
     delegations::{self, ProblemCache},
-    exposure, feeds,
+    dynamodb, exposure, feeds,
     gauges::Gauges,
     hints::Rates,
     key_file::KeyFile,
@@ -37,6 +38,7 @@ use rondel_core::{
     node::{self, Cluster, MemberState, NodeState, StartPhase, StoreState},
     store::Admission,
 };
+use rondel_dynamodb::TableStore;
 use rondel_kv::Client;
 use rondel_mapreduce::Scripts;
 use rondel_proto::id::NodeId;
@@ -83,6 +85,7 @@ pub(crate) struct NodeAdmin {
     aside: Mutex<Option<(Instant, u64)>>,
     group_search: GroupSearch,
     s3_backlogs: BacklogCache,
+    table_lag_s: CachedQuery<Option<u64>>,
     pub(super) network: NetworkProber,
     pub(super) peer_state: watch::Sender<crate::api::peers::PeerState>,
     /// Held while the node answers `/may-stop`.
@@ -138,6 +141,7 @@ impl NodeAdmin {
             aside: Mutex::default(),
             group_search: GroupSearch::default(),
             s3_backlogs: BacklogCache::default(),
+            table_lag_s: CachedQuery::default(),
             network: NetworkProber::default(),
             peer_state: watch::Sender::default(),
             stop_probe: tokio::sync::Mutex::default(),
@@ -185,6 +189,11 @@ impl NodeAdmin {
     /// The node's object storage, once S3 is enabled.
     pub(crate) fn s3(&self) -> Option<&Store> {
         self.registry()?.s3().filter(|store| store.is_enabled())
+    }
+
+    /// The node's tables, once DynamoDB's API is enabled.
+    pub(crate) fn tables(&self) -> Option<&TableStore> {
+        self.registry()?.tables().filter(|store| store.is_enabled())
     }
 
     pub(super) fn scripts(&self) -> Option<&Scripts> {
@@ -274,6 +283,7 @@ impl NodeAdmin {
         told.node.open_listeners = self.services().map(exposure::open_listeners).unwrap_or_default();
         told.node.search = self.search().and_then(|indexes| search::status(cluster.name(), indexes));
         told.node.s3 = self.s3().map(|store| s3::report(self, cluster, store));
+        told.node.dynamodb = dynamodb::report(self);
         let remarks = cluster.operator().link_remarks().into_iter();
         told.node.link_remarks =
             remarks.map(|(link, remark)| format!("over the link {link}, {remark}")).collect();
@@ -394,12 +404,13 @@ impl AdminService for NodeAdmin {
             let large_groups = async {
                 Some(self.group_search.latest(cluster.env(), self.client()?, self.registry()?).await)
             };
-            let (others, items, large_groups, feed_problems, s3_backlogs, delegation_problems) = tokio::join!(
+            let (others, items, large_groups, feed_problems, s3_backlogs, table_lag_s, delegation_problems) = tokio::join!(
                 status_rpc::of_others::<NodeStatus, _>(cluster, AskStatus {}),
                 self.items_set_aside(cluster),
                 large_groups,
                 feeds::problems(cluster),
                 self.s3_backlogs.latest(cluster.env(), self.s3()),
+                dynamodb::lag_s(&self.table_lag_s, self.tables()),
                 self.delegation_problems.latest(cluster.env(), self)
             );
             others.into_values().for_each(|node| told.add_report(node));
@@ -407,6 +418,7 @@ impl AdminService for NodeAdmin {
             told.cluster.large_groups = large_groups.unwrap_or_default();
             told.cluster.feed_problems = feed_problems;
             told.cluster.s3_backlogs = s3_backlogs;
+            told.cluster.dynamodb_lag_s = table_lag_s;
             told.cluster.delegation_problems = delegation_problems;
             told.evaluate_rules();
         }
@@ -539,6 +551,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             open_listeners: Vec::new(),
             search: None,
             s3: None,
+            dynamodb: None,
             checks_revocations: false,
             certificates: None,
             link_remarks: Vec::new(),
@@ -560,6 +573,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             large_groups: Vec::new(),
             feed_problems: BTreeMap::new(),
             s3_backlogs: Vec::new(),
+            dynamodb_lag_s: None,
             delegation_problems: DelegationProblems::default(),
         },
         members: members(&status.members),

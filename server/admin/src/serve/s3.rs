@@ -183,8 +183,8 @@ async fn enable(State(node): State<Node>) -> Answer<Enabled> {
     Ok(Json(Enabled { was_enabled, replicas: store.replicas()?, access: access_by_any(access) }))
 }
 
-/// Lists the users that have permissions in S3 because of a grant on `any`, their own or inherited.
-fn access_by_any(access: &Access) -> Vec<UserAccess> {
+/// Lists the users that have permissions in S3 and on tables because of a grant on `any`, their own or inherited.
+pub(super) fn access_by_any(access: &Access) -> Vec<UserAccess> {
     let users = access.roles().into_iter().filter(|(name, _)| access.user_id(name).is_some());
     let of_user = |(user, _): (String, _)| {
         let is_granted = |permission: &&Permission| {

@@ -8,7 +8,7 @@ use super::{
     authorization::{Authorizer, Caller},
     backup, bucket_types, certificate_status, cluster,
     data::{self, ListingPolicy},
-    delegations, discovery, downgrades, exposure, feeds, hooks, jobs,
+    delegations, discovery, downgrades, dynamodb, exposure, feeds, hooks, jobs,
     key_file::KeyFile,
     last_backup, links,
     listener::AdminListener,
@@ -148,6 +148,7 @@ impl AdminServer {
             .merge(logs::router(&authorizer, node.clone(), log_filter.clone()))
             .merge(search::router(&authorizer, node.clone()))
             .merge(s3::router(&authorizer, node.clone()))
+            .merge(dynamodb::router(&authorizer, node.clone()))
             .merge(quotas::router(&authorizer, node.clone()))
             .merge(security::router(&authorizer, node.clone()))
             .merge(backup::router(&authorizer, node.clone()))
