@@ -879,3 +879,22 @@ tests:
         eval_time: 25m
         exp_samples:
           - { labels: '{alertname="RondelS3EventsDropped"}', value: 1 }
+
+  - name: a burst of throttled writes passes, and then a table falls behind while another node takes over the survey
+    interval: 1m
+    input_series:
+      - { series: 'rondel_dynamodb_outbox_lag_seconds{job="rondel", instance="a"}', values: 30x9 90x3 0x16 }
+      - { series: 'rondel_dynamodb_outbox_lag_seconds{job="rondel", instance="b"}', values: 0x13 300x5 0x10 }
+      - { series: 'rondel_dynamodb_outbox_full_total{job="rondel", instance="a"}', values: 0x1 9x7 10+10x9 100x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="RondelTableLags"}', value: 1 }
+          - { labels: '{alertname="RondelTableWritesThrottled"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples: []

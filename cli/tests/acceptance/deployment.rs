@@ -97,13 +97,16 @@ fn nested_and_dotted_chart_settings_reach_the_node_and_wrong_ones_fail() {
 }
 
 #[test]
-fn the_chart_opens_the_s3_listener_only_on_request() {
+fn the_chart_opens_the_s3_and_dynamodb_listeners_only_on_request() {
     if !has_helm() {
         return;
     }
     assert!(!environment("{}").unwrap().contains_key("RONDEL_LISTEN_S3"));
     assert_eq!(environment("s3: {enabled: true}").unwrap()["RONDEL_LISTEN_S3"], "0.0.0.0:8080");
     assert!(environment("s3: {keySecretName: keys}").unwrap()["RONDEL_S3_KEY_FILE"].ends_with("/s3.keys"));
+
+    assert!(!environment("{}").unwrap().contains_key("RONDEL_LISTEN_DYNAMODB"));
+    assert_eq!(environment("dynamodb: {enabled: true}").unwrap()["RONDEL_LISTEN_DYNAMODB"], "0.0.0.0:8000");
 }
 
 /// rustls matches a wildcard only if at least two labels follow it.

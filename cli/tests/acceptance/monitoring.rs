@@ -13,14 +13,14 @@ const JSON: &str = "Content-Type: application/json";
 
 #[test]
 fn every_panel_has_data_and_each_fault_of_a_service_fires_its_alert() {
-    let dev = Dev::with_s3(3, &[]);
+    let dev = Dev::with_flags(3, &["--s3", "--dynamodb"], &[], Vec::new());
     let Some(prometheus) = Prometheus::of_cluster(&dev) else { return };
     set_up_services(&dev);
     back_up(&dev);
 
     every_panel_has_data(&dev, &prometheus);
     fires(&prometheus, &[], &[], || use_every_service(&dev));
-    assert_eq!(states(&dev), json!(vec!["available"; 7]));
+    assert_eq!(states(&dev), json!(vec!["available"; 8]));
 
     // A node saves its index only every 30 s, so this fault shows at some time during the next steps.
     let segments = dev.data("node1").join("search");

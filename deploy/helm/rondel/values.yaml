@@ -49,6 +49,10 @@ s3:
   enabled: false
   keySecretName: ""             # a secret with s3.keys, the master keys from `rondel s3 key generate`
 
+# Whether the nodes listen for DynamoDB clients, on port 8000. Run `rondel dynamodb enable` once afterwards.
+dynamodb:
+  enabled: false
+
 # Keys of the configuration, dotted (`store.cache_bytes: 512MiB`) or nested (`store: {cache_bytes: 512MiB}`): see
 # `rondel config describe`. An unknown key is an error.
 settings: {}

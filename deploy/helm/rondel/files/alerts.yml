@@ -201,6 +201,7 @@ groups:
             label_replace(increase(rondel_cli_pb_connections_refused_total[5m]), "api", "pb", "", "")
               or label_replace(increase(rondel_cli_http_connections_refused_total[5m]), "api", "http", "", "")
               or label_replace(increase(rondel_s3_connections_refused_total[5m]), "api", "s3", "", "")
+              or label_replace(increase(rondel_dynamodb_connections_refused_total[5m]), "api", "dynamodb", "", "")
           ) > 0
         for: 1m
         labels: { severity: critical }
@@ -676,3 +677,23 @@ groups:
           summary: Some S3 event notifications will never be delivered.
           description: "{{ $labels.job }} has dropped {{ $value | humanize }} events within an hour."
           runbook: docs/operating/monitoring.md#s3-replication-or-events-lag
+
+  - name: rondel-dynamodb
+    rules:
+      - alert: RondelTableLags
+        expr: max by (job) (rondel_dynamodb_outbox_lag_seconds) > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A table's stream or global index lacks recent changes.
+          description: "A change in {{ $labels.job }} has been pending for {{ $value | humanizeDuration }}."
+          runbook: docs/operating/monitoring.md#a-stream-or-global-index-lags
+
+      - alert: RondelTableWritesThrottled
+        expr: sum by (job) (rate(rondel_dynamodb_outbox_full_total[3m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Items change faster than their table's stream or global indexes can follow.
+          description: "{{ $labels.job }} throttles {{ $value | humanize }} writes per second."
+          runbook: docs/operating/monitoring.md#a-stream-or-global-index-lags

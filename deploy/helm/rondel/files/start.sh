@@ -38,7 +38,7 @@ done
 export FOUNDERS="$MEMBERS"
 
 case $RONDEL_ADVERTISE_HOST in *:*)
-  for name in PB HTTP S3 ADMIN CLUSTER BULK; do
+  for name in PB HTTP S3 DYNAMODB ADMIN CLUSTER BULK; do
     listen=$(printenv "RONDEL_LISTEN_$name") || continue
     case $listen in 0.0.0.0:*) export "RONDEL_LISTEN_$name=[::]:${listen##*:}" ;; esac
   done

@@ -19,6 +19,9 @@ spec:
     {{- if (.Values.s3).enabled }}
     - ports: [{port: s3}]
     {{- end }}
+    {{- if (.Values.dynamodb).enabled }}
+    - ports: [{port: dynamodb}]
+    {{- end }}
     - ports: [{port: admin}, {port: cluster, protocol: UDP}, {port: bulk, protocol: UDP}]
       from:
         - podSelector:

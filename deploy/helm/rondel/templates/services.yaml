@@ -16,6 +16,9 @@ spec:
     {{- if (.Values.s3).enabled }}
     - {name: s3, port: 8080, targetPort: s3}
     {{- end }}
+    {{- if (.Values.dynamodb).enabled }}
+    - {name: dynamodb, port: 8000, targetPort: dynamodb}
+    {{- end }}
 ---
 # DNS names for all nodes, including those that are not ready.
 apiVersion: v1

@@ -24,6 +24,9 @@
 {{- if (.Values.s3).keySecretName }}
   {{- $_ := set $own "RONDEL_S3_KEY_FILE" "/etc/rondel/s3-keys/s3.keys" }}
 {{- end }}
+{{- if (.Values.dynamodb).enabled }}
+  {{- $_ := set $own "RONDEL_LISTEN_DYNAMODB" "0.0.0.0:8000" }}
+{{- end }}
 {{- $_ := merge $variables $own }}
 {{- range .Values.env }}
   {{- $_ := unset $variables .name }}
@@ -147,6 +150,9 @@ spec:
             - {name: http, containerPort: 8098}
             {{- if (.Values.s3).enabled }}
             - {name: s3, containerPort: 8080}
+            {{- end }}
+            {{- if (.Values.dynamodb).enabled }}
+            - {name: dynamodb, containerPort: 8000}
             {{- end }}
             - {name: admin, containerPort: 8093}
             - {name: cluster, containerPort: 8099, protocol: UDP}
