@@ -57,7 +57,8 @@ fn every_route_is_authenticated_billed_limited_revocable_and_audited() {
     open_s3_transfers_end(&node, &revoke);
     // Every user may list the buckets and feeds that it owns.
     for route in routes.iter().filter(|route| {
-        !["ListBuckets", "GET /feeds"].contains(&&*route.name) && !route.name.contains("/data/s3/buckets")
+        !["ListBuckets", "GET /feeds"].contains(&&*route.name)
+            && !["/data/s3/buckets", "/data/dynamodb/tables"].iter().any(|path| route.name.contains(path))
     }) {
         node.assert_denied(route, true);
     }

@@ -232,7 +232,8 @@ fn admin(adder: &str) -> Vec<Route> {
         let handlers = parts.next().unwrap().split([';', '}']).next().unwrap();
 
         if handlers.contains("get(") {
-            let query = if path.ends_with("/query") { "index=i&q=a" } else { "bucket=docs&key=k&name=s" };
+            let query =
+                if path.ends_with("/query") { "index=i&q=a" } else { "bucket=docs&table=docs&key=k&name=s" };
             routes.push(http("admin", "GET", &format!("{path}?{query}"), ""));
         }
         if handlers.contains("post(") {

@@ -12,6 +12,7 @@ const CAPABILITY_NAMES = {
   search: "search",
   mapreduce: "MapReduce",
   s3: "S3",
+  dynamodb: "DynamoDB",
   membership: "membership changes",
 };
 /** @type {Record<string, Level>} */

@@ -4,6 +4,7 @@ import { backupsPage } from "./backups.js";
 import { copyCommand } from "./commands.js";
 import { dataPage } from "./data.js";
 import { byId, h, patch } from "./dom.js";
+import { dynamodbPage } from "./dynamodb.js";
 import { feedsPage } from "./feeds.js";
 import { clock } from "./format.js";
 import { formTarget } from "./forms.js";
@@ -38,6 +39,7 @@ const SECTIONS = {
   Data: [
     ["data", "Buckets", dataPage],
     ["s3", "S3", s3Page],
+    ["dynamodb", "DynamoDB", dynamodbPage],
     ["search", "Search", searchPage],
     ["jobs", "Jobs and hooks", jobsPage],
     ["feeds", "Feeds", feedsPage],

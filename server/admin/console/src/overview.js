@@ -12,7 +12,7 @@ import { heading, isRefused, link, loaded, panel, state, table, text, tiles } fr
 /** @import { Visit } from "./visit.js" */
 
 /** @type {Record<string, string>} */
-const API_NAMES = { pb: "Protocol Buffers", http: "HTTP", s3: "S3", admin: "Admin" };
+const API_NAMES = { pb: "Protocol Buffers", http: "HTTP", s3: "S3", dynamodb: "DynamoDB", admin: "Admin" };
 const NODES_SHOWN_MAX = 8;
 
 /** @param {Visit} visit */
@@ -47,6 +47,8 @@ export function overviewPage(visit) {
         link(href("data"), "Buckets"),
         ", ",
         link(href("s3"), "S3"),
+        ", ",
+        link(href("dynamodb"), "DynamoDB"),
         " and ",
         link(href("search"), "Search"),
         ".",

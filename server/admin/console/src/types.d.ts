@@ -29,6 +29,10 @@ interface Routes {
   "v1/data/s3/objects": { folders: string[]; objects: (S3Content & { key: string })[]; next: string | null };
   "v1/data/s3/versions": { versions: S3Version[]; next: string | null; lost: number };
   "v1/data/s3/settings": { settings: S3Settings | null; backlogs: S3Backlog[] };
+  "v1/data/dynamodb/tables": { enabled: boolean; tables: { name: string; created_ms: number }[] };
+  "v1/data/dynamodb/table": TableDefinition;
+  "v1/data/dynamodb/items": { items: TableItem[]; next: string | null };
+  "v1/data/dynamodb/item": { item: TableItem | null };
   "v1/search": { indexes: SearchIndex[]; missing?: string[] };
   "v1/search/query": SearchResults;
   "v1/jobs": { jobs: Job[]; missing?: string[] };
@@ -241,6 +245,22 @@ interface Replica {
   is_owner: boolean;
   state: string;
   bytes?: number | null;
+}
+interface TableDefinition {
+  keys: KeyAttribute[];
+  indexes?: { name: string; keys: KeyAttribute[]; is_global: boolean; is_backfilling: boolean }[];
+  ttl_attribute?: string | null;
+  has_stream?: boolean;
+}
+interface KeyAttribute {
+  name: string;
+  type: "S" | "N" | "B";
+}
+type TableItem = Record<string, AttributeValue>;
+interface AttributeValue extends Partial<Record<"S" | "N" | "B", string> & Record<"SS" | "NS" | "BS", string[]>> {
+  BOOL?: boolean;
+  L?: AttributeValue[];
+  M?: TableItem;
 }
 interface S3Content {
   bytes: number;

@@ -139,7 +139,7 @@ function roleDetails(visit, name, role) {
         : emptyState("No grants of its own."),
     ),
     sources.length > 0 && panel("Sources", stackedTable(["Network", "Authenticates by", "Remove it"], sources)),
-    isUser && panel("S3 access keys", accessKeys(visit, name)),
+    isUser && panel("Access keys", accessKeys(visit, name)),
     commandPanel([
       [
         "Grant a permission",

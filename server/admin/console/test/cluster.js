@@ -62,7 +62,7 @@ async function run(program, args) {
 }
 
 async function startCluster() {
-  const args = ["dev", "--s3", "--base-port", String(basePort), "--format", "json"];
+  const args = ["dev", "--s3", "--dynamodb", "--base-port", String(basePort), "--format", "json"];
   const supervisor = spawn("rondel", args, { cwd: directory, env: environment, stdio: ["ignore", "pipe", "inherit"] });
   const exit = once(supervisor, "exit");
   process.on("exit", () => supervisor.kill());

@@ -17,6 +17,8 @@ const DETAIL_PAGES = [
   "#/data?type=counters&bucket=visits&key=home",
   "#/s3?bucket=photos",
   `#/s3?${new URLSearchParams({ bucket: "photos", key: `${MARKUP}/${MARKUP}` })}`,
+  "#/dynamodb?table=orders",
+  `#/dynamodb?${new URLSearchParams({ table: "orders", key0: MARKUP, key1: "1" })}`,
   "#/search?q=person&parser=searchbox&query_fields=name&facet=city&stats=born&filter=-born:1970",
   "#/users?name=root",
   "#/users?name=dev",
@@ -35,7 +37,7 @@ describe("every page", () => {
         const pages = await page
           .locator("#navigation a")
           .evaluateAll(links => links.map(link => link.getAttribute("href") ?? ""));
-        assert.equal(pages.length, 16);
+        assert.equal(pages.length, 17);
 
         for (const hash of [...pages, ...DETAIL_PAGES]) {
           await open(page, hash);

@@ -3,7 +3,7 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { directory, environment, rondel, shell } from "./cluster.js";
-import { s3 } from "./s3-client.js";
+import { dynamodb, s3 } from "./s3-client.js";
 
 /** Wherever this is parsed as HTML, the page gets an element that the console never creates. */
 export const MARKUP = `<img src=x onerror="alert(1)"><b>it's`;
@@ -21,7 +21,7 @@ export const AWKWARD_KEYS = new Map([
 export const PASSWORD = "rosebud";
 
 await Promise.all([storeObjects(), storeTypedValues(), storeS3Objects(), storeLockedVersions(), addUsers()]);
-await Promise.all([indexPeople(), addFailingHook(), addSettings()]);
+await Promise.all([indexPeople(), addFailingHook(), storeItems(), addSettings()]);
 
 await shell("rondel security ca > ca.pem && rondel security enable --closed");
 Object.assign(environment, { RONDEL_USER: "root", RONDEL_PASSWORD: PASSWORD, RONDEL_CA: "ca.pem" });
@@ -92,6 +92,28 @@ async function storeLockedVersions() {
 
   for (let bytes = 1; bytes <= 102; bytes += 1) await s3("PUT", "vault/state", { body: "x".repeat(bytes) });
   await s3("PUT", "vault/state", { query: "legal-hold=", body: "<LegalHold><Status>ON</Status></LegalHold>" });
+}
+
+/** Stores 125 items with one partition key in the table `orders`. */
+async function storeItems() {
+  await dynamodb("CreateTable", {
+    TableName: "orders",
+    BillingMode: "PAY_PER_REQUEST",
+    KeySchema: [
+      { AttributeName: MARKUP, KeyType: "HASH" },
+      { AttributeName: "number", KeyType: "RANGE" },
+    ],
+    AttributeDefinitions: [
+      { AttributeName: MARKUP, AttributeType: "S" },
+      { AttributeName: "number", AttributeType: "N" },
+    ],
+  });
+
+  const detail = { M: { [MARKUP]: { L: [{ N: BIG_ID }, { BOOL: false }, { NULL: true }, { SS: ["a"] }] } } };
+  for (let number = 0; number < 125; number += 1) {
+    const item = { [MARKUP]: { S: MARKUP }, number: { N: String(number) }, detail };
+    await dynamodb("PutItem", { TableName: "orders", Item: item });
+  }
 }
 
 /** Adds `root`, who may do everything, and `ann`, who may read the bucket `carts`. */

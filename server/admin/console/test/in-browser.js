@@ -3,6 +3,7 @@
 import "./frame.js";
 import "./cluster-pages.js";
 import "./data-pages.js";
+import "./dynamodb-page.js";
 import "./search-page.js";
 import "./feeds-page.js";
 import "./administration-pages.js";

@@ -1,4 +1,4 @@
-// Sends signed S3 requests as the user `dev` of `rondel dev --s3`, so that the tests need no AWS CLI.
+// Sends signed S3 and DynamoDB requests as the user `dev` of `rondel dev --s3`, so that the tests need no AWS CLI.
 
 import assert from "node:assert/strict";
 import { createHash, createHmac } from "node:crypto";
@@ -17,18 +17,25 @@ const [endpoint = "", keyId, secret, region = ""] = (await shell(`. rondel-dev/s
  * Sends a request with AWS Signature Version 4, and expects success.
  * @param {string} method
  * @param {string} path the bucket and key, not encoded
- * @param {{ body?: string, query?: string }} [options] `query` is in canonical form
+ * @param {{ body?: string, query?: string, target?: string }} [options] `query` is in canonical form, and a
+ *   `target` passes the request on to DynamoDB's API
  */
-export async function s3(method, path, { body = "", query = "" } = {}) {
+export async function s3(method, path, { body = "", query = "", target } = {}) {
   const encodeByte = (/** @type {number} */ byte) => `%${byte.toString(16).toUpperCase().padStart(2, "0")}`;
   const encodedPath = `/${path.replace(/[^\w.~/-]/gu, character => [...Buffer.from(character)].map(encodeByte).join(""))}`;
   const time = new Date().toISOString().replace(/[-:]|\.\d+/g, "");
-  const headers = { host: new URL(endpoint).host, "x-amz-content-sha256": sha256(body), "x-amz-date": time };
+  const headers = {
+    ...(target && { "content-type": "application/x-amz-json-1.0" }),
+    host: new URL(endpoint).host,
+    "x-amz-content-sha256": sha256(body),
+    "x-amz-date": time,
+    ...(target && { "x-amz-target": target }),
+  };
 
   const names = Object.keys(headers).join(";");
   const headerLines = Object.entries(headers).map(([name, value]) => `${name}:${value}`);
   const request = [method, encodedPath, query, ...headerLines, "", names, sha256(body)].join("\n");
-  const scope = [time.slice(0, 8), region, "s3", "aws4_request"];
+  const scope = [time.slice(0, 8), region, target ? "dynamodb" : "s3", "aws4_request"];
   const signed = ["AWS4-HMAC-SHA256", time, scope.join("/"), sha256(request)].join("\n");
 
   let signature = Buffer.from(`AWS4${secret}`);
@@ -36,7 +43,7 @@ export async function s3(method, path, { body = "", query = "" } = {}) {
 
   const authorization = `AWS4-HMAC-SHA256 Credential=${keyId}/${scope.join("/")}, SignedHeaders=${names}, Signature=${signature.toString("hex")}`;
   const send = () =>
-    fetch(`${endpoint}${encodedPath}?${query}`, {
+    fetch(`${endpoint}${encodedPath}${query && "?"}${query}`, {
       method,
       body,
       headers: { ...headers, authorization },
@@ -45,6 +52,14 @@ export async function s3(method, path, { body = "", query = "" } = {}) {
   for (let attempt = 1; response.status === 503 && attempt < ATTEMPTS_MAX; attempt += 1)
     response = await setTimeout(1000).then(send);
   assert.ok(response.ok, await response.text());
+}
+
+/**
+ * @param {string} operation
+ * @param {object} request
+ */
+export function dynamodb(operation, request) {
+  return s3("POST", "", { body: JSON.stringify(request), target: `DynamoDB_20120810.${operation}` });
 }
 
 /** @param {string} text */

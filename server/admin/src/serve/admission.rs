@@ -107,7 +107,7 @@ pub(super) async fn limit_rate(
 /// Returns the kind of a data route for the client metrics.
 pub(super) fn request_kind(path: &str) -> RequestKind {
     match path {
-        "/v1/object" => RequestKind::Read,
+        "/v1/object" | "/v1/data/dynamodb/item" => RequestKind::Read,
         "/v1/search/query" => RequestKind::Search,
         _ if path.starts_with("/v1/data/") => RequestKind::List,
         _ => RequestKind::Other,

@@ -96,6 +96,7 @@ const MODULES: &[(&str, &str)] = &[
     ("data-address.js", include_str!("../../console/src/data-address.js")),
     ("data.js", include_str!("../../console/src/data.js")),
     ("dom.js", include_str!("../../console/src/dom.js")),
+    ("dynamodb.js", include_str!("../../console/src/dynamodb.js")),
     ("facets.js", include_str!("../../console/src/facets.js")),
     ("feeds.js", include_str!("../../console/src/feeds.js")),
     ("format.js", include_str!("../../console/src/format.js")),

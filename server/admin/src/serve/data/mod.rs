@@ -1,6 +1,7 @@
 //! The routes of the console's data browser. They pass [admission](super::admission), and need the permissions that the
 //! same reads need in the client APIs.
 
+mod dynamodb;
 mod listings;
 mod object;
 mod range;
@@ -40,6 +41,10 @@ pub(super) fn router(
         .route_for_data("/v1/data/s3/objects", get(s3::objects))
         .route_for_data("/v1/data/s3/versions", get(s3::versions))
         .route_for_data("/v1/data/s3/settings", get(s3::settings))
+        .route_for_data("/v1/data/dynamodb/tables", get(dynamodb::tables))
+        .route_for_data("/v1/data/dynamodb/table", get(dynamodb::definition))
+        .route_for_data("/v1/data/dynamodb/items", get(dynamodb::items))
+        .route_for_data("/v1/data/dynamodb/item", get(dynamodb::item))
         .with_state(Node { authorizer: authorizer.clone(), node })
         .layer(Extension(policy))
 }
@@ -51,6 +56,7 @@ struct DataQuery {
     kind: Option<String>,
     bucket: Option<String>,
     bucket_base64: Option<String>,
+    table: Option<String>,
     key: Option<String>,
     key_base64: Option<String>,
     prefix: Option<String>,

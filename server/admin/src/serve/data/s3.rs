@@ -36,8 +36,9 @@ pub(super) async fn buckets(State(node): State<Node>, Extension(admitted): Admit
     let mut buckets = store.list_buckets(None).await?;
     if !viewer.is_administrator() {
         let (user, id) = viewer.user()?;
-        buckets
-            .retain(|bucket| bucket.owner.id == id || viewer.is_granted(user, S3_PERMISSIONS, &bucket.name));
+        buckets.retain(|bucket| {
+            bucket.owner.id == id || viewer.is_granted(user, S3_PERMISSIONS, S3_TYPE, &bucket.name)
+        });
     }
 
     let buckets =
@@ -162,7 +163,8 @@ impl Listing<'_> {
 
         if let Some((user, id)) = user {
             let is_allowed = self.policy_allows(&bucket, viewer.who, id).unwrap_or_else(|| {
-                bucket.owner.id == id || viewer.is_granted(user, &[Permission::ListKeys], &bucket.name)
+                bucket.owner.id == id
+                    || viewer.is_granted(user, &[Permission::ListKeys], S3_TYPE, &bucket.name)
             });
             if !is_allowed {
                 return Err(deny(node, viewer.who, &bucket));
@@ -181,13 +183,13 @@ impl Listing<'_> {
 }
 
 /// The client of a request, with the cluster's users and grants.
-struct Viewer<'a> {
-    access: &'a Access,
-    who: &'a Principal,
+pub(super) struct Viewer<'a> {
+    pub(super) access: &'a Access,
+    pub(super) who: &'a Principal,
 }
 
 impl Viewer<'_> {
-    fn is_administrator(&self) -> bool {
+    pub(super) fn is_administrator(&self) -> bool {
         self.access.may(self.who, &[Permission::Administer], On::Cluster).is_ok()
     }
 
@@ -196,16 +198,22 @@ impl Viewer<'_> {
         self.is_administrator() || self.user().is_ok_and(|(_, id)| id == bucket.owner.id)
     }
 
-    /// Returns the name and id of the user. S3 has no guests, whatever the security mode.
-    fn user(&self) -> Result<(&str, u64), Denied> {
+    /// Returns the name and id of the user. S3 and tables have no guests, whatever the security mode.
+    pub(super) fn user(&self) -> Result<(&str, u64), Denied> {
         let name = self.who.user().filter(|_| self.who.is_private).ok_or(Denied::NeedsLogin)?;
         Ok((name, self.access.user_id(name).ok_or(Denied::NeedsLogin)?))
     }
 
     /// Whether a user has a grant for one of the permissions. [`Access::may`] would also admit users without one while
     /// security is open.
-    fn is_granted(&self, user: &str, permissions: &[Permission], bucket: &str) -> bool {
-        let Ok(bucket) = rondel_kv::Bucket::typed(S3_TYPE, bucket.to_owned()) else { return false };
+    pub(super) fn is_granted(
+        &self,
+        user: &str,
+        permissions: &[Permission],
+        kind: &'static [u8],
+        bucket: &str,
+    ) -> bool {
+        let Ok(bucket) = rondel_kv::Bucket::typed(kind, bucket.to_owned()) else { return false };
         let target = Target::Bucket(bucket);
 
         // On the type, `SetBucket` only allows creating buckets.
