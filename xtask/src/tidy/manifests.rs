@@ -26,6 +26,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
         &["rondel-access", "rondel-buckets", "rondel-core", "rondel-kv", "rondel-script", "rondel-search"],
     ),
     ("rondel-s3", &["rondel-core", "rondel-spool"]),
+    ("rondel-dynamodb-model", &[]),
+    ("rondel-dynamodb", &["rondel-core", "rondel-dynamodb-model"]),
     ("rondel-fulltext", &[]),
     ("rondel-search", &["rondel-buckets", "rondel-core", "rondel-dt", "rondel-fulltext", "rondel-kv"]),
     (
@@ -38,6 +40,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "rondel-mapreduce",
             "rondel-search",
             "rondel-s3",
+            "rondel-dynamodb",
             "rondel-spool",
             "rondel-buckets",
             "rondel-core",
@@ -72,7 +75,10 @@ pub(super) fn check(path: &Path, text: &str) -> anyhow::Result<Vec<Finding>> {
             }
         }
     }
-    if matches!(name, "rondel-proto" | "rondel-macros" | "rondel-pki" | "rondel-fulltext") {
+    if matches!(
+        name,
+        "rondel-proto" | "rondel-macros" | "rondel-pki" | "rondel-fulltext" | "rondel-dynamodb-model"
+    ) {
         for dependency in dependencies(&manifest).filter(|name| RUNTIMES.contains(name)) {
             complain(dependency, format!("I1: {name} depends on {dependency}; it does no I/O"));
         }

@@ -6,10 +6,11 @@ use super::{Finding, source::Source};
 pub(super) const PAGE: &str = "docs/operating/metrics.md";
 
 /// The prefixes of metric names, one for each crate that has metrics.
-const PREFIXES: [&str; 8] = [
+const PREFIXES: [&str; 9] = [
     "rondel_core_",
     "rondel_kv_",
     "rondel_dt_",
+    "rondel_dynamodb_",
     "rondel_cli_",
     "rondel_mapreduce_",
     "rondel_s3_",

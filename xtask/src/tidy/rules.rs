@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The pure modules (I1): they take time and randomness as arguments, and do no I/O.
-const PURE: [&str; 13] = [
+const PURE: [&str; 14] = [
     "core/src/caspaxos",
     "core/src/ring",
     "core/src/causal",
@@ -21,6 +21,7 @@ const PURE: [&str; 13] = [
     "core/src/liveness",
     "core/src/membership/gossip.rs",
     "core/src/membership/gossip",
+    "dynamodb/model/src",
     "kv/search/fulltext/src",
     "proto/src",
     "proto/macros/src",
@@ -59,7 +60,7 @@ const CORE: [&str; 4] = ["core/src", "core/env/src", "core/sim/src", "core/store
 const APPLICATION_NOUNS: [&str; 6] = ["bucket", "crdt", "riak", "vclock", "rondel_kv", "rondel_dt"];
 
 /// Where I6 holds. (The simulator is run by tests, and tells their reader the seed.)
-const LIBRARIES: [&str; 19] = [
+const LIBRARIES: [&str; 22] = [
     "core/src",
     "core/env/src",
     "core/store/src",
@@ -72,6 +73,9 @@ const LIBRARIES: [&str; 19] = [
     "dt/src",
     "s3/src",
     "server/s3/src",
+    "dynamodb/src",
+    "dynamodb/model/src",
+    "server/dynamodb/src",
     "server/src",
     "server/admin/src",
     "server/node/src",
