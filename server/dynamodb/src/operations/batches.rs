@@ -14,7 +14,7 @@ use futures_util::{StreamExt as _, future::join_all, stream};
 use rondel_core::proto::boxed;
 use rondel_dynamodb::{
     ITEM_BYTES_MAX, WriteAction,
-    model::{self, Item},
+    model::{self, AttributeValue, Item},
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
@@ -23,6 +23,8 @@ const READS_MAX: usize = 100;
 const WRITES_MAX: usize = 25;
 const READS_AT_ONCE: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// A value of two bytes takes hundreds in the JSON tree, so bytes alone do not bound the memory of a response.
+const RESPONSE_VALUES_MAX: usize = 250_000;
 const DUPLICATE_KEYS: &str = "Provided list of item keys contains duplicates";
 
 /// The reads of a batch from one table.
@@ -58,15 +60,19 @@ pub(crate) async fn batch_get_item(cx: &ApiContext, body: &Value) -> Result<Valu
     let gets: Vec<_> = reads.iter().map(|(_, table, key)| cx.store().get_item(table, key)).collect();
     let mut outcomes = stream::iter(gets).buffered(READS_AT_ONCE);
     let mut bytes = 0;
+    let mut values = 0;
+    let mut found = Vec::new();
     let mut failures = 0;
     for (request, table, key) in &reads {
-        let outcome = if bytes + ITEM_BYTES_MAX <= RESPONSE_BYTES_MAX { outcomes.next().await } else { None };
+        let has_room = bytes + ITEM_BYTES_MAX <= RESPONSE_BYTES_MAX && values < RESPONSE_VALUES_MAX;
+        let outcome = if has_room { outcomes.next().await } else { None };
         match outcome {
             Some(Ok(item)) => {
                 report.add_read(table, None, item.as_slice(), request.is_consistent);
                 if let Some(item) = item {
                     bytes += model::item_size(&item);
-                    push(&mut response["Responses"][request.table], request.expressions.project(&item));
+                    values += item.values().map(count_values).sum::<usize>();
+                    found.push((request, item));
                 }
             }
             Some(Err(error)) if failures + 1 == reads.len() => return Err(error.into()),
@@ -80,6 +86,11 @@ pub(crate) async fn batch_get_item(cx: &ApiContext, body: &Value) -> Result<Valu
                 push(&mut unprocessed["Keys"], model::item_to_json(key));
             }
         }
+    }
+
+    // The tree is built after the last wait, so that only one request per thread holds one.
+    for (request, item) in found {
+        push(&mut response["Responses"][request.table], request.expressions.project(&item));
     }
     Ok(report.attach_by_table(response))
 }
@@ -177,6 +188,17 @@ fn read_action(request: &Field<'_>) -> Result<WriteAction, ApiError> {
             "A WriteRequest must contain exactly one of PutRequest and DeleteRequest",
         )),
     })
+}
+
+fn count_values(value: &AttributeValue) -> usize {
+    1 + match value {
+        AttributeValue::List(list) => list.iter().map(count_values).sum(),
+        AttributeValue::Map(map) => map.values().map(count_values).sum(),
+        AttributeValue::StringSet(set) => set.len(),
+        AttributeValue::NumberSet(set) => set.len(),
+        AttributeValue::BinarySet(set) => set.len(),
+        _ => 0,
+    }
 }
 
 fn check_count(operation: &str, count: usize, max: usize) -> Result<(), ApiError> {
