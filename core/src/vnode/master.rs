@@ -137,7 +137,7 @@ impl VnodeMaster {
     /// Returns each service that may have rows, in the schema version that `topology` uses.
     pub(crate) fn in_use(&self, topology: &Topology) -> Vec<usize> {
         let known = self.services.iter().enumerate().filter(|(_, service)| !service.is_former());
-        let known = known.filter(|(_, service)| !service.is_dormant(topology));
+        let known = known.filter(|(_, service)| !service.is_stateless && !service.is_dormant(topology));
         known.map(|(service, _)| former::in_use(&self.services, topology, service)).collect()
     }
 

@@ -197,6 +197,8 @@ pub(crate) struct ErasedService {
     pub(crate) holds_entities: bool,
     /// See [`Register::IS_OPTIONAL`](crate::register::Register::IS_OPTIONAL).
     pub(crate) is_optional: bool,
+    /// Whether the service is [`Stateless`](super::Stateless). Transfers skip it, so their source need not have it.
+    pub(crate) is_stateless: bool,
     /// Returns whether two items are known to have the same index entries.
     pub(crate) has_same_entries: Arc<AlikeFn>,
     /// Returns what readers see of an item at a time in Unix milliseconds. Set only if parts of items expire, or items
@@ -273,6 +275,7 @@ impl ErasedService {
             holds_tasks: false,
             holds_entities: false,
             is_optional: false,
+            is_stateless: V::IS_STATELESS,
             has_same_entries: Arc::new(has_same_entries::<V>),
             view: None,
             up: None,

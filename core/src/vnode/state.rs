@@ -77,6 +77,10 @@ pub trait State: Send + 'static {
     /// The item stored for one key.
     type Item: Wire;
 
+    /// Set only by [`Stateless`].
+    #[doc(hidden)]
+    const IS_STATELESS: bool = false;
+
     /// Merges two items of one key.
     ///
     /// **Must** be a pure function that is
@@ -219,6 +223,8 @@ pub trait Stateless: Send + 'static {}
 
 impl<T: Stateless> State for T {
     type Item = ();
+
+    const IS_STATELESS: bool = true;
 
     fn merge(_: &Msg<()>, _: &Msg<()>) -> Merged<()> {
         Merged::Held

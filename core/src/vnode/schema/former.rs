@@ -100,6 +100,7 @@ impl ErasedService {
             holds_tasks: false,
             holds_entities: false,
             is_optional: false,
+            is_stateless: false,
             has_same_entries: with!(|of, up, held, new| {
                 up(held).zip(up(new)).is_some_and(|(held, new)| (of.has_same_entries)(&held, &new))
             }),

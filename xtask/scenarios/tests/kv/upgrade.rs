@@ -55,3 +55,18 @@ fn the_first_member_that_knows_a_service_lists_what_it_has() {
         });
     }
 }
+
+#[test]
+fn slots_move_from_members_that_lack_a_stateless_service() {
+    let sim = Sim::new(81);
+    let earlier = |builder: rondel_core::node::Builder| builder.service::<KvVnode>(VnodeConfig::default());
+    let cluster = TestCluster::new(&sim, Shape::of(3), earlier);
+
+    sim.run_until(async {
+        cluster.form().await;
+        cluster.install(3, move |builder| earlier(builder).service::<Known>(()));
+        cluster.join(3).await;
+        cluster.commit().await.unwrap();
+        cluster.settle().await.unwrap();
+    });
+}
