@@ -59,6 +59,9 @@ pub(crate) struct PendingRecord {
     /// The token of the write. Unlike a counter in the row, it keeps rising across deletes.
     pub(crate) token: u64,
     pub(crate) change: StoredChange,
+    /// Whether the row's attributes stand for the new image. A third copy of each item would take a transaction of 4 MiB
+    /// past the bytes that it may lock.
+    pub(crate) shares_new_image: bool,
 }
 
 /// Removes a stream's records, or without a stream the notes, up to a token. Later entries were not delivered.
@@ -71,6 +74,14 @@ pub(crate) struct TrimOutbox {
 impl ItemRow {
     pub(crate) fn item(&self) -> Result<Option<Item>, TableError> {
         Ok(self.attributes.as_deref().map(model::decode_item).transpose()?)
+    }
+
+    /// Gives the latest record its own new image, before the attributes change or the record leaves the row.
+    pub(crate) fn unshare_new_image(&mut self) {
+        if let Some(record) = self.records.last_mut().filter(|record| record.shares_new_image) {
+            record.change.new.clone_from(&self.attributes);
+            record.shares_new_image = false;
+        }
     }
 
     pub(crate) fn has_outbox(&self) -> bool {

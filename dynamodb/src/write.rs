@@ -126,6 +126,7 @@ impl WriteItem {
                 return Ok(WriteReply::OutboxFull);
             }
             row.changed_token = draft.next_token();
+            row.unshare_new_image();
             let before = std::mem::replace(&mut row.attributes, new.as_ref().map(model::encode_item));
             self.record(&mut row, kind, before, new.as_ref().or(old.as_ref()), draft);
         }
@@ -194,9 +195,10 @@ impl WriteItem {
             at_ms: draft.unix_ms(),
             key: model::encode_item(&self.schema.keys.extract(item)),
             old: old.filter(|_| has(StreamView::OldImage)),
-            new: row.attributes.as_ref().filter(|_| has(StreamView::NewImage)).cloned(),
+            new: None,
         };
-        row.records.push(PendingRecord { stream, token: draft.next_token(), change });
+        let shares_new_image = has(StreamView::NewImage);
+        row.records.push(PendingRecord { stream, token: draft.next_token(), change, shares_new_image });
     }
 
     /// Stores the item's terms, and notes the pointers that it gains or loses.

@@ -218,8 +218,9 @@ impl TableStore {
                     return Ok(taken);
                 }
                 taken += 1;
-                let Ok(Some(row)) = row.map_err(|error| *outcome = Err(error.into())) else { continue };
+                let Ok(Some(mut row)) = row.map_err(|error| *outcome = Err(error.into())) else { continue };
 
+                row.value.unshare_new_image();
                 let mut records = row.value.records;
                 records.retain(|record| record.stream == address.stream);
                 head.sources.extend(records.last().map(|last| (key.to_vec(), last.token)));

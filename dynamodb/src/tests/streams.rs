@@ -125,3 +125,18 @@ fn disabled_stream_ends_after_its_pending_records_and_is_removed_a_day_later() {
         assert_eq!((it.table.streams.len(), it.count::<ShardRow>().await), (0, 0));
     });
 }
+
+#[test]
+fn transaction_of_ten_largest_items_fits_with_both_images() {
+    simulate(streamed(), async |it| {
+        for value in 0..2 {
+            let put = |id| {
+                let mut item = item(id, value);
+                item.insert("padding".into(), AttributeValue::Binary(vec![1; ITEM_BYTES_MAX - 100]));
+                (it.table.clone(), WriteAction::Put(item).into())
+            };
+            it.store.transact_write(&Vec::from_iter((0..10).map(put)), None).await.unwrap();
+            it.deliver().await;
+        }
+    });
+}
