@@ -19,6 +19,8 @@ pub(crate) struct ApiError {
     /// The exception's name, such as `ValidationException`.
     pub(crate) kind: &'static str,
     pub(crate) message: String,
+    /// Whether an item or a table changes too fast, which is no failure of the cluster.
+    pub(crate) is_rate_limit: bool,
     /// A further member of the response.
     detail: Option<Box<(&'static str, Value)>>,
 }
@@ -26,7 +28,7 @@ pub(crate) struct ApiError {
 impl ApiError {
     /// Returns an error with status 400.
     pub(crate) fn new(kind: &'static str, message: impl Into<String>) -> Self {
-        Self { status: 400, kind, message: message.into(), detail: None }
+        Self { status: 400, kind, message: message.into(), is_rate_limit: false, detail: None }
     }
 
     pub(crate) fn validation(message: impl Into<String>) -> Self {
@@ -134,7 +136,9 @@ impl From<TableError> for ApiError {
                 detail: item.map(|item| Box::new(("Item", model::item_to_json(&item)))),
                 ..Self::new("ConditionalCheckFailedException", CONDITION_FAILED)
             },
-            TableError::Throttled(_) => Self::new("ThrottlingException", message),
+            TableError::Throttled(_) => {
+                Self { is_rate_limit: true, ..Self::new("ThrottlingException", message) }
+            }
             TableError::Cancelled(reasons) => {
                 Self::cancelled(reasons.into_iter().map(reason_to_json).collect())
             }

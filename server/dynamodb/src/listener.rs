@@ -287,8 +287,8 @@ impl TableListener {
 impl RequestProgress {
     fn outcome_of(&self, error: &ApiError) -> Outcome {
         match error.kind {
-            // After admission, the cause is the cluster's load and not the user's rate limit.
-            THROTTLING if self.is_admitted => Outcome::Failed,
+            // Admission has checked the user's rate limits, so the remaining cause is the cluster's load.
+            THROTTLING if self.is_admitted && !error.is_rate_limit => Outcome::Failed,
             THROTTLING | ACCESS_DENIED => Outcome::Refused,
             _ if self.is_login_refused => Outcome::Refused,
             _ if error.status >= 500 => Outcome::Failed,
@@ -331,4 +331,20 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 
 fn full_body(text: Bytes) -> HandlerBody {
     Full::new(text).map_err(|never| match never {}).boxed_unsync()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rondel_core::request::RequestError;
+    use rondel_dynamodb::TableError;
+
+    #[test]
+    fn an_overload_counts_against_availability_and_a_hot_item_does_not() {
+        let progress = RequestProgress { is_admitted: true, ..RequestProgress::default() };
+        let outcome_of = |error: TableError| progress.outcome_of(&error.into());
+
+        assert!(matches!(outcome_of(RequestError::Overloaded.into()), Outcome::Failed));
+        assert!(matches!(outcome_of(TableError::Throttled("too fast")), Outcome::Refused));
+    }
 }
