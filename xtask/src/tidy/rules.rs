@@ -341,6 +341,13 @@ mod tests {
     }
 
     #[test]
+    fn a_macro_s_template_is_generated_code_and_the_macro_is_not() {
+        let template = "{ #[allow(a)] async {} }";
+        assert!(complaints("proto/macros/src/a.rs", &format!("fn f() {{ quote! {template} }}")).is_empty());
+        assert_eq!(complaints("proto/macros/src/a.rs", &format!("fn f() {template}")).len(), 2);
+    }
+
+    #[test]
     fn a_rule_s_path_that_is_gone_is_found() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(missing_paths(folder.path()).len(), PURE.len() + CORE.len() + LIBRARIES.len());

@@ -122,7 +122,10 @@ fn collect(stream: TokenStream, found: &mut Vec<Word>) {
                 };
                 push(open.into(), false);
                 let end = group.span_close().start().line;
-                collect(group.stream(), found);
+                // A macro's template is generated code, which compiles in its user's crate and under that crate's lints.
+                if !matches!(&found[..], [.., name, bang, _] if name.text == "quote" && bang.text == "!") {
+                    collect(group.stream(), found);
+                }
                 found.push(Word { text: close.into(), line: end, is_name: false });
             }
         }
