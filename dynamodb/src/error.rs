@@ -56,6 +56,7 @@ pub enum TableError {
 
 /// Why a write has cancelled its transaction.
 #[derive(Debug, Clone)]
+#[expect(clippy::exhaustive_enums, reason = "a listener must report each reason")]
 pub enum CancellationReason {
     /// As [`TableError::ConditionFailed`].
     ConditionFailed(Option<Item>),

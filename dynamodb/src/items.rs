@@ -28,6 +28,7 @@ pub struct ItemWrite {
 
 /// What a write does.
 #[derive(Debug, Clone)]
+#[expect(clippy::exhaustive_enums, reason = "a listener must authorize each action")]
 pub enum WriteAction {
     /// Stores this item.
     Put(Item),

@@ -37,6 +37,7 @@ pub struct ItemQuery {
 
 /// The items of a query or scan.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub enum ItemSelection {
     /// A part of one item collection.
     Collection {
@@ -56,6 +57,7 @@ pub enum ItemSelection {
 
 /// A range of an attribute of the sort key.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub enum SortCondition {
     /// `<`.
     Less(AttributeValue),

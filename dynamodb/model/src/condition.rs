@@ -5,6 +5,7 @@ use std::{borrow::Cow, cmp::Ordering, sync::Arc};
 
 /// A predicate on an item.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "DynamoDB's grammar fixes the variants")]
 pub enum Condition {
     /// `a < b` and the other comparisons.
     Compare(Operand, Comparator, Operand),
@@ -32,6 +33,7 @@ pub enum Condition {
 
 /// A value that a condition tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "DynamoDB's grammar fixes the variants")]
 pub enum Operand {
     /// A value of the item.
     Path(AttributePath),
@@ -43,6 +45,7 @@ pub enum Operand {
 
 /// A comparison. The discriminants are part of the encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "DynamoDB's grammar fixes the variants")]
 pub enum Comparator {
     /// `=`.
     Equal = 0,

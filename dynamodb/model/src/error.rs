@@ -2,6 +2,7 @@
 
 /// Why JSON or text is not a valid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ValueError {
     /// The JSON has the wrong shape. The field says what was expected.
     #[error("Unexpected value in the request: expected {0}")]
@@ -51,6 +52,7 @@ impl ValueError {
 
 /// Why the expressions of a request are refused, whatever the item.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ExpressionError {
     /// An expression breaks the grammar, a limit or a rule of types.
     #[error("Invalid {parameter}: {reason}")]
@@ -87,6 +89,7 @@ pub enum ExpressionError {
 
 /// Why an update does not apply to an item.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum UpdateError {
     /// An operand's attribute is missing.
     #[error("The provided expression refers to an attribute that does not exist in the item")]

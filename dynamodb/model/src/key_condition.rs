@@ -14,6 +14,7 @@ pub struct KeyCondition {
 
 /// A range of a key attribute's values.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "DynamoDB's grammar fixes the variants")]
 pub enum KeyTest {
     /// Any comparison but `<>`, with the attribute on the left.
     Compare(Comparator, Arc<AttributeValue>),

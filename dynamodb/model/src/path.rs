@@ -14,6 +14,7 @@ pub struct AttributePath {
 
 /// One step into a nested value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "DynamoDB's grammar fixes the variants")]
 pub enum PathStep {
     /// An entry of a map.
     Key(Arc<str>),

@@ -17,6 +17,7 @@ pub struct Update {
 
 /// What an update does at one path.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "DynamoDB's grammar fixes the variants")]
 pub enum UpdateAction {
     /// Replaces or creates the value.
     Set(UpdateOperand),
@@ -30,6 +31,7 @@ pub enum UpdateAction {
 
 /// The right side of a `SET`.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "DynamoDB's grammar fixes the variants")]
 pub enum UpdateOperand {
     /// A value of the item, which must exist.
     Path(AttributePath),

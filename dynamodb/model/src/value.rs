@@ -11,6 +11,7 @@ pub type Item = BTreeMap<String, AttributeValue>;
 
 /// A value of one of DynamoDB's ten types. A valid set is never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "these are all of DynamoDB's types")]
 pub enum AttributeValue {
     /// `S`.
     String(String),
