@@ -30,8 +30,7 @@ pub(crate) struct ApiContext {
 pub(crate) struct Caller {
     pub(crate) gateway: Gateway,
     pub(crate) who: Principal,
-    /// `None` for a call from within the process.
-    pub(crate) key_id: Option<String>,
+    pub(crate) key_id: String,
     pub(crate) operation: &'static str,
     pub(crate) region: String,
     pub(crate) host: String,
@@ -207,9 +206,8 @@ impl Caller {
 impl Permit for Caller {
     fn check(&self) -> BoxFuture<'_, Result<(), Denied>> {
         Box::pin(async {
-            if let Some(key_id) = &self.key_id
-                && log_in(&self.gateway, &self.who, key_id).and_then(|who| who.login_id())
-                    != self.who.login_id()
+            if log_in(&self.gateway, &self.who, &self.key_id).and_then(|who| who.login_id())
+                != self.who.login_id()
             {
                 self.audit(None, "denied", None);
                 return Err(Denied::NeedsLogin);

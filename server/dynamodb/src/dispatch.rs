@@ -6,7 +6,6 @@ use crate::{
     operations,
 };
 use futures_util::future::BoxFuture;
-use rondel_access::Principal;
 use rondel_buckets::Bucket;
 use rondel_dynamodb::TableStore;
 use rondel_server::{
@@ -15,45 +14,22 @@ use rondel_server::{
     interfaces::ListenerContext,
 };
 use serde_json::{Value, json};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 pub(crate) const THROTTLING: &str = "ThrottlingException";
 /// A longer request is cut in the audit log, which bounds the log's queue.
 const AUDITED_BYTES_MAX: usize = 32 << 10;
 
-/// DynamoDB's operations on a node, without HTTP and signatures. Cheap to clone.
-#[derive(Clone)]
-pub struct TableApi {
+/// DynamoDB's operations on a node, without HTTP and signatures.
+pub(crate) struct TableApi {
     pub(crate) gateway: Gateway,
     store: TableStore,
 }
 
 impl TableApi {
     /// Returns the API of a node. Its operations fail until tables are enabled.
-    #[must_use]
-    pub fn new(context: &ListenerContext<'_>, store: TableStore) -> Self {
+    pub(crate) fn new(context: &ListenerContext<'_>, store: TableStore) -> Self {
         Self { gateway: Gateway::from_context(context), store }
-    }
-
-    /// Runs an operation such as `PutItem` with the permissions and quotas of [a user](Principal::on_behalf_of).
-    ///
-    /// # Errors
-    /// The body of DynamoDB's error response.
-    pub async fn call(&self, who: &Principal, operation: &str, body: &Value) -> Result<Value, Value> {
-        let called = async {
-            let operation = Operation::named(operation).ok_or_else(|| unknown_operation(operation))?;
-            let caller = Caller {
-                gateway: self.gateway.clone(),
-                who: who.clone(),
-                key_id: None,
-                operation: operation.name,
-                region: "us-east-1".into(),
-                host: "localhost".into(),
-                used_grants: Mutex::default(),
-            };
-            operation.run(&self.admit(caller, body)?, body).await
-        };
-        called.await.map_err(|error| error.to_json())
     }
 
     /// Counts a request against its user's rate limits. It is billed when the context is dropped.

@@ -13,5 +13,4 @@ mod operations;
 mod reader;
 mod signature;
 
-pub use dispatch::TableApi;
 pub use listener::TableListener;

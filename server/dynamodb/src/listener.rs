@@ -1,9 +1,9 @@
 //! The HTTP layer: authentication, the memory of requests and responses, response headers, metrics and the slow log.
 
 use crate::{
-    TableApi, body,
+    body,
     context::{ACCESS_DENIED, ApiContext, Caller, log_in},
-    dispatch::{Operation, THROTTLING, unknown_operation},
+    dispatch::{Operation, THROTTLING, TableApi, unknown_operation},
     error::ApiError,
     metrics::ListenerMetrics,
     signature::ClaimedSignature,
@@ -161,7 +161,7 @@ impl TableListener {
             who: self
                 .authenticate(guest, &signature, &text)
                 .inspect_err(|_| progress.is_login_refused = true)?,
-            key_id: Some(signature.key_id.into()),
+            key_id: signature.key_id.into(),
             operation: operation.name,
             region: signature.region.into(),
             host: header_text(headers, "host").into(),
