@@ -24,7 +24,8 @@ const REMINDER_MS: u64 = 5_000;
 /// The pause between attempts to drop receipts and the image for a backup.
 const CLEANUP_INTERVAL_MS: u64 = 30_000;
 const RETRY_PAUSE_MAX: Duration = Duration::from_mins(10);
-const DEFERRAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+const DEFERRAL_MAX: Duration = Duration::from_secs(30);
+const DEFERRAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), DEFERRAL_MAX);
 
 /// An entity of any type.
 #[wire(crate = rondel_proto, released = none)]
@@ -239,8 +240,9 @@ impl RetryState {
     }
 
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
-        // No backoff is that long, so the clock has gone back.
-        let is_overlong = |at_ms| self.error.is_some() && at_ms > now_ms + 2 * millis(RETRY_PAUSE_MAX);
+        // No backoff after this many attempts is that long, so the clock has gone back.
+        let pause_max = Backoff::new(DEFERRAL_MAX, RETRY_PAUSE_MAX).pause_after(self.attempts);
+        let is_overlong = |at_ms| self.error.is_some() && at_ms > now_ms + 2 * millis(pause_max);
         self.at_ms.is_some_and(|at_ms| at_ms <= now_ms || is_overlong(at_ms))
     }
 

@@ -150,14 +150,19 @@ fn a_deleted_entity_delivers_its_sends_and_then_leaves_no_record() {
 }
 
 #[test]
-fn a_send_that_was_postponed_by_clocks_a_year_ahead_arrives_after_their_correction() {
+fn a_send_that_was_postponed_by_clocks_ahead_arrives_after_their_correction() {
+    postpone_send_and_correct_clocks(Duration::from_mins(19));
+    postpone_send_and_correct_clocks(Duration::from_hours(365 * 24));
+}
+
+fn postpone_send_and_correct_clocks(offset: Duration) {
     simulate(async |bank| {
         let set_clocks =
             |ahead| (0..3).for_each(|node| bank.sim.set_unix_time(node, bank.sim.true_time() + ahead));
         let is_ahead =
             async || Duration::from_millis(bank.node().env().unix_ms()) > bank.sim.true_time() + MOMENT * 60;
         bank.run("ada", &[]).await;
-        set_clocks(Duration::from_hours(365 * 24));
+        set_clocks(offset);
         bank.until(true, &is_ahead).await;
         bank.sim.sleep(MOMENT * 30).await;
 
