@@ -60,6 +60,7 @@ impl Site {
         let client = TableClient { site: self };
         let mut rng = lock(&self.run.table_rng).fork();
         let is_over = Cell::new(false);
+        let losses_before = client.loss_number().await?;
         // Two items stay untouched, so that only the backfill can index them.
         let mut keys = Vec::from_iter(0..KEYS);
         rng.shuffle(&mut keys);
@@ -84,7 +85,9 @@ impl Site {
         };
         try_join3(async { procedure.await.map(|()| is_over.set(true)) }, load, operator).await?;
 
-        let has_loss = matches!(episode, Some(Episode::LoseRange | Episode::LoseMajority));
+        // A recovery that drops a branch ends with an accepted loss too.
+        let has_loss = matches!(episode, Some(Episode::LoseRange | Episode::LoseMajority))
+            || matches!(episode, Some(Episode::Recover)) && client.loss_number().await? > losses_before;
         Box::pin(client.finish(&added, has_loss))
             .await
             .map_err(|violation| format!("in the table, {violation}"))
@@ -92,6 +95,10 @@ impl Site {
 }
 
 impl TableClient<'_> {
+    async fn loss_number(self) -> CheckResult<u64> {
+        Ok(self.site.first_node().await?.cluster.operator().register_loss_number())
+    }
+
     async fn create_if_absent(self) -> CheckResult {
         let node = self.site.first_node().await?;
         let schema = TableSchema {
