@@ -142,7 +142,10 @@ pub(crate) fn recover(
     let oldest = chain.first().map_or(1, |(header, _)| header.first);
     let applied = files.all().iter().map(|file| applied(file, oldest)).collect::<Result<Vec<_>, _>>()?;
     let mut opening = Opening { files, applied: &applied, log, segments };
-    let mut replay = LogReplay::new(files, &applied, config);
+    let has_gaps =
+        files.all().iter().map(|file| Ok(file.loss()?.parts != 0)).collect::<Result<Vec<_>, StoreError>>()?;
+    let is_orphan = |file: usize, base| has_gaps[file] && !live.contains_key(&base) && !is_needed(base);
+    let mut replay = LogReplay::new(files, &applied, &is_orphan, config);
     if let Some(needed) = needed {
         replay.read(needed, &chain)?;
         // Data files commit one at a time, so the log must durably hold whatever any of them receives.
@@ -273,6 +276,8 @@ struct LogReplay<'a> {
     files: &'a StoreFiles,
     /// The last batch applied to each data file.
     applied: &'a [u64],
+    /// Whether a data file has lost the pointer that kept a segment alive.
+    is_orphan: &'a dyn Fn(usize, u64) -> bool,
     config: &'a StoreConfig,
     rows: Folded,
     /// Whether rows have been written in partial commits, which become durable with their file's next transaction.
@@ -300,10 +305,16 @@ struct Groups {
 }
 
 impl<'a> LogReplay<'a> {
-    fn new(files: &'a StoreFiles, applied: &'a [u64], config: &'a StoreConfig) -> Self {
+    fn new(
+        files: &'a StoreFiles,
+        applied: &'a [u64],
+        is_orphan: &'a dyn Fn(usize, u64) -> bool,
+        config: &'a StoreConfig,
+    ) -> Self {
         Self {
             files,
             applied,
+            is_orphan,
             config,
             rows: Folded::default(),
             moved: false,
@@ -490,8 +501,14 @@ impl<'a> LogReplay<'a> {
                 self.recovery.batches += 1;
                 self.next = number + 1;
             }
-            if number > self.applied[self.files.of(&key)] {
-                self.rows.put(key, stored);
+
+            let file = self.files.of(&key);
+            if number > self.applied[file] {
+                // The base of such a patch lies in a free segment. The row would read as corrupt, and could reappear at the
+                // next start without its index entries.
+                let is_lost =
+                    matches!(&stored, Some(Stored::Patched(base, _)) if (self.is_orphan)(file, base.segment));
+                self.rows.put(key, stored.filter(|_| !is_lost));
             }
         }
     }

@@ -113,3 +113,33 @@ fn patched_rows_survive_garbage_collection_and_power_cuts() {
         assert!(collected > 3, "seed {seed} collected {collected} segments");
     }
 }
+
+#[test]
+fn a_patch_is_lost_with_the_file_that_kept_its_base_alive() {
+    let sim = Sim::new(3);
+    let fill = async |store: &LogStore| {
+        // Live values in the same file keep the base's segment from being collected.
+        for number in (1..800).filter(|number| numbered(*number, None).at.position.0 >> 63 == 0) {
+            write(store, sound(number)).await;
+        }
+    };
+
+    sim.run_until(async {
+        let store = open(&sim.node_env(0), None).await;
+        write(&store, version(0, 1)).await;
+        fill(&store).await;
+        write(&store, version(0, 2)).await;
+        sim.crash(0, CrashMode::LoseAll);
+    });
+    assert_eq!(sim.disk(0).spoil(Spoil::Remove, |path| path.ends_with("rows-000.redb")).len(), 1);
+
+    // A row that came back at a later start would have no index entries.
+    for _ in 0..2 {
+        sim.run_until(async {
+            let store = open(&sim.node_env(0), None).await;
+            assert!(store.has_gaps());
+            assert_eq!(store.read(vec![version(0, 2).at]).await.unwrap(), [None]);
+            store.close().await.unwrap();
+        });
+    }
+}
