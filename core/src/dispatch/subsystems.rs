@@ -153,6 +153,8 @@ pub(crate) struct HandoffState {
     pub(crate) hints: Arc<HintLedger>,
     /// Wakes hinted handoff, for example when a peer comes up or slots change owners.
     pub(crate) hints_due: Notify,
+    /// Shortens the pause of hinted handoff, because a request may be waiting for the hints.
+    pub(crate) hints_awaited: Notify,
     /// Where this node may lack writes that other nodes accepted without it.
     pub(crate) missed_writes: Arc<MissedWrites>,
     /// Progress of the slots that are being handed to this node.
@@ -179,6 +181,7 @@ impl HandoffState {
         Self {
             hints,
             hints_due: Notify::new(),
+            hints_awaited: Notify::new(),
             missed_writes,
             incoming_slots: Arrivals::default(),
             pacing: Pacing::default(),

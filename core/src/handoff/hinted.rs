@@ -32,14 +32,17 @@ use crate::{
     worker_names,
 };
 use bytes::Bytes;
+use futures_util::future::select;
 use rondel_proto::{
     frame::{Head, flags},
     id::Position,
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 /// Pause between walks while hints or stray replicas are left.
 const WALK_PERIOD: Duration = Duration::from_secs(5);
+/// Pause between walks while requests wait. Without it, queries would flood an owner that refuses its hints.
+const AWAITED_WALK_PERIOD: Duration = Duration::from_secs(1);
 /// Pause between walks when no hints are known. These walks only catch unnoticed leftovers.
 const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
 const SLICE_ROWS_MAX: usize = 256;
@@ -64,8 +67,15 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 /// down, so it never triggers a walk by coming up.
 async fn rest(shared: &Arc<Shared>, left: bool) {
     let idle_until = shared.env.now() + if left { WALK_PERIOD } else { IDLE_WALK_PERIOD };
+    let earliest = shared.env.now() + AWAITED_WALK_PERIOD;
+    let mut awaited = pin!(async {
+        shared.handoff.hints_awaited.notified().await;
+        shared.env.sleep_until(earliest).await;
+    });
+
     loop {
-        let woken = shared.env.timeout(WALK_PERIOD, shared.handoff.hints_due.notified()).await.is_ok();
+        let due = pin!(shared.handoff.hints_due.notified());
+        let woken = shared.env.timeout(WALK_PERIOD, select(due, &mut awaited)).await.is_ok();
         if woken || !shared.handoff.hints.is_empty() || shared.env.now() >= idle_until {
             return;
         }

@@ -145,6 +145,9 @@ fn kept_here(shared: &Shared, topology: &Topology) -> KeptForOthers {
     // With an owner down, a coverage query needs all the others, and waits until their hints have arrived.
     if peers.values().any(|peer| !peer.up) {
         shared.expedite_hints(topology);
+    } else if !shared.handoff.hints.is_empty() {
+        // It also waits if hedged writes have left hints for most owners of a partition.
+        shared.handoff.hints_awaited.notify_one();
     }
 
     let lacks = shared.handoff.missed_writes.lacks_of(|node| !peers.get(&node).is_some_and(|peer| peer.up));

@@ -164,3 +164,22 @@ fn both_sides_know_that_hints_go_first() {
         assert_eq!(between().await, [false, false]);
     });
 }
+
+#[test]
+fn hints_that_a_query_asks_about_do_not_wait_for_the_periodic_walk() {
+    let sim = Sim::new(1);
+    let cluster = cluster(&sim, Shape::of(4));
+    sim.run_until(async {
+        cluster.form().await;
+        let position = row_of_key(cluster.node(0).await.shared()).position;
+        let shared = cluster.node(cluster.outsiders_of(position)[0]).await.shared().clone();
+
+        // A periodic walk falls into at most one of two consecutive rounds.
+        for number in 0..4 {
+            StandIn::of(&shared).take(number).await;
+            assert!(crate::request::missed::ask_all(&shared, &shared.topology().unwrap()).await.is_ok());
+            sim.sleep(2 * AWAITED_WALK_PERIOD).await;
+            assert!(shared.handoff.hints.is_empty(), "round {number}");
+        }
+    });
+}
