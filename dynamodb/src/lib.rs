@@ -25,7 +25,7 @@ mod write;
 
 pub use error::{CancellationReason, TableError};
 pub use items::{ItemWrite, WriteAction, WrittenItem};
-pub use query::{ItemPage, ItemQuery, ItemSelection, SortCondition};
+pub use query::{ItemPage, ItemQuery, ItemSelection, SnapshotPage, SortCondition};
 pub use rondel_dynamodb_model as model;
 pub use schema::{
     IndexProjection, IndexScope, KeyAttribute, KeyError, KeySchema, KeyType, SecondaryIndex, StreamView,

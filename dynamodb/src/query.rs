@@ -8,9 +8,10 @@ use crate::{
     outbox::PointerRow,
 };
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use rondel_core::{
     proto::boxed,
+    register::RegisterError,
     request::{IndexEntry, IndexRange},
     ring::position_of,
     transaction::Snapshot,
@@ -19,6 +20,18 @@ use std::collections::BTreeMap;
 
 const PAGE_BYTES: usize = 1 << 20;
 const ENTRIES_AT_ONCE: usize = 1000;
+
+/// A part of a table as of a snapshot.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SnapshotPage {
+    /// The readable items.
+    pub items: Vec<Item>,
+    /// The partition and the row key of each item that is damaged on most of its replicas.
+    pub damaged: Vec<(u16, Bytes)>,
+    /// The `after` of the next page, unless this is the last.
+    pub next: Option<Vec<u8>>,
+}
 
 /// A request for one page of items.
 #[derive(Debug, Clone)]
@@ -156,7 +169,7 @@ impl TableStore {
         }
     }
 
-    /// Returns about 1 MiB of a table's items as of a snapshot, and the `after` of the next page unless this is the last.
+    /// Returns about 1 MiB of a table's items as of a snapshot.
     ///
     /// # Errors
     /// [`TableError::Register`] if a partition has no majority.
@@ -166,7 +179,7 @@ impl TableStore {
         snapshot: &Snapshot,
         table: &Table,
         after: Option<Vec<u8>>,
-    ) -> Result<(Vec<Item>, Option<Vec<u8>>), TableError> {
+    ) -> Result<SnapshotPage, TableError> {
         let rows = self.rows::<ItemRow>()?;
         let range = IndexRange::new(BY_KEY)
             .prefix(table.id.to_be_bytes())
@@ -175,11 +188,17 @@ impl TableStore {
         let page = snapshot.query(&rows, &range.query).await?;
 
         let mut items = Vec::new();
+        let mut damaged = Vec::new();
         let mut bytes = 0;
         let mut cursor = page.cursor();
         for entries in page.entries.chunks(REQUESTS_AT_ONCE) {
             let reads: Vec<_> = entries.iter().map(|entry| snapshot.get(&rows, entry.key.clone())).collect();
-            for row in try_join_all(reads).await?.into_iter().flatten() {
+            for (row, entry) in join_all(reads).await.into_iter().zip(entries) {
+                if let Err(RegisterError::LostMajority { partition }) = row {
+                    damaged.push((partition, entry.key.clone()));
+                    continue;
+                }
+                let Some(row) = row? else { continue };
                 bytes += row.value.attributes.as_ref().map_or(0, Vec::len);
                 items.extend(row.value.item()?);
             }
@@ -191,7 +210,7 @@ impl TableStore {
 
         // A sweep does not respect snapshots, so the page of a deleted table may be incomplete.
         self.current(table).await?;
-        Ok((items, cursor.map(|entry| entry.key.into())))
+        Ok(SnapshotPage { items, damaged, next: cursor.map(|entry| entry.key.into()) })
     }
 
     /// Reads the item behind an entry, and returns it with the entry that it has now.

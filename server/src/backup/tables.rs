@@ -9,7 +9,7 @@ use crate::{
     services::{RestoreOptions, RowStream},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{TryStreamExt as _, stream};
 use rondel_access::DYNAMODB_TYPE;
 use rondel_buckets::put_part;
 use rondel_core::{node::ChangeError, request::RequestError, transaction::Snapshot};
@@ -175,7 +175,7 @@ pub(super) fn scan(store: TableStore, snapshot: Arc<Snapshot>) -> RowStream {
     let pages = stream::try_unfold(scan, |mut scan| async move {
         let rows = scan.next_page().await.map_err(request_error)?;
         Ok::<_, RequestError>(
-            rows.map(|rows| (stream::iter(rows).map(|row| Ok(vec![(row.row, row.item)])), scan)),
+            rows.map(|rows| (stream::iter(rows).map_ok(|row| vec![(row.row, row.item)]), scan)),
         )
     });
     Box::pin(pages.try_flatten())
@@ -192,7 +192,7 @@ struct TableScan {
 
 impl TableScan {
     #[boxed]
-    async fn next_page(&mut self) -> Result<Option<Vec<Row>>, TableError> {
+    async fn next_page(&mut self) -> Result<Option<Vec<Result<Row, RequestError>>>, TableError> {
         if self.tables.is_empty() {
             self.tables = self.store.list_tables(self.last_table.as_deref(), TABLES_PER_PAGE).await?;
             self.tables.reverse();
@@ -200,21 +200,26 @@ impl TableScan {
         let Some(table) = self.tables.pop() else { return Ok(None) };
         self.last_table = Some(table.name().into());
 
-        let (items, cursor) = match self.store.snapshot_page(&self.snapshot, &table, self.cursor.take()).await
-        {
+        let page = match self.store.snapshot_page(&self.snapshot, &table, self.cursor.take()).await {
             Err(TableError::NoSuchTable(_)) => return Ok(Some(Vec::new())),
             page => page?,
         };
         let label = |item| model::item_to_json(&table.schema().keys.extract(item)).to_string();
-        let mut rows: Vec<Row> =
-            items.iter().map(|item| Row::of_table_item(table.name(), &label(item), item)).collect();
+        let mut rows: Vec<_> =
+            page.items.iter().map(|item| Ok(Row::of_table_item(table.name(), &label(item), item))).collect();
 
-        self.cursor = cursor;
+        // The key attributes are damaged with the item, so its row key has to name it.
+        rows.extend(page.damaged.iter().map(|(partition, key)| {
+            let named = Row::in_table(table.name(), &key.escape_ascii().to_string(), Vec::new());
+            Err(RequestError::corrupt_row(*partition, &named.row))
+        }));
+
+        self.cursor = page.next;
         if self.cursor.is_some() {
             self.tables.push(table);
         } else {
             let record = serde_json::json!(TableRecord::new(&self.store, &table)?);
-            rows.push(Row::in_table(table.name(), "", record.to_string().into()));
+            rows.push(Ok(Row::in_table(table.name(), "", record.to_string().into())));
         }
         Ok(Some(rows))
     }

@@ -65,7 +65,7 @@ fn check_skipped_rows(nodes: u32, uses_transactions: bool) {
 }
 
 /// Bytes that do not compress, so that they can be found on a disk.
-fn noise(seed: u64) -> Vec<u8> {
+pub(super) fn noise(seed: u64) -> Vec<u8> {
     let mut rng = Rng::from_seed(seed);
     (0..8_000).map(|_| u8::try_from(rng.below(256)).unwrap()).collect()
 }

@@ -1,6 +1,6 @@
 //! Backups of DynamoDB tables.
 
-use super::{Node, SETTLE, all};
+use super::{Node, SETTLE, all, damage::noise};
 use futures_util::future::join_all;
 use metrics::NoopRecorder;
 use rondel_core::{
@@ -115,7 +115,33 @@ fn a_table_with_another_key_is_refused_and_one_of_another_owner_must_be_named() 
     });
 }
 
+#[test]
+fn a_backup_skips_a_damaged_item_and_saves_the_rest_of_its_table() {
+    with_table_nodes(async |[node]| {
+        let table = node.create("accounts", "id", ACCOUNTS).await;
+        let mut item = key(7);
+        item.insert("photo".into(), AttributeValue::Binary(noise(7)));
+        node.store.write_item(&table, &WriteAction::Put(item).into()).await.unwrap();
+
+        // The first restart flushes the rows, and the second empties the caches.
+        let cluster = &node.cluster;
+        for _ in 0..2 {
+            cluster.restart(0);
+            cluster.node(0).await;
+        }
+        assert!(cluster.control().disk(0).flip_bits_of(&noise(7)[500..532], |_| true) > 0);
+        cluster.control().sleep(SETTLE).await;
+
+        let mut rows = TableNode::of(cluster).await.backups.rows(0).skipping_damaged();
+        let (records, items) = split(all(&mut rows).await);
+        assert_eq!((records.len(), items.len().try_into()), (1, Ok(ACCOUNTS - 1)));
+        let skipped = Vec::from_iter(rows.take_skipped().iter().map(ToString::to_string));
+        assert!(matches!(&skipped[..], [name] if name.starts_with("dynamodb/accounts/")), "{skipped:?}");
+    });
+}
+
 struct TableNode {
+    cluster: TestCluster,
     store: TableStore,
     backups: Backups,
 }
@@ -123,9 +149,14 @@ struct TableNode {
 impl TableNode {
     async fn start(cluster: &TestCluster) -> Self {
         cluster.form().await;
-        let Node { cluster, kv, .. } = Node::of(cluster, 0).await;
+        Self::of(cluster).await
+    }
+
+    async fn of(nodes: &TestCluster) -> Self {
+        let Node { cluster, kv, .. } = Node::of(nodes, 0).await;
         let store = TableStore::start(&cluster, &NoopRecorder);
         Self {
+            cluster: nodes.clone(),
             backups: Backups::from_registry(&ServiceRegistry::new(&cluster, kv).with_tables(store.clone())),
             store,
         }
