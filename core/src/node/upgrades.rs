@@ -66,7 +66,8 @@ impl Operator<'_> {
     /// read the data directory.
     #[must_use]
     pub fn upgrades(self) -> Vec<Upgrade> {
-        let (node, shared) = (self.0, &self.0.shared);
+        let node = self.0;
+        let shared = &node.shared;
         let Some(topology) = shared.topology() else { return Vec::new() };
         let undecided = node.undecided(&topology);
         let services = shared.master.in_use(&topology).into_iter();

@@ -7,7 +7,8 @@ use std::fmt::Write as _;
 
 /// A line for each problem of the registers that this node knows of.
 pub(super) fn alerts(cluster: &Cluster, program: &Program) -> String {
-    let (status, mut text) = (cluster.operator().register_status(), String::new());
+    let status = cluster.operator().register_status();
+    let mut text = String::new();
     if !status.lost.is_empty() {
         let _ = writeln!(
             text,

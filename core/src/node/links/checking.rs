@@ -24,7 +24,8 @@ impl Operator<'_> {
     /// Returns the lineages under which this cluster's data may have been backed up: its own, those from before a
     /// recovery, and those of the clusters to which it is or was linked.
     pub async fn related_lineages(self) -> BTreeSet<Lineage> {
-        let (node, state) = (self.0, self.0.consensus.driver.state().await);
+        let node = self.0;
+        let state = node.consensus.driver.state().await;
         let mut related = BTreeSet::from([state.lineage]);
         related.extend(state.ancestor.iter().map(|ancestor| ancestor.lineage));
         related.extend(&node.consensus.safeguards.current().earlier_lineages);

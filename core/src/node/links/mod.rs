@@ -311,7 +311,8 @@ impl Operator<'_> {
     /// # Errors
     /// [`LinkError`]; nothing has changed.
     pub async fn offer_link_of(self, name: &str, offer: &LinkOffer) -> Result<String, LinkError> {
-        let (node, topology) = (self.0, self.0.topology_for_links()?);
+        let node = self.0;
+        let topology = node.topology_for_links()?;
         check_name(name)?;
         check_parts(&offer.only)?;
         if node.links().get(name).is_some_and(|link| link.with.is_some()) {
@@ -356,7 +357,8 @@ impl Operator<'_> {
     }
 
     async fn take_up_link(self, name: &str, token: &str, is_checked: bool) -> Result<(), LinkError> {
-        let (node, topology) = (self.0, self.0.topology_for_links()?);
+        let node = self.0;
+        let topology = node.topology_for_links()?;
         check_name(name)?;
         let (offer, token) = LinkOffer::read(token)?;
         if token.lineage() == topology.lineage {
@@ -429,7 +431,8 @@ impl Operator<'_> {
     /// # Errors
     /// [`LinkError`]; nothing has changed.
     pub async fn change_link(self, name: &str, change: LinkChange) -> Result<(), LinkError> {
-        let (node, topology) = (self.0, self.0.topology_for_links()?);
+        let node = self.0;
+        let topology = node.topology_for_links()?;
         if !node.links().contains_key(name) {
             return Err(LinkError::Unknown(name.to_owned()));
         }

@@ -71,7 +71,8 @@ impl Operator<'_> {
     /// # Errors
     /// [`ChangeError`]. The call may be repeated.
     pub async fn accept_register_loss(self) -> Result<Vec<u16>, ChangeError> {
-        let (node, state) = (self.0, self.0.consensus.driver.state().await);
+        let node = self.0;
+        let state = node.consensus.driver.state().await;
         let (bits, partitions) = (state.topology.bits, node.lost_majorities(&state, &state).await);
         if partitions.is_empty() {
             return Ok(partitions);

@@ -40,7 +40,7 @@ pub(super) async fn tables(State(node): State<Node>, Extension(admitted): Admitt
     Ok(Json(json!({ "enabled": true, "tables": Value::from_iter(tables) })))
 }
 
-/// Whoever may read items needs their key attributes. The rest takes the permission of `DescribeTable`.
+/// A user who may read items gets the key schema. The other fields need the permission of `DescribeTable`.
 pub(super) async fn definition(
     State(node): State<Node>,
     Extension(admitted): Admitted,
