@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import queue
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -10,6 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, TypeAlias
 
 import pytest
+from dev_cluster import eventually
 
 import rondel
 
@@ -51,6 +53,10 @@ class MockNode(ThreadingHTTPServer):
         self.bodies: list[bytes] = []
         self.contexts: list[str | None] = []
         self.idempotency_keys: list[str | None] = []
+        self.attempts: list[str | None] = []
+        self.request_ids: list[str | None] = []
+        #: For each frozen request, whether the client has reset its connection.
+        self.resets: queue.SimpleQueue[bool] = queue.SimpleQueue()
 
 
 class MockHandler(BaseHTTPRequestHandler):
@@ -61,9 +67,17 @@ class MockHandler(BaseHTTPRequestHandler):
         node.bodies.append(self.rfile.read(int(self.headers.get("Content-Length", 0))))
         node.contexts.append(self.headers.get("X-Riak-Vclock"))
         node.idempotency_keys.append(self.headers.get("Idempotency-Key"))
+        node.attempts.append(self.headers.get("X-Rondel-Attempt"))
+        id_header = "X-Rondel-Batch-Id" if "/batch/" in self.path else "X-Rondel-Request-Id"
+        node.request_ids.append(self.headers.get(id_header))
         response = node.script[min(len(node.bodies), len(node.script)) - 1]
         if response == FREEZE:
-            self.rfile.read()
+            try:
+                self.rfile.read()
+            except ConnectionResetError:
+                node.resets.put(True)
+            else:
+                node.resets.put(False)
         if response in (HANG_UP, FREEZE):
             return
 
@@ -119,6 +133,68 @@ def test_a_put_is_repeated_with_the_same_id_and_context(node: MockNode, run: Run
     assert run([node.url], add_one) == 2
     assert node.bodies[1] == node.bodies[2] == node.bodies[3]
     assert json.loads(node.bodies[1])["items"][0].keys() >= {"request_id", "vclock"}
+    assert node.attempts == [None, "1", "2", "3"]
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda bucket: bucket.delete("k"),
+        lambda bucket: bucket.delete_many(["k"]),
+        lambda bucket: bucket.touch("k", 60),
+    ],
+    ids=["delete", "delete_many", "touch"],
+)
+def test_deletes_and_touches_number_the_attempts_of_one_id(node: MockNode, run: Run, call: Any) -> None:
+    node.script = [FOUND]
+    run([node.url], lambda client: call(client.bucket("b")))
+    requests = len(node.bodies)
+
+    node.script = [*[FOUND] * (2 * requests - 1), HANG_UP, HANG_UP, WRITTEN]
+    run([node.url], lambda client: call(client.bucket("b")))
+
+    assert node.attempts[-3:] == ["1", "2", "3"]
+    [request_id] = set(node.request_ids[-3:])
+    assert request_id not in (None, node.request_ids[requests - 1])
+
+
+def test_a_retried_delete_that_finds_no_value_succeeds(node: MockNode, run: Run) -> None:
+    node.script = [FOUND, HANG_UP, (404, {"X-Rondel-Error": "not_found"})]
+    run([node.url], lambda client: client.bucket("b").delete("k"))
+    assert node.attempts == [None, "1", "2"]
+
+
+def test_an_unsent_attempt_takes_no_number(node: MockNode, refusing_url: str, run: Run) -> None:
+    node.script = [WRITTEN]
+    for urls in ([refusing_url, node.url], [node.url, refusing_url]):
+        run(urls, lambda client: client.bucket("b").touch("k", 60))
+    assert node.attempts == ["1", "1"]
+
+
+def test_merged_puts_continue_their_numbers_alone(node: MockNode) -> None:
+    async def put_two() -> None:
+        async with rondel.connect_async(node.url, discover=False) as client:
+            puts = [client.bucket("b").set(key, 1, context=rondel.Context("AA==")) for key in "ab"]
+            await asyncio.gather(*puts)
+
+    node.script = [HANG_UP, WRITTEN]
+    asyncio.run(put_two())
+
+    merged, *alone = [[item["request_id"] for item in json.loads(body)["items"]] for body in node.bodies]
+    assert sorted(alone) == [[request_id] for request_id in sorted(merged)]
+    assert node.attempts == ["1", "2", "2"]
+
+
+def test_a_cancelled_put_resets_its_connection(node: MockNode) -> None:
+    async def cancel_put() -> bool:
+        async with rondel.connect_async(node.url, timeout=3600, discover=False) as client:
+            put = asyncio.create_task(client.bucket("b").set("k", 1, context=rondel.Context("AA==")))
+            await asyncio.to_thread(eventually, lambda: node.bodies)
+            put.cancel()
+            return await asyncio.to_thread(node.resets.get, timeout=60)
+
+    node.script = [FREEZE]
+    assert asyncio.run(cancel_put())
 
 
 def test_a_definite_conflict_starts_the_update_again(node: MockNode, run: Run) -> None:
@@ -163,6 +239,7 @@ def test_a_frozen_request_leaves_time_for_a_retry(
     monkeypatch.setattr("rondel._cluster.FIRST_ATTEMPT_SHARE", 1 / 120)
     node.script = [FREEZE, FOUND]
     assert run([node.url], lambda client: client.bucket("b").get("k")).value == 1
+    assert node.resets.get(timeout=60)
 
 
 def test_only_postponed_keys_are_asked_again(node: MockNode, run: Run) -> None:
@@ -342,6 +419,15 @@ def test_a_lost_add_is_not_resent(node: MockNode, run: Run) -> None:
     with pytest.raises(rondel.OutcomeUnknownError):
         run([node.url], lambda client: client.bucket("b").add("k"))
     assert len(node.bodies) == 1
+
+
+@pytest.mark.parametrize(
+    ("last", "result"), [({"repeated": False, "results": [{"sum": "7"}]}, 7), (REPEATED, None)]
+)
+def test_a_lost_add_with_a_key_is_resent(node: MockNode, run: Run, last: Any, result: int | None) -> None:
+    node.script = [HANG_UP, last]
+    assert run([node.url], lambda client: client.bucket("b").add("k", idempotency_key="order-1")) == result
+    assert node.idempotency_keys == ["order-1"] * 2
 
 
 @pytest.mark.parametrize("script", [[ABSENT, HANG_UP, CANCELLED], [READ, HANG_UP, DENIED]])

@@ -1,14 +1,18 @@
 """Atomic adds to integers in consistent buckets."""
 
 from datetime import timedelta
-from typing import TypedDict
+from typing import Any, TypeAlias, TypedDict
 
 from ._batches import Fields
 from ._cluster import Cluster, Effect, Request, invalid_response
+from ._commits import send_commit
 from ._errors import needing_type
 from ._steps import Queueing, Steps
 from ._values import ttl_seconds
 from ._wire import dump_json
+
+#: The result of an add. Only one with an idempotency key can return `None`, so type checkers allow both uses.
+Sum: TypeAlias = int | Any
 
 
 class AddOptions(TypedDict, total=False):
@@ -39,8 +43,17 @@ def add_alone(cluster: Cluster, item: Fields) -> Steps[int]:
     request.queueing = Queueing([], has_ticket=False)
     with needing_type("consistent=true"):
         body = yield from cluster.call_json(request)
+    return _sum_of(body)
 
+
+def add_once(cluster: Cluster, item: Fields, idempotency_key: str) -> Steps[int | None]:
+    """Commits the add as a transaction. Its record does not keep the sum, so a repeat returns `None`."""
+    body = yield from send_commit(cluster, [item], idempotency_key)
+    return None if body["repeated"] else _sum_of(body)
+
+
+def _sum_of(body: Any) -> int:
     match body:
         case {"results": [{"sum": str(digits)}]}:
             return int(digits)
-    raise invalid_response(request.effect)
+    raise invalid_response(Effect.WRITE)

@@ -1,7 +1,7 @@
 """Reads and writes objects through the batch API, which carries any key and metadata exactly.
 
-Each item has its own result and retries. A retried put is byte for byte the same, so it keeps its request
-id and its causal context.
+Each item has its own result and retries. A retried write keeps its request id and its causal context. A put
+has its id in its item, whereas the deletes or touches of a batch share one in a header.
 """
 
 import math
@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 
 from ._cluster import Attempts, Cluster, Deadline, Effect, Request, invalid_response, parse_json
 from ._errors import RondelError, explain, final_error, request_error
+from ._http import JSON_HEADERS
 from ._steps import Steps
 from ._wire import Key, dump_json, pack, segment, unpack_bytes
 
@@ -55,12 +56,14 @@ class BatchApi:
         params = self.write_params | {"ttl": ttl_s}
         path = f"{self._path}/batch/touch"
         template = Request("POST", path, Effect.IDEMPOTENT_WRITE, params, feature="touch")
+        template.headers = _batch_id_headers()
         return self._run(template, b"keys", [dump_json(pack(key))], deadline)
 
     def delete(self, items: Sequence[Fields], deadline: Deadline) -> Steps[list[Outcome]]:
         """Deletes the versions that the items name."""
         path = f"{self._path}/batch/delete"
         template = Request("POST", path, Effect.IDEMPOTENT_WRITE, self.write_params, feature="batch deletes")
+        template.headers = _batch_id_headers()
         return self._run(template, b"items", list(map(dump_json, items)), deadline)
 
     def write(
@@ -88,6 +91,7 @@ class BatchApi:
             return []
 
         attempts = Attempts(self._cluster, deadline)
+        request.is_numbered = request.effect is not Effect.READ
         request.may_merge = len(items) == 1 and len(items[0]) <= MERGED_BYTES_MAX
         results = yield from _attempt(attempts, request, field, items)
         if len(results) == 1 and isinstance(results[0], dict):
@@ -134,6 +138,7 @@ class BatchApi:
             request = Request(
                 "PUT", path, Effect.IDEMPOTENT_WRITE, params, unpack_bytes(item["value"]), _put_headers(item)
             )
+            request.is_numbered = True
             reply = yield from self._cluster.call(request, deadline)
         except RondelError as error:
             return error
@@ -202,6 +207,11 @@ def _split(items: Sequence[Fields], encoded: Sequence[bytes]) -> Iterator[slice]
 
     if items:
         yield slice(start, len(items))
+
+
+def _batch_id_headers() -> dict[str, Any]:
+    # Older nodes refuse a batch that has `X-Rondel-Request-Id`, but ignore this header.
+    return JSON_HEADERS | {"X-Rondel-Batch-Id": uuid.uuid4().hex}
 
 
 def _put_headers(item: Fields) -> dict[str, Any]:

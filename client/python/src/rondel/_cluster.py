@@ -1,7 +1,8 @@
 """Failover, deadlines and retries, by the rules of docs/using/errors.md.
 
 A request is repeated only if that can't apply it twice. Once an attempt's outcome is unknown, so is that
-of the call, unless a later attempt succeeds.
+of the call, unless a later attempt succeeds. The attempts of a put, delete or touch are numbered, so that a
+node can refuse one that arrives after its successor.
 """
 
 import enum
@@ -70,6 +71,8 @@ class Request:
     may_merge: bool = False
     written_key: bytes | None = None
     queueing: Queueing | None = None
+    #: Whether each attempt carries its number. The headers or the items must have a request id.
+    is_numbered: bool = False
 
 
 class Deadline:
@@ -111,6 +114,10 @@ class Cluster:
             except RondelError as error:
                 failure = error
 
+            # The key has no value, and this attempt has fenced off the earlier ones.
+            if request.is_numbered and failure.code == "not_found":
+                raise failure
+
             may_have_written |= failure.outcome_unknown and request.effect is not Effect.READ
             is_unsafe = may_have_written and request.effect is Effect.WRITE
             if is_unsafe or not failure.retryable or not (yield from attempts.back_off()):
@@ -130,6 +137,8 @@ class Attempts:
         self._deadline = deadline
         self._attempt_s = deadline.attempt_s
         self._failures = 0
+        #: The attempts that may have reached a node.
+        self._sent = 0
         self._node: Node | None = None
 
     def send(self, request: Request) -> Steps[Reply]:
@@ -192,6 +201,10 @@ class Attempts:
         # A batch may wait, connect and run for an attempt each. No member's deadline may cut that short.
         may_merge = may_merge and left_s > 3 * limit_s
         headers = request.headers or JSON_HEADERS
+        self._sent += 1
+        if request.is_numbered:
+            headers = headers | {"X-Rondel-Attempt": str(self._sent)}
+
         try:
             reply: Reply = yield Send(
                 node,
@@ -219,6 +232,10 @@ class Attempts:
         raise error
 
     def _record_failure(self, node: Node, cause: TransportError) -> RondelError:
+        # Only a retry makes a node store a fence, and an unsent attempt needs none.
+        if not cause.may_have_arrived:
+            self._sent -= 1
+
         code = "timeout" if cause.kind == "waiting" else cause.kind
         if cause.kind != "waiting":
             node.failed_at = time.monotonic()

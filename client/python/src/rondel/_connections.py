@@ -1,10 +1,12 @@
-"""Connections for one request at a time, blocking and for asyncio. Close one after any exception."""
+"""Connections for one request at a time, blocking and for asyncio. Reset one after any exception."""
 
 import asyncio
+import contextlib
 import functools
 import select
 import socket
 import ssl
+import struct
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple, Self, TypeVar, cast
@@ -72,6 +74,11 @@ class Connection:
 
     def close(self) -> None:
         self.socket.close()
+
+    def reset(self) -> None:
+        """Abandons the request, so that a node that has not started it never will."""
+        _reset_on_close(self.socket)
+        self.close()
 
     def _negotiate(self, node: Node, tls: ssl.SSLContext | None, ends_at: float) -> None:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -158,9 +165,15 @@ class AsyncConnection(asyncio.BufferedProtocol):
     def close(self) -> None:
         self._transport.abort()
 
+    def reset(self) -> None:
+        """As `Connection.reset`."""
+        _reset_on_close(self._socket)
+        self.close()
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self._has_input = _input_check(transport.get_extra_info("socket").fileno())
+        self._socket = transport.get_extra_info("socket")
+        self._has_input = _input_check(self._socket.fileno())
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer
@@ -197,6 +210,13 @@ def _connect(node: Node, ends_at: float) -> socket.socket:
         except OSError:
             if not addresses:
                 raise
+
+
+def _reset_on_close(connected: socket.socket) -> None:
+    """Makes `close` send RST. A node can't tell FIN from the half-close of a client that still waits."""
+    # The socket may be closed already.
+    with contextlib.suppress(OSError):
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def _input_check(descriptor: int) -> Callable[[], object]:

@@ -128,8 +128,23 @@ class AsyncMerger:
         elif len(batch) == MERGED_MAX:
             self.pool.nodes.turn += 1
 
-        share = await waiter
+        try:
+            share = await waiter
+        except asyncio.CancelledError:
+            if step.written_key is not None:
+                self._cancel_if_abandoned(batch)
+            raise
         return _unwrap(share) if share else await self.pool.send(step)
+
+    def _cancel_if_abandoned(self, batch: Batch[asyncio.Future[Share]]) -> None:
+        """Resets the connection of writes for which no call waits, so that a stalled node won't run them."""
+        if not batch or not all(waiter.cancelled() for _, waiter in batch.values()):
+            return
+
+        first, _ = next(iter(batch.values()))
+        self._batches.seal(first, batch)
+        if task := self._tasks.get(first):
+            task.cancel()
 
     async def _lead(self, first: Send, batch: Batch[asyncio.Future[Share]]) -> None:
         slots = None

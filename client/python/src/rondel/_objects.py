@@ -8,11 +8,12 @@ import itertools
 import math
 import re
 import time
+import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Generic, TypedDict, TypeVar, Unpack
 
-from ._adds import AddOptions, add_alone, add_fields
+from ._adds import AddOptions, Sum, add_alone, add_fields, add_once
 from ._arguments import require_positive
 from ._batches import ITEMS_MAX, BatchApi, Fields, Outcome, unwrap
 from ._cluster import Cluster, Deadline, Effect, Request, backoff_s
@@ -178,14 +179,20 @@ class BucketOperations(Generic[V]):
             yield from self._require_consistent(key, deadline)
         yield from self.remove(key, context, deadline)
 
-    def add(self, key: Key, by: int = 1, **options: Unpack[AddOptions]) -> Steps[int]:
+    def add(
+        self, key: Key, by: int = 1, *, idempotency_key: str | None = None, **options: Unpack[AddOptions]
+    ) -> Steps[Sum]:
         """Atomically adds to an integer in a consistent bucket, and returns the sum. An absent key is 0.
 
         Raises `TransactionCancelledError` if the sum is out of bounds. After `OutcomeUnknownError`, another
-        call may add twice. To add exactly once, commit an `Add`.
+        call may add twice, unless both have the same `idempotency_key`. With one, the add is retried and
+        counts once, and the result is `None` if an earlier attempt or call had counted it.
         """
         location = {"type": pack(self.type), "bucket": pack(self.name), "key": pack(key)}
-        return (yield from add_alone(self._cluster, add_fields(by, options) | location))
+        item = add_fields(by, options) | location
+        if idempotency_key is None:
+            return (yield from add_alone(self._cluster, item))
+        return (yield from add_once(self._cluster, item, idempotency_key))
 
     def get_many(self, keys: Iterable[Key]) -> Steps[list[Entry[V] | None]]:
         """Returns each key's entry or `None`, in order. If any fails, `BatchError` has all results."""
@@ -332,8 +339,9 @@ class BucketOperations(Generic[V]):
             unwrap(outcome)
             return
 
-        headers = {"X-Riak-Vclock": context.vclock}
+        headers = {"X-Riak-Vclock": context.vclock, "X-Rondel-Request-Id": uuid.uuid4().hex}
         request = Request("DELETE", path, Effect.IDEMPOTENT_WRITE, self.batches.write_params, headers=headers)
+        request.is_numbered = True
         try:
             yield from self._cluster.call(request, deadline)
         except RondelError as error:

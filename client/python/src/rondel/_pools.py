@@ -149,7 +149,7 @@ class Pool(IdleConnections[Connection]):
         try:
             reply = connection.exchange(*step.start(), self.nodes.watch(node) if step.queueing else None)
         except BaseException:
-            connection.close()
+            connection.reset()
             raise
 
         self._put_back(node, connection, reply)
@@ -200,7 +200,7 @@ class AsyncPool(IdleConnections[AsyncConnection]):
                 *step.start(), self.nodes.watch(node) if step.queueing else None
             )
         except BaseException:
-            connection.close()
+            connection.reset()
             raise
 
         self._put_back(node, connection, reply)
