@@ -1,5 +1,6 @@
 /** One request to a bucket's `batch/…` route: its limits, its body, and the result of each item. */
 
+import { WriteAttempts } from "./attempts.js";
 import type { Deadline } from "./deadline.js";
 import { queryString, type Endpoint, type HttpRequest, type Query } from "./endpoint.js";
 import { serverError } from "./errors.js";
@@ -11,6 +12,8 @@ import type { Effect } from "./transport.js";
 export const ASK_AGAIN = Symbol("ask again");
 
 export type ItemResult = ObjectResult | typeof ASK_AGAIN;
+
+type BatchVerb = "get" | "put" | "delete" | "touch";
 
 type WireResult = WireObject & {
   ask_again?: boolean;
@@ -39,8 +42,9 @@ export class BatchRoute {
   readonly effect: Effect;
   readonly #request: HttpRequest;
   readonly #list: "keys" | "items";
+  readonly #verb: BatchVerb;
 
-  constructor(bucketPath: string, verb: "get" | "put" | "delete" | "touch", query: Query) {
+  constructor(bucketPath: string, verb: BatchVerb, query: Query) {
     const path = `${bucketPath}/batch/${verb}`;
     const feature = verb === "delete" || verb === "touch" ? `batch/${verb}` : undefined;
 
@@ -48,17 +52,31 @@ export class BatchRoute {
     this.effect = verb === "get" ? "read" : "idempotent";
     this.#request = { method: "POST", path, query, feature };
     this.#list = verb === "get" || verb === "touch" ? "keys" : "items";
+    this.#verb = verb;
+  }
+
+  /** Starts to number the attempts of a batch, unless it only reads. */
+  newAttempts(): WriteAttempts | undefined {
+    if (this.#verb === "get") return undefined;
+
+    // A put has its id in its item. Older nodes refuse a batch with `x-rondel-request-id`, but ignore this header.
+    return new WriteAttempts(this.#verb === "put" ? undefined : "x-rondel-batch-id");
   }
 
   /** Makes one attempt. `takeItems` is called once the request has a connection. */
-  async send(endpoint: Endpoint, takeItems: () => BatchItem[], deadline: Deadline): Promise<ItemResult[]> {
+  async send(
+    endpoint: Endpoint,
+    takeItems: () => BatchItem[],
+    deadline: Deadline,
+    attempts: WriteAttempts | undefined,
+  ): Promise<ItemResult[]> {
     let items: string[] = [];
     const body = (): string => {
       items = takeItems().map((item) => item.json);
       return `{"${this.#list}":[${items.join()}]}`;
     };
 
-    const { json } = await endpoint.send({ body, ...this.#request }, deadline);
+    const { json } = await endpoint.send({ body, attempts, ...this.#request }, deadline);
     const results = (json as { results?: WireResult[] } | undefined)?.results;
     if (results?.length !== items.length) throw invalidResponse(endpoint.url, "lacks a result for each key");
 

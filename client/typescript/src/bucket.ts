@@ -47,6 +47,7 @@ import {
   type Resolver,
   type Sibling,
 } from "./siblings.js";
+import { commitItems, type CommitOptions } from "./transaction.js";
 import type { Transport } from "./transport.js";
 
 /** A number of replicas. */
@@ -259,17 +260,27 @@ export class Bucket<T = unknown> {
    * integer. An absent key counts as 0.
    *
    * @throws TransactionCancelledError if the sum is out of bounds. After an OutcomeUnknownError, another call may add
-   * twice. To add exactly once, commit an `add` item.
+   * twice, unless both have the same `idempotencyKey`. With one, the add is retried and counts once, and the result is
+   * null if an earlier attempt or call had counted it.
    */
+  add(
+    key: ByteString,
+    by?: number | bigint,
+    options?: AddOptions & CallOptions & { idempotencyKey?: undefined },
+  ): Promise<number | bigint>;
+  add(key: ByteString, by: number | bigint, options: AddOptions & CommitOptions): Promise<number | bigint | null>;
   async add(
     key: ByteString,
     by: number | bigint = 1,
-    options: AddOptions & CallOptions = {},
-  ): Promise<number | bigint> {
-    checkOptions(options, [...ADD_OPTIONS, ...CALL_OPTIONS]);
+    options: AddOptions & CommitOptions = {},
+  ): Promise<number | bigint | null> {
+    checkOptions(options, [...ADD_OPTIONS, ...CALL_OPTIONS, "idempotencyKey"]);
 
     const item = encodeAdd({ type: this.type, bucket: toWire(this.name), key: toWire(key) }, by, options);
-    return addAlone(this.#transport, item, this.#transport.deadline(options));
+    if (options.idempotencyKey === undefined) return addAlone(this.#transport, item, this.#transport.deadline(options));
+
+    const { sums } = await commitItems(this.#transport, [item], options);
+    return sums[0] ?? null;
   }
 
   /** Reads any number of keys, and returns a result for each, in order. */

@@ -4,10 +4,14 @@
  * Invariant: a call ends either with a success from the shared request, or in a retry loop of its own, which has its
  * deadline and signal. That loop starts when the shared attempt fails, when the call is aborted, or as a hedged request
  * when the batch is slow. So one call's slow key or invalid item fails no other call.
+ *
+ * A write that has started its own loop ends there. Only its latest attempt may report success, since nothing would
+ * stop a later one from undoing the application's next call.
  */
 
 import { performance } from "node:perf_hooks";
 import { setImmediate } from "node:timers";
+import type { WriteAttempts } from "./attempts.js";
 import { ASK_AGAIN, type BatchItem, type BatchRoute, type ItemResult } from "./batch.js";
 import { onAbort, type Deadline } from "./deadline.js";
 import { OutcomeUnknownError, RondelError } from "./errors.js";
@@ -66,7 +70,8 @@ export class Coalescer {
     this.#open.delete(route.target);
 
     const { item, deadline, resolve, reject } = calls[0] as Call;
-    if (calls.length === 1) sendAlone(this.#transport, route, item, deadline).then(resolve, reject);
+    if (calls.length === 1)
+      sendAlone(this.#transport, route, item, deadline, route.newAttempts()).then(resolve, reject);
     else void new SharedRequest(this.#transport, route, calls).run();
   };
 }
@@ -76,6 +81,7 @@ class SharedRequest {
   readonly #route: BatchRoute;
   /** The calls that have not ended. */
   readonly #calls: Set<Call>;
+  readonly #attempts: WriteAttempts | undefined;
   readonly #abandon = new AbortController();
   readonly #startMs = performance.now();
   #hedgeAllAtMs = Infinity;
@@ -86,6 +92,7 @@ class SharedRequest {
     this.#transport = transport;
     this.#route = route;
     this.#calls = new Set(calls);
+    this.#attempts = route.newAttempts();
   }
 
   async run(): Promise<void> {
@@ -102,7 +109,7 @@ class SharedRequest {
 
     let results: ItemResult[];
     try {
-      results = await this.#route.send(this.#transport.membership.next(), takeItems, deadline);
+      results = await this.#route.send(this.#transport.membership.next(), takeItems, deadline, this.#attempts);
     } catch (error) {
       // A final refusal of the whole batch may be due to one item, so it counts for none.
       const failure = error instanceof RondelError ? error : invalidResponse(this.#route.target, "is malformed", error);
@@ -123,12 +130,12 @@ class SharedRequest {
     });
   }
 
-  /** Returns the calls to send. Those that were aborted or ran out of time while they waited stay behind. */
+  /** Returns the calls to send. Those that were aborted, late or hedged while they waited stay behind. */
   #depart(): Call[] {
     const nowMs = performance.now();
     const departing = [];
     for (const call of this.#calls) {
-      if (call.deadline.signal?.aborted || call.deadline.endMs <= nowMs) {
+      if (call.ownLoop || call.deadline.signal?.aborted || call.deadline.endMs <= nowMs) {
         this.#startOwnLoop(call);
       } else {
         call.mayHaveWritten = this.#route.effect !== "read";
@@ -164,7 +171,7 @@ class SharedRequest {
     } else if (result instanceof RondelError) {
       call.mayHaveWritten &&= result.outcomeUnknown;
       this.#startOwnLoop(call, result);
-    } else {
+    } else if (!call.ownLoop || this.#route.effect === "read") {
       call.resolve(result);
       call.ownLoop?.abort();
       this.#forget(call);
@@ -177,7 +184,7 @@ class SharedRequest {
     call.ownLoop = new AbortController();
     const deadline = call.deadline.signal?.aborted ? call.deadline : call.deadline.withSignal(call.ownLoop.signal);
 
-    void sendAlone(this.#transport, this.#route, call.item, deadline, firstFailure).then(
+    void sendAlone(this.#transport, this.#route, call.item, deadline, this.#attempts?.fork(), firstFailure).then(
       (result) => {
         const seemsDefinite = result instanceof RondelError && !result.outcomeUnknown;
         call.resolve(seemsDefinite && call.mayHaveWritten ? new OutcomeUnknownError(result) : result);
@@ -205,14 +212,15 @@ async function sendAlone(
   route: BatchRoute,
   item: BatchItem,
   deadline: Deadline,
+  attempts: WriteAttempts | undefined,
   firstFailure?: RondelError,
 ): Promise<ObjectResult> {
-  let attempts = 0;
+  let rounds = 0;
   const attempt: BatchAttempt<BatchItem, WireObject> = (items, endpoint) => {
-    attempts += 1;
-    return firstFailure && attempts === 1
+    rounds += 1;
+    return firstFailure && rounds === 1
       ? Promise.resolve([firstFailure])
-      : route.send(endpoint, () => items, deadline);
+      : route.send(endpoint, () => items, deadline, attempts);
   };
 
   const results = await transport.batch(route.effect, [item], deadline, attempt);

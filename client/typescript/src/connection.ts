@@ -1,7 +1,7 @@
 /** One HTTP connection, which carries one request at a time: on undici's `dispatch`, or on a `fetch`. */
 
 import type { Socket } from "node:net";
-import type { SecureContext } from "node:tls";
+import { TLSSocket, type SecureContext } from "node:tls";
 import { buildConnector, Client, ProxyAgent, type Dispatcher } from "undici";
 import { IDLE_TIMEOUT_MS, type Fetch, type FetchInit, type FetchResponse } from "./tls-fetch.js";
 
@@ -32,6 +32,7 @@ export class UndiciConnection implements Connection {
   readonly #origin: string;
   readonly #dispatcher: Dispatcher;
   #socket: Socket | undefined;
+  #awaitsResponse = false;
 
   constructor(origin: string, isBackground: boolean, secureContext?: SecureContext, proxy?: string) {
     this.#origin = origin;
@@ -68,6 +69,7 @@ export class UndiciConnection implements Connection {
       this.#dispatcher.dispatch(options, {
         onConnect: () => {
           this.mayHaveSent = true;
+          this.#awaitsResponse = true;
         },
         onHeaders: (code, rawFields) => {
           status = code;
@@ -76,6 +78,7 @@ export class UndiciConnection implements Connection {
         },
         onData: (chunk) => chunks.push(chunk) > 0,
         onComplete: () => {
+          this.#awaitsResponse = false;
           const bytes = chunks.length === 1 ? (chunks[0] as Buffer) : Buffer.concat(chunks);
           resolve({ status, headers: { get: (name) => findHeader(fields, name) }, text: bytes.toString() });
         },
@@ -85,6 +88,9 @@ export class UndiciConnection implements Connection {
   }
 
   close(): void {
+    // A node never starts a request whose connection was reset. Node.js can reset only plain TCP.
+    if (this.#awaitsResponse && !(this.#socket instanceof TLSSocket)) this.#socket?.resetAndDestroy();
+
     this.#dispatcher.destroy(() => undefined);
     // undici leaves a socket open while it is still connecting.
     this.#socket?.destroy(new Error("the connection was abandoned"));

@@ -1,6 +1,7 @@
 /** One node's HTTP listener. It sends a request once, and tracks whether the node is alive. */
 
 import { performance } from "node:perf_hooks";
+import type { WriteAttempts } from "./attempts.js";
 import type { Config } from "./config.js";
 import type { Connection, RawRequest, RawResponse } from "./connection.js";
 import { onAbort, pause, type Deadline, type PoolName } from "./deadline.js";
@@ -19,6 +20,8 @@ export interface HttpRequest {
   headers?: Record<string, string>;
   /** A function is called once the request has a connection. */
   body?: RawRequest["body"] | (() => string);
+  /** Numbers the request each time that it gets a connection. */
+  attempts?: WriteAttempts;
   /** Whether a live node may take the whole deadline, rather than leave half of it for another node. */
   isLongRunning?: boolean;
   /** What a node lacks if it does not know the path. */
@@ -202,7 +205,7 @@ export class Endpoint {
     const headers: Record<string, string> = {};
     if (body !== undefined) headers["content-type"] = "application/json";
     if (authorization !== undefined) headers.authorization = authorization;
-    Object.assign(headers, request.headers);
+    Object.assign(headers, request.headers, request.attempts?.next());
 
     return { method: request.method, path: this.#basePath + request.path + queryString(request), headers, body };
   }

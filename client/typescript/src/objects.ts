@@ -4,7 +4,7 @@
  * A write is serialized once, so all its attempts have the same request id and the same causal context.
  */
 
-import { randomUUID } from "node:crypto";
+import { newRequestId, WriteAttempts } from "./attempts.js";
 import { BatchRoute, fitsBatch, splitBatches, type BatchItem } from "./batch.js";
 import { pathSegment, toBuffer, toWire, wireToBytes, type ByteString, type WireBytes } from "./bytes.js";
 import { wireText, type WireContent } from "./content.js";
@@ -117,6 +117,7 @@ export class ObjectStore {
       path: this.#keyPath(key),
       query: this.#quorums,
       headers: { "x-riak-vclock": context },
+      attempts: new WriteAttempts("x-rondel-request-id"),
     };
 
     const results = await this.#transport.batch("idempotent", [request], deadline, async (_, endpoint) => {
@@ -136,10 +137,11 @@ export class ObjectStore {
       return [await this.#transport.coalescer.submit(route, items[0] as BatchItem, deadline)];
     }
 
-    const attempt: BatchAttempt<BatchItem, WireObject> = (pending, endpoint) =>
-      route.send(endpoint, () => pending, deadline);
     const results = [];
     for (const batch of splitBatches(items)) {
+      const attempts = route.newAttempts();
+      const attempt: BatchAttempt<BatchItem, WireObject> = (pending, endpoint) =>
+        route.send(endpoint, () => pending, deadline, attempts);
       results.push(...(await this.#transport.batch(route.effect, batch, deadline, attempt)));
     }
     return results;
@@ -158,6 +160,7 @@ export class ObjectStore {
         path: this.#keyPath(write.key),
         query: { ...this.#quorums, ttl: ttl ?? keptTtl?.toString() },
         headers: putHeaders(write),
+        attempts: new WriteAttempts("x-rondel-request-id"),
         body,
       };
       const { headers } = await this.#transport.request("idempotent", request, deadline);
@@ -211,7 +214,6 @@ function putHeaders({ content, context }: ObjectWrite): Record<string, string> {
   const charset = content.charset ? `; charset=${headerValue(content.charset)}` : "";
   const headers: Record<string, string> = {
     "content-type": headerValue(content.content_type ?? "application/octet-stream") + charset,
-    "x-rondel-request-id": newRequestId(),
     ...(context !== undefined && { "x-riak-vclock": context }),
     ...(content.content_encoding && { "content-encoding": headerValue(content.content_encoding) }),
   };
@@ -223,8 +225,4 @@ function putHeaders({ content, context }: ObjectWrite): Record<string, string> {
     headers[name] = headers[name] === undefined ? term : `${headers[name]}, ${term}`;
   }
   return headers;
-}
-
-function newRequestId(): string {
-  return randomUUID().replaceAll("-", "");
 }

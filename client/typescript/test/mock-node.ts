@@ -10,7 +10,7 @@ export type Reply = (response: ServerResponse, body: string) => void;
 
 export interface MockNode {
   url: string;
-  requests: { url: string; body: string; context: unknown; idempotencyKey: unknown }[];
+  requests: { url: string; body: string; context: unknown; idempotencyKey: unknown; id: unknown; attempt: unknown }[];
   /** The answer to `GET /members`, which is not among the `requests`. */
   members?: object;
 }
@@ -59,7 +59,9 @@ export async function mock(test: TestContext, ...replies: Reply[]): Promise<Mock
 
     void text(request).then((body) => {
       const { "x-riak-vclock": context, "idempotency-key": idempotencyKey } = request.headers;
-      requests.push({ url: request.url ?? "", body, context, idempotencyKey });
+      const url = request.url ?? "";
+      const id = request.headers[url.includes("/batch/") ? "x-rondel-batch-id" : "x-rondel-request-id"];
+      requests.push({ url, body, context, idempotencyKey, id, attempt: request.headers["x-rondel-attempt"] });
       (replies[requests.length - 1] ?? replies.at(-1))?.(response, body);
     });
   });

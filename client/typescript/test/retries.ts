@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import type { Socket } from "node:net";
 import { describe, it } from "node:test";
-import { connect, OutcomeUnknownError, type Fetch } from "rondel";
+import { connect, OutcomeUnknownError, type Bucket, type Fetch } from "rondel";
 import {
   conflict,
   found,
@@ -180,6 +182,75 @@ describe("retries", () => {
   });
 });
 
+describe("numbered attempts", () => {
+  const attemptsOf = ({ requests }: MockNode): unknown[] => requests.map(({ attempt }) => attempt);
+  const idsOf = ({ requests }: MockNode): unknown[] =>
+    requests.map(({ id, body }) => id ?? /"request_id":"(\w+)"/.exec(body)?.[1]);
+
+  const writes: Record<string, (bucket: Bucket) => Promise<unknown>> = {
+    put: (bucket) => bucket.set("k", 1, { context: "AA==" }),
+    delete: (bucket) => bucket.delete("k", { context: "AA==" }),
+    "delete in a batch": (bucket) => bucket.delete("k".repeat(2000), { context: "AA==" }),
+    touch: (bucket) => bucket.touch("k", 60),
+  };
+  for (const [name, write] of Object.entries(writes)) {
+    it(`counts the attempts of a ${name} under one id`, async (test) => {
+      const node = await mock(test, hangUp, refusal("timeout", true, true), written);
+      const bucket = connect(node.url).bucket("b");
+      await write(bucket);
+      await write(bucket);
+
+      const [first, second, third, ofNextCall] = idsOf(node);
+      assert.deepEqual(attemptsOf(node), ["1", "2", "3", "1"]);
+      assert.match(String(first), /^[0-9a-f]{32}$/);
+      assert.deepEqual([second, third], [first, first]);
+      assert.notEqual(ofNextCall, first);
+    });
+  }
+
+  it("continues the id and numbers of a merged request in each call", async (test) => {
+    const node = await mock(test, hangUp, written);
+    const bucket = connect(node.url).bucket("b");
+    await Promise.all([bucket.touch("a", 60), bucket.touch("b", 60)]);
+
+    assert.deepEqual(attemptsOf(node), ["1", "2", "2"]);
+    assert.equal(new Set(idsOf(node)).size, 1);
+  });
+
+  it("does not report the success of a merged put while its retry is under way", async (test) => {
+    let answerMerged = (): void => undefined;
+    const node = await mock(
+      test,
+      (response, body) => {
+        answerMerged = () => {
+          answerMerged = () => undefined;
+          results({ status: 204 }, { status: 204 })(response, body);
+        };
+      },
+      () => {
+        answerMerged();
+      },
+    );
+    const bucket = connect(node.url).bucket("b");
+
+    const hedged = bucket.set("a", 1, { context: "AA==", timeoutMs: 2000 });
+    const patient = bucket.set("b", 1, { context: "AA==" });
+    await Promise.all([assert.rejects(hedged, OutcomeUnknownError), patient]);
+  });
+
+  it("resets the connection of an abandoned request", async (test) => {
+    const controller = new AbortController();
+    let closed: Promise<unknown> = Promise.resolve();
+    const node = await mock(test, (response) => {
+      closed = once(response.socket as Socket, "end").catch((error: unknown) => error);
+      controller.abort();
+    });
+
+    await assert.rejects(connect(node.url).bucket("b").touch("k", 60, { signal: controller.signal }));
+    assert.equal(((await closed) as NodeJS.ErrnoException).code, "ECONNRESET");
+  });
+});
+
 describe("retries of transactions", () => {
   const failed = [{ index: 0, type: "default", bucket: "b", key: "k", reason: "modified" }];
   const cancelled: Reply = (response) =>
@@ -241,6 +312,18 @@ describe("retries of transactions", () => {
     const node = await mock(test, hangUp);
     await assert.rejects(connect(node.url).bucket("b").add("k"), OutcomeUnknownError);
     assert.equal(node.requests.length, 1);
+  });
+
+  it("resends a lost add that has an idempotency key", async (test) => {
+    const node = await mock(test, hangUp, results({ sum: "7" }), repeated);
+    const bucket = connect(node.url).bucket("b");
+
+    assert.equal(await bucket.add("k", 1, { idempotencyKey: "order-1" }), 7);
+    assert.equal(await bucket.add("k", 1, { idempotencyKey: "order-1" }), null);
+    assert.deepEqual(
+      node.requests.map(({ idempotencyKey }) => idempotencyKey),
+      Array(3).fill("order-1"),
+    );
   });
 
   it("leaves connections for other keys while commits wait", async (test) => {
