@@ -22,7 +22,7 @@ const SWEEPS: [(Kind, u64, u64); 5] = [
 ];
 
 /// The release from which a cluster is upgraded.
-const PREVIOUS_RELEASE: &str = "e978518";
+const PREVIOUS_RELEASE: &str = "e5449c5";
 
 /// The tests in network namespaces that CI does not run, besides the rolling upgrade.
 const NETNS_TESTS: [&str; 6] =
