@@ -6,8 +6,10 @@
 //!
 //! A history starts with an empty register, and no two of its operations write the same value.
 //!
-//! [`transactions`] has the histories of requests that span several keys.
+//! [`transactions`] has the histories of requests that span several keys, and [`calls`] those of a client library's
+//! calls, which may repeat their requests.
 
+pub mod calls;
 mod operation;
 mod search;
 #[cfg(test)]
