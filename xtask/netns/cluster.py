@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from .network import HOSTS, Network
+from .network import Network
 from .polling import WAIT_MAX_S, Request, Response, send, wait_until
 
 PORTS = {"admin": 8093, "http": 8098, "cluster": 8099, "bulk": 8100}
@@ -41,12 +41,13 @@ class Cluster:
 
     def __init__(self, network: Network, program: Path) -> None:
         self.network = network
+        self.hosts = network.hosts
         self.program = program
         self.settings: dict[int, dict[str, str]] = {}
-        self._variables: dict[int, list[str]] = {host: [] for host in HOSTS}
+        self._variables: dict[int, list[str]] = {host: [] for host in self.hosts}
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
-        for host in HOSTS:
+        for host in self.hosts:
             self.settings[host] = {
                 "node.name": f"node{host}",
                 "node.dir": f"node{host}",
@@ -57,9 +58,9 @@ class Cluster:
     def form(self) -> None:
         """Starts all nodes, and waits until each accepts ordinary and consistent writes."""
         token = Path("node1/join-token")
-        self.start(1, f"--founders={len(HOSTS)}")
+        self.start(1, f"--founders={len(self.hosts)}")
         wait_until("node1 has issued a join token", lambda: self._is_running(1) and token.exists())
-        for host in HOSTS[1:]:
+        for host in self.hosts[1:]:
             self.start(host, f"--join=@{token}")
         self.wait_until_connected()
 
@@ -122,11 +123,13 @@ class Cluster:
         )
 
     def wait_until_connected(self) -> None:
-        wait_until("all nodes are ready", lambda: all(map(self._is_ready, HOSTS)))
+        wait_until("all nodes are ready", lambda: all(map(self._is_ready, self.hosts)))
         wait_until("each node writes to all owners", lambda: self._all_accept(ORDINARY, "?pw=all"))
 
     def _all_accept(self, keys: BucketType, query: str = "") -> bool:
-        return all(self.send(host, keys.put(uuid.uuid4().hex, b"1", query)).status == 204 for host in HOSTS)
+        return all(
+            self.send(host, keys.put(uuid.uuid4().hex, b"1", query)).status == 204 for host in self.hosts
+        )
 
     def _is_ready(self, host: int) -> bool:
         return self._is_running(host) and self.send(host, Request("GET", "/health"), "admin").status == 200

@@ -1,4 +1,4 @@
-"""Three hosts around a router, and faults between them. Use it only within a sandbox.
+"""Hosts around a router, and faults between them. Use it only within a sandbox.
 
 The sandbox's own namespace is the router, where the clients run. Faults affect only forwarded packets, so
 clients always reach every host. Host H has the subnet 10.N.H.0/24 on network N.
@@ -16,7 +16,8 @@ HOSTS = (1, 2, 3)
 class Network:
     """The hosts' interfaces and names, and the router's firewall."""
 
-    def __init__(self) -> None:
+    def __init__(self, hosts: Sequence[int] = HOSTS) -> None:
+        self.hosts = hosts
         self.addresses: dict[int, str] = {}
 
         Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
@@ -26,7 +27,7 @@ class Network:
         _run("ip link set lo up")
         _run("nft add table ip faults { chain forward { type filter hook forward priority 0; }; }")
 
-        for host in HOSTS:
+        for host in self.hosts:
             _run(f"ip netns add host{host}")
             _run(f"ip -n host{host} link set lo up")
             self.addresses[host] = self.attach(host, network=1)
@@ -73,12 +74,12 @@ class Network:
 
     def map_public_addresses(self) -> dict[int, str]:
         """Maps a fixed address to each host's current one, and returns them. Old NAT flows remain."""
-        public = {host: f"10.1.200.{host}" for host in HOSTS}
+        public = {host: f"10.1.200.{host}" for host in self.hosts}
         _run("nft add table ip nat { chain inbound { type nat hook prerouting priority -100; }; }")
         _run("nft add chain ip nat outbound { type nat hook postrouting priority 100; }")
 
         # One transaction, so that no flow begins without a mapping.
-        rules = [f"inbound ip daddr {public[host]} dnat to {self.addresses[host]}" for host in HOSTS]
+        rules = [f"inbound ip daddr {public[host]} dnat to {self.addresses[host]}" for host in self.hosts]
         rules.append("outbound ct status dnat masquerade random")
         _run("nft flush table ip nat" + "".join(f"; add rule ip nat {rule}" for rule in rules))
         return public
@@ -104,7 +105,7 @@ class Network:
         _run("ip link set delay up txqueuelen 10000")
         _run("ip route add default dev delay table 100")
 
-        for other in set(HOSTS) - {host}:
+        for other in set(self.hosts) - {host}:
             _run(f"ip rule add iif host{host}net1 to {self.addresses[other]} table 100")
             _run(f"ip rule add iif host{other}net1 to {self.addresses[host]} table 100")
 

@@ -2,7 +2,7 @@
 //! checks. `--full` adds the checks that are slow and seldom fail.
 
 use crate::{
-    doc, forward, outside,
+    doc, forward, histories, outside,
     runner::{Runner, Step, TestCount, TimeBudget},
     seeds::{self, Kind},
     slow_tests, test,
@@ -24,6 +24,9 @@ const SEEDS: [(Kind, u64, u64); 5] = [
 
 /// Far longer than any step takes on two busy cores with a cold cache. A step that exceeds it hangs.
 const STEP_TIMEOUT: Duration = Duration::from_mins(40);
+
+/// One round of every kind of fault.
+const HISTORIES_SECONDS: u32 = 30;
 
 /// Makes the steps of one stage from the executables of the test build.
 type Stage = fn(&Artifacts) -> anyhow::Result<Vec<Step>>;
@@ -129,9 +132,10 @@ fn client_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     ])
 }
 
-/// These tests allow no failed request, so they get the machine to themselves.
+/// The tests of `netns` allow no failed request, so they get the machine to themselves.
 fn network_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
-    Ok(vec![script("netns", built, "xtask/netns/check", &[])?])
+    let histories = histories::command(built, built.program("rondel")?, HISTORIES_SECONDS)?;
+    Ok(vec![script("netns", built, "xtask/netns/check", &[])?, Step::new("histories", histories)])
 }
 
 /// The steps that `--full` adds.
@@ -160,7 +164,9 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
 /// Simulates the seeds at these offsets from CI's first seed.
 fn sweep(prefix: &str, built: &Artifacts, kind: Kind, offsets: Range<u64>) -> anyhow::Result<Step> {
     let first = seeds::first()? + if matches!(kind, Kind::Single) { test::SEEDS } else { 0 };
-    let arguments = kind.sweep(first + offsets.start..first + offsets.end);
+    let mut arguments = kind.sweep(first + offsets.start..first + offsets.end);
+    // Combined seeds run the most code, so they are the most likely to find nondeterminism.
+    arguments.extend((kind == Kind::Combined).then(|| "--replay".to_owned()));
     test::simulation(&format!("{prefix}-{}", kind.name()), built, arguments)
 }
 

@@ -12,6 +12,7 @@ mod dist;
 mod doc;
 mod fix;
 mod forward;
+mod histories;
 mod interface;
 mod mutants;
 mod outside;
@@ -75,6 +76,8 @@ enum Task {
     Links(ForwardedArgs),
     /// Check consistent keys of real processes for linearizability, under kills, pauses and network partitions
     Linearizability(ForwardedArgs),
+    /// Check what all clients see of real processes, with their retries, under pauses, kills, cut links and lost replies
+    Histories(histories::Options),
     /// Run the test suites of Riak's clients for Go, Node.js and Erlang against a local cluster
     Clients(ForwardedArgs),
 }
@@ -107,6 +110,7 @@ fn main() -> ExitCode {
         Task::Upgrade(arguments) => forward::to_bench("upgrade", &arguments),
         Task::Links(arguments) => forward::to_bench("links", &arguments),
         Task::Linearizability(arguments) => forward::to_bench("linearizability", &arguments),
+        Task::Histories(options) => histories::run(&options),
         Task::Clients(arguments) => forward::to_bench("clients", &arguments),
     })
 }

@@ -50,7 +50,16 @@ pub(crate) fn product() -> anyhow::Result<Command> {
 
 /// `cargo test` for the packages of the test build.
 pub(crate) fn cargo_test(scope: Scope) -> anyhow::Result<Command> {
-    let mut command = with_profile(cargo(["test", "--locked", "--workspace", FEATURE])?);
+    workspace_command("test", scope)
+}
+
+/// `cargo build` for the packages of the test build. With an example among its targets, it has the tests' features.
+pub(crate) fn cargo_build() -> anyhow::Result<Command> {
+    workspace_command("build", Scope::FirstTier)
+}
+
+fn workspace_command(subcommand: &str, scope: Scope) -> anyhow::Result<Command> {
+    let mut command = with_profile(cargo([subcommand, "--locked", "--workspace", FEATURE])?);
     command.args(BENCH_PACKAGES.iter().flat_map(|package| ["--exclude", package]));
     command.args((scope == Scope::FirstTier).then_some("--exclude=xtask-released*"));
 

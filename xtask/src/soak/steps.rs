@@ -69,6 +69,8 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
     transactions.arg("--transactions");
     let mut entities = cargo(["run", "--locked", "--package=xtask-bench", "--example=entities"])?;
     entities.arg("soak");
+    let mut histories = own_command("histories")?;
+    histories.arg("--seconds=1800");
     steps.extend([
         Step::new("outside", own_command("outside")?),
         Step::new("elastic", bench_command("elastic")?),
@@ -78,6 +80,7 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("linearizability", bench_command("linearizability")?),
         Step::new("transactions", transactions),
         Step::new("entities", entities),
+        Step::new("histories", histories),
         Step::new("links", bench_command("links")?),
     ]);
     Ok(steps)

@@ -1,0 +1,1 @@
+"""Histories as an application sees them: all clients, with their retries, on four nodes under faults."""
