@@ -25,6 +25,8 @@ from .cluster import LISTENERS, FullCluster
 from .proxy import Address, Proxy, ProxyFaults
 
 ROUTES = ("direct", "proxy", "lingering proxy")
+#: Only a fence stops a request that this route holds back, and ordinary buckets have none.
+HOLDING_ROUTE = "holding proxy"
 
 
 class Driver:
@@ -96,7 +98,8 @@ async def start_all(
 
 async def _start_routes(nodes: list[Address], faults: ProxyFaults) -> dict[str, list[str]]:
     proxies = [[await Proxy(nodes, faults, lingers=lingers).start()] for lingers in (False, True)]
-    routes = zip(ROUTES, [nodes, *proxies], strict=True)
+    holding = [await Proxy(nodes, faults, lingers=True, holds=True).start()]
+    routes = zip([*ROUTES, HOLDING_ROUTE], [nodes, *proxies, holding], strict=True)
     return {route: [f"{ip}:{port}" for ip, port in addresses] for route, addresses in routes}
 
 

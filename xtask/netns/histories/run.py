@@ -16,7 +16,7 @@ from .proxy import ProxyFaults
 from .workload import Workload, expected_calls
 
 HISTORIES = Path("histories.jsonl")
-PROXY_FAULTS = ("failover", "hidden hang-up", "lost reply")
+PROXY_FAULTS = ("failover", "hidden hang-up", "held request", "lost reply")
 #: The rest of the rejected histories is only in the file.
 PRINTED_LINES_MAX = 60
 

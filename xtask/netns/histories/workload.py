@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from ..polling import POLL_PAUSE_S, WAIT_MAX_S
-from .drivers import ROUTES, Driver
+from .drivers import HOLDING_ROUTE, ROUTES, Driver
 from .history import Call, Clock, KeyHistory, argument
 from .proxy import ProxyFaults
 from .stores import STORES, Operation
@@ -26,6 +26,7 @@ BURST_KEYS = 60
 BURST_S = 0.7
 READ_SHARE = 0.25
 LOST_REPLY_SHARE = 0.15
+HELD_SHARE = 0.15
 SLOW_CALL_S = 1.0
 FINAL_READERS = 16
 
@@ -100,13 +101,20 @@ class Workload:
 
     async def _call_any_client(self, history: KeyHistory, operation: Operation) -> Call:
         client = self._random.choice(history.store.clients_for(operation))
-        route = self._random.choice(ROUTES)
+        may_hold = operation != "get" and history.store.is_linearizable
+        is_held = may_hold and self._random.random() < HELD_SHARE
+        route = HOLDING_ROUTE if is_held else self._random.choice(ROUTES)
 
         key = history.key.encode()
+        if is_held:
+            self._faults.to_hold.add(key)
+
         retry = f"{client} retries after a lost reply"
         # Until a client has shown a retry, all its writes lose a reply, so that a short run can't miss it.
         loss_share = LOST_REPLY_SHARE if self.successes[retry] else 1
-        is_doomed = operation != "get" and route != "direct" and self._random.random() < loss_share
+        is_doomed = (
+            operation != "get" and route != "direct" and not is_held and self._random.random() < loss_share
+        )
         if is_doomed:
             self._faults.doomed.add(key)
 
