@@ -4,7 +4,7 @@
 //! Each node is served independently, so a slow one delays no other. Two kinds of hints are delivered one by one
 //! instead: those for a moving slot, which two nodes must receive, and those whose item can't be read locally.
 
-use super::{DELIVERIES_MAX, DELIVERY_DEADLINE, Hint, HintWalk};
+use super::{AWAITED_WALK_PERIOD, DELIVERIES_MAX, DELIVERY_DEADLINE, Hint, HintWalk};
 use crate::{
     dispatch::{Outgoing, Shared},
     handoff::turn,
@@ -43,17 +43,26 @@ const BYTES_MAX: usize = 1 << 20;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Delivers the hints for all nodes that are up, or come up meanwhile.
+///
+/// Queries may wait for a node's new hints, so its delivery repeats while another node's is slow. Only a node's first
+/// delivery lets others repeat, so that two slow nodes can't keep the walk from ending.
 pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> {
     let mut under_way = FuturesUnordered::new();
     let mut tried: BTreeSet<NodeId> = BTreeSet::new();
+    let mut first_deliveries = 0_usize;
+    let mut repeat_at: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {
         if let Some(topology) = shared.topology() {
             let peers = shared.peers();
             let is_up = |node: &NodeId| *node == shared.me || peers.get(node).is_some_and(|peer| peer.up);
-            for (node, slots) in by_node(shared, &topology) {
-                if is_up(&node) && tried.insert(node) {
+            for (node, slots) in by_node(shared, &topology).into_iter().filter(|(node, _)| is_up(node)) {
+                let is_first = tried.insert(node);
+                let is_due = repeat_at.get(&node).is_some_and(|at| shared.env.now() >= *at);
+                if is_first || (is_due && first_deliveries > 0) {
+                    repeat_at.remove(&node);
+                    first_deliveries += usize::from(is_first);
                     let delivery = Delivery { shared: shared.clone(), topology: topology.clone(), node };
-                    under_way.push(async move { delivery.run(slots).await });
+                    under_way.push(async move { (node, is_first, delivery.run(slots).await) });
                 }
             }
             // A node that went down during its delivery gets a new one when it is back.
@@ -61,7 +70,11 @@ pub(super) async fn deliver_all(shared: &Arc<Shared>) -> Result<(), StoreError> 
         }
         match shared.env.timeout(LOOK_EVERY, under_way.next()).await {
             Ok(None) => return Ok(()),
-            Ok(Some(delivered)) => delivered?,
+            Ok(Some((node, is_first, delivered))) => {
+                delivered?;
+                first_deliveries -= usize::from(is_first);
+                repeat_at.insert(node, shared.env.now() + AWAITED_WALK_PERIOD);
+            }
             Err(_) => {}
         }
     }

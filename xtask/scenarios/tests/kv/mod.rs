@@ -24,6 +24,7 @@ mod properties;
 mod schedules;
 mod shapes;
 mod single;
+mod slow_handoff;
 mod splits;
 mod three;
 mod totals;
