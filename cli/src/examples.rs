@@ -49,6 +49,7 @@ rondel cluster recover --unsafe
 rondel cluster confirm --unsafe
 rondel cluster accept-loss --dry-run
 rondel cluster resolve-fork --keep node1 --dry-run
+rondel cluster finalize
 rondel cluster upgrade-transactions
 rondel cluster may-stop node2 --wait
 rondel cluster auto-replace --after 30m

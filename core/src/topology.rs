@@ -5,7 +5,9 @@
 mod holders;
 
 use crate::{
-    consensus::{DecidedState, FeedRecord, PropertySet, RegisterSettings, TransactionSettings},
+    consensus::{
+        DecidedState, FORMAT_OF_FINALIZE, FeedRecord, PropertySet, RegisterSettings, TransactionSettings,
+    },
     ring::{
         Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
     },
@@ -187,6 +189,11 @@ impl Topology {
     /// Returns the format of the cluster state. Every member can read it.
     pub(crate) fn format(&self) -> u32 {
         self.format
+    }
+
+    /// Whether the cluster may use the formats of this release. See [`Operator::finalize`](crate::node::Operator::finalize).
+    pub(crate) fn is_finalized(&self) -> bool {
+        self.format >= FORMAT_OF_FINALIZE
     }
 
     /// Returns the change feeds, sorted by name.

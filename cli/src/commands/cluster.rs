@@ -11,13 +11,13 @@ use crate::{
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use rondel_admin::{
-    api::cluster::{self as api, Commit, Members, Plan, Recovered, Token, Wish},
+    api::cluster::{self as api, Commit, Finalized, Members, Plan, Recovered, Token, Wish},
     api::forks::{self, ForkResolution},
     api::registers::{LossAcceptance, VoterConfirmation},
     client::Answer,
     releases::downgrade_notice,
 };
-use rondel_core::consensus::FORMAT_OF_DELIVERY;
+use rondel_core::consensus::{FORMAT_OF_DELIVERY, FORMAT_OF_FINALIZE};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use std::io::{self, Write};
@@ -62,6 +62,9 @@ pub(crate) enum Command {
     AcceptLoss(AcceptLoss),
     /// Resolve a fork of the cluster state: keep one node's users, bucket types and members, and list what is dropped
     ResolveFork(ResolveFork),
+    /// Complete an upgrade once all members run this release: the cluster begins to use the new formats
+    #[command(after_help = downgrade_notice("Finalizing", FORMAT_OF_FINALIZE))]
+    Finalize(Hosts),
     /// Switch transactions from the protocol of release 0.1.4 to the faster one; all members must be upgraded and up
     #[command(after_help = downgrade_notice("The switch", FORMAT_OF_DELIVERY))]
     UpgradeTransactions(Hosts),
@@ -292,6 +295,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Commit(options) => commit(options, output).await,
             Command::Confirm(options) => confirm(options, output).await,
             Command::AcceptLoss(options) => accept_loss(options, output).await,
+            Command::Finalize(Hosts { hosts }) => finalize(&hosts, output).await,
             Command::UpgradeTransactions(Hosts { hosts }) => upgrade_transactions(&hosts, output).await,
             Command::Clear(Hosts { hosts }) => {
                 change::<serde_json::Value>(&hosts, "/v1/cluster/clear", &json!({})).await?;
@@ -370,6 +374,16 @@ async fn accept_loss(AcceptLoss { dry_run, hosts }: AcceptLoss, output: Output) 
     let acceptance: anyhow::Result<LossAcceptance> =
         if dry_run { get(&hosts, path).await } else { change(&hosts, path, &json!({})).await };
     Ok(output.report(&acceptance.map_err(|error| unsupported(error, "`cluster accept-loss`"))?)?)
+}
+
+async fn finalize(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
+    match change::<Finalized>(hosts, "/v1/cluster/finalize", &json!({})).await {
+        Err(error) if kind(&error) == Kind::NotFound => Err(failure(
+            "the node runs an earlier release, which lacks `cluster finalize`; nothing was changed",
+            "upgrade all members first; `rondel doctor` shows their releases",
+        )),
+        finalized => Ok(output.report(&finalized?)?),
+    }
 }
 
 async fn upgrade_transactions(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use super::registers::write_planned_loss;
 use crate::output::{Report, Table, counted};
 use indicatif::{HumanBytes, HumanDuration};
-use rondel_admin::api::cluster::{Members, Plan, Recovered, Token, Transfers, Waiting, Wish};
+use rondel_admin::api::cluster::{Finalized, Members, Plan, Recovered, Token, Transfers, Waiting, Wish};
 use std::{
     io::{self, Write},
     time::Duration,
@@ -130,6 +130,12 @@ pub(crate) fn write_plan(plan: &Plan, out: &mut dyn Write) -> io::Result<()> {
 impl Report for Token {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{}", self.token)
+    }
+}
+
+impl Report for Finalized {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "the cluster is {}finalized", if self.changed { "" } else { "already " })
     }
 }
 

@@ -94,9 +94,10 @@ fn write_cluster(cluster: &ClusterStatus, out: &mut dyn Write) -> io::Result<()>
     let (Some(name), Some(epoch)) = (&cluster.name, cluster.epoch) else {
         return writeln!(out, "the node is in no cluster yet");
     };
+    let stage = if cluster.finalized == Some(false) { ", not finalized" } else { "" };
     writeln!(
         out,
-        "cluster {name}: {present} members, {partitions} partitions x {replicas} replicas, epoch {epoch}"
+        "cluster {name}: {present} members, {partitions} partitions x {replicas} replicas, epoch {epoch}{stage}"
     )?;
     match cluster.hints_outstanding {
         0 => writeln!(out, "no hints outstanding"),

@@ -1,4 +1,4 @@
-//! Builds can be told apart, and a command that rules out a downgrade says so.
+//! Builds can be told apart, and a new cluster uses all formats of its build.
 
 use crate::harness::{Node, json, rondel};
 use rondel_admin::releases::RELEASES;
@@ -19,17 +19,19 @@ fn the_version_and_a_nodes_status_name_the_same_commit() {
 }
 
 #[test]
-fn only_the_first_lock_warns_that_it_rules_out_a_downgrade() {
+fn a_new_cluster_is_finalized_and_no_command_warns_of_a_downgrade() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(&folder.path().join("data"), &[]);
     node.serves();
-    let lock = || rondel(["lock", "--hosts", node.pb(), "--admin", node.admin(), "job", "--", "true"]);
+    assert_eq!(node.status()["cluster"]["finalized"], true);
 
-    lock().warns(&["rules out a downgrade to release 0.1.2", "format 6"]);
-
-    let second = lock();
-    assert!(!second.err.contains("downgrade"), "{second:?}");
-    second.ok();
+    let lock = rondel(["lock", "--hosts", node.pb(), "--admin", node.admin(), "job", "--", "true"]);
+    let finalize = rondel(["cluster", "finalize", "--admin", node.admin()]);
+    for ended in [&lock, &finalize] {
+        assert!(!ended.err.contains("downgrade"), "{ended:?}");
+    }
+    lock.ok();
+    assert_eq!(finalize.ok(), "the cluster is already finalized\n");
 }
 
 #[test]

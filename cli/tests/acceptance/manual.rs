@@ -205,9 +205,7 @@ fn are_true(page: &str, folder: &Path, preamble: &str, environment: &[(&str, &st
     let mut printed = out.split('\0');
     for Example { command, shown } in examples {
         let printed = printed.next().unwrap();
-        // Only the first command that needs a format gives this warning, and pages share a cluster.
-        let lines = printed.lines().filter(|line| !line.starts_with("warning: this rules out a downgrade"));
-        let printed: String = lines.map(|line| format!("{}\n", line.trim_end())).collect();
+        let printed: String = printed.lines().map(|line| format!("{}\n", line.trim_end())).collect();
         assert!(fits(&shown, &printed), "$ {command}\n{printed}instead of\n{shown}");
     }
 }

@@ -36,6 +36,8 @@ pub const FORMAT_OF_TRANSACTIONS: u32 = 9;
 pub const FORMAT_OF_REGISTER_SCHEMAS: u32 = 10;
 /// The first format that allows changed feed definitions, deferred changes, call logs and the current records of S3 keys.
 pub const FORMAT_OF_DELIVERY: u32 = 11;
+/// The format of a [finalized](crate::node::Operator::finalize) cluster, which allows every format that release 0.1.6 adds.
+pub const FORMAT_OF_FINALIZE: u32 = 12;
 
 /// A membership change that an operator stages. It takes effect when a plan that includes it is committed.
 #[doc(alias = "staged change")]

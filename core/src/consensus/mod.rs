@@ -42,8 +42,8 @@ pub(crate) use state::tests as state_tests;
 pub use acceptor::{Accepted, Ballot, Record};
 pub(crate) use change::{Change, PlannedMove, Stage, Step, StepKind, TakePlace, UseLayout};
 pub use change::{
-    FORMAT_OF_CHANGES, FORMAT_OF_DELIVERY, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS,
-    FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTER_SCHEMAS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE,
+    FORMAT_OF_CHANGES, FORMAT_OF_DELIVERY, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FINALIZE,
+    FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTER_SCHEMAS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE,
     FORMAT_OF_TRANSACTIONS, Wish,
 };
 pub(crate) use entry::AnyDelta;

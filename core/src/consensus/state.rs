@@ -5,8 +5,8 @@
 //! Some fields are not used yet, because adding one later would change every hash.
 
 use super::change::{
-    FORMAT_OF_CHANGES, FORMAT_OF_DELIVERY, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FORMERS,
-    FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTER_SCHEMAS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE,
+    FORMAT_OF_CHANGES, FORMAT_OF_DELIVERY, FORMAT_OF_EXCLUSION, FORMAT_OF_FEEDS, FORMAT_OF_FINALIZE,
+    FORMAT_OF_FORMERS, FORMAT_OF_LAYOUTS, FORMAT_OF_REGISTER_SCHEMAS, FORMAT_OF_REGISTERS, FORMAT_OF_SCALE,
     FORMAT_OF_TRANSACTIONS,
 };
 use crate::ring::{Bits, Occupant, Placement};
@@ -263,7 +263,8 @@ impl DecidedState {
             FORMAT_OF_FEEDS..FORMAT_OF_TRANSACTIONS => "rondel 8: decided state",
             FORMAT_OF_TRANSACTIONS..FORMAT_OF_REGISTER_SCHEMAS => "rondel 9: decided state",
             FORMAT_OF_REGISTER_SCHEMAS..FORMAT_OF_DELIVERY => "rondel 10: decided state",
-            _ => "rondel 11: decided state",
+            FORMAT_OF_DELIVERY..FORMAT_OF_FINALIZE => "rondel 11: decided state",
+            _ => "rondel 12: decided state",
         });
         hasher.update(&self.lineage.0.to_le_bytes()).update(&self.epoch.0.to_le_bytes());
         hasher.update(&self.parent.0).update(&self.change.0.to_le_bytes()).update(&self.format.to_le_bytes());

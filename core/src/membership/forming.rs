@@ -17,17 +17,17 @@ use super::{
 };
 use crate::{
     consensus::{
-        ChangeId, DecidedState, Delta, FORMAT_OF_DELIVERY, MEMBERS_MAX, Member, MemberStatus, Presence,
+        ChangeId, DecidedState, Delta, FORMAT_OF_FINALIZE, MEMBERS_MAX, Member, MemberStatus, Presence,
         Proposal, Record, TakePlace, Topology,
     },
     ring::{Bits, ClaimError, Claimant, Occupant, REPLICAS_MAX, claim},
 };
 use rondel_proto::id::Lineage;
 
-/// The format of a new cluster's state. The cluster moves to a newer format once all members can read it.
+/// The format of a cluster's first state, which an initial member of any release can read.
 pub const FORMAT: u32 = 1;
 /// The newest format that this release reads.
-pub const FORMAT_READ: u32 = FORMAT_OF_DELIVERY;
+pub const FORMAT_READ: u32 = FORMAT_OF_FINALIZE;
 /// The maximum number of initial members.
 pub const FOUNDERS_MAX: u16 = 1_024;
 /// The longest name of a node, a zone or a cluster.

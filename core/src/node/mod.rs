@@ -83,10 +83,9 @@ use crate::{
     cause::Cause,
     consensus::{DecidedState, PropertySet, Root},
     dispatch::Shared,
-    env::{TaskHandle, WorkLost},
+    env::{TaskHandle, WorkLost, wake_in_order},
     membership::{
         DataDir, DataDirError,
-        forming::FORMAT_READ,
         gossip::{Facts, Load},
     },
     request::{Service, Table},
@@ -320,7 +319,7 @@ impl Cluster {
                 NodeState::Stopped => return Err("the node has been stopped".into()),
                 NodeState::Starting | NodeState::Forming { .. } | NodeState::Meeting { .. } => {}
             }
-            if state.changed().await.is_err() {
+            if wake_in_order(state.changed()).await.is_err() {
                 return Err("the node has been stopped".into());
             }
         }
@@ -475,7 +474,7 @@ impl Node {
             lineage,
             epoch,
             root,
-            format: FORMAT_READ,
+            format: self.hello.format,
             load: Load::default(),
             hints: hints.into_iter().collect(),
             reluctant: self.is_reluctant(),

@@ -1,10 +1,25 @@
-//! Nodes that leave a message out of their handshake, like a release that predates it. The transport then refuses that
-//! message, and the protocols fall back as they do in a cluster of mixed releases.
+//! Nodes that report an older format, or leave a message out of their handshake, like a release that predates it. The
+//! transport then refuses that message, and the protocols fall back as they do in a cluster of mixed releases.
 
-use crate::{node::Builder, vnode::master::core_message};
+use crate::{consensus::FORMAT_OF_DELIVERY, node::Builder, vnode::master::core_message};
 
 #[doc(hidden)]
 impl Builder {
+    /// Founds a cluster in the first format, as earlier releases did. It stays so until a feature needs a newer one, or
+    /// until it is [finalized](crate::node::Operator::finalize).
+    #[must_use]
+    pub fn unfinalized(mut self) -> Self {
+        self.founds_finalized = false;
+        self
+    }
+
+    /// Reports the formats of release 0.1.5, so that a cluster with this member can't be finalized.
+    #[must_use]
+    pub fn with_previous_formats(mut self) -> Self {
+        self.format_max = FORMAT_OF_DELIVERY;
+        self.unfinalized()
+    }
+
     /// Offers peers no anti-entropy for the services added so far. A long interval alone does not stop it, since a node also
     /// compares its replicas after every outage.
     #[must_use]

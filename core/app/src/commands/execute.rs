@@ -39,6 +39,7 @@ impl Executor<'_> {
                 Ok(report::status(self.cluster, self.program)
                     + &feeds::alerts(self.cluster, self.program)
                     + &upgrades::progress(self.cluster, self.program)
+                    + &upgrades::reminder(self.cluster, self.program).unwrap_or_default()
                     + &tasks)
             }
             Command::Token => self.token().await,
@@ -109,6 +110,7 @@ impl Executor<'_> {
             ClusterCommand::Feed(command) => command.run(cluster).await,
             ClusterCommand::Backup(command) => command.run(cluster).await,
             ClusterCommand::Upgrade(command) => command.run(cluster, self.program).await,
+            ClusterCommand::Finalize => upgrades::finalize(cluster).await,
             ClusterCommand::Task(command) => command.run(cluster).await,
             ClusterCommand::SetAside { restore, discard } => self.set_aside(restore, discard).await,
         }

@@ -144,6 +144,9 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Use the new formats of Rondel once all members run this program. Afterwards no node can go back to a program
+    /// that was built with an earlier Rondel
+    Finalize,
     /// Count the items that nodes with a stale data directory have quarantined
     SetAside {
         /// Restore the items: they are valid writes

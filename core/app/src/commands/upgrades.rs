@@ -1,4 +1,4 @@
-//! The command and the status lines for types that a release has changed.
+//! The commands and the status lines for the types and formats that a release has changed.
 
 use crate::{Result, program::Program};
 use clap::Subcommand;
@@ -26,6 +26,22 @@ impl UpgradeCommand {
         let lines = progress(cluster, program);
         Ok(if lines.is_empty() { "this node's release has no unfinished upgrade\n".into() } else { lines })
     }
+}
+
+pub(super) async fn finalize(cluster: &Cluster) -> Result<String> {
+    if cluster.is_finalized() {
+        return Ok("the cluster is already finalized\n".into());
+    }
+
+    cluster.operator().finalize().await?;
+    Ok("the cluster is finalized\n".into())
+}
+
+/// Returns a line that asks for [`finalize`], once all members are upgraded.
+pub(super) fn reminder(cluster: &Cluster, program: &Program) -> Option<String> {
+    cluster.operator().can_finalize().then(|| {
+        format!("all members are upgraded: `{program} cluster finalize` enables the new formats, and rules out a downgrade\n")
+    })
 }
 
 /// Returns a line for each type whose upgrade is unfinished.

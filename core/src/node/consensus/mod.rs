@@ -2,6 +2,7 @@
 
 pub(super) mod catch_up;
 pub(super) mod driver;
+pub(super) mod finalizing;
 pub(super) mod forks;
 pub(super) mod proposing;
 pub(super) mod recovering;

@@ -265,7 +265,7 @@ impl Node {
         };
         let facts = self.health.facts();
         let reads = |member: &&Member| match facts.get(&member.node) {
-            _ if member.node == self.shared.me => true,
+            _ if member.node == self.shared.me => self.hello.format >= to,
             Some(facts) => facts.format >= to,
             None => removes_by_force && is_lost(member),
         };

@@ -19,7 +19,7 @@ use crate::{
     node::{
         Cluster, HostPort, Node, NodeConfig, Origin, StartPhase,
         consensus::{
-            Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, forks::Forks,
+            Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, finalizing, forks::Forks,
             safeguards::SafeguardsFile, voting::VotingEligibility,
         },
         context::Contexts,
@@ -87,6 +87,10 @@ pub struct Builder {
     phase: watch::Sender<StartPhase>,
     pub(super) background: Vec<Background>,
     pub(in crate::node) contexts: Contexts,
+    /// The newest format of the cluster state that the node reports. Only tests lower it.
+    pub(crate) format_max: u32,
+    /// Whether a cluster that this node founds begins finalized. Only tests clear it.
+    pub(crate) founds_finalized: bool,
 }
 
 impl std::fmt::Debug for Builder {
@@ -172,6 +176,8 @@ impl Cluster {
             phase: watch::Sender::default(),
             background: Vec::new(),
             contexts: Contexts::default(),
+            format_max: FORMAT_READ,
+            founds_finalized: true,
         }
     }
 }
@@ -322,6 +328,8 @@ impl Builder {
             phase,
             background,
             contexts,
+            format_max,
+            founds_finalized,
         } = self;
         Background::validate(&background, &services);
         if services.is_empty() {
@@ -333,6 +341,7 @@ impl Builder {
         let new =
             new.filter(|of| of.has_way_back).map(|of| PropertySet::of_layouts(of.commit_name, &[of.shape]));
         config.founding_properties.extend(new);
+        config.founding_properties.extend(founds_finalized.then(finalizing::marker));
         let data = open_data_dir(&env, &config.data_dir).await?;
         let has_handlers = !background.is_empty() || services.iter().any(ErasedService::runs_application);
         if has_handlers && let Err(error) = env.open_call_journal(data.path().join(CALL_JOURNAL)).await {
@@ -355,16 +364,23 @@ impl Builder {
         former::number(&mut services, |_| Vec::new());
         let memory: Arc<dyn Store> = Arc::new(MemoryStore::new(config.store.memory_bytes_max));
         let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open()), env.unix_ms()));
-        let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services));
+        let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services, format_max));
         let transport = listen(&env, &config, &data, &hello, &door, false)?;
         let bulk = listen(&env.bulk(), &config, &data, &hello, &door, true)?;
         let me = Occupant { node: data.node(), store: data.store() };
         let safeguards = SafeguardsFile::open(&env, &data).await?;
-        let (replica, file) =
-            take_part(&env, &config, &data, &safeguards, [&transport, &bulk], &phase, peers.as_deref())
-                .await?;
+        let joiner = joining::Joiner {
+            env: &env,
+            config: &config,
+            data: &data,
+            at: &joining::Addresses::of(&config, &transport, &bulk),
+            transport: &transport,
+            phase: &phase,
+            format_max,
+        };
+        let (replica, file) = take_part(&joiner, &safeguards, &bulk, peers.as_deref()).await?;
         let layouts = schema_check::enter(&env, &data, &durable, &mut services, replica.state()).await?;
-        let (hello, services) = (hello_of(&data, &services), Arc::new(services));
+        let (hello, services) = (hello_of(&data, &services, format_max), Arc::new(services));
         let token = joining::token_of(&env, &data, replica.state()).await?;
         let hints = Arc::new(HintLedger::default());
         let missed = Arc::new(MissedWrites::new(env.now(), data.boot_number() == 1));
@@ -403,7 +419,7 @@ impl Builder {
             boot: data.boot_number(),
             nonce: data.start_nonce(),
             store: me.store,
-            format: FORMAT_READ,
+            format: format_max,
             ..Facts::default()
         };
         let (state, root) = (replica.state().clone(), replica.root());
@@ -539,7 +555,7 @@ async fn tie_store(env: &Env, data: &Arc<DataDir>, store: &Arc<dyn Store>) -> Re
     Ok(env.block(move || data.set_store_marked()).await??)
 }
 
-fn hello_of(data: &DataDir, services: &[ErasedService]) -> Hello {
+fn hello_of(data: &DataDir, services: &[ErasedService], format_max: u32) -> Hello {
     let of_control = control::messages().into_iter().flat_map(|listed| listed.known(control::control_code()));
     let of_service = |service: &ErasedService| {
         let code = service.wire;
@@ -554,7 +570,7 @@ fn hello_of(data: &DataDir, services: &[ErasedService]) -> Hello {
         store: data.store(),
         boot: data.boot_number(),
         nonce: data.start_nonce(),
-        format: FORMAT_READ,
+        format: format_max,
         messages,
         ..Hello::default()
     }
@@ -591,14 +607,12 @@ fn listen(
 
 /// Loads this node's consensus state, or bootstraps or joins a cluster if it has none.
 async fn take_part(
-    env: &Env,
-    config: &NodeConfig,
-    data: &Arc<DataDir>,
+    joiner: &joining::Joiner<'_>,
     safeguards: &SafeguardsFile,
-    [transport, bulk]: [&Transport; 2],
-    phase: &watch::Sender<StartPhase>,
+    bulk: &Transport,
     peers: Option<&dyn PeerDirectory>,
 ) -> Result<(Replica, DecidedFile), StartError> {
+    let joining::Joiner { env, config, data, transport, .. } = *joiner;
     let me = Occupant { node: data.node(), store: data.store() };
     let (disk, path): (_, PathBuf) = (data.disk(), data.decided_path());
     let open = {
@@ -614,8 +628,6 @@ async fn take_part(
     if data.took_part() {
         return Err(DataDirError::DecidedMissing { path }.into());
     }
-    let at = joining::Addresses::of(config, transport, bulk);
-    let joiner = joining::Joiner { env, config, data, at: &at, transport, phase };
     let record = match &config.origin {
         Origin::Found(founding) => {
             if let Some(peers) = peers
@@ -623,7 +635,7 @@ async fn take_part(
             {
                 joined
             } else {
-                Record::new(me, joining::found(env, config, founding, data, &at).await?)
+                Record::new(me, joining::found(env, config, founding, data, joiner.at).await?)
             }
         }
         Origin::Join(token) => joiner.join(token).await?,

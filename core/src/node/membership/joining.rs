@@ -1,7 +1,7 @@
 //! Cluster bootstrap and joining: both the joining node's side and the admitting member's.
 
 use crate::{
-    consensus::{AnyDelta, Change, ChangeId, DecidedState, Delta, Proposal, Record},
+    consensus::{AnyDelta, Change, ChangeId, DecidedState, Proposal, Record},
     durable::{Durable, DurableError},
     env::{Env, WorkLost},
     membership::{
@@ -13,7 +13,7 @@ use crate::{
         },
         token::{Door, TokenError},
     },
-    node::{Node, NodeConfig, StartPhase, config::Founding},
+    node::{Node, NodeConfig, StartPhase, config::Founding, consensus::finalizing},
     reply::{Failure, FailureCode, Outcome},
     ring::{ClaimError, Occupant},
     transport::{PeerInfo, Transport},
@@ -158,10 +158,11 @@ pub(crate) async fn token_of(
 pub(crate) struct Joiner<'a> {
     pub(crate) env: &'a Env,
     pub(crate) config: &'a NodeConfig,
-    pub(crate) data: &'a DataDir,
+    pub(crate) data: &'a Arc<DataDir>,
     pub(crate) at: &'a Addresses,
     pub(crate) transport: &'a Transport,
     pub(crate) phase: &'a watch::Sender<StartPhase>,
+    pub(crate) format_max: u32,
 }
 
 impl Joiner<'_> {
@@ -171,9 +172,10 @@ impl Joiner<'_> {
     }
 
     pub(super) async fn join_within(&self, token: &JoinToken, attempts: u32) -> Result<Record, JoinError> {
-        let Self { env, config, data, at, transport, phase } = *self;
+        let Self { env, config, data, at, transport, phase, format_max } = *self;
         phase.send_replace(StartPhase::Joining { last: None });
-        let request = JoinRequest::new(token, candidate(config, data, at)).encode();
+        let request =
+            JoinRequest::new(token, Candidate { format_max, ..candidate(config, data, at) }).encode();
         let mut last = String::from("no address in the token");
         for _ in 0..attempts {
             for door in token.doors() {
@@ -241,7 +243,8 @@ impl Node {
             }
             admission => admission?,
         };
-        if let Admission::Decide(deltas) = admission {
+        if let Admission::Decide(mut deltas) = admission {
+            deltas.extend(finalizing::on_admission(&state, &request.candidate));
             let change = ChangeId(self.shared.env.random_u128());
             let deltas = deltas.into_iter().map(AnyDelta::Delta).collect();
             if let Err(error) = self.propose(change, deltas).await {
@@ -290,17 +293,18 @@ impl Node {
     pub(crate) fn go_on_forming(self: &Arc<Self>, state: &DecidedState) {
         match forming::next_step(state) {
             Ok(Some(Proposal { change, deltas })) if state.is_voter(self.occupant()) => {
-                self.decide(change, deltas)
+                let deltas = deltas.into_iter().map(AnyDelta::Delta).chain(finalizing::on_forming(state));
+                self.decide(change, deltas.collect());
             }
             Ok(_) => {}
             Err(error) => self.fail(&format!("cannot assign the partitions: {error}")),
         }
     }
 
-    fn decide(self: &Arc<Self>, change: ChangeId, deltas: Vec<Delta>) {
+    fn decide(self: &Arc<Self>, change: ChangeId, deltas: Vec<AnyDelta>) {
         let node = self.clone();
         self.shared.env.spawn("form", async move {
-            if let Err(error) = node.consensus.driver.change(&node, change, deltas).await {
+            if let Err(error) = node.consensus.driver.change_any(&node, change, deltas).await {
                 tracing::warn!(%error, "the cluster is not formed yet");
             }
         });

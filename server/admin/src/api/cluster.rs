@@ -193,6 +193,16 @@ pub struct Token {
     pub token: String,
 }
 
+/// The response to `POST /v1/cluster/finalize`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Finalized {
+    /// Always true, as in the cluster's status from now on.
+    pub finalized: bool,
+    /// False if the cluster was already finalized.
+    pub changed: bool,
+}
+
 /// The progress of ownership handoff: `GET /v1/transfers`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -217,6 +217,13 @@ pub struct ClusterStatus {
     pub partitions_under_replicated: u64,
     /// Hints on all members, as last reported.
     pub hints_outstanding: u64,
+    /// Whether the cluster uses the formats of the node's release, which rules out a downgrade. Absent before bootstrap,
+    /// and from older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finalized: Option<bool>,
+    /// Whether every member is upgraded, and the cluster only waits for `POST /v1/cluster/finalize`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub can_finalize: bool,
     /// Why the cluster can't be changed, if a majority of its voters is down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,

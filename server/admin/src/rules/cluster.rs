@@ -77,6 +77,15 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
             "finish the rolling upgrade, one node at a time",
         ));
     }
+    if cluster.can_finalize {
+        // Only a note: an operator may wait for days, and scripts that restart nodes go by the doctor's exit code.
+        found.push(Finding::new(
+            (Note, "not-finalized"),
+            "all members are upgraded, but the upgrade is not finalized",
+            "You can still downgrade. Until you finalize, a delayed attempt of a retried write can undo a later write.",
+            "once you are sure to keep this release, run `rondel cluster finalize`, which rules out a downgrade",
+        ));
+    }
     found
 }
 

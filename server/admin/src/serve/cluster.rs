@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     api::cluster::{
-        CAPACITY_MAX, Commit, Forget, Limit, Member, Members, Plan, PlannedMember, Recovered, Ring, Slot,
-        Token, Transfer, Transfers, Waiting, Wish,
+        CAPACITY_MAX, Commit, Finalized, Forget, Limit, Member, Members, Plan, PlannedMember, Recovered,
+        Ring, Slot, Token, Transfer, Transfers, Waiting, Wish,
     },
     api::vitals::History,
 };
@@ -49,6 +49,7 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         // A join token lets its holder add a node, and members trust each other with everything.
         .route(Administer, "/v1/cluster/token", post(token))
         .route(Operate, "/v1/cluster/forget", post(forget))
+        .route(Operate, "/v1/cluster/finalize", post(finalize))
         .route(Operate, "/v1/cluster/recover", post(recover))
         .route(Administer, "/v1/cluster/resolve-fork", post(super::forks::resolve))
         .route(View, "/v1/ring", get(ring))
@@ -274,6 +275,14 @@ async fn peer_state(State(node): State<Arc<NodeAdmin>>) -> Json<crate::api::peer
 async fn token(State(node): State<Arc<NodeAdmin>>) -> Answer<Token> {
     let cluster = running(&node)?;
     Ok(Json(Token { token: explained(&node, cluster, cluster.operator().new_join_token().await).await? }))
+}
+
+async fn finalize(State(node): State<Arc<NodeAdmin>>) -> Answer<Finalized> {
+    let cluster = running(&node)?;
+    let changed = !cluster.is_finalized();
+
+    refused(&node, cluster, cluster.operator().finalize().await).await?;
+    Ok(Json(Finalized { finalized: true, changed }))
 }
 
 async fn forget(

@@ -37,9 +37,14 @@ mod tests {
 
     #[test]
     fn the_warning_names_the_newest_release_that_the_change_excludes() {
-        for (before, after, version) in
-            [(1, 2, "0.1.0"), (2, 5, "0.1.1"), (1, 6, "0.1.2"), (5, 7, "0.1.2"), (5, 8, "0.1.3")]
-        {
+        for (before, after, version) in [
+            (1, 2, "0.1.0"),
+            (2, 5, "0.1.1"),
+            (1, 6, "0.1.2"),
+            (5, 7, "0.1.2"),
+            (5, 8, "0.1.3"),
+            (11, 12, "0.1.5"),
+        ] {
             assert!(warning(before, after).unwrap().contains(version), "{before} to {after}");
         }
     }

@@ -27,6 +27,10 @@ impl Gauges {
             "The fewest durable, complete and reachable replicas of any partition"
         );
         describe_gauge!(DEGRADED, "Partitions with an unhealthy replica");
+        describe_gauge!(
+            FINALIZED,
+            "1 once the cluster uses the formats of this release, 0 until it is finalized"
+        );
         describe_gauge!(DISK_HUNG, "1 while this node's disk does not finish its syncs");
         describe_gauge!(UNFILLED, "Slots of a lost store that this node has yet to fill");
         describe_gauge!(DISK_FREE, "Free space on the file system with the data directory");
@@ -50,6 +54,7 @@ impl Gauges {
         self.publish_capabilities(node, cluster);
         publish_replicas(cluster);
         publish_ageing(cluster);
+        gauge!(FINALIZED).set(u8::from(cluster.is_finalized()));
 
         // The size is 0 until the first sample, and if the file system does not report it.
         if vitals.disk_bytes > 0 {
@@ -116,6 +121,7 @@ fn publish_replicas(cluster: &Cluster) {
 
 const HEALTHY_REPLICAS: &str = "rondel_healthy_replicas_min";
 const DEGRADED: &str = "rondel_degraded_partitions";
+const FINALIZED: &str = "rondel_cluster_finalized";
 const DISK_HUNG: &str = "rondel_disk_hung";
 const UNFILLED: &str = "rondel_unfilled_slots";
 const CAPABILITY: &str = "rondel_capability_state";

@@ -270,6 +270,8 @@ impl NodeAdmin {
         told.node.registers = registers::status(cluster, &names);
         let voters: Vec<String> = members.voters.iter().map(NodeId::to_string).collect();
         told.members.iter_mut().for_each(|member| member.votes = voters.contains(&member.id));
+        told.cluster.finalized = cluster.operator().state_format().map(|_| cluster.is_finalized());
+        told.cluster.can_finalize = cluster.operator().can_finalize();
         told.node.checks_revocations = true;
         told.node.certificates =
             self.guard().and_then(|guard| super::certificate_status::of_node(cluster, guard));
@@ -567,6 +569,8 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             replicas: status.replicas.into(),
             partitions_under_replicated: status.under_replicated as u64,
             hints_outstanding: status.members.iter().map(|member| member.hints).sum(),
+            finalized: None,
+            can_finalize: false,
             trouble: None,
             staged: 0,
             set_aside_items: 0,

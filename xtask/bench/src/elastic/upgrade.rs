@@ -136,6 +136,8 @@ impl Script {
         if !had_consistent_types {
             self.create_consistent_type(cluster).await?;
         }
+        self.step("the upgrade is finalized", async |it| it.rondel(&["cluster", "finalize"]).await.map(drop))
+            .await?;
         self.step("node1 takes twice as much as the others", async |it| {
             it.change(&["cluster", "capacity", "node1", "200"]).await?;
             it.until_nothing_moves().await

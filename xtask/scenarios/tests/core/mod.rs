@@ -10,6 +10,7 @@ mod durable;
 mod ending;
 mod events;
 mod feeds;
+mod finalize;
 mod first_owner;
 mod flat_cost;
 mod forks;

@@ -23,7 +23,10 @@ mod versions;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};
-use rondel_core::testing::{Shape, Sim, TestCluster};
+use rondel_core::{
+    node::Builder,
+    testing::{Shape, Sim, TestCluster},
+};
 use rondel_s3::{
     Attributes, Body, Bucket, Completion, Conditions, Config, Error, ListRequest, Owner, Store, UploadId,
     Version, VersionId, WriteOptions,
@@ -167,8 +170,18 @@ fn simulate<T>(
     config: &Config,
     scenario: impl AsyncFnOnce(&TestCluster, Vec<Client>) -> T,
 ) -> T {
+    simulate_with(seed, nodes, config, rondel_s3::add_services, scenario)
+}
+
+fn simulate_with<T>(
+    seed: u64,
+    nodes: u32,
+    config: &Config,
+    application: fn(Builder) -> Builder,
+    scenario: impl AsyncFnOnce(&TestCluster, Vec<Client>) -> T,
+) -> T {
     let sim = Sim::new(seed);
-    let cluster = TestCluster::new(&sim, Shape::of(nodes), rondel_s3::add_services);
+    let cluster = TestCluster::new(&sim, Shape::of(nodes), application);
     let result = sim.run_until(async {
         cluster.form().await;
         let mut stores = Vec::new();

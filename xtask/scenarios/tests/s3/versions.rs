@@ -7,7 +7,8 @@ use rondel_s3::{LifecycleRule, VERSIONS_MAX, Versioning};
 
 #[test]
 fn a_key_outgrows_its_head_and_only_then_excludes_earlier_releases() {
-    simulate(1, 1, &Config::default(), async |cluster, mut clients| {
+    let unfinalized = |node: Builder| rondel_s3::add_services(node.unfinalized());
+    simulate_with(1, 1, &Config::default(), unfinalized, async |cluster, mut clients| {
         let client = &mut clients[0];
         client.configure(|bucket| bucket.versioning = Versioning::Enabled).await;
         let node = cluster.node(0).await;

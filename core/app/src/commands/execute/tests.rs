@@ -60,6 +60,20 @@ fn assert_has(text: &str, part: &str) {
 }
 
 #[test]
+fn the_status_asks_to_finalize_until_that_is_done() {
+    let sim = Sim::new(1);
+    let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.unfinalized().table::<Count>(Durable));
+    sim.run_until(async {
+        cluster.form().await;
+        assert_has(&run(&cluster, "status").await.unwrap(), "`count cluster finalize`");
+
+        assert_eq!(run(&cluster, "cluster finalize").await.unwrap(), "the cluster is finalized\n");
+        assert_has(&run(&cluster, "cluster finalize").await.unwrap(), "already finalized");
+        assert!(!run(&cluster, "status").await.unwrap().contains("finalize"));
+    });
+}
+
+#[test]
 fn a_founder_draws_a_new_token_once_its_cluster_is_formed() {
     simulate(3, async |cluster| {
         let of_founders = cluster.node(0).await.join_token().unwrap();

@@ -25,6 +25,8 @@ use std::time::Duration;
 const KEY: &str = "key";
 /// Long enough for failure detection and gossip.
 const DETECTED: Duration = Duration::from_secs(15);
+/// A write returns once a majority has it. The other owners have it this much later.
+const REPLICATED: Duration = Duration::from_secs(1);
 /// Long enough for a tombstone to be collected.
 const COLLECTED: Duration = Duration::from_secs(13 * 60);
 
@@ -143,6 +145,7 @@ fn owners(cluster: &TestCluster) -> [u32; 3] {
 
 /// Writes `value` through `through` while `without` is cut off, and reconnects that node.
 async fn set_without(cluster: &TestCluster, through: u32, without: u32, value: u64) {
+    wait(cluster, REPLICATED).await;
     cluster.isolate(without);
     wait(cluster, DETECTED).await;
     set(cluster, through, value).await;

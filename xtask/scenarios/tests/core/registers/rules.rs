@@ -64,6 +64,7 @@ fn a_promise_holds_after_a_restart() {
     run(3, async |cluster| {
         let ([a, b, c], net) = (owners(cluster), cluster.control().net());
         let token = set(cluster, a, 1).await;
+        wait(cluster, REPLICATED).await;
         cluster.isolate(a);
         wait(cluster, DETECTED).await;
         // A refused create teaches b the current round. Then c promises to b, and only b accepts its value.

@@ -14,6 +14,7 @@ mod snapshots;
 use futures_util::future::{join, join_all};
 use rondel_core::{
     Cluster, message,
+    node::Builder,
     proto::Msg,
     register::{Alter, Draft, Operations, Register, RegisterError, Registers},
     request::{IndexQuery, IndexRange},
@@ -205,9 +206,18 @@ fn run(scenario: impl AsyncFnOnce(&Bank)) {
 }
 
 fn run_on(shape: Shape, scenario: impl AsyncFnOnce(&Bank)) {
+    run_with(shape, |node| node, scenario);
+}
+
+/// Runs a scenario on a cluster in the first format, which does not leave the protocol of 0.1.4 by itself.
+fn run_unfinalized(scenario: impl AsyncFnOnce(&Bank)) {
+    run_with(Shape::of(3), Builder::unfinalized, scenario);
+}
+
+fn run_with(shape: Shape, adjust: fn(Builder) -> Builder, scenario: impl AsyncFnOnce(&Bank)) {
     let sim = Sim::new(1);
-    let cluster = TestCluster::new(&sim, shape, |node| {
-        node.register::<Account>().register::<Document>().transactions()
+    let cluster = TestCluster::new(&sim, shape, move |node| {
+        adjust(node).register::<Account>().register::<Document>().transactions()
     });
 
     sim.run_until(async {

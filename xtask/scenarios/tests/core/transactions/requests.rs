@@ -164,7 +164,7 @@ fn a_transaction_outlasts_the_locks_of_a_dead_coordinator() {
 #[test]
 fn sixteen_clients_on_four_keys_all_commit() {
     for is_released in [false, true] {
-        run(async |bank| {
+        run_unfinalized(async |bank| {
             if is_released {
                 bank.node.enable_released_transactions().await.unwrap();
             }

@@ -164,7 +164,7 @@ fn a_snapshot_aborts_an_attempt_that_stays_pending() {
 
 #[test]
 fn an_upgrade_expires_a_snapshot_and_lets_released_attempts_finish() {
-    run(async |bank| {
+    run_unfinalized(async |bank| {
         bank.node.enable_released_transactions().await.unwrap();
         let snapshot = bank.node.snapshot().await.unwrap();
         let released = bank.stop_at(bank.pause(Stage::Commit, ""), bank.transfer("a", "b", 1)).await;

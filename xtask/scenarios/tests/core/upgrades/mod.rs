@@ -324,6 +324,8 @@ impl Roll {
             }
             _ => node.table::<WideAlone>(Storage::Durable).table::<Visit>(Storage::Durable),
         };
+        // The first commit of a layout must then also raise the format of the cluster state.
+        let application = move |node: Builder| application(node.unfinalized());
         let of = programs.clone();
         let cluster = TestCluster::with_config(sim, shape, application, move |node, config| {
             starts.store(of.lock().unwrap()[&node], Relaxed);

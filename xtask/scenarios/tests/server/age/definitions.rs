@@ -54,10 +54,7 @@ fn a_full_cluster_state_takes_revocations_and_a_nearly_full_one_takes_any_churn(
             node.set_and_reset_ttl(&format!("job{round}")).await;
             node.churn_user(&format!("user{round}")).await;
         }
-        assert_eq!(
-            (node.cluster.operator().catalog_use(), node.cluster.operator().state_format()),
-            (before, Some(2))
-        );
+        assert_eq!(node.cluster.operator().catalog_use(), before);
     });
 }
 

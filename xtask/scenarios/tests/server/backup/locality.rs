@@ -1,8 +1,12 @@
 //! Bucket types with a placement, in backups and over links.
 
-use super::{Node, all, link, with_clusters};
+use super::{Node, all, link, services, with_clusters};
 use rondel_buckets::{SERVICE, placement_of};
-use rondel_core::{consensus::PropertySet, node::ChangeError, testing::TestCluster};
+use rondel_core::{
+    consensus::PropertySet,
+    node::ChangeError,
+    testing::{Shape, Sim, TestCluster},
+};
 use rondel_dt::Key;
 use rondel_kv::{Bucket, Content, GetOptions, Placement, PropsChange, PutOptions, Restored};
 use rondel_server::usage::Usage;
@@ -117,8 +121,11 @@ fn a_link_reports_a_type_with_different_placements_and_carries_none_of_its_keys(
 /// An earlier release copies a set as it is, and does not raise the format of the cluster state.
 #[test]
 fn a_placed_type_that_an_earlier_release_has_copied_is_unusable_until_it_is_activated() {
-    with_clusters(73, async |[cluster]| {
-        let node = Node::of(cluster, 0).await;
+    let sim = Sim::new(73);
+    let cluster = TestCluster::new(&sim, Shape::of(3), |builder| services(builder.unfinalized()));
+    sim.run_until(async {
+        cluster.form().await;
+        let node = Node::of(&cluster, 0).await;
         let json =
             json!({ "active": false, "props": {}, "placed": { "active": true, "placement": "bucket" } });
         let set = PropertySet::new(3, json.to_string().into_bytes());

@@ -335,13 +335,6 @@ fn with_clusters_of<const N: usize>(
     test: impl AsyncFnOnce(&[TestCluster; N]),
 ) {
     let sim = Sim::new(seed);
-    let services = |builder: Builder| {
-        builder
-            .service::<KvVnode>(VnodeConfig::default())
-            .service::<DtVnode>(())
-            .register::<ConsistentObject>()
-            .transactions()
-    };
     let mut first_numbers = (0..).step_by(100);
     let clusters = [(); N].map(|()| {
         TestCluster::with_config(&sim, Shape::of(nodes), services, move |_, config| configure(config))
@@ -352,6 +345,14 @@ fn with_clusters_of<const N: usize>(
         test(&clusters).await;
     });
     assert_eq!(sim.panicked_work(), 0);
+}
+
+fn services(builder: Builder) -> Builder {
+    builder
+        .service::<KvVnode>(VnodeConfig::default())
+        .service::<DtVnode>(())
+        .register::<ConsistentObject>()
+        .transactions()
 }
 
 fn bucket(name: &'static str) -> Bucket {
