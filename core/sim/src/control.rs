@@ -1,7 +1,7 @@
 //! Fault injection and inspection: the interface through which a test controls a simulation.
 
 use super::{
-    CrashMode, Net, SimDisk, World, lock,
+    Activity, CrashMode, Net, SimDisk, World, lock,
     process::{Machine, Process, ProcessEnv},
     stream,
     trace::Event,
@@ -241,6 +241,12 @@ impl Control {
     #[must_use]
     pub fn tasks(&self, node: u32) -> Vec<String> {
         self.0.tasks.names(node)
+    }
+
+    /// Returns the polls, spawns, timers and clock reads of all nodes so far.
+    #[must_use]
+    pub fn activity(&self) -> Activity {
+        self.0.activity.read()
     }
 
     /// Returns how many blocking jobs have panicked. Such panics could otherwise go unnoticed.

@@ -10,7 +10,7 @@ use super::{
     process::Process,
     trace::Event,
 };
-use rondel_env::{BoxFuture, Rng, TaskHandle};
+use rondel_env::{BoxFuture, Rng, TaskHandle, WakeQueue};
 use std::{
     borrow::Cow,
     future::Future,
@@ -40,6 +40,7 @@ pub(super) struct TaskId {
 pub(super) struct Tasks {
     slots: Mutex<Slots>,
     ready: Arc<Ready>,
+    wakes: WakeQueue,
 }
 
 #[derive(Default)]
@@ -141,7 +142,17 @@ impl Slots {
 
 impl Tasks {
     pub(super) fn new(rng: Rng) -> Self {
-        Self { slots: Mutex::default(), ready: Arc::new(Ready(Mutex::new((Vec::new(), rng)))) }
+        Self {
+            slots: Mutex::default(),
+            ready: Arc::new(Ready(Mutex::new((Vec::new(), rng)))),
+            wakes: WakeQueue::default(),
+        }
+    }
+
+    /// Picks the task to poll next.
+    fn pick(&self) -> Option<TaskId> {
+        self.wakes.flush();
+        self.ready.pick()
     }
 
     fn insert(&self, name: Cow<'static, str>, process: Option<Arc<Process>>, future: BoxFuture) -> TaskId {
@@ -213,6 +224,9 @@ impl World {
     ) -> TaskHandle {
         let name = name.into();
         let node = process.map(|process| process.machine.node);
+        if process.is_some() {
+            self.activity.spawns.increment();
+        }
         let id = self.tasks.insert(name.clone(), process.cloned(), future);
         self.record(&Event::Spawn { task: id, node, name: &name });
         let world = Arc::downgrade(self);
@@ -237,10 +251,11 @@ impl World {
         let main_waker = Arc::new(TaskWaker { id, queued: AtomicBool::new(false), ready: queue });
         let waker = Waker::from(main_waker.clone());
         waker.wake_by_ref();
+        let _wakes = self.tasks.wakes.enter();
         let mut due = Vec::new();
         let mut polls = 0;
         loop {
-            while let Some(picked) = self.tasks.ready.pick() {
+            while let Some(picked) = self.tasks.pick() {
                 polls += 1;
                 assert!(polls < POLLS_PER_INSTANT_MAX, "{}", self.livelock(picked));
                 if picked == id {
@@ -265,6 +280,9 @@ impl World {
             Picked::Drop(task) => return drop(task),
             Picked::Nothing => return,
         };
+        if process.is_some() {
+            self.activity.polls.increment();
+        }
         self.record(&Event::Poll { task: id });
         waker.queued.store(false, Ordering::Relaxed);
         let waker = Waker::from(waker);

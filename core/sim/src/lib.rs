@@ -30,9 +30,11 @@
 //! # Rules for determinism
 //!
 //! Time, randomness, tasks, sockets and files come from `Env` only. Nothing iterates over a hash map with a random
-//! hasher. `select!` is `biased`. Certificates are Ed25519 (the length of an ECDSA signature varies). No thread but
-//! the simulator's touches its world.
+//! hasher. `select!` is `biased`. Futures that share a `FuturesUnordered` wait for a `watch` channel through
+//! `rondel_env::wake_in_order`. Certificates are Ed25519 (the length of an ECDSA signature varies). No thread but the
+//! simulator's touches its world.
 
+mod activity;
 mod clock;
 mod control;
 mod disk;
@@ -47,6 +49,7 @@ pub mod test_disk;
 mod tls;
 mod trace;
 
+pub use activity::Activity;
 pub use control::Control;
 pub use disk::{CrashMode, DiskImage, SimDisk, Spoil};
 pub use net::{Link, Net, Sent, ip, node_of};
@@ -80,6 +83,7 @@ struct World {
     clock: Arc<Clock>,
     trace: Arc<Trace>,
     tasks: Tasks,
+    activity: activity::ActivityCounters,
     network: Mutex<Network>,
     dns: Mutex<BTreeMap<String, dns::DnsRecord>>,
     machines: Mutex<BTreeMap<u32, Arc<Machine>>>,
@@ -133,6 +137,7 @@ impl Sim {
             clock: Arc::new(Clock::new()),
             trace: Arc::new(Trace::new(seed)),
             tasks: Tasks::new(stream(seed, "schedule", 0)),
+            activity: activity::ActivityCounters::default(),
             network: Mutex::new(Network::new(stream(seed, "network", 0))),
             dns: Mutex::default(),
             machines: Mutex::default(),

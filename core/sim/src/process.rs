@@ -176,20 +176,24 @@ pub(super) struct ProcessEnv {
 
 impl Backend for ProcessEnv {
     fn now(&self) -> Instant {
+        self.world.activity.clock_reads.increment();
         self.world.clock.now()
     }
 
     fn unix_time(&self) -> Duration {
+        self.world.activity.clock_reads.increment();
         let epoch = lock(&self.process.machine.state).unix_epoch_nanos;
         let now = epoch + i128::from(self.world.boot_nanos());
         Duration::from_nanos(u64::try_from(now.max(0)).unwrap_or(u64::MAX))
     }
 
     fn boot_time(&self) -> Option<Duration> {
+        self.world.activity.clock_reads.increment();
         Some(Duration::from_nanos(self.world.boot_nanos()))
     }
 
     fn sleep_until(&self, at: Instant) -> BoxFuture {
+        self.world.activity.timers.increment();
         Box::pin(self.world.sleep_until(at))
     }
 

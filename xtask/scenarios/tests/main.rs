@@ -2,6 +2,7 @@
 //!
 //! They share one executable, so that generic code is compiled and linked once, and all cores stay busy until the last test.
 
+mod allocator;
 mod core;
 mod dt;
 mod kv;
@@ -9,7 +10,3 @@ mod mapreduce;
 mod s3;
 mod search;
 mod server;
-
-/// The allocator of the release binary. Simulations allocate so often that the system's makes them much slower.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -12,7 +12,10 @@ use std::{collections::BTreeMap, fs, process::Command};
 use xtask::cargo::{cargo, root, show};
 
 const FILE: &str = "xtask/budget.toml";
-const HEADING: &str = "# Written by `cargo xtask budget --update`. A commit that raises a figure states what it costs in seconds.\n";
+const HEADING: &str = "\
+# `cargo xtask budget --update` writes the figures of the build. A commit that raises one states what it costs in seconds.
+# The tables `costs` may only fall: see \"Request costs\" in docs/internals/testing.md.
+";
 const TOLERANCE_PERCENT: u64 = 5;
 
 type Figures = BTreeMap<String, u64>;
@@ -31,6 +34,9 @@ struct Budget {
     toolchain: String,
     counts: Figures,
     code_kb: Figures,
+    /// The limits of the scenario `server::costs`, which checks and lowers them itself. They must come last.
+    #[serde(default)]
+    costs: BTreeMap<String, Figures>,
 }
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
@@ -48,11 +54,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 
     let measured = Budget::measure(&product, &tests)?;
     let path = root()?.join(FILE);
+    let budget: Budget = toml::from_str(&fs::read_to_string(&path).context(FILE)?).context(FILE)?;
     if options.update {
-        return Ok(fs::write(path, format!("{HEADING}{}", toml::to_string(&measured)?))?);
+        return Ok(fs::write(path, budget.updated(measured)?)?);
     }
 
-    let budget: Budget = toml::from_str(&fs::read_to_string(path).context(FILE)?).context(FILE)?;
     let mut over = excesses(&measured.counts, &budget.counts);
     over.extend(excesses(&measured.code_kb, &budget.code_kb));
     ensure!(
@@ -83,7 +89,13 @@ impl Budget {
             toolchain: format!("Rust {} on {}", field("release: "), field("host: ")),
             counts: counts.into_iter().map(|(name, count)| (name.to_owned(), count as u64)).collect(),
             code_kb: code_size::measure(product)?,
+            costs: BTreeMap::new(),
         })
+    }
+
+    /// Returns the text of the file with the measured figures, and with the limits on requests unchanged.
+    fn updated(self, measured: Self) -> anyhow::Result<String> {
+        Ok(format!("{HEADING}{}", toml::to_string(&Self { costs: self.costs, ..measured })?))
     }
 }
 
@@ -123,6 +135,16 @@ fn stdout(command: &mut Command) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_update_with_the_same_figures_keeps_the_file_and_its_costs() {
+        let text = include_str!("../../budget.toml");
+        let budget = || toml::from_str::<Budget>(text).unwrap();
+        let measured = Budget { costs: BTreeMap::new(), ..budget() };
+
+        assert!(!budget().costs.is_empty());
+        assert_eq!(budget().updated(measured).unwrap(), text);
+    }
 
     #[test]
     fn a_figure_fails_above_the_tolerance_or_without_a_limit() {

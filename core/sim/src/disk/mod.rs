@@ -228,6 +228,12 @@ impl SimDisk {
         lock(&self.0.state).read_bytes
     }
 
+    /// Returns the bytes that processes have written to files so far.
+    #[must_use]
+    pub fn written_bytes(&self) -> u64 {
+        lock(&self.0.state).written_bytes
+    }
+
     /// Syncs so far, of files and of directories.
     #[must_use]
     pub fn syncs(&self) -> u64 {

@@ -125,6 +125,7 @@ pub(super) struct DiskState {
     pub(super) operations: u64,
     pub(super) syncs: u64,
     pub(super) read_bytes: u64,
+    pub(super) written_bytes: u64,
 }
 
 impl DiskState {
@@ -144,6 +145,7 @@ impl DiskState {
             operations: 0,
             syncs: 0,
             read_bytes: 0,
+            written_bytes: 0,
         }
     }
 
@@ -258,6 +260,7 @@ impl DiskState {
 
     pub(super) fn write(&mut self, file: u64, offset: usize, bytes: &[u8]) -> io::Result<()> {
         self.make_room(file, offset.saturating_add(bytes.len()))?;
+        self.written_bytes += bytes.len() as u64;
         self.content_mut(file).seen.write(offset, bytes);
         self.pending.push(Change::Write { file, offset, bytes: bytes.to_vec() });
         Ok(())

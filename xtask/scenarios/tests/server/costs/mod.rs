@@ -1,0 +1,240 @@
+//! Counts what gets, puts and an idle minute cost four nodes, and checks the counts against `xtask/budget.toml`.
+//!
+//! Nothing here may depend on the machine or on real time. See "Request costs" in docs/internals/testing.md.
+
+mod limits;
+
+use super::{PORT, ask, connect};
+use crate::allocator::Allocated;
+use bytes::Bytes;
+use limits::{Costs, Counts};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use rondel_access::Access;
+use rondel_core::{
+    Cluster,
+    node::{Builder, NodeConfig},
+    store::row::Body,
+    testing::{Link, RowKind, Shape, Sim, TestCluster},
+};
+use rondel_dt::DtVnode;
+use rondel_dynamodb::TableStore;
+use rondel_kv::{Bucket, Client, ConsistentObject, KvVnode, VnodeConfig};
+use rondel_proto::riak::messages::{RpbContent, RpbGetReq, RpbGetResp, RpbPutReq, RpbPutResp};
+use rondel_search::Search;
+use rondel_server::{
+    Guard, NodeServices,
+    admission::SlowLog,
+    audit::Audit,
+    interfaces::ListenerContext,
+    links::CarriesBuckets,
+    tls::{Tls, TlsFiles},
+};
+use std::{sync::Arc, time::Duration};
+use tokio::{io::DuplexStream, sync::watch};
+
+const NODES: u32 = 4;
+/// Each node receives an equal share of a phase's 1,000 requests, so that their positions on the ring even out.
+const REQUESTS_PER_NODE: usize = 250;
+/// These fill pools and tables, register the metrics, and initialize the process's statics.
+const WARM_UP_REQUESTS_PER_NODE: usize = 25;
+const VALUE_BYTES: usize = 1_024;
+const BUCKET: &str = "costs";
+/// The last replica of a put has answered by then.
+const DRAIN: Duration = Duration::from_millis(20);
+const MINUTE: Duration = Duration::from_secs(60);
+
+#[test]
+fn gets_puts_and_an_idle_minute_stay_within_the_budget() {
+    // Random rounds of anti-entropy would blur the short phases, so only the idle cluster has them.
+    let mut costs = simulate(Duration::MAX, count_requests);
+    let idle = simulate(NodeConfig::new("", "").exchange_every, async |cluster| {
+        count(cluster, cluster.control().sleep(MINUTE)).await
+    });
+
+    costs.insert("idle_minute".into(), idle);
+    limits::enforce(&costs);
+}
+
+/// Runs a scenario on an empty cluster that has finished the work of its start.
+fn simulate<T>(anti_entropy_interval: Duration, scenario: impl AsyncFnOnce(&TestCluster) -> T) -> T {
+    let sim = Sim::new(1);
+    sim.net().set_links(Link::perfect());
+    let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
+    let application = {
+        let recorder = recorder.clone();
+        move |builder: Builder| add_vnodes(builder.recorder(recorder.clone()))
+    };
+    let cluster = TestCluster::with_config(&sim, Shape::of(NODES), application, move |_, config| {
+        config.exchange_every = anti_entropy_interval;
+    });
+
+    sim.run_until(async {
+        cluster.form().await;
+        for node in cluster.nodes() {
+            // Random stalls of a disk would change how much background work falls into a phase.
+            sim.disk(node).set_slowness(0.01);
+            serve(&cluster.node(node).await, &recorder);
+        }
+
+        // The phases then begin and end between two runs of the jobs that run once a minute.
+        sim.sleep(MINUTE * 3 / 2).await;
+        scenario(&cluster).await
+    })
+}
+
+/// The phases follow each other at once, so that they end before the stores flush.
+async fn count_requests(cluster: &TestCluster) -> Costs {
+    let mut clients = Clients::connect(cluster);
+    for is_owned in [true, false] {
+        let keys = keys(cluster, "warm", is_owned, WARM_UP_REQUESTS_PER_NODE);
+        clients.put_all(&keys).await;
+        clients.get_all(&keys).await;
+    }
+
+    let mut costs = Costs::new();
+    let owned = keys(cluster, "near", true, REQUESTS_PER_NODE);
+    let foreign = keys(cluster, "away", false, REQUESTS_PER_NODE);
+    for (name, keys) in [("puts", &owned), ("forwarded_puts", &foreign)] {
+        let stored_before = stored_bytes(cluster).await;
+        let mut counts = count(cluster, clients.put_all(keys)).await;
+        counts.insert("stored_bytes".into(), stored_bytes(cluster).await - stored_before);
+        costs.insert(name.into(), counts);
+    }
+
+    costs.insert("gets".into(), count(cluster, clients.get_all(&owned)).await);
+    costs
+}
+
+/// Returns keys of equal length, each with the node to ask for it. That node owns the key, or else must forward a put.
+fn keys(cluster: &TestCluster, prefix: &str, is_owned: bool, per_node: usize) -> Vec<(u32, Bytes)> {
+    let bucket = Bucket::new(BUCKET).unwrap();
+    let owners = |key: &Bytes| cluster.owners_of(rondel_buckets::position(&bucket.row(key).unwrap()));
+    let mut keys = Vec::new();
+    for node in 0..NODES {
+        let names = (0..).map(|number| Bytes::from(format!("{prefix}-{node}-{number:05}")));
+        let chosen = names.filter(|key| owners(key).contains(&node) == is_owned);
+        keys.extend(chosen.take(per_node).map(|key| (node, key)));
+    }
+    keys
+}
+
+/// A connection to each node. Only one request is in flight at a time.
+struct Clients {
+    connections: Vec<DuplexStream>,
+    value: Bytes,
+}
+
+impl Clients {
+    fn connect(cluster: &TestCluster) -> Self {
+        // Random bytes do not compress.
+        let mut value = vec![0; VALUE_BYTES];
+        fastrand::Rng::with_seed(1).fill(&mut value);
+
+        let connections = (0..NODES).map(|node| connect(cluster.control(), node).unwrap()).collect();
+        Self { connections, value: value.into() }
+    }
+
+    async fn put_all(&mut self, keys: &[(u32, Bytes)]) {
+        for (node, key) in keys {
+            let content = RpbContent { value: self.value.clone(), ..RpbContent::default() };
+            let key = Some(key.clone());
+            let put = RpbPutReq { bucket: BUCKET.into(), key, content, ..RpbPutReq::default() };
+            ask::<_, RpbPutResp>(&mut self.connections[*node as usize], &put).await.unwrap();
+        }
+    }
+
+    async fn get_all(&mut self, keys: &[(u32, Bytes)]) {
+        for (node, key) in keys {
+            let get = RpbGetReq { bucket: BUCKET.into(), key: key.clone(), ..RpbGetReq::default() };
+            let found: RpbGetResp = ask(&mut self.connections[*node as usize], &get).await.unwrap();
+            assert_eq!(found.content[0].value, self.value);
+        }
+    }
+}
+
+/// Returns what the cluster spends while `phase` runs.
+async fn count(cluster: &TestCluster, phase: impl Future<Output = ()>) -> Counts {
+    cluster.control().sleep(DRAIN).await;
+    let before = totals(cluster);
+    phase.await;
+    cluster.control().sleep(DRAIN).await;
+    let after = totals(cluster);
+
+    before.into_iter().zip(after).map(|((name, before), (_, after))| (name.into(), after - before)).collect()
+}
+
+fn totals(cluster: &TestCluster) -> [(&'static str, u64); 10] {
+    let control = cluster.control();
+    let allocated = Allocated::by_this_thread();
+    let activity = control.activity();
+    let sum = |of_node: &dyn Fn(u32) -> u64| (0..NODES).map(of_node).sum();
+
+    [
+        ("allocations", allocated.count),
+        ("allocated_bytes", allocated.bytes),
+        ("polls", activity.polls),
+        ("spawns", activity.spawns),
+        ("timers", activity.timers),
+        ("clock_reads", activity.clock_reads),
+        ("datagrams", sum(&|node| control.net().sent(node).datagrams)),
+        ("sent_bytes", sum(&|node| control.net().sent(node).bytes)),
+        ("written_bytes", sum(&|node| control.disk(node).written_bytes())),
+        ("syncs", sum(&|node| control.disk(node).syncs())),
+    ]
+}
+
+/// Returns the size of all replicas of all items. The log pads its writes, so `written_bytes` can hide a larger row.
+async fn stored_bytes(cluster: &TestCluster) -> u64 {
+    let mut bytes = 0;
+    for node in cluster.nodes() {
+        for stored in cluster.rows(node).await.unwrap() {
+            if let RowKind::Item { row: Ok(row), .. } = stored.kind
+                && let Body::Item(item) = row.body
+            {
+                bytes += item.len() as u64;
+            }
+        }
+    }
+    bytes
+}
+
+/// Adds the vnodes of `rondel-node`, except that of the admin listener.
+fn add_vnodes(builder: Builder) -> Builder {
+    let builder = builder
+        .service::<KvVnode>(VnodeConfig::default())
+        .service::<DtVnode>(())
+        .register::<ConsistentObject>()
+        .transactions()
+        .call_logs();
+    rondel_dynamodb::add_services(rondel_access::counting(rondel_s3::add_services(builder)))
+}
+
+/// Starts the services and the Protocol Buffers listener as `rondel-node` does, with its metrics and its slow log.
+fn serve(cluster: &Cluster, recorder: &Arc<PrometheusRecorder>) {
+    let env = cluster.env();
+    let access = Access::new(cluster, false);
+    let tls = Tls::new(env, TlsFiles::default(), Vec::new(), &**recorder);
+    let audit = Audit::new(env, None, &**recorder).unwrap();
+    let slow_log = SlowLog::new(cluster, Duration::from_millis(500), &**recorder);
+    let guard =
+        Guard::new(env, access.clone(), tls, audit, &[]).with_recorder(&**recorder).with_slow_log(slow_log);
+
+    let s3_config = rondel_s3::Config { recorder: recorder.clone(), ..rondel_s3::Config::default() };
+    let search_config = rondel_search::Config { recorder: recorder.clone(), disk_reserve_bytes: 0 };
+    let mut node = NodeServices::new(cluster, Client::new(cluster, rondel_kv::Config::default()), guard);
+    node.search = Some(Search::start(cluster, search_config));
+    node.registry = node
+        .registry
+        .with_s3(rondel_s3::Store::start(cluster, s3_config))
+        .with_tables(TableStore::start(cluster, &**recorder));
+    rondel_server::cleanup::start(&node.registry, access.clone());
+    cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&node.registry).with_access(access)));
+
+    let context = ListenerContext::new(Arc::new(node), &**recorder, Arc::new(String::new), 100);
+    let serve = rondel_server::pbc::open_with(&context);
+    let listener = env.listen(([0, 0, 0, 0], PORT).into()).unwrap();
+    env.spawn("clients", async move {
+        let (_stop, stopped) = watch::channel(false);
+        serve(listener, stopped).await;
+    });
+}
