@@ -258,6 +258,10 @@ impl<'a> Indexing<'a> {
         }
 
         if found.is_some() && !has_same_version {
+            // After a rollback, the other version must not trust a shard that has lost some of its entries.
+            let outdated = Some(Bytes::from_static(OUTDATED));
+            store.apply(vec![Write { at: of.index_record_key(self.range.0), value: outdated }])?;
+
             // Drop the entries of the other version. The scan below covers rows written meanwhile.
             let mut pages = TablePages::new(entries_table(of.code), self.range);
             while let Some(rows) = pages.next(self.shared, store).await? {

@@ -67,6 +67,10 @@ const PAGE_BYTES_MAX: usize = 8 << 20;
 /// How long a page may take.
 const PAGE_DEADLINE: Duration = Duration::from_secs(30);
 
+/// A flag on the index version that a query requires: leave out shadowed entries. No index version has this bit, so an
+/// earlier release refuses the query.
+const SKIP_SHADOWED: u32 = 1 << 31;
+
 /// A secondary index query for the terms of a field in the half-open range `from..to`.
 #[doc(alias = "secondary index")]
 #[doc(alias = "2i")]
@@ -176,7 +180,8 @@ impl<V: Vnode> Service<V> {
             shared,
             service,
             query,
-            entries,
+            entries: entries & !SKIP_SHADOWED,
+            skips_shadowed: entries & SKIP_SHADOWED != 0,
             verifies,
             within,
             direction,
@@ -246,6 +251,7 @@ struct Asking<'a> {
     query: &'a IndexQuery,
     /// The index version that introduced the terms.
     entries: u32,
+    skips_shadowed: bool,
     /// Whether quorum reads decide on the entries that only some owners have.
     verifies: bool,
     /// A position in the only partition to query.
@@ -327,19 +333,40 @@ impl Asking<'_> {
         &self,
         node: NodeId,
         partitions: Vec<Part>,
-        (limit, now_ms): (usize, u64),
+        page: (usize, u64),
         until: Instant,
         if_current: bool,
     ) -> Result<Answer, Failure> {
         self.check_field(node, until).await?;
 
+        if self.skips_shadowed {
+            let entries = self.entries | SKIP_SHADOWED;
+            match self.ask_since(entries, node, partitions.clone(), page, until, if_current).await {
+                // An earlier release has marked no entry as shadowed, so it can only send all of them.
+                Err(failure) if is_of_earlier_program(&failure) || failure.code == FailureCode::Refused => {}
+                outcome => return outcome,
+            }
+        }
+        self.ask_since(self.entries, node, partitions, page, until, if_current).await
+    }
+
+    /// Asks a node for a page, which it refuses unless it has the index version `entries`.
+    async fn ask_since(
+        &self,
+        entries: u32,
+        node: NodeId,
+        partitions: Vec<Part>,
+        (limit, now_ms): (usize, u64),
+        until: Instant,
+        if_current: bool,
+    ) -> Result<Answer, Failure> {
         let (after, before) = self.query.bounds(self.after.as_ref(), self.direction);
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let asked = Ask { after, before, limit, n: self.n, now_ms, partitions };
         let outcome = if self.direction == Direction::Descending {
-            self.ask_descending(node, asked, if_current, until).await
+            self.ask_descending(node, AskSince { entries, ask: asked }, if_current, until).await
         } else if if_current {
-            let body = AskSince { entries: self.entries, ask: asked }.encode();
+            let body = AskSince { entries, ask: asked }.encode();
             match node == self.shared.me {
                 true => serve_if_current(self.shared, self.service, body).await,
                 false => {
@@ -347,9 +374,9 @@ impl Asking<'_> {
                 }
             }
         } else if node == self.shared.me {
-            answer(self.shared, self.service, &asked, Direction::Ascending).await
+            answer(self.shared, self.service, &asked, Direction::Ascending, self.skips_shadowed).await
         } else {
-            let (message, body) = match self.entries {
+            let (message, body) = match entries {
                 0 => (core_message::QUERY, asked.encode()),
                 entries => (core_message::QUERY_SINCE, AskSince { entries, ask: asked }.encode()),
             };
@@ -428,8 +455,13 @@ impl Asking<'_> {
             read::read(self.shared, topology, spec).await?
         };
         let entries = self.shared.master.services[found.service].entries.as_ref().zip(found.item);
-        let entries = entries.map(|((entries_of, _), item)| entries_of(key, &item));
-        Ok(entries.is_some_and(|entries| entries.has(&self.query.field, term, now_ms)))
+        let Some(((entries_of, _), item)) = entries else { return Ok(false) };
+
+        let mut entries = entries_of(key, &item);
+        if self.skips_shadowed {
+            entries.remove_shadowed();
+        }
+        Ok(entries.has(&self.query.field, term, now_ms))
     }
 }
 
@@ -463,7 +495,7 @@ fn end_of(field: &[u8]) -> Bytes {
 /// Serves a page from this node's index.
 pub(crate) async fn serve(shared: &Arc<Shared>, service: usize, body: Bytes) -> Outcome {
     let ask = Msg::<Ask>::from_bytes(body).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;
-    answer(shared, service, &ask.to_owned(), Direction::Ascending).await
+    answer(shared, service, &ask.to_owned(), Direction::Ascending, false).await
 }
 
 /// Serves a page if this node has the requested index version.
@@ -479,15 +511,21 @@ async fn answer_since(
     asked: &AskSince,
     direction: Direction,
 ) -> Outcome {
-    if shared.master.services[service].entries_number() < asked.entries {
+    if shared.master.services[service].entries_number() < (asked.entries & !SKIP_SHADOWED) {
         return Err(Failure::new(FailureCode::Unsupported));
     }
-    answer(shared, service, &asked.ask, direction).await
+    answer(shared, service, &asked.ask, direction, asked.entries & SKIP_SHADOWED != 0).await
 }
 
-async fn answer(shared: &Arc<Shared>, service: usize, ask: &Ask, direction: Direction) -> Outcome {
+async fn answer(
+    shared: &Arc<Shared>,
+    service: usize,
+    ask: &Ask,
+    direction: Direction,
+    skips_shadowed: bool,
+) -> Outcome {
     let failed = |error: StoreError| Failure::because(FailureCode::StoreFailed, error);
-    let serving = Serving::new(shared, service, ask, direction);
+    let serving = Serving { skips_shadowed, ..Serving::new(shared, service, ask, direction) };
     let answer = serving.page().await.map_err(failed)?;
     serving.check_decodable().await?;
     Ok(answer.encode())
@@ -528,6 +566,7 @@ struct Serving<'a> {
     ask: &'a Ask,
     parts: BTreeMap<u16, Part>,
     direction: Direction,
+    skips_shadowed: bool,
 }
 
 /// A cursor over the index entries of one shard.
@@ -561,7 +600,7 @@ impl Stream {
 impl<'a> Serving<'a> {
     fn new(shared: &'a Arc<Shared>, service: usize, ask: &'a Ask, direction: Direction) -> Self {
         let parts = ask.partitions.iter().map(|part| (part.partition, *part)).collect();
-        Self { shared, service, ask, parts, direction }
+        Self { shared, service, ask, parts, direction, skips_shadowed: false }
     }
 
     /// Returns a refusal unless this node can answer for all requested partitions.
@@ -600,7 +639,8 @@ impl<'a> Serving<'a> {
             heads.extend(stream.head(index, self.direction));
             let partition = Partition::of(row.position, bits);
             let wanted = self.parts.contains_key(&partition.index()) && topology.is_mine(partition, row.n);
-            if wanted && row.until > self.ask.now_ms {
+            let until = if self.skips_shadowed { row.shadowed_from } else { row.until };
+            if wanted && until > self.ask.now_ms {
                 bytes += row.term.len() + row.key.len();
                 let (term, key) = (row.term.into(), row.key.to_vec());
                 entries.push(Entry { term, key, partition: partition.index() });

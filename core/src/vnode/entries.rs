@@ -20,7 +20,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 const SHARDS_MIN: usize = 64;
 /// The bytes of index entries read at once.
 const PAGE_BYTES: usize = 1 << 20;
-/// The size of an entry's value: n_val, position, expiry time and checksum.
+/// The size of an entry's value: n_val, position, expiry time and checksum. An entry that is shadowed before it expires
+/// has that time too, before the checksum.
 const VALUE_BYTES: usize = 1 + 8 + 8 + 8;
 
 /// Returns the range query for the index entries after `place` in its shard.
@@ -35,6 +36,8 @@ pub(crate) fn behind(service: u32, place: (Position, Bytes), rows_max: usize) ->
 #[derive(Debug, Default)]
 pub struct Index {
     made: Vec<(Vec<u8>, u64)>,
+    /// See [`Index::add_shadowed`].
+    shadowed: Vec<(Vec<u8>, u64)>,
     pub(crate) is_uncounted: bool,
     /// The item's type defines no index function.
     pub(crate) is_undefined: bool,
@@ -69,6 +72,13 @@ impl Index {
         put_part(&mut at, field);
         put_part(&mut at, term);
         self.made.push((at, until.unwrap_or(u64::MAX)));
+    }
+
+    /// Adds the entries of a part of the item that only some readers see, such as an older sibling. A query
+    /// [can leave them out](crate::request::IndexRange::without_shadowed).
+    #[doc(hidden)]
+    pub fn add_shadowed(&mut self, part: Self) {
+        self.shadowed.extend(part.made.into_iter().chain(part.shadowed));
     }
 
     /// Leaves the item out of the totals of its key prefix, like a tombstone. It is meant for a register that only
@@ -106,12 +116,12 @@ impl Index {
     pub(crate) fn take(&mut self, part: Self, until: Option<u64>) {
         let until = until.unwrap_or(u64::MAX);
         self.unindexed = self.unindexed.take().or(part.unindexed);
-        self.made.extend(part.made.into_iter().map(|(at, ends)| (at, ends.min(until))));
+        self.made.extend(part.made.into_iter().chain(part.shadowed).map(|(at, ends)| (at, ends.min(until))));
     }
 
     /// Adds the entries of `other`, with `prefix` before their fields.
     pub(crate) fn take_prefixed(&mut self, prefix: &[u8], other: Self) {
-        for (at, until) in other.made {
+        for (at, until) in other.made.into_iter().chain(other.shadowed) {
             let mut prefixed = Vec::with_capacity(prefix.len() + at.len());
             put_escaped(&mut prefixed, prefix);
             prefixed.extend(at);
@@ -142,25 +152,45 @@ impl Index {
     /// Returns whether both hold the same entries, in any order.
     #[cfg(feature = "testing")]
     pub(crate) fn equals(mut self, mut other: Self) -> bool {
-        [&mut self, &mut other].into_iter().for_each(|index| index.made.sort_unstable());
-        self.made == other.made
+        for index in [&mut self, &mut other] {
+            index.made.sort_unstable();
+            index.shadowed.sort_unstable();
+        }
+        self.made == other.made && self.shadowed == other.shadowed
     }
 
     /// Encodes the entries as keys and values, sorted by key.
     pub(crate) fn into_rows(mut self, item: &RowKey, n: u8) -> Vec<(Bytes, Bytes)> {
-        // Of duplicate entries, keep the one that expires last.
-        self.made.sort_unstable_by(|(a, a_until), (b, b_until)| a.cmp(b).then(b_until.cmp(a_until)));
-        self.made.dedup_by(|(later, _), (first, _)| later == first);
+        let mut unshadowed = None;
+        if !self.shadowed.is_empty() {
+            sort_and_dedup(&mut self.made);
+            unshadowed = Some(self.made.clone());
+            self.made.append(&mut self.shadowed);
+        }
+        sort_and_dedup(&mut self.made);
+
         let row = |(mut at, until): (Vec<u8>, u64)| {
+            let shadowed_from = unshadowed.as_ref().map_or(until, |entries| {
+                entries.binary_search_by(|(other, _)| other.cmp(&at)).map_or(0, |place| entries[place].1)
+            });
             at.extend_from_slice(&item.key);
+
             let mut value = BytesMut::with_capacity(VALUE_BYTES);
             value.put_u8(n);
             value.put_u64_le(item.position.0);
             value.put_u64_le(until);
+            if shadowed_from < until {
+                value.put_u64_le(shadowed_from);
+            }
             value.put_u64_le(checksum(&at, &value));
             (Bytes::from(at), value.freeze())
         };
         self.made.into_iter().map(row).collect()
+    }
+
+    /// Removes the entries of [`Index::add_shadowed`].
+    pub(crate) fn remove_shadowed(&mut self) {
+        self.shadowed.clear();
     }
 
     /// Returns whether the item has an unexpired entry for this term.
@@ -168,8 +198,14 @@ impl Index {
         let mut at = Vec::with_capacity(field.len() + term.len() + 8);
         put_part(&mut at, field);
         put_part(&mut at, term);
-        self.made.iter().any(|(made, until)| *made == at && *until > now_ms)
+        self.made.iter().chain(&self.shadowed).any(|(made, until)| *made == at && *until > now_ms)
     }
+}
+
+/// Sorts entries by key. Of duplicates, keeps the one that expires last.
+fn sort_and_dedup(entries: &mut Vec<(Vec<u8>, u64)>) {
+    entries.sort_unstable_by(|(a, a_until), (b, b_until)| a.cmp(b).then(b_until.cmp(a_until)));
+    entries.dedup_by(|(later, _), (first, _)| later == first);
 }
 
 /// The key prefix of garbage collection entries, which sort by due time. No encoded field starts with it: see
@@ -249,20 +285,25 @@ pub(crate) struct EntryRow {
     pub(crate) n: u8,
     /// The entry's expiry time in Unix milliseconds.
     pub(crate) until: u64,
+    /// The time from which the entry is [shadowed](Index::add_shadowed); at most `until`.
+    pub(crate) shadowed_from: u64,
 }
 
 impl EntryRow {
     /// Decodes an entry. Returns `None` if it is corrupt.
     pub(crate) fn read(at: &Bytes, value: &[u8]) -> Option<Self> {
         let (said, sum) = value.split_last_chunk::<8>()?;
-        if said.len() + 8 != VALUE_BYTES || checksum(at, said) != u64::from_le_bytes(*sum) {
+        if ![VALUE_BYTES, VALUE_BYTES + 8].contains(&value.len())
+            || checksum(at, said) != u64::from_le_bytes(*sum)
+        {
             return None;
         }
         let (_, rest) = take_part(at)?;
         let (term, key) = take_part(rest)?;
         let number = |from: usize| Some(u64::from_le_bytes(*said.get(from..)?.first_chunk()?));
         let (position, until) = (Position(number(1)?), number(9)?);
-        Some(Self { term: term.into(), key: at.slice_ref(key), position, n: said[0], until })
+        let shadowed_from = number(17).unwrap_or(until);
+        Some(Self { term: term.into(), key: at.slice_ref(key), position, n: said[0], until, shadowed_from })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The message of a descending index query. Earlier releases lack it, so the coordinator asks other owners instead.
 
 use super::{
-    Ask, AskSince, Asking, Direction, answer_since, ask, fields::decode, is_of_earlier_program,
+    AskSince, Asking, Direction, answer_since, ask, fields::decode, is_of_earlier_program,
     within::answer_if_current,
 };
 use crate::{
@@ -50,12 +50,12 @@ impl Asking<'_> {
     pub(super) async fn ask_descending(
         &self,
         node: NodeId,
-        query: Ask,
+        query: AskSince,
         if_current: bool,
         until: Instant,
     ) -> Outcome {
-        let Self { shared, service, entries, .. } = *self;
-        let body = DescendingQuery { query: AskSince { entries, ask: query }, if_current }.encode();
+        let Self { shared, service, .. } = *self;
+        let body = DescendingQuery { query, if_current }.encode();
         if node == shared.me {
             return serve_descending(shared, service, body).await;
         }

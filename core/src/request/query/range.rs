@@ -1,6 +1,6 @@
 //! Range reads: the keys, values or count of a range of an index, in either direction.
 
-use super::{CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_BYTES_MAX};
+use super::{CandidatePage, IndexEntry, IndexPage, IndexQuery, PAGE_BYTES_MAX, SKIP_SHADOWED};
 use crate::{
     request::{Options, RequestError, Service},
     vnode::{Index, Vnode},
@@ -50,6 +50,8 @@ pub struct IndexRange {
     pub direction: Direction,
     /// A position in the only partition to ask; see [`Service::query_within`].
     pub within: Option<Position>,
+    skips_shadowed: bool,
+    is_first_owned: bool,
 }
 
 impl From<IndexQuery> for IndexRange {
@@ -116,6 +118,19 @@ impl IndexRange {
     pub fn within(self, position: impl Into<Option<Position>>) -> Self {
         Self { within: position.into(), ..self }
     }
+
+    /// Makes [`Service::range`] leave out [shadowed entries](crate::vnode::Index::add_shadowed).
+    #[doc(hidden)]
+    pub fn without_shadowed(self) -> Self {
+        Self { skips_shadowed: true, ..self }
+    }
+
+    /// Makes [`Service::range`] read only this node's share, in ascending order: see
+    /// [`Registers::query_first_owned`](crate::register::Registers::query_first_owned).
+    #[doc(hidden)]
+    pub fn first_owned(self) -> Self {
+        Self { is_first_owned: true, ..self }
+    }
 }
 
 impl IndexPage {
@@ -142,7 +157,12 @@ impl<V: Vnode> Service<V> {
     /// # Errors
     /// As [`Service::query`].
     pub async fn range(&self, range: &IndexRange) -> Result<IndexPage, RequestError> {
-        Ok(self.index_page(&range.query, 0, true, range.within, range.direction).await?.into_verified())
+        if range.is_first_owned {
+            return self.first_owned_page(&range.query).await;
+        }
+
+        let entries = if range.skips_shadowed { SKIP_SHADOWED } else { 0 };
+        Ok(self.index_page(&range.query, entries, true, range.within, range.direction).await?.into_verified())
     }
 
     /// As [`Service::range`], for terms that change with every write. See [`Service::query_candidates`].
