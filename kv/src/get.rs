@@ -4,7 +4,8 @@ use crate::{
     client::{Client, plain},
     context::Context,
     error::GetError,
-    object::{self, Object, Sibling, view, view_newest},
+    object::{self, Object, Sibling},
+    view::ObjectView,
 };
 use bytes::Bytes;
 use rondel_buckets::{Bucket, Located, Props, Reads};
@@ -94,7 +95,7 @@ impl Fetched {
     }
 
     pub(crate) fn of(object: &Msg<Object>, now_ms: u64, allow_mult: bool, head: bool) -> Self {
-        let mut siblings = if allow_mult { view(object, now_ms) } else { view_newest(object, now_ms) };
+        let mut siblings = ObjectView::of(object).siblings(now_ms, allow_mult);
         if head {
             siblings.iter_mut().for_each(|sibling| sibling.content.value.clear());
         }

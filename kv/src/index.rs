@@ -2,7 +2,8 @@
 //!
 //! Each write carries the object's secondary index entries as fields and terms ([`Content::indexes`]). A `_bin` field
 //! has binary terms in byte order, and an `_int` field has integers of any size. Every object is also indexed under
-//! `$key` and `$bucket`. All siblings are indexed, except deleted and expired ones.
+//! `$key` and `$bucket`. The values that a get can return are indexed. A row does not know its bucket's
+//! properties, so the entries of older siblings are marked as shadowed, and a query in a bucket without siblings skips them.
 
 mod range;
 
@@ -15,6 +16,7 @@ use crate::{
     integer,
     object::Object,
     pattern::TermFilter,
+    view::ObjectView,
 };
 use bytes::Bytes;
 use rondel_buckets::{Bucket, NAME_BYTES_MAX, NameError, key_term, keys_field, parts, put_part, take_part};
@@ -171,9 +173,16 @@ fn check_length(what: &'static str, part: &[u8], max: usize) -> Result<(), Query
 
 /// The entries of an object: see [`State::entries`](rondel_core::vnode::State::entries).
 pub(crate) fn entries(row: &[u8], object: &Msg<Object>, out: &mut Index) {
-    for sibling in object.siblings.iter().filter(|sibling| !sibling.content.tombstone) {
-        let until = sibling.content.expires_at_ms.as_ref().map(|at| at.to_native());
-        content_entries(row, &sibling.content, until, out);
+    let view = ObjectView::of(object);
+    for sibling in view.visible(true).filter(|sibling| !sibling.content.tombstone) {
+        let until = view.expires_at_ms(sibling);
+        if view.is_newest(sibling) {
+            content_entries(row, &sibling.content, until, out);
+        } else {
+            let mut older = Index::default();
+            content_entries(row, &sibling.content, until, &mut older);
+            out.add_shadowed(older);
+        }
     }
 }
 
@@ -196,6 +205,23 @@ fn type_of_field(field: &[u8]) -> Option<&[u8]> {
         (&OF_BUCKET, rest) => Some(take_part(rest)?.0),
         (_, kind) => Some(kind),
     }
+}
+
+/// Returns the bucket that holds all matches of a query, unless it lists the keys of several.
+fn bucket_of_query(query: &IndexQuery) -> Option<Bucket> {
+    let (kind, name) = match query.field.split_first()? {
+        (&OF_BUCKET, names) => {
+            let (kind, rest) = take_part(names)?;
+            (kind, take_part(rest)?.0)
+        }
+        (_, kind) => {
+            let (name, _) = take_part(&query.from)?;
+            let end = successor(key_term(name, &[]))?;
+            query.to.as_ref().filter(|to| to[..] <= end[..])?;
+            (kind, name)
+        }
+    };
+    Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name)).ok()
 }
 
 fn field_of(kind: &[u8], bucket: &[u8], field: &[u8]) -> Vec<u8> {
@@ -245,7 +271,18 @@ impl Client {
         range.within = self.position_of_matches(&range.query);
         match type_of_field(&range.query.field).is_some_and(|kind| self.is_consistent_type(kind)) {
             true => self.registers()?.range(&range).await,
-            false => self.service.range(&range).await,
+            false if self.may_match_siblings(&range.query) => self.service.range(&range).await,
+            false => self.service.range(&range.without_shadowed()).await,
+        }
+    }
+
+    /// Whether a query covers a bucket that keeps siblings, or whose properties are unknown.
+    fn may_match_siblings(&self, query: &IndexQuery) -> bool {
+        match bucket_of_query(query) {
+            Some(bucket) => self.keeps_siblings(&bucket),
+            None => type_of_field(&query.field)
+                .and_then(|kind| self.buckets.loosest_of_type(kind).ok())
+                .is_none_or(|(_, keeps_siblings)| keeps_siblings),
         }
     }
 

@@ -44,6 +44,7 @@ mod hooks;
 mod index;
 mod integer;
 mod list;
+mod losers;
 mod object;
 mod pattern;
 mod prefetch;
@@ -52,6 +53,7 @@ mod put;
 mod restore;
 mod scan;
 mod touch;
+mod view;
 mod vnode;
 
 pub use backup::{Whole, WholeObjects};
@@ -75,7 +77,7 @@ pub use index::{
     TermBounds, Terms,
 };
 pub use list::ListOptions;
-pub use object::{Object, Sibling, view};
+pub use object::{Object, Sibling};
 pub use prefetch::Prefetched;
 pub use put::{PutOptions, Stored};
 pub use restore::Restored;
@@ -86,6 +88,7 @@ pub use rondel_buckets::{
 };
 pub use rondel_core::request::{Direction, Need, RequestError, Requirement};
 pub use scan::ObjectScan;
+pub use view::view;
 pub use vnode::{KvVnode, VnodeConfig};
 
 /// Compiles the example of the manual.

@@ -47,15 +47,7 @@ impl Client {
         options: ListOptions,
     ) -> impl Stream<Item = Result<Vec<Bytes>, ListError>> + Send + use<> {
         let of = self.buckets.props_to_read(bucket).map(|(props, least)| (least, props.keeps_siblings()));
-        let from = key_term(bucket.name(), &[]);
-        let query = IndexQuery {
-            field: keys_field(bucket.kind()).into(),
-            to: successor(from.clone()).map(Bytes::from),
-            from: from.into(),
-            limit: PAGE_ENTRIES_MAX,
-            ..IndexQuery::default()
-        };
-        Listing::start(self, Names::Keys, of, query, bucket.kind(), bucket.prefix(), options)
+        Listing::start(self, Names::Keys, of, keys_of(bucket), bucket.kind(), bucket.prefix(), options)
     }
 
     /// Streams the non-empty buckets of a type in batches, without duplicates. Errors are as in [`Client::list_keys`].
@@ -97,6 +89,8 @@ enum Source {
 struct Listing {
     client: Client,
     names: Names,
+    /// The bucket type.
+    kind: Bytes,
     source: Source,
     scan: List,
     is_consistent: bool,
@@ -127,6 +121,7 @@ impl Listing {
             scan: List { prefix, now_ms: client.now_ms(), allow_mult },
             until: client.env.now() + timeout,
             index_until: client.env.now() + patience,
+            kind: Bytes::copy_from_slice(kind),
             is_consistent,
             client,
             names,
@@ -171,7 +166,7 @@ impl Listing {
                             Some(rest) if page.more => *query = rest,
                             _ => self.source = Source::End,
                         }
-                        return Ok(Some(names));
+                        return Ok(Some(self.without_empty_buckets(names).await?));
                     }
                     Err(RequestError::Uncovered { .. } | RequestError::Timeout { .. })
                         if self.client.env.now() < self.index_until =>
@@ -188,6 +183,36 @@ impl Listing {
                 },
             }
         }
+    }
+
+    /// If some buckets of a type keep siblings, its index also names the others whose only values have lost.
+    async fn without_empty_buckets(&mut self, names: Vec<Bytes>) -> Result<Vec<Bytes>, ListError> {
+        if self.names == Names::Keys || !self.scan.allow_mult {
+            return Ok(names);
+        }
+
+        let mut listed = Vec::with_capacity(names.len());
+        for name in names {
+            let bucket = Bucket::typed(self.kind.clone(), name.clone())?;
+            let first_key = IndexQuery { limit: 1, n: Some(self.n_val), ..keys_of(&bucket) };
+            if self.client.keeps_siblings(&bucket) || !self.client.page(&first_key).await?.entries.is_empty()
+            {
+                listed.push(name);
+            }
+        }
+        Ok(listed)
+    }
+}
+
+/// Returns the query for all keys of a bucket.
+fn keys_of(bucket: &Bucket) -> IndexQuery {
+    let from = key_term(bucket.name(), &[]);
+    IndexQuery {
+        field: keys_field(bucket.kind()).into(),
+        to: successor(from.clone()).map(Bytes::from),
+        from: from.into(),
+        limit: PAGE_ENTRIES_MAX,
+        ..IndexQuery::default()
     }
 }
 

@@ -7,14 +7,13 @@
 //!
 //! Riak's last-modified and vtag derive from the write's timestamp and dot, so all replicas agree on them.
 
-use crate::{base62::base62, content::Content, context::Context, touch};
+use crate::{base62::base62, content::Content, context::Context, touch, view::ObjectView};
 use rondel_core::{
     causal::{Dot, Entries, Hlc, VersionVector, kept},
     proto::{Msg, Wire, id::RequestId},
     vnode::{Digest, Merged, Settled},
     wire,
 };
-use std::cmp::Reverse;
 
 /// Everything stored under a key: one value, or several siblings, and their version vector.
 #[wire(released = 0x5a50_bb9f_7bc6_ce4c)]
@@ -65,7 +64,7 @@ impl Sibling {
 
     /// Returns the timestamp of the write that made the value. A [touch](crate::touch) keeps it.
     pub(crate) fn modified(&self) -> Hlc {
-        touch::original_timestamp(self).unwrap_or(self.hlc)
+        touch::original_timestamp(self.request, self.content_hash, self.hlc).unwrap_or(self.hlc)
     }
 
     /// Returns a string that identifies the write, for use as an entity tag.
@@ -85,15 +84,10 @@ impl Sibling {
     pub fn is_deleted(&self) -> bool {
         self.content.tombstone
     }
-
-    /// The sort key that selects the newest sibling.
-    pub(crate) fn age(&self) -> impl Ord + use<> {
-        (self.modified(), self.hlc, self.dot.actor, self.content_hash)
-    }
 }
 
 impl ArchivedSibling {
-    fn dot(&self) -> Dot {
+    pub(crate) fn dot(&self) -> Dot {
         (&self.dot).into()
     }
 }
@@ -110,7 +104,10 @@ impl Object {
     /// * siblings that `context` covers;
     /// * siblings with equal content, unless the content is a value and the write is [`nameless`];
     /// * siblings that read as deleted at `now_ms`, if `context` is empty;
-    /// * all other siblings, unless `keep_siblings` is set.
+    /// * all other siblings, unless `keep_siblings` is set, or they are touches that [apply](touch::applies_to) to it.
+    ///
+    /// Only `context` supersedes a sibling that is newer than the write. Without `keep_siblings`, the write loses to a newer
+    /// put or delete.
     ///
     /// The sibling's dot must be new: neither `held` nor `context` may cover it.
     pub(crate) fn written(
@@ -124,17 +121,23 @@ impl Object {
         vector.merge(context);
         vector.add(sibling.dot);
         let held = held.map_or(&[][..], |held| held.siblings.as_slice());
+        let view = ObjectView::of_siblings(held);
         let blind = context.count() == 0;
         let replaces_its_like = sibling.is_deleted() || !is_nameless(sibling.request);
+        let is_newer = |held: &ArchivedSibling| held.modified() > sibling.hlc;
         let stays = |held: &&ArchivedSibling| {
-            let superseded = context.covers(held.dot())
+            let superseded = !(keep_siblings || touch::applies_to(held, sibling.request))
                 || (replaces_its_like && held.content_hash == sibling.content_hash)
-                || (blind && is_deleted(held, now_ms));
-            keep_siblings && !superseded
+                || (blind && view.is_deleted(held, now_ms));
+            !context.covers(held.dot()) && (!superseded || held.hlc() > sibling.hlc)
         };
+        let has_lost = !keep_siblings && held.iter().filter(stays).any(is_newer);
+
         let mut siblings: Vec<Sibling> = held.iter().filter(stays).map(Sibling::decode).collect();
-        let place = siblings.partition_point(|other| other.dot < sibling.dot);
-        siblings.insert(place, sibling);
+        if !has_lost {
+            let place = siblings.partition_point(|other| other.dot < sibling.dot);
+            siblings.insert(place, sibling);
+        }
         Self { vector, siblings }
     }
 
@@ -167,57 +170,13 @@ pub(crate) fn nameless(id: RequestId) -> RequestId {
     RequestId(id.0 | NAMELESS)
 }
 
-fn is_nameless(id: RequestId) -> bool {
+pub(crate) fn is_nameless(id: RequestId) -> bool {
     id.0 & NAMELESS == NAMELESS
 }
 
 /// The latest time among the siblings.
 pub(crate) fn latest(object: &Msg<Object>) -> Hlc {
     object.siblings.iter().map(|sibling| (&sibling.hlc).into()).max().unwrap_or_default()
-}
-
-/// Returns the siblings that a reader sees at `now_ms`, newest first. Duplicates from one request are collapsed, and
-/// expired values become tombstones. The result is the same on every node.
-#[must_use]
-pub fn view(object: &Msg<Object>, now_ms: u64) -> Vec<Sibling> {
-    let mut siblings: Vec<Sibling> = Vec::with_capacity(object.siblings.len());
-    for held in object.siblings.iter() {
-        let request = RequestId::from(&held.request);
-        if siblings.iter().any(|seen| seen.request == request) {
-            continue;
-        }
-        siblings.push(Sibling::decode(held));
-    }
-    siblings.sort_by_key(|sibling| Reverse(sibling.age()));
-    touch::drop_earlier_touches(&mut siblings);
-
-    for sibling in &mut siblings {
-        if sibling.is_deleted() || sibling.content.expires_at_ms.is_some_and(|at| at <= now_ms) {
-            sibling.content = Content::tombstone();
-        }
-    }
-    siblings
-}
-
-/// As [`view`], but returns only the newest sibling, for last-write-wins buckets.
-pub(crate) fn view_newest(object: &Msg<Object>, now_ms: u64) -> Vec<Sibling> {
-    let mut siblings = view(object, now_ms);
-    siblings.truncate(1);
-    siblings
-}
-
-/// Whether a reader sees nothing but tombstones.
-pub(crate) fn reads_as_deleted(object: &Msg<Object>, now_ms: u64, allow_mult: bool) -> bool {
-    if allow_mult {
-        object.siblings.iter().all(|sibling| is_deleted(sibling, now_ms))
-    } else {
-        view_newest(object, now_ms).iter().all(Sibling::is_deleted)
-    }
-}
-
-fn is_deleted(sibling: &ArchivedSibling, now_ms: u64) -> bool {
-    let expires_at_ms = sibling.content.expires_at_ms.as_ref().map(|at| at.to_native());
-    sibling.content.tombstone || expires_at_ms.is_some_and(|at| at <= now_ms)
 }
 
 /// Whether an object's only index entry is its key: it has one live value, no expiry, no indexes and a short version
@@ -235,12 +194,11 @@ pub(crate) fn is_plain(object: &Msg<Object>) -> bool {
 /// the time of its deletion or expiry, or of its last write if its version vector is long.
 pub(crate) fn settles_after(object: &Msg<Object>) -> Option<u64> {
     let written_ms = latest(object).0 >> 16;
-    let over_ms =
-        |sibling: &ArchivedSibling| match (sibling.content.tombstone, &sibling.content.expires_at_ms) {
-            (true, _) => Some(written_ms),
-            (false, expires) => expires.as_ref().map(|at| at.to_native()),
-        };
-    let over = object.siblings.iter().map(over_ms).try_fold(0, |latest, over_ms| Some(latest.max(over_ms?)));
+    let view = ObjectView::of(object);
+    let over_ms = |sibling: &ArchivedSibling| {
+        if sibling.content.tombstone { Some(written_ms) } else { view.expires_at_ms(sibling) }
+    };
+    let over = view.visible(true).map(over_ms).try_fold(0, |latest, over_ms| Some(latest.max(over_ms?)));
     over.or_else(|| (object.vector.count() > ENTRIES_MAX).then_some(written_ms))
 }
 
@@ -248,7 +206,7 @@ pub(crate) fn settles_after(object: &Msg<Object>) -> Option<u64> {
 /// is removed. Otherwise a long version vector is pruned of actors without siblings, which only older replicas would
 /// need.
 pub(crate) fn settled(object: &Msg<Object>, now_ms: u64) -> Settled<Object> {
-    if object.siblings.iter().all(|sibling| is_deleted(sibling, now_ms)) {
+    if ObjectView::of(object).reads_as_deleted(now_ms, true) {
         return Settled::Nothing;
     }
     forget(object, &history(object)).map_or(Settled::Same, Settled::Less)

@@ -1,8 +1,11 @@
 //! Bucket and bucket type properties on the key-value client, which delegates to [`Buckets`].
+//!
+//! Before a change turns siblings on, the client [drops](Client::drop_losers) the values that have lost without them.
 
 use crate::{client::Client, error::GetError};
 use rondel_buckets::{
     Bucket, BucketType, Buckets, NameError, Props, PropsChange, PropsError, ShortOfCopies, SurplusCopies,
+    type_prefix,
 };
 
 impl Client {
@@ -71,6 +74,9 @@ impl Client {
     /// # Errors
     /// [`PropsError`].
     pub async fn set_type_props(&self, kind: &[u8], change: &PropsChange) -> Result<(), PropsError> {
+        if self.buckets.type_props(kind).is_ok_and(|props| may_turn_siblings_on(&props, change)) {
+            self.drop_losers_before_change(kind, type_prefix(kind)).await?;
+        }
         self.buckets.set_type_props(kind, change).await
     }
 
@@ -79,6 +85,9 @@ impl Client {
     /// # Errors
     /// [`PropsError`].
     pub async fn reset_type_props(&self, kind: &[u8]) -> Result<(), PropsError> {
+        if self.buckets.type_props(kind).is_ok_and(|props| hides_siblings(&props)) {
+            self.drop_losers_before_change(kind, type_prefix(kind)).await?;
+        }
         self.buckets.reset_type_props(kind).await
     }
 
@@ -87,6 +96,9 @@ impl Client {
     /// # Errors
     /// [`PropsError`].
     pub async fn set_bucket_props(&self, bucket: &Bucket, change: &PropsChange) -> Result<(), PropsError> {
+        if self.buckets.props(bucket).is_ok_and(|props| may_turn_siblings_on(&props, change)) {
+            self.drop_losers_before_change(bucket.kind(), bucket.prefix()).await?;
+        }
         self.buckets.set_bucket_props(bucket, change).await
     }
 
@@ -95,6 +107,11 @@ impl Client {
     /// # Errors
     /// [`PropsError`].
     pub async fn reset_bucket_props(&self, bucket: &Bucket) -> Result<(), PropsError> {
+        let type_keeps_siblings =
+            self.buckets.type_props(bucket.kind()).is_ok_and(|props| props.keeps_siblings());
+        if type_keeps_siblings && self.buckets.props(bucket).is_ok_and(|props| hides_siblings(&props)) {
+            self.drop_losers_before_change(bucket.kind(), bucket.prefix()).await?;
+        }
         self.buckets.reset_bucket_props(bucket).await
     }
 
@@ -136,4 +153,16 @@ impl Client {
     pub async fn note_no_surplus(&self, surplus: &SurplusCopies) -> Result<(), PropsError> {
         self.buckets.note_no_surplus(surplus).await
     }
+}
+
+/// Whether objects with these properties may store older siblings that no reader sees.
+fn hides_siblings(props: &Props) -> bool {
+    !props.keeps_siblings() && !props.is_consistent()
+}
+
+fn may_turn_siblings_on(props: &Props, change: &PropsChange) -> bool {
+    let change = change.to_json();
+    let allows_siblings = !props.allow_mult && change["allow_mult"] == true;
+    let ends_last_write_wins = props.last_write_wins && change["last_write_wins"] == false;
+    hides_siblings(props) && (allows_siblings || ends_last_write_wins)
 }

@@ -12,12 +12,13 @@ use crate::{
     get::{Fetched, GetOptions},
     index,
     object::nameless,
+    touch::keeping_expiry,
 };
 use bytes::Bytes;
 use rondel_buckets::{Bucket, Located, Props, Writes};
 use rondel_core::{
     proto::{Msg, id::RequestId},
-    request::{Need, Options, RequestError},
+    request::{Need, Options, RequestError, RequestOrigin},
 };
 use std::time::Duration;
 
@@ -119,6 +120,7 @@ impl Client {
                 .await
                 .map_err(RequestError::Refused)?;
         }
+        let keeps_expiry = content.expires_at_ms.is_some() && !asked.context.is_empty();
         self.set_expiry(&mut content, asked.ttl.or(props.ttl));
         let object_bytes_max = self.config.limits.object_bytes_max.min(OBJECT_BYTES_MAX);
         index::check(&row, &content)?;
@@ -126,20 +128,27 @@ impl Client {
             return Err(PutError::TooLarge { bytes: content.bytes() as u64, max: object_bytes_max });
         }
         let request_id = asked.request_id.unwrap_or_else(|| nameless(self.service.new_request_id()));
+        let request_id =
+            if keeps_expiry { keeping_expiry(request_id, asked.context.seen) } else { request_id };
+
         let deadline = self.deadline(asked.timeout);
+        let mut timeout = asked.timeout;
         let mut post_commit = None;
         if !props.postcommit.is_empty() {
             post_commit =
                 Some(Box::pin(self.prepare_post_commit(&props, bucket, &key, &content, deadline)).await?);
+            timeout = Some(self.left(deadline));
         }
         if asked.condition != Condition::Always {
             Box::pin(self.try_condition(bucket, &key, &asked, request_id)).await?;
+            timeout = Some(self.left(deadline));
         }
+
         let options = Options {
             request_id: Some(request_id),
             retry_elsewhere: true,
             frees_room: content.tombstone,
-            ..Writes { timeout: Some(self.left(deadline)), ..Writes::from(&asked) }.of_core(&props)?
+            ..Writes { timeout, ..Writes::from(&asked) }.of_core(&props)?
         };
         let put = Put {
             context: asked.context.vector,
@@ -176,6 +185,26 @@ impl Client {
             Err(error) => return Err(error.into()),
         };
         Ok(Stored { key, object })
+    }
+
+    /// Returns the context with which the [current request](RequestOrigin) replaces what it has just read. It leaves out the
+    /// writes that have overtaken the request, which may follow a retry that has succeeded elsewhere.
+    #[must_use]
+    pub fn context_to_replace(&self, read: Fetched) -> Context {
+        let origin = RequestOrigin::current();
+        let (later, earlier): (Vec<_>, Vec<_>) =
+            read.siblings.iter().partition(|sibling| origin.precedes(&self.env, sibling.modified()));
+        if later.is_empty() {
+            return read.context;
+        }
+
+        let before_later = |(actor, counter): (_, u64)| {
+            let dots = later.iter().map(|sibling| sibling.dot).filter(|dot| dot.actor == actor);
+            (actor, dots.map(|dot| dot.counter.saturating_sub(1)).fold(counter, u64::min))
+        };
+        let entries = read.context.vector.iter().map(before_later).filter(|(_, counter)| *counter > 0);
+        let seen = earlier.iter().map(|sibling| sibling.modified()).max().unwrap_or_default();
+        Context { vector: entries.collect(), seen }
     }
 
     /// Whether a put would replace all siblings of an object with a value no larger than the largest, according to a read.

@@ -8,8 +8,9 @@ use crate::{
     client::{Client, plain},
     error::PutError,
     get::GetOptions,
-    object::{self, Object, Sibling, latest, view},
+    object::{self, Object, Sibling, latest},
     put::read_failed,
+    view::{ObjectView, view},
     vnode::KvVnode,
 };
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use rondel_core::{
     message,
     proto::{
         Msg,
-        id::{Actor, Incarnation},
+        id::{Actor, Incarnation, RequestId},
     },
     request::{Need, Options, RequestError},
     vnode::{Ctx, Handle, Merged, Refusal, Registry, StoredItem},
@@ -42,10 +43,10 @@ pub enum Restored {
 
 /// Merges an object into the key, and replies whether it did. Coordinated: sent with `update`.
 #[message(id = 5, reply = bool, write, released = none)]
-struct Restore {
-    object: Object,
+pub(crate) struct Restore {
+    pub(crate) object: Object,
     /// If false, a value that the object has not seen makes the coordinator refuse.
-    replace: bool,
+    pub(crate) replace: bool,
 }
 
 pub(crate) fn register(on: &mut Registry<KvVnode>) {
@@ -156,10 +157,8 @@ impl Client {
 
     /// The values that a reader would see in an object, newest first.
     fn values_of(&self, object: &Msg<Object>, props: Option<&Props>) -> Vec<Sibling> {
-        let mut values = view(object, self.now_ms());
-        if props.is_some_and(|props| !props.keeps_siblings()) {
-            values.truncate(1);
-        }
+        let keeps_siblings = props.is_none_or(Props::keeps_siblings);
+        let mut values = ObjectView::of(object).siblings(self.now_ms(), keeps_siblings);
         values.retain(|sibling| !sibling.is_deleted());
         values
     }
@@ -269,10 +268,11 @@ fn superseding(held: Option<&Msg<Object>>, values: Vec<Sibling>, now_ms: u64) ->
     let mut vector = held.map(|held| held.vector.to_vector()).unwrap_or_default();
     let time = held.map_or(0, |held| latest(held).0).max(now_ms << 16);
     let counter = vector.get(actor).max(now_ms << 16);
-    let renamed = |(value, step): (Sibling, u64)| Sibling {
-        dot: Dot { actor, counter: counter + step },
-        hlc: Hlc(time + step),
-        ..value
+    let renamed = |(value, step): (Sibling, u64)| {
+        // A touched value would keep its old modification time, and lose against the siblings that are restored with it.
+        let is_touched = value.modified() != value.hlc;
+        let request = if is_touched { RequestId(!value.request.0) } else { value.request };
+        Sibling::new(Dot { actor, counter: counter + step }, request, Hlc(time + step), value.content)
     };
     let siblings: Vec<Sibling> = values.into_iter().rev().zip(1..).map(renamed).collect();
     siblings.iter().for_each(|sibling| vector.add(sibling.dot));

@@ -1,30 +1,37 @@
 //! Touches: writes that give a value a new expiry time, and must not win against a concurrent put or delete.
 //!
 //! A touched sibling has a new dot and timestamp, so that replication and backups treat it as a write. Readers order it by
-//! the timestamp of the original write, which its request id carries (docs/internals/version-vectors.md).
+//! the timestamp of the original write, which its request id carries (docs/internals/version-vectors.md). An update that
+//! keeps the expiry time says so in its request id too, and a concurrent touch then applies to the updated value.
 
 #[cfg(test)]
 mod model;
 
 use crate::{
-    Client, Content, Fetched, GetOptions, KvVnode, PutError, Writes,
-    object::{self, Object, Sibling},
+    Client, Content, GetOptions, KvVnode, PutError, Writes,
+    losers::without_losers,
+    object::{self, ArchivedSibling, Object, Sibling},
     put::read_failed,
+    view::ObjectView,
 };
 use rondel_buckets::{Bucket, Located};
 use rondel_core::{
     causal::{Dot, Entries as _, Hlc},
     message,
     proto::{Msg, id::RequestId},
-    request::{Options, RequestError},
+    request::{Options, RequestError, RequestOrigin},
     vnode::{Ctx, Handle, Merged, Refusal, Registry, StoredItem},
 };
 use std::time::Duration;
 
-/// Sets the expiry time of a key's values, and replies whether it had any. Coordinated: sent with `update`.
+/// The top 16 bits of the request id of a put that [keeps the expiry time](keeping_expiry).
+const KEEPS_EXPIRY: u128 = 0xFFFE;
+
+/// Sets the expiry time of the newest value that was read, and replies whether the key has a value.
+/// Coordinated: sent with `update`.
 #[message(id = 6, reply = bool, write, released = none)]
 struct Touch {
-    /// The result of a quorum read, since the coordinator's replica may be stale.
+    /// The result of a quorum read. The coordinator's replica may be stale, or hold a late attempt of a finished put.
     read: Object,
     expires_at_ms: Option<u64>,
     allow_mult: bool,
@@ -32,7 +39,7 @@ struct Touch {
 
 impl Client {
     /// Makes an object expire `ttl` from now. Returns `false` if the key has no value, or its newest sibling is deleted.
-    /// Pre-commit hooks can refuse a touch, but not change the value.
+    /// Older siblings keep their expiry times. Pre-commit hooks can refuse a touch, but not change the value.
     ///
     /// # Errors
     /// [`PutError`]. A retry is safe.
@@ -70,6 +77,14 @@ impl Client {
         let Some(read) = read else {
             return Ok(self.touch_consistent(&row, &props, ttl, writes.timeout).await?);
         };
+
+        // The client may have repeated this touch elsewhere, and gone on. So it counts as earlier than what has overtaken it.
+        let origin = RequestOrigin::current();
+        let mut with_own_expiry = read.siblings.iter().filter(|it| it.request.0 >> 112 != KEEPS_EXPIRY);
+        if with_own_expiry.any(|sibling| origin.precedes(&self.env, sibling.hlc)) {
+            return Ok(true);
+        }
+
         let touch = Touch { read, expires_at_ms, allow_mult: props.keeps_siblings() };
         match self
             .service
@@ -90,15 +105,16 @@ pub(crate) fn register(on: &mut Registry<KvVnode>) {
 impl Handle<Touch> for KvVnode {
     fn handle(&mut self, touch: &Msg<Touch>, ctx: &mut Ctx<'_, Object>) -> Result<bool, Refusal> {
         let touch = touch.to_owned();
-        let read = Msg::new(&touch.read);
-        let current = match ctx.held() {
-            StoredItem::Absent => read,
-            StoredItem::Item(held) => merged(held, read),
+        let held = match ctx.held() {
+            StoredItem::Absent => None,
+            StoredItem::Item(held) => Some(held),
             StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
 
-        let hlc = ctx.hlc(object::latest(&current));
-        let object = touch.apply(&current, ctx.unix_ms(), hlc, || ctx.dot())?;
+        let seen = touch.read.siblings.iter().map(|sibling| sibling.hlc).max().unwrap_or_default();
+        let hlc = ctx.request_hlc(seen, held.as_ref().map(object::latest).unwrap_or_default())?;
+        let dot = ctx.dot()?;
+        let object = touch.apply(held, ctx.unix_ms(), hlc, dot)?;
         if let Some(object) = &object {
             ctx.put(object);
         }
@@ -107,58 +123,78 @@ impl Handle<Touch> for KvVnode {
 }
 
 impl Touch {
-    /// Returns the touched object, or `None` if its newest sibling is deleted.
+    /// Returns the touched object, or `None` if its newest sibling is deleted. `hlc` is later than all that was read.
+    ///
+    /// The touched value joins the other siblings, and [`ObjectView`] decides among them as it would after a merge. So a
+    /// touch with an old timestamp replaces no later touch, put or delete.
     fn apply(
         &self,
-        current: &Msg<Object>,
+        held: Option<Msg<Object>>,
         now_ms: u64,
         hlc: Hlc,
-        mut next_dot: impl FnMut() -> Result<Dot, Refusal>,
+        dot: Dot,
     ) -> Result<Option<Object>, Refusal> {
-        let visible = Fetched::of(current, now_ms, self.allow_mult, false).siblings;
-        if visible.first().is_none_or(Sibling::is_deleted) {
-            return Ok(None);
+        let read = Msg::new(&self.read);
+        let newest = ObjectView::of(&read).siblings(now_ms, false).pop();
+        let Some(value) = newest.filter(|newest| !newest.is_deleted()) else { return Ok(None) };
+
+        let current = held.map_or_else(|| read.clone(), |held| merged(held, read.clone()));
+        let mut object = current.to_owned();
+        if object.vector.covers(dot) {
+            return Err(Refusal::Because("the object covers dots that have not been issued".into()));
         }
 
-        let mut object = Object { vector: current.vector.to_vector(), siblings: Vec::new() };
-        for value in visible.into_iter().filter(|sibling| !sibling.is_deleted()) {
-            let dot = next_dot()?;
-            if object.vector.covers(dot) {
-                return Err(Refusal::Because("the object covers dots that have not been issued".into()));
-            }
-            object.vector.add(dot);
+        // Older copies of the value would expire before it, and then look like concurrent deletes.
+        let timeless = |content: &Content| Content { expires_at_ms: None, ..content.clone() };
+        let is_older_copy = |sibling: &Sibling| {
+            sibling.dot == value.dot
+                || (sibling.hlc <= value.hlc && timeless(&sibling.content) == timeless(&value.content))
+        };
+        let view = ObjectView::of(&read);
+        let deleted = read.siblings.iter().filter(|sibling| view.is_deleted(sibling, now_ms));
+        let deleted: Vec<Dot> = deleted.map(ArchivedSibling::dot).collect();
+        object.siblings.retain(|sibling| !is_older_copy(sibling) && !deleted.contains(&sibling.dot));
 
-            let modified = value.modified();
-            let content = Content { expires_at_ms: self.expires_at_ms, ..value.content };
-            let sibling = Sibling::new(dot, RequestId(0), hlc, content);
-            object
-                .siblings
-                .push(Sibling { request: RequestId(marker(&sibling) | u128::from(modified.0)), ..sibling });
-        }
-        Ok(Some(object))
+        let modified = value.modified();
+        let content = Content { expires_at_ms: self.expires_at_ms, ..value.content };
+        let mut touched = Sibling::new(dot, RequestId(0), hlc, content);
+        touched.request = RequestId(marker(touched.content_hash) | u128::from(modified.0));
+        object.vector.add(dot);
+        object.siblings.push(touched);
+        object.siblings.sort_unstable_by_key(|sibling| sibling.dot);
+
+        let object = Msg::new(&object);
+        let is_deleted = ObjectView::of(&object).reads_as_deleted(now_ms, false);
+        Ok((!is_deleted).then(|| without_losers(&object, self.allow_mult)))
     }
 }
 
 /// Returns the timestamp of the write that made a touched sibling's value, or `None` for any other sibling.
-pub(crate) fn original_timestamp(sibling: &Sibling) -> Option<Hlc> {
-    let original = u64::try_from(sibling.request.0 ^ marker(sibling)).ok()?;
-    Some(Hlc(original).min(sibling.hlc))
-}
-
-/// Keeps only the latest of concurrent touches of one value. `siblings` are sorted, newest first.
-pub(crate) fn drop_earlier_touches(siblings: &mut Vec<Sibling>) {
-    let timeless = |sibling: &Sibling| Content { expires_at_ms: None, ..sibling.content.clone() }.hash();
-    let mut seen = std::collections::BTreeSet::new();
-    if siblings.len() > 1 {
-        siblings.retain(|sibling| {
-            original_timestamp(sibling).is_none_or(|original| seen.insert((original, timeless(sibling))))
-        });
-    }
+pub(crate) fn original_timestamp(request: RequestId, content_hash: [u8; 16], hlc: Hlc) -> Option<Hlc> {
+    let original = u64::try_from(request.0 ^ marker(content_hash)).ok()?;
+    Some(Hlc(original).min(hlc))
 }
 
 /// The upper half of a touched sibling's request id. Another write has it with a chance of 1 in 2^64.
-fn marker(sibling: &Sibling) -> u128 {
-    u128::from_le_bytes(sibling.content_hash) << 64
+fn marker(content_hash: [u8; 16]) -> u128 {
+    u128::from_le_bytes(content_hash) << 64
+}
+
+/// Returns the request id of a put that writes back the expiry time that its client has read. `seen` is the latest
+/// timestamp of that read. The id holds [`KEEPS_EXPIRY`], the milliseconds of `seen`, and 64 bits of `request`.
+pub(crate) fn keeping_expiry(request: RequestId, seen: Hlc) -> RequestId {
+    if object::is_nameless(request) {
+        return request;
+    }
+    let folded = (request.0 ^ (request.0 >> 64)) & u128::from(u64::MAX);
+    RequestId((KEEPS_EXPIRY << 112) | (u128::from(seen.0 >> 16) << 64) | folded)
+}
+
+/// Whether `sibling` is a touch whose expiry time holds for the value that `request` wrote: that put keeps the expiry
+/// time, and has read nothing later than the touch.
+pub(crate) fn applies_to(sibling: &ArchivedSibling, request: RequestId) -> bool {
+    let seen_ms = (request.0 >> 64) & 0xFFFF_FFFF_FFFF;
+    request.0 >> 112 == KEEPS_EXPIRY && sibling.is_touched() && u128::from(sibling.hlc().0 >> 16) >= seen_ms
 }
 
 fn merged(held: Msg<Object>, incoming: Msg<Object>) -> Msg<Object> {

@@ -2,15 +2,16 @@
 //!
 //! With `allow_mult`, a put supersedes only the siblings that its context covers, siblings with equal content if the
 //! client supplied a request id, and tombstones if it has no context. Its dot is new, and its timestamp is later than
-//! any that the client or this replica has seen. A refused put changes nothing.
+//! any that the client has seen. A put that later writes have overtaken supersedes none of them. A refused put changes nothing.
 
 use crate::{
     backup::Whole,
     command::{ArchivedPut, Condition, List, Put, PutRefusal, PutReply},
     copies::LookAt,
-    index,
+    index, losers,
     object::{self, Object, Sibling},
     restore,
+    view::ObjectView,
 };
 use rondel_buckets::SERVICE;
 use rondel_core::{
@@ -58,7 +59,7 @@ impl Clone for VnodeConfig {
 
 impl State for KvVnode {
     type Item = Object;
-    const ENTRIES: u32 = 2;
+    const ENTRIES: u32 = 3;
 
     fn merge(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Object> {
         object::merge(held, incoming)
@@ -82,6 +83,7 @@ impl State for KvVnode {
 
     fn entries(key: &[u8], item: &Msg<Object>, out: &mut Index) {
         index::entries(key, item, out);
+        losers::entries(key, item, out);
         if let Some(after_ms) = object::settles_after(item) {
             out.settles_after(after_ms);
         }
@@ -146,7 +148,7 @@ impl Handle<Put> for KvVnode {
             return Ok(PutReply::Refused(PutRefusal::ContextAhead));
         }
         let seen = bounded((&put.seen).into(), ctx.unix_ms());
-        let hlc = ctx.hlc(held.as_ref().map_or(seen, |held| seen.max(object::latest(held))));
+        let hlc = ctx.request_hlc(seen, held.as_ref().map(object::latest).unwrap_or_default())?;
         let sibling = Sibling::new(dot, ctx.request_id(), hlc, Wire::decode(&put.content));
         // With `allow_mult`, the siblings that the client has not seen stay. Dropping them would lose concurrent writes.
         let object = Object::written(held.as_ref(), &put.context, sibling, allow_mult, ctx.unix_ms());
@@ -167,7 +169,7 @@ fn bounded(seen: Hlc, unix_ms: u64) -> Hlc {
 }
 
 fn check_condition(put: &ArchivedPut, held: Option<&Msg<Object>>, now_ms: u64) -> Result<(), PutRefusal> {
-    let live = held.filter(|held| !object::reads_as_deleted(held, now_ms, put.allow_mult));
+    let live = held.filter(|held| !ObjectView::of(held).reads_as_deleted(now_ms, put.allow_mult));
     match (Condition::decode(&put.condition), live) {
         (Condition::Absent, Some(_)) => Err(PutRefusal::MatchFound),
         // This replica may lag behind the quorum read, but must hold no write that the context lacks.
@@ -217,6 +219,6 @@ impl Scan<KvVnode> for List {
     fn row(query: &Msg<Self>, key: &[u8], item: &Msg<Object>) -> Option<()> {
         let wanted = key.starts_with(&query.prefix);
         let now_ms = query.now_ms.to_native();
-        (wanted && !object::reads_as_deleted(item, now_ms, query.allow_mult)).then_some(())
+        (wanted && !ObjectView::of(item).reads_as_deleted(now_ms, query.allow_mult)).then_some(())
     }
 }

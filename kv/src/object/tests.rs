@@ -1,7 +1,7 @@
 //! Tests of object replicas against an event model.
 
 use super::*;
-use crate::{content::tests::full, vnode::KvVnode};
+use crate::{content::tests::full, view::view, vnode::KvVnode};
 use proptest::prelude::*;
 use rondel_core::{
     causal::{Actor, Incarnation},
@@ -234,9 +234,9 @@ fn siblings_of_one_request_are_shown_once_and_the_context_covers_both() {
     let other = Sibling::new(dot(3, 1), RequestId(8), Hlc(3), content());
     let vector = [one.dot, two.dot, other.dot].map(|dot| (dot.actor, dot.counter)).into_iter().collect();
     let object = Msg::new(&Object { vector, siblings: vec![one.clone(), two.clone(), other.clone()] });
-    assert_eq!(view(&object, 0), [other.clone(), one.clone()], "the newest first");
+    assert_eq!(view(&object, 0), [other.clone(), two.clone()], "the newest first");
     assert!([&one, &two, &other].iter().all(|sibling| Object::context(&object).vector.covers(sibling.dot)));
-    assert_eq!(view_newest(&object, 0), [other]);
+    assert_eq!(ObjectView::of(&object).siblings(0, false), [other]);
     assert!(has_request(&object, RequestId(7)) && !has_request(&object, RequestId(9)));
 }
 
@@ -246,9 +246,12 @@ fn an_expired_value_reads_as_a_tombstone_and_its_digest_stays() {
     let object = Object::written(None, &VersionVector::new(), sibling(dot(1, 1), content.clone()), true, 0);
     let object = Msg::new(&object);
     assert_eq!(view(&object, 999)[0].content, content);
-    assert!(!reads_as_deleted(&object, 999, true));
+    assert!(!ObjectView::of(&object).reads_as_deleted(999, true));
     assert_eq!(view(&object, 1_000)[0].content, Content::tombstone());
-    assert!(reads_as_deleted(&object, 1_000, true) && reads_as_deleted(&object, 1_000, false));
+    assert!(
+        ObjectView::of(&object).reads_as_deleted(1_000, true)
+            && ObjectView::of(&object).reads_as_deleted(1_000, false)
+    );
 }
 
 #[test]

@@ -68,6 +68,9 @@ pub async fn delete_type(registry: &ServiceRegistry, kind: &[u8]) -> Result<(), 
     if buckets.type_props(kind).is_ok() {
         check_members(registry)?;
         check_unused(registry, kind).await?;
+
+        // A value that has lost to a delete is not listed, and keeps its row from being collected.
+        registry.kv().drop_losers_of_type(kind).await?;
     }
 
     let set_name = format!("{SERVICE}/type/{}", escaped(kind));
@@ -137,6 +140,12 @@ async fn finish(
     let services: Vec<_> = registry.all().map(|service| service.name()).collect();
     if registry.cluster().operator().has_garbage(&services, &buckets.place(&type_prefix(kind))).await? {
         return Ok(());
+    }
+
+    // A write that was in flight has lost to a delete. A later type of this name might show it.
+    if registry.kv().stores_older_siblings(kind).await? {
+        tracing::warn!(bucket_type = %kind.escape_ascii(), "a bucket type was still written to, and is active again");
+        return Ok(buckets.activate_type(kind).await?);
     }
 
     // The grants go first, so that no crash can leave them to the next type of this name.

@@ -1,6 +1,8 @@
 //! The cleanup of the cluster state: removes what deleted definitions have left (docs/internals/cluster-state.md).
 //!
 //! One node does the work. Every removal is a compare-and-swap, so a second one does no harm.
+//!
+//! Beside that, each node drops the siblings that have lost in its share of the objects.
 
 mod bucket_types;
 
@@ -14,6 +16,7 @@ use rondel_core::{
     Cluster,
     consensus::PropertySet,
     node::{ChangeError, MemberState},
+    request::RequestError,
 };
 use rondel_search::Definitions;
 use std::{
@@ -24,6 +27,8 @@ use std::{
 
 const DELETION_WORKER: &str = "type-deletion";
 const SWEEP_WORKER: &str = "state-cleanup";
+const SIBLINGS_WORKER: &str = "sibling-cleanup";
+const SIBLINGS_INTERVAL: Duration = Duration::from_mins(5);
 const DELETION_INTERVAL: Duration = Duration::from_secs(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// A restore creates a user after the user's keys and quota, so a set must be unused for this long before it is removed.
@@ -40,6 +45,15 @@ pub fn start(registry: &ServiceRegistry, access: Access) {
         .spawn((registry.clone(), access.clone()), |(registry, access)| run_deletions(registry, access));
     env.worker(SWEEP_WORKER)
         .spawn((registry.clone(), access), |(registry, access)| run_sweeps(registry, access));
+    env.worker(SIBLINGS_WORKER).spawn_periodic(SIBLINGS_INTERVAL, registry.clone(), drop_losers);
+}
+
+async fn drop_losers(registry: ServiceRegistry) -> Result<(), RequestError> {
+    // A node that has not joined a cluster has no objects.
+    if registry.cluster().replicas().is_none() {
+        return Ok(());
+    }
+    registry.kv().drop_losers().await
 }
 
 async fn run_deletions(registry: ServiceRegistry, access: Access) {
