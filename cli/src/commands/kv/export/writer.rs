@@ -55,7 +55,8 @@ impl<'a> RecordWriter<'a> {
     pub(super) fn put(&mut self, key: &[u8], siblings: &[RpbContent]) -> io::Result<()> {
         let mut contents = distinct(siblings);
         contents.retain(|content| content.deleted != Some(true));
-        contents.iter().try_for_each(|content| self.write(key, content))?;
+        // An import writes the records of a key in order, so the newest value must come last.
+        contents.iter().rev().try_for_each(|content| self.write(key, content))?;
         self.totals.objects += u64::from(!contents.is_empty());
         self.totals.lines += contents.len() as u64;
         self.progress.set(self.totals.objects, self.totals.objects);
