@@ -9,7 +9,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::riak::{Code, QuorumArg, messages::*};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// The page size of a query.
 const PAGE_MATCHES: u32 = 1_000;
@@ -100,6 +100,9 @@ impl Bucket {
     /// Performs a read-modify-write. `change` sees all siblings, so it can resolve them. In a consistent bucket, a
     /// concurrent write makes it fail with a conflict; [`Bucket::fetch_update`] tries again instead.
     ///
+    /// A value without a [`ttl`](Value::ttl) keeps its [`expires_at`](Value::expires_at). So a changed copy of the value
+    /// that was read expires when the original would have, or as a concurrent touch says.
+    ///
     /// # Errors
     /// As [`Bucket::get`] and [`Bucket::put`].
     pub async fn update(
@@ -109,14 +112,14 @@ impl Bucket {
     ) -> Result<Context, Error> {
         let (found, seen) = self.get_for_update(key.as_ref()).await?;
         let value = change(found.as_ref());
-        self.put(key, value, &seen).await
+        self.put_updated(key.as_ref(), value, &seen).await
     }
 
     /// Updates a key of a consistent bucket atomically: reads it, writes the result of `change` by compare-and-set, and
     /// starts over after a conflict. Returns the new context, or `None` if `change` declined to write.
     ///
     /// `change` may run several times, and at most one of its results is stored. Other buckets report no conflicts, so
-    /// concurrent updates become siblings there.
+    /// concurrent updates become siblings there. The value expires as in [`Bucket::update`].
     ///
     /// ```no_run
     /// # async fn run(client: rondel_client::Client) -> Result<(), rondel_client::Error> {
@@ -142,7 +145,7 @@ impl Bucket {
         loop {
             let (found, seen) = self.get_for_update(key).await?;
             let Some(value) = change(found.as_ref()) else { return Ok(None) };
-            match self.put(key, value, &seen).await {
+            match self.put_updated(key, value, &seen).await {
                 Ok(context) => return Ok(Some(context)),
                 Err(error) => conflicts.back_off(error).await?,
             }
@@ -256,6 +259,17 @@ impl Bucket {
             timeout: Some(self.client.timeout_ms()),
             ..RpbGetReq::default()
         }
+    }
+
+    /// As [`Bucket::put`], but a value without a time to live keeps its expiry time.
+    async fn put_updated(&self, key: &[u8], value: Value, context: &Context) -> Result<Context, Error> {
+        let expires_at = value.expires_at.filter(|_| value.ttl.is_none());
+        let since_epoch = expires_at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+
+        let mut request = self.write(key, value, context);
+        request.content.expires_at_ms = since_epoch.and_then(|since| u64::try_from(since.as_millis()).ok());
+        let answer: RpbPutResp = self.client.call(&request).await?;
+        Ok(Context(answer.vclock))
     }
 
     /// Reads an object, and the causal context for its next write, which may be that of a tombstone.

@@ -19,7 +19,7 @@ pub struct Value {
     pub ttl: Option<Duration>,
     /// For reads: when the value was written.
     pub written_at: Option<SystemTime>,
-    /// For reads: when the value expires.
+    /// For reads and [updates](crate::Bucket::update): when the value expires.
     pub expires_at: Option<SystemTime>,
 }
 

@@ -2,7 +2,7 @@
 
 use crate::harness::{Dev, rondel};
 use rondel_client::{Client, Context, Error, MapChange, Object, Terms, Value};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 fn client(dev: &Dev) -> Client {
     Client::new(["node1", "node2", "node3"].map(|name| dev.address(name, "pb")))
@@ -49,6 +49,14 @@ fn objects_are_written_found_merged_and_deleted() {
         users.delete("ann").await?;
         assert_eq!(users.get("ann").await?, None);
         assert_eq!(keys(users.keys().collect().await?), ["bob", "labels"]);
+
+        users.set("guest", Value::from("new").expiring(Duration::from_hours(1))).await?;
+        let expires_at = users.get("guest").await?.unwrap().value().expires_at.unwrap();
+        users
+            .update("guest", |found| Value { bytes: "seen".into(), ..found.unwrap().value().clone() })
+            .await?;
+        let found = users.get("guest").await?.unwrap();
+        assert_eq!((found.value().text(), found.value().expires_at), (Some("seen"), Some(expires_at)));
         Ok(())
     });
 }

@@ -24,7 +24,13 @@ def run_examples(page: str, cluster: DevCluster) -> tuple[list[str], list[str]]:
 
 @pytest.mark.parametrize(
     "page",
-    ["docs/using/python.md", "docs/using/python-recipes.md", "docs/using/transactions.md", "README.md"],
+    [
+        "docs/using/python.md",
+        "docs/using/python-recipes.md",
+        "docs/using/sessions.md",
+        "docs/using/transactions.md",
+        "README.md",
+    ],
 )
 def test_the_manual_is_true(cluster: DevCluster, page: str) -> None:
     printed, promised = run_examples((REPOSITORY / page).read_text(), cluster)

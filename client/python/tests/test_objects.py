@@ -5,6 +5,7 @@ import re
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -299,3 +300,40 @@ def test_a_logout_beats_a_later_touch(client: rondel.Client, name: str) -> None:
     bucket.delete("key", context=seen.context)
     bucket.touch("key", 600)
     assert bucket.get("key") is None
+
+
+@pytest.mark.parametrize("allow_mult", [True, False])
+def test_an_update_keeps_a_concurrent_touch(client: rondel.Client, name: str, allow_mult: bool) -> None:
+    bucket = client.bucket(name)
+    bucket.set_properties(allow_mult=allow_mult)
+    bucket.set("key", 1, ttl=600)
+    touched = []
+
+    def touch_and_increment(number: int) -> int:
+        assert bucket.touch("key", 7200)
+        touched.append(read(bucket, "key").expires_at)
+        return number + 1
+
+    bucket.update("key", touch_and_increment)
+    entry = read(bucket, "key")
+    assert (entry.value, [entry.expires_at]) == (2, touched)
+
+
+def test_an_export_and_import_keep_the_newest_value(
+    cluster: DevCluster, client: rondel.Client, name: str, tmp_path: Path
+) -> None:
+    bucket = client.bucket(name)
+    bucket.set_many(dict.fromkeys(["ended", "demoted", "raced"], "admin"), ttl=600)
+    contexts = {key: read(bucket, key).context for key in bucket.keys()}  # noqa: SIM118
+    assert bucket.touch("ended", 7200)
+    assert bucket.touch("demoted", 7200)
+    bucket.set("raced", "editor", context=contexts["raced"])
+
+    bucket.delete("ended", context=contexts["ended"])
+    for key in ("demoted", "raced"):
+        bucket.set(key, "guest", context=contexts[key])
+
+    cluster.run("kv", "export", name, "--output", str(tmp_path / "all.jsonl"))
+    cluster.run("kv", "import", str(tmp_path / "all.jsonl"), "--into", f"{name}-copy")
+    copy = client.bucket(f"{name}-copy", resolver=rondel.newest_wins)
+    assert [entry and entry.value for entry in copy.get_many(contexts)] == ["guest", None, "guest"]

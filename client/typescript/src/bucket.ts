@@ -175,6 +175,11 @@ export class Bucket<T = unknown> {
 
       // Outside the `try`, so that a ConflictError of another call inside `change` is not mistaken for this write's.
       const content = this.encodeUpdate(key, value, options, stored);
+
+      // The new value would inherit an expiry that has passed. Only a node's clock can confirm that.
+      const seemsExpired = Number(content.expires_at_ms ?? Infinity) <= Date.now();
+      if (seemsExpired && onlyResult(await this.#objects.read([key], true, deadline)).status === 404) return attempt();
+
       try {
         await this.#write(key, content, object.vclock, options, deadline);
         return { value };

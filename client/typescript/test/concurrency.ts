@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { newestWins } from "rondel";
 import { client } from "./cluster.js";
 
@@ -15,6 +16,28 @@ describe("concurrent calls on one key", () => {
       assert.ok(Number(entry.expiresAt) > Date.now() + 3_600_000);
     });
   }
+
+  it("an update keeps a concurrent touch", async () => {
+    const bucket = client.bucket<number>("touched");
+    await bucket.set("k", 1, { ttlSeconds: 600 });
+    await bucket.update("k", async (count) => ((await bucket.touch("k", 7200)) ? count + 1 : 0), { default: 0 });
+
+    const entry = await bucket.get("k");
+    assert.equal(entry?.value, 2);
+    assert.ok(Number(entry.expiresAt) > Date.now() + 3_600_000);
+  });
+
+  it("an update starts again if the value expires meanwhile", async () => {
+    const bucket = client.bucket<number>("expiring");
+    await bucket.set("k", 10, { ttlSeconds: 1 });
+    const incrementOnceExpired = async (count: number): Promise<number> => {
+      while (await bucket.get("k")) await setTimeout(50);
+      return count + 1;
+    };
+
+    assert.equal(await bucket.update("k", incrementOnceExpired, { default: 0 }), 1);
+    assert.equal((await bucket.get("k"))?.value, 1);
+  });
 
   it("newestWins takes the latest write or delete", async () => {
     const bucket = client.bucket<number>("newest", { resolver: newestWins, quorums: { w: "all" } });
