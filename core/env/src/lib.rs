@@ -13,7 +13,9 @@ mod disk;
 mod pace;
 mod production;
 mod rng;
+mod stall;
 mod tcp;
+mod wake_order;
 mod worker;
 
 pub use backoff::Backoff;
@@ -27,7 +29,11 @@ pub use courtesy::Courtesy;
 pub use disk::{Disk, File, is_shortage};
 pub use pace::Pace;
 pub use rng::Rng;
+#[doc(hidden)]
+pub use stall::{STALL_MIN, StallDetector, StallPeriod};
 pub use tcp::{Listener, Stream};
+#[doc(hidden)]
+pub use wake_order::{WakeQueue, WakeQueueGuard, wake_in_order};
 #[doc(hidden)]
 pub use worker::panic_text;
 pub use worker::{Worker, WorkerFailure, WorkerHealth, WorkerKind, WorkerPanicError, WorkerStatus};
@@ -155,6 +161,7 @@ struct EnvParts {
     clock: Arc<ClusterClock>,
     workers: Arc<WorkerRegistry>,
     callbacks: Arc<CallbackRegistry>,
+    stalls: Arc<StallDetector>,
 }
 
 impl fmt::Debug for Env {
@@ -168,7 +175,14 @@ impl Env {
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         let clock = Arc::new(ClusterClock::new());
-        Self(Arc::new(EnvParts { backend, clock, workers: Arc::default(), callbacks: Arc::default() }))
+        let stalls = Arc::new(StallDetector::new(backend.now(), backend.has_threads()));
+        Self(Arc::new(EnvParts {
+            backend,
+            clock,
+            workers: Arc::default(),
+            callbacks: Arc::default(),
+            stalls,
+        }))
     }
 
     /// Creates the production environment on the current tokio runtime.
@@ -209,6 +223,7 @@ impl Env {
                 clock: self.0.clock.clone(),
                 workers: self.0.workers.clone(),
                 callbacks: self.0.callbacks.clone(),
+                stalls: self.0.stalls.clone(),
             })),
             None => self.clone(),
         }
@@ -218,6 +233,13 @@ impl Env {
     #[must_use]
     pub fn now(&self) -> Instant {
         self.0.backend.now()
+    }
+
+    /// Returns the node's stall detector.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stalls(&self) -> &Arc<StallDetector> {
+        &self.0.stalls
     }
 
     /// Reads this machine's wall clock, which may be wrong and may jump. It suits certificates and signatures, which

@@ -2,7 +2,7 @@
 //! them on demand.
 
 use crate::{
-    env::Env,
+    env::{Env, wake_in_order},
     store::{ByClass, Total},
 };
 use bytes::Bytes;
@@ -37,7 +37,7 @@ impl ExpiredItems {
         let mut latest = self.latest.subscribe();
         self.recount_due.notify_one();
         if !self.is_paused.load(Ordering::Relaxed) {
-            let _ = env.timeout(RECOUNT_WAIT, latest.changed()).await;
+            let _ = env.timeout(RECOUNT_WAIT, wake_in_order(latest.changed())).await;
         }
         latest.borrow().clone()
     }

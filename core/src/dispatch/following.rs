@@ -1,7 +1,7 @@
 //! Topology updates: lets a request wait for a newer cluster state that a peer has revealed.
 
 use super::Shared;
-use crate::{consensus::Step, ring::Partition, topology::Topology};
+use crate::{consensus::Step, env::wake_in_order, ring::Partition, topology::Topology};
 use rondel_proto::id::{NodeId, Ver};
 use std::{
     sync::Arc,
@@ -28,7 +28,7 @@ impl Shared {
         let are_used =
             |topology: &Option<Arc<Topology>>| topology.as_ref().is_some_and(|it| it.registers().is_some());
         // This node holds the sender, so the channel stays open.
-        let _ = self.topologies().wait_for(are_used).await.map(drop);
+        let _ = wake_in_order(self.topologies().wait_for(are_used)).await.map(drop);
     }
 
     /// Waits for a topology in which `partition` has reached `ver` or was split, and requests it from the node
@@ -56,7 +56,8 @@ impl Shared {
                 // If this fails, the topology still arrives in the usual way.
                 let _ = self.routing.peers_ahead.send(ahead);
             }
-            let _ = self.env.timeout_at(until.min(now + ASK_AGAIN), topologies.changed()).await;
+            let _ =
+                self.env.timeout_at(until.min(now + ASK_AGAIN), wake_in_order(topologies.changed())).await;
         }
     }
 

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     Cluster,
     caspaxos::Payload,
+    env::wake_in_order,
     lease::{Lease, LeaseError},
     register::RegisterError,
     transaction::SnapshotError,
@@ -89,7 +90,7 @@ pub(crate) async fn with_cut<Fut: Future>(
     let mut holds = Vec::new();
     for (name, marker) in names.into_iter().zip(markers) {
         let mut ended = ended.clone();
-        holds.push(hold(node, name, marker, async move { _ = ended.changed().await }));
+        holds.push(hold(node, name, marker, async move { _ = wake_in_order(ended.changed()).await }));
     }
 
     let work = async {

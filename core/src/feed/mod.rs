@@ -60,6 +60,7 @@ pub use reader::{Change, FeedBuilder, FeedReader};
 use crate::{
     Cluster,
     consensus::{FEEDS, FeedPhase, FeedRecord, PropertySet},
+    env::wake_in_order,
     topology::Topology,
 };
 use rondel_proto::boxed;
@@ -122,7 +123,7 @@ impl Feeds {
     /// Waits until the feeds may have changed since the last call, or since this handle was created.
     pub async fn changed(&mut self) {
         // The handle keeps the node, and so the sender, alive.
-        let _ = self.topology.changed().await;
+        let _ = wake_in_order(self.topology.changed()).await;
     }
 
     /// Creates a feed unless it exists, and returns whether it is new. On return the feed is active.

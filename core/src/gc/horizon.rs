@@ -4,7 +4,7 @@
 //! cluster without bringing deleted keys back.
 
 use super::tombstones::millis;
-use crate::{dispatch::Shared, topology::Topology};
+use crate::{dispatch::Shared, env::wake_in_order, topology::Topology};
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -51,6 +51,6 @@ async fn reach(shared: &Shared, needed_ms: u64, wanted_ms: u64) -> bool {
     }
     shared.gc.wanted_horizon_ms.fetch_max(wanted_ms, Ordering::Relaxed);
     shared.gc.horizon_wanted.notify_one();
-    let reached = async { topologies.wait_for(is_reached).await.is_ok() };
+    let reached = async { wake_in_order(topologies.wait_for(is_reached)).await.is_ok() };
     shared.env.timeout(DECIDED_WITHIN, reached).await.unwrap_or(false)
 }

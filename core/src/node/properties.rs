@@ -10,6 +10,7 @@ use crate::{
         AnyDelta, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES, KeyRouting,
         PropertySet, Refused, Seen,
     },
+    env::wake_in_order,
     membership::planning,
     vnode::Vnode,
 };
@@ -135,7 +136,7 @@ impl Properties {
     ///
     /// Returns `false` if the node has stopped.
     pub async fn changed(&mut self) -> bool {
-        self.catalog.changed().await.is_ok()
+        wake_in_order(self.catalog.changed()).await.is_ok()
     }
 
     /// Creates, replaces or removes a set by compare-and-swap. `to` maps the current set to the new one, with `None`

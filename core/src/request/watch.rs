@@ -15,6 +15,7 @@ mod tests;
 use super::{Options, ReadCall, ReadEntry, ReadItem, Request, RequestError, Service};
 use crate::{
     dispatch::{Shared, WatchedValue, What},
+    env::wake_in_order,
     table::{Entry, Keyed, Read},
     vnode::Vnode,
 };
@@ -60,7 +61,7 @@ impl<R> Watch<R> {
             if let Some(answer) = (now.read > self.after).then(|| (self.answers)(now.item)).flatten() {
                 return Some(answer);
             }
-            shown.changed().await.ok()?;
+            wake_in_order(shown.changed()).await.ok()?;
         }
     }
 

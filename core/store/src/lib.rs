@@ -67,7 +67,7 @@ pub use tables::FORMAT_MAX;
 pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, WriteTimeOf, weigh};
 
 use bytes::Bytes;
-use rondel_env::{BoxFuture, Disk, Pace};
+use rondel_env::{BoxFuture, Disk, Pace, wake_in_order};
 use rondel_proto::id::Position;
 use std::{
     fmt,
@@ -384,7 +384,7 @@ pub async fn until_durable(store: &dyn Store, lsn: Lsn) -> Result<(), StoreError
         if let Some(error) = failed {
             return Err(error);
         }
-        progress.changed().await.map_err(|_| StoreError::Closed)?;
+        wake_in_order(progress.changed()).await.map_err(|_| StoreError::Closed)?;
     }
 }
 

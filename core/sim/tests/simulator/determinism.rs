@@ -1,8 +1,9 @@
 //! Determinism: a seed produces the same run, within one process and across processes.
 
 use crate::quic::{PORT, Tls, addr, call, echo};
+use futures_util::{StreamExt as _, future::join, stream::FuturesUnordered};
 use quinn::{Connection, Endpoint};
-use rondel_env::Env;
+use rondel_env::{Env, wake_in_order};
 use rondel_sim::{CrashMode, Link, Sim, ip};
 use std::{
     collections::BTreeMap, env, fmt::Write as _, io::Write as _, net::SocketAddr, process::Command,
@@ -113,6 +114,24 @@ fn tasks_that_are_woken_together_run_in_an_order_that_follows_from_the_seed_alon
         sim.trace_hash()
     };
     assert_eq!(course(), course());
+}
+
+#[test]
+fn futures_of_one_task_that_are_woken_together_run_in_the_order_of_their_waits() {
+    let sim = Sim::new(8);
+    let news = tokio::sync::watch::Sender::new(());
+    let wait = async |number| {
+        wake_in_order(news.subscribe().changed()).await.unwrap();
+        number
+    };
+    let send = async {
+        sim.sleep(Duration::from_millis(1)).await;
+        news.send_replace(());
+    };
+
+    let waits: FuturesUnordered<_> = (0..16).map(wait).collect();
+    let (order, ()) = sim.run_until(join(waits.collect::<Vec<_>>(), send));
+    assert_eq!(order, Vec::from_iter(0..16));
 }
 
 #[test]

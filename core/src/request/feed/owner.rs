@@ -7,6 +7,7 @@ use super::{
 use crate::{
     consensus::FeedPhase,
     dispatch::Shared,
+    env::wake_in_order,
     reply::{Failure, FailureCode, Outcome, PendingReply, ReplyTo},
     ring::{Bits, Partition},
     store::{RowKey, StoreError, until_durable},
@@ -44,7 +45,10 @@ pub(crate) async fn serve(shared: &Shared, service: usize, body: bytes::Bytes) -
         }
         Action::Wait { sequence } => {
             let mut current = owner.feed.sequence.subscribe();
-            let _ = shared.env.timeout(NOTICE_WAIT, current.wait_for(|current| *current != sequence)).await;
+            let _ = shared
+                .env
+                .timeout(NOTICE_WAIT, wake_in_order(current.wait_for(|current| *current != sequence)))
+                .await;
             Ok(().encode())
         }
         Action::Report(queries) => Ok(owner.report(queries).await.encode()),

@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_core::{
-    env::Env,
+    env::{Env, wake_in_order},
     local::{Answer, Follower, Scope},
     proto::id::Position,
 };
@@ -211,7 +211,9 @@ impl LocalIndex {
     pub(crate) async fn throttle(self: Arc<Self>) {
         let mut progress = self.progress.subscribe();
         let until = self.env.now() + WRITE_DELAY_MAX;
-        while self.is_overloaded() && self.env.timeout_at(until, progress.changed()).await.is_ok() {}
+        while self.is_overloaded()
+            && self.env.timeout_at(until, wake_in_order(progress.changed())).await.is_ok()
+        {}
     }
 
     /// Returns the segments however far behind they are, or `None` before they are loaded.
@@ -228,7 +230,7 @@ impl LocalIndex {
         loop {
             let (answer, until) = self.try_current(scope, reported, started);
             if matches!(answer, Answer::Ready(_))
-                || self.env.timeout_at(until, progress.changed()).await.is_err()
+                || self.env.timeout_at(until, wake_in_order(progress.changed())).await.is_err()
             {
                 return answer;
             }
