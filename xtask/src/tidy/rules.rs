@@ -101,6 +101,25 @@ const PROCESS_WIDE: [&[&str]; 12] = [
     &["process", "::", "abort"],
 ];
 
+/// The code that runs in the simulator's seeds.
+const SIMULATED: [&str; 12] = [
+    "core/src",
+    "core/sim/src",
+    "core/store/src",
+    "core/buckets/src",
+    "kv/src",
+    "kv/search/src",
+    "kv/search/fulltext/src",
+    "dt/src",
+    "s3/src",
+    "dynamodb/src",
+    "server/src",
+    "xtask/sim/src",
+];
+
+/// Sources of randomness that no seed controls, besides those that clippy forbids.
+const UNSEEDED: [&[&str]; 2] = [&["RandomState"], &["fastrand", "::", "Rng", "::", "new"]];
+
 /// Markers of unfinished code.
 const UNFINISHED: [&[&str]; 2] = [&["todo", "!"], &["unimplemented", "!"]];
 
@@ -114,6 +133,7 @@ pub(super) fn check(source: &Source) -> Vec<Finding> {
         core_knows_no_application,
         modules_stand_in_order,
         only_the_binary_is_a_process,
+        seeds_replay,
         finished,
         no_allow,
         length,
@@ -124,7 +144,7 @@ pub(super) fn check(source: &Source) -> Vec<Finding> {
 
 /// Paths that a rule names and that are not there: a moved module must not slip out of its rule.
 pub(super) fn missing_paths(root: &Path) -> Vec<Finding> {
-    let named = PURE.iter().chain(&CORE).chain(&LIBRARIES);
+    let named = PURE.iter().chain(&CORE).chain(&LIBRARIES).chain(&SIMULATED);
     named
         .filter(|path| !root.join(path).exists())
         .map(|path| Finding {
@@ -178,6 +198,19 @@ fn only_the_binary_is_a_process(source: &Source) -> Vec<Finding> {
         return Vec::new();
     }
     named(source, &PROCESS_WIDE, |word| format!("I6: a library uses `{word}`; only the binary may"))
+}
+
+fn seeds_replay(source: &Source) -> Vec<Finding> {
+    if !SIMULATED.iter().any(|path| source.is_within(path)) {
+        return Vec::new();
+    }
+    let mut findings = named(source, &UNSEEDED, |word| format!("`{word}` ignores the seed; use `Env::rng`"));
+
+    let biased: Vec<_> = source.lines_with(&["select", "!", "{", "biased"]).collect();
+    let unbiased = source.lines_with(&["select", "!"]).filter(|line| !biased.contains(line));
+    let text = "`select!` polls in an order that ignores the seed; begin it with `biased;`";
+    findings.extend(unbiased.map(|line| finding(source, line, text.into())));
+    findings
 }
 
 fn finished(source: &Source) -> Vec<Finding> {
@@ -296,6 +329,16 @@ mod tests {
     }
 
     #[test]
+    fn simulated_code_with_unseeded_randomness_is_found() {
+        for code in ["tokio::select! { () = a => {} }", "RandomState::new()", "fastrand::Rng::new()"] {
+            let text = format!("fn f() {{ {code}; }}\n");
+            assert_eq!(complaints("s3/src/gc.rs", &text).len(), 1, "{code}");
+            assert!(complaints("cli/src/output.rs", &text).is_empty(), "{code}");
+        }
+        assert!(complaints("s3/src/gc.rs", "fn f() { select! {\n biased; () = a => {} } }\n").is_empty());
+    }
+
+    #[test]
     fn unfinished_code_is_found_everywhere_but_in_tests() {
         assert_eq!(complaints("dt/src/map.rs", "fn f() { todo!(\"later\") }\n").len(), 1);
         assert!(complaints("dt/src/map.rs", "#[cfg(test)]\nmod tests { fn f() { todo!() } }\n").is_empty());
@@ -350,6 +393,9 @@ mod tests {
     #[test]
     fn a_rule_s_path_that_is_gone_is_found() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(missing_paths(folder.path()).len(), PURE.len() + CORE.len() + LIBRARIES.len());
+        assert_eq!(
+            missing_paths(folder.path()).len(),
+            PURE.len() + CORE.len() + LIBRARIES.len() + SIMULATED.len()
+        );
     }
 }

@@ -12,6 +12,7 @@ mod log;
 mod operator;
 mod pairs;
 mod plan;
+mod replay;
 mod ring;
 mod run;
 mod scale;
@@ -23,6 +24,7 @@ mod value;
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 use plan::Plan;
+use replay::{Replay, trace_line};
 use run::Report;
 use std::{
     fs, panic,
@@ -31,6 +33,8 @@ use std::{
 
 /// A sweep stops after this many failures.
 const FAILURES_MAX: usize = 5;
+/// A combined sweep of this many seeds must judge every property of time.
+const JUDGING_RUNS_MIN: u64 = 20;
 
 /// What to simulate.
 #[derive(Args)]
@@ -53,6 +57,9 @@ pub(crate) struct Options {
     /// How many seeds to run
     #[arg(long)]
     runs: Option<u64>,
+    /// Run the last seed in a second process too, and fail unless both traces are the same
+    #[arg(long, requires = "runs", conflicts_with = "seconds")]
+    replay: bool,
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -118,6 +125,15 @@ impl Options {
             _ => None,
         }
     }
+
+    /// The flags that, with a seed, define a run.
+    fn flags(&self) -> Vec<String> {
+        let mut flags = Vec::from_iter(self.kind().map(|kind| format!("--{kind}")));
+        flags.extend(self.archive.then(|| "--archive".to_owned()));
+        let episodes = self.episodes.iter().filter_map(ValueEnum::to_possible_value);
+        flags.extend(episodes.map(|episode| format!("--episodes={}", episode.get_name())));
+        flags
+    }
 }
 
 /// Runs one seed or a sweep.
@@ -154,12 +170,14 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
         }
     }
     println!("{}", timed.summary());
+    println!("{}", trace_line(&timed.report.trace_hash));
     if options.strong {
         println!("{}", timed.report.course.register_outcomes);
     }
     if options.combined {
         println!("{}", timed.report.course.judged);
         println!("{}", timed.report.course.time_counts);
+        println!("{}", timed.report.course.attempts);
     }
     for [one, other] in &timed.report.course.met {
         println!("{one} and {other} have overlapped");
@@ -186,7 +204,11 @@ fn many(options: &Options) -> anyhow::Result<()> {
         failures_max: options.failures,
         draw: &|seed| options.draw(seed),
     };
+    let last_seed = options.from.wrapping_add(runs.saturating_sub(1));
+    let replay = options.replay.then(|| Replay::start(last_seed, &options.flags())).transpose()?;
     let swept = sweep::sweep(&limits, &|progress| println!("{progress}"));
+    let replayed = replay.map_or(Ok(()), |replay| replay.finish(swept.last_trace_hash.as_ref()));
+
     println!("{swept}");
     if options.strong {
         println!("{}", swept.register_outcomes);
@@ -194,6 +216,7 @@ fn many(options: &Options) -> anyhow::Result<()> {
     if options.combined {
         println!("{}", swept.judged);
         println!("{}", swept.time_counts);
+        println!("{}", swept.attempts);
     }
     swept.costs().for_each(|cost| println!("{cost}"));
     if !swept.met.is_empty() {
@@ -209,10 +232,15 @@ fn many(options: &Options) -> anyhow::Result<()> {
             println!("  and it took another course the second time: the simulation is not deterministic");
         }
     }
-    if swept.failed.is_empty() {
-        return Ok(());
+    if !swept.failed.is_empty() {
+        bail!("{} of {} seeds fail", swept.failed.len(), swept.runs);
     }
-    bail!("{} of {} seeds fail", swept.failed.len(), swept.runs)
+
+    let must_judge_all = options.combined && swept.runs >= JUDGING_RUNS_MIN;
+    if let Some(check) = swept.time_counts.unjudged().filter(|_| must_judge_all) {
+        bail!("the oracle of wrong clocks has not judged {check}");
+    }
+    replayed
 }
 
 /// Writes a plan's faults to `KIND-SEED.txt` in `folder`, and returns the file's path.
@@ -230,12 +258,9 @@ fn explain(plan: &Plan, report: &Report, options: &Options) {
     if report.violations.len() > first.len() {
         println!("  … and {} more", report.violations.len() - first.len());
     }
-    println!("  trace {}", blake3::Hash::from_bytes(report.trace_hash).to_hex());
-    let kind = options.kind().map(|kind| format!(" --{kind}")).unwrap_or_default();
-    let episodes = options.episodes.iter().filter_map(ValueEnum::to_possible_value);
-    let episodes = episodes.fold(String::new(), |text, episode| text + " --episodes " + episode.get_name());
-    let archive = if options.archive { " --archive" } else { "" };
-    println!("  again: cargo xtask sim{kind}{archive}{episodes} --seed {} --log FILE", plan.seed);
+    println!("  {}", trace_line(&report.trace_hash));
+    let flags = options.flags().iter().fold(String::new(), |text, flag| text + " " + flag);
+    println!("  again: cargo xtask sim{flags} --seed {} --log FILE", plan.seed);
 }
 
 /// Shrinks a failing plan by removing faults one at a time while it still fails.

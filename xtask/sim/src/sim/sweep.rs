@@ -1,7 +1,7 @@
 //! Runs many seeds, on one thread per CPU.
 
 use super::{
-    combined::{JudgedCounts, TimeCounts},
+    combined::{AttemptCounts, JudgedCounts, TimeCounts},
     pairs::Table,
     plan::Plan,
     run::{Report, run},
@@ -56,11 +56,14 @@ impl TimedRun {
 pub(super) struct SweepReport {
     pub(super) runs: u64,
     pub(super) failed: Vec<(Plan, Report)>,
+    /// The trace of the last seed within the limits, if it has run.
+    pub(super) last_trace_hash: Option<[u8; 32]>,
     /// The pairs of faults that were covered.
     pub(super) met: Table,
     pub(super) register_outcomes: Counts,
     pub(super) judged: JudgedCounts,
     pub(super) time_counts: TimeCounts,
+    pub(super) attempts: AttemptCounts,
     operations: usize,
     done: usize,
     cost: Cost,
@@ -146,6 +149,9 @@ pub(super) fn sweep(limits: &Limits<'_>, progress: &(dyn Fn(&SweepReport) + Sync
             let plan = (limits.draw)(limits.from.wrapping_add(index));
             let timed = timed(&plan, None);
             let mut swept = swept.lock().unwrap_or_else(PoisonError::into_inner);
+            if index + 1 == limits.runs {
+                swept.last_trace_hash = Some(timed.report.trace_hash);
+            }
             swept.add(plan, timed);
             if swept.runs.is_multiple_of(PROGRESS_EVERY) {
                 progress(&swept);
@@ -169,6 +175,7 @@ impl SweepReport {
         self.met.add(report.course.met.iter().copied());
         self.judged.merge(&report.course.judged);
         self.time_counts.merge(&report.course.time_counts);
+        self.attempts += report.course.attempts;
         self.register_outcomes += report.course.register_outcomes;
         let (asked, done) = report.answers();
         (self.operations, self.done) = (self.operations + asked, self.done + done);
