@@ -71,6 +71,7 @@ fn the_next_owners_collect_the_share_of_a_node_that_is_down() {
     simulate(12, 4, &config(), async |cluster, clients| {
         replace_40_keys(&clients[0]).await;
         cluster.control().sleep(Duration::from_secs(3)).await;
+        assert_eq!(clients[0].chunks().await, 80, "the collection has begun before the node goes down");
         cluster.kill(3);
         cluster.control().sleep(COLLECTED).await;
         assert_eq!(clients[0].chunks().await, 40);

@@ -173,10 +173,16 @@ fn writers_wait_beyond_ten_seconds_while_their_queue_advances() {
         bank.spread_over_zones().await;
         let buyers = (0..150).map(|order| async move {
             let through = Bank::through(&bank.cluster, order % 3).await;
+            let began = bank.cluster.control().elapsed();
             through.transfer("a", &format!("order-{order}"), 1).commit().await.unwrap();
+            bank.cluster.control().elapsed() - began
         });
 
-        join_all(buyers).await;
+        let longest_wait = join_all(buyers).await.into_iter().max().unwrap();
+        assert!(
+            longest_wait > Duration::from_secs(10),
+            "the queue took only {longest_wait:?} of virtual time"
+        );
         assert_eq!(bank.balance("a").await, 0);
     });
 }

@@ -75,6 +75,7 @@ fn a_value_that_is_deleted_before_its_fold_is_collected() {
         let node = cluster.node(0).await;
         node.write_old_counters().await;
         cluster.wait(5).await;
+        assert!(node.counter_bytes().await > 10 * SMALL_BYTES, "the fold has already happened");
         node.dt.delete(&key(), rondel_dt::UpdateOptions::default()).await.unwrap();
 
         cluster.wait(120).await;
