@@ -130,11 +130,16 @@ impl Backup {
         if let Some(bank) = site.bank() {
             bank.check_backup(&self, self.began)?;
         }
-        if let Some(archive) = site.archive()
-            && !self.skipped.iter().any(|[_, bucket, _]| bucket == archive::BUCKET)
-        {
-            let took = site.run.control.elapsed() - self.began;
-            self.archived = archive.observe_backup(self.s3_versions(archive::BUCKET), took)?;
+        if let Some(archive) = site.archive() {
+            let skipped = self.skipped.iter().filter(|[_, bucket, _]| bucket == archive::BUCKET);
+            let skipped = Vec::from_iter(skipped.map(|[.., key]| key.clone()));
+            let versions = self.s3_versions(archive::BUCKET);
+
+            if skipped.is_empty() {
+                self.archived = archive.observe_backup(versions, site.run.control.elapsed() - self.began)?;
+            } else {
+                archive.check_partial_backup(versions, &skipped)?;
+            }
         }
         Ok(self)
     }

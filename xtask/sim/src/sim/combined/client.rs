@@ -1,18 +1,20 @@
 //! A client of one workload: sends requests, records them in the ledger, and checks each response.
 
 use super::{
+    attempts::CallOutcome,
+    disturbances::Disturbance,
     ledger::{Freshness, Key, Semantics, Version, Versions, Write, WriteOutcome},
     node::Node,
     site::{CheckResult, LIVENESS_MAX, Site, eventually, within},
-    workloads::{Failure, KEYS, Quorum, Reading, Update, Workload, group_of},
+    workloads::{Failure, KEYS, Quorum, Reading, Receipt, Update, Workload, group_of},
 };
 use crate::sim::plan::small;
 use rondel_core::env::Rng;
 use std::{sync::Arc, time::Duration};
 use xtask_history::{Operation, Outcome, Request};
 
-/// A put that is acknowledged faster has had only one coordinator: a second is tried after a fault, and none is shorter.
-const SINGLE_ATTEMPT_MAX: Duration = Duration::from_millis(100);
+/// How often a write looks whether its key is still reserved.
+const RESERVATION_POLL: Duration = Duration::from_millis(100);
 
 /// A violation, or else the response to a request.
 pub(super) type Checked<T = ()> = CheckResult<Result<T, Failure>>;
@@ -24,18 +26,42 @@ pub(super) struct Contract {
     pub(super) freshness: Freshness,
     /// Whether a value may be reported as damaged.
     pub(super) allows_damage: bool,
+    /// Whether the requests of background clients must succeed too.
+    pub(super) is_faultless: bool,
+    /// Whether the client gives up slow writes, and repeats them.
+    pub(super) abandons_attempts: bool,
 }
 
 impl Contract {
     /// Holds while at most one node is impaired.
-    pub(super) const DEFAULT: Self =
-        Self { quorum: Quorum::Default, freshness: Freshness::Current, allows_damage: false };
+    pub(super) const DEFAULT: Self = Self {
+        quorum: Quorum::Default,
+        freshness: Freshness::Current,
+        allows_damage: false,
+        is_faultless: false,
+        abandons_attempts: false,
+    };
+    /// Holds while all nodes are up and connected.
+    pub(super) const FAULTLESS: Self = Self { is_faultless: true, ..Self::DEFAULT };
     /// Holds under all faults but a rollback, which takes a moment to detect.
     pub(super) const OWNERS: Self = Self { quorum: Quorum::Owners, ..Self::DEFAULT };
     /// Holds under all faults.
     pub(super) const SLOPPY: Self =
         Self { quorum: Quorum::TwoNodes, freshness: Freshness::Sloppy, ..Self::DEFAULT };
     pub(super) const ALL_OWNERS: Self = Self { quorum: Quorum::AllOwners, ..Self::DEFAULT };
+
+    /// Returns the contract for keys with `n_val` replicas, on which clients race.
+    pub(super) fn for_replicas(self, n_val: u8) -> Self {
+        match self.quorum {
+            _ if n_val >= 3 || self.is_faultless => self,
+            Quorum::Owners | Quorum::AllOwners => self,
+            // While one owner is down, a sloppy quorum may consist of fallbacks, or of the owner that has just returned.
+            Quorum::Default | Quorum::TwoNodes => {
+                let quorum = if n_val == 1 { Quorum::Default } else { self.quorum };
+                Self { quorum, freshness: Freshness::Sloppy, ..self }
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -65,7 +91,12 @@ impl Client<'_> {
         match rng.below(10) {
             0 => Ok(self.read(small(rng, KEYS)).await?.map(drop)),
             1 => self.list(group).await,
-            2 => self.send("maintenance", async |workload, node| workload.maintain(&node).await).await,
+            2 => {
+                // The manual does not promise that maintenance succeeds.
+                let maintained =
+                    self.send("maintenance", async |workload, node| workload.maintain(&node).await);
+                maintained.await.map(|_| Ok(()))
+            }
             3 => {
                 // A listing right after a write finds the change still on its way to replicas and indexes.
                 let changed = self.change(key, rng).await?;
@@ -81,8 +112,7 @@ impl Client<'_> {
         if profile.has_blind_puts && rng.chance(0.2) {
             return self.put(key, None).await;
         }
-        // The delete of a counter does not reset the share of an actor that increments it concurrently.
-        let deletes = profile.semantics != Semantics::Accumulating && rng.chance(0.25);
+        let deletes = self.workload.allows_racing_deletes(key) && rng.chance(0.25);
         match self.read(key).await? {
             Ok(read) if deletes && !read.versions.is_empty() => self.delete(key, read).await,
             Ok(read) => self.put(key, Some(read)).await,
@@ -100,11 +130,11 @@ impl Client<'_> {
     }
 
     pub(super) async fn put(&self, key: Key, read: Option<Reading>) -> Checked {
-        self.write(Update { key, version: Some(self.site.run.next_version()), read }).await
+        self.write(Update { key, version: Some(self.site.run.next_version()), read, request_id: None }).await
     }
 
     pub(super) async fn delete(&self, key: Key, read: Reading) -> Checked {
-        self.write(Update { key, version: None, read: Some(read) }).await
+        self.write(Update { key, version: None, read: Some(read), request_id: None }).await
     }
 
     pub(super) async fn read(&self, key: Key) -> Checked<Reading> {
@@ -114,15 +144,20 @@ impl Client<'_> {
         let response =
             self.send(&what, async move |workload, node| workload.read(&node, key, quorum).await).await?;
 
-        if let Ok(Reading { versions, .. }) = &response {
-            let checked =
-                self.site.record(self.workload, key, |it| it.check_read(versions, began, freshness));
+        if matches!(response, Err(Failure::Conflict)) {
+            self.check_conflict(&what, key, began, 0)?;
+        }
+        if let Ok(Reading { versions, newest, .. }) = &response {
+            let checked = self.site.record(self.workload, key, |record| {
+                record.check_read(versions, began, freshness)?;
+                newest.map_or(Ok(()), |newest| record.check_newest(versions, newest))
+            });
             checked.map_err(|problem| self.describe(&what, &problem))?;
             if freshness != Freshness::Checkpoint {
                 self.add_to_history(key, began, Request::Get, Outcome::Read(register_value(versions)));
             }
         }
-        Ok(response)
+        Ok(response.map(|reading| Reading { began, ..reading }))
     }
 
     pub(super) async fn list(&self, group: Option<u32>) -> Checked {
@@ -131,6 +166,7 @@ impl Client<'_> {
         let keys =
             match self.send(&what, async move |workload, node| workload.list(&node, group).await).await? {
                 Ok(keys) => keys,
+                Err(Failure::Conflict) => return Err(self.describe(&what, "it reports a conflict")),
                 Err(failure) => return Ok(Err(failure)),
             };
 
@@ -152,7 +188,7 @@ impl Client<'_> {
         if self.workload.profile().has_queries { &[None, Some(0), Some(1)] } else { &[None] }
     }
 
-    /// Turns a failure into a violation, unless a concurrent write has caused it.
+    /// Turns a failure into a violation. The client has already verified that a conflict has a cause.
     pub(super) fn require(&self, what: &str, response: Result<(), Failure>) -> CheckResult {
         match response {
             Ok(()) | Err(Failure::Conflict) => Ok(()),
@@ -166,11 +202,11 @@ impl Client<'_> {
         retry(self.site, &what, request).await
     }
 
-    /// Checks all keys and a listing of a settled cluster, and sets each key's checkpoint. No other client may run.
+    /// Checks all keys and listings of a settled cluster, and sets each key's checkpoint. No other client may run.
     pub(super) async fn checkpoint(&self) -> CheckResult {
-        // Listings take most of a run's time, so the node's number selects one.
-        let group = self.groups()[self.node.number as usize % self.groups().len()];
-        self.retry(async || self.list(group).await).await?;
+        for group in self.groups() {
+            self.retry(async || self.list(*group).await).await?;
+        }
 
         for key in 0..KEYS {
             let mut read = self.retry(async || self.read(key).await).await?;
@@ -190,48 +226,102 @@ impl Client<'_> {
 
     async fn write(&self, update: Update) -> Checked {
         let Update { key, version, .. } = update;
-        let semantics = self.workload.profile().semantics;
+        while self.site.record(self.workload, key, |record| record.is_reserved) {
+            self.site.run.control.sleep(RESERVATION_POLL).await;
+        }
+
+        let may_repeat = self.may_repeat(&update);
+        let reserves_key = may_repeat && self.may_apply_twice(&update);
         let request = register_request(&update);
-        let only_adds = semantics == Semantics::Accumulating && version.is_some();
-        let replaces = update.read.as_ref().filter(|_| !only_adds).map(|read| read.versions.clone());
         let began = self.now();
+        let write = self.begin_write(&update);
+        let read_at = write.read_at;
         let (index, earlier_token) = self.site.record(self.workload, key, |record| {
-            record.writes.push(Write {
-                version,
-                replaces: replaces.unwrap_or_default(),
-                began,
-                outcome: WriteOutcome::Unknown,
-                may_be_repeated: semantics == Semantics::Siblings,
-            });
+            record.is_reserved = reserves_key;
+            record.writes.push(write);
             (record.writes.len() - 1, record.highest_token)
         });
 
-        let quorum = self.contract.quorum;
+        let forwards = &self.site.run.attempts.repeated_forwards;
+        let forwards_before = forwards.count();
         let what = format!("a write of {version:?} to key {key}");
-        let response =
-            self.send(&what, async move |workload, node| workload.write(&node, update, quorum).await).await?;
-        let token = response.clone().ok().flatten();
+        let call =
+            if may_repeat { self.call(&what, update).await? } else { self.write_once(&what, update).await? };
+
+        let response = call.overall_response();
+        if response == Err(Failure::Conflict) {
+            self.check_conflict(&what, key, read_at, 1)?;
+        }
+        let token = if let Ok(Receipt::Stored(token)) = response { token } else { None };
         if let Some(token) = token.filter(|token| *token <= earlier_token) {
             return Err(self.describe(&what, &format!("its fencing token {token} follows {earlier_token}")));
         }
 
-        let (outcome, in_history) = match &response {
-            // S3 also acknowledges the delete of an absent key, so the response does not say whether it had an effect.
-            Ok(_) if version.is_none() => (WriteOutcome::Acknowledged(self.now()), Outcome::Unknown),
-            Ok(_) => (WriteOutcome::Acknowledged(self.now()), Outcome::Written(0)),
-            Err(Failure::Unknown(_)) => (WriteOutcome::Unknown, Outcome::Unknown),
-            Err(Failure::Conflict) => (WriteOutcome::Refused, Outcome::Conflict),
-            Err(_) => (WriteOutcome::Refused, Outcome::Failed),
+        for (request, outcome) in register_operations(request, &response) {
+            self.add_to_history(key, began, request, outcome);
+        }
+        let outcome = match &response {
+            Ok(_) => WriteOutcome::Acknowledged(self.now()),
+            Err(Failure::Unknown(_)) => WriteOutcome::Unknown,
+            Err(_) => WriteOutcome::Refused,
         };
-        self.add_to_history(key, began, request, in_history);
+        let is_abandoned = may_repeat && outcome == WriteOutcome::Unknown;
         self.site.record(self.workload, key, |record| {
+            record.is_reserved &= !reserves_key;
             record.highest_token = record.highest_token.max(token.unwrap_or(0));
             let write = &mut record.writes[index];
             write.outcome = outcome;
-            write.may_be_repeated &=
-                outcome == WriteOutcome::Unknown || self.now() - began >= SINGLE_ATTEMPT_MAX;
+            write.may_be_repeated &= call.is_repeated || is_abandoned || forwards.count() > forwards_before;
         });
-        Ok(response.map(drop))
+        Ok(call.response.map(drop))
+    }
+
+    /// Returns the ledger's entry for a write that begins now.
+    fn begin_write(&self, update: &Update) -> Write {
+        let semantics = self.workload.profile().semantics;
+        let only_adds = semantics == Semantics::Accumulating && update.version.is_some();
+        let replaces = update.read.as_ref().filter(|_| !only_adds).map(|read| read.versions.clone());
+
+        Write {
+            version: update.version,
+            replaces: replaces.unwrap_or_default(),
+            read_at: update.read.as_ref().map_or(self.now(), |read| read.began),
+            follows: self.follows(update),
+            outcome: WriteOutcome::Unknown,
+            may_be_repeated: matches!(semantics, Semantics::Siblings | Semantics::LastWriteWins),
+        }
+    }
+
+    async fn write_once(&self, what: &str, update: Update) -> CheckResult<CallOutcome> {
+        let quorum = self.contract.quorum;
+        let sent = self.send(what, async move |workload, node| workload.write(&node, update, quorum).await);
+        Ok(CallOutcome { response: sent.await?, is_repeated: false })
+    }
+
+    /// Returns the time by which another write must be acknowledged to lose against `update`, which begins now.
+    fn follows(&self, update: &Update) -> Option<Duration> {
+        let now = self.now();
+        if self.workload.profile().semantics != Semantics::LastWriteWins {
+            return Some(now);
+        }
+
+        // A timestamp from the future stays with its key, and only a write that has seen it is certain to exceed it.
+        let had_wrong_clock = self.site.run.was_disturbed(Disturbance::WrongClock, Duration::ZERO..=now);
+        let by_time = self.site.record(self.workload, update.key, |record| record.stamped_before(now));
+        let current_read = update.read.as_ref().filter(|_| self.contract.freshness == Freshness::Current);
+
+        by_time.filter(|_| !had_wrong_clock).max(current_read.map(|read| read.began))
+    }
+
+    /// Checks that a key has conditions, and that a write besides the request's `own_writes` may have changed it `since`.
+    fn check_conflict(&self, what: &str, key: Key, since: Duration, own_writes: usize) -> CheckResult {
+        let has_rival =
+            self.site.record(self.workload, key, |record| record.writes_since(since) > own_writes);
+        if has_rival && self.workload.profile().semantics == Semantics::Linearizable {
+            Ok(())
+        } else {
+            Err(self.describe(what, "it reports a conflict without a concurrent write"))
+        }
     }
 
     /// Runs a request as a task of the node, so that it dies with the node.
@@ -274,12 +364,12 @@ impl Client<'_> {
         }
     }
 
-    fn describe(&self, request: &str, result: &str) -> String {
+    pub(super) fn describe(&self, request: &str, result: &str) -> String {
         let bucket = self.workload.profile().name;
         format!("at {:.3?}, {request} in `{bucket}` through node {}: {result}", self.now(), self.node.number)
     }
 
-    fn now(&self) -> Duration {
+    pub(super) fn now(&self) -> Duration {
         self.site.run.control.elapsed()
     }
 }
@@ -303,6 +393,21 @@ pub(super) async fn retry<T>(
 
 fn register_value(versions: &Versions) -> Option<xtask_history::Version> {
     versions.first().map(|version| xtask_history::Version { value: (*version).into(), count: 0, token: 0 })
+}
+
+/// Returns what the response to a write says about its register.
+fn register_operations(request: Request, response: &Result<Receipt, Failure>) -> Vec<(Request, Outcome)> {
+    let found_absent = (Request::Get, Outcome::Read(None));
+    match response {
+        Ok(Receipt::Stored(_)) => vec![(request, Outcome::Written(0))],
+        Ok(Receipt::Deleted) => vec![(request, Outcome::Deleted)],
+        Ok(Receipt::Absent) => vec![found_absent],
+        // Either way the key was absent during the request. The delete can't apply later, since its version never returns.
+        Ok(Receipt::DeletedOrAbsent) => vec![(request, Outcome::Unknown), found_absent],
+        Err(Failure::Unknown(_)) => vec![(request, Outcome::Unknown)],
+        Err(Failure::Conflict) => vec![(request, Outcome::Conflict)],
+        Err(_) => vec![(request, Outcome::Failed)],
+    }
 }
 
 fn register_request(update: &Update) -> Request {

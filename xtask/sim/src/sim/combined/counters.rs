@@ -51,11 +51,11 @@ impl Driver {
         .await
     }
 
-    /// Checks the map that nobody updates. An episode may have destroyed all its replicas.
+    /// Checks the map that nobody updates. Every episode that destroys all its replicas also restores it.
     pub(super) async fn check_idle_counters(&mut self) -> CheckResult {
         let node = self.site.first_node().await?;
         match eventually(&self.control, async || read(&node, "idle").await).await? {
-            [Some(OLD_SUM), Some(OLD_SUM)] | [None, None] => Ok(()),
+            [Some(OLD_SUM), Some(OLD_SUM)] => Ok(()),
             sums => Err(format!("two idle counters of {OLD_SUM} read {sums:?}")),
         }
     }

@@ -7,7 +7,6 @@ use super::{
     bank::Bank,
     client::{Client, Contract},
     feeds::Mirror,
-    ledger::Semantics,
     node::Node,
     site::{CheckResult, Run, Site, eventually, failed, lock},
     tasks::Probes,
@@ -80,7 +79,7 @@ pub(in crate::sim) async fn play(
         site: Site::form(&run, scenario.shape, 0).await,
         backup: None,
         next_node: scenario.shape.nodes,
-        probes: Probes::new(sim.rng("tasks")),
+        probes: Probes::new(sim.control()),
         judged: JudgedCounts::default(),
         time_counts: TimeCounts::default(),
     };
@@ -92,6 +91,7 @@ pub(in crate::sim) async fn play(
 
     let mut course = lock(course);
     course.answers = *lock(&run.answers);
+    course.attempts = *lock(&run.attempts.counts);
     course.judged = driver.judged.clone();
     course.time_counts = driver.time_counts.clone();
     course.register_histories = driver.site.ledger().registers.clone();
@@ -134,6 +134,7 @@ impl Driver {
             }
             self.site.check_hook(Some(*episode)).await.map_err(context("after"))?;
             self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
+            self.site.ledger().loss = None;
 
             self.site.with_archive(Archive::checkpoint).await.map_err(context("after"))?;
             if index == rotation {
@@ -219,13 +220,15 @@ impl Driver {
     ) -> CheckResult {
         let site = self.site.clone();
         let is_over = Cell::new(false);
-        // Fewer replicas have no overlapping quorums, and skewed clocks reorder the writes of last-write-wins.
-        let workloads = site.run.workloads.iter().filter(|workload| {
-            let profile = workload.profile();
-            profile.n_val == 3 && profile.semantics != Semantics::LastWriteWins
-        });
-        let clients: Vec<_> =
-            workloads.map(|it| keep_busy(&site, it, contract, self.rng.fork(), &is_over)).collect();
+        for (workload, key) in site.run.keys() {
+            site.record(workload, key, |record| {
+                _ = record.contended_since.get_or_insert(self.control.elapsed())
+            });
+        }
+        let clients = Vec::from_iter(site.run.workloads.iter().map(|workload| {
+            let contract = contract.for_replicas(workload.profile().n_val);
+            keep_busy(&site, workload, contract, self.rng.fork(), &is_over)
+        }));
 
         let procedure = async {
             let outcome = procedure(self).await;
@@ -234,7 +237,8 @@ impl Driver {
         };
         let bank = site.with_bank(async |bank| bank.keep_busy(&is_over).await);
         let archive = site.with_archive(async |archive| archive.keep_busy(&is_over).await);
-        try_join4(procedure, try_join_all(clients), bank, archive).await.map(drop)
+        try_join4(procedure, try_join_all(clients), bank, archive).await?;
+        site.run.until_attempts_end().await
     }
 
     /// Writes and deletes keys with at least `n_val_min` replicas through `nodes`. If these are all nodes, every request
@@ -353,6 +357,9 @@ impl Driver {
 
 /// Compares a settled cluster with its ledger, and sets a checkpoint.
 pub(super) async fn check(site: &Site, node: &Arc<Node>) -> CheckResult {
+    // A read would repair the replicas, and hide that they had stayed different.
+    site.until_replicas_agree().await?;
+
     try_join_all(site.clients(node, Contract::DEFAULT).map(async |client| client.checkpoint().await)).await?;
     site.with_bank(Bank::checkpoint).await?;
     match (ttl_at(node)?, site.ledger().ttl) {
@@ -384,7 +391,10 @@ async fn keep_busy(
         let mut serving = site.cluster.nodes();
         serving.retain(|number| site.cluster.is_serving(*number));
         let Some(node) = rng.choose(&serving).and_then(|number| site.running(*number)) else { return Ok(()) };
-        Client { site, workload, node: &node, contract }.step(key, &mut rng).await.map(drop)
+        let contract = Contract { abandons_attempts: rng.chance(0.5), ..contract };
+        let client = Client { site, workload, node: &node, contract };
+        let response = client.step(key, &mut rng).await?;
+        if contract.is_faultless { client.require("a request", response) } else { Ok(()) }
     };
 
     // A request that waits for a paused or isolated node must not hold up the next ones.

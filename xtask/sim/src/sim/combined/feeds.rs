@@ -1,8 +1,8 @@
 //! Mirrors of the workloads, which consumers keep through change feeds alone.
 //!
 //! A consumer polls random nodes during every episode, and loses some responses and acknowledgements. No key may go
-//! back, and after the episode the mirror must equal the ledger. Only a feed that reports its expiry is excused, and
-//! only an episode in which the operator gives up data may expire one.
+//! back, and after the episode the mirror must equal the ledger. A feed that reports its expiry gets a new mirror.
+//! Only an episode in which the operator gives up data may expire one.
 
 use super::{
     Episode,
@@ -98,7 +98,9 @@ impl Mirror {
             None => false,
         };
         if ended {
-            *self = Self::create(site, self.workload.clone(), self.rng.fork()).await?;
+            let mirror = Self::create(site, self.workload.clone(), self.rng.fork()).await?;
+            // A feed must expire before it delivers a key that has gone back.
+            *self = Self { regression: self.regression.take(), ..mirror };
             self.drain(site).await?.map_or(Ok(()), |error| Err(self.describe(&error.to_string())))?;
         }
 

@@ -3,7 +3,7 @@
 //! Each put writes a unique *version*, so the state of any key is a set of versions. A key's record begins at a
 //! *checkpoint*, at which its state was certain.
 
-use super::{bank::Books, site::CheckResult};
+use super::{bank::Books, loss::Loss, site::CheckResult};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -12,6 +12,9 @@ use xtask_history::{Anomaly, Operation};
 
 /// The real time that the search for a linearization may take. It normally takes milliseconds.
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(60);
+
+/// How far apart the timestamps of simultaneous writes may be: twice the error of cluster time.
+const TIMESTAMP_SPREAD: Duration = Duration::from_secs(6);
 
 /// The number of a key within its workload.
 pub(super) type Key = u32;
@@ -26,9 +29,9 @@ pub(super) enum Semantics {
     Siblings,
     /// A put adds its version, and a delete removes those that its client has read.
     Accumulating,
-    /// A write replaces all earlier ones.
+    /// A write replaces all that have earlier timestamps.
     LastWriteWins,
-    /// As `LastWriteWins`, and a write that follows a read is a compare-and-set.
+    /// A write replaces all earlier ones, and a write that follows a read is a compare-and-set.
     Linearizable,
 }
 
@@ -39,7 +42,8 @@ pub(super) enum Freshness {
     Current,
     /// None, but a key that has a value is not reported as absent. Linearizable keys are current.
     Present,
-    /// None, since sloppy quorums need not overlap. Linearizable keys are current.
+    /// None, since sloppy quorums need not overlap. But the response has the checkpoint's state or a later write, since
+    /// all owners have that state, and a fallback's "not found" does not count. Linearizable keys are current.
     Sloppy,
     /// Those up to the checkpoint, also for linearizable keys: the operator has accepted the loss of later ones.
     Checkpoint,
@@ -58,10 +62,13 @@ pub(super) struct Write {
     /// The version of a put; `None` for a delete.
     pub(super) version: Option<Version>,
     pub(super) replaces: Versions,
-    pub(super) began: Duration,
+    /// When the preceding read began, or the write itself if it is blind.
+    pub(super) read_at: Duration,
+    /// In a key with one value, the write wins over the checkpoint and over all that were acknowledged by this time.
+    pub(super) follows: Option<Duration>,
     pub(super) outcome: WriteOutcome,
-    /// Whether a second coordinator may have repeated the put. That copy can outlive the replacement of the first
-    /// (docs/internals/retries.md).
+    /// Whether a client or a node has repeated the write of an ordinary key, or may still do so. One copy can outlive the
+    /// replacement of another (docs/internals/retries.md).
     pub(super) may_be_repeated: bool,
 }
 
@@ -73,6 +80,8 @@ pub(super) struct Ledger {
     /// The TTL of the plain bucket.
     pub(super) ttl: Option<Duration>,
     pub(super) bank: Books,
+    /// The loss that the operator accepts in this episode.
+    pub(super) loss: Option<Loss>,
     /// The operations on each register of a `--strong` run, in the order of their completion.
     pub(super) registers: BTreeMap<Key, Vec<Operation>>,
 }
@@ -88,6 +97,10 @@ pub(super) struct KeyRecord {
     pub(super) history: Vec<Operation>,
     /// The highest fencing token that a write has returned, also before the checkpoint.
     pub(super) highest_token: u64,
+    /// When background clients began to race on the key, if they have since the checkpoint.
+    pub(super) contended_since: Option<Duration>,
+    /// Whether a call is running that no other write may overlap.
+    pub(super) is_reserved: bool,
 }
 
 impl Ledger {
@@ -109,6 +122,8 @@ impl KeyRecord {
             writes: Vec::new(),
             history: Vec::new(),
             highest_token: 0,
+            contended_since: None,
+            is_reserved: false,
         }
     }
 
@@ -117,11 +132,41 @@ impl KeyRecord {
         self.checkpoint = versions;
         self.writes.clear();
         self.history.clear();
+        self.contended_since = None;
     }
 
     /// Whether a write may still take effect, or may be on too few replicas for a quorum to see it.
     pub(super) fn is_uncertain(&self) -> bool {
         self.writes.iter().any(|write| write.outcome == WriteOutcome::Unknown || write.may_be_repeated)
+    }
+
+    /// Returns the time by which a write must be acknowledged to have an earlier timestamp than one that `began` then.
+    pub(super) fn stamped_before(&self, began: Duration) -> Option<Duration> {
+        // Without faults and races, the coordinator has the earlier writes, and chooses a later timestamp.
+        let Some(since) = self.contended_since else { return Some(began) };
+        began.checked_sub(TIMESTAMP_SPREAD).filter(|time| *time >= since)
+    }
+
+    /// Checks that a repeated put does not count as newer than a sibling that has replaced it.
+    pub(super) fn check_newest(&self, found: &Versions, newest: Version) -> CheckResult {
+        let mut replaced = Versions::new();
+        for write in self.writes.iter().rev() {
+            if write.version.is_some_and(|version| found.contains(&version) || replaced.contains(&version)) {
+                replaced.extend(write.replaces.iter().filter(|version| self.outranks(write, **version)));
+            }
+        }
+
+        if replaced.contains(&newest) {
+            return Err(
+                self.violation(&format!("the newest of {found:?} is {newest}, which another has replaced"))
+            );
+        }
+        Ok(())
+    }
+
+    /// Counts the writes that may have taken effect after `time`.
+    pub(super) fn writes_since(&self, time: Duration) -> usize {
+        self.possible_writes().filter(|write| !write.is_acknowledged_by(time)).count()
     }
 
     /// Checks the result of a read that started at `began`.
@@ -132,11 +177,11 @@ impl KeyRecord {
             true => found.len() == 1 || found.is_empty() && self.may_hold_only(horizon, &|_| false),
             false => self.may_hold_only(horizon, &|version| found.contains(&version)),
         };
-        let must_be_present = freshness == Freshness::Present && found.is_empty();
+        let is_wrongly_empty = found.is_empty() && !self.may_omit(&|_| true, began, freshness);
 
         if !found.is_subset(&visible) {
             Err(self.violation(&format!("{found:?} has a version that was replaced, or never written")))
-        } else if horizon.or(must_be_present.then_some(began)).is_some_and(|horizon| !is_complete(horizon)) {
+        } else if is_wrongly_empty || horizon.is_some_and(|horizon| !is_complete(horizon)) {
             Err(self.violation(&format!("{found:?} lacks an acknowledged write")))
         } else {
             Ok(())
@@ -155,7 +200,7 @@ impl KeyRecord {
         if is_listed && !self.visible(horizon.unwrap_or_default()).into_iter().any(&matches) {
             return Err(self.violation("it is included without a matching version"));
         }
-        if !is_listed && horizon.is_some_and(|horizon| !self.may_hold_only(horizon, &|it| !matches(it))) {
+        if !is_listed && !self.may_omit(&matches, began, freshness) {
             return Err(self.violation("it is left out despite a matching version"));
         }
         Ok(())
@@ -187,6 +232,31 @@ impl KeyRecord {
         }
     }
 
+    /// Whether a response to a request that started at `began` may have no version that `matches`.
+    fn may_omit(&self, matches: &dyn Fn(Version) -> bool, began: Duration, freshness: Freshness) -> bool {
+        let may_lack = |horizon| self.may_hold_only(horizon, &|version| !matches(version));
+        if let Some(horizon) = self.horizon(began, freshness) {
+            return may_lack(horizon);
+        }
+
+        // If every version matches, the response says that the key is absent.
+        if freshness == Freshness::Present && self.visible(Duration::ZERO).into_iter().all(matches) {
+            return may_lack(began);
+        }
+
+        // A fallback may have one write and nothing else.
+        !self.checkpoint.iter().copied().any(matches)
+            || self.possible_writes().any(|write| !write.version.is_some_and(matches))
+    }
+
+    /// Whether `write` has read `version`, and so has a later timestamp than all its copies. A retry within a call can be newer
+    /// than a write that overlaps the call.
+    fn outranks(&self, write: &Write, version: Version) -> bool {
+        let may_return = |put: &Write| put.may_be_repeated && !put.is_acknowledged_by(write.read_at);
+        write.replaces.contains(&version)
+            && !self.writes.iter().any(|put| put.version == Some(version) && may_return(put))
+    }
+
     fn has_one_value(&self) -> bool {
         matches!(self.semantics, Semantics::LastWriteWins | Semantics::Linearizable)
     }
@@ -201,10 +271,14 @@ impl KeyRecord {
 
     /// Returns the states that a key with one value may have from `horizon` on.
     fn possible_values(&self, horizon: Duration) -> Vec<Option<Version>> {
-        let last_began = self.acknowledged(horizon).map(|write| write.began).max();
-        let is_current = |write: &&Write| last_began.is_none_or(|began| !write.is_acknowledged_by(began));
-        let initial = last_began.is_none().then(|| self.checkpoint.first().copied());
-        self.possible_writes().filter(is_current).map(|write| write.version).chain(initial).collect()
+        let followed = self.acknowledged(horizon).filter_map(|write| write.follows).max();
+        let is_current = |write: &&Write| followed.is_none_or(|time| !write.is_acknowledged_by(time));
+        let initial = followed.is_none().then(|| self.checkpoint.first().copied());
+        let values = self.possible_writes().filter(is_current).map(|write| write.version).chain(initial);
+
+        // Whatever the clocks say, a write wins over the value that its client has read.
+        let is_replaced = |version| self.acknowledged(horizon).any(|write| self.outranks(write, version));
+        values.filter(|value| !value.is_some_and(is_replaced)).collect()
     }
 
     /// Returns the versions that a response may have from `horizon` on.
@@ -273,8 +347,14 @@ mod tests {
 
     /// Returns the record of a key in which version 2 replaces version 1.
     fn replaced(semantics: Semantics, outcome: WriteOutcome) -> KeyRecord {
-        let write =
-            Write { version: Some(2), replaces: [1].into(), began: BEFORE, outcome, may_be_repeated: false };
+        let write = Write {
+            version: Some(2),
+            replaces: [1].into(),
+            read_at: BEFORE,
+            follows: Some(BEFORE),
+            outcome,
+            may_be_repeated: false,
+        };
         KeyRecord { checkpoint: [1].into(), writes: vec![write], ..KeyRecord::new(semantics) }
     }
 
@@ -298,10 +378,47 @@ mod tests {
     #[test]
     fn only_an_accepted_loss_excuses_a_stale_linearizable_read() {
         let allowed = |semantics, freshness| allowed(&replaced(semantics, ACKNOWLEDGED), AFTER, freshness);
-        assert_eq!(allowed(Semantics::Siblings, Freshness::Sloppy), [true, true, true, false]);
+        assert_eq!(allowed(Semantics::Siblings, Freshness::Sloppy), [false, true, true, false]);
         assert_eq!(allowed(Semantics::Siblings, Freshness::Present), [false, true, true, false]);
         assert_eq!(allowed(Semantics::Linearizable, Freshness::Sloppy), [false, false, true, false]);
         assert_eq!(allowed(Semantics::Linearizable, Freshness::Checkpoint), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_sloppy_response_misses_a_key_only_if_some_replica_may_lack_it() {
+        let may_miss = |record: &KeyRecord, freshness| {
+            let is_allowed = record.check_read(&Versions::new(), AFTER, freshness).is_ok();
+            assert_eq!(record.check_listed(false, |_| true, AFTER, freshness).is_ok(), is_allowed);
+            is_allowed
+        };
+
+        let mut record = replaced(Semantics::Siblings, ACKNOWLEDGED);
+        assert!(!may_miss(&record, Freshness::Sloppy));
+
+        record.checkpoint.clear();
+        assert!(may_miss(&record, Freshness::Sloppy));
+        assert!(!may_miss(&record, Freshness::Present));
+
+        record.checkpoint.insert(1);
+        record.writes[0].version = None;
+        assert!(may_miss(&record, Freshness::Sloppy));
+    }
+
+    #[test]
+    fn a_write_wins_over_the_value_that_it_has_read_even_with_wrong_clocks() {
+        let mut record = replaced(Semantics::LastWriteWins, ACKNOWLEDGED);
+        record.writes[0].follows = None;
+        assert_eq!(allowed(&record, AFTER, Freshness::Current), [false, false, true, false]);
+
+        record.writes[0].replaces.clear();
+        assert_eq!(allowed(&record, AFTER, Freshness::Current), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_replaced_version_is_never_the_newest_sibling() {
+        let record = replaced(Semantics::Siblings, ACKNOWLEDGED);
+        assert!(record.check_newest(&[1, 2].into(), 2).is_ok());
+        assert!(record.check_newest(&[1, 2].into(), 1).is_err());
     }
 
     #[test]

@@ -10,17 +10,21 @@
 
 mod application;
 mod archive;
+mod attempts;
 mod availability;
 mod backup;
 mod bank;
 mod client;
+mod convergence;
 mod counters;
+mod disturbances;
 mod driver;
 mod episodes;
 mod failover;
 mod feeds;
 mod hook;
 mod ledger;
+mod loss;
 mod node;
 mod site;
 mod tables;
@@ -28,6 +32,7 @@ mod tasks;
 mod time;
 mod workloads;
 
+pub(super) use attempts::AttemptCounts;
 pub(super) use availability::JudgedCounts;
 pub(super) use driver::play;
 pub(super) use episodes::{Episode, draw_links, draw_registers};
@@ -159,11 +164,11 @@ impl Scenario {
             WitnessedRollback => !self.collects_tombstones,
             // With registers, restarted voters can't fork the state unless an operator wrongly confirms them.
             UnwitnessedRollback => !self.collects_tombstones && !self.has_registers,
-            // These destroy replicas, or keep a node away for longer than a short grace period.
-            Faults | Rebuild | JoinWithNodeDown | CorruptBlocks | LoseRange | LoseChunk | LoseMajority
-            | HangDisk | ReplaceMember | UpgradeApplication => {
-                self.has_registers && !self.collects_tombstones
-            }
+            // Runs without registers have a bucket with one replica, which these would destroy or make unavailable.
+            Faults | Rebuild | JoinWithNodeDown | CorruptBlocks | LoseChunk | HangDisk
+            | UpgradeApplication => self.has_registers,
+            // These remove a node by force or accept a loss, and the cluster waits for such data only for a grace period.
+            LoseRange | LoseMajority | ReplaceMember => self.has_registers && !self.collects_tombstones,
         }
     }
 }

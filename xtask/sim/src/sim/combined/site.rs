@@ -4,6 +4,8 @@ use super::{
     Episode, Focus, Scenario,
     application::{Outbox, Release},
     archive::ArchiveState,
+    attempts::Attempts,
+    disturbances::{Disturbance, Disturbances},
     failover::Route,
     hook::Hook,
     ledger::{Key, KeyRecord, Ledger, Semantics, Version},
@@ -26,6 +28,7 @@ use rondel_core::{
 use std::{
     collections::BTreeMap,
     fmt::Display,
+    ops::RangeInclusive,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicU32, Ordering},
@@ -63,9 +66,11 @@ pub(super) struct Run {
     /// The node that has the replicas of the archives, in runs with an archive.
     pub(super) remote: OnceLock<Weak<Node>>,
     pub(super) answers: Mutex<Answers>,
+    pub(super) attempts: Attempts,
     /// The changes to each node's configuration, which apply at its next start.
     pub(super) overrides: Mutex<BTreeMap<u32, Overrides>>,
     pub(super) outbox: Outbox,
+    disturbances: Mutex<Disturbances>,
     last_version: AtomicU32,
 }
 
@@ -114,8 +119,10 @@ impl Run {
                 .then(|| Arc::new(Objects::new(BANK, Semantics::Linearizable, 3))),
             remote: OnceLock::new(),
             answers: Mutex::default(),
+            attempts: Attempts::default(),
             overrides: Mutex::default(),
             outbox: Outbox::default(),
+            disturbances: Mutex::default(),
             last_version: AtomicU32::new(0),
         }
     }
@@ -133,6 +140,14 @@ impl Run {
         let mut answers = lock(&self.answers);
         answers.asked += 1;
         answers.answered += usize::from(is_answered);
+    }
+
+    pub(super) fn note_disturbance(&self, kind: Disturbance, period: RangeInclusive<Duration>) {
+        lock(&self.disturbances).note(kind, period);
+    }
+
+    pub(super) fn was_disturbed(&self, kind: Disturbance, period: RangeInclusive<Duration>) -> bool {
+        lock(&self.disturbances).occurred(kind, period)
     }
 
     /// Configures a node of a cluster that was formed with `shape`.
@@ -193,13 +208,15 @@ impl Site {
         // In a quarter of the runs, the founders start with B-trees, and convert them at their next start.
         let btree_starts = if run.plan.seed % 4 == 1 { shape.nodes } else { 0 };
         let starts = AtomicU32::new(0);
+        let recorder = Arc::new(run.attempts.repeated_forwards.clone());
         let cluster = TestCluster::with_config(
             &run.control,
             shape,
             move |builder| {
                 let mut options = StoreOptions::default();
                 options.runs = Some(starts.fetch_add(1, Ordering::Relaxed) >= btree_starts);
-                let builder = Node::add_vnodes(builder.store_options(options), &scenario);
+                let builder =
+                    Node::add_vnodes(builder.store_options(options).recorder(recorder.clone()), &scenario);
                 match &outbox {
                     Some(outbox) => Release::First.add_to(builder, outbox),
                     None => builder,
@@ -317,6 +334,11 @@ impl Site {
         self.running(*rng.choose(&serving)?)
     }
 
+    /// Returns the node `entry` if one is given, and otherwise a random node that serves.
+    pub(super) fn entry_node(&self, entry: Option<u32>, rng: &mut Rng) -> Option<Arc<Node>> {
+        entry.map_or_else(|| self.any_serving(rng), |number| self.running(number))
+    }
+
     /// Sets all clocks to the true time, and waits until each member has heard that time of all others.
     pub(super) async fn correct_clocks(&self) -> CheckResult {
         let control = &self.run.control;
@@ -367,12 +389,29 @@ impl Site {
     }
 }
 
-/// Starts the services in each new process, whichever fault or procedure has started it.
+/// Starts the services in each new process, whichever fault or procedure has started it. Also notes pauses and outages.
 async fn supervise(control: Control, site: Weak<Site>) {
+    let mut processes = Vec::new();
     while let Some(site) = site.upgrade() {
-        for number in site.cluster.nodes() {
-            site.running(number);
+        let nodes = site.cluster.nodes();
+        for number in &nodes {
+            site.running(*number);
         }
+
+        let now = control.elapsed();
+        let period = now.saturating_sub(SUPERVISE_EVERY)..=now + SUPERVISE_EVERY;
+        if nodes.iter().any(|node| control.is_paused(*node)) {
+            site.run.note_disturbance(Disturbance::Pause, period.clone());
+        }
+
+        // A restart can fall between two samples, and a node that is given up is no longer listed.
+        let current = Vec::from_iter(nodes.iter().map(|node| (*node, control.starts(*node))));
+        let all_serve = nodes.iter().all(|node| site.cluster.is_serving(*node));
+        if current != processes || !all_serve || control.net().has_faults() {
+            site.run.note_disturbance(Disturbance::Outage, period);
+        }
+        processes = current;
+
         drop(site);
         control.sleep(SUPERVISE_EVERY).await;
     }

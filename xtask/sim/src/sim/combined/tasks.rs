@@ -4,13 +4,14 @@
 
 use super::{
     Episode,
-    site::{CheckResult, Site, eventually, failed},
+    disturbances::Disturbance,
+    site::{CheckResult, DETECTION, Site, eventually, failed},
 };
 use rondel_core::{
     Cluster,
     env::Rng,
     task::{Next, Run, Task},
-    testing::nemesis::{FaultKind, Schedule},
+    testing::Control,
     vnode::BoxError,
     wire,
 };
@@ -23,6 +24,8 @@ const WORK_MS_MAX: u64 = 5_000;
 thread_local! {
     /// The history of each task. A handler has no state of its own, and a simulation runs in one thread.
     static HISTORIES: RefCell<BTreeMap<String, History>> = RefCell::default();
+    /// The simulator, by whose time the handlers record events.
+    static CONTROL: RefCell<Option<Control>> = RefCell::default();
 }
 
 #[wire]
@@ -35,21 +38,28 @@ pub(super) struct Probe {
 #[derive(Debug, Default)]
 struct History {
     attempts: Vec<Run>,
-    successes: usize,
+    /// When attempts have succeeded.
+    successes: Vec<Duration>,
     /// Has a clone for each attempt in progress.
     running: Arc<()>,
-    has_overlapped: bool,
-    was_early: bool,
+    /// When an attempt began during another.
+    overlaps: Vec<Duration>,
+    /// When an attempt began before the task was due, by the time of its node.
+    early_starts: Vec<Duration>,
 }
 
 impl Task for Probe {
     const NAME: &'static str = "probes";
 
     async fn run(self, node: &Cluster, run: &Run) -> Result<Next<Self>, BoxError> {
-        let _running = record(run, |history| {
+        let _running = record(run, |history, now| {
             history.attempts.push(run.clone());
-            history.has_overlapped |= Arc::strong_count(&history.running) > 1;
-            history.was_early |= node.env().unix_ms() < run.due_ms;
+            if Arc::strong_count(&history.running) > 1 {
+                history.overlaps.push(now);
+            }
+            if node.env().unix_ms() < run.due_ms {
+                history.early_starts.push(now);
+            }
             history.running.clone()
         });
         if run.attempt <= self.failures {
@@ -57,34 +67,35 @@ impl Task for Probe {
         }
 
         node.env().sleep(Duration::from_millis(self.work_ms)).await;
-        record(run, |history| history.successes += 1);
+        record(run, |history, now| history.successes.push(now));
         Ok(Next::Done)
     }
 }
 
-fn record<T>(run: &Run, change: impl FnOnce(&mut History) -> T) -> T {
-    HISTORIES.with_borrow_mut(|all| change(all.entry(run.name.clone()).or_default()))
+fn record<T>(run: &Run, change: impl FnOnce(&mut History, Duration) -> T) -> T {
+    let now = CONTROL.with_borrow(|control| control.as_ref().map(Control::elapsed)).unwrap_or_default();
+    HISTORIES.with_borrow_mut(|all| change(all.entry(run.name.clone()).or_default(), now))
 }
 
 /// The tasks of the current episode.
 pub(super) struct Probes {
     rng: Rng,
     names: Vec<String>,
-    has_pause: bool,
     /// The sum of the episode's clock jumps.
     skew: Duration,
 }
 
 impl Probes {
-    pub(super) fn new(rng: Rng) -> Self {
+    pub(super) fn new(control: Control) -> Self {
+        let rng = control.rng("tasks");
         HISTORIES.take();
-        Self { rng, names: Vec::new(), has_pause: false, skew: Duration::ZERO }
+        CONTROL.set(Some(control));
+        Self { rng, names: Vec::new(), skew: Duration::ZERO }
     }
 
     /// Schedules tasks in a healthy cluster, for times at which the episode has its faults.
     pub(super) async fn schedule(&mut self, site: &Site, episode: Episode) -> CheckResult {
         self.names.clear();
-        self.has_pause = false;
         self.skew = Duration::ZERO;
         let within_ms = match episode {
             _ if !site.run.scenario.has_registers => return Ok(()),
@@ -106,17 +117,9 @@ impl Probes {
         Ok(())
     }
 
-    /// Notes the faults under which attempts may overlap.
-    pub(super) fn expect(&mut self, faults: &Schedule) {
-        for fault in &faults.0 {
-            match fault.kind {
-                FaultKind::Pause { .. } => self.has_pause = true,
-                FaultKind::Clock { skew_ms, .. } => {
-                    self.skew += Duration::from_millis(skew_ms.unsigned_abs())
-                }
-                _ => {}
-            }
-        }
+    /// Notes that a clock jumps by `skew` in this episode.
+    pub(super) fn expect_skew(&mut self, skew: Duration) {
+        self.skew += skew;
     }
 
     /// Waits until the episode's tasks have ended, and checks their attempts.
@@ -135,7 +138,7 @@ impl Probes {
             eventually(control, has_ended).await?;
 
             let mut history = HISTORIES.with_borrow_mut(|all| all.remove(name)).unwrap_or_default();
-            if let Some(problem) = self.violation(&mut history, episode) {
+            if let Some(problem) = self.violation(site, name, &mut history, episode) {
                 return Err(format!("the task {name} {problem}: {history:?}"));
             }
         }
@@ -146,29 +149,60 @@ impl Probes {
         }
     }
 
-    fn violation(&self, history: &mut History, episode: Episode) -> Option<&'static str> {
-        let is_skewed = !self.skew.is_zero();
-        if is_skewed {
+    fn violation(
+        &self,
+        site: &Site,
+        name: &str,
+        history: &mut History,
+        episode: Episode,
+    ) -> Option<&'static str> {
+        if !self.skew.is_zero() {
             // A claim can be taken over before its attempt has begun.
             history.attempts.sort_by_key(|run| run.token);
         }
         let holds = |rule: fn(&Run, &Run) -> bool| history.attempts.is_sorted_by(rule);
 
+        let is_harmed = site.is_harmed(Probe::NAME, name.as_bytes());
+        let has_wrong_clock = |at: &Duration| site.run.was_disturbed(Disturbance::WrongClock, *at..=*at);
+        let has_pause = |at: &Duration| site.run.was_disturbed(Disturbance::Pause, *at..=*at);
+        // Only a fault can keep a node from recording a success.
+        let may_be_unrecorded = |at: &Duration| {
+            let period = at.saturating_sub(DETECTION)..=*at + DETECTION;
+            has_subtle_faults(episode)
+                || !is_faultless(episode) && site.run.was_disturbed(Disturbance::Outage, period)
+        };
+
         let rules = [
-            (history.successes > 0 || episode == Episode::LoseRange, "is lost"),
-            (history.successes == 1 || !is_faultless(episode), "runs twice without a fault"),
-            (!history.was_early || is_skewed, "runs early"),
-            (!history.has_overlapped || is_skewed || self.has_pause, "runs twice at once"),
+            (!history.successes.is_empty() || is_harmed && episode == Episode::LoseRange, "is lost"),
+            (history.successes.iter().rev().skip(1).all(may_be_unrecorded), "runs twice without a fault"),
+            (history.early_starts.iter().all(has_wrong_clock), "runs early"),
+            (history.overlaps.iter().all(|at| has_wrong_clock(at) || has_pause(at)), "runs twice at once"),
             (holds(|run, next| run.id == next.id), "changes its run id"),
             (holds(|run, next| run.token < next.token), "has a token that does not rise"),
             // The survivor of a lost majority has the task, but may lack its claims.
             (
-                holds(|run, next| run.attempt < next.attempt) || episode == Episode::LoseMajority,
+                holds(|run, next| run.attempt < next.attempt)
+                    || is_harmed && episode == Episode::LoseMajority,
                 "repeats an attempt",
             ),
         ];
         rules.into_iter().find_map(|(is_kept, problem)| (!is_kept).then_some(problem))
     }
+}
+
+impl Drop for Probes {
+    fn drop(&mut self) {
+        CONTROL.take();
+    }
+}
+
+/// Whether writes may fail while all members serve and are connected, because of their disks, workers or lost majorities.
+fn has_subtle_faults(episode: Episode) -> bool {
+    use Episode::*;
+    matches!(
+        episode,
+        Faults | UpgradeApplication | HangDisk | CorruptBlocks | LoseRange | LoseMajority | Recover
+    )
 }
 
 /// Whether all nodes stay up and connected.

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::sim::{
     check::Violation,
-    combined::{JudgedCounts, TimeCounts},
+    combined::{AttemptCounts, JudgedCounts, TimeCounts},
     operator::{self, Change},
     run::Run,
 };
@@ -69,6 +69,7 @@ pub(crate) struct Course {
     /// The requests of a combined run that had to succeed.
     pub(crate) judged: JudgedCounts,
     pub(crate) time_counts: TimeCounts,
+    pub(crate) attempts: AttemptCounts,
     /// The outcomes of a run on registers, and each key's operations.
     pub(crate) register_outcomes: Counts,
     pub(crate) register_histories: BTreeMap<u32, Vec<Operation>>,

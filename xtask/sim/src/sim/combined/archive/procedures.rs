@@ -12,6 +12,7 @@ use crate::sim::combined::{
     site::{CheckResult, DETECTION, Run, Site, eventually, failed, lock},
     workloads::s3::{body, collect_all, etag_of},
 };
+use bytes::Bytes;
 use futures_util::future::try_join;
 use rondel_core::testing::Shape;
 use rondel_s3::{
@@ -126,13 +127,25 @@ impl Archive<'_> {
         versions: &[(BackupRecord, Vec<u8>)],
         took: Duration,
     ) -> CheckResult<Contents> {
-        let decoded = versions.iter().map(|(record, bytes)| {
-            decode(record, bytes).ok_or_else(|| format!("a backup has {record:?} with the data {bytes:?}"))
-        });
-        let contents = decoded.collect::<CheckResult<Contents>>()?;
-
+        let contents = decode_all(versions)?;
         self.journal().observe(&contents, self.state.now() - took, self.state.now());
         Ok(contents)
+    }
+
+    /// Checks that a backup equals the checkpoint, except that it may lack versions of the keys that it has `skipped`.
+    pub(in crate::sim::combined) fn check_partial_backup(
+        self,
+        versions: &[(BackupRecord, Vec<u8>)],
+        skipped: &[Bytes],
+    ) -> CheckResult {
+        let saved = decode_all(versions)?;
+        let mut expected = self.journal().checkpoint.clone();
+        expected.retain(|id, _| saved.contains_key(id) || !skipped.contains(&id.0.to_string().into()));
+
+        if saved != expected {
+            return Err(format!("a backup that skips {skipped:?} has {saved:?}, not {expected:?}"));
+        }
+        Ok(())
     }
 
     /// Runs the `restore` of the versions `saved`. It must add the missing ones as they were, and weaken no lock.
@@ -314,6 +327,13 @@ fn set_rules(bucket: &mut Bucket) {
         settings.notifications = vec![notification];
         settings.replication = Some(replication);
     });
+}
+
+fn decode_all(versions: &[(BackupRecord, Vec<u8>)]) -> CheckResult<Contents> {
+    let decoded = versions.iter().map(|(record, bytes)| {
+        decode(record, bytes).ok_or_else(|| format!("a backup has {record:?} with the data {bytes:?}"))
+    });
+    decoded.collect()
 }
 
 /// Returns what a backup's files would say about a version.

@@ -87,12 +87,18 @@ impl Driver {
     async fn draw_cut(&mut self) -> CheckResult<CutPlan> {
         use Event::*;
 
-        let mut events =
-            vec![Nothing, Restart, Restart, Pause, GracefulStop, GracefulStop, MovingSlots, MovingSlots];
-        // These keep a node away for much of a short grace period.
-        if !self.run.scenario.collects_tombstones {
-            events.extend([Death, Isolation]);
-        }
+        let events = [
+            Nothing,
+            Restart,
+            Restart,
+            Pause,
+            GracefulStop,
+            GracefulStop,
+            MovingSlots,
+            MovingSlots,
+            Death,
+            Isolation,
+        ];
         let event = self.pick(&events);
 
         // Each of three nodes owns every partition, so slots move only to a fourth.

@@ -33,6 +33,9 @@ pub(super) enum RequestKind {
     Consistent,
     Transaction,
     S3,
+    /// A request for one item of a DynamoDB table.
+    Table,
+    Entity,
     Listing,
     Query,
     Search,
@@ -63,7 +66,7 @@ pub(super) struct AvailabilityOracle<'a> {
 }
 
 impl RequestKind {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::SloppyRead,
         Self::SloppyWrite,
         Self::PrimaryRead,
@@ -71,18 +74,26 @@ impl RequestKind {
         Self::Consistent,
         Self::Transaction,
         Self::S3,
+        Self::Table,
+        Self::Entity,
         Self::Listing,
         Self::Query,
         Self::Search,
     ];
 
     pub(super) fn needs_registers(self) -> bool {
-        matches!(self, Self::Consistent | Self::Transaction | Self::S3)
+        matches!(self, Self::Consistent | Self::Transaction | Self::S3 | Self::Table | Self::Entity)
     }
 
     fn bound(self) -> Duration {
         match self {
-            Self::Transaction | Self::S3 | Self::Listing | Self::Query | Self::Search => MANY_KEYS_BOUND,
+            Self::Transaction
+            | Self::S3
+            | Self::Table
+            | Self::Entity
+            | Self::Listing
+            | Self::Query
+            | Self::Search => MANY_KEYS_BOUND,
             _ => ONE_KEY_BOUND,
         }
     }
@@ -128,6 +139,7 @@ impl<'a> AvailabilityOracle<'a> {
 
         let bound = request.kind.bound();
         let problem = match &response {
+            // The client verifies that a conflict has a cause.
             Err(failure) if *failure != Failure::Conflict => format!("gives {failure:?} after {took:.3?}"),
             _ if took > bound => format!("takes {took:.3?}"),
             _ => return Ok(response),
@@ -212,7 +224,7 @@ impl<'a> AvailabilityOracle<'a> {
         let holds_hints =
             |outsider: u32| self.hints.borrow()[&outsider].iter().any(|node| inside.contains(node));
         match request.kind {
-            SloppyWrite | PrimaryWrite | Consistent | Transaction | S3 => true,
+            SloppyWrite | PrimaryWrite | Consistent | Transaction | S3 | Table | Entity => true,
             SloppyRead | PrimaryRead => self.is_whole(request.entry) || request.has_live_value && owners > 0,
             Listing | Query | Search => match self.site.all_but(&component)[..] {
                 [] => true,

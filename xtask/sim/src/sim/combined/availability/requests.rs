@@ -53,7 +53,26 @@ impl JudgedClients<'_> {
                 kinds.map(|kind| self.request(kind, owners)),
             ))
         });
-        try_join_all(overwrites).await.map(drop)
+        try_join3(try_join_all(overwrites), self.use_table(), self.call_entity(rng)).await.map(drop)
+    }
+
+    async fn use_table(&self) -> CheckResult {
+        if !self.site.run.scenario.has_registers {
+            return Ok(());
+        }
+        let request = self.request(RequestKind::Table, MAJORITY);
+        self.oracle.judge(request, Box::pin(self.site.use_resting_item(self.node.number))).await.map(drop)
+    }
+
+    async fn call_entity(&self, mut rng: Rng) -> CheckResult {
+        if !self.site.run.scenario.has_registers {
+            return Ok(());
+        }
+        let request = self.request(RequestKind::Entity, MAJORITY);
+        self.oracle
+            .judge(request, Box::pin(self.site.call_entity(self.node.number, &mut rng)))
+            .await
+            .map(drop)
     }
 
     /// Reads a key that may be absent, writes it, and reads it back.

@@ -9,7 +9,9 @@ use crate::sim::combined::{
     ledger::{Key, Version},
     node::Node,
     site::CheckResult,
-    workloads::{Failure, KEYS, Objects, Quorum, Reading, Update, VERSION_INDEX, Workload, parse_key},
+    workloads::{
+        Failure, KEYS, Objects, Quorum, Reading, Receipt, Update, VERSION_INDEX, Workload, parse_key,
+    },
 };
 use futures_util::future::try_join_all;
 use rondel_core::{
@@ -123,16 +125,20 @@ impl Bank<'_> {
         version: Option<Version>,
     ) -> CheckResult {
         let context = statement.contexts[key as usize].as_ref().map(Context::to_bytes);
-        let update = Update { key, version, read: Some(Reading { context, ..Reading::default() }) };
+        let update =
+            Update { key, version, read: Some(Reading { context, ..Reading::default() }), request_id: None };
         let write = async |objects: Arc<Objects>, node: Arc<Node>| {
             objects.write(&node, update, Quorum::Default).await
         };
 
         let began = self.now();
         let outcome = match self.send(&format!("a write of {version:?} to key {key}"), write).await? {
-            Ok(_) if version.is_some() => Outcome::Committed,
-            // The delete of an absent key is acknowledged too, so the response does not say whether it had an effect.
-            Ok(_) | Err(Failure::Unknown(_)) => Outcome::Unknown,
+            Ok(Receipt::Absent) => {
+                self.record(began, vec![Item::check(key as usize, None)], Outcome::Committed);
+                return Ok(());
+            }
+            Ok(_) => Outcome::Committed,
+            Err(Failure::Unknown(_)) => Outcome::Unknown,
             Err(Failure::Conflict) => Outcome::Cancelled(vec![0]),
             Err(_) => Outcome::Failed,
         };

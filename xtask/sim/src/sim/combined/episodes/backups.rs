@@ -46,15 +46,20 @@ impl Driver {
         } else {
             self.node_among(&up).await?
         };
-        let attempt = Backup::create_during_transfers(&self.site, &node, self.rng.chance(0.7)).await?;
+        let allows_gaps = self.rng.chance(0.7);
+        let attempt = Backup::create_during_transfers(&self.site, &node, allows_gaps).await?;
         if !has_returned {
             self.site.start(&down);
         }
 
         match attempt {
             Ok(backup) if backup.gaps.is_empty() => return self.keep_backup(backup),
-            Ok(backup) => _ = backup.checked(&self.site)?,
-            Err(error) => self.control.note(&error),
+            Ok(backup) => _ = self.check_intact(backup)?,
+            // The nodes have not all noticed the return, or the bucket with one replica is unreadable.
+            Err(error) if has_returned || !allows_gaps && !self.run.scenario.has_registers => {
+                self.control.note(&error);
+            }
+            Err(error) => return Err(format!("while only node {} is down, {error}", down[0])),
         }
         self.back_up().await
     }
@@ -162,11 +167,16 @@ impl Driver {
     }
 
     fn keep_backup(&mut self, backup: Backup) -> CheckResult {
+        self.backup = Some(self.check_intact(backup)?);
+        Ok(())
+    }
+
+    /// Checks the backup of a cluster without damaged objects.
+    fn check_intact(&self, backup: Backup) -> CheckResult<Backup> {
         if !backup.skipped.is_empty() {
             return Err(format!("the backup skips the intact objects {:?}", backup.skipped));
         }
-        self.backup = Some(backup.checked(&self.site)?);
-        Ok(())
+        backup.checked(&self.site)
     }
 }
 

@@ -8,6 +8,7 @@ use crate::sim::combined::{
     backup::Backup,
     client::Contract,
     driver::Driver,
+    loss::Loss,
     site::{CheckResult, DETECTION, eventually, failed},
     workloads::s3::damaged_keys,
 };
@@ -20,6 +21,8 @@ use rondel_kv::{ConsistentObject, KvVnode};
 
 /// The service of S3's chunks.
 const CHUNKS: &str = "s3-chunks";
+/// The data file of each half of the ring.
+const DATA_FILES: [&str; 2] = ["rows-000.redb", "rows-001.redb"];
 const DAMAGED: Contract = Contract { allows_damage: true, ..Contract::DEFAULT };
 
 impl Driver {
@@ -59,8 +62,12 @@ impl Driver {
     pub(super) async fn lose_range(&mut self) -> CheckResult {
         self.back_up().await?;
         let nodes = self.site.cluster.nodes();
-        let file = self.pick_data_file();
+        let half = self.rng.index(DATA_FILES.len());
+        let file = DATA_FILES[half];
+        let spared = self.site.spared_rows(|position| position.0 >> 63 != half as u64).await?;
         self.site.stop(&nodes).await;
+        self.site.ledger().loss =
+            Some(Loss { at: self.control.elapsed(), spared, leaves_replica: false, salvaged_at: None });
         for node in &nodes {
             self.control.disk(*node).spoil(Spoil::Remove, |path| path.ends_with(file));
         }
@@ -151,7 +158,7 @@ impl Driver {
 
     /// Returns the name of one of a simulated store's data files.
     pub(super) fn pick_data_file(&mut self) -> &'static str {
-        self.pick(&["rows-000.redb", "rows-001.redb"])
+        self.pick(&DATA_FILES)
     }
 
     /// Returns the rows that a node stores as an owner.

@@ -7,6 +7,7 @@ use crate::sim::combined::{
     client::Contract,
     driver::Driver,
     ledger::Freshness,
+    loss::Loss,
     node::Node,
     site::{CheckResult, DETECTION, LIVENESS_MAX, eventually, failed, within},
     workloads::{KEYS, s3::damaged_keys},
@@ -28,14 +29,22 @@ impl Driver {
         let lost = [nodes[1], nodes[2]];
         let lost_ids =
             [self.site.node(lost[0]).await?.cluster.node(), self.site.node(lost[1]).await?.cluster.node()];
+        let keeps_majority = |position| {
+            let owners = self.site.cluster.owners_of(position);
+            !lost.iter().all(|node| owners.contains(node))
+        };
+        let spared = self.site.spared_rows(keeps_majority).await?;
 
         self.site.kill_during_transfer(&[stale]).await?;
         self.control.sleep(DETECTION).await;
         self.expect_availability(&lost).await?;
+        Box::pin(self.site.write_resting_item()).await?;
         let collected = self.node_among(&lost).await?.s3().collect_garbage(true).await;
         collected.map_err(failed("garbage collection"))?;
 
         lost.iter().for_each(|node| self.site.cluster.give_up(*node));
+        self.site.ledger().loss =
+            Some(Loss { at: self.control.elapsed(), spared, leaves_replica: true, salvaged_at: None });
         self.site.start(&[stale]);
         self.control.sleep(DETECTION).await;
         let operator = self.site.node(stale).await?;
@@ -115,6 +124,10 @@ impl Driver {
         for number in removed {
             let directory = cluster.copy_data_dir(number, operator.number);
             operator.cluster.operator().salvage(vec![directory]).await.map_err(failed("a salvage"))?;
+        }
+
+        if let Some(loss) = &mut self.site.ledger().loss {
+            loss.salvaged_at = Some(self.control.elapsed());
         }
         Ok(())
     }

@@ -75,7 +75,7 @@ impl Driver {
         let under_faults = self.pick(&[Contract::OWNERS, Contract::SLOPPY]);
         match episode {
             Episode::Faults => self.inject_faults(under_faults).await,
-            Episode::ChangeRing => self.with_clients(Contract::DEFAULT, Self::change_ring).await,
+            Episode::ChangeRing => self.with_clients(Contract::FAULTLESS, Self::change_ring).await,
             Episode::ChangeAddresses => self.with_clients(under_faults, Self::change_addresses).await,
             Episode::Rebuild => self.rebuild().await,
             Episode::JoinWithNodeDown => self.join_with_node_down().await,

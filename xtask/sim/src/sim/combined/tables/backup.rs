@@ -1,9 +1,6 @@
 //! The table in backups. A restore repeats old values, so it runs between two histories, while no client does.
 
-use super::{
-    TableClient,
-    history::{Contents, KEYS, contents_of, value_of},
-};
+use super::history::{Contents, KEYS, contents_of, value_of};
 use crate::sim::combined::{
     Episode,
     driver::Driver,
@@ -28,7 +25,7 @@ impl TableBackup {
         let contents = self.contents()?;
         for key in (0..KEYS).filter(|_| site.run.scenario.has_registers) {
             let read = Access::check(key, contents.get(&key).map(value_of));
-            TableClient { site }.record(began, vec![read], Outcome::Committed);
+            site.table_client().record(began, vec![read], Outcome::Committed);
         }
         Ok(())
     }
@@ -54,7 +51,7 @@ impl TableBackup {
         })
         .await?;
 
-        let client = TableClient { site };
+        let client = site.table_client();
         let contents = client.check_indexes().await?;
         client.read_stream().await?;
 

@@ -1,5 +1,6 @@
 //! What clients have seen of the table since its last check, and the rules that it must follow.
 
+use super::loss::Harm;
 use crate::sim::combined::site::CheckResult;
 use rondel_dynamodb::{
     StreamPosition, StreamRecord,
@@ -27,6 +28,8 @@ pub(in crate::sim::combined) struct TableHistory {
     pub(super) records: Vec<StreamRecord>,
     /// Where to continue, by stream and shard.
     pub(super) positions: BTreeMap<(u64, u8), StreamPosition>,
+    /// An item that the background client leaves alone in this episode.
+    pub(super) resting_key: usize,
 }
 
 impl TableHistory {
@@ -49,9 +52,7 @@ impl TableHistory {
         for request in &mut requests {
             for access in &request.items {
                 let Effect::Put(value) = access.effect else { continue };
-                let records =
-                    self.records.iter().filter(|record| record.new.as_ref().map(value_of) == Some(value));
-                match (&request.outcome, records.count()) {
+                match (&request.outcome, self.count_records(value)) {
                     // Each open outcome would double the search.
                     (Outcome::Unknown, 0) => request.outcome = Outcome::Failed,
                     (Outcome::Failed | Outcome::Cancelled(_), 0)
@@ -61,6 +62,41 @@ impl TableHistory {
             }
         }
 
+        requests.extend(self.boundaries(contents, now));
+        check_strictly_serializable(&requests, SEARCH_MAX).map_err(|anomaly| anomaly.to_string())
+    }
+
+    /// As [`Self::check`], after an accepted loss has replaced the stream and done `harm`.
+    pub(super) fn check_after_loss(&self, contents: &Contents, now: Duration, harm: &Harm) -> CheckResult {
+        let mut requests = self.requests.clone();
+        requests.extend(self.boundaries(contents, now));
+
+        let may_commit =
+            |request: &&Transaction| matches!(request.outcome, Outcome::Committed | Outcome::Unknown);
+        let accesses = Vec::from_iter(requests.iter().filter(may_commit).flat_map(|request| &request.items));
+        let read = accesses.iter().filter_map(|access| match access.condition {
+            Condition::Is(value) => Some((access.key, value)),
+            _ => None,
+        });
+        let streamed = self.records.iter().filter_map(|record| record.new.as_ref());
+
+        for (key, value) in read.chain(streamed.map(|item| (id_of(item), value_of(item)))) {
+            if !accesses.iter().any(|access| access.key == key && access.effect == Effect::Put(value)) {
+                return Err(format!("no write accounts for the value {value} of item {key}"));
+            }
+        }
+
+        let requests = Vec::from_iter(requests.iter().filter_map(|request| harm.unharmed_part(request)));
+        check_strictly_serializable(&requests, SEARCH_MAX)
+            .map_err(|anomaly| format!("despite {harm:?}, {anomaly}"))
+    }
+
+    fn count_records(&self, value: u64) -> usize {
+        self.records.iter().filter(|record| record.new.as_ref().map(value_of) == Some(value)).count()
+    }
+
+    /// Returns a write of the base before all requests, and a read of `contents` after them.
+    fn boundaries(&self, contents: &Contents, now: Duration) -> [Transaction; 2] {
         let at = |time, items| Transaction {
             client: 0,
             invoked: time,
@@ -69,12 +105,8 @@ impl TableHistory {
             outcome: Outcome::Committed,
         };
         let base = self.base.iter().map(|(key, item)| Access::put(*key, Condition::Any, value_of(item)));
-        requests.push(at(Duration::ZERO, base.collect()));
-        requests.push(at(
-            now,
-            (0..KEYS).map(|key| Access::check(key, contents.get(&key).map(value_of))).collect(),
-        ));
-        check_strictly_serializable(&requests, SEARCH_MAX).map_err(|anomaly| anomaly.to_string())
+        let last = (0..KEYS).map(|key| Access::check(key, contents.get(&key).map(value_of)));
+        [at(Duration::ZERO, base.collect()), at(now, last.collect())]
     }
 
     /// Checks that each record continues from the previous one of its item, and that they lead to `contents`.

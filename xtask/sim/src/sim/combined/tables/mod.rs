@@ -4,6 +4,7 @@
 
 mod backup;
 mod history;
+mod loss;
 mod requests;
 
 pub(super) use backup::TableBackup;
@@ -11,7 +12,7 @@ pub(super) use history::TableHistory;
 
 use super::{
     Episode,
-    client::retry,
+    client::{Checked, retry},
     site::{CheckResult, DETECTION, Site, eventually, failed, lock},
 };
 use futures_util::future::try_join3;
@@ -30,16 +31,33 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy)]
 struct TableClient<'a> {
     site: &'a Site,
+    /// The node that gets the clients' requests; `None` for a random one each time.
+    entry: Option<u32>,
 }
 
 impl Site {
+    /// Puts and gets an item through the node `entry`. No background client competes for it.
+    pub(super) async fn use_resting_item(&self, entry: u32) -> Checked {
+        let client = TableClient { site: self, entry: Some(entry) };
+        let key = lock(&self.table).resting_key;
+        let written = client.write(vec![Access::put(key, Condition::Any, client.new_value())], false).await?;
+        let read = client.read(vec![key]).await?;
+        Ok(written.and(read.map(drop)))
+    }
+
+    /// Writes an item that no background client changes, so that only a salvage can undo its loss.
+    pub(super) async fn write_resting_item(&self) -> CheckResult {
+        let key = lock(&self.table).resting_key;
+        self.table_client().overwrite([key]).await
+    }
+
     /// Creates and fills the table, in runs that have one.
     pub(super) async fn create_table(&self) -> CheckResult {
         if !self.run.scenario.has_registers {
             return Ok(());
         }
 
-        let client = TableClient { site: self };
+        let client = self.table_client();
         client.create_if_absent().await?;
         client.overwrite(0..KEYS).await?;
         client.checkpoint(false).await
@@ -57,13 +75,14 @@ impl Site {
             return procedure.await;
         }
 
-        let client = TableClient { site: self };
+        let client = self.table_client();
         let mut rng = lock(&self.run.table_rng).fork();
         let is_over = Cell::new(false);
         let losses_before = client.loss_number().await?;
-        // Two items stay untouched, so that only the backfill can index them.
+        // The client leaves two items untouched, so that only the backfill can index them.
         let mut keys = Vec::from_iter(0..KEYS);
         rng.shuffle(&mut keys);
+        lock(&self.table).resting_key = keys[0];
         let load = async {
             let mut rng = lock(&self.run.table_rng).fork();
             while !is_over.get() {
@@ -86,11 +105,16 @@ impl Site {
         try_join3(async { procedure.await.map(|()| is_over.set(true)) }, load, operator).await?;
 
         // A recovery that drops a branch ends with an accepted loss too.
-        let has_loss = matches!(episode, Some(Episode::LoseRange | Episode::LoseMajority))
+        let has_lost_rows = self.ledger().loss.is_some();
+        let has_loss = has_lost_rows
             || matches!(episode, Some(Episode::Recover)) && client.loss_number().await? > losses_before;
         Box::pin(client.finish(&added, has_loss))
             .await
             .map_err(|violation| format!("in the table, {violation}"))
+    }
+
+    fn table_client(&self) -> TableClient<'_> {
+        TableClient { site: self, entry: None }
     }
 }
 
@@ -149,9 +173,12 @@ impl TableClient<'_> {
             false => self.check_indexes().await?,
         };
         self.read_stream().await?;
+        let harm = self.harm().await?;
 
         let mut history = lock(&self.site.table);
-        if !has_loss {
+        if has_loss {
+            history.check_after_loss(&contents, control.elapsed(), &harm)?;
+        } else {
             history.check(&contents, control.elapsed())?;
         }
         history.restart(contents);

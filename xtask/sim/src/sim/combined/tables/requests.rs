@@ -100,7 +100,7 @@ impl TableClient<'_> {
     }
 
     /// Reads one item, or several as of one moment.
-    async fn read(self, keys: Vec<usize>) -> Checked<Vec<Access>> {
+    pub(super) async fn read(self, keys: Vec<usize>) -> Checked<Vec<Access>> {
         let invoked = self.site.run.control.elapsed();
         let response = self.send(move |store, table| async move {
             let reads = Vec::from_iter(keys.iter().map(|key| (table.clone(), key_item(*key))));
@@ -151,7 +151,7 @@ impl TableClient<'_> {
         F: Future<Output = Result<T, TableError>> + Send + 'static,
     {
         let run = &self.site.run;
-        let Some(node) = self.site.any_serving(&mut lock(&run.table_rng)) else {
+        let Some(node) = self.site.entry_node(self.entry, &mut lock(&run.table_rng)) else {
             return Ok(Err(Failure::refused("no node serves")));
         };
 
@@ -219,7 +219,7 @@ fn to_write(access: &Access, is_update: bool) -> ItemWrite {
     ItemWrite { condition, ..action.into() }
 }
 
-fn key_item(key: usize) -> Item {
+pub(super) fn key_item(key: usize) -> Item {
     [("group".into(), number((key % GROUPS) as u64)), ("id".into(), number(key as u64))].into()
 }
 

@@ -29,6 +29,16 @@ impl TimeCounts {
         counts.during_cuts += usize::from(has_cut);
     }
 
+    /// Describes a property that was never judged, or never during a cut although that is possible.
+    pub(crate) fn unjudged(&self) -> Option<String> {
+        use TimeCheck::*;
+        [Timestamp, StillLive, Expired, LastWriteWins, Lifecycle].into_iter().find_map(|check| {
+            let counts = self.0.get(&check).copied().unwrap_or_default();
+            let count = if check == Lifecycle { counts.all } else { counts.during_cuts };
+            (count == 0).then(|| format!("{check:?}"))
+        })
+    }
+
     pub(crate) fn merge(&mut self, other: &Self) {
         for (check, more) in &other.0 {
             let counts = self.0.entry(*check).or_default();

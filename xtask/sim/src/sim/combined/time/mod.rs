@@ -10,7 +10,7 @@ mod oracle;
 
 pub(crate) use counts::TimeCounts;
 
-use super::{driver::Driver, site::CheckResult};
+use super::{disturbances::Disturbance, driver::Driver, site::CheckResult};
 use futures_util::future::try_join;
 use oracle::TimeOracle;
 use std::time::Duration;
@@ -30,6 +30,7 @@ impl Driver {
     ) -> CheckResult {
         let site = self.site.clone();
         let wrong = self.pick(&site.cluster.nodes());
+        let began = self.control.elapsed();
         let mut oracle = TimeOracle::begin(&site, &[wrong], self.rng.fork()).await?;
 
         let rounds = async {
@@ -47,6 +48,7 @@ impl Driver {
         outcome.map_err(|violation| oracle.explain(&violation))?;
 
         oracle.finish().await.map_err(|violation| oracle.explain(&violation))?;
+        self.run.note_disturbance(Disturbance::WrongClock, began..=self.control.elapsed());
         self.time_counts.merge(oracle.counts());
         Ok(())
     }
@@ -60,6 +62,7 @@ impl Driver {
         let node = site.node(wrong[0]).await?;
         let objects = lifecycle::FreshObjects::create(&site, &node).await?;
         let mut oracle = TimeOracle::begin(&site, &wrong, self.rng.fork()).await?;
+        oracle.require_success();
 
         let play = async {
             oracle.judge_round().await?;

@@ -2,7 +2,7 @@
 //!
 //! It excuses only what docs/internals/cluster-time.md allows. Nodes may be ahead while most voters are. They may be behind
 //! by their downtime while most voters are. A node that restarts with a wrong clock may do either until it has polled.
-//! Failed requests are left to the availability oracle.
+//! During cuts, failed requests are left to the availability oracle. Otherwise all must succeed.
 
 use super::counts::{TimeCheck, TimeCounts};
 use crate::sim::combined::{
@@ -11,7 +11,7 @@ use crate::sim::combined::{
 };
 use rondel_core::{env::Rng, request::Need, testing::Control};
 use rondel_kv::{Bucket, Content, GetOptions, PropsChange, PutOptions};
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 /// The error that cluster time may have.
 const TOLERANCE: Duration = Duration::from_secs(3);
@@ -20,6 +20,8 @@ const SKEWS_S: [u64; 5] = [10, 600, 7_200, 3 * 86_400, 365 * 86_400];
 const TTLS_S: [u64; 4] = [1, 2, 8, 60];
 /// A request that runs into a cut must not hold up the next ones.
 const REQUEST_MAX: Duration = Duration::from_millis(500);
+/// How long a request may take without a cut.
+const FAULTLESS_REQUEST_MAX: Duration = Duration::from_secs(5);
 const CORRECTION_POLL: Duration = Duration::from_millis(100);
 
 pub(super) struct TimeOracle<'a> {
@@ -31,6 +33,8 @@ pub(super) struct TimeOracle<'a> {
     /// The number of voters that are a majority.
     majority: usize,
     is_corrected: bool,
+    /// Whether wrong clocks are the only fault.
+    must_succeed: bool,
     values: Vec<ExpiringValue>,
     /// A key that waits for its second write, and when its first one ended.
     contested: Option<(String, Duration)>,
@@ -104,11 +108,17 @@ impl<'a> TimeOracle<'a> {
             clocks,
             majority: voters.len() / 2 + 1,
             is_corrected: false,
+            must_succeed: false,
             values: Vec::new(),
             contested: None,
             overwritten: Vec::new(),
             counts: TimeCounts::default(),
         })
+    }
+
+    /// Makes every later failure of a request a violation.
+    pub(super) fn require_success(&mut self) {
+        self.must_succeed = true;
     }
 
     pub(super) fn counts(&self) -> &TimeCounts {
@@ -131,7 +141,7 @@ impl<'a> TimeOracle<'a> {
             if let Some(value) = self.rng.choose(&self.values).cloned() {
                 self.read_expiring(&node, &value).await?;
             }
-            self.write_contested(&node).await;
+            self.write_contested(&node).await?;
         }
         Ok(())
     }
@@ -139,6 +149,7 @@ impl<'a> TimeOracle<'a> {
     /// Corrects the clocks of the settled cluster, and checks that they have left no harm.
     pub(super) async fn finish(&mut self) -> CheckResult {
         self.correct_clocks().await?;
+        self.require_success();
 
         let node = self.site.node(self.clocks[0].node).await?;
         self.write_expiring(&node).await?;
@@ -148,7 +159,7 @@ impl<'a> TimeOracle<'a> {
 
         for (key, had_cut) in std::mem::take(&mut self.overwritten) {
             // The second write may still be on its way from a fallback.
-            eventually(self.control, async || match self.read(&node, &key, Need::All).await {
+            eventually(self.control, async || match self.read(&node, &key, Need::All).await? {
                 Some(values) if values == [b"newer"] => Ok(()),
                 values => Err(format!("the later write of the key {key} does not win: {values:?}")),
             })
@@ -183,7 +194,7 @@ impl<'a> TimeOracle<'a> {
 
         let began = self.control.true_time();
         let put = node.kv.put(&self.bucket, Some(key.as_bytes()), Content::text("value"), options);
-        let Some(Ok(stored)) = within(self.control, REQUEST_MAX, put).await else { return Ok(()) };
+        let Some(stored) = self.send(put).await? else { return Ok(()) };
         let written = self.window_since(began);
 
         for sibling in stored.object.iter().flat_map(|object| &object.siblings) {
@@ -202,7 +213,7 @@ impl<'a> TimeOracle<'a> {
 
     async fn read_expiring(&mut self, node: &Node, value: &ExpiringValue) -> CheckResult {
         let began = self.control.true_time();
-        let Some(found) = self.read(node, &value.key, Need::Quorum).await else { return Ok(()) };
+        let Some(found) = self.read(node, &value.key, Need::Quorum).await? else { return Ok(()) };
         let read = self.window_since(began);
 
         // Each window includes the tolerance, which applies only once.
@@ -221,19 +232,19 @@ impl<'a> TimeOracle<'a> {
     }
 
     /// Sends one of two blind writes to a key. One replica suffices, so they can be on different sides of a cut.
-    async fn write_contested(&mut self, node: &Node) {
+    async fn write_contested(&mut self, node: &Node) -> CheckResult {
         let began = self.control.true_time();
         let earliest = self.window_since(began).earliest;
         let (key, text) = match self.contested.clone() {
             None => (self.site.run.next_version().to_string(), "older"),
             Some((key, first_ended)) if first_ended < earliest => (key, "newer"),
-            Some(_) => return,
+            Some(_) => return Ok(()),
         };
 
         let options =
             PutOptions { w: Some(Need::Count(1)), dw: Some(Need::Count(1)), ..PutOptions::default() };
         let put = node.kv.put(&self.bucket, Some(key.as_bytes()), Content::text(text), options);
-        let Some(Ok(_)) = within(self.control, REQUEST_MAX, put).await else { return };
+        let Some(_) = self.send(put).await? else { return Ok(()) };
 
         let written = self.window_since(began);
         match self.contested.take() {
@@ -243,16 +254,33 @@ impl<'a> TimeOracle<'a> {
             }
             Some(_) => {}
         }
+        Ok(())
     }
 
     /// Returns the live values of a key, or `None` if the read fails.
-    async fn read(&self, node: &Node, key: &str, owners: Need) -> Option<Vec<Vec<u8>>> {
+    async fn read(&self, node: &Node, key: &str, owners: Need) -> CheckResult<Option<Vec<Vec<u8>>>> {
         let options = GetOptions { r: Some(owners), pr: Some(owners), ..GetOptions::default() };
-        let found = within(self.control, REQUEST_MAX, node.kv.get(&self.bucket, key.as_bytes(), options))
-            .await?
-            .ok()?;
+        let Some(found) = self.send(node.kv.get(&self.bucket, key.as_bytes(), options)).await? else {
+            return Ok(None);
+        };
+
         let siblings = found.into_iter().flat_map(|found| found.siblings);
-        Some(siblings.filter(|sibling| !sibling.is_deleted()).map(|sibling| sibling.content.value).collect())
+        Ok(Some(
+            siblings.filter(|sibling| !sibling.is_deleted()).map(|sibling| sibling.content.value).collect(),
+        ))
+    }
+
+    /// Returns the response to a request, or `None` if a cut may have made it fail.
+    async fn send<T>(
+        &self,
+        request: impl Future<Output = Result<T, impl Display>>,
+    ) -> CheckResult<Option<T>> {
+        if !self.must_succeed {
+            return Ok(within(self.control, REQUEST_MAX, request).await.and_then(Result::ok));
+        }
+
+        let response = within(self.control, FAULTLESS_REQUEST_MAX, request).await;
+        response.ok_or("a request hangs without a cut")?.map(Some).map_err(failed("without a cut, a request"))
     }
 
     /// Returns the window of a request that ends now.

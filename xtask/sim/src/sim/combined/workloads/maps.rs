@@ -1,13 +1,13 @@
 //! The CRDT workload: the maps of [`tally`], in which each update increments a counter and adds its version to two sets.
 
-use super::{Failure, Profile, Quorum, Reading, Update, Workload, parse_key};
+use super::{Failure, Profile, Quorum, Reading, Receipt, Update, Workload, parse_key};
 use crate::sim::{
     combined::{
         backup::Backup,
         feeds::{FeedSource, contains},
         ledger::{Key, Semantics, Versions},
         node::Node,
-        site::CheckResult,
+        site::{CheckResult, lock},
     },
     tally,
 };
@@ -19,10 +19,40 @@ use rondel_core::{
     vnode::Vnode as _,
 };
 use rondel_dt::{Context, DtVnode, Fetched, Kind, UpdateOptions, Value};
+use std::{collections::BTreeMap, sync::Mutex};
 
 pub(in crate::sim::combined) const BUCKET: &str = "maps";
 
-pub(super) struct Maps;
+/// The maps that clients delete during updates. The counters of the others are always exact.
+const RACED_KEYS: [Key; 2] = [1, 3];
+
+#[derive(Default)]
+pub(super) struct Maps {
+    /// The updates that deletes of each raced map have covered.
+    deleted: Mutex<BTreeMap<Key, Versions>>,
+}
+
+impl Maps {
+    /// Returns the updates in a map. Each is atomic, so the counter and both sets must agree.
+    fn reading(&self, key: Key, found: Option<Fetched>) -> Result<Reading, Failure> {
+        let Some(Fetched { value: Value::Map(fields), context }) = found else {
+            return Ok(Reading::default());
+        };
+        let contents = tally::said(fields);
+        let amount = |version: &u32| i128::from(tally::amount(*version));
+        let surplus = contents.counted - contents.made.iter().map(amount).sum::<i128>();
+
+        // An actor that increments during a delete keeps its whole share, with the amounts of the deleted updates.
+        let deleted = lock(&self.deleted).get(&key).cloned().unwrap_or_default();
+        let lowest: i128 = deleted.iter().map(|version| amount(version).min(0)).sum();
+        let highest: i128 = deleted.iter().map(|version| amount(version).max(0)).sum();
+
+        if !(lowest..=highest).contains(&surplus) || contents.left != contents.made {
+            return Err(Failure::Wrong(format!("no set of updates gives {contents:?}")));
+        }
+        Ok(Reading { versions: contents.made, context: Some(context.to_bytes()), ..Reading::default() })
+    }
+}
 
 #[async_trait]
 impl Workload for Maps {
@@ -41,30 +71,45 @@ impl Workload for Maps {
     }
 
     async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure> {
-        reading(node.dt.fetch(&map_key(key), Kind::Map, options(quorum)).await?)
+        self.reading(key, node.dt.fetch(&map_key(key), Kind::Map, options(quorum)).await?)
     }
 
-    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Option<u64>, Failure> {
+    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {
         let key = map_key(update.key);
         let mut options = options(quorum);
         options.nodes = quorum.nodes().unwrap_or(options.nodes);
 
         let written = match update.version {
             Some(version) => {
-                node.dt.map(key).with_options(options).update(tally::change(version), None).await.map(drop)
+                let updated =
+                    node.dt.map(key).with_options(options).update(tally::change(version), None).await;
+                updated.map(|_| Receipt::Stored(None))
             }
             None => {
-                let context = update.read.and_then(|read| read.context);
+                let Reading { versions, context, .. } = update.read.unwrap_or_default();
+                if self.allows_racing_deletes(update.key) {
+                    lock(&self.deleted).entry(update.key).or_default().extend(versions);
+                }
+
                 let context =
                     context.map(|bytes| Context::from_bytes(&bytes)).transpose().map_err(Failure::wrong)?;
-                node.dt.delete(&key, UpdateOptions { context, options, ..UpdateOptions::default() }).await
+                let options = UpdateOptions { context, options, ..UpdateOptions::default() };
+                node.dt.delete(&key, options).await.map(|()| Receipt::DeletedOrAbsent)
             }
         };
         match written {
-            Ok(()) => Ok(None),
+            Ok(receipt) => Ok(receipt),
             Err(error) if error.nothing_was_done() => Err(Failure::refused(error)),
             Err(error) => Err(Failure::Unknown(error.to_string())),
         }
+    }
+
+    fn is_repeatable(&self, _: &Update) -> bool {
+        false
+    }
+
+    fn allows_racing_deletes(&self, key: Key) -> bool {
+        RACED_KEYS.contains(&key)
     }
 
     async fn list(&self, node: &Node, _: Option<u32>) -> Result<Vec<Key>, Failure> {
@@ -82,7 +127,7 @@ impl Workload for Maps {
 
     fn backed_up(&self, backup: &Backup, key: Key) -> Result<Versions, Failure> {
         let facts = backup.item(BUCKET, key).map(Msg::from_bytes).transpose().map_err(Failure::wrong)?;
-        Ok(reading(facts.and_then(|facts| Fetched::from_facts(&facts, Kind::Map)))?.versions)
+        Ok(self.reading(key, facts.and_then(|facts| Fetched::from_facts(&facts, Kind::Map)))?.versions)
     }
 }
 
@@ -94,24 +139,14 @@ impl FeedSource for Maps {
     }
 
     fn versions_in(&self, change: &RawChange) -> Result<Versions, Failure> {
+        let key = parse_key(&change.key[self.definition().prefix.len()..])?;
         let facts = change.item().map_err(Failure::wrong)?;
-        Ok(reading(facts.and_then(|facts| Fetched::from_facts(&facts, Kind::Map)))?.versions)
+        Ok(self.reading(key, facts.and_then(|facts| Fetched::from_facts(&facts, Kind::Map)))?.versions)
     }
 
     fn follows(&self, later: &RawChange, earlier: &RawChange) -> Result<bool, FeedError> {
         contains::<DtVnode>(later, earlier)
     }
-}
-
-/// Returns the updates in a map. Each is atomic, so the counter and both sets must agree.
-fn reading(found: Option<Fetched>) -> Result<Reading, Failure> {
-    let Some(Fetched { value: Value::Map(fields), context }) = found else { return Ok(Reading::default()) };
-    let contents = tally::said(fields);
-    let sum: i128 = contents.made.iter().map(|version| i128::from(tally::amount(*version))).sum();
-    if contents.counted != sum || contents.left != contents.made {
-        return Err(Failure::Wrong(format!("no set of updates gives {contents:?}")));
-    }
-    Ok(Reading { versions: contents.made, context: Some(context.to_bytes()) })
 }
 
 fn options(quorum: Quorum) -> Options {

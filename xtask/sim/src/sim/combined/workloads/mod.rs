@@ -22,8 +22,11 @@ use super::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use rondel_core::request::{Need, RequestError};
-use std::sync::Arc;
+use rondel_core::{
+    proto::id::RequestId,
+    request::{Need, RequestError},
+};
+use std::{sync::Arc, time::Duration};
 
 /// Keys of each workload. Few, so that overwrites, deletes and restores meet on the same key.
 pub(super) const KEYS: u32 = 6;
@@ -47,8 +50,18 @@ pub(super) trait Workload: Send + Sync {
     /// Reads a key. Must verify that each value is exactly that of its version.
     async fn read(&self, node: &Node, key: Key, quorum: Quorum) -> Result<Reading, Failure>;
 
-    /// Performs a put or a delete, and returns its fencing token, if any.
-    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Option<u64>, Failure>;
+    /// Performs a put or a delete.
+    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure>;
+
+    /// Whether `update` is one request that a client may send again with its id.
+    fn is_repeatable(&self, _update: &Update) -> bool {
+        true
+    }
+
+    /// Whether clients may delete a key while others write to it.
+    fn allows_racing_deletes(&self, _key: Key) -> bool {
+        true
+    }
 
     /// Returns the keys that have a version in this [group](group_of), or any version.
     async fn list(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure>;
@@ -91,6 +104,22 @@ pub(super) struct Reading {
     pub(super) versions: Versions,
     /// What a write needs to replace these versions: a causal context or an ETag.
     pub(super) context: Option<Bytes>,
+    /// The version of the sibling with the latest timestamp, unless that is a tombstone.
+    pub(super) newest: Option<Version>,
+    /// When the read was sent. The client sets it.
+    pub(super) began: Duration,
+}
+
+/// The response to a successful write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Receipt {
+    /// A put has stored its version, with this fencing token if the service has them.
+    Stored(Option<u64>),
+    Deleted,
+    /// A delete has found no value.
+    Absent,
+    /// The response to a delete does not say whether the key had a value.
+    DeletedOrAbsent,
 }
 
 /// A put or a delete.
@@ -101,6 +130,8 @@ pub(super) struct Update {
     pub(super) version: Option<Version>,
     /// The preceding read; `None` for a blind put.
     pub(super) read: Option<Reading>,
+    /// The id that the attempts of a call share.
+    pub(super) request_id: Option<RequestId>,
 }
 
 /// The replicas that a request for an eventually consistent key waits for.
@@ -134,7 +165,7 @@ pub(super) fn all(has_registers: bool) -> Vec<Arc<dyn Workload>> {
     let mut all: Vec<Arc<dyn Workload>> = vec![
         Arc::new(Objects::new(PLAIN, Semantics::Siblings, 3)),
         Arc::new(Objects::new("lww", Semantics::LastWriteWins, 3)),
-        Arc::new(maps::Maps),
+        Arc::new(maps::Maps::default()),
         Arc::new(search::Documents::new()),
     ];
     if has_registers {
@@ -185,6 +216,16 @@ impl Failure {
 
 impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
-        if error.nothing_was_done() { Self::refused(error) } else { Self::Unknown(error.to_string()) }
+        use RequestError::*;
+        match error {
+            // No fault explains these, since the clients' requests are valid.
+            Unsatisfiable { .. }
+            | TooFewReplicas { .. }
+            | BadAnswer(_)
+            | KeyTooLong { .. }
+            | TooLarge { .. } => Self::wrong(error),
+            _ if error.nothing_was_done() => Self::refused(error),
+            _ => Self::Unknown(error.to_string()),
+        }
     }
 }

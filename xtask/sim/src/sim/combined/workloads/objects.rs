@@ -1,6 +1,6 @@
 //! The workload of key-value objects with a secondary index: with siblings, last-write-wins or consistent.
 
-use super::{BANK, Failure, Profile, Quorum, Reading, Update, Workload, group_of, parse_key};
+use super::{BANK, Failure, Profile, Quorum, Reading, Receipt, Update, Workload, group_of, parse_key};
 use crate::sim::combined::{
     backup::Backup,
     feeds::{FeedSource, contains},
@@ -14,11 +14,13 @@ use rondel_core::{
     feed::{FeedDefinition, FeedError, RawChange},
     proto::Msg,
     register::Register as _,
+    request::RequestError,
     vnode::Vnode as _,
 };
 use rondel_kv::{
-    Bucket, ConsistentObject, Content, Context, DeleteError, DeleteOptions, Direction, GetOptions, KvVnode,
-    ListOptions, Object, PropsChange, PutError, PutOptions, QueryOptions, RangeSpec, Sibling, Terms, view,
+    Bucket, ConsistentObject, Content, Context, DeleteError, DeleteOptions, Deleted, Direction, GetError,
+    GetOptions, KvVnode, ListOptions, Object, PropsChange, PutError, PutOptions, QueryOptions, RangeSpec,
+    Sibling, Terms, view,
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Mutex};
@@ -27,14 +29,14 @@ const INDEX: &[u8] = b"group_int";
 /// The index of the bank's accounts by their versions.
 pub(in crate::sim::combined) const VERSION_INDEX: &[u8] = b"version_int";
 const CONSISTENT_TYPE: &str = "strong";
-/// How far an expiry time may be from the put's start plus the TTL: the clock skew of two nodes, and a timeout.
-const EXPIRY_TOLERANCE_MS: u64 = 22 * 60_000;
+/// The node that receives a put computes the expiry time from its own time, and may round it up to a second.
+const EXPIRY_TOLERANCE_MS: u64 = 1_000;
 
 pub(in crate::sim::combined) struct Objects {
     profile: Profile,
     pub(in crate::sim::combined) bucket: Bucket,
-    /// The expiry time of each version that was written under a TTL.
-    expiries_ms: Mutex<BTreeMap<Version, u64>>,
+    /// The expiry time that each attempt has given to a version that was written under a TTL.
+    expiries_ms: Mutex<BTreeMap<Version, Vec<u64>>>,
 }
 
 impl Objects {
@@ -102,7 +104,11 @@ impl Objects {
         }
         match (found.expires_at_ms, lock(&self.expiries_ms).get(&version)) {
             (None, None) => Ok(version),
-            (Some(found), Some(expected)) if found.abs_diff(*expected) <= EXPIRY_TOLERANCE_MS => Ok(version),
+            (Some(found), Some(expected))
+                if expected.iter().any(|it| found.abs_diff(*it) <= EXPIRY_TOLERANCE_MS) =>
+            {
+                Ok(version)
+            }
             (found, expected) => {
                 Err(Failure::Wrong(format!("version {version} expires at {found:?}, not {expected:?}")))
             }
@@ -146,11 +152,13 @@ impl Workload for Objects {
         }
         let options = GetOptions { r: quorum.owners(), pr: quorum.owners(), ..GetOptions::default() };
         let found = node.kv.get(&self.bucket, key.to_string().as_bytes(), options).await;
-        let Some(found) = found.map_err(Failure::refused)? else { return Ok(Reading::default()) };
-        Ok(Reading { versions: self.versions(&found.siblings)?, context: Some(found.context.to_bytes()) })
+        let Some(found) = found? else { return Ok(Reading::default()) };
+        let versions = self.versions(&found.siblings)?;
+        let newest = self.versions(found.siblings.get(..1).unwrap_or_default())?.pop_first();
+        Ok(Reading { versions, newest, context: Some(found.context.to_bytes()), ..Reading::default() })
     }
 
-    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Option<u64>, Failure> {
+    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {
         let key = update.key.to_string().into_bytes();
         let context = update.read.and_then(|read| read.context);
         let context = context.map(|bytes| Context::from_bytes(&bytes)).transpose().map_err(Failure::wrong)?;
@@ -159,17 +167,20 @@ impl Workload for Objects {
                 context,
                 w: quorum.owners(),
                 pw: quorum.owners(),
+                request_id: update.request_id,
                 ..DeleteOptions::default()
             };
             return match node.kv.delete_on_nodes(&self.bucket, &key, options, quorum.nodes()).await {
-                Ok(_) => Ok(None),
-                Err(DeleteError::Read(error)) => Err(Failure::refused(error)),
+                Ok(Deleted::Done) => Ok(Receipt::Deleted),
+                Ok(Deleted::Absent) => Ok(Receipt::Absent),
+                Err(DeleteError::Read(error)) => Err(error.into()),
                 Err(DeleteError::Write(error)) => Err(error.into()),
             };
         };
 
         if let Some(ttl) = node.kv.buckets().props(&self.bucket).map_err(Failure::refused)?.ttl {
-            lock(&self.expiries_ms).insert(version, node.cluster.env().unix_ms() + ttl.as_secs() * 1_000);
+            let expiry_ms = node.cluster.env().unix_ms() + ttl.as_secs() * 1_000;
+            lock(&self.expiries_ms).entry(version).or_default().push(expiry_ms);
         }
         let options = PutOptions {
             context: context.unwrap_or_default(),
@@ -177,12 +188,13 @@ impl Workload for Objects {
             pw: quorum.owners(),
             node_confirms: quorum.nodes(),
             return_body: self.profile.semantics == Semantics::Linearizable,
+            request_id: update.request_id,
             ..PutOptions::default()
         };
         // A third of the puts are bulk writes, in both groups.
         let kv = if version.is_multiple_of(3) { &node.kv.clone().with_bulk_puts() } else { &node.kv };
         let stored = kv.put(&self.bucket, Some(&key), self.content(version), options).await?;
-        Ok(stored.object.and_then(|object| object.context.token()))
+        Ok(Receipt::Stored(stored.object.and_then(|object| object.context.token())))
     }
 
     async fn list(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure> {
@@ -239,6 +251,21 @@ impl FeedSource for Objects {
         // A delete shows no token.
         let values = later.register::<ConsistentObject>()?.zip(earlier.register::<ConsistentObject>()?);
         Ok(values.is_none_or(|(later, earlier)| later.token >= earlier.token))
+    }
+}
+
+impl From<GetError> for Failure {
+    fn from(error: GetError) -> Self {
+        match error {
+            // A get has no condition or hook that could refuse it.
+            GetError::Name(_) | GetError::Request(RequestError::Refused(_) | RequestError::Repeated) => {
+                Self::wrong(error)
+            }
+            GetError::Request(error) => match Self::from(error) {
+                Self::Unknown(why) => Self::Refused(why),
+                failure => failure,
+            },
+        }
     }
 }
 

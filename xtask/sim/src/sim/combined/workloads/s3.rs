@@ -1,6 +1,6 @@
 //! The S3 workload: inline, chunked and multipart objects, with and without conditions.
 
-use super::{Failure, Profile, Quorum, Reading, Update, Workload, group_of, parse_key};
+use super::{Failure, Profile, Quorum, Reading, Receipt, Update, Workload, group_of, parse_key};
 use crate::sim::combined::{
     Episode,
     archive::Archive,
@@ -77,10 +77,11 @@ impl Workload for S3Objects {
 
         let download = node.s3().read(&bucket, &key, &stored, 0..object.size).await?;
         let bytes = download.map_ok(|bytes| bytes.to_vec()).try_concat().await?;
-        Ok(Reading { versions: [version_of(&bytes)?].into(), context: Some(object.etag.clone().into()) })
+        let versions = [version_of(&bytes)?].into();
+        Ok(Reading { versions, context: Some(object.etag.clone().into()), ..Reading::default() })
     }
 
-    async fn write(&self, node: &Node, update: Update, _: Quorum) -> Result<Option<u64>, Failure> {
+    async fn write(&self, node: &Node, update: Update, _: Quorum) -> Result<Receipt, Failure> {
         let bucket = node.s3().bucket(BUCKET).await?;
         let key = update.key.to_string();
         let mut conditions = Conditions::default();
@@ -93,7 +94,7 @@ impl Workload for S3Objects {
         match update.version {
             Some(version) => {
                 lock(&self.etags).insert(etag_of(&payload(version), layout(version).1), version);
-                let options = WriteOptions { conditions, request: None };
+                let options = WriteOptions { conditions, request: update.request_id.map(|_| version.into()) };
                 let is_multipart = layout(version).1;
                 put(
                     node.s3(),
@@ -105,10 +106,17 @@ impl Workload for S3Objects {
                     options,
                 )
                 .await?;
+                Ok(Receipt::Stored(None))
             }
-            None => _ = node.s3().delete(&bucket, &key, None, conditions).await?,
+            None => {
+                node.s3().delete(&bucket, &key, None, conditions).await?;
+                Ok(Receipt::DeletedOrAbsent)
+            }
         }
-        Ok(None)
+    }
+
+    fn is_repeatable(&self, update: &Update) -> bool {
+        update.version.is_none_or(|version| !layout(version).1)
     }
 
     async fn list(&self, node: &Node, group: Option<u32>) -> Result<Vec<Key>, Failure> {

@@ -1,6 +1,6 @@
 //! The search workload: objects in an indexed bucket, which are listed by full-text queries.
 
-use super::{DOCUMENTS, Failure, Objects, Profile, Quorum, Reading, Update, Workload, parse_key};
+use super::{DOCUMENTS, Failure, Objects, Profile, Quorum, Reading, Receipt, Update, Workload, parse_key};
 use crate::sim::combined::{
     backup::Backup,
     ledger::{Key, Semantics, Versions},
@@ -104,7 +104,7 @@ impl Workload for Documents {
         self.0.read(node, key, quorum).await
     }
 
-    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Option<u64>, Failure> {
+    async fn write(&self, node: &Node, update: Update, quorum: Quorum) -> Result<Receipt, Failure> {
         self.0.write(node, update, quorum).await
     }
 

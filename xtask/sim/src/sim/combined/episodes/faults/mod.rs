@@ -8,8 +8,9 @@ mod upgrade;
 use crate::sim::{
     combined::{
         client::Contract,
+        disturbances::Disturbance,
         driver::Driver,
-        site::{CheckResult, LIVENESS_MAX, Site, within},
+        site::{CheckResult, DETECTION, LIVENESS_MAX, Site, within},
     },
     operator,
 };
@@ -17,7 +18,10 @@ use caretaker::{Caretaker, change_members};
 use futures_util::future::join;
 use rondel_core::{
     env::TaskHandle,
-    testing::{Link, nemesis::Schedule},
+    testing::{
+        Link,
+        nemesis::{FaultKind, Schedule},
+    },
 };
 use rounds::{Members, Round, is_rollback};
 use std::time::Duration;
@@ -27,10 +31,15 @@ const WORKER_CRASHES: u32 = 4;
 impl Driver {
     pub(super) async fn inject_faults(&mut self, contract: Contract) -> CheckResult {
         let site = self.site.clone();
-        let mut members = Members { current: site.cluster.nodes(), next: self.next_node, n: 3 };
+        let mut members = Members {
+            current: site.cluster.nodes(),
+            next: self.next_node,
+            n: 3,
+            has_short_grace: self.run.scenario.collects_tombstones,
+        };
         let (faults, round) = members.draw_round(Duration::ZERO, &mut self.rng);
         self.next_node = members.next;
-        self.probes.expect(&faults);
+        self.expect_faults(&faults);
         let contract = if faults.0.iter().any(is_rollback) { Contract::SLOPPY } else { contract };
 
         let caretaker = site.spawn_caretaker(&round, &faults);
@@ -46,6 +55,21 @@ impl Driver {
         let outcome = outcome.await;
         caretaker.abort();
         outcome.map_err(|violation| format!("{violation}\n{contract:?}, {:?}\n{faults}", round.changes))
+    }
+
+    /// Tells the checkers of the wrong clocks among `faults`, which begin now.
+    fn expect_faults(&mut self, faults: &Schedule) {
+        let now = self.control.elapsed();
+        // Other faults can keep a node from learning that the clocks were corrected.
+        let calm_after =
+            faults.0.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or_default() + DETECTION;
+
+        for fault in &faults.0 {
+            if let FaultKind::Clock { skew_ms, .. } = fault.kind {
+                self.run.note_disturbance(Disturbance::WrongClock, now + fault.at..=now + calm_after);
+                self.probes.expect_skew(Duration::from_millis(skew_ms.unsigned_abs()));
+            }
+        }
     }
 }
 

@@ -3,9 +3,8 @@
 //! * A round loses at most a minority of `n` stores, including that of a node that dies and is removed by force. A
 //!   cluster with fewer than `n` nodes loses none, since one of its nodes may own a majority of the slots.
 //! * No clone of a node runs, since two processes with one identity could make conflicting promises.
-//! * Corruption hits stored items, whose checksums reveal it. A flip of a random bit could hit a key, and make its row
-//!   vanish undetected.
 //! * A disk is rolled back only to a state of which the other members know that it is old.
+//! * With a short grace period, no disk is rolled back and no node is removed by force. Deleted values could return.
 
 use crate::sim::{
     operator::{Change, Kind},
@@ -69,7 +68,8 @@ pub(crate) fn is_rollback(fault: &Fault) -> bool {
 
 /// Draws the rounds of a cluster, and one schedule with the faults of all of them.
 pub(crate) fn draw(nodes: u32, n: u8, rng: &mut Rng) -> (Schedule, Vec<Round>) {
-    let mut members = Members { current: (0..nodes).collect(), next: nodes, n: usize::from(n) };
+    let mut members =
+        Members { current: (0..nodes).collect(), next: nodes, n: usize::from(n), has_short_grace: false };
     let (mut schedule, mut rounds) = (Schedule::default(), Vec::new());
     for index in 0..ROUNDS {
         let offset = ROUND_SPACING * index;
@@ -88,13 +88,17 @@ pub(crate) struct Members {
     pub(crate) next: u32,
     /// The replication factor.
     pub(crate) n: usize,
+    /// Whether tombstones may be collected during a round.
+    pub(crate) has_short_grace: bool,
 }
 
 impl Members {
     /// Draws a round and its faults, whose times are relative to the round's start, and applies its membership changes.
     pub(crate) fn draw_round(&mut self, offset: Duration, rng: &mut Rng) -> (Schedule, Round) {
         let mut changes = self.draw_changes(rng);
+        changes.retain(|change| !self.has_short_grace || victim(change.kind).is_none());
         let mut faults = self.draw_faults(&changes, rng);
+        faults.retain(|fault| !self.has_short_grace || !is_rollback(fault));
         let lead_in = make_rollbacks_detectable(&mut faults, &changes);
         changes.iter_mut().for_each(|change| change.at += lead_in);
         self.apply(&changes);
@@ -137,7 +141,8 @@ impl Members {
         });
         for fault in &mut faults {
             match fault.kind {
-                FaultKind::Rot { node, .. } => {
+                // Most random bits are unused, so half of these faults aim at items.
+                FaultKind::Rot { node, bits } if bits.is_multiple_of(2) => {
                     fault.kind = FaultKind::RotItems { node, items: 1 + small(rng, 6) };
                 }
                 FaultKind::Copy { node } => fault.kind = FaultKind::LoseLog { node },
@@ -219,12 +224,12 @@ mod tests {
                 for fault in &faults.0 {
                     assert!(fault.at + fault.lasts <= round.duration(), "seed {seed}");
                     assert!(!is_rollback(fault) || fault.lasts > GOSSIPED_AFTER, "seed {seed}");
-                    assert!(!matches!(fault.kind, FaultKind::Copy { .. } | FaultKind::Rot { .. }));
+                    assert!(!matches!(fault.kind, FaultKind::Copy { .. }));
                     let name = fault.kind.to_string().split(' ').next().map(str::to_owned);
                     destructive.extend(name.filter(|_| fault.kind.destroys().is_some()));
                 }
             }
         }
-        assert_eq!(destructive.len(), 6, "{destructive:?}");
+        assert_eq!(destructive.len(), 7, "{destructive:?}");
     }
 }

@@ -66,7 +66,7 @@ impl Driver {
             kind: FaultKind::Kill { node: step.node },
         }));
         faults.0.sort_by_key(|fault| fault.at);
-        self.probes.expect(&faults);
+        self.expect_faults(&faults);
 
         let load = UpgradeLoad { site: &site, history: RefCell::default() };
         let caretaker = Caretaker::new(&site.cluster, &faults, &[]);

@@ -20,13 +20,17 @@ pub(super) struct JournalHistory {
     fork: Option<Vec<Line>>,
 }
 
-/// Checks journals that were last read when no timer or send was left.
-pub(super) fn check(histories: &BTreeMap<&str, JournalHistory>) -> CheckResult {
+/// Checks journals that were last read when no timer or send was left. Those that a loss has `harmed` may have gone back.
+pub(super) fn check(histories: &BTreeMap<&str, JournalHistory>, harmed: &[&str]) -> CheckResult {
     for (key, history) in histories {
-        let checked = history.check_turns().and_then(|()| history.check_calls());
-        checked.map_err(|problem| format!("in the entity `{key}`, {problem}: {history:?}"))?;
+        let describe = |problem| format!("in the entity `{key}`, {problem}: {history:?}");
+        history.check_values().map_err(describe)?;
+        if harmed.contains(key) {
+            continue;
+        }
+        history.check_turns().and_then(|()| history.check_calls()).map_err(describe)?;
 
-        for (receiver, other) in histories {
+        for (receiver, other) in histories.iter().filter(|(receiver, _)| !harmed.contains(receiver)) {
             let sent = Vec::from_iter(history.events().filter_map(|event| match event {
                 Event::Sent(to, number) if to == receiver => Some(number),
                 _ => None,
@@ -55,6 +59,19 @@ impl JournalHistory {
             Some(known) if lines.starts_with(known) => *known = lines.to_vec(),
             Some(_) => self.fork = Some(lines.to_vec()),
         }
+    }
+
+    /// Checks that each value comes from a call that may have taken effect.
+    fn check_values(&self) -> CheckResult {
+        let calls = self.operations.iter().filter(|operation| operation.outcome != Outcome::Failed);
+        let values = BTreeSet::from_iter(calls.filter_map(|operation| operation.request.value()));
+
+        for event in self.events().chain(self.fork.iter().flatten().map(|line| &line.event)) {
+            if matches!(event, Event::Appended(value) if !values.contains(value)) {
+                return Err(format!("no call accounts for {event:?}"));
+            }
+        }
+        Ok(())
     }
 
     fn check_turns(&self) -> CheckResult {
@@ -128,10 +145,11 @@ mod tests {
             (vec![vec![sent(1), Line { instance: 2, ..sent(2) }, sent(3)]], "after its successor"),
             (vec![vec![line(TimerSet), line(Woke), line(Woke)]], "fires twice"),
             (vec![vec![line(TimerSet)]], "is lost"),
+            (vec![vec![line(Appended(1))]], "no call accounts"),
         ] {
             let mut history = JournalHistory::default();
             reads.iter().for_each(|lines| history.observe(lines));
-            let violation = check(&[("a", history)].into()).unwrap_err();
+            let violation = check(&[("a", history)].into(), &[]).unwrap_err();
             assert!(violation.contains(problem), "{violation}");
         }
     }

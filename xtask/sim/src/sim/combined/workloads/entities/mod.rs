@@ -1,7 +1,7 @@
 //! Entities that are called, send to each other, wake and are deleted throughout the faults of a run.
 //!
 //! They don't implement [`Workload`](super::Workload), because the product's backups and links don't carry them. So each
-//! cluster has its own [`history`], which begins anew after an accepted loss.
+//! cluster has its own [`history`], which begins anew after the check of an accepted loss.
 
 mod history;
 mod journal;
@@ -12,6 +12,7 @@ use super::Failure;
 use crate::sim::combined::{
     Episode,
     client::{Checked, retry},
+    disturbances::Disturbance,
     site::{CheckResult, Site, eventually, failed, lock, within},
 };
 use futures_util::future::{try_join, try_join_all};
@@ -32,20 +33,28 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// How often a call with a request id is tried. Together the attempts outlast a lease.
 const ATTEMPTS: usize = 3;
 const WAKE_IN_MS_MAX: u64 = 4_000;
-/// Work that is due later than this was timed by a wrong clock, so a client sets the timer again.
+/// If a wrong clock has made work due later than this, a client sets the timer again.
 const DUE_IN_MAX: Duration = Duration::from_secs(120);
 
 /// The histories of one cluster's journals.
 #[derive(Default)]
 pub(in crate::sim::combined) struct JournalHistories(BTreeMap<&'static str, JournalHistory>);
 
-/// A client of one journal. Each of its requests goes through a random node.
+/// A client of one journal.
 struct JournalClient<'a> {
     site: &'a Site,
     key: &'static str,
+    /// The node that gets the requests; `None` for a random one each time.
+    entry: Option<u32>,
 }
 
 impl Site {
+    /// Calls a random entity once through the node `entry`.
+    pub(in crate::sim::combined) async fn call_entity(&self, entry: u32, rng: &mut Rng) -> Checked {
+        let client = JournalClient { entry: Some(entry), ..self.journal(KEYS[rng.index(KEYS.len())]) };
+        client.append(Append::default(), false, 1).await
+    }
+
     /// Performs `procedure` while clients use the entities, and checks them afterwards.
     pub(in crate::sim::combined) async fn with_entities(
         &self,
@@ -57,11 +66,12 @@ impl Site {
             return procedure.await;
         }
 
+        let began = self.run.control.elapsed();
         let is_over = Cell::new(false);
         let clients = (0..CLIENTS).map(async |_| {
             let mut rng = lock(&self.run.entity_rng).fork();
             while !is_over.get() {
-                JournalClient { site: self, key: KEYS[rng.index(KEYS.len())] }.step(&mut rng).await?.ok();
+                self.journal(KEYS[rng.index(KEYS.len())]).step(&mut rng).await?.ok();
                 self.run.control.sleep(rng.between(Duration::ZERO, PAUSE_MAX)).await;
             }
             Ok(())
@@ -69,17 +79,23 @@ impl Site {
         try_join(async { procedure.await.map(|()| is_over.set(true)) }, try_join_all(clients)).await?;
 
         // Timers and sends must finish without the help of a call. A write then supersedes those with unknown outcomes.
-        self.drain_entities().await?;
+        let had_wrong_clock =
+            self.run.was_disturbed(Disturbance::WrongClock, began..=self.run.control.elapsed());
+        self.drain_entities(had_wrong_clock).await?;
         self.on_each_journal(async |client| client.append(Append::default(), false, 1).await).await?;
-        self.drain_entities().await?;
+        self.drain_entities(had_wrong_clock).await?;
 
-        if matches!(episode, Some(Episode::LoseRange | Episode::LoseMajority)) {
+        self.on_each_journal(async |client| Ok(client.read(false).await?.map(drop))).await?;
+        let harmed =
+            Vec::from_iter(KEYS.into_iter().filter(|key| self.is_harmed(Journal::NAME, key.as_bytes())));
+        self.run.control.note(&format!("a loss has harmed the entities {harmed:?}"));
+        history::check(&lock(&self.journals).0, &harmed)?;
+
+        if !harmed.is_empty() {
             self.delete_entities().await?;
             lock(&self.journals).0.clear();
-            return Ok(());
         }
-        self.on_each_journal(async |client| Ok(client.read(false).await?.map(drop))).await?;
-        history::check(&lock(&self.journals).0)
+        Ok(())
     }
 
     /// Deletes all entities, and checks that no record is left after `procedure`, which should skip some minutes.
@@ -101,32 +117,35 @@ impl Site {
         .await
     }
 
+    fn journal(&self, key: &'static str) -> JournalClient<'_> {
+        JournalClient { site: self, key, entry: None }
+    }
+
     async fn delete_entities(&self) -> CheckResult {
         self.on_each_journal(async |client| client.delete().await).await
     }
 
     async fn on_each_journal(&self, request: impl AsyncFn(JournalClient<'_>) -> Checked) -> CheckResult {
         for key in KEYS {
-            retry(self, "a request to an entity", async || request(JournalClient { site: self, key }).await)
-                .await?;
+            retry(self, "a request to an entity", async || request(self.journal(key)).await).await?;
         }
         Ok(())
     }
 
     /// Waits until no entity has a timer or a send.
-    async fn drain_entities(&self) -> CheckResult {
+    async fn drain_entities(&self, had_wrong_clock: bool) -> CheckResult {
         let control = &self.run.control;
         eventually(control, async || {
             let tasks =
                 self.first_node().await?.cluster.task_type(Journal::NAME).map_err(failed("a lookup"))?;
             let left = tasks.list(TaskFilter::All, None).await.map_err(failed("listing entities"))?.tasks;
-            for task in &left {
+            for task in left.iter().filter(|_| had_wrong_clock) {
                 if let TaskState::Scheduled(due_ms) = task.state
                     && Duration::from_millis(due_ms) > control.true_time() + DUE_IN_MAX
                     && let Some(key) = KEYS.into_iter().find(|key| *key == task.name)
                 {
                     let wake_now = Append { wake_in_ms: Some(0), ..Append::default() };
-                    JournalClient { site: self, key }.append(wake_now, false, 1).await?.ok();
+                    self.journal(key).append(wake_now, false, 1).await?.ok();
                 }
             }
             left.is_empty().then_some(()).ok_or_else(|| format!("entities keep timers or sends: {left:?}"))
@@ -212,7 +231,7 @@ impl JournalClient<'_> {
         F: IntoFuture<Output = Result<T, EntityError>, IntoFuture: Send + 'static>,
     {
         let run = &self.site.run;
-        let Some(node) = self.site.any_serving(&mut lock(&run.entity_rng)) else {
+        let Some(node) = self.site.entry_node(self.entry, &mut lock(&run.entity_rng)) else {
             return Ok(Err(Failure::refused("no node serves")));
         };
 
