@@ -186,15 +186,15 @@ fn grants_and_ownership_are_not_inherited(dev: &Dev, owner: &TableClient, poll: 
 }
 
 #[derive(Clone)]
-struct TableClient {
-    address: String,
-    key_id: String,
-    secret: String,
+pub(crate) struct TableClient {
+    pub(crate) address: String,
+    pub(crate) key_id: String,
+    pub(crate) secret: String,
 }
 
 impl TableClient {
     #[track_caller]
-    fn ok(&self, operation: &str, body: impl ToString) -> Value {
+    pub(crate) fn ok(&self, operation: &str, body: impl ToString) -> Value {
         let answer = self.send(operation, &body.to_string());
         assert_eq!(answer.status, 200, "{operation}: {}", answer.text());
         json(&answer.text())

@@ -139,6 +139,23 @@ async fn orders_reserves_stock_and_ships_a_paid_order() {
     request_until(&api, "GET /orders/1", "", r#""state":"Shipped""#).await;
 }
 
+#[tokio::test]
+async fn wallets_counts_a_repeated_deposit_once_and_delivers_a_transfer() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = format!("127.0.0.1:{}", free_ports(1));
+    let flags = ["--data", "data", "--port", "0", "--http", "off", "--api", &api];
+    let _wallets = Program::start(env!("CARGO_BIN_EXE_released-wallets"), dir.path(), &flags);
+
+    for _ in 0..2 {
+        request_until(&api, "PUT /wallets/ada/commands/1", r#"{"do":"deposit","cents":100}"#, "200 OK").await;
+    }
+    let transfer = r#"{"do":"transfer","to":"bob","cents":30}"#;
+    request_until(&api, "PUT /wallets/ada/commands/2", transfer, "200 OK").await;
+
+    request_until(&api, "GET /wallets/bob", "", r#""free":30,"#).await;
+    request_until(&api, "GET /wallets/ada", "", r#""free":70,"#).await;
+}
+
 /// Repeats an idempotent HTTP request until its response contains `wanted`.
 async fn request_until(address: &str, method_and_path: &str, json: &str, wanted: &str) {
     let mut attempts = interval(Duration::from_millis(50));

@@ -8,10 +8,12 @@
 //! CA (`ca.pem`), and a backup directory (`backup/`) whose restore must give `expect-backup.json`. Its two files list
 //! equal siblings once. `1249768.tar.zst` is like it, but compressed and with 128 partitions. It adds consistent and placed
 //! keys, a search index, a commit hook and a versioned S3 bucket. `e978518.tar.zst` adds patches, keys that transactions
-//! wrote, a feed with a backlog, and an encrypted S3 bucket with locked versions.
+//! wrote, a feed with a backlog, and an encrypted S3 bucket with locked versions. `e5449c5.tar.zst` is in sorted runs, and
+//! adds a count that atomic adds wrote, and a DynamoDB table with a stream, a global index and a local one.
 
 use crate::{
-    harness::{Client, Dev, Http, eventually, json, rondel},
+    dynamodb::TableClient,
+    harness::{Client, Dev, Ended, Http, eventually, finds, json, rondel},
     s3_client::{S3, elements},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -19,7 +21,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest::{SHA256, digest};
 use rondel_proto::riak::messages::RpbGetReq;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -32,6 +34,7 @@ const F49355A: &[u8] = include_bytes!("f49355a.tar.zst");
 const CFAB08F: &[u8] = include_bytes!("cfab08f.tar.zst");
 const R1249768: &[u8] = include_bytes!("1249768.tar.zst");
 const E978518: &[u8] = include_bytes!("e978518.tar.zst");
+const E5449C5: &[u8] = include_bytes!("e5449c5.tar.zst");
 
 /// The clusters of four nodes have the same ports, so their tests take turns. A poisoned lock is held all the same.
 static SHARED_PORTS: Mutex<()> = Mutex::new(());
@@ -59,6 +62,15 @@ struct Expected {
     s3: Option<S3Bucket>,
     vault: Option<LockedBucket>,
     feed: Option<FeedBacklog>,
+    table: Option<DynamoTable>,
+}
+
+/// A table that the access key of [`S3Bucket`] may read. Each of its indexes lists every item.
+#[derive(Deserialize)]
+struct DynamoTable {
+    name: String,
+    indexes: Vec<String>,
+    items: Vec<Value>,
 }
 
 /// An encrypted bucket with object lock, which the access key of [`S3Bucket`] owns.
@@ -150,6 +162,10 @@ fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
     convert_to_runs(&mut dev);
     assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
+
+    let lock = || rondel(["lock", "--dir", dev.dir().to_str().unwrap(), "job", "--", "true"]);
+    lock().warns(&["rules out a downgrade to release 0.1.2", "format 6"]);
+    assert_no_warning(lock());
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
 }
 
@@ -181,14 +197,28 @@ fn a_cluster_of_e978518_opens_with_its_locks_and_the_backlog_of_its_feed() {
     convert_to_runs(&mut dev);
     assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
+    assert_feed_backlog(&dev, &expected.feed.unwrap());
+    assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
+}
 
-    let FeedBacklog { name, pending } = expected.feed.unwrap();
-    let mut delivered = BTreeSet::new();
-    eventually("the feed's backlog", || {
-        let lines = run(&dev, &["feed", "read", &name, "--idle", "1s"]);
-        delivered.extend(lines.lines().map(|line| line.split('\t').nth(1).unwrap().to_owned()));
-        delivered.is_superset(&pending).then_some(())
-    });
+#[test]
+fn a_cluster_of_e5449c5_has_its_table_and_all_else_before_and_after_it_is_finalized() {
+    let _ports = SHARED_PORTS.lock();
+    let mut expected = Expected::default();
+    let mut dev = Dev::of_old(4, |dir| expected = serde_json::from_slice(&unpack(E5449C5, dir)).unwrap());
+    assert_eq!((expected.plain.len(), expected.table.as_ref().unwrap().items.len()), (345, 119));
+
+    dev.settle();
+    assert_contents(&dev, "node4", &expected, Vec::dedup);
+    finalize(&dev);
+    dev.cut_power();
+    dev.start_again();
+    dev.settle();
+
+    assert_eq!(dev.status()["cluster"]["finalized"], true);
+    assert_contents(&dev, "node1", &expected, Vec::dedup);
+    assert_has_quota(&dev);
+    assert_feed_backlog(&dev, &expected.feed.unwrap());
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
 }
 
@@ -205,6 +235,39 @@ fn a_backup_of_1249768_verifies_and_restores() {
 #[test]
 fn a_backup_of_e978518_verifies_and_restores() {
     assert_restores(&Dev::with_s3(3, &[]), E978518);
+}
+
+#[test]
+fn a_backup_of_e5449c5_verifies_and_restores() {
+    assert_restores(&Dev::with_flags(3, &["--s3", "--dynamodb"], &[], Vec::new()), E5449C5);
+}
+
+/// Finalizes the upgrade as an operator does, when the doctor asks for it.
+#[track_caller]
+fn finalize(dev: &Dev) {
+    let dir = dev.dir();
+    let at = ["--dir", dir.to_str().unwrap()];
+    let finalize = || rondel(["cluster", "finalize", "--format", "json"].iter().chain(&at));
+    let gauge_is = |value: u8| {
+        let metrics = Http::connect(&dev.address("node1", "admin")).get("/metrics").text();
+        metrics.contains(&format!("\nrondel_cluster_finalized {value}\n")).then_some(())
+    };
+    finds(&at, "not-finalized", &["`rondel cluster finalize`"]);
+    assert!(gauge_is(0).is_some());
+
+    let first = finalize().warns(&["rules out a downgrade to release 0.1.5", "format 12"]);
+    assert_eq!(json(&first), json!({ "finalized": true, "changed": true }));
+    assert_eq!(json(&assert_no_warning(finalize())), json!({ "finalized": true, "changed": false }));
+
+    eventually("the gauge of a finalized cluster", || gauge_is(1));
+    assert!(!rondel(["doctor"].iter().chain(&at)).out.contains("finalize"));
+}
+
+/// Returns the output of a command that has succeeded, and has not ruled out a downgrade.
+#[track_caller]
+fn assert_no_warning(ended: Ended) -> String {
+    assert!(!ended.err.contains("downgrade"), "{ended:?}");
+    ended.ok()
 }
 
 /// Restores the backup in an archive into a new cluster, and checks the cluster's contents.
@@ -288,6 +351,48 @@ fn assert_contents(dev: &Dev, name: &str, expected: &Expected, normalize: fn(&mu
         assert_s3_bucket(&client, bucket);
         expected.vault.iter().for_each(|vault| assert_locked_bucket(&client, vault));
     }
+    if let Some((table, owner)) = expected.table.as_ref().zip(expected.s3.as_ref()) {
+        let client = TableClient {
+            address: dev.address(name, "dynamodb"),
+            key_id: owner.access_key.clone(),
+            secret: owner.secret_key.clone(),
+        };
+        assert_table(&client, table);
+    }
+}
+
+#[track_caller]
+fn assert_table(client: &TableClient, expected: &DynamoTable) {
+    let DynamoTable { name, indexes, items } = expected;
+    let scan = |request: Value| client.ok("Scan", request)["Items"].as_array().unwrap().clone();
+    let found = scan(json!({ "TableName": name, "ConsistentRead": true }));
+    assert_eq!(found.len(), items.len());
+    items.iter().for_each(|item| assert!(found.contains(item), "{item}"));
+
+    let keys = |items: &[Value]| {
+        let mut keys: Vec<_> =
+            items.iter().map(|item| format!("{} {}", item["customer"], item["id"])).collect();
+        keys.sort();
+        keys
+    };
+    for index in indexes {
+        // Nodes update a global index in the background.
+        let listed = || keys(&scan(json!({ "TableName": name, "IndexName": index })));
+        eventually(index, || (listed() == keys(items)).then_some(()));
+    }
+
+    let description = client.ok("DescribeTable", json!({ "TableName": name }));
+    assert_eq!(description["Table"]["StreamSpecification"]["StreamEnabled"], true);
+}
+
+#[track_caller]
+fn assert_feed_backlog(dev: &Dev, FeedBacklog { name, pending }: &FeedBacklog) {
+    let mut delivered = BTreeSet::new();
+    eventually("the feed's backlog", || {
+        let lines = run(dev, &["feed", "read", name, "--idle", "1s"]);
+        delivered.extend(lines.lines().map(|line| line.split('\t').nth(1).unwrap().to_owned()));
+        delivered.is_superset(pending).then_some(())
+    });
 }
 
 /// Returns the keys that a query finds, unless it fails.
