@@ -66,7 +66,11 @@ impl Client {
             (read.fetched(false), read.object().map(Msg::to_owned))
         };
         let newest = found.and_then(|found| found.siblings.into_iter().next());
-        let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else { return Ok(false) };
+        let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else {
+            // A retry must leave its fence, or an earlier attempt could touch the key's next value.
+            let timeout = Some(self.left(deadline));
+            return Ok(props.is_consistent() && self.touch_consistent(&row, &props, ttl, timeout).await?);
+        };
 
         let mut content = Content { expires_at_ms: None, ..newest.content };
         self.set_expiry(&mut content, Some(ttl));
