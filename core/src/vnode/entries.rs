@@ -445,6 +445,7 @@ mod tests {
             let (at, value) = &rows[0];
             let expected = EntryRow {
                 term: term.into(), key: key.into(), position: Position(position), n: 3, until: u64::MAX,
+                shadowed_from: u64::MAX,
             };
             prop_assert_eq!(EntryRow::read(at, value), Some(expected));
             let mut damaged = value.to_vec();
