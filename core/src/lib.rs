@@ -83,6 +83,7 @@
 //! you don't need them.
 
 mod anti_entropy;
+mod arrival;
 pub mod backup;
 mod caspaxos;
 pub mod causal;
@@ -112,6 +113,7 @@ pub mod metrics;
 #[doc(hidden)]
 pub mod mutant;
 pub mod node;
+mod origin;
 pub mod pipe;
 pub mod prelude;
 #[doc(hidden)]

@@ -6,6 +6,7 @@
 mod entities;
 mod feeds;
 mod relay;
+mod retries;
 mod runs;
 mod time;
 mod transactions;
@@ -98,6 +99,7 @@ pub(crate) struct Metrics {
     pub(crate) feeds: FeedMetrics,
     pub(crate) transactions: TransactionMetrics,
     pub(crate) entities: entities::EntityMetrics,
+    pub(crate) retries: retries::RetryMetrics,
     pub(crate) fast_reads: Counter,
     pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
@@ -196,6 +198,7 @@ impl Metrics {
                 feeds: FeedMetrics::register(),
                 transactions: TransactionMetrics::register(),
                 entities: entities::EntityMetrics::register(),
+                retries: retries::RetryMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),

@@ -1,5 +1,6 @@
 //! What an acceptor stores for a register: the accepted ballot, the token and the value.
 
+use super::annex::{self, FENCE_RETENTION_MS};
 use rondel_proto::{Msg, Wire, wire};
 use twox_hash::xxhash3_64;
 
@@ -62,7 +63,7 @@ pub struct Item {
     /// When the value expires, or the tombstone may be collected. In a row this is a reading of the store's uptime
     /// clock. In a message it is the time that remains.
     pub(crate) due_ms: Option<u64>,
-    /// The latest writes, oldest first, including those before a delete.
+    /// The latest writes, oldest first, including those before a delete. The entries of the [annex] precede them.
     pub(crate) recent: Vec<Stamp>,
     /// `None` in a tombstone.
     pub(crate) payload: Option<Payload>,
@@ -79,7 +80,11 @@ impl Item {
 
     /// Returns how long the value lives, or the tombstone is kept.
     pub(crate) fn lifetime_ms(&self) -> Option<u64> {
-        self.payload.as_ref().map_or(Some(TOMBSTONE_RETENTION_MS), |payload| payload.ttl_ms)
+        match &self.payload {
+            Some(payload) => payload.ttl_ms,
+            None if annex::has_fence(&self.recent) => Some(FENCE_RETENTION_MS),
+            None => Some(TOMBSTONE_RETENTION_MS),
+        }
     }
 
     /// Converts a row for a message.
@@ -100,8 +105,11 @@ impl Item {
             last == self.recent.last().copied()
                 || self.payload.is_some() && last.is_some_and(|last| self.recent.contains(&last))
         };
-        let same_write = held.filter(|held| held.token == self.token && is_continued(last_write(held)));
-        let earlier = same_write.and_then(|held| held.due_ms.as_ref().map(|due_ms| due_ms.to_native()));
+        let timer = annex::timer(self.recent.iter().copied(), self.token);
+        let timer_of =
+            |held: &Msg<Self>| annex::timer(held.recent.iter().map(Stamp::decode), held.token.to_native());
+        let same_timer = held.filter(|held| timer_of(held) == timer && is_continued(last_write(held)));
+        let earlier = same_timer.and_then(|held| held.due_ms.as_ref().map(|due_ms| due_ms.to_native()));
         self.due_ms = self.due_ms.map(|left_ms| {
             uptime_ms.saturating_add(left_ms).saturating_add(1).min(earlier.unwrap_or(u64::MAX))
         });

@@ -89,7 +89,10 @@ impl Proposal {
 
         match write {
             None if is_shared => self.sharers.push(holder),
-            write => self.attachments.intent = Some(Intent { holder, write }),
+            write => {
+                self.attachments.intent = Some(Intent { holder, write });
+                self.annex.intent_keeps_timer = altered.keeps_ttl;
+            }
         }
         self.is_changed = true;
         Vote::Prepared(reply)
@@ -118,18 +121,15 @@ impl Proposal {
                 self.is_changed |= attachments.image.take_if(|image| image.snapshot == snapshot).is_some();
             }
         }
+        self.annex.intent_keeps_timer &= self.attachments.intent.is_some();
     }
 
     fn apply_intent(&mut self, write: Version, snapshot: Option<AttemptId>) {
-        let version = Version { token: self.item.token, payload: self.item.payload.take() };
+        let version = self.replace(write, self.annex.intent_keeps_timer);
 
         // A running snapshot needs the value from before the first later transaction. Without that image, or with a
         // newer one, the snapshot would have half of a transaction.
         let saved = self.attachments.image.take().filter(|image| Some(image.snapshot) == snapshot);
         self.attachments.image = saved.or(snapshot.map(|snapshot| BeforeImage { snapshot, version }));
-
-        self.item.payload = write.payload;
-        self.item.token = write.token;
-        self.item.due_ms = self.item.lifetime_ms();
     }
 }

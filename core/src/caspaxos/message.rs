@@ -30,6 +30,11 @@ pub(crate) const MIGRATE: u16 = 0xFF4F;
 /// Lower numbers belong to the operations of applications.
 const CORE_MESSAGES_MIN: u16 = 0xFF00;
 
+/// Whether a message changes a value for a caller, who may give up on it. The others serve core's own protocols.
+pub(crate) fn is_callers_write(message: u16) -> bool {
+    message == SWAP || message < CORE_MESSAGES_MIN
+}
+
 /// Returns the application's operation inside a forwarded request, whose body starts with the replication factor.
 ///
 /// The schema of [`Prepare`] does not cover that operation. A node with another schema for it would misread its bytes.

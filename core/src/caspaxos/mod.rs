@@ -4,6 +4,7 @@
 //! value's row, and the owners of the key's slots are its acceptors.
 
 mod acceptor;
+mod annex;
 mod envelope;
 mod item;
 mod locking;
@@ -12,6 +13,8 @@ mod proposal;
 mod quorums;
 
 pub(crate) use acceptor::{Acceptor, Bounds};
+pub(crate) use annex::CallAttempt;
+pub use annex::Receipt;
 pub(crate) use envelope::{AttemptId, Envelope, Holder, SharedEnvelope};
 pub(crate) use item::{Ballot, Item, Payload};
 pub use locking::READ_BYTES_MAX;

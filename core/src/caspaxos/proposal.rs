@@ -1,8 +1,9 @@
 //! Proposals: applying a batch of operations to a register's newest value, and resolving earlier attempts.
 
 use super::{
-    Expectation, Item, Payload, Swap,
-    envelope::{Attachments, Holder},
+    CallAttempt, Expectation, Item, Payload, Receipt, Swap,
+    annex::{self, Annex},
+    envelope::{Attachments, Holder, Version},
     item::Stamp,
     message::{CHECK, EXPIRE, GET, SWAP},
 };
@@ -22,6 +23,12 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) next_token: u64,
     pub(crate) time: ClockReading,
     pub(crate) all_upgraded: bool,
+    /// The cluster may write the [annex].
+    pub(crate) is_finalized: bool,
+    /// The value's time to live has run out.
+    pub(crate) is_due: bool,
+    /// What an earlier attempt of the operation's call has left.
+    pub(crate) receipt: Option<Receipt>,
 }
 
 /// What an operation does to a register.
@@ -46,6 +53,10 @@ impl Effect {
 pub(crate) struct Alteration {
     pub(crate) effect: Effect,
     pub(crate) reply: Bytes,
+    /// A new value continues the time to live of the old one.
+    pub(crate) keeps_ttl: bool,
+    /// A write leaves a receipt for the operation's call.
+    pub(crate) wants_receipt: bool,
 }
 
 /// An application's operation. An error is the reason for its refusal.
@@ -53,8 +64,9 @@ pub(crate) type OperationFn = fn(&Bytes, Snapshot<'_>) -> Result<Alteration, Str
 
 /// The item that a round will propose, while operations are applied to it.
 pub(crate) struct Proposal {
-    /// The item, without its envelope.
+    /// The item, without its envelope and its annex.
     pub(super) item: Item,
+    pub(super) annex: Annex,
     pub(crate) attachments: Attachments,
     /// The holders of shared locks. There are none beside an intent.
     pub(super) sharers: Vec<Holder>,
@@ -69,7 +81,8 @@ impl Proposal {
     pub(crate) fn new(newest: Option<Item>, token_floor: u64) -> Self {
         let mut item = newest.unwrap_or_else(|| Item::tombstone(token_floor));
         let (attachments, sharers) = item.detach_with_sharers();
-        Self { item, attachments, sharers, token_floor, is_changed: false, must_resend: false }
+        let annex = Annex::take(&mut item.recent);
+        Self { item, annex, attachments, sharers, token_floor, is_changed: false, must_resend: false }
     }
 
     pub(crate) fn is_changed(&self) -> bool {
@@ -80,21 +93,40 @@ impl Proposal {
         self.must_resend
     }
 
+    /// Returns the register as an attempt finds it, in a cluster that is upgraded and finalized.
     pub(crate) fn snapshot<'a>(
         &'a self,
         key: &'a [u8],
         time: ClockReading,
-        all_upgraded: bool,
+        attempt: Option<CallAttempt>,
     ) -> Snapshot<'a> {
-        let Item { payload, token, .. } = &self.item;
+        let Item { payload, token, due_ms, .. } = &self.item;
         Snapshot {
             key,
             payload: payload.as_ref(),
             token: *token,
             next_token: self.next_token(),
             time,
-            all_upgraded,
+            all_upgraded: true,
+            is_finalized: true,
+            is_due: payload.is_some() && *due_ms == Some(0),
+            receipt: attempt.and_then(|attempt| self.annex.receipt(attempt)),
         }
+    }
+
+    /// Whether a later attempt of the same call has reached the register.
+    pub(crate) fn refuses(&self, attempt: CallAttempt) -> bool {
+        self.annex.refuses(attempt)
+    }
+
+    /// Makes the register refuse the call's earlier attempts. Like a lock, this keeps the token and the expiry time.
+    pub(crate) fn fence(&mut self, attempt: CallAttempt, now_ms: u64) {
+        self.is_changed |= self.annex.fence(attempt, now_ms);
+    }
+
+    /// Drops old fences if the item is proposed for another reason.
+    pub(crate) fn drop_expired_fences(&mut self, passed_ms: u64) {
+        self.annex.drop_expired_fences(passed_ms);
     }
 
     /// Evaluates one of core's own operations.
@@ -125,19 +157,47 @@ impl Proposal {
             }
             _ => return Err(format!("the register has no operation {message}: add it in `fn operations`")),
         };
-        Ok(Alteration { effect, reply })
+        Ok(Alteration { effect, reply, keeps_ttl: false, wants_receipt: false })
     }
 
-    pub(crate) fn apply(&mut self, effect: Effect) {
-        self.item.payload = match effect {
-            Effect::None | Effect::Cancel => return,
-            Effect::Resend => return self.must_resend = true,
+    /// Applies the result of an attempt's operation, and returns its reply.
+    pub(crate) fn apply(&mut self, altered: Alteration, attempt: Option<CallAttempt>) -> Bytes {
+        let Alteration { effect, reply, keeps_ttl, wants_receipt } = altered;
+        let payload = match effect {
             Effect::Set(payload) => Some(payload),
             Effect::Delete => None,
+            Effect::None | Effect::Cancel | Effect::Resend => {
+                self.must_resend |= matches!(effect, Effect::Resend);
+                return reply;
+            }
         };
-        self.item.token = self.next_token();
-        self.item.due_ms = self.item.lifetime_ms();
+
+        let token = self.next_token();
+        self.replace(Version { token, payload }, keeps_ttl);
+        if let Some(attempt) = attempt.filter(|_| wants_receipt) {
+            self.annex.add_receipt(attempt, token);
+        }
+        reply
+    }
+
+    /// Stores a write, and returns the version that it replaces.
+    pub(super) fn replace(&mut self, mut write: Version, keeps_ttl: bool) -> Version {
+        let old = Version { token: self.item.token, payload: self.item.payload.take() };
+        let kept = old.payload.as_ref().zip(write.payload.as_mut()).filter(|_| keeps_ttl);
+        let kept_ttl_ms = kept.and_then(|(old, new)| {
+            new.ttl_ms = old.ttl_ms;
+            old.ttl_ms
+        });
+
+        self.item.token = write.token;
+        self.item.payload = write.payload;
         self.is_changed = true;
+        // The acceptors recognize their running timer by the write that has started it.
+        self.annex.timer = kept_ttl_ms.map(|_| self.annex.timer.unwrap_or(old.token));
+        if kept_ttl_ms.is_none() {
+            self.item.due_ms = self.item.lifetime_ms();
+        }
+        old
     }
 
     pub(crate) fn payload(&self) -> Option<&Payload> {
@@ -158,10 +218,12 @@ impl Proposal {
             let recent = &mut self.item.recent;
             recent.push(Stamp { id, token: self.item.token });
             recent.drain(..recent.len().saturating_sub(RECENT_MAX));
-            if self.item.payload.is_none() {
-                self.item.due_ms = self.item.lifetime_ms();
-            }
         }
+        self.annex.put(&mut self.item.recent);
+        if self.is_changed && self.item.payload.is_none() {
+            self.item.due_ms = self.item.lifetime_ms();
+        }
+
         self.item.attach(self.attachments, self.sharers);
         Item { evidence: 0, ..self.item }
     }
@@ -214,7 +276,7 @@ impl<T> Attempts<T> {
     }
 
     pub(crate) fn resolve(&self, newest: Option<&Item>) -> Resolution<&T> {
-        let recent = newest.map_or(&[][..], |item| &item.recent);
+        let recent = newest.map_or(&[][..], |item| annex::stamps(&item.recent));
         if let Some((_, replies)) = self.0.iter().find(|(stamp, _)| recent.contains(stamp)) {
             return Resolution::Applied(replies);
         }
@@ -231,10 +293,64 @@ impl<T> Attempts<T> {
 mod tests {
     use super::*;
 
-    fn written(base: Option<Item>, id: u64) -> Item {
+    fn alteration(effect: Effect) -> Alteration {
+        Alteration { effect, reply: Bytes::new(), keeps_ttl: false, wants_receipt: false }
+    }
+
+    fn set(ttl_ms: Option<u64>) -> Alteration {
+        alteration(Effect::Set(Payload { schema: 0, ttl_ms, bytes: Vec::new() }))
+    }
+
+    fn altered(base: Option<Item>, alteration: Alteration, id: u64) -> Item {
         let mut proposal = Proposal::new(base, 0);
-        proposal.apply(Effect::Set(Payload { schema: 0, ttl_ms: None, bytes: Vec::new() }));
+        proposal.apply(alteration, None);
         proposal.finish(id)
+    }
+
+    fn written(base: Option<Item>, id: u64) -> Item {
+        altered(base, set(None), id)
+    }
+
+    fn attempt(number: u16) -> CallAttempt {
+        CallAttempt::new(rondel_proto::id::RequestId(1), number.try_into().unwrap())
+    }
+
+    #[test]
+    fn a_fence_outlasts_overwrites_and_a_delete_and_prolongs_the_tombstone() {
+        let mut proposal = Proposal::new(Some(written(None, 1)), 0);
+        proposal.fence(attempt(2), 0);
+        let fenced = proposal.finish(2);
+        assert_eq!(fenced.token, 1);
+
+        let overwritten = (3..100).fold(fenced, |item, id| written(Some(item), id));
+        let deleted = altered(Some(overwritten), alteration(Effect::Delete), 100);
+        assert_eq!((&deleted.payload, deleted.due_ms), (&None, Some(annex::FENCE_RETENTION_MS)));
+        assert!(Proposal::new(Some(deleted), 0).refuses(attempt(1)));
+    }
+
+    #[test]
+    fn an_annex_does_not_count_as_history() {
+        let mut proposal = Proposal::new(Some(written(None, 1)), 0);
+        proposal.fence(attempt(2), 0);
+        let newest = (3..100).fold(proposal.finish(2), |item, id| written(Some(item), id));
+
+        let mut attempts = Attempts::default();
+        attempts.push(500, newest.token, "reply");
+        assert_eq!(attempts.resolve(Some(&newest)), Resolution::NotApplied);
+    }
+
+    #[test]
+    fn an_acceptor_keeps_its_timer_only_across_writes_that_keep_the_time_to_live() {
+        let keeping = || Alteration { keeps_ttl: true, ..set(None) };
+        let started = altered(None, set(Some(1_000)), 1);
+        let row = Msg::new(&started.clone().imported(None, 5_000));
+        let due_ms = |item: &Item| item.clone().imported(Some(&row), 5_400).due_ms;
+
+        let kept = altered(Some(altered(Some(started), keeping(), 2)), keeping(), 3);
+        assert_eq!(due_ms(&kept), Some(6_001));
+
+        let restarted = altered(Some(kept), set(Some(1_000)), 4);
+        assert_eq!(due_ms(&altered(Some(restarted), keeping(), 5)), Some(6_401));
     }
 
     #[test]
@@ -270,7 +386,7 @@ mod tests {
     #[test]
     fn tokens_grow_across_deletes_and_stay_above_the_floor() {
         let mut proposal = Proposal::new(Some(written(None, 1)), 0);
-        proposal.apply(Effect::Delete);
+        proposal.apply(alteration(Effect::Delete), None);
         assert_eq!(written(Some(proposal.finish(2)), 3).token, 3);
         assert_eq!(Proposal::new(None, 40).next_token(), 41);
     }

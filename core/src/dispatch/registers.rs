@@ -2,7 +2,8 @@
 //! for repair.
 
 use crate::{
-    caspaxos::Ballot,
+    caspaxos::{Ballot, CallAttempt},
+    origin::Sender,
     reply::ReplyTo,
     ring::{Bits, Partition},
     store::RowKey,
@@ -38,9 +39,17 @@ pub(crate) struct Operation {
     pub(crate) frees_room: bool,
 }
 
+/// Who waits for an operation, and which attempt of a client's call it is.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Caller {
+    pub(crate) sender: Sender,
+    pub(crate) attempt: Option<CallAttempt>,
+}
+
 /// An operation that waits for a round.
 pub(crate) struct QueuedOperation {
     pub(crate) operation: Operation,
+    pub(crate) caller: Caller,
     pub(crate) n: u8,
     pub(crate) deadline: Instant,
     /// When the operation stops waiting for a lock, once it has met one.

@@ -76,6 +76,8 @@ pub(crate) struct PeerState {
     pub(super) hint_holders: RwLock<Arc<super::hint_holders::HintHolders>>,
     /// Each peer's response times, for replica selection and hedging.
     pub(super) scores: DashMap<(NodeId, super::SizeClass), Score, FxBuildHasher>,
+    /// The stalls that each peer has reported to this node. A peer without an entry has reported none.
+    pub(super) stall_counts: DashMap<NodeId, crate::origin::StallCount, FxBuildHasher>,
 }
 
 impl Default for PeerState {
@@ -86,6 +88,7 @@ impl Default for PeerState {
             statuses: RwLock::default(),
             hint_holders: RwLock::default(),
             scores: DashMap::with_capacity_and_hasher_and_shard_amount(64, FxBuildHasher, MAP_SHARDS),
+            stall_counts: DashMap::with_hasher_and_shard_amount(FxBuildHasher, MAP_SHARDS),
         }
     }
 }

@@ -208,6 +208,9 @@ impl Waking {
             frees_room: false,
             by_first_owner: true,
             bulk: false,
+            sender: crate::origin::Sender::Local,
+            arrival: None,
+            received: None,
         };
         // A node with clock skew would fire too early or too late. It avoids coordination, so it comes last.
         let reach = shared.reach(shared.master.services[spec.service].code);

@@ -3,7 +3,7 @@
 use super::{LostWrite, RegisterError, SalvageOutcome};
 use crate::{
     Cluster,
-    caspaxos::{Alteration, Effect, Item, OperationFn, Payload, Snapshot},
+    caspaxos::{Alteration, Effect, Item, OperationFn, Payload, Receipt, Snapshot},
     ring::position_of,
     vnode::{
         Index, Layouts, Listed, Refusal,
@@ -188,6 +188,8 @@ pub struct Draft<'a, R: Register> {
     value: Option<Msg<R>>,
     effect: Effect,
     is_cancelled: bool,
+    keeps_ttl: bool,
+    wants_receipt: bool,
 }
 
 impl<R: Register> Draft<'_, R> {
@@ -243,6 +245,40 @@ impl<R: Register> Draft<'_, R> {
     /// Replaces the value, which also restarts its time to live.
     pub fn set(&mut self, value: &R) {
         self.effect = Effect::Set(payload(value));
+        self.keeps_ttl = false;
+    }
+
+    /// Replaces the value, and lets the old value's time to live run on. Without an old value, and in a cluster that is not
+    /// [finalized](Self::is_finalized), this is like [`Draft::set`].
+    ///
+    /// A value that is replaced all the time is never deleted, so the operation must check [`Draft::is_expired`].
+    pub fn set_keeping_ttl(&mut self, value: &R) {
+        self.set(value);
+        self.keeps_ttl = self.snapshot.is_finalized;
+    }
+
+    /// Whether the value has outlived its time to live, and the cluster is about to delete it. Wall clocks play no part.
+    #[must_use]
+    pub fn is_expired(&self) -> bool {
+        self.snapshot.is_due
+    }
+
+    /// Whether the cluster is [finalized](Cluster::is_finalized).
+    #[must_use]
+    pub fn is_finalized(&self) -> bool {
+        self.snapshot.is_finalized
+    }
+
+    /// Leaves a receipt if the operation writes, so that a retry can tell that its call has taken effect. The register keeps
+    /// its last 16 receipts, for requests whose [origin](crate::request::RequestOrigin) has an id and a number.
+    pub fn leave_receipt(&mut self) {
+        self.wants_receipt = true;
+    }
+
+    /// Returns the receipt that an earlier attempt of the same call has [left](Self::leave_receipt).
+    #[must_use]
+    pub fn receipt(&self) -> Option<Receipt> {
+        self.snapshot.receipt
     }
 
     /// Deletes the value.
@@ -299,10 +335,22 @@ fn run<R: Register, M: Alter<R>>(body: &Bytes, snapshot: Snapshot<'_>) -> Result
     let message = Msg::<M>::from_bytes(body.clone()).map_err(|bad| bad.to_string())?;
     let value = snapshot.payload.map(|payload| decode::<R>(payload.schema, &payload.bytes)).transpose();
     let value = value.map_err(|refusal| refusal.to_string())?;
-    let mut draft = Draft { snapshot, value, effect: Effect::None, is_cancelled: false };
+    let mut draft = Draft {
+        snapshot,
+        value,
+        effect: Effect::None,
+        is_cancelled: false,
+        keeps_ttl: false,
+        wants_receipt: false,
+    };
     let reply = M::alter(&message, &mut draft).map_err(|refusal| refusal.to_string())?;
     let effect = if draft.is_cancelled { Effect::Cancel } else { draft.effect };
-    Ok(Alteration { effect, reply: reply.encode() })
+    Ok(Alteration {
+        effect,
+        reply: reply.encode(),
+        keeps_ttl: draft.keeps_ttl,
+        wants_receipt: draft.wants_receipt,
+    })
 }
 
 pub(super) fn payload<R: Register>(value: &R) -> Payload {

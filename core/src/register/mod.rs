@@ -42,7 +42,7 @@ mod salvage;
 pub(crate) mod scan;
 mod service;
 
-pub use crate::request::register::RegisterError;
+pub use crate::{caspaxos::Receipt, request::register::RegisterError};
 pub(crate) use definition::decode_value;
 pub use definition::{Alter, DowngradedValue, Draft, EarlierValue, Operations, Register};
 pub(crate) use import::ImportFn;
@@ -209,6 +209,23 @@ impl<R: Register> Registers<R> {
         }
     }
 
+    /// Leaves a fence if the current request is a [numbered retry](request::RequestOrigin::with_attempt), and otherwise
+    /// does nothing. Every write does that itself, so call this only to answer a write after just a read.
+    ///
+    /// # Errors
+    /// [`RegisterError`].
+    pub async fn fence(&self, key: impl AsRef<[u8]>) -> Result<(), RegisterError> {
+        if request::RequestOrigin::current().attempt().is_none_or(|(_, number)| number.get() == 1) {
+            return Ok(());
+        }
+
+        // Tokens begin at 1, so this changes no value.
+        match self.remove(key, 0).await {
+            Err(RegisterError::Conflict) => Ok(()),
+            outcome => outcome,
+        }
+    }
+
     /// Runs an operation atomically on the key's coordinator, and returns its reply. Under contention this is faster
     /// than a read followed by [`replace`](Self::replace), since it needs no retries.
     ///
@@ -324,7 +341,7 @@ impl<R: Register> Registers<R> {
         if len > max {
             return Err(RequestError::TooLarge { len, max }.into());
         }
-        let target = self.target(key)?;
+        let target = self.target(key)?.for_origin(&request::RequestOrigin::current());
         if let Err(error) = self.cluster.enable_registers(target.n).await {
             return Err(RegisterError::NotEnabled(error.to_string()));
         }

@@ -34,19 +34,25 @@ pub(crate) mod read;
 pub(crate) mod register;
 mod releases;
 pub(crate) mod routing;
+mod rows;
 pub(crate) mod scan;
 mod scatter;
 pub(crate) mod totals;
 pub(crate) mod watch;
 pub(crate) mod write;
 
-pub use crate::{quorum::Achieved, store::Total};
+pub use crate::{
+    origin::{ClientConnection, RequestOrigin},
+    quorum::Achieved,
+    store::Total,
+};
 pub use calls::{ReadCall, Sent};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
 pub use query::{
     Candidate, CandidatePage, Direction, IndexEntry, IndexPage, IndexQuery, IndexRange, PAGE_ENTRIES_MAX,
     ValuePage,
 };
+pub use rows::Rows;
 pub use scan::plan::{EncodedRows, ScanPlan};
 pub use watch::Watch;
 
@@ -80,7 +86,6 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::sync::mpsc;
 
 /// The maximum size of a message or item, in bytes.
 pub const ITEM_BYTES_MAX: usize = 48 << 20;
@@ -439,9 +444,10 @@ impl<V: Vnode, K> Request<V, K> {
         let shared = &self.service.shared;
         shared.metrics.services[self.service.index]
             .arrived(topology.is_mine(topology.partition(position), n));
-        let deadline = shared.env.now() + options.deadline.min(shared.requests.deadline_max);
+        let started = shared.env.now();
+        let deadline = started + options.deadline.min(shared.requests.deadline_max);
         let request_id = options.request_id.unwrap_or_else(|| self.service.new_request_id());
-        Ok(Plan { topology, service, at, quorum, deadline, request_id })
+        Ok(Plan { topology, service, at, quorum, started, deadline, request_id })
     }
 }
 
@@ -452,6 +458,7 @@ struct Plan {
     service: usize,
     at: crate::store::RowKey,
     quorum: Quorum,
+    started: Instant,
     deadline: Instant,
     request_id: RequestId,
 }
@@ -578,7 +585,15 @@ impl<V: Vnode, K> Request<V, K> {
         let plan = self.plan()?;
         let body = checked(body)?;
         let (shared, index) = (&self.service.shared, self.service.index);
-        let started = shared.env.now();
+        let started = plan.started;
+
+        let origin = RequestOrigin::current();
+        let retry = self.options.retry_elsewhere;
+        let received = retry.then(|| origin.received().unwrap_or(started));
+        let arrival = received.map(|received| {
+            crate::arrival::Arrival::new(shared.env.unix_ms(), started.saturating_duration_since(received))
+        });
+
         let spec = write::WriteSpec {
             service: plan.service,
             at: plan.at,
@@ -589,8 +604,10 @@ impl<V: Vnode, K> Request<V, K> {
             frees_room: self.options.frees_room,
             by_first_owner: self.by_first_owner,
             bulk: self.bulk,
+            sender: origin.sender(),
+            arrival,
+            received,
         };
-        let retry = self.options.retry_elsewhere;
         let written = routing::update(shared, &plan.topology, spec, message, body, retry).await;
         shared.metrics.services[index].update.finished(written.is_ok(), shared.env.now() - started);
         let reply = written?.reply;
@@ -625,7 +642,7 @@ impl<V: Vnode, K> Request<V, K> {
     async fn raw(&self) -> Result<read::RawFound, RequestError> {
         let plan = self.plan()?;
         let (shared, index) = (&self.service.shared, self.service.index);
-        let started = shared.env.now();
+        let started = plan.started;
         if shared.master.services[index].holds_registers() {
             let target = register::Target::new(index, plan.at, plan.quorum.n, plan.deadline);
             return Box::pin(register::read_raw(shared, &target)).await;
@@ -670,26 +687,5 @@ where
             let entry = found.item.map_or_else(E::default, |item| item.to_owned());
             Ok(self.kind.0.read(&entry))
         })
-    }
-}
-
-/// The rows of a scan, in pages.
-#[derive(Debug)]
-pub struct Rows<R> {
-    pages: mpsc::Receiver<Result<Vec<scan::RawRow>, RequestError>>,
-    of: PhantomData<fn() -> R>,
-}
-
-impl<R: Wire> Rows<R> {
-    /// Returns the next page of keys and replies, or `None` once all partitions are done.
-    ///
-    /// # Errors
-    /// [`RequestError`] if a partition could not be read. The scan continues with the other partitions.
-    pub async fn next(&mut self) -> Option<Result<Vec<(Bytes, Msg<R>)>, RequestError>> {
-        let page = match self.pages.recv().await? {
-            Ok(page) => page,
-            Err(error) => return Some(Err(error)),
-        };
-        Some(page.into_iter().map(|(key, reply)| Ok((key, decode(reply)?))).collect())
     }
 }

@@ -4,6 +4,8 @@
 //! If a coordinator refuses before it runs the update, the next one gets the same request id. A lost coordinator is
 //! replaced only for idempotent messages. Otherwise it is asked for the outcome as soon as it is reachable
 //! (docs/internals/retries.md). The same process knows the outcome; a restarted one replies that it does not.
+//!
+//! An update goes to no further node once its sender may have given up on it.
 
 use super::{
     first,
@@ -11,7 +13,12 @@ use super::{
     write::{self, WriteSpec, Written},
 };
 use crate::{
-    dispatch::{Outgoing, RECONNECT_PAUSE, SUBSTITUTES_MIN, Shared},
+    arrival::{self, Arrival},
+    dispatch::{
+        Outgoing, RECONNECT_PAUSE, SUBSTITUTES_MIN, Shared,
+        forwarding::{self, STALL_RESENDS_MAX},
+    },
+    origin::Sender,
     quorum::{Achieved, Quorum, Tally},
     reply::{Failure, FailureCode, ReplyTo},
     ring::{Serving, Use},
@@ -62,14 +69,15 @@ pub(crate) async fn update(
 async fn ask_each(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
-    spec: WriteSpec,
+    mut spec: WriteSpec,
     (message, body): (u16, Bytes),
     nodes: Vec<NodeId>,
     retry_elsewhere: bool,
 ) -> Result<Written, RequestError> {
     let mut last = RequestError::NotServing("no node that could coordinate the write is up".into());
     let mut unknown = false;
-    for (index, node) in nodes.iter().copied().enumerate() {
+    let mut index = 0;
+    while let Some(&node) = nodes.get(index) {
         let outcome = if node == shared.me {
             run_here(shared, topology, spec.clone(), message, body.clone()).await
         } else {
@@ -79,22 +87,42 @@ async fn ask_each(
             Box::pin(ask(shared, topology, node, &spec, message, &body, retry_elsewhere && !is_last_resort))
                 .await
         };
+        if let Ok(Written { later_write: Some(held), .. }) = outcome
+            && let Some((arrival, received)) = spec.arrival.zip(spec.received)
+            && !arrival.is_final
+        {
+            spec.arrival = Some(arrival.settled(held, arrival::is_overtaken(&shared.env, received, held)));
+            continue;
+        }
+
         let error = match outcome {
             // This coordinator wrote nothing, but a lost one may have.
             Ok(written) if unknown && written.achieved == Achieved::default() => RequestError::Unknown,
             Ok(written) => return Ok(written),
             Err(error) => error,
         };
+        let now = shared.env.now();
         // While the first owner is up, the next one would run the update without seeing its latest writes.
         let is_busy = error == RequestError::Overloaded;
         // A request for the outcome of an update runs nothing, so it is safe to pass on.
         let go_on = next_may_help(&error, retry_elsewhere || spec.retry)
             && !(spec.by_first_owner && is_busy)
-            && shared.env.now() < spec.deadline;
+            && now < spec.deadline;
         unknown |= error == RequestError::Unknown;
         last = error;
         if !go_on {
             break;
+        }
+        if let Err(abandoned) = spec.sender.check(&shared.env, now) {
+            shared.metrics.retries.count_abandoned(abandoned);
+            last = RequestError::NotServing(abandoned.to_string());
+            break;
+        }
+
+        index += 1;
+        if last == RequestError::Unknown && index < nodes.len() {
+            shared.metrics.retries.repeated_forwards.increment(1);
+            spec.arrival = spec.arrival.map(Arrival::after_silence);
         }
     }
     // A later refusal does not undo what a lost coordinator may have done. A write that missed its quorum still reaches
@@ -198,8 +226,12 @@ async fn ask(
     retry_elsewhere: bool,
 ) -> Result<Written, RequestError> {
     let Quorum { n, need, durable, owners, nodes, strict } = spec.quorum;
-    let mut framed = BytesMut::with_capacity(QUORUM_BYTES + body.len());
+    let arrival = spec.arrival.filter(|_| topology.is_finalized());
+    let mut framed = BytesMut::with_capacity(QUORUM_BYTES + Arrival::BYTES + body.len());
     framed.put_slice(&[n, need, durable, owners, nodes, u8::from(strict)]);
+    if let Some(arrival) = arrival {
+        framed.put_u64_le(arrival.to_bits());
+    }
     framed.put_slice(body);
     let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
     let head = Head {
@@ -215,11 +247,21 @@ async fn ask(
     };
     let mut outgoing =
         Outgoing { head, key: spec.at.key.clone(), body: framed.freeze(), deadline: spec.deadline };
+    let mut now = shared.env.now();
     let until = match retry_elsewhere {
-        true => spec.deadline.min(shared.env.now() + COORDINATOR_PATIENCE),
+        true => spec.deadline.min(now + COORDINATOR_PATIENCE),
         false => spec.deadline,
     };
+
+    let mut resends = 0;
     loop {
+        let is_retry = outgoing.head.flags & flags::RETRY != 0;
+        if !is_retry {
+            let waits = spec.sender.check(&shared.env, now);
+            waits.map_err(|abandoned| RequestError::NotServing(abandoned.to_string()))?;
+        }
+
+        outgoing.head.stand_in = shared.forwarding_bits(node, arrival.is_some());
         let (reply, answer) = ReplyTo::channel();
         shared.send(node, spec.service, outgoing.clone(), reply);
         let failure = match shared.env.timeout_at(until, answer).await {
@@ -227,10 +269,19 @@ async fn ask(
             Ok(Err(failure)) => failure,
             Err(_) => return Err(RequestError::Unknown),
         };
-        let is_retry = outgoing.head.flags & flags::RETRY != 0;
+        if let Some(held) = forwarding::later_write_of(&failure) {
+            return Ok(Written::nothing(Bytes::new(), Some(held)));
+        }
+
+        now = shared.env.now();
+        if shared.learn_stall(node, &failure) && resends < STALL_RESENDS_MAX && now < until {
+            resends += 1;
+            continue;
+        }
+
         let lost = failure.code == FailureCode::Disconnected
             || (is_retry && failure.code == FailureCode::Unreachable);
-        let may_return = shared.reach(head.service).up(node) && shared.env.now() + RECONNECT_PAUSE < until;
+        let may_return = shared.reach(head.service).up(node) && now + RECONNECT_PAUSE < until;
         if retry_elsewhere || !lost || !may_return {
             let error = RequestError::of_update(failure);
             // A refused request for the outcome says nothing about the first attempt.
@@ -246,7 +297,7 @@ fn parse_written(mut body: Bytes) -> Result<Written, RequestError> {
         return Err(RequestError::BadAnswer("a coordinator's answer is too short".into()));
     };
     body.advance(ACHIEVED_BYTES);
-    Ok(Written { reply: body, achieved: Achieved { slots, nodes, owners }, durable })
+    Ok(Written { reply: body, achieved: Achieved { slots, nodes, owners }, durable, later_write: None })
 }
 
 /// Whether a node is asked to run an update as the first owner of its key.
@@ -271,16 +322,26 @@ pub(crate) async fn serve(
         return;
     }
     body.advance(QUORUM_BYTES);
+    let Ok(arrival) = forwarding::has_arrival(&head).then(|| body.try_get_u64_le()).transpose() else {
+        return reply.fail(FailureCode::BadRequest);
+    };
+
+    // A request for an outcome starts no write.
+    let retry = head.flags & flags::RETRY != 0;
+    let sender = if retry { Sender::Local } else { shared.sender_of(&head) };
     let spec = WriteSpec {
         service,
         at: shared.master.row(service, head.position, key),
         quorum: Quorum { n, need, durable, owners, nodes, strict: strict != 0 },
         deadline,
         request_id: head.request_id,
-        retry: head.flags & flags::RETRY != 0,
+        retry,
         frees_room: head.flags & flags::FREES_ROOM != 0,
         by_first_owner: is_by_first_owner(&head),
         bulk: head.flags & flags::BULK != 0,
+        sender: sender.clone(),
+        arrival: arrival.map(Arrival::from_bits),
+        received: None,
     };
     let mut nodes = coordinators(&shared, &topology, &spec);
     let outcome = match spec.by_first_owner && nodes.first() != Some(&shared.me) {
@@ -293,11 +354,21 @@ pub(crate) async fn serve(
         }
         false => run_here(&shared, &topology, spec, head.message, body).await,
     };
-    reply.send(outcome.map_err(RequestError::into_failure).map(|written| {
-        let Achieved { slots, nodes, owners } = written.achieved;
-        let mut out = BytesMut::with_capacity(ACHIEVED_BYTES + written.reply.len());
-        out.put_slice(&[slots, nodes, owners, written.durable]);
-        out.put_slice(&written.reply);
-        out.freeze()
-    }));
+
+    reply.send(match outcome {
+        Ok(Written { later_write: Some(held), .. }) => Err(forwarding::later_write(held)),
+        Ok(written) => Ok(encode_written(&written)),
+        Err(error) => match sender.check(&shared.env, shared.env.now()) {
+            Err(abandoned) if error.nothing_was_done() => Err(forwarding::abandoned(abandoned)),
+            _ => Err(error.into_failure()),
+        },
+    });
+}
+
+fn encode_written(written: &Written) -> Bytes {
+    let Achieved { slots, nodes, owners } = written.achieved;
+    let mut out = BytesMut::with_capacity(ACHIEVED_BYTES + written.reply.len());
+    out.put_slice(&[slots, nodes, owners, written.durable]);
+    out.put_slice(&written.reply);
+    out.freeze()
 }

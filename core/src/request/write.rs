@@ -15,9 +15,11 @@ use super::{
     options::RequestError,
 };
 use crate::{
+    arrival::Arrival,
     dispatch::{
         Admitted, Inbox, Outgoing, Reach, Shared, SizeClass, Without, WriteTrace, request_trace::CallTarget,
     },
+    origin::Sender,
     quorum::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict},
     reply::{Accepted, Failure, Outcome, ReplyTo},
     ring::{ActiveList, Use},
@@ -25,7 +27,7 @@ use crate::{
     topology::Topology,
     vnode::{
         fence::{Fence, newer_ver},
-        lane::job::{Early, Executed, Job, Op},
+        lane::job::{Early, Executed, Job, Op, Run},
         load::hot_keys::Access,
         master::{absorb_body, core_message},
         schema::former,
@@ -34,7 +36,7 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{
     frame::{Head, flags},
-    id::{NodeId, RequestId, Ver},
+    id::{Hlc, NodeId, RequestId, Ver},
 };
 use std::{
     sync::Arc,
@@ -65,6 +67,12 @@ pub(crate) struct WriteSpec {
     pub(crate) by_first_owner: bool,
     /// The item may be replicated in a batch. See [`Request::bulk`](super::Request::bulk).
     pub(crate) bulk: bool,
+    /// The write does not start once this sender may have given up.
+    pub(crate) sender: Sender,
+    /// Set for a write that may run twice.
+    pub(crate) arrival: Option<Arrival>,
+    /// When this node has received such a write, if it is the first node.
+    pub(crate) received: Option<Instant>,
 }
 
 /// The result of a coordinated write.
@@ -76,6 +84,15 @@ pub(crate) struct Written {
     pub(crate) achieved: Achieved,
     /// How many of the achieved replicas are durable.
     pub(crate) durable: u8,
+    /// See [`Executed::later_write`].
+    pub(crate) later_write: Option<Hlc>,
+}
+
+impl Written {
+    /// Returns the result of a message that has put no item.
+    pub(super) fn nothing(reply: Bytes, later_write: Option<Hlc>) -> Self {
+        Self { reply, achieved: Achieved::default(), durable: 0, later_write }
+    }
 }
 
 /// The result of one attempt.
@@ -138,9 +155,9 @@ async fn run(
     if let Some(ver) = executed.as_ref().err().and_then(newer_ver) {
         return Ok(Ran::Overtaken(ver));
     }
-    let Executed { reply, item, deltas } = executed.map_err(RequestError::of_update)?;
+    let Executed { reply, item, deltas, later_write } = executed.map_err(RequestError::of_update)?;
     let Some(item) = item else {
-        return Ok(Ran::Written(Written { reply, achieved: Achieved::default(), durable: 0 }));
+        return Ok(Ran::Written(Written::nothing(reply, later_write)));
     };
 
     // A repeated request is replicated like a new one, since its first attempt may not have reached a quorum.
@@ -170,11 +187,13 @@ fn submit(
 
     let partition = topology.partition(spec.at.position);
     let lazy = !spec.quorum.waits_for_a_disk();
+    let sender = spec.sender.clone();
+    let run = Run { message, body, stand_in, retry: spec.retry, sender, arrival: spec.arrival };
     shared.master.submit(Job {
         service: spec.service,
         partition,
         at: spec.at.clone(),
-        op: Op::Coordinate { message, body, stand_in, retry: spec.retry, early, lazy },
+        op: Op::Coordinate { run, early, lazy },
         fence: Fence { ver: topology.ver(partition), slots: owned },
         request_id: spec.request_id,
         n: spec.quorum.n,
@@ -328,7 +347,12 @@ impl Replication {
     /// Waits for the quorum, and leaves the remaining replicas to the background.
     async fn complete(mut self: Box<Self>, reply: Bytes) -> Result<Ran, RequestError> {
         let met = self.until_met().await;
-        let met = met.map(|achieved| Written { reply, achieved, durable: self.durable_copies(achieved) });
+        let met = met.map(|achieved| Written {
+            reply,
+            achieved,
+            durable: self.durable_copies(achieved),
+            later_write: None,
+        });
         self.finish_in_background();
         met.map(Ran::Written)
     }

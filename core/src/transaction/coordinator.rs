@@ -20,6 +20,7 @@ use crate::{
     dispatch::Shared,
     env::{Backoff, BoxFuture},
     node::ChangeError,
+    origin::Sender,
     register::RegisterError,
     request::register::{LOCK_WAIT, Target},
 };
@@ -106,13 +107,14 @@ struct Coordinator {
     locked: Vec<Target>,
     /// An operation may have ended a node's process, and must not run again.
     suspects_crash: bool,
+    sender: Sender,
 }
 
 impl Coordinator {
     #[boxed]
     async fn new(transaction: Transaction) -> Result<Self, TransactionError> {
         let deadline = transaction.deadline();
-        let Transaction { cluster, participants, token, ticket, names_unavailable, .. } = transaction;
+        let Transaction { cluster, participants, token, ticket, names_unavailable, sender, .. } = transaction;
         let shared = cluster.shared().clone();
         let env = &shared.env;
 
@@ -155,6 +157,7 @@ impl Coordinator {
             step_timeout: STEP_TIMEOUT,
             locked: Vec::new(),
             suspects_crash: false,
+            sender,
             shared,
         })
     }
@@ -270,6 +273,12 @@ impl Coordinator {
         }
 
         let replies = self.tally(votes).await?;
+
+        // A client that has given up may have gone on, and the commit would undo its later writes.
+        if let Err(cause) = self.sender.check(&self.shared.env, self.shared.env.now()) {
+            self.shared.metrics.retries.count_abandoned(cause);
+            return Err(RegisterError::abandoned(cause).into());
+        }
         let record = self.order_and_commit().await?;
         Ok(CommittedRecord { target: self.record.clone(), record, replies: Some(replies) })
     }

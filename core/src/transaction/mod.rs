@@ -56,6 +56,7 @@ use crate::{
     caspaxos::{Expectation, message},
     consensus::TRANSACTIONS,
     node::Builder,
+    origin::{RequestOrigin, Sender},
     register::{Alter, Register, RegisterError, Registers},
     request::{
         DEADLINE_DEFAULT,
@@ -100,6 +101,7 @@ impl Cluster {
             ticket: None,
             names_unavailable: false,
             timeout: DEADLINE_DEFAULT,
+            sender: RequestOrigin::current().sender(),
         }
     }
 }
@@ -121,6 +123,7 @@ pub struct Transaction {
     ticket: Option<TurnTicket>,
     names_unavailable: bool,
     timeout: Duration,
+    sender: Sender,
 }
 
 /// A key of a transaction, and its operation.

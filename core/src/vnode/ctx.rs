@@ -7,6 +7,7 @@ use super::{
     time::clock::NodeClock,
 };
 use crate::{
+    arrival::Arrival,
     env::ClockReading,
     ring::Partition,
     store::{
@@ -23,7 +24,7 @@ use rondel_proto::{
 use std::{
     marker::PhantomData,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -136,6 +137,26 @@ pub(crate) struct Call<'a> {
     pub(crate) write: bool,
     /// Items are stored in the current schema version.
     pub(crate) all_upgraded: bool,
+    pub(crate) stamping: Option<&'a Stamping>,
+}
+
+/// The source of [`Ctx::request_hlc`].
+#[derive(Debug)]
+pub(crate) struct Stamping {
+    arrival: Arrival,
+    is_first_node: bool,
+    later_write: OnceLock<Hlc>,
+}
+
+impl Stamping {
+    pub(crate) fn new(arrival: Arrival, is_first_node: bool) -> Self {
+        Self { arrival, is_first_node, later_write: OnceLock::new() }
+    }
+
+    /// Returns the timestamp about which the first node must be asked, if the handler has met one.
+    pub(crate) fn into_later_write(self) -> Option<Hlc> {
+        self.later_write.into_inner()
+    }
 }
 
 /// The context of a handler, for one key. `I` is the service's item type, or `()` if it is stateless.
@@ -284,6 +305,28 @@ impl<I: Wire> Ctx<'_, I> {
     #[must_use]
     pub fn hlc(&self, seen: Hlc) -> Hlc {
         self.dots.clock.next(self.call.time.now_ms, seen)
+    }
+
+    /// Issues a timestamp for an update that may run twice or late: see
+    /// [`Options::retry_elsewhere`](crate::request::Options::retry_elsewhere). For any other message it is like [`Ctx::hlc`].
+    ///
+    /// The timestamp is the time at which the request has arrived in the cluster. It exceeds `seen`, the latest one that the
+    /// client has read. It also exceeds `held`, the latest one in the row, unless that write has overtaken the request. The
+    /// handler **must** then leave that write in place.
+    ///
+    /// # Errors
+    /// Core must first ask the request's sender. Return the refusal, and core calls the handler again.
+    pub fn request_hlc(&self, seen: Hlc, held: Hlc) -> Result<Hlc, Refusal> {
+        // The node's clock must meet the timestamps in any case, since it reports those from the future.
+        let of_node = self.hlc(seen.max(held));
+        let Some(Stamping { arrival, is_first_node, later_write }) = self.call.stamping else {
+            return Ok(of_node);
+        };
+
+        arrival.timestamp(seen, held, *is_first_node).ok_or_else(|| {
+            later_write.get_or_init(|| held);
+            Refusal::Because("the key has a later write".into())
+        })
     }
 }
 

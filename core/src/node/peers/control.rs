@@ -169,7 +169,11 @@ impl Node {
     /// Runs the failure detector until the node stops.
     pub(crate) async fn run_liveness(self: Arc<Self>) {
         loop {
-            self.shared.handoff.missed_writes.tick(self.shared.env.now());
+            let now = self.shared.env.now();
+            self.shared.handoff.missed_writes.tick(now);
+            let period = self.shared.env.stalls().tick(now);
+            self.shared.metrics.retries.stalls.absolute(period.stalls());
+
             self.carry_out(self.health.tick(&self.shared));
             let until = self.health.deadline();
             // An incoming message may move the deadline forward, so the sleep is bounded.

@@ -4,14 +4,14 @@
 
 use super::{
     MAJORITY_WAIT, RETRY_PAUSE, RegisterError, Target,
-    evaluation::{Evaluator, Verdict},
+    evaluation::{Evaluator, RoundOperation, Verdict},
     lock_queue::{GrantedTurn, LockState},
     phase::{Encoded, Phase},
     quorum_read,
 };
 use crate::{
-    caspaxos::{Action, Attempts, Ballot, Item, Proposal, Resolution, message},
-    dispatch::{Operation, Shared},
+    caspaxos::{Action, Attempts, Ballot, CallAttempt, Item, Proposal, Resolution, message},
+    dispatch::Shared,
     env::Backoff,
     request::RequestError,
     store::{
@@ -35,7 +35,7 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Batch<'a> {
     shared: &'a Arc<Shared>,
     target: &'a Target,
-    operations: Vec<Operation>,
+    operations: Vec<RoundOperation>,
     attempts: Attempts<EvaluatedBatch>,
     cache: BallotCache<'a>,
     turn: Option<GrantedTurn>,
@@ -85,7 +85,7 @@ impl<'a> Batch<'a> {
     pub(super) fn new(
         shared: &'a Arc<Shared>,
         target: &'a Target,
-        operations: Vec<Operation>,
+        operations: Vec<RoundOperation>,
         cache: BallotCache<'a>,
         turn: Option<GrantedTurn>,
     ) -> Self {
@@ -160,8 +160,11 @@ impl<'a> Batch<'a> {
         let must_void = applied.is_none() && !self.attempts.is_empty();
         let ver = topology.ver(topology.partition(at.position));
         let token_base = topology.registers().unwrap_or_default().token_base(ver);
-        let newest =
-            newest.or_else(|| topology.transactions().map(|_| Item::tombstone(Item::PLACEHOLDER_TOKEN)));
+        // A lock or a fence on a key without a row must not look like a delete.
+        let may_fence = topology.is_finalized()
+            && self.operations.iter().any(|it| it.caller.attempt.is_some_and(CallAttempt::is_retry));
+        let needs_placeholder = may_fence || topology.transactions().is_some();
+        let newest = newest.or_else(|| needs_placeholder.then(|| Item::tombstone(Item::PLACEHOLDER_TOKEN)));
         let proposal = Proposal::new(newest, token_floor.max(token_base));
         let (proposal, outcomes) = match applied {
             Some(outcomes) => (proposal, outcomes),
@@ -187,9 +190,8 @@ impl<'a> Batch<'a> {
         let id = shared.registers.new_attempt();
         let item = Item { ballot, ..proposal.finish(id) };
         let token = item.token;
-        let frees_room = !is_changed
-            || item.payload.is_none()
-            || self.operations.iter().all(|operation| operation.frees_room);
+        let frees_room =
+            !is_changed || item.payload.is_none() || self.operations.iter().all(|it| it.operation.frees_room);
         let quorums = self.target.quorums(topology);
         let copy = matches!(self.cache, BallotCache::Sender(_)).then(|| item.clone());
         let sent_at = shared.env.now();
@@ -251,7 +253,7 @@ impl<'a> Batch<'a> {
         let Ok(Row { body: Body::Item(item), n_val, .. }) = row else { return None };
         let item = Msg::<Item>::from_bytes(item).ok().filter(|_| n_val == *n)?;
         // Only phase 1 yields the floor for the first token after a placeholder. An intent has its token already.
-        let only_releases = self.operations.iter().all(|operation| operation.message == message::RELEASE);
+        let only_releases = self.operations.iter().all(|it| it.operation.message == message::RELEASE);
         if item.token == Item::PLACEHOLDER_TOKEN && !only_releases {
             return None;
         }
@@ -292,11 +294,13 @@ impl<'a> Batch<'a> {
                 service: &shared.master.services[service],
                 key: &key,
                 time: shared.env.read_clock(),
+                now: shared.env.now(),
                 turn,
                 awaited_sharer: None,
             };
             let verdicts =
                 operations.iter().map(|operation| evaluator.evaluate(operation, &mut proposal)).collect();
+            proposal.drop_expired_fences(evaluator.time.passed_ms);
             let locks = LockState { holders: proposal.holders().collect(), turn: evaluator.turn };
             (proposal, EvaluatedBatch { verdicts, locks })
         };

@@ -3,12 +3,12 @@
 use super::{
     RegisterError, Target,
     batch::{BallotCache, Batch},
-    evaluation::Verdict,
+    evaluation::{RoundOperation, Verdict},
     large_prepares, lock_queue,
 };
 use crate::{
-    caspaxos::message,
-    dispatch::{Operation, QueuedOperation, Shared, request_trace::CallTarget},
+    caspaxos::{CallAttempt, message},
+    dispatch::{Caller, Operation, QueuedOperation, Shared, request_trace::CallTarget},
     reply::FailureCode,
     store::RowKey,
     topology::Topology,
@@ -34,7 +34,19 @@ pub(crate) fn serve(shared: &Arc<Shared>, topology: &Topology, service: usize, r
             false => reply.fail(FailureCode::NotReady),
         };
     }
-    submit(shared, service, at, QueuedOperation { operation, n, deadline, parked_until: None, reply });
+
+    let caller = match message::is_callers_write(operation.message) {
+        true => {
+            Caller { sender: shared.sender_of(&head), attempt: CallAttempt::from_request_id(head.request_id) }
+        }
+        false => Caller::default(),
+    };
+    submit(
+        shared,
+        service,
+        at,
+        QueuedOperation { operation, caller, n, deadline, parked_until: None, reply },
+    );
 }
 
 /// Queues an operation for a round on this node.
@@ -82,7 +94,7 @@ async fn run_rounds(shared: Arc<Shared>, service: usize, at: RowKey) {
         } else {
             BallotCache::Node
         };
-        let operations = queued.iter().map(|queued| queued.operation.clone()).collect();
+        let operations = queued.iter().map(RoundOperation::of).collect();
 
         match Batch::new(&shared, &target, operations, cache, turn)
             .commit()

@@ -2,6 +2,7 @@
 
 use crate::{
     cause::Cause,
+    origin::AbandonedError,
     reply::{Failure, FailureCode},
     request::RequestError,
     vnode::schema::values::NotUpgradedError,
@@ -10,6 +11,8 @@ use bytes::Bytes;
 
 /// The detail of the refusal that stands for [`RegisterError::Locked`]. No reason equals it, since it is not UTF-8.
 const LOCKED: &[u8] = b"\xfflocked";
+/// The detail of the refusal of an attempt that a later one has fenced.
+const FENCED: &[u8] = b"\xfffenced";
 /// Precedes the text of [`RegisterError::NotUpgraded`]. Earlier releases take that failure for a missing majority.
 const NOT_UPGRADED: u8 = 0xff;
 
@@ -84,6 +87,10 @@ impl RegisterError {
         Self::NotUpgraded(cause.to_string())
     }
 
+    pub(crate) fn abandoned(cause: AbandonedError) -> Self {
+        RequestError::NotServing(cause.to_string()).into()
+    }
+
     /// Encodes a coordinator's error for the node that has forwarded the request.
     pub(crate) fn into_failure(self) -> Failure {
         match self {
@@ -112,6 +119,7 @@ impl RegisterError {
                 Self::LostMajority { partition: u16::from_le_bytes([low, high]) }
             }
             (FailureCode::Refused, LOCKED) => Self::Locked,
+            (FailureCode::Refused, FENCED) => Self::abandoned(AbandonedError::Fenced),
             (FailureCode::Refused, why) => Self::Refused(String::from_utf8_lossy(why).into_owned()),
             (FailureCode::NotReady, [NOT_UPGRADED, why @ ..]) => {
                 Self::NotUpgraded(String::from_utf8_lossy(why).into())
@@ -121,6 +129,11 @@ impl RegisterError {
             _ => Self::Unavailable,
         }
     }
+}
+
+/// Returns the refusal of an attempt that a later one has fenced. No other coordinator would run it either.
+pub(super) fn fenced() -> Failure {
+    Failure { code: FailureCode::Refused, detail: Bytes::from_static(FENCED) }
 }
 
 /// Whether a node may have acted on a request despite this failure.

@@ -1,16 +1,18 @@
-//! The evaluation of a batch's operations on a proposal, which respects the locks of transactions.
+//! The evaluation of a batch's operations on a proposal, which respects the locks of transactions and the fences of retries.
 
 use super::{
-    RegisterError,
+    RegisterError, error,
     lock_queue::{GrantedTurn, PATIENCE},
 };
 use crate::{
     caspaxos::{
-        Alteration, Effect, Holder, Item, OperationFn, Prepare, Proposal, Release, Vote, decode,
+        Alteration, CallAttempt, Effect, Holder, Item, OperationFn, Prepare, Proposal, Release, Snapshot,
+        Vote, decode,
         message::{EXPIRE, GET, MIGRATE, PREPARE, RELEASE, TURN},
     },
-    dispatch::{Operation, Shared},
+    dispatch::{Caller, Operation, QueuedOperation, Shared, forwarding},
     env::ClockReading,
+    origin::AbandonedError,
     reply::{Failure, FailureCode, Outcome},
     request::{ITEM_BYTES_MAX, RequestError},
     topology::Topology,
@@ -18,7 +20,21 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::{Msg, Wire};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// An operation as the rounds of its batch see it.
+#[derive(Clone)]
+pub(super) struct RoundOperation {
+    pub(super) operation: Operation,
+    pub(super) caller: Caller,
+    pub(super) deadline: Instant,
+}
+
+impl RoundOperation {
+    pub(super) fn of(queued: &QueuedOperation) -> Self {
+        Self { operation: queued.operation.clone(), caller: queued.caller.clone(), deadline: queued.deadline }
+    }
+}
 
 /// The result of an operation in one round.
 #[derive(Clone)]
@@ -35,13 +51,53 @@ pub(super) struct Evaluator<'a> {
     pub(super) service: &'a ErasedService,
     pub(super) key: &'a [u8],
     pub(super) time: ClockReading,
+    pub(super) now: Instant,
     pub(super) turn: Option<GrantedTurn>,
     /// The sharer that an earlier operation of the round waits for. Further sharers would starve that operation.
     pub(super) awaited_sharer: Option<Holder>,
 }
 
 impl Evaluator<'_> {
-    pub(super) fn evaluate(&mut self, operation: &Operation, proposal: &mut Proposal) -> Verdict {
+    pub(super) fn evaluate(&mut self, round: &RoundOperation, proposal: &mut Proposal) -> Verdict {
+        let attempt = round.caller.attempt.filter(|_| self.topology.is_finalized());
+        // A round may be repeated long after its operations were queued, so every round checks.
+        if let Err(failure) = self.check_is_awaited(round, proposal) {
+            return Verdict::Done(Err(failure));
+        }
+
+        // A retry that changes nothing leaves a fence too, since its client takes the reply for the outcome of the call.
+        let verdict = self.run(&round.operation, attempt, proposal);
+        if let (Some(attempt), Verdict::Done(_)) = (attempt, &verdict) {
+            proposal.fence(attempt, self.time.now_ms);
+        }
+        verdict
+    }
+
+    fn check_is_awaited(&self, round: &RoundOperation, proposal: &Proposal) -> Result<(), Failure> {
+        let metrics = &self.shared.metrics.retries;
+        if round.caller.attempt.is_some_and(|attempt| proposal.refuses(attempt)) {
+            metrics.count_abandoned(AbandonedError::Fenced);
+            return Err(error::fenced());
+        }
+        if round.deadline <= self.now {
+            return Err(RegisterError::Unavailable.into_failure());
+        }
+
+        round.caller.sender.check(&self.shared.env, self.now).map_err(|abandoned| {
+            // A client's write is counted when its routing ends.
+            if matches!(abandoned, AbandonedError::PeerUnaware(_)) {
+                metrics.count_abandoned(abandoned);
+            }
+            forwarding::abandoned(abandoned)
+        })
+    }
+
+    fn run(
+        &mut self,
+        operation: &Operation,
+        attempt: Option<CallAttempt>,
+        proposal: &mut Proposal,
+    ) -> Verdict {
         let verdict = match operation.message {
             PREPARE => Msg::from_bytes(operation.body.clone())
                 .map_err(refused)
@@ -53,12 +109,17 @@ impl Evaluator<'_> {
                 proposal.release(release);
                 Verdict::Done(Ok(Bytes::new()))
             }),
-            _ => self.single(operation, proposal),
+            _ => self.single(operation, attempt, proposal),
         };
         verdict.unwrap_or_else(|failure| Verdict::Done(Err(failure)))
     }
 
-    fn single(&mut self, operation: &Operation, proposal: &mut Proposal) -> Result<Verdict, Failure> {
+    fn single(
+        &mut self,
+        operation: &Operation,
+        attempt: Option<CallAttempt>,
+        proposal: &mut Proposal,
+    ) -> Result<Verdict, Failure> {
         // Writes and expiry wait for an intent, because applying the intent would overwrite them.
         let is_locked = proposal.holder().is_some();
         let blocked = || Ok(Verdict::Blocked(Err(RegisterError::Locked.into_failure())));
@@ -70,7 +131,7 @@ impl Evaluator<'_> {
         if operation.message == MIGRATE {
             return self.migrate(proposal);
         }
-        let altered = self.alter(operation.message, &operation.body, proposal)?;
+        let altered = self.alter(operation.message, &operation.body, attempt, proposal)?;
 
         // A stream of writes must not starve a function, but a slow function must not delay a lease's renewal for long.
         let is_in_turn = self.turn.is_some_and(|turn| self.shared.env.now() < turn.since + PATIENCE);
@@ -80,8 +141,8 @@ impl Evaluator<'_> {
         }
 
         // The write leaves the key's before-image in place, since a running snapshot may still need it.
-        proposal.apply(altered.effect);
-        Ok(Verdict::Done(Ok(altered.reply)))
+        let reply = proposal.apply(altered, attempt);
+        Ok(Verdict::Done(Ok(reply)))
     }
 
     fn prepare(&mut self, prepare: &Msg<Prepare>, proposal: &mut Proposal) -> Result<Verdict, Failure> {
@@ -104,7 +165,7 @@ impl Evaluator<'_> {
         }
 
         // A write would make the reads of the turn's function stale.
-        let altered = self.alter(prepare.message.to_native(), &body, proposal)?;
+        let altered = self.alter(prepare.message.to_native(), &body, None, proposal)?;
         if let Some(holder) =
             others_turn.filter(|holder| altered.effect.is_write() && holder.rank() < own.rank())
         {
@@ -152,8 +213,17 @@ impl Evaluator<'_> {
         Ok(Verdict::Done(Ok(Bytes::new())))
     }
 
-    fn alter(&self, message: u16, body: &Bytes, proposal: &Proposal) -> Result<Alteration, Failure> {
+    fn alter(
+        &self,
+        message: u16,
+        body: &Bytes,
+        attempt: Option<CallAttempt>,
+        proposal: &Proposal,
+    ) -> Result<Alteration, Failure> {
         let service = self.service;
+        let is_finalized = self.topology.is_finalized();
+        let snapshot = Snapshot { is_finalized, ..proposal.snapshot(self.key, self.time, attempt) };
+
         let function = service.registers.as_ref().and_then(|functions| functions.get(&message));
         let altered = match function.zip(service.handlers.get(&message)) {
             Some((function, callback)) if service.runs_application() => {
@@ -161,12 +231,10 @@ impl Evaluator<'_> {
                 // Clients and transactions repeat an operation whose coordinator has vanished.
                 callback.check_quarantine(&self.shared.env, &subject).map_err(boundary::refusal)?;
 
-                let run = || self.run_application(*function, body, proposal);
+                let run = || self.run_application(*function, body, snapshot);
                 callback.call_for(&subject, run).map_err(boundary::refusal)??
             }
-            Some((function, _)) => service
-                .call(message, || function(body, proposal.snapshot(self.key, self.time, true)))?
-                .map_err(refused)?,
+            Some((function, _)) => service.call(message, || function(body, snapshot))?.map_err(refused)?,
             None => proposal.built_in(message, body).map_err(refused)?,
         };
 
@@ -187,21 +255,21 @@ impl Evaluator<'_> {
         &self,
         function: OperationFn,
         body: &Bytes,
-        proposal: &Proposal,
+        snapshot: Snapshot<'_>,
     ) -> Result<Alteration, Failure> {
-        let Self { shared, topology, service, key, time, .. } = *self;
+        let Self { shared, topology, service, .. } = *self;
 
         // A refusal would cancel a transaction permanently, although another coordinator may be able to read the value.
         if service
             .values
             .as_ref()
-            .zip(proposal.payload())
+            .zip(snapshot.payload)
             .is_some_and(|(values, held)| !values.reads(held.schema))
         {
             return Err(not_upgraded(&NotUpgradedError::Unreadable { service: service.name }));
         }
 
-        let snapshot = proposal.snapshot(key, time, shared.uses_current_shape(topology, service));
+        let snapshot = Snapshot { all_upgraded: shared.uses_current_shape(topology, service), ..snapshot };
         let mut altered = function(body, snapshot).map_err(refused)?;
         if let Effect::Set(payload) = &mut altered.effect {
             shared.make_storable(topology, service, payload).map_err(|cause| not_upgraded(&cause))?;

@@ -6,7 +6,7 @@
 use super::{Target, coordinator};
 use crate::{
     caspaxos::{Holder, Prepare, Release, message},
-    dispatch::{Operation, QueuedOperation, Shared},
+    dispatch::{Caller, Operation, QueuedOperation, Shared},
     reply::{FailureCode, Outcome, ReplyTo},
     store::RowKey,
     transaction::resolution,
@@ -238,6 +238,7 @@ async fn evict(shared: Arc<Shared>, key: Target, watched: WatchedHolder) {
 fn release_here(shared: &Arc<Shared>, key: &Target, release: Release) {
     let queued = QueuedOperation {
         operation: resolution::release_operation(release),
+        caller: Caller::default(),
         n: key.n,
         deadline: shared.env.now() + CHECK_TIMEOUT,
         parked_until: None,

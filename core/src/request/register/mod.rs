@@ -20,10 +20,10 @@ pub(crate) use large_prepares::LargePrepares;
 pub(crate) use lock_queue::LockQueues;
 pub(crate) use own_rounds::OwnRounds;
 
-use super::{RequestError, read::RawFound};
+use super::{RequestError, RequestOrigin, read::RawFound};
 use crate::{
-    caspaxos::{Item, Quorums, message},
-    dispatch::{Outgoing, QueuedOperation, Shared},
+    caspaxos::{CallAttempt, Item, Quorums, message},
+    dispatch::{Caller, Outgoing, QueuedOperation, Shared, forwarding::STALL_RESENDS_MAX},
     quorum::Achieved,
     reply::{Outcome, PendingReply, ReplyTo},
     store::RowKey,
@@ -36,7 +36,7 @@ use futures_util::FutureExt;
 use rondel_proto::{
     Msg, Wire, boxed,
     frame::{Head, flags},
-    id::NodeId,
+    id::{NodeId, RequestId},
 };
 use std::{
     sync::Arc,
@@ -61,11 +61,23 @@ pub(crate) struct Target {
     pub(crate) deadline: Instant,
     /// If present, this node first tries to run an update's rounds itself.
     pub(crate) own_rounds: Option<OwnRounds>,
+    caller: Caller,
 }
 
 impl Target {
     pub(crate) fn new(service: usize, at: RowKey, n: u8, deadline: Instant) -> Self {
-        Self { service, at, n, deadline, own_rounds: None }
+        Self { service, at, n, deadline, own_rounds: None, caller: Caller::default() }
+    }
+
+    /// Makes the writes to the register part of a client's request.
+    pub(crate) fn for_origin(self, origin: &RequestOrigin) -> Self {
+        let attempt = origin.attempt().map(|(id, number)| CallAttempt::new(id, number));
+        Self { caller: Caller { sender: origin.sender(), attempt }, ..self }
+    }
+
+    /// Returns the caller of an operation. A write that meets a lock also reads and releases, which nobody abandons.
+    fn caller_of(&self, operation: &Operation) -> Caller {
+        if message::is_callers_write(operation.message) { self.caller.clone() } else { Caller::default() }
     }
 
     /// Returns the same register with another deadline.
@@ -271,10 +283,13 @@ async fn ask(
     operation: &Operation,
 ) -> Result<Bytes, RegisterError> {
     let Target { service, at, n, deadline, .. } = target;
+    let caller = target.caller_of(operation);
     if node == shared.me {
+        check_waits(shared, &caller)?;
         let (reply, answer) = ReplyTo::channel();
         let queued = QueuedOperation {
             operation: operation.clone(),
+            caller,
             n: *n,
             deadline: *deadline,
             parked_until: None,
@@ -284,16 +299,36 @@ async fn ask(
         return answer.until(&shared.env, *deadline).await.map_err(RegisterError::of);
     }
 
-    let answer = forward(shared, node, target, operation);
-    let outcome = wait_for(shared, node, target, answer, operation.message == message::GET).await;
-    outcome.ok_or(RegisterError::Unknown)?.map_err(RegisterError::of)
+    for _ in 0..=STALL_RESENDS_MAX {
+        check_waits(shared, &caller)?;
+        let answer = forward(shared, node, target, operation);
+        let outcome = wait_for(shared, node, target, answer, operation.message == message::GET).await;
+        match outcome.ok_or(RegisterError::Unknown)? {
+            Err(failure) if shared.learn_stall(node, &failure) => {}
+            outcome => return outcome.map_err(RegisterError::of),
+        }
+    }
+    Err(RegisterError::Unavailable)
+}
+
+fn check_waits(shared: &Shared, caller: &Caller) -> Result<(), RegisterError> {
+    let waits = caller.sender.check(&shared.env, shared.env.now());
+    waits
+        .inspect_err(|cause| shared.metrics.retries.count_abandoned(*cause))
+        .map_err(RegisterError::abandoned)
 }
 
 fn forward(shared: &Arc<Shared>, node: NodeId, target: &Target, operation: &Operation) -> PendingReply {
     let Target { service, at, n, deadline, .. } = target;
     let (reply, answer) = ReplyTo::channel();
     let flags = flags::COORDINATE | if operation.frees_room { flags::FREES_ROOM } else { 0 };
-    let head = Head { flags, position: at.position, ..shared.head(*service, operation.message) };
+    let head = Head {
+        flags,
+        stand_in: shared.forwarding_bits(node, false),
+        position: at.position,
+        request_id: target.caller_of(operation).attempt.map_or(RequestId(0), CallAttempt::to_request_id),
+        ..shared.head(*service, operation.message)
+    };
     let body = [&[*n][..], &operation.body].concat().into();
     shared.send(node, *service, Outgoing { head, key: at.key.clone(), body, deadline: *deadline }, reply);
     answer

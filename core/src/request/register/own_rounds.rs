@@ -4,7 +4,7 @@
 use super::{
     RegisterError, Target,
     batch::{BallotCache, Batch},
-    evaluation::Verdict,
+    evaluation::{RoundOperation, Verdict},
 };
 use crate::{
     caspaxos::Item,
@@ -29,6 +29,8 @@ impl OwnRounds {
         let mut previous =
             locked.ok().filter(|_| shared.env.now() < target.deadline).ok_or(RegisterError::Unavailable)?;
 
+        let operation =
+            RoundOperation { caller: target.caller_of(&operation), deadline: target.deadline, operation };
         let mut batch = Batch::new(shared, target, vec![operation], BallotCache::Sender(&mut previous), None);
         let verdict = batch.commit().await?.verdicts.pop().ok_or(RegisterError::Unknown)?;
         let (Verdict::Done(outcome) | Verdict::Blocked(outcome)) = verdict;

@@ -51,9 +51,9 @@ pub(super) async fn run(
     if let Some(ver) = executed.as_ref().err().and_then(newer_ver) {
         return Ok(Ran::Overtaken(ver));
     }
-    let Executed { reply, item, .. } = executed.map_err(RequestError::of_update)?;
+    let Executed { reply, item, later_write, .. } = executed.map_err(RequestError::of_update)?;
     let Some(item) = item else {
-        return Ok(Ran::Written(Written { reply, achieved: Achieved::default(), durable: 0 }));
+        return Ok(Ran::Written(Written::nothing(reply, later_write)));
     };
 
     let are_all = |slots: u16| slots.count_ones() == u32::from(spec.quorum.n);
@@ -74,7 +74,7 @@ pub(super) async fn run(
     }
     shared.metrics.batched_bulk_writes.increment(1);
     offer_to_links(shared, spec, &item);
-    Ok(Ran::Written(Written { reply, achieved, durable: achieved.copies() }))
+    Ok(Ran::Written(Written { reply, achieved, durable: achieved.copies(), later_write: None }))
 }
 
 /// Returns what a write achieves once all its owners have it. `None` if it should not wait for them, or needs others.

@@ -1,6 +1,8 @@
 //! Jobs: the operations that the vnode master queues in a lane's mailbox.
 
 use crate::{
+    arrival::Arrival,
+    origin::Sender,
     reply::{Failure, ReplyTo},
     ring::Partition,
     store::RowKey,
@@ -13,7 +15,7 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{
     Msg,
-    id::{Dot, Position, RequestId},
+    id::{Dot, Hlc, Position, RequestId},
 };
 use std::time::{Duration, Instant};
 
@@ -44,6 +46,20 @@ pub(crate) struct Executed {
     pub(crate) item: Option<Bytes>,
     /// The encoded [`Interval`] that a replica may take instead of the item.
     pub(crate) deltas: Option<Bytes>,
+    /// The row's timestamp, if the message has not run because that is later than its [`Arrival`].
+    pub(crate) later_write: Option<Hlc>,
+}
+
+/// A message to be coordinated.
+pub(crate) struct Run {
+    pub(crate) message: u16,
+    pub(crate) body: Bytes,
+    /// Bit mask of the slots for which this node is a fallback.
+    pub(crate) stand_in: u16,
+    /// Run nothing, and only resume a request that is known to have run.
+    pub(crate) retry: bool,
+    pub(crate) sender: Sender,
+    pub(crate) arrival: Option<Arrival>,
 }
 
 /// Callback for the result of a coordinated message, before it is durable.
@@ -52,9 +68,8 @@ pub(crate) type Early = Box<dyn FnOnce(Result<Executed, Failure>) + Send>;
 pub(crate) enum Op {
     /// Run a handler.
     Message { message: u16, body: Bytes },
-    /// Run a handler as the coordinator, and pass the item to `early` at once. A `retry` runs nothing, and only resumes
-    /// a request that is known to have run. `lazy` requests no immediate sync.
-    Coordinate { message: u16, body: Bytes, stand_in: u16, retry: bool, early: Early, lazy: bool },
+    /// Run a handler as the coordinator, and pass the item to `early` at once. `lazy` requests no immediate sync.
+    Coordinate { run: Run, early: Early, lazy: bool },
     /// Merge an item, write hints for the `stand_in` slots, and reply with the row's digest. `lazy` requests no
     /// immediate sync. With `may_be_belated`, an old item gets a late write marker.
     Absorb { item: Bytes, stand_in: u16, lazy: bool, may_be_belated: bool },
@@ -119,7 +134,7 @@ impl Op {
     /// Returns the size of the message or item that the operation carries.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Message { body, .. } | Self::Coordinate { body, .. } => body.len(),
+            Self::Message { body, .. } | Self::Coordinate { run: Run { body, .. }, .. } => body.len(),
             Self::Absorb { item, .. } => item.len(),
             Self::Deltas { interval, .. } => interval.bytes().len(),
             _ => 0,

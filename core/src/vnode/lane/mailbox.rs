@@ -171,7 +171,7 @@ fn if_hot(jobs: usize) -> usize {
 fn is_client_request(op: &Op) -> bool {
     match op {
         // A retry asks for the outcome of an update that may have run.
-        Op::Coordinate { retry, .. } => !retry,
+        Op::Coordinate { run, .. } => !run.retry,
         Op::Message { .. } => true,
         // Transfers between replicas do not set this option.
         Op::Fetch(wanted) => wanted.heedful,

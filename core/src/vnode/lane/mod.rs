@@ -28,7 +28,7 @@ use super::{
     marks::Mark,
     schema::former,
     service::ErasedVnode,
-    work::{Incoming, Run, copies, marks::KeyMarks},
+    work::{Incoming, copies, marks::KeyMarks},
 };
 use crate::{
     env::{BoxFuture, Courtesy},
@@ -201,10 +201,17 @@ impl Lane {
     /// Runs a job, or parks it until its rows are here. `fetched` is what a load has just brought.
     fn take(&mut self, job: Job, fetched: Option<&Fetched>) {
         let context = self.context.clone();
-        if job.deadline <= context.env.now() {
+        let now = context.env.now();
+        if job.deadline <= now {
             job.fail(Failure::new(FailureCode::Expired));
             return;
         }
+        if let Op::Coordinate { run, .. } = &job.op
+            && let Err(abandoned) = run.sender.check(&context.env, now)
+        {
+            return job.fail(Failure::because(FailureCode::NotServing, abandoned));
+        }
+
         let storage = context.services[job.service].storage;
         let side = self.side(storage);
         if matches!(job.op, Op::Pass) {
@@ -293,13 +300,14 @@ impl Lane {
             n,
             write: false,
             all_upgraded: true,
+            stamping: None,
         };
         let done = match op {
             Op::Fetch(wanted) => return reply.send(self.fetch(&family, &target, wanted)),
             Op::Register { op, .. } => self.register(&mut family, &target, *op, &mut reply),
             Op::Message { message, body } => self.message(&mut family, &target, call(), (message, body)),
-            Op::Coordinate { message, body, stand_in, retry, early, lazy } => {
-                let run = Run { message, body, stand_in, retry };
+            Op::Coordinate { run, early, lazy } => {
+                let stand_in = run.stand_in;
                 let executed = self.coordinate(&mut family, &target, call(), run);
                 if fence.slots == 0 && stand_in == 0 && executed.is_ok() {
                     family.beside.extend(target.stray_mark());

@@ -1,28 +1,20 @@
 //! Handler execution: running an application's message on a row.
 
 use crate::{
+    origin::Sender,
     reply::{Failure, FailureCode},
     vnode::{
-        ctx::{Call, Content, RowCell},
+        ctx::{Call, Content, RowCell, Stamping},
         lane::{
             Lane,
             batch::Put,
-            job::Executed,
+            job::{Executed, Run},
             key_rows::{After, KeyRows, Reply, Target, When},
         },
     },
 };
 use bytes::Bytes;
 use rondel_proto::id::Actor;
-
-/// A message to be coordinated.
-pub(in crate::vnode) struct Run {
-    pub(in crate::vnode) message: u16,
-    pub(in crate::vnode) body: Bytes,
-    /// Bit mask of the slots for which this node is a fallback.
-    pub(in crate::vnode) stand_in: u16,
-    pub(in crate::vnode) retry: bool,
-}
 
 impl Lane {
     /// Runs a handler.
@@ -46,7 +38,7 @@ impl Lane {
         family: &mut KeyRows,
         target: &Target<'_>,
         call: Call<'_>,
-        Run { message, body, stand_in, retry }: Run,
+        Run { message, body, stand_in, retry, sender, arrival }: Run,
     ) -> Result<Executed, Failure> {
         let (service, at, request_id) = (target.service, target.at, call.request_id);
         if let Some((item, n_val)) = family.held.item() {
@@ -59,17 +51,25 @@ impl Lane {
                     family.after = After::Item(Put { item: item.clone(), n_val, mine, digest });
                 }
                 let reply = remembered.unwrap_or_default();
-                return Ok(Executed { reply, item: Some(item), deltas: None });
+                return Ok(Executed { reply, item: Some(item), deltas: None, later_write: None });
             }
         }
         // An unknown request may have run before a restart, so running its retry could apply it twice.
         if retry {
             return Err(Failure::new(FailureCode::Forgotten));
         }
-        let Ran { reply, put, actor } = self.call(family, target, call, (message, body), true)?;
+
+        let stamping = arrival.map(|arrival| Stamping::new(arrival, !matches!(sender, Sender::Peer(_))));
+        let ran =
+            self.call(family, target, Call { stamping: stamping.as_ref(), ..call }, (message, body), true);
+        if let Some(held) = stamping.and_then(Stamping::into_later_write).filter(|_| ran.is_err()) {
+            return Ok(Executed { reply: Bytes::new(), item: None, deltas: None, later_write: Some(held) });
+        }
+        let Ran { reply, put, actor } = ran?;
         let Some(item) = put else {
-            return Ok(Executed { reply, item: None, deltas: None });
+            return Ok(Executed { reply, item: None, deltas: None, later_write: None });
         };
+
         let now = self.context.env.now();
         let item = self.context.histories.without_forgotten(service, at, item, now);
         let mine = actor.or(family.mine);
@@ -84,8 +84,9 @@ impl Lane {
 
         family.after = After::Item(Put { item: item.clone(), n_val: target.n, mine, digest });
         family.hints = Some((stand_in, digest));
-        Ok(Executed { reply, item: Some(item), deltas })
+        Ok(Executed { reply, item: Some(item), deltas, later_write: None })
     }
+
     /// Calls a handler. A panic discards the vnode and the call's changes, but the lane survives.
     fn call(
         &mut self,

@@ -10,4 +10,3 @@ pub(super) mod marks;
 pub(super) mod register;
 
 pub(super) use absorb::Incoming;
-pub(super) use coordinate::Run;

@@ -375,8 +375,12 @@ fn an_update_that_nobody_before_it_can_run_stays_with_the_third_owner() {
 /// Each read before an update costs a round trip.
 #[test]
 fn while_nothing_happens_a_key_is_read_once() {
+    use rondel_core::testing::Link;
+
+    // A round trip must take far longer than a sync, whose duration is random.
+    let latency = Duration::from_millis(10);
     let sim = Sim::new(507);
-    sim.net().set_links(rondel_core::testing::Link::perfect());
+    sim.net().set_links(Link { latency_min: latency, latency_max: latency, ..Link::perfect() });
     let cluster = cluster(&sim, 4);
     sim.run_until(async {
         cluster.form().await;
@@ -389,7 +393,7 @@ fn while_nothing_happens_a_key_is_read_once() {
             steps.step("steady").await.unwrap();
             took.push(sim.elapsed() - began);
         }
-        assert!(took[1..].iter().all(|later| *later < took[0]), "{took:?}");
+        assert!(took[1..].iter().all(|later| *later + latency < took[0]), "{took:?}");
     });
 }
 
