@@ -83,7 +83,7 @@ impl Client {
         let context = match &asked.context {
             Some(context) if !context.is_empty() => context.clone(),
             _ => match self.to_delete(bucket, key, &asked).await? {
-                Some(fetched) => fetched.context,
+                Some(fetched) => self.context_to_replace(fetched),
                 None => return Ok(Deleted::Absent),
             },
         };

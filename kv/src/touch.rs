@@ -67,9 +67,10 @@ impl Client {
         };
         let newest = found.and_then(|found| found.siblings.into_iter().next());
         let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else {
-            // A retry must leave its fence, or an earlier attempt could touch the key's next value.
-            let timeout = Some(self.left(deadline));
-            return Ok(props.is_consistent() && self.touch_consistent(&row, &props, ttl, timeout).await?);
+            if props.is_consistent() {
+                self.fence_touch(&row, &props, self.left(deadline)).await?;
+            }
+            return Ok(false);
         };
 
         let mut content = Content { expires_at_ms: None, ..newest.content };

@@ -134,10 +134,15 @@ impl Alter<ConsistentObject> for ConsistentAdd {
         let Self { addition, ttl_ms, request, returns_content } = add.to_owned();
         let now_ms = draft.unix_ms();
 
-        // Each write restarts core's timer, so under continuous adds only the expiry time ends a value.
-        let held = draft.value().map(|held| held.to_owned().sibling.content);
-        let live = held.filter(|content| content.expires_at_ms.is_none_or(|at_ms| now_ms < at_ms));
-        let mut content = live.unwrap_or_else(|| Content {
+        // The cluster deletes no value that changes all the time. In a cluster that is not finalized, each add also restarts
+        // the value's timer, so only its expiry time can end it.
+        let has_expired = |held: &ConsistentObject| match draft.is_finalized() {
+            true => draft.is_expired(),
+            false => held.sibling.content.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms),
+        };
+        let live = draft.value().map(Msg::to_owned).filter(|held| !has_expired(held));
+        let running_ttl_ms = live.as_ref().filter(|_| draft.is_finalized()).map(|held| held.ttl_ms);
+        let mut content = live.map(|held| held.sibling.content).unwrap_or_else(|| Content {
             value: b"0".to_vec(),
             content_type: Some(b"application/json".to_vec()),
             expires_at_ms: ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms)),
@@ -154,8 +159,11 @@ impl Alter<ConsistentObject> for ConsistentAdd {
         content.value = sum.to_string().into_bytes();
 
         let left_ms = content.expires_at_ms.map(|at_ms| at_ms.saturating_sub(now_ms));
-        let object = ConsistentObject::written(draft, request, content, left_ms);
-        draft.set(&object);
+        let object = ConsistentObject::written(draft, request, content, running_ttl_ms.unwrap_or(left_ms));
+        match running_ttl_ms {
+            Some(_) => draft.set_keeping_ttl(&object),
+            None => draft.set(&object),
+        }
 
         let sibling = object.sibling;
         let content = returns_content.then_some(sibling.content);

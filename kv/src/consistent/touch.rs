@@ -32,6 +32,16 @@ impl Client {
             .await
             .map_err(RegisterError::into_request_error)
     }
+
+    /// Keeps the earlier attempts of a touch that has found no value from touching a later one.
+    pub(crate) async fn fence_touch(
+        &self,
+        row: &[u8],
+        props: &Props,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        self.registers_for(props, Some(timeout))?.fence(row).await.map_err(RegisterError::into_request_error)
+    }
 }
 
 impl Alter<ConsistentObject> for ConsistentTouch {

@@ -19,7 +19,7 @@ use rondel_core::{
     message,
     proto::{Msg, Wire, id::RequestId},
     register::{Alter, Draft, LostWrite, SalvageOutcome},
-    request::RequestError,
+    request::{RequestError, RequestOrigin},
     vnode::Refusal,
     wire,
 };
@@ -184,7 +184,9 @@ impl Client {
         let request = options.request_id.unwrap_or_else(|| nameless(self.service.new_request_id()));
         let return_body = options.return_body;
         let write = ConsistentWrite { content, ttl_ms, request, expected, preconditions, return_body };
-        match registers.alter(&row, &write).await.map_err(RegisterError::into_request_error)? {
+        // Each item of a batch is a call of its own.
+        let origin = RequestOrigin::current().with_id(options.request_id);
+        match origin.scope(registers.alter(&row, &write)).await.map_err(RegisterError::into_request_error)? {
             WriteReply::MatchFound => Err(PutError::MatchFound),
             WriteReply::Modified => Err(PutError::Modified),
             WriteReply::NotFound => Err(PutError::NotFound),

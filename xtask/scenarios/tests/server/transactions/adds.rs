@@ -69,3 +69,28 @@ fn a_window_ends_under_continuous_adds() {
         assert_eq!(node.values(&["a"]).await, [""]);
     });
 }
+
+#[test]
+fn a_window_follows_no_clock_and_ends_in_time_under_adds_without_a_pause() {
+    run(3, Hooks::default(), async |cluster, node| {
+        let control = cluster.control();
+        // A further item makes the add a transaction, which writes through an intent.
+        let alone = [with(add("a", 1), |item| item.ttl_s = Some(20))];
+        let together = [with(add("b", 1), |item| item.ttl_s = Some(20)), add("c", 1)];
+        node.commit(&[add("c", 1), add("d", 1)]).await;
+
+        for (days, items) in [(1, &alone[..]), (2, &together)] {
+            let began = control.now();
+            let mut sum = node.commit(items).await[0].sum;
+            for member in cluster.nodes() {
+                control.set_unix_time(member, control.true_time() + Duration::from_hours(24 * days));
+            }
+
+            while sum != Some(0) && control.now() < began + Duration::from_secs(30) {
+                control.sleep(Duration::from_millis(10)).await;
+                sum = node.commit(items).await[0].sum.map(|sum| sum - 1);
+            }
+            assert_eq!((control.now() - began).as_secs(), 20);
+        }
+    });
+}
