@@ -51,6 +51,17 @@ pub struct WrittenItem {
     pub new: Option<Item>,
 }
 
+/// The outcome of one attempt of a write.
+#[derive(Debug, Clone)]
+#[expect(clippy::exhaustive_enums, reason = "a listener must answer each outcome")]
+pub enum WriteOutcome {
+    /// The write has taken effect.
+    Written(WrittenItem),
+    /// An earlier attempt has applied an update that [returns its items](ItemWrite::returns_items). The old item is gone. This
+    /// is the new one, unless it has changed again.
+    Repeated(Option<Item>),
+}
+
 impl From<WriteAction> for ItemWrite {
     fn from(action: WriteAction) -> Self {
         Self { action, condition: None, returns_items: false }
@@ -133,6 +144,20 @@ impl TableStore {
     /// [`TableError`]. After an unknown outcome, the store has not repeated the write.
     #[boxed]
     pub async fn write_item(&self, table: &Table, write: &ItemWrite) -> Result<WrittenItem, TableError> {
+        match self.attempt_write(table, write).await? {
+            WriteOutcome::Written(written) => Ok(written),
+            WriteOutcome::Repeated(_) => Err(RegisterError::Unknown.into()),
+        }
+    }
+
+    /// As [`TableStore::write_item`], for a request that its client may repeat. An item applies an update once for each
+    /// [call](rondel_core::request::RequestOrigin), if fewer than 16 other updates come between the attempts.
+    ///
+    /// # Errors
+    /// As [`TableStore::write_item`].
+    #[boxed]
+    pub async fn attempt_write(&self, table: &Table, write: &ItemWrite) -> Result<WriteOutcome, TableError> {
+        let returns_update = write.returns_items && matches!(write.action, WriteAction::Update(..));
         let mut reloaded;
         let mut table = table;
         for _ in 0..ATTEMPTS_MAX {
@@ -140,7 +165,10 @@ impl TableStore {
             let message = write.to_message(table);
             match self.rows_for(&message)?.alter(&key, &message).await? {
                 WriteReply::Stale => reloaded = self.reload(table).await?,
-                reply => return Ok(self.finish_write(table, &key, reply).await??),
+                reply @ WriteReply::Done { old: None, kind: None, .. } if returns_update => {
+                    return Ok(WriteOutcome::Repeated(self.finish_write(table, &key, reply).await??.new));
+                }
+                reply => return Ok(WriteOutcome::Written(self.finish_write(table, &key, reply).await??)),
             }
             table = &reloaded;
         }

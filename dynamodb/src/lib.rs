@@ -24,7 +24,7 @@ mod upkeep;
 mod write;
 
 pub use error::{CancellationReason, TableError};
-pub use items::{ItemWrite, WriteAction, WrittenItem};
+pub use items::{ItemWrite, WriteAction, WriteOutcome, WrittenItem};
 pub use query::{ItemPage, ItemQuery, ItemSelection, SnapshotPage, SortCondition};
 pub use rondel_dynamodb_model as model;
 pub use schema::{

@@ -53,6 +53,7 @@ pub(crate) enum ItemChange {
 
 #[wire(released = none)]
 pub(crate) enum WriteReply {
+    /// An update without an `old` item and a `kind` was applied by an earlier attempt. It has `new` if that is still the item.
     Done {
         old: Option<Vec<u8>>,
         new: Option<Vec<u8>>,
@@ -105,6 +106,17 @@ impl WriteItem {
             draft.value().map_or(ItemRow { version: self.version, ..ItemRow::default() }, Msg::to_owned);
         if row.version > self.version {
             return Ok(WriteReply::Stale);
+        }
+
+        // An update is not idempotent, and an SDK repeats it if the response is lost.
+        if matches!(self.change, ItemChange::Update { .. }) {
+            if let Some(receipt) = draft.receipt() {
+                let has_outbox = row.has_outbox();
+                let new =
+                    row.attributes.filter(|_| self.returns_items && receipt.has_token(row.changed_token));
+                return Ok(WriteReply::Done { old: None, new, kind: None, has_outbox, version: row.version });
+            }
+            draft.leave_receipt();
         }
 
         let old = row.item()?;

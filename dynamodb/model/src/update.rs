@@ -83,6 +83,12 @@ impl Update {
         path::assemble(&parts)
     }
 
+    /// As [`Self::updated_new`], from the item that the update has produced. Returns `None` if it writes into a list.
+    pub fn updated_in(&self, new: &Item) -> Option<Item> {
+        let mut steps = self.actions.iter().flat_map(|(path, _)| &path.steps);
+        steps.all(|step| matches!(step, crate::PathStep::Key(_))).then(|| self.updated_old(new))
+    }
+
     /// The new value of each target, or `None` for a removal, sorted by path.
     fn changes(&self, old: &Item) -> Result<Vec<(&AttributePath, Option<AttributeValue>)>, UpdateError> {
         let mut evaluator = UpdateEvaluator { old, copied_bytes: 0 };

@@ -3,6 +3,7 @@
 mod formats;
 mod indexes;
 mod queries;
+mod retries;
 mod streams;
 mod upkeep;
 

@@ -10,11 +10,13 @@ use crate::{
     reader::{Fields, read_request},
 };
 use rondel_core::proto::boxed;
-use rondel_dynamodb::{ItemWrite, Table, TableError, WriteAction, model};
+use rondel_dynamodb::{ItemWrite, Table, TableError, WriteAction, WriteOutcome, WrittenItem, model};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 const RETURN_VALUES: &[&str] = &["ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"];
+const RETURN_VALUES_GONE: &str =
+    "an earlier attempt of this request has updated the item, and its return values are no longer known";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteKind {
@@ -77,13 +79,32 @@ async fn write_item(cx: &ApiContext, body: &Value, kind: WriteKind) -> Result<Va
 
     request.write.returns_items |= returns != "NONE";
     let table = request.prepare(cx, &report).await?;
-    let written = cx.store().write_item(&table, &request.write).await.map_err(|error| match error {
+    let outcome = cx.store().attempt_write(&table, &request.write).await.map_err(|error| match error {
         TableError::ConditionFailed(_) if !request.shows_item_on_failure => TableError::ConditionFailed(None),
         other => other,
     })?;
-    report.add_write(&table, &request.write.action, &written);
 
-    let attributes = match (returns, &request.write.action) {
+    let action = &request.write.action;
+    let attributes = match outcome {
+        WriteOutcome::Written(written) => {
+            report.add_write(&table, action, &written);
+            returned(returns, action, written)
+        }
+        WriteOutcome::Repeated(new) => {
+            report.add_write(&table, action, &WrittenItem { old: new.clone(), new: new.clone() });
+            returned_again(returns, action, new)?
+        }
+    };
+    let mut response = json!({});
+    if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
+        response["Attributes"] = model::item_to_json(&attributes);
+    }
+    Ok(report.attach(response))
+}
+
+/// Returns the attributes that `ReturnValues` asks for.
+fn returned(returns: &str, action: &WriteAction, written: WrittenItem) -> Option<model::Item> {
+    match (returns, action) {
         ("ALL_OLD", _) => written.old,
         ("ALL_NEW", _) => written.new,
         ("UPDATED_OLD", WriteAction::Update(_, update)) => written.old.map(|old| update.updated_old(&old)),
@@ -91,12 +112,22 @@ async fn write_item(cx: &ApiContext, body: &Value, kind: WriteKind) -> Result<Va
             Some(update.updated_new(written.old.as_ref().unwrap_or(key)))
         }
         _ => None,
-    };
-    let mut response = json!({});
-    if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
-        response["Attributes"] = model::item_to_json(&attributes);
     }
-    Ok(report.attach(response))
+}
+
+/// As [`returned`], for an update that an earlier attempt has applied.
+fn returned_again(
+    returns: &str,
+    action: &WriteAction,
+    new: Option<model::Item>,
+) -> Result<Option<model::Item>, ApiError> {
+    let attributes = match (returns, action) {
+        ("NONE", _) => return Ok(None),
+        ("ALL_NEW", _) => new,
+        ("UPDATED_NEW", WriteAction::Update(_, update)) => new.and_then(|new| update.updated_in(&new)),
+        _ => None,
+    };
+    attributes.map(Some).ok_or_else(|| ApiError::internal(RETURN_VALUES_GONE.into()))
 }
 
 impl<'a> WriteRequest<'a> {

@@ -1,0 +1,55 @@
+//! The attempts that an SDK makes of one call.
+
+use super::*;
+use crate::model::ExpressionParser;
+use rondel_core::{proto::id::RequestId, request::RequestOrigin};
+
+fn increment() -> ItemWrite {
+    let values = serde_json::json!({ ":one": { "N": "1" } });
+    let names = serde_json::json!({ "#v": "value" });
+    let update = ExpressionParser::new(Some(&names), Some(&values)).unwrap().update("ADD #v :one").unwrap();
+    ItemWrite { returns_items: true, ..WriteAction::Update(key(1), update).into() }
+}
+
+impl Fixture {
+    async fn attempt(&self, call: u128, number: u32, write: &ItemWrite) -> Result<WriteOutcome, TableError> {
+        let origin = RequestOrigin::default().with_id(Some(RequestId(call))).with_attempt(number);
+        origin.scope(self.store.attempt_write(&self.table, write)).await
+    }
+
+    async fn stored(&self) -> Option<Item> {
+        self.store.get_item(&self.table, &key(1)).await.unwrap()
+    }
+}
+
+#[test]
+fn a_retried_update_counts_once_and_returns_the_item_until_that_changes() {
+    simulate(streamed(), async |mut fixture| {
+        fixture.attempt(1, 1, &increment()).await.unwrap();
+        fixture.deliver().await;
+        fixture.use_node(1).await;
+
+        let repeated = fixture.attempt(1, 2, &increment()).await.unwrap();
+        assert!(matches!(repeated, WriteOutcome::Repeated(Some(new)) if new == item(1, 1)));
+
+        for call in 2..=16 {
+            fixture.attempt(call, 1, &increment()).await.unwrap();
+        }
+        assert!(matches!(fixture.attempt(1, 3, &increment()).await, Ok(WriteOutcome::Repeated(None))));
+        assert_eq!(fixture.stored().await, Some(item(1, 16)));
+    });
+}
+
+#[test]
+fn a_late_attempt_undoes_no_later_write() {
+    simulate(streamed(), async |fixture| {
+        let writes = [WriteAction::Put(item(1, 1)).into(), WriteAction::Delete(key(1)).into(), increment()];
+        for (call, write) in (1..).zip(&writes) {
+            fixture.attempt(call, 2, write).await.unwrap();
+            fixture.put(1, 7).await;
+
+            fixture.attempt(call, 1, write).await.unwrap_err();
+            assert_eq!(fixture.stored().await, Some(item(1, 7)));
+        }
+    });
+}
