@@ -2,14 +2,19 @@
 
 use bytes::Bytes;
 use metrics::{Counter, Gauge};
-use rondel_core::env::{Env, Listener, Stream};
+use rondel_core::{
+    env::{Env, Listener, Stream},
+    request::ClientConnection,
+};
 use std::{
-    future::Future,
+    future::{Future, poll_fn},
     io,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    task::Poll,
     time::Duration,
 };
 use tokio::{
@@ -88,15 +93,16 @@ impl ConnectionLimit {
     pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
         mut self,
         mut stop: watch::Receiver<bool>,
-        converse: impl Fn(Stream, watch::Receiver<bool>) -> F,
+        converse: impl Fn(Stream, ClientConnection, watch::Receiver<bool>) -> F,
     ) {
         let places = Arc::new(Semaphore::new(self.connections_max));
         let exits = Arc::new(Semaphore::new(SEEN_OFF_MAX));
+        let backlog = ClientConnection::new(&self.env);
         loop {
             let accepted = tokio::select! {
                 biased;
                 _ = stop.wait_for(|&stop| stop) => break,
-                accepted = self.listener.accept() => accepted,
+                accepted = observed(&backlog, self.listener.accept(), |_| 1) => accepted,
             };
             let stream = match accepted {
                 Ok((stream, _)) => stream,
@@ -114,7 +120,8 @@ impl ConnectionLimit {
                 tracing::debug!(%error, "a {} was lost before its first request", self.name);
                 continue;
             }
-            let (connections, served) = (self.connections.clone(), converse(stream, stop.clone()));
+            let connections = self.connections.clone();
+            let served = converse(stream, backlog.accepted(), stop.clone());
             self.env.spawn(self.name, async move {
                 connections.increment(1);
                 served.await;
@@ -151,6 +158,24 @@ impl ConnectionLimit {
             });
         }
     }
+}
+
+/// Awaits a socket's input, and reports each poll to `connection`. `amount` returns 0 for the end of input.
+pub(super) async fn observed<T>(
+    connection: &ClientConnection,
+    input: impl Future<Output = io::Result<T>>,
+    amount: fn(&T) -> usize,
+) -> io::Result<T> {
+    let mut input = pin!(input);
+    poll_fn(|cx| {
+        let polled = input.as_mut().poll(cx);
+        connection.observe(match &polled {
+            Poll::Ready(outcome) => Poll::Ready(outcome.as_ref().map(amount)),
+            Poll::Pending => Poll::Pending,
+        });
+        polled
+    })
+    .await
 }
 
 /// Lingering close: discards the client's input until it closes or `limit` passes. Closing a socket with unread bytes

@@ -132,9 +132,9 @@ impl Gateway {
             connections: config.connections,
             refused: config.refused,
         };
-        let converse = |stream, stop| {
+        let converse = |stream, client, stop| {
             let respond = respond.clone();
-            Arc::clone(&connections).converse(stream, stop, move |met, mut request| {
+            Arc::clone(&connections).converse(stream, client, stop, move |met, mut request| {
                 request.extensions_mut().insert(if met.is_tls { Scheme::HTTPS } else { Scheme::HTTP });
                 met.cancellation.allow(request.method().is_safe());
                 respond(met.guest, request)

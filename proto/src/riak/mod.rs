@@ -16,6 +16,7 @@
 //!
 //! Reference: basho/riak_pb 7a5e535, riak_api 1ccf721.
 
+pub mod attempt;
 pub mod batch;
 pub mod code;
 pub mod error;

@@ -1,13 +1,13 @@
 //! One HTTP connection: hyper implements the protocol, and this module adds timeouts.
 
 use super::{
-    HttpLimits,
+    HttpLimits, attempt,
     disconnect::{Cancellation, DisconnectStream},
     login::ConnectionIdentity,
     offload::{Offload, SMALL_BODY_BYTES_MAX},
 };
 use crate::{
-    connection_limit::{SEE_OFF_MAX, see_off},
+    connection_limit::{SEE_OFF_MAX, observed, see_off},
     guard::Guard,
     timeouts::TimeoutStream,
 };
@@ -22,7 +22,10 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use metrics::Counter;
-use rondel_core::env::{BoxFuture, Env, Stream};
+use rondel_core::{
+    env::{BoxFuture, Env, Stream},
+    request::{ClientConnection, RequestOrigin},
+};
 use std::{
     error::Error,
     io,
@@ -54,6 +57,7 @@ impl Connections {
     pub(crate) async fn converse<R, F, B, E>(
         self: Arc<Self>,
         stream: Stream,
+        client: ClientConnection,
         stop: watch::Receiver<bool>,
         respond: R,
     ) where
@@ -63,7 +67,8 @@ impl Connections {
         E: Error + Send + Sync + 'static,
     {
         let offload = Arc::new(Offload::default());
-        let connection = Box::pin(Arc::clone(&self).serve(Arc::clone(&offload), stream, stop, respond));
+        let connection =
+            Box::pin(Arc::clone(&self).serve(Arc::clone(&offload), stream, client, stop, respond));
         offload.run(&self.env, connection).await;
     }
 
@@ -71,6 +76,7 @@ impl Connections {
         self: Arc<Self>,
         offload: Arc<Offload>,
         stream: Stream,
+        client: ClientConnection,
         mut stop: watch::Receiver<bool>,
         respond: R,
     ) where
@@ -81,7 +87,7 @@ impl Connections {
         let (limits, from) = (self.limits, stream.peer_addr().ok());
         let line = tokio::select! {
             biased;
-            met = self.env.timeout(limits.idle, self.guard.tls().meet(stream)) => match met {
+            met = self.env.timeout(limits.idle, observed(&client, self.guard.tls().meet(stream), |_| 1)) => match met {
                 Ok(Ok(line)) => line,
                 _ => return,
             },
@@ -94,11 +100,21 @@ impl Connections {
             cancellation: Cancellation::default(),
         };
         let mut stream = TimeoutStream::new(line, &self.env, limits.transfer);
-        let watched = DisconnectStream::new(&mut stream, &self.env, met.cancellation.clone());
+        let watched = DisconnectStream::new(&mut stream, &self.env, met.cancellation.clone(), client.clone());
         let offload = &*offload;
         let is_bulk = self.is_bulk;
+        let env = &self.env;
+        let met = &met;
+        let cancellation = &met.cancellation;
         let service = service_fn(move |request: Request<Incoming>| {
-            met.cancellation.allow(false);
+            let may_write = !request.method().is_safe();
+            cancellation.allow(false);
+            cancellation.watch(may_write);
+            let origin = match may_write {
+                true => attempt::identify(RequestOrigin::new(&client, env.now()), request.headers()),
+                false => RequestOrigin::default(),
+            };
+
             let is_bulk = is_bulk(request.headers());
             let is_upload = request.body().size_hint().upper().is_none_or(|len| len > SMALL_BODY_BYTES_MAX);
             // Boxed, because the block below would hold this large future twice.
@@ -106,7 +122,9 @@ impl Connections {
 
             async move {
                 offload.switch(is_bulk || is_upload).await;
-                let response = response.await;
+                let response = origin.scope(response).await;
+                cancellation.watch(false);
+
                 let is_download = response.body().size_hint().lower() > SMALL_BODY_BYTES_MAX;
                 offload.switch(is_bulk || is_download).await;
                 response

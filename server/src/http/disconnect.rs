@@ -2,9 +2,13 @@
 //!
 //! Some clients close their sending half after a request, and wait for the response. The node can't tell them from those
 //! that have gone, except by sending. So it gives up once the input has ended and nothing was sent for [`HALF_CLOSE_GRACE`].
+//! A write is never cancelled. Core learns what the connection has seen, and decides whether to start it.
 
 use crate::timeouts::HALF_CLOSE_GRACE;
-use rondel_core::env::{BoxFuture, Env};
+use rondel_core::{
+    env::{BoxFuture, Env},
+    request::ClientConnection,
+};
 use std::{
     io,
     pin::Pin,
@@ -18,12 +22,23 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Says whether a disconnect cancels the current request of a connection. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Cancellation(Arc<AtomicBool>);
+pub(crate) struct Cancellation(Arc<CancellationFlags>);
+
+#[derive(Default)]
+struct CancellationFlags {
+    is_allowed: AtomicBool,
+    is_watched: AtomicBool,
+}
 
 impl Cancellation {
     /// Only a request that changes nothing may be cancelled, and only after its login has been counted.
     pub(crate) fn allow(&self, is_allowed: bool) {
-        self.0.store(is_allowed, Ordering::Relaxed);
+        self.0.is_allowed.store(is_allowed, Ordering::Relaxed);
+    }
+
+    /// Sets whether the connection looks for a disconnect although that cancels nothing.
+    pub(super) fn watch(&self, is_watched: bool) {
+        self.0.is_watched.store(is_watched, Ordering::Relaxed);
     }
 }
 
@@ -32,32 +47,53 @@ pub(super) struct DisconnectStream<S> {
     inner: S,
     env: Env,
     cancellation: Cancellation,
+    client: ClientConnection,
     /// A byte of the body or of a pipelined request, which the check for the end of input has read.
     peeked: Option<u8>,
     grace: Option<BoxFuture>,
 }
 
 impl<S: AsyncRead + Unpin> DisconnectStream<S> {
-    pub(super) fn new(inner: S, env: &Env, cancellation: Cancellation) -> Self {
-        Self { inner, env: env.clone(), cancellation, peeked: None, grace: None }
+    pub(super) fn new(inner: S, env: &Env, cancellation: Cancellation, client: ClientConnection) -> Self {
+        Self { inner, env: env.clone(), cancellation, client, peeked: None, grace: None }
+    }
+
+    fn read_observed(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        if buffer.remaining() == 0 {
+            return Poll::Ready(Ok(()));
+        }
+
+        let polled = Pin::new(&mut self.inner).poll_read(cx, buffer);
+        self.client.observe(match &polled {
+            Poll::Ready(outcome) => Poll::Ready(outcome.as_ref().map(|()| buffer.filled().len() - before)),
+            Poll::Pending => Poll::Pending,
+        });
+        polled
     }
 
     fn check_connected(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if self.peeked.is_some() || !self.cancellation.0.load(Ordering::Relaxed) {
+        let may_cancel = self.cancellation.0.is_allowed.load(Ordering::Relaxed);
+        let is_watched = self.cancellation.0.is_watched.load(Ordering::Relaxed) && self.client.is_open();
+        if self.peeked.is_some() || !(may_cancel || is_watched) {
             return Ok(());
         }
 
         let mut byte = [0];
         let mut read = ReadBuf::new(&mut byte);
-        match Pin::new(&mut self.inner).poll_read(cx, &mut read) {
+        match self.read_observed(cx, &mut read) {
             Poll::Pending => return Ok(()),
             // TLS reports this for a half close without an alert.
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
-            Poll::Ready(outcome) => outcome?,
+            Poll::Ready(Err(error)) if may_cancel => return Err(error),
+            Poll::Ready(_) => {}
         }
         if let [byte] = *read.filled() {
             self.peeked = Some(byte);
             cx.waker().wake_by_ref();
+            return Ok(());
+        }
+        if !may_cancel {
             return Ok(());
         }
 
@@ -79,10 +115,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for DisconnectStream<S> {
         buffer.put_slice(peeked.as_slice());
 
         // Reads and flushes alternate during a body, so returning the peeked byte alone would read it byte by byte.
-        match Pin::new(&mut self.inner).poll_read(cx, buffer) {
-            Poll::Pending | Poll::Ready(Err(_)) if peeked.is_some() => Poll::Ready(Ok(())),
-            read => read,
+        let filled = buffer.filled().len();
+        let read = self.read_observed(cx, buffer);
+
+        // A disconnect behind a request must be known before the request starts. After a short read, tokio answers this
+        // without a system call.
+        if buffer.filled().len() > filled {
+            _ = self.read_observed(cx, buffer);
         }
+        if peeked.is_some() { Poll::Ready(Ok(())) } else { read }
     }
 }
 
@@ -126,9 +167,10 @@ mod tests {
     fn peeked_byte_is_read_together_with_those_behind_it() {
         let sim = Sim::new(1);
         let (mut client, server) = tokio::io::duplex(100);
+        let env = sim.node_env(0);
         let cancellation = Cancellation::default();
         cancellation.allow(true);
-        let mut server = DisconnectStream::new(server, &sim.node_env(0), cancellation);
+        let mut server = DisconnectStream::new(server, &env, cancellation, ClientConnection::new(&env));
 
         sim.run_until(async {
             for sent in [&b"a"[..], b"body"] {

@@ -6,6 +6,7 @@
 //! Reference: riak_kv_web.erl and the modules that it names.
 
 mod asked;
+mod attempt;
 mod batch;
 mod body;
 mod browsers;
@@ -204,9 +205,9 @@ impl Http {
             broken: self.metrics.connections_broken.clone(),
         });
         let http = Arc::new(Self { stop: stop.clone(), ..self });
-        let converse = |stream, stop| {
+        let converse = |stream, client, stop| {
             let http = Arc::clone(&http);
-            Arc::clone(&connections).converse(stream, stop, move |met, request| {
+            Arc::clone(&connections).converse(stream, client, stop, move |met, request| {
                 let http = Arc::clone(&http);
                 async move { route::answer(&http, &met, request).await }
             })

@@ -142,7 +142,7 @@ pub(super) async fn put(
             context: asked.context(VCLOCK.as_str())?.unwrap_or_default(),
             return_body: query.is_true("returnbody"),
             ttl: query.ttl()?,
-            request_id: request_id(asked)?,
+            request_id: request_id(&asked.headers)?,
             ..PutOptions::default()
         },
         bulk: false,
@@ -172,7 +172,9 @@ pub(super) async fn put(
         if let Some(key) = put.key.as_ref().filter(|_| replaces && put.options.condition == Condition::Always)
         {
             let found = Box::pin(read_head(asked, &put.bucket, key)).await?.and_then(FoundValue::object);
-            put.options.context = found.map(|found| found.context).unwrap_or_default();
+            put.options.context = found
+                .map(|found| asked.http.server.node().client.context_to_replace(found))
+                .unwrap_or_default();
         }
         let (stored, meter) = asked.ask(put).await.map_err(|error| match error {
             Error::Write(PutError::Modified | PutError::NotFound) if is_guarded => {
@@ -196,8 +198,8 @@ pub(super) async fn put(
     Ok(response)
 }
 
-fn request_id(asked: &ParsedRequest<'_>) -> Result<Option<RequestId>, Refusal> {
-    let Some(text) = asked.headers.get(REQUEST_ID) else { return Ok(None) };
+pub(super) fn request_id(headers: &hyper::HeaderMap) -> Result<Option<RequestId>, Refusal> {
+    let Some(text) = headers.get(REQUEST_ID) else { return Ok(None) };
     let id = text.to_str().ok().and_then(parse_request_id);
     id.map(Some).ok_or_else(|| Refusal::bad_request("X-Rondel-Request-Id must be 32 hexadecimal digits\n"))
 }

@@ -52,6 +52,7 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
 
     let who = login::who(&http.guard, met, &head.headers).await;
     let has_login = who.as_ref().is_ok_and(|who| who.login.is_some());
+    let who = who.and_then(|who| super::attempt::check(&head.headers).map(|()| who));
     let response = match (route, who.and_then(|who| ParsedRequest::new(http, who, head))) {
         (None, _) => {
             Err(Refusal::new(StatusCode::NOT_FOUND, "there is no such resource; GET / lists them\n"))

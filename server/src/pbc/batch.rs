@@ -1,6 +1,6 @@
 //! Batches of gets and puts over Protocol Buffers. Each item runs through the handler of a single request.
 
-use super::{KvService, PbService, Shared, bounds, metrics::request_kind};
+use super::{KvService, PbService, Shared, bounds, kv::request_id, metrics::request_kind};
 use crate::{
     admission::Outcome,
     batch::{ResponseBudget, read_all, write_all},
@@ -8,8 +8,9 @@ use crate::{
     riak::default_type,
 };
 use bytes::Bytes;
+use rondel_core::request::RequestOrigin;
 use rondel_proto::riak::{
-    Code, Coded, ErrorCode, RiakError,
+    Code, Coded, ErrorCode, RiakError, attempt,
     batch::{REQUEST_BYTES_MAX, RondelBatchReq, RondelBatchResp, RondelBatchResult},
     messages::{RpbPutReq, RpbPutResp},
     pbc,
@@ -50,26 +51,31 @@ pub(super) async fn run(service: &KvService, who: &Principal, request: RondelBat
     let get = |item: Bytes| async move { service.get_within(who, decode(item)?, Some(budget)).await };
     let gets = read_all(request.gets, budget, get).await;
     let puts = request.puts.into_iter().map(keyed).collect();
-    let puts = write_all(puts, |item| put(service, who, item, budget, request.bulk)).await;
+    let puts = write_all(puts, |(item, number)| put(service, who, item, number, budget, request.bulk)).await;
     let mut response = RondelBatchResp::default();
     response.results.extend(gets.into_iter().map(RondelBatchResult::coded));
     response.results.extend(puts.into_iter().map(RondelBatchResult::coded));
     response
 }
 
+/// A put, and the number of its attempt.
+type NumberedPut = (Result<RpbPutReq, RiakError>, u32);
+
 /// Decodes a put, and returns it with its bucket type, bucket and key.
-fn keyed(item: Bytes) -> (Option<[Bytes; 3]>, Result<RpbPutReq, RiakError>) {
+fn keyed(item: Bytes) -> (Option<[Bytes; 3]>, NumberedPut) {
+    let number = attempt::of_put(&item);
     let put = decode::<RpbPutReq>(item);
     let key = put.as_ref().ok().and_then(|put| {
         Some([put.r#type.clone().unwrap_or_else(default_type), put.bucket.clone(), put.key.clone()?])
     });
-    (key, put)
+    (key, (put, number))
 }
 
 async fn put(
     service: &KvService,
     who: &Principal,
     request: Result<RpbPutReq, RiakError>,
+    number: u32,
     budget: &ResponseBudget,
     bulk: bool,
 ) -> Result<RpbPutResp, RiakError> {
@@ -81,7 +87,10 @@ async fn put(
             "return_body in a batch is not supported by this server",
         ));
     }
-    service.put_within(who, request, Some(budget), bulk).await
+
+    let id = request.request_id.clone().and_then(|id| request_id(id).ok());
+    let origin = RequestOrigin::current().with_id(id).with_attempt(number);
+    origin.scope(std::pin::pin!(service.put_within(who, request, Some(budget), bulk))).await
 }
 
 fn decode<M: Coded>(item: Bytes) -> Result<M, RiakError> {

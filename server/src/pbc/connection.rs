@@ -7,7 +7,10 @@
 
 mod transfer;
 
-use super::{BATCH_CODE, PbService, Principal, Shared, TRANSACTION_CODE, metrics::request_kind, see_off};
+use super::{
+    BATCH_CODE, PbService, Principal, Shared, TRANSACTION_CODE, kv::request_id, metrics::request_kind,
+    see_off,
+};
 use crate::{
     admission::{Api, Outcome, ReadSlot, RequestMemory},
     connection_limit::SEE_OFF_MAX,
@@ -17,9 +20,12 @@ use crate::{
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use rondel_access::Security;
-use rondel_core::env::{BoxFuture, Stream};
+use rondel_core::{
+    env::{BoxFuture, Stream},
+    request::{ClientConnection, RequestOrigin},
+};
 use rondel_proto::riak::{
-    Code, Coded, ErrorCode, RiakError,
+    Code, Coded, ErrorCode, RiakError, attempt,
     feed::{self, FeedMessage as _, RondelFeedReq, RondelPollReq},
     messages::*,
     pbc::{self, DecodeError, Frame, FrameError},
@@ -94,6 +100,7 @@ impl From<RiakError> for Refusal {
 pub(super) struct Connection<'a, S> {
     shared: &'a Shared<S>,
     line: Line,
+    client: ClientConnection,
     who: Principal,
     logins_left: u8,
     /// The memory of the current request, if its frame is large.
@@ -114,7 +121,7 @@ pub(super) struct Connection<'a, S> {
 }
 
 impl<'a, S: PbService> Connection<'a, S> {
-    pub(super) fn new(shared: &'a Shared<S>, stream: Stream) -> Self {
+    pub(super) fn new(shared: &'a Shared<S>, stream: Stream, client: ClientConnection) -> Self {
         let (active, from) = (shared.env.now(), stream.peer_addr().ok());
         let line = Line::plain(stream);
         let alarm = shared.env.sleep_until(active + shared.limits.transfer.min(shared.limits.idle));
@@ -122,6 +129,7 @@ impl<'a, S: PbService> Connection<'a, S> {
             shared,
             who: shared.guard.guest(&line, from),
             line,
+            client,
             logins_left: LOGINS_MAX,
             memory: None,
             read_slot: None,
@@ -284,7 +292,8 @@ impl<'a, S: PbService> Connection<'a, S> {
         }
         if frame.code == BATCH_CODE {
             self.read_slot = Some(self.shared.reads.enter(who, b"", b"").await);
-            Box::pin(super::batch::answer(self.shared, who, payload)).await?.put(&mut self.out);
+            let batch = Box::pin(super::batch::answer(self.shared, who, payload));
+            self.run_write(self.origin(), batch).await?.put(&mut self.out);
             return Ok(());
         }
         if frame.code == super::RANGE_CODE {
@@ -318,9 +327,21 @@ impl<'a, S: PbService> Connection<'a, S> {
                 self.read_slot = Some(self.shared.reads.enter(who, &request.bucket, &request.key).await);
                 self.put(&service.get(who, request).await?)?;
             }
-            Code::RpbPutReq => self.put(&service.put(who, pbc::decode(payload)?).await?)?,
+            Code::RpbPutReq => {
+                let number = attempt::of_put(&payload);
+                let request: RpbPutReq = pbc::decode(payload)?;
+                let id = request.request_id.clone().and_then(|id| request_id(id).ok());
+                let origin = self.origin().with_id(id).with_attempt(number);
+
+                let response = self.run_write(origin, pin!(service.put(who, request))).await?;
+                self.put(&response)?;
+            }
             Code::RpbDelReq => {
-                service.delete(who, pbc::decode(payload)?).await?;
+                let request = pbc::decode(payload.clone())?;
+                let (id, number) = attempt::of_delete(payload);
+                let origin = self.origin().with_id(id.map(request_id).transpose()?).with_attempt(number);
+
+                self.run_write(origin, pin!(service.delete(who, request))).await?;
                 self.put_empty(Code::RpbDelResp);
             }
             Code::DtFetchReq => {
@@ -328,9 +349,17 @@ impl<'a, S: PbService> Connection<'a, S> {
                 self.read_slot = Some(self.shared.reads.enter(who, &request.bucket, &request.key).await);
                 self.put(&service.fetch(who, request).await?)?;
             }
-            Code::DtUpdateReq => self.put(&service.update(who, pbc::decode(payload)?).await?)?,
+            Code::DtUpdateReq => {
+                let request = pbc::decode(payload)?;
+                let response = self.run_write(self.origin(), pin!(service.update(who, request))).await?;
+                self.put(&response)?;
+            }
             Code::RpbCounterGetReq => self.put(&service.counter(who, pbc::decode(payload)?).await?)?,
-            Code::RpbCounterUpdateReq => self.put(&service.count(who, pbc::decode(payload)?).await?)?,
+            Code::RpbCounterUpdateReq => {
+                let request = pbc::decode(payload)?;
+                let response = self.run_write(self.origin(), pin!(service.count(who, request))).await?;
+                self.put(&response)?;
+            }
             Code::RpbListKeysReq => self.list_keys(pbc::decode(payload)?).await?,
             Code::RpbListBucketsReq => self.list_buckets(pbc::decode(payload)?).await?,
             Code::RpbIndexReq => self.index(pbc::decode(payload)?).await?,
@@ -375,13 +404,20 @@ impl<'a, S: PbService> Connection<'a, S> {
         Ok(())
     }
 
+    /// Returns the origin of the current request.
+    fn origin(&self) -> RequestOrigin {
+        RequestOrigin::new(&self.client, self.active)
+    }
+
     /// Handles a transaction. A cancellation gets a regular response, but counts like any failed condition.
     async fn transact(&mut self, request: RondelTransactionReq) -> Result<Outcome, Refusal> {
         if request.items.iter().any(|item| item.op() == TransactionOp::Get) {
             self.read_slot = Some(self.shared.reads.enter(&self.who, b"", b"").await);
         }
 
-        let response = self.shared.service.transact(&self.who, request).await?;
+        let service = &self.shared.service;
+        let who = self.who.clone();
+        let response = self.run_write(self.origin(), pin!(service.transact(&who, request))).await?;
         response.put(&mut self.out);
         match response.outcome() {
             TransactionOutcome::Cancelled => Ok(Outcome::ClientError),

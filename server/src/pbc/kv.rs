@@ -491,7 +491,7 @@ fn condition(if_none_match: Option<bool>, if_not_modified: Option<bool>) -> Cond
     }
 }
 
-fn request_id(bytes: Bytes) -> Result<RequestId, RiakError> {
+pub(super) fn request_id(bytes: Bytes) -> Result<RequestId, RiakError> {
     let bytes = <[u8; 16]>::try_from(&bytes[..]);
     let id = bytes.map_err(|_| RiakError::invalid("request_id is not 16 bytes"))?;
     Ok(RequestId(u128::from_le_bytes(id)))

@@ -451,9 +451,9 @@ impl<S: PbService> Shared<S> {
             refused: self.metrics.connections_refused.clone(),
         };
 
-        let converse = |stream, stop| {
+        let converse = |stream, client, stop| {
             let shared = Arc::clone(&self);
-            async move { Connection::new(&shared, stream).run(stop).await }
+            async move { Connection::new(&shared, stream, client).run(stop).await }
         };
         limit.serve(stop, converse).await;
     }

@@ -20,7 +20,7 @@ const SOURCES: [&str; 2] = ["proto/src/riak", "server/src/pbc"];
 /// Riak's codes of time series, replication and anti-entropy. Rondel knows only their names.
 const FOREIGN_CODES: Range<u8> = 90..240;
 /// Declarations that Rust has in another form with the same encoding, and their form in the `.proto` files.
-const EQUIVALENTS: [(&str, &str); 8] = [
+const EQUIVALENTS: [(&str, &str); 13] = [
     ("message ServerInfoExtension", "message RpbGetServerInfoResp"),
     (
         "ServerInfoExtension: repeated RpbPair listeners = 100",
@@ -33,6 +33,11 @@ const EQUIVALENTS: [(&str, &str); 8] = [
     ),
     ("RondelBatchReq: repeated bytes gets = 1", "RondelBatchReq: repeated RpbGetReq gets = 1"),
     ("RondelBatchReq: repeated bytes puts = 2", "RondelBatchReq: repeated RpbPutReq puts = 2"),
+    ("message PutExtension", "message RpbPutReq"),
+    ("PutExtension: optional uint32 attempt = 1003", "RpbPutReq: optional uint32 attempt = 1003"),
+    ("message DeleteExtension", "message RpbDelReq"),
+    ("DeleteExtension: optional bytes request_id = 1002", "RpbDelReq: optional bytes request_id = 1002"),
+    ("DeleteExtension: optional uint32 attempt = 1003", "RpbDelReq: optional uint32 attempt = 1003"),
     ("message ErrorExtension", "message RpbErrorResp"),
     (
         "ErrorExtension: optional RondelError detail = 1001",

@@ -3,11 +3,13 @@
 use super::{Connection, End, Refusal};
 use crate::{
     admission::{BodyBuffer, RequestMemory},
+    connection_limit::observed,
     operations::Error,
     timeouts::{self, HALF_CLOSE_GRACE, TimeoutStream},
 };
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::StreamExt as _;
+use rondel_core::request::RequestOrigin;
 use rondel_proto::riak::{RiakError, pbc};
 use std::{future::pending, io, mem};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -94,7 +96,7 @@ impl<S> Connection<'_, S> {
         loop {
             tokio::select! {
                 biased;
-                read = self.line.read_buf(&mut self.received) => {
+                read = observed(&self.client, self.line.read_buf(&mut self.received), |bytes| *bytes) => {
                     if read? == 0 {
                         return Err(End::Closed);
                     }
@@ -126,13 +128,8 @@ impl<S> Connection<'_, S> {
     /// Runs work that changes nothing, and drops it if the client goes away.
     pub(super) async fn while_connected<T>(&mut self, work: impl Future<Output = T>) -> Result<T, End> {
         let disconnect = async {
-            // Pipelined requests beyond one buffer stay in the socket.
-            while self.received.len() < BUFFER_BYTES {
-                if !matches!(self.line.read_buf(&mut self.received).await, Ok(1..)) {
-                    return self.shared.env.sleep(HALF_CLOSE_GRACE).await;
-                }
-            }
-            pending().await
+            self.read_ahead().await;
+            self.shared.env.sleep(HALF_CLOSE_GRACE).await;
         };
 
         tokio::select! {
@@ -140,6 +137,36 @@ impl<S> Connection<'_, S> {
             outcome = work => Ok(outcome),
             () = disconnect => Err(End::Closed),
         }
+    }
+
+    /// Runs a write to its end. Core does not start it if the connection shows that the client has given up.
+    pub(super) async fn run_write<T>(
+        &mut self,
+        origin: RequestOrigin,
+        write: impl Future<Output = T> + Unpin,
+    ) -> T {
+        let watch = async {
+            self.read_ahead().await;
+            pending().await
+        };
+
+        // A disconnect behind the request must be known before the write starts.
+        tokio::select! {
+            biased;
+            never = watch => never,
+            outcome = origin.scope(write) => outcome,
+        }
+    }
+
+    /// Reads pipelined requests, and completes at the end of input. Requests beyond one buffer stay in the socket.
+    async fn read_ahead(&mut self) {
+        while self.received.len() < BUFFER_BYTES {
+            let read = observed(&self.client, self.line.read_buf(&mut self.received), |bytes| *bytes).await;
+            if !matches!(read, Ok(1..)) {
+                return;
+            }
+        }
+        pending().await
     }
 
     /// Sends all pending responses, and frees the request's memory. Responses that find no room are dropped.

@@ -1,0 +1,85 @@
+//! The headers with which a client names its call and numbers the attempts: Rondel's, and those of Amazon's SDKs.
+
+use super::{object::REQUEST_ID, refusal::Refusal};
+use crate::riak_json::batch::parse_request_id;
+use hyper::HeaderMap;
+use rondel_core::{proto::id::RequestId, request::RequestOrigin};
+
+const ATTEMPT: &str = "x-rondel-attempt";
+/// The id of a batch of deletes or touches. Earlier releases refuse a batch with [`REQUEST_ID`].
+const BATCH_ID: &str = "x-rondel-batch-id";
+const SDK_ID: &str = "amz-sdk-invocation-id";
+/// Has the form `attempt=2; max=5`.
+const SDK_ATTEMPT: &str = "amz-sdk-request";
+
+/// Adds the id and the number in a request's headers to its origin. Malformed ones count as absent.
+pub(super) fn identify(origin: RequestOrigin, headers: &HeaderMap) -> RequestOrigin {
+    let (id, number) = of_headers(headers);
+    origin.with_id(id).with_attempt(number.unwrap_or(0))
+}
+
+/// Refuses Rondel's headers if they are malformed, since the client relies on them.
+pub(super) fn check(headers: &HeaderMap) -> Result<(), Refusal> {
+    if headers.contains_key(ATTEMPT) && text(headers, ATTEMPT).and_then(parse_number).is_none() {
+        return Err(Refusal::bad_request("X-Rondel-Attempt must be a number from 1\n"));
+    }
+    if headers.contains_key(BATCH_ID) && text(headers, BATCH_ID).and_then(parse_request_id).is_none() {
+        return Err(Refusal::bad_request("X-Rondel-Batch-Id must be 32 hexadecimal digits\n"));
+    }
+    if headers.contains_key(ATTEMPT) {
+        super::object::request_id(headers)?;
+    }
+    Ok(())
+}
+
+fn of_headers(headers: &HeaderMap) -> (Option<RequestId>, Option<u32>) {
+    let Some(invocation) = headers.get(SDK_ID).filter(|id| !id.is_empty()) else {
+        let id = text(headers, REQUEST_ID).or_else(|| text(headers, BATCH_ID));
+        return (id.and_then(parse_request_id), text(headers, ATTEMPT).and_then(parse_number));
+    };
+
+    let hash = blake3::hash(invocation.as_bytes());
+    let id = hash.as_bytes().first_chunk().map(|bytes| RequestId(u128::from_le_bytes(*bytes)));
+    let mut parameters = text(headers, SDK_ATTEMPT).unwrap_or_default().split(';');
+    (id, parameters.find_map(|parameter| parse_number(parameter.trim().strip_prefix("attempt=")?)))
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+fn parse_number(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|number| *number > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn an_sdk_numbers_its_attempts_among_other_parameters() {
+        let of = |id, request| of_headers(&headers(&[(SDK_ID, id), (SDK_ATTEMPT, request)]));
+        let (id, number) = of("4f1c", "attempt=1");
+
+        assert!(id.is_some() && number == Some(1));
+        assert_eq!(of("4f1c", "ttl=20270101T000000Z; attempt=3; max=5"), (id, Some(3)));
+        assert_eq!(of("4f1c", "attempt=soon"), (id, None));
+        assert_ne!(of("4f1d", "attempt=1").0, id);
+    }
+
+    #[test]
+    fn a_malformed_number_or_id_is_refused() {
+        let id = "0".repeat(31) + "7";
+        let valid = headers(&[(BATCH_ID, &id), (ATTEMPT, "2")]);
+        assert_eq!(of_headers(&valid), (Some(RequestId(7)), Some(2)));
+        assert!(check(&valid).is_ok());
+
+        for malformed in [[(ATTEMPT, "0"); 2], [(BATCH_ID, "7"); 2], [(ATTEMPT, "1"), (REQUEST_ID, "7")]] {
+            assert!(check(&headers(&malformed)).is_err(), "{malformed:?}");
+        }
+    }
+}
