@@ -9,8 +9,8 @@ use crate::{
     runtime,
     servers::{Host, Servers},
 };
-use bytes::Bytes;
-use rondel_proto::riak::{Code, ErrorCode, ring::RoutingKey};
+use bytes::{Bytes, BytesMut};
+use rondel_proto::riak::{Code, Coded, ErrorCode, attempt, pbc, ring::RoutingKey};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 /// The pauses between attempts, once every server has been tried.
@@ -24,6 +24,25 @@ pub struct RetryPolicy {
     /// Whether to retry after a server's error response, which may be transient just after a node has failed. Permanent
     /// errors are never retried.
     pub despite_refusals: bool,
+}
+
+/// Encodes the first attempt of a request. A put or a delete gets the number 1, and a delete an id.
+pub(crate) fn first_frame<Q: Coded>(request: &Q) -> Result<Bytes, pbc::FrameError> {
+    let mut frame = BytesMut::new();
+    pbc::put(&mut frame, request)?;
+    number_write::<Q>(&mut frame, runtime::unique, 1);
+    Ok(frame.freeze())
+}
+
+/// Numbers the request in `frame` if it is a put or a delete. A delete gets the id of its call.
+pub(crate) fn number_write<Q: Coded>(frame: &mut BytesMut, call: impl FnOnce() -> u128, number: u32) {
+    match Q::CODE {
+        Code::RpbPutReq => attempt::append(frame, None, number),
+        Code::RpbDelReq => {
+            attempt::append(frame, Some(Bytes::copy_from_slice(&call().to_le_bytes())), number)
+        }
+        _ => {}
+    }
 }
 
 /// The attempts of one request.
@@ -105,7 +124,13 @@ impl Attempts {
     }
 
     /// Makes this attempt on a shared connection, and returns the payload of the response.
-    pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
+    pub(crate) async fn ask(&self, mut frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
+        if self.is_write && self.number > 1 {
+            let mut renumbered = BytesMut::from(&frame[..]);
+            attempt::append(&mut renumbered, None, self.number);
+            frame = renumbered.freeze();
+        }
+
         match self.owners.front() {
             Some(owner) => owner.ask(frame, want).await,
             None => self.host().ask(frame, want).await,

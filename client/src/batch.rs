@@ -5,7 +5,7 @@
 //! defers it, or knows no batches.
 
 use crate::{
-    attempts::Attempts,
+    attempts::{Attempts, first_frame},
     bucket::Bucket,
     client::Client,
     error::{ConnectionError, Error},
@@ -108,8 +108,7 @@ impl Client {
         for (index, request) in (first_index..).zip(requests) {
             let attempts = Attempts::starting_at(&self.servers, self.options.persistence, seed);
             let attempts = self.routed(attempts.with_waiter(self.waiter.clone()), request);
-            let mut frame = BytesMut::new();
-            let frame = pbc::put(&mut frame, request).map(|()| frame.freeze());
+            let frame = first_frame(request);
             let length = frame.as_ref().map_or(BATCH_BYTES, Bytes::len);
             let (batch, bytes) = open.entry(attempts.address().to_owned()).or_default();
             if batch.len() == items_max || *bytes + length > BATCH_BYTES {

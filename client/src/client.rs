@@ -1,7 +1,7 @@
 //! The cluster client: connection pooling, load balancing, and retries where they are safe.
 
 use crate::{
-    attempts::{Attempts, RetryPolicy},
+    attempts::{Attempts, RetryPolicy, first_frame},
     bucket::Bucket,
     connection::Connection,
     error::{ConnectionError, Error},
@@ -11,7 +11,7 @@ use crate::{
     servers::Servers,
     socket::Login,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use rondel_proto::riak::{Code, Coded, pbc};
 use std::{sync::Arc, time::Duration};
 
@@ -175,8 +175,8 @@ impl Client {
 
     /// Like [`Client::call`], for requests whose response is an empty message with the code `done`.
     ///
-    /// A delete without a context is not idempotent: its retry would delete a later value. [`Bucket::delete`] sends none
-    /// to a consistent bucket.
+    /// The retry of a delete without a context also deletes what others have written since the first attempt.
+    /// [`Bucket::delete`] sends none to a consistent bucket.
     ///
     /// # Errors
     /// [`Error`] of the last attempt.
@@ -192,13 +192,11 @@ impl Client {
         read: impl Fn(Bytes) -> Result<A, ConnectionError>,
     ) -> Result<A, Error> {
         let mut attempts = self.routed(attempts, request);
-        let mut frame = BytesMut::new();
-        let encoded = pbc::put(&mut frame, request);
-        let frame = frame.freeze();
+        let frame = first_frame(request);
         loop {
-            let answer = match encoded {
-                Ok(()) => attempts.ask(frame.clone(), want.into()).await,
-                Err(error) => Err(ConnectionError::TooLong(error)),
+            let answer = match &frame {
+                Ok(frame) => attempts.ask(frame.clone(), want.into()).await,
+                Err(error) => Err(ConnectionError::TooLong(*error)),
             };
             match answer.and_then(&read) {
                 Ok(answer) => return Ok(answer),
@@ -217,12 +215,15 @@ impl Client {
         mut ask: impl AsyncFnMut(&mut Connection, u32) -> Result<T, ConnectionError>,
     ) -> Result<T, Error> {
         let mut attempts = self.attempts();
+        let call = runtime::unique();
         loop {
             let number = attempts.number;
             let asked = match attempts.host().connection().await {
                 Ok(mut connection) => {
                     connection.waiter.clone_from(&self.waiter);
+                    connection.attempt = Some((call, number));
                     let answer = ask(&mut connection, number).await;
+                    connection.attempt = None;
                     attempts.host().put_back(connection);
                     answer
                 }

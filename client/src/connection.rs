@@ -4,6 +4,7 @@
 //! [`ConnectionError::OutOfStep`] rather than receive the wrong response. The caller must then reconnect.
 
 use crate::{
+    attempts::number_write,
     error::ConnectionError,
     rate_limit::RateLimitWaiter,
     refusal, routing, runtime,
@@ -32,6 +33,8 @@ pub struct Connection {
     in_flight: bool,
     /// Repeats a single request. A sequence that started over might never fit into a low rate limit.
     pub(crate) waiter: Option<RateLimitWaiter>,
+    /// The id of the client's call that holds the connection, and the number of its attempt.
+    pub(crate) attempt: Option<(u128, u32)>,
 }
 
 impl Connection {
@@ -60,6 +63,7 @@ impl Connection {
             timeout,
             in_flight: false,
             waiter: None,
+            attempt: None,
         })
     }
 
@@ -261,6 +265,9 @@ impl Connection {
 
     async fn send<Q: Coded>(&mut self, request: &Q) -> Result<(), ConnectionError> {
         pbc::put(self.begin()?, request).map_err(ConnectionError::TooLong)?;
+        if let Some((call, number)) = self.attempt {
+            number_write::<Q>(&mut self.out, || call, number);
+        }
         self.flush().await
     }
 

@@ -54,7 +54,7 @@ impl Bucket {
     ///
     /// # Errors
     /// [`TransactionError::Cancelled`] if the sum is out of bounds. After [`TransactionError::Unknown`], another call may
-    /// add twice. To add exactly once, commit a [`TransactionItem::add`].
+    /// add twice. To add exactly once, use [`Bucket::add_with_key`].
     pub async fn add(
         &self,
         key: impl AsRef<[u8]>,
@@ -83,5 +83,23 @@ impl Bucket {
                 false => TransactionError::Failed(source),
             })?;
         }
+    }
+
+    /// Like [`Bucket::add`], with retries. Calls with the same addition and idempotency key, of 1 to 255 bytes, count once in ten
+    /// minutes. It costs as much as a transaction.
+    ///
+    /// Returns `None` if an earlier attempt or call has added, since the cluster does not keep the sum.
+    ///
+    /// # Errors
+    /// As [`Client::commit_with_key`](crate::Client::commit_with_key).
+    pub async fn add_with_key(
+        &self,
+        key: impl AsRef<[u8]>,
+        addition: impl Into<Addition>,
+        idempotency_key: impl Into<Bytes>,
+    ) -> Result<Option<i64>, TransactionError> {
+        let item = TransactionItem::add(self, key, addition);
+        let committed = self.client.commit_with_key(&[item], idempotency_key).await?;
+        Ok(committed.sums.first().copied().flatten())
     }
 }

@@ -30,6 +30,9 @@ pub(crate) struct Options {
     /// Time to live if this creates the key: seconds, or a duration such as 90s or 12h [default: the bucket's TTL]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     ttl: Option<u64>,
+    /// A unique name for this add. The command then retries, and a repetition within ten minutes adds nothing
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -45,9 +48,15 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     addition.max = options.max;
     addition.ttl = options.ttl.map(Duration::from_secs);
 
-    match bucket.add(&names.key, addition).await {
+    let added = match options.idempotency_key.clone() {
+        Some(idempotency_key) => bucket.add_with_key(&names.key, addition, idempotency_key).await,
+        None => bucket.add(&names.key, addition).await.map(Some),
+    };
+    match added {
         Ok(sum) => Ok(output.report(&SumReport { names: names.told(), sum })?),
-        Err(TransactionError::Unknown { source, .. }) => Err(write_failed(source)),
+        Err(TransactionError::Unknown { source, .. }) if options.idempotency_key.is_none() => {
+            Err(write_failed(source))
+        }
         Err(error) => Err(explain(error)),
     }
 }
@@ -56,11 +65,15 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 struct SumReport {
     #[serde(flatten)]
     names: JsonNames,
-    sum: i64,
+    /// `None` if an earlier request with the same idempotency key has added.
+    sum: Option<i64>,
 }
 
 impl Report for SumReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "{}", self.sum)
+        match self.sum {
+            Some(sum) => writeln!(out, "{sum}"),
+            None => writeln!(out, "added by an earlier request with the same idempotency key"),
+        }
     }
 }
