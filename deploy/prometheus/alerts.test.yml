@@ -337,6 +337,16 @@ tests:
           - { labels: '{alertname="RondelCopiesDiffer", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelCopiesNotCompared", instance="b"}', value: 1 }
 
+  - name: one node stalls every three minutes, and another once
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_stalls_total{job="rondel", instance="a"}', values: 0x2 1x2 2x2 3x2 4x2 5x2 }
+      - { series: 'rondel_core_stalls_total{job="rondel", instance="b"}', values: 0x8 1x8 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{ labels: '{alertname="RondelNodeStalls", instance="a"}', value: 1 }]
+
   - name: a clock is ahead by four seconds
     interval: 15s
     input_series:

@@ -355,6 +355,14 @@ groups:
           description: "Anti-entropy on {{ $labels.instance }} has compared no partition for an hour."
           runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
+      - alert: RondelNodeStalls
+        expr: increase(rondel_core_stalls_total[15m]) >= 3
+        labels: { severity: warning }
+        annotations:
+          summary: One node keeps pausing, and refuses the writes that wait for it meanwhile.
+          description: "{{ $labels.instance }} has stood still {{ $value | printf \"%.0f\" }} times in 15 minutes."
+          runbook: docs/operating/operations.md#a-node-stalls
+
       - alert: RondelClocksApart
         expr: abs(rondel_core_clock_behind_seconds) > 1
         for: 5m
