@@ -314,7 +314,7 @@ fn a_node_without_room_refuses_writes_says_so_and_goes_on_reading() {
 #[test]
 fn a_node_that_can_make_no_more_files_says_so_to_writers_and_serves_readers() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(node) = in_little_room(folder.path(), "size=1g,nr_inodes=27", "1MiB") else { return };
+    let Some(node) = in_little_room(folder.path(), "size=1g,nr_inodes=28", "1MiB") else { return };
     put(&node, "small", &["first"]).ok();
     let (_large, refused) = until_refused(&node);
     refused.fails(5, &["the disk of the node is full", "make room"]);
