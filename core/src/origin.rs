@@ -51,6 +51,7 @@ impl RequestOrigin {
     /// Sets the number of the attempt, from 1. With 0, the client does not number its attempts.
     ///
     /// A numbered retry with an id leaves a fence on each register that it writes, which then refuses earlier attempts.
+    /// Other services must keep fences themselves.
     pub fn with_attempt(self, number: u32) -> Self {
         Self { attempt: NonZeroU16::new(u16::try_from(number).unwrap_or(u16::MAX)), ..self }
     }
@@ -72,7 +73,8 @@ impl RequestOrigin {
     }
 
     /// Returns the call's id and the attempt's number, if the client has sent both.
-    pub(crate) fn attempt(&self) -> Option<(RequestId, NonZeroU16)> {
+    #[must_use]
+    pub fn attempt(&self) -> Option<(RequestId, NonZeroU16)> {
         self.id.zip(self.attempt)
     }
 
