@@ -3,7 +3,7 @@
 //! A write supersedes exactly what its context covers, so a malformed context is refused before anything changes. The
 //! checksum detects corruption, not forgery: a client that may write may also overwrite.
 
-use crate::consistent;
+use crate::{consistent, fence};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_core::causal::{Actor, Dot, Entries, Hlc, Incarnation, VersionVector};
 
@@ -108,13 +108,13 @@ impl Context {
     /// Whether both contexts cover the same writes.
     #[must_use]
     pub fn has_seen_the_same(&self, other: &Self) -> bool {
-        self.vector == other.vector
+        self.covers(other) && other.covers(self)
     }
 
     /// Whether this context covers every write that `other` covers.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {
-        self.vector.descends(&other.vector)
+        fence::covers_writes(&self.vector, &other.vector)
     }
 }
 

@@ -6,12 +6,15 @@ use crate::{
     consistent::Preconditions,
     content::Content,
     context::Context,
-    error::DeleteError,
+    error::{DeleteError, PutError},
     get::{Fetched, GetOptions},
     put::PutOptions,
 };
-use rondel_buckets::Bucket;
-use rondel_core::{proto::id::RequestId, request::Need};
+use rondel_buckets::{Bucket, Writes};
+use rondel_core::{
+    proto::id::RequestId,
+    request::{Need, RequestOrigin},
+};
 use std::time::Duration;
 
 /// Options of a delete. Unset options default to the bucket's properties.
@@ -46,7 +49,7 @@ pub struct DeleteOptions {
 pub enum Deleted {
     /// The tombstone was written. Siblings that the context does not cover remain.
     Done,
-    /// There was nothing to delete, and nothing was written.
+    /// There was nothing to delete.
     Absent,
 }
 
@@ -80,11 +83,22 @@ impl Client {
             return Box::pin(self.delete_if(bucket, key, asked, Preconditions::default())).await;
         }
         let deadline = self.deadline(asked.timeout);
+        let origin = RequestOrigin::current().with_id(asked.request_id);
+        let numbered_call = origin.attempt().map(|(call, _)| id_within_call(call, asked.context.as_ref()));
+        let asked = DeleteOptions { request_id: asked.request_id.or(numbered_call), ..asked };
+
         let context = match &asked.context {
             Some(context) if !context.is_empty() => context.clone(),
             _ => match self.to_delete(bucket, key, &asked).await? {
                 Some(fetched) => self.context_to_replace(fetched),
-                None => return Ok(Deleted::Absent),
+                None => {
+                    if let Some(call) = asked.request_id {
+                        let writes = Writes::from(&write_options(&asked, Context::default()));
+                        let fenced = self.fence_retry(&origin, (bucket, key), call, writes, deadline).await;
+                        fenced.map_err(PutError::from)?;
+                    }
+                    return Ok(Deleted::Absent);
+                }
             },
         };
         let put = PutOptions {
@@ -114,6 +128,13 @@ impl Client {
         let fetched = self.get(bucket, key, get).await.map_err(DeleteError::Read)?;
         Ok(fetched.filter(|fetched| !fetched.is_deleted()))
     }
+}
+
+/// Returns the request id of one delete of a call. A batch may delete a key twice, with different contexts.
+fn id_within_call(call: RequestId, context: Option<&Context>) -> RequestId {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&call.0.to_le_bytes()).update(&context.map(Context::to_bytes).unwrap_or_default());
+    RequestId(u128::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")))
 }
 
 /// How the tombstone is written.

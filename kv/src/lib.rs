@@ -39,6 +39,7 @@ mod context;
 mod copies;
 mod delete;
 mod error;
+mod fence;
 mod get;
 mod hooks;
 mod index;

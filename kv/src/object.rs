@@ -101,7 +101,7 @@ impl Object {
     }
 
     /// Returns the object that results from writing `sibling` over `held`. The write supersedes:
-    /// * siblings that `context` covers;
+    /// * siblings that `context` covers, and [late attempts](ObjectView::is_late);
     /// * siblings with equal content, unless the content is a value and the write is [`nameless`];
     /// * siblings that read as deleted at `now_ms`, if `context` is empty;
     /// * all other siblings, unless `keep_siblings` is set, or they are touches that [apply](touch::applies_to) to it.
@@ -120,8 +120,8 @@ impl Object {
         let mut vector = held.map_or_else(VersionVector::new, |held| held.vector.to_vector());
         vector.merge(context);
         vector.add(sibling.dot);
+        let view = held.map(ObjectView::of).unwrap_or_default();
         let held = held.map_or(&[][..], |held| held.siblings.as_slice());
-        let view = ObjectView::of_siblings(held);
         let blind = context.count() == 0;
         let replaces_its_like = sibling.is_deleted() || !is_nameless(sibling.request);
         let is_newer = |held: &ArchivedSibling| held.modified() > sibling.hlc;
@@ -129,7 +129,7 @@ impl Object {
             let superseded = !(keep_siblings || touch::applies_to(held, sibling.request))
                 || (replaces_its_like && held.content_hash == sibling.content_hash)
                 || (blind && view.is_deleted(held, now_ms));
-            !context.covers(held.dot()) && (!superseded || held.hlc() > sibling.hlc)
+            !context.covers(held.dot()) && !view.is_late(held) && (!superseded || held.hlc() > sibling.hlc)
         };
         let has_lost = !keep_siblings && held.iter().filter(stays).any(is_newer);
 

@@ -144,11 +144,12 @@ impl Client {
             timeout = Some(self.left(deadline));
         }
 
+        let writes = Writes { timeout, ..Writes::from(&asked) };
         let options = Options {
             request_id: Some(request_id),
             retry_elsewhere: true,
             frees_room: content.tombstone,
-            ..Writes { timeout, ..Writes::from(&asked) }.of_core(&props)?
+            ..writes.of_core(&props)?
         };
         let put = Put {
             context: asked.context.vector,
@@ -165,6 +166,10 @@ impl Client {
             matches!(reply, Ok(PutReply::Done | PutReply::Object(_)) | Err(RequestError::Repeated));
         if let Some(post_commit) = post_commit.filter(|_| is_stored) {
             post_commit.spawn(asked.request_id);
+        }
+        if is_stored && asked.request_id.is_some() {
+            let origin = RequestOrigin::current().with_id(asked.request_id);
+            self.fence_retry(&origin, (bucket, &key[..]), request_id, writes, deadline).await?;
         }
 
         let object = match reply {

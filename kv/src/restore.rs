@@ -7,6 +7,7 @@
 use crate::{
     client::{Client, plain},
     error::PutError,
+    fence,
     get::GetOptions,
     object::{self, Object, Sibling, latest},
     put::read_failed,
@@ -271,7 +272,9 @@ fn superseding(held: Option<&Msg<Object>>, values: Vec<Sibling>, now_ms: u64) ->
     let renamed = |(value, step): (Sibling, u64)| {
         // A touched value would keep its old modification time, and lose against the siblings that are restored with it.
         let is_touched = value.modified() != value.hlc;
-        let request = if is_touched { RequestId(!value.request.0) } else { value.request };
+        // So would a value whose fence takes it for a late attempt.
+        let is_fenced = fence::finished_at(&vector, value.request).is_some();
+        let request = if is_touched || is_fenced { RequestId(!value.request.0) } else { value.request };
         Sibling::new(Dot { actor, counter: counter + step }, request, Hlc(time + step), value.content)
     };
     let siblings: Vec<Sibling> = values.into_iter().rev().zip(1..).map(renamed).collect();

@@ -8,7 +8,7 @@
 mod model;
 
 use crate::{
-    Client, Content, GetOptions, KvVnode, PutError, Writes,
+    Client, Content, GetOptions, KvVnode, PutError, Writes, fence,
     losers::without_losers,
     object::{self, ArchivedSibling, Object, Sibling},
     put::read_failed,
@@ -58,6 +58,30 @@ impl Client {
         let Located { row, props, .. } = self.buckets.locate(bucket, key)?;
         let deadline = self.deadline(writes.timeout);
 
+        let origin = RequestOrigin::current();
+        let was_found = self.try_touch(bucket, key, ttl, writes, &origin).await?;
+
+        if let Some((call, _)) = origin.attempt() {
+            if props.is_consistent() && !was_found {
+                self.fence_touch(&row, &props, self.left(deadline)).await?;
+            } else if !props.is_consistent() {
+                self.fence_retry(&origin, (bucket, key), call, writes, deadline).await?;
+            }
+        }
+        Ok(was_found)
+    }
+
+    async fn try_touch(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        ttl: Duration,
+        writes: Writes,
+        origin: &RequestOrigin,
+    ) -> Result<bool, PutError> {
+        let Located { row, props, .. } = self.buckets.locate(bucket, key)?;
+        let deadline = self.deadline(writes.timeout);
+
         let options = GetOptions { timeout: writes.timeout, strict: writes.strict, ..GetOptions::default() };
         let (found, read) = if props.is_consistent() {
             (self.get(bucket, key, options).await.map_err(read_failed)?, None)
@@ -66,12 +90,7 @@ impl Client {
             (read.fetched(false), read.object().map(Msg::to_owned))
         };
         let newest = found.and_then(|found| found.siblings.into_iter().next());
-        let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else {
-            if props.is_consistent() {
-                self.fence_touch(&row, &props, self.left(deadline)).await?;
-            }
-            return Ok(false);
-        };
+        let Some(newest) = newest.filter(|newest| !newest.is_deleted()) else { return Ok(false) };
 
         let mut content = Content { expires_at_ms: None, ..newest.content };
         self.set_expiry(&mut content, Some(ttl));
@@ -84,9 +103,10 @@ impl Client {
         };
 
         // The client may have repeated this touch elsewhere, and gone on. So it counts as earlier than what has overtaken it.
-        let origin = RequestOrigin::current();
+        let is_fenced =
+            origin.attempt().is_some_and(|(call, _)| fence::finished_at(&read.vector, call).is_some());
         let mut with_own_expiry = read.siblings.iter().filter(|it| it.request.0 >> 112 != KEEPS_EXPIRY);
-        if with_own_expiry.any(|sibling| origin.precedes(&self.env, sibling.hlc)) {
+        if is_fenced || with_own_expiry.any(|sibling| origin.precedes(&self.env, sibling.hlc)) {
             return Ok(true);
         }
 
@@ -162,16 +182,19 @@ impl Touch {
 
         let modified = value.modified();
         let content = Content { expires_at_ms: self.expires_at_ms, ..value.content };
-        let mut touched = Sibling::new(dot, RequestId(0), hlc, content);
-        touched.request = RequestId(marker(touched.content_hash) | u128::from(modified.0));
         object.vector.add(dot);
-        object.siblings.push(touched);
+        object.siblings.push(modified_at(Sibling::new(dot, RequestId(0), hlc, content), modified));
         object.siblings.sort_unstable_by_key(|sibling| sibling.dot);
 
         let object = Msg::new(&object);
         let is_deleted = ObjectView::of(&object).reads_as_deleted(now_ms, false);
         Ok((!is_deleted).then(|| without_losers(&object, self.allow_mult)))
     }
+}
+
+/// Marks a sibling as the touched copy of a write with the timestamp `modified`.
+pub(crate) fn modified_at(sibling: Sibling, modified: Hlc) -> Sibling {
+    Sibling { request: RequestId(marker(sibling.content_hash) | u128::from(modified.0)), ..sibling }
 }
 
 /// Returns the timestamp of the write that made a touched sibling's value, or `None` for any other sibling.
@@ -186,13 +209,19 @@ fn marker(content_hash: [u8; 16]) -> u128 {
 }
 
 /// Returns the request id of a put that writes back the expiry time that its client has read. `seen` is the latest
-/// timestamp of that read. The id holds [`KEEPS_EXPIRY`], the milliseconds of `seen`, and 64 bits of `request`.
+/// timestamp of that read. The id holds [`KEEPS_EXPIRY`], the milliseconds of `seen`, and the [`call_hash`].
 pub(crate) fn keeping_expiry(request: RequestId, seen: Hlc) -> RequestId {
     if object::is_nameless(request) {
         return request;
     }
-    let folded = (request.0 ^ (request.0 >> 64)) & u128::from(u64::MAX);
-    RequestId((KEEPS_EXPIRY << 112) | (u128::from(seen.0 >> 16) << 64) | folded)
+    RequestId((KEEPS_EXPIRY << 112) | (u128::from(seen.0 >> 16) << 64) | u128::from(call_hash(request)))
+}
+
+/// Returns 64 bits that identify a call, and that [`keeping_expiry`] preserves.
+pub(crate) fn call_hash(request: RequestId) -> u64 {
+    let bytes = request.0.to_le_bytes();
+    let first = |bytes: &[u8]| u64::from_le_bytes(*bytes.first_chunk().expect("ids and hashes are longer"));
+    if request.0 >> 112 == KEEPS_EXPIRY { first(&bytes) } else { first(blake3::hash(&bytes).as_bytes()) }
 }
 
 /// Whether `sibling` is a touch whose expiry time holds for the value that `request` wrote: that put keeps the expiry

@@ -2,6 +2,7 @@
 //! restores and garbage collection (docs/internals/version-vectors.md).
 //!
 //! A merge goes by dots alone, so a row can hold siblings that have lost. A sibling is hidden if
+//! * it is an attempt that came after the [fence](crate::fence) of its call;
 //! * a newer one has its request id, since both are attempts of one write;
 //! * it is touched and not the newest, since a touch must not outlive a concurrent put or delete;
 //! * the newest is a touched copy of it;
@@ -11,7 +12,8 @@
 
 use crate::{
     content::Content,
-    object::{ArchivedSibling, Object, Sibling},
+    fence,
+    object::{ArchivedObject, ArchivedSibling, Object, Sibling},
     touch,
 };
 use rondel_core::{
@@ -28,24 +30,28 @@ pub fn view(object: &Msg<Object>, now_ms: u64) -> Vec<Sibling> {
 }
 
 /// A stored object as its readers see it. Only [`ObjectView::siblings`] allocates.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct ObjectView<'a> {
     stored: &'a [ArchivedSibling],
+    /// The object, if a fence may hide one of its siblings.
+    fenced: Option<&'a ArchivedObject>,
     newest: Option<&'a ArchivedSibling>,
     latest_touch: Option<&'a ArchivedSibling>,
 }
 
 impl<'a> ObjectView<'a> {
     pub(crate) fn of(object: &'a Msg<Object>) -> Self {
-        Self::of_siblings(object.siblings.as_slice())
-    }
+        let object: &ArchivedObject = object;
+        let stored = object.siblings.as_slice();
+        let fenced = (stored.len() > 1 && fence::count(&object.vector) > 0).then_some(object);
+        let view = Self { stored, fenced, newest: None, latest_touch: None };
 
-    pub(crate) fn of_siblings(stored: &'a [ArchivedSibling]) -> Self {
-        let touches = stored.iter().filter(|sibling| sibling.is_touched());
+        let in_time = stored.iter().filter(|sibling| !view.is_late(sibling));
+        let touches = stored.iter().filter(|sibling| sibling.is_touched() && !sibling.content.tombstone);
         Self {
-            stored,
-            newest: stored.iter().max_by_key(|sibling| sibling.recency()),
+            newest: in_time.max_by_key(|sibling| sibling.recency()),
             latest_touch: touches.max_by_key(|sibling| (sibling.hlc(), sibling.recency())),
+            ..view
         }
     }
 
@@ -88,6 +94,19 @@ impl<'a> ObjectView<'a> {
         self.newest.is_some_and(|newest| newest.dot() == sibling.dot())
     }
 
+    /// Whether a sibling is a late attempt of a finished call. The call's own write or a later one must be present, so that
+    /// the rule never hides all siblings.
+    pub(crate) fn is_late(self, sibling: &ArchivedSibling) -> bool {
+        let Some(object) = self.fenced else { return false };
+        let exceeded_fence = |sibling: &ArchivedSibling| {
+            fence::finished_at(&object.vector, sibling.request()).filter(|at| sibling.hlc() > *at)
+        };
+
+        exceeded_fence(sibling).is_some_and(|at| {
+            self.stored.iter().any(|other| other.modified() >= at && exceeded_fence(other).is_none())
+        })
+    }
+
     /// Whether a sibling is a tombstone, or has expired by `now_ms`.
     pub(crate) fn is_deleted(self, sibling: &ArchivedSibling, now_ms: u64) -> bool {
         sibling.content.tombstone || self.expires_at_ms(sibling).is_some_and(|at| at <= now_ms)
@@ -112,7 +131,9 @@ impl<'a> ObjectView<'a> {
 
     fn is_visible(self, sibling: &ArchivedSibling, keeps_siblings: bool) -> bool {
         let is_later_attempt = |other: &ArchivedSibling| {
-            other.request() == sibling.request() && other.recency() > sibling.recency()
+            other.request() == sibling.request()
+                && other.recency() > sibling.recency()
+                && !self.is_late(other)
         };
         let is_touched_copy = |newest: &ArchivedSibling| {
             newest.original_timestamp() == Some(sibling.hlc()) && newest.has_value_of(sibling)
@@ -121,6 +142,7 @@ impl<'a> ObjectView<'a> {
         self.is_newest(sibling)
             || (keeps_siblings
                 && !sibling.is_touched()
+                && !self.is_late(sibling)
                 && !self.newest.is_some_and(is_touched_copy)
                 && !self.stored.iter().any(is_later_attempt))
     }
@@ -144,7 +166,7 @@ impl ArchivedSibling {
         !other.content.tombstone && self.content.value[..] == other.content.value[..]
     }
 
-    fn request(&self) -> RequestId {
+    pub(crate) fn request(&self) -> RequestId {
         (&self.request).into()
     }
 

@@ -8,7 +8,7 @@ use crate::{
     backup::Whole,
     command::{ArchivedPut, Condition, List, Put, PutRefusal, PutReply},
     copies::LookAt,
-    index, losers,
+    fence, index, losers,
     object::{self, Object, Sibling},
     restore,
     view::ObjectView,
@@ -138,6 +138,15 @@ impl Handle<Put> for KvVnode {
             StoredItem::Item(item) => Some(item),
             StoredItem::Unreadable => return Err(Refusal::Unreadable),
         };
+
+        // A delete without a context has read one, which may know more fences than this replica.
+        let request = ctx.request_id();
+        let fence = held.as_ref().and_then(|held| fence::finished_at(&held.vector, request));
+        if fence.or(fence::finished_at(&put.context, request)).is_some() {
+            let object = held.filter(|_| put.return_body);
+            return Ok(object.map_or(PutReply::Done, |held| PutReply::Object(held.to_owned())));
+        }
+
         let allow_mult = put.allow_mult;
         if let Err(refusal) = check_condition(put, held.as_ref(), ctx.unix_ms()) {
             return Ok(PutReply::Refused(refusal));
@@ -149,7 +158,7 @@ impl Handle<Put> for KvVnode {
         }
         let seen = bounded((&put.seen).into(), ctx.unix_ms());
         let hlc = ctx.request_hlc(seen, held.as_ref().map(object::latest).unwrap_or_default())?;
-        let sibling = Sibling::new(dot, ctx.request_id(), hlc, Wire::decode(&put.content));
+        let sibling = Sibling::new(dot, request, hlc, Wire::decode(&put.content));
         // With `allow_mult`, the siblings that the client has not seen stay. Dropping them would lose concurrent writes.
         let object = Object::written(held.as_ref(), &put.context, sibling, allow_mult, ctx.unix_ms());
         if let Err(refusal) = check_limits(put, &object) {
@@ -173,7 +182,9 @@ fn check_condition(put: &ArchivedPut, held: Option<&Msg<Object>>, now_ms: u64) -
     match (Condition::decode(&put.condition), live) {
         (Condition::Absent, Some(_)) => Err(PutRefusal::MatchFound),
         // This replica may lag behind the quorum read, but must hold no write that the context lacks.
-        (Condition::Unchanged, _) if held.is_some_and(|held| !put.context.descends(&held.vector)) => {
+        (Condition::Unchanged, _)
+            if held.is_some_and(|held| !fence::covers_writes(&put.context, &held.vector)) =>
+        {
             Err(PutRefusal::Modified)
         }
         _ => Ok(()),

@@ -25,7 +25,7 @@ from .cluster import LISTENERS, FullCluster
 from .proxy import Address, Proxy, ProxyFaults
 
 ROUTES = ("direct", "proxy", "lingering proxy")
-#: Only a fence stops a request that this route holds back, and ordinary buckets have none.
+#: Only a fence stops a request that this route holds back.
 HOLDING_ROUTE = "holding proxy"
 
 

@@ -101,8 +101,7 @@ class Workload:
 
     async def _call_any_client(self, history: KeyHistory, operation: Operation) -> Call:
         client = self._random.choice(history.store.clients_for(operation))
-        may_hold = operation != "get" and history.store.is_linearizable
-        is_held = may_hold and self._random.random() < HELD_SHARE
+        is_held = operation != "get" and self._random.random() < HELD_SHARE
         route = HOLDING_ROUTE if is_held else self._random.choice(ROUTES)
 
         key = history.key.encode()

@@ -1,8 +1,8 @@
-//! Numbered attempts on consistent keys, which a proxy delivers after their call has ended.
+//! Numbered attempts, which a proxy delivers after their call has ended.
 
 use super::*;
 use rondel_core::{proto::id::RequestId, request::RequestOrigin};
-use rondel_kv::Writes;
+use rondel_kv::{Condition, Writes};
 
 const REFUSED: Result<(), ErrorCode> = Err(ErrorCode::Unavailable);
 
@@ -40,15 +40,70 @@ fn a_retry_that_changes_nothing_fences_too() {
 fn a_retried_touch_that_finds_no_value_fences_too() {
     run(async |nodes| {
         let client = nodes.client(0).await;
-        let bucket = bucket(CONSISTENT);
-        let touch = |attempt| {
-            let origin = RequestOrigin::current().with_id(Some(RequestId(1))).with_attempt(attempt);
-            origin.scope(client.touch(&bucket, b"k", Duration::from_secs(5), Writes::default()))
-        };
+        for kind in ALL_TYPES {
+            let bucket = bucket(kind);
+            let touch = |attempt| {
+                let origin = RequestOrigin::current().with_id(Some(RequestId(1))).with_attempt(attempt);
+                origin.scope(client.touch(&bucket, b"k", Duration::from_secs(5), Writes::default()))
+            };
 
-        assert!(!touch(2).await.unwrap());
-        nodes.set(2, CONSISTENT, "k", "new").await;
-        touch(1).await.unwrap_err();
+            assert!(!touch(2).await.unwrap());
+            nodes.set(2, kind, "k", "new").await;
+            assert_eq!(touch(1).await.is_err(), kind == CONSISTENT);
+
+            nodes.sleep(SETTLED).await;
+            assert_eq!(nodes.values(kind, "k").await, [Some("new".into())], "{kind}");
+        }
+    });
+}
+
+#[test]
+fn a_held_put_or_delete_of_an_object_undoes_nothing_through_any_node() {
+    run(async |nodes| {
+        for kind in ORDINARY {
+            nodes.call(1, &put(kind, "set", "old", Some((1, 2)))).await.unwrap();
+            nodes.set(2, kind, "set", "new").await;
+            nodes.call(1, &put(kind, "deleted", "old", Some((2, 2)))).await.unwrap();
+            nodes.delete(2, kind, "deleted").await;
+            nodes.call(1, &delete(kind, "was absent", Some((3, 2)))).await.unwrap();
+            nodes.set(2, kind, "was absent", "new").await;
+            nodes.set(2, kind, "was present", "old").await;
+            nodes.call(1, &delete(kind, "was present", Some((4, 2)))).await.unwrap();
+            nodes.set(2, kind, "was present", "new").await;
+
+            // The coordinators forget the requests that they have run.
+            nodes.sleep(Duration::from_mins(3)).await;
+            for node in nodes.0.nodes() {
+                nodes.call(node, &put(kind, "set", "old", Some((1, 1)))).await.unwrap();
+                nodes.call(node, &put(kind, "deleted", "old", Some((2, 1)))).await.unwrap();
+                nodes.call(node, &delete(kind, "was absent", Some((3, 1)))).await.unwrap();
+                nodes.call(node, &delete(kind, "was present", Some((4, 1)))).await.unwrap();
+            }
+
+            assert_eq!(nodes.newest(kind, "deleted").await, None, "{kind}");
+            for key in ["set", "was absent", "was present"] {
+                assert_eq!(nodes.values(kind, key).await, [Some("new".into())], "{kind}, {key}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_fence_is_no_change_for_a_conditional_put() {
+    run(async |nodes| {
+        nodes.call(1, &put(SIBLINGS, "k", "v", Some((1, 1)))).await.unwrap();
+        let before = nodes.get(0, SIBLINGS, "k", Need::All).await.unwrap().context;
+        nodes.call(1, &put(SIBLINGS, "k", "v", Some((1, 2)))).await.unwrap();
+        assert_ne!(nodes.get(0, SIBLINGS, "k", Need::All).await.unwrap().context, before);
+
+        let options =
+            PutOptions { context: before, condition: Condition::Unchanged, ..PutOptions::default() };
+        nodes
+            .client(2)
+            .await
+            .put(&bucket(SIBLINGS), Some(b"k"), Content::text("new"), options)
+            .await
+            .unwrap();
     });
 }
 
