@@ -175,7 +175,7 @@ impl Env {
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
         let clock = Arc::new(ClusterClock::new());
-        let stalls = Arc::new(StallDetector::new(backend.now(), backend.has_threads()));
+        let stalls = Arc::new(StallDetector::new(backend.has_threads()));
         Self(Arc::new(EnvParts {
             backend,
             clock,

@@ -5,7 +5,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     thread,
@@ -23,9 +23,9 @@ const NOT_STARTED: u64 = u64::MAX;
 /// The stall detector of a node.
 #[derive(Debug)]
 pub struct StallDetector {
-    created: Instant,
+    first_tick: OnceLock<Instant>,
     has_threads: bool,
-    /// The time of the last heartbeat, in milliseconds since `created`.
+    /// The time of the last heartbeat, in milliseconds since the first tick.
     heartbeat_ms: AtomicU64,
     /// A [`StallPeriod`]. It changes only under the lock of `resumed`.
     period: AtomicU64,
@@ -52,9 +52,9 @@ impl StallPeriod {
 }
 
 impl StallDetector {
-    pub(crate) fn new(created: Instant, has_threads: bool) -> Self {
+    pub(crate) fn new(has_threads: bool) -> Self {
         Self {
-            created,
+            first_tick: OnceLock::new(),
             has_threads,
             heartbeat_ms: AtomicU64::new(NOT_STARTED),
             period: AtomicU64::new(0),
@@ -86,6 +86,7 @@ impl StallDetector {
 
     /// Records a heartbeat of the runtime that serves the sockets. One of its tasks must call this several times a second.
     pub fn tick(self: &Arc<Self>, now: Instant) -> StallPeriod {
+        self.first_tick.get_or_init(|| now);
         let is_first = self.heartbeat_ms.compare_exchange(NOT_STARTED, self.ms(now), SeqCst, SeqCst).is_ok();
         if is_first && self.has_threads {
             start_heartbeats(Arc::downgrade(self));
@@ -126,7 +127,8 @@ impl StallDetector {
     }
 
     fn ms(&self, now: Instant) -> u64 {
-        u64::try_from(now.saturating_duration_since(self.created).as_millis()).unwrap_or(NOT_STARTED - 1)
+        let elapsed = self.first_tick.get().map(|first| now.saturating_duration_since(*first));
+        u64::try_from(elapsed.unwrap_or_default().as_millis()).unwrap_or(NOT_STARTED - 1)
     }
 }
 
@@ -150,7 +152,7 @@ mod tests {
     fn detector() -> (Arc<StallDetector>, impl Fn(u64) -> Instant) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let created = runtime.block_on(async { crate::Env::production().now() });
-        (Arc::new(StallDetector::new(created, false)), move |ms| created + Duration::from_millis(ms))
+        (Arc::new(StallDetector::new(false)), move |ms| created + Duration::from_millis(ms))
     }
 
     #[test]
