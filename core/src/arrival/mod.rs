@@ -79,10 +79,15 @@ impl Arrival {
 /// Otherwise only a clock that is ahead makes it later than the request.
 pub(crate) fn is_overtaken(env: &Env, received: Instant, written: Hlc) -> bool {
     let age = env.now().saturating_duration_since(received);
-    age > CLIENT_PATIENCE_MIN && is_within_wait(env.unix_ms(), age, written)
+    is_within_wait(|| env.unix_ms(), age, written)
 }
 
-fn is_within_wait(now_ms: u64, age: Duration, written: Hlc) -> bool {
+fn is_within_wait(now_ms: impl FnOnce() -> u64, age: Duration, written: Hlc) -> bool {
+    if age <= CLIENT_PATIENCE_MIN {
+        return false;
+    }
+
+    let now_ms = now_ms();
     let written_ms = written.0 >> 16;
     let earliest_ms = Arrival::new(now_ms, age).unix_ms.saturating_add(millis(CLIENT_PATIENCE_MIN));
     written_ms >= earliest_ms && !is_future(written_ms, now_ms)
@@ -142,7 +147,7 @@ mod tests {
     #[test]
     fn only_a_write_during_the_wait_has_overtaken_a_request() {
         let age = Duration::from_secs(5);
-        let is_overtaken = |written_ms| is_within_wait(1_005_000, age, at_ms(written_ms));
+        let is_overtaken = |written_ms| is_within_wait(|| 1_005_000, age, at_ms(written_ms));
 
         assert!(is_overtaken(1_000_500) && is_overtaken(1_005_900));
         assert!(!is_overtaken(1_000_499), "a clock that is slightly ahead");

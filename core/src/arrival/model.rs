@@ -40,7 +40,7 @@ impl Request {
             Stamping::WhenRun => at_ms(now_ms).max(Hlc(held.0 + 1)),
             Stamping::Fixed => at_ms(arrival.unix_ms),
             Stamping::ByArrival => arrival.timestamp(Hlc(0), held, self.is_first_node).unwrap_or_else(|| {
-                let settled = arrival.settled(held, is_within_wait(now_ms, age, held));
+                let settled = arrival.settled(held, is_within_wait(|| now_ms, age, held));
                 settled.timestamp(Hlc(0), held, self.is_first_node).expect("a coordinator asks once")
             }),
         }
