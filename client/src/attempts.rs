@@ -15,6 +15,10 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 /// The pauses between attempts, once every server has been tried.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// A server that has stalled accepts writes again within this time.
+const STALL_PAUSE: Duration = Duration::from_millis(300);
+/// How many refusals after a stall use up no attempt.
+const STALL_RESENDS_MAX: u32 = 3;
 
 /// A retry policy: how often a request is tried, and after which failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +62,7 @@ pub(crate) struct Attempts {
     pub(crate) number: u32,
     only_unsent: bool,
     waiter: Option<RateLimitWaiter>,
+    stall_resends: u32,
     /// Whether the request is known to be a put or a delete.
     is_write: bool,
     /// The address and error of the last attempt that may have taken effect. A later failure to reach another server must
@@ -81,6 +86,7 @@ impl Attempts {
             number: 1,
             only_unsent: false,
             waiter: None,
+            stall_resends: 0,
             is_write: false,
             perhaps_done: None,
         }
@@ -145,6 +151,13 @@ impl Attempts {
         if let Some(waiter) = &self.waiter
             && waiter.wait_after(&cause).await
         {
+            return Ok(());
+        }
+
+        // The server has done nothing, and only wants to know that the client still waits.
+        if cause.is_stall_refusal() && self.stall_resends < STALL_RESENDS_MAX {
+            self.stall_resends += 1;
+            runtime::sleep(STALL_PAUSE).await;
             return Ok(());
         }
 

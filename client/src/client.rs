@@ -307,6 +307,31 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_after_a_stall_uses_up_no_attempt_three_times() {
+        use rondel_proto::riak::{ErrorCode, RiakError};
+        use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+        run(async {
+            let mut refusal = bytes::BytesMut::new();
+            let text = "this node does not serve the request: it was paused for over 500 ms";
+            pbc::put_coded_error(&mut refusal, &RiakError::coded(ErrorCode::Unavailable, text));
+
+            let requests = Arc::new(AtomicU32::new(0));
+            let counted = requests.clone();
+            let refuse = move || {
+                counted.fetch_add(1, Relaxed);
+                refusal.to_vec()
+            };
+            let server = TestServer::start(move |_| Some(refuse())).await;
+
+            let once = RetryPolicy { attempts: 1, despite_refusals: false };
+            let client = Client::new([&server.address]).persisting(once);
+            assert_eq!(client.bucket("b").get("k").await.unwrap_err().attempts, 1);
+            assert_eq!(requests.load(Relaxed), 4);
+        });
+    }
+
+    #[test]
     fn a_full_quota_is_final_and_a_rate_limit_is_retried_even_for_a_counter() {
         run(async {
             for (text, attempts, advice) in [

@@ -87,6 +87,11 @@ impl ConnectionError {
         }
     }
 
+    /// Whether a server has refused a write because it had waited across a stall. Servers say so only in the text.
+    pub(crate) fn is_stall_refusal(&self) -> bool {
+        self.code() == Some(ErrorCode::Unavailable) && self.to_string().contains("it was paused for over")
+    }
+
     /// Whether a rate limit rejected the request. Nothing was done, and the same request may succeed a moment later.
     #[must_use]
     pub fn is_throttled(&self) -> bool {

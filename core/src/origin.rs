@@ -212,10 +212,12 @@ impl StallCount {
 /// Why a node has not started a write. Nothing was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AbandonedError {
+    /// The Rust client recognizes the start of this text.
     #[error("it was paused for over {} ms, and the write may be outdated: send it again", STALL_MIN.as_millis())]
     Stalled,
     #[error("the client has closed its connection before the write began")]
     Disconnected,
+    /// The server's metrics recognize the start of this text.
     #[error("a later attempt of the same call has arrived first")]
     Fenced,
     /// The sender may repeat the write with this count, which proves that it still waits.
