@@ -84,6 +84,15 @@ impl TableStore {
         Err(TableError::DEFINITION_CHANGING)
     }
 
+    /// Stops a late attempt to delete a table of this name, since the transaction of [`TableStore::delete_table`] has no
+    /// fences. A listener calls it first.
+    ///
+    /// # Errors
+    /// [`TableError::Register`], also if a later attempt has arrived first.
+    pub async fn fence_table(&self, name: &str) -> Result<(), TableError> {
+        Ok(self.rows::<Table>()?.frees_room().fence(name).await?)
+    }
+
     /// Returns the tables whose names follow `after`, in order. Fewer than `limit` mean that there are no more.
     ///
     /// # Errors

@@ -61,7 +61,7 @@ impl Client {
         let origin = RequestOrigin::current();
         let was_found = self.try_touch(bucket, key, ttl, writes, &origin).await?;
 
-        if let Some((call, _)) = origin.attempt() {
+        if let Some((call, _)) = origin.attempt().filter(|(_, number)| number.get() > 1) {
             if props.is_consistent() && !was_found {
                 self.fence_touch(&row, &props, self.left(deadline)).await?;
             } else if !props.is_consistent() {

@@ -209,13 +209,14 @@ impl<R: Register> Registers<R> {
         }
     }
 
-    /// Leaves a fence if the current request is a [numbered retry](request::RequestOrigin::with_attempt), and otherwise
-    /// does nothing. Every write does that itself, so call this only to answer a write after just a read.
+    /// Checks the key's fences, and leaves one if the current request is a [retry](request::RequestOrigin::with_attempt).
+    /// Every write of a single register does both, so only a call that makes none needs this. It does nothing for a request
+    /// without an attempt number.
     ///
     /// # Errors
-    /// [`RegisterError`].
+    /// [`RegisterError`], also if a later attempt has arrived first.
     pub async fn fence(&self, key: impl AsRef<[u8]>) -> Result<(), RegisterError> {
-        if request::RequestOrigin::current().attempt().is_none_or(|(_, number)| number.get() == 1) {
+        if request::RequestOrigin::current().attempt().is_none() {
             return Ok(());
         }
 

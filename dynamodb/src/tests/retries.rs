@@ -53,3 +53,16 @@ fn a_late_attempt_undoes_no_later_write() {
         }
     });
 }
+
+#[test]
+fn the_fence_of_a_deleted_table_outlasts_its_name() {
+    simulate(streamed(), async |fixture| {
+        let origin = |number| RequestOrigin::default().with_id(Some(RequestId(1))).with_attempt(number);
+        origin(2).scope(fixture.store.fence_table("t")).await.unwrap();
+        fixture.store.delete_table(&fixture.table).await.unwrap();
+        fixture.store.create_table(fixture.table.definition.clone()).await.unwrap();
+
+        origin(1).scope(fixture.store.fence_table("t")).await.unwrap_err();
+        origin(1).with_id(Some(RequestId(2))).scope(fixture.store.fence_table("t")).await.unwrap();
+    });
+}

@@ -148,6 +148,8 @@ impl ApiContext {
             return Err(TableError::Protected(table.name().into()).into());
         }
 
+        self.store.fence_table(table.name()).await?;
+
         // The grants go first, so that no crash can leave them to the next table of this name.
         if let Some(target) = grant_target(table) {
             let revoked = self.caller.gateway.revoke_grants_and_quota(&self.caller.who, target).await;
