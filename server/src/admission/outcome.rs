@@ -42,11 +42,13 @@ impl Outcome {
         if status == StatusCode::NOT_FOUND && kind != RequestKind::Read { Self::ClientError } else { self }
     }
 
-    /// Classifies an error by its code. Only `text` tells a broken hook from one that rejects a write.
+    /// Classifies an error by its code. Only `text` tells a broken hook from one that rejects a write, and a fence from an outage.
     pub(crate) fn of_code(code: ErrorCode, text: &str) -> Self {
         match code {
             ErrorCode::NotFound => Self::Ok,
             ErrorCode::Refused if is_hook_failure(text) => Self::Failed,
+            // A fence refuses only attempts that their client has repeated, which is no fault of the cluster.
+            ErrorCode::Unavailable if text.contains("a later attempt of the same call") => Self::ClientError,
             ErrorCode::Refused
             | ErrorCode::InvalidRequest
             | ErrorCode::Unsupported
@@ -126,5 +128,11 @@ mod tests {
                 assert_eq!(Outcome::of_status(StatusCode::from_u16(*status).unwrap()), outcome, "{status}");
             }
         }
+    }
+
+    #[test]
+    fn a_fenced_attempt_is_no_failure_of_the_cluster() {
+        let text = "this node does not serve the request: a later attempt of the same call has arrived first";
+        assert_eq!(Outcome::of_code(ErrorCode::Unavailable, text), Outcome::ClientError);
     }
 }
