@@ -207,7 +207,7 @@ fn seeds_replay(source: &Source) -> Vec<Finding> {
     let mut findings = named(source, &UNSEEDED, |word| format!("`{word}` ignores the seed; use `Env::rng`"));
 
     let biased: Vec<_> = source.lines_with(&["select", "!", "{", "biased"]).collect();
-    let unbiased = source.lines_with(&["select", "!"]).filter(|line| !biased.contains(line));
+    let unbiased = source.lines_with(&["select", "!", "{"]).filter(|line| !biased.contains(line));
     let text = "`select!` polls in an order that ignores the seed; begin it with `biased;`";
     findings.extend(unbiased.map(|line| finding(source, line, text.into())));
     findings
@@ -335,6 +335,7 @@ mod tests {
             assert_eq!(complaints("s3/src/gc.rs", &text).len(), 1, "{code}");
             assert!(complaints("cli/src/output.rs", &text).is_empty(), "{code}");
         }
+        assert!(complaints("s3/src/gc.rs", "fn f() -> bool { select != other }\n").is_empty());
         assert!(complaints("s3/src/gc.rs", "fn f() { select! {\n biased; () = a => {} } }\n").is_empty());
     }
 
