@@ -19,7 +19,8 @@ fn impatient_rules() -> String {
     let link_lag = ("(rondel_core_link_lag_seconds) > 60", "(rondel_core_link_lag_seconds) > 15");
     // The test machine's own disk may have less than a tenth free. `rondel doctor` warns at this share.
     let disk = ("rondel_disk_size_bytes < 0.1", "rondel_disk_size_bytes < 0.03");
-    windows.into_iter().chain(waits).chain([link_lag, disk]).fold(RULES.to_owned(), shorter)
+    let stalls = ("rondel_core_stalls_total[15m]", "rondel_core_stalls_total[10s]");
+    windows.into_iter().chain(waits).chain([link_lag, disk, stalls]).fold(RULES.to_owned(), shorter)
 }
 
 /// A Prometheus with the shortened rules that scrapes each cluster as one job.

@@ -223,7 +223,7 @@ fn a_node_that_answers_late_is_named_while_clients_wait_for_it() {
             }
         });
         let words = ["node2 is slow", "is read last", "check its disk and its load"];
-        ward.suffers("slow", "node1", &words, &["RondelRequestsSlow"]);
+        ward.suffers("slow", "node1", &words, &["RondelNodeStalls", "RondelRequestsSlow"]);
     });
     ward.is_well();
 }
