@@ -1,6 +1,6 @@
 //! The timestamp of a write that may run more than once, or late (docs/internals/retries.md).
 //!
-//! Such a write is stamped with the time at which the first node received it, whoever coordinates it and whenever. So a late
+//! Such a write is stamped with the time at which the first node received it, on any coordinator and at any time. So a late
 //! copy is older than the writes that have followed its call. The write must still exceed those that have preceded it, and
 //! clocks differ. A coordinator that holds a later timestamp can't tell the two apart, so it asks the first node, which knows
 //! how long the request has waited and whether it still does.

@@ -1,7 +1,7 @@
 //! The check of puts, deletes and touches.
 //!
 //! A key's value and its expiry are each a register. A read needs a source: a write of what it has found, which was not
-//! overwritten for good. That is so once a different state is known to have held between the write's return and the
+//! finally overwritten. That is so once a different state is known to have held between the write's return and the
 //! read's start. A write's repeats within its call therefore break no rule, whereas a repeat after its call does.
 
 use super::{Action, Call, Consistency, Rule, Violation};
