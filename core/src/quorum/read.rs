@@ -39,7 +39,8 @@ pub enum Answer {
     /// The item, or its digest.
     Found,
     /// An item from a lost range that the owner has not rebuilt yet. The owner may lack writes that it acknowledged, so
-    /// it counts only as a fallback, and only if no other owner can respond.
+    /// it counts only as a fallback, and only if no other owner can respond. It may have been deleted long ago, so the
+    /// read fails unless an intact owner has responded, or all owners have.
     FoundInGap,
     /// An item from an owner that may have missed later writes. It counts only if no other owner can respond.
     FoundBehind,
@@ -74,6 +75,7 @@ pub struct ReadTally {
     answers: Vec<(AskId, Slots, Answer)>,
     /// A possibly stale item was counted.
     is_settled_for: bool,
+    has_item_from_gap: bool,
 }
 
 const SURE: Answer = Answer::NotFound(Absence::Sure);
@@ -96,7 +98,8 @@ impl ReadTally {
     /// [`Unmet`] if the list can't satisfy the quorum even if all its nodes respond; `have` is the most that it could
     /// give.
     pub fn new(quorum: Quorum, rule: ReadRule, list: &ActiveList) -> Result<Self, Unmet> {
-        Ok(Self { tally: Tally::new(quorum, list)?, rule, answers: Vec::new(), is_settled_for: false })
+        let tally = Tally::new(quorum, list)?;
+        Ok(Self { tally, rule, answers: Vec::new(), is_settled_for: false, has_item_from_gap: false })
     }
 
     /// Returns the underlying tally, with the state of each replica request.
@@ -134,6 +137,7 @@ impl ReadTally {
         if in_gap {
             self.tally.disown(id);
         }
+        self.has_item_from_gap |= answer == Answer::FoundInGap;
         let owned = if in_gap { 0 } else { ask.owned };
         let heard = if answer == Answer::Failed { 0 } else { ask.owned };
         self.answers.push((id, Slots { owned, heard, all }, answer));
@@ -231,6 +235,11 @@ impl ReadTally {
     /// Returns the state of the read.
     #[must_use]
     pub fn verdict(&self) -> ReadVerdict {
+        if self.has_unchecked_item() {
+            let unmet = Unmet::Owners { need: 1, have: 0 };
+            return if self.awaits_owners() { ReadVerdict::Waiting } else { ReadVerdict::Unmet(unmet) };
+        }
+
         let found = self.slots(is_found);
         let missed = match self.tally.verdict() {
             Verdict::Satisfied(achieved) if found != 0 => return ReadVerdict::Found(achieved),
@@ -261,6 +270,12 @@ impl ReadTally {
         } else {
             ReadVerdict::Unmet(unmet)
         }
+    }
+
+    /// Whether an item comes from a lost range, and only owners that have not responded know whether it was replaced.
+    fn has_unchecked_item(&self) -> bool {
+        let is_response = |answer| answer != Answer::Failed;
+        self.has_item_from_gap && self.owned(is_response) == 0 && !self.all_owners(is_response)
     }
 
     /// Returns the verdict when no response has the item. Only owners can establish absence: a fallback has only the

@@ -428,7 +428,11 @@ fn that_a_key_is_not_there_is_said_by_owners_alone() {
     let nobody = ReadVerdict::Unmet(Unmet::Owners { need: 1, have: 0 });
     let found = |slots, owners| ReadVerdict::Found(Achieved { slots, owners, nodes: slots });
     type Case<'a> = (&'a [u8], ReadRule, &'a [(u8, Answer)], ReadVerdict);
-    let table: [Case<'_>; 11] = [
+    let gap = Answer::FoundInGap;
+    let table: [Case<'_>; 14] = [
+        (&[2, 3, 4], ok, &[(2, gap), (3, NONE), (4, NONE)], nobody),
+        (&[1, 2, 3], ok, &[(2, gap), (3, FOUND)], ReadVerdict::Waiting),
+        (&[1, 2, 3], ok, &[(2, gap), (3, NONE), (1, FOUND)], found(3, 1)),
         (&[2, 3, 4], ok, &[(3, NONE), (4, NONE)], ReadVerdict::Waiting),
         (&[2, 3, 4], not_ok, &[(3, NONE), (4, NONE)], ReadVerdict::Waiting),
         (&[2, 3, 4], ok, &[(3, NONE), (4, NONE), (2, NONE)], ReadVerdict::NotFound),
