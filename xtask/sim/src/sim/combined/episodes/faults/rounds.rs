@@ -1,7 +1,8 @@
 //! Draws faults and membership changes that stay inside the fault model of registers.
 //!
 //! * A round loses at most a minority of `n` stores, including that of a node that dies and is removed by force. A
-//!   cluster with fewer than `n` nodes loses none, since one of its nodes may own a majority of the slots.
+//!   read error counts as a loss, because a node distrusts a disk that has failed. A cluster with fewer than `n` nodes loses none,
+//!   since one of its nodes may own a majority of the slots.
 //! * No clone of a node runs, since two processes with one identity could make conflicting promises.
 //! * A disk is rolled back only to a state of which the other members know that it is old.
 //! * With a short grace period, no disk is rolled back and no node is removed by force. Deleted values could return.
@@ -14,7 +15,7 @@ use rondel_core::{
     env::Rng,
     testing::nemesis::{Draw, Fault, FaultKind, Schedule},
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 const ROUNDS: u32 = 2;
 /// How long the faults of a round last.
@@ -139,6 +140,17 @@ impl Members {
             let wipes_leaver = leaves && matches!(fault.kind, FaultKind::Wipe { .. });
             self.current.contains(&node) && !revives && !wipes_leaver
         });
+
+        let mut lost: BTreeSet<u32> = faults.iter().filter_map(|fault| fault.kind.destroys()).collect();
+        lost.extend(death.map(|(dead, _)| dead));
+        faults.retain(|fault| {
+            let FaultKind::ReadErrors { node, .. } = fault.kind else { return true };
+            if lost.len() < minority {
+                lost.insert(node);
+            }
+            lost.contains(&node)
+        });
+
         for fault in &mut faults {
             match fault.kind {
                 // Most random bits are unused, so half of these faults aim at items.
@@ -207,7 +219,6 @@ fn may_restart(kind: &FaultKind) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
 
     #[test]
     fn rounds_stay_inside_the_fault_model_and_use_all_of_it() {
@@ -220,6 +231,10 @@ mod tests {
             for (round, faults) in rounds.iter().zip(faults) {
                 let mut lost = faults.destroys();
                 lost.extend(round.changes.iter().filter_map(|change| victim(change.kind)));
+                lost.extend(faults.0.iter().filter_map(|fault| match fault.kind {
+                    FaultKind::ReadErrors { node, .. } => Some(node),
+                    _ => None,
+                }));
                 assert!(lost.len() * 2 < usize::from(n), "seed {seed}");
                 for fault in &faults.0 {
                     assert!(fault.at + fault.lasts <= round.duration(), "seed {seed}");
