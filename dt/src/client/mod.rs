@@ -2,6 +2,7 @@
 
 mod backup;
 mod error;
+mod fence;
 mod handles;
 mod list;
 

@@ -12,7 +12,7 @@ use crate::{
     data_types,
     services::{DataTypes, ServiceRegistry, kind_of},
 };
-use rondel_core::request::RequestError;
+use rondel_core::request::{RequestError, RequestOrigin};
 use rondel_dt::{BadKey, Fetched, Key, Kind, UpdateError, UpdateOptions};
 use rondel_kv::{Bucket, Client, DataType, Deleted, NameError, Props, Reads, Writes};
 use rondel_proto::riak::RiakError;
@@ -63,20 +63,26 @@ impl Services {
         reads: Reads,
         writes: Writes,
     ) -> Result<Deleted, Error> {
-        let seen = match data_types::context_of(vclock)? {
-            Some(seen) => seen,
-            None => {
-                let kind = kind_of(props.datatype.unwrap_or(DataType::Counter));
-                match self.fetch(bucket, key, kind, props, &reads).await? {
-                    Some(found) => found.context,
-                    None => return Ok(Deleted::Absent),
-                }
-            }
-        };
+        let row = row(bucket, key)?;
         let options = writes.of_core(props).map_err(write_error)?;
-        let asked = UpdateOptions { context: Some(seen), options, ..UpdateOptions::default() };
-        self.dt.client.delete(&row(bucket, key)?, asked).await.map_err(update_error)?;
-        Ok(Deleted::Done)
+        let remove = async |seen| {
+            let asked = UpdateOptions { context: Some(seen), options: options.clone(), ..Default::default() };
+            self.dt.client.delete(&row, asked).await.map(|()| Deleted::Done).map_err(update_error)
+        };
+        if let Some(seen) = data_types::context_of(vclock)? {
+            return remove(seen).await;
+        }
+
+        let origin = RequestOrigin::current();
+        let kind = kind_of(props.datatype.unwrap_or(DataType::Counter));
+        let deleted = match self.fetch(bucket, key, kind, props, &reads).await? {
+            Some(found) if found.context.has_fence_of(&origin) => return Ok(Deleted::Done),
+            Some(found) => remove(found.context).await?,
+            None => Deleted::Absent,
+        };
+
+        Box::pin(self.dt.client.fence_retry(&origin, &row, options)).await.map_err(write_error)?;
+        Ok(deleted)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use rondel_core::{proto::id::RequestId, request::RequestOrigin};
+use rondel_dt::Key;
 use rondel_kv::{Condition, Writes};
 
 const REFUSED: Result<(), ErrorCode> = Err(ErrorCode::Unavailable);
@@ -84,6 +85,35 @@ fn a_held_put_or_delete_of_an_object_undoes_nothing_through_any_node() {
             for key in ["set", "was absent", "was present"] {
                 assert_eq!(nodes.values(kind, key).await, [Some("new".into())], "{kind}, {key}");
             }
+        }
+    });
+}
+
+#[test]
+fn a_held_delete_of_a_counter_removes_no_later_increment() {
+    run(async |nodes| {
+        let client = nodes.client(0).await;
+        let properties = PropsChange::from_json(&json!({ "datatype": "counter" })).unwrap();
+        client.create_type(b"counters", &properties).await.unwrap();
+        client.activate_type(b"counters").await.unwrap();
+        nodes.sleep(SETTLED).await;
+        let counters = rondel_dt::Client::new(&nodes.0.node(2).await, rondel_dt::Config::default());
+
+        for (call, name, before) in [(1, "was absent", None), (2, "was present", Some(5))] {
+            let counter = counters.counter(Key::new(b"counters", b"b", name.as_bytes()).unwrap());
+            if let Some(before) = before {
+                counter.add(before).await.unwrap();
+            }
+            nodes.call(1, &delete("counters", name, Some((call, 2)))).await.unwrap();
+            counter.add(1).await.unwrap();
+
+            for node in nodes.0.nodes() {
+                nodes.call(node, &delete("counters", name, Some((call, 1)))).await.unwrap();
+            }
+            assert_eq!(counter.value().await.unwrap(), 1, "{name}");
+
+            nodes.call(3, &delete("counters", name, Some((9, 1)))).await.unwrap();
+            assert_eq!(counter.value().await.unwrap(), 0, "{name}");
         }
     });
 }
