@@ -1,8 +1,10 @@
 //! Coverage planning: choosing the owners that answer for each partition in a coverage query.
 
 mod majority;
+mod ring;
 
 pub(super) use majority::MajorityCovers;
+pub(super) use ring::RingChecks;
 
 use super::{
     holders::Holders,
@@ -86,12 +88,11 @@ impl<'a> Covers<'a> {
         if self.one_is_enough(&owners, partition) {
             return Ok(Cover { owners, one_is_enough: true });
         }
-        // Enough owners to intersect every majority write quorum.
         let n = self.n - self.slots_without_the_service(partition);
-        let needed = n.saturating_sub(self.n / 2).max(1);
+        let needed = self.needed(partition);
         let unfit = self.unfit_owners(partition);
         if slots_of(&owners) < needed {
-            let mut why = format!("{} of the {needed} required owners can answer", slots_of(&owners));
+            let mut why = Self::too_few(slots_of(&owners), needed);
             if unfit.iter().any(|owner| self.reach.lacking(*owner)) {
                 why.push_str(
                     "; its owners are rebuilding or have lost data in this range: see `rondel doctor`",
@@ -139,6 +140,15 @@ impl<'a> Covers<'a> {
         // Even right after a restart, the only member has nobody to miss writes from.
         let is_only_member = self.topology.members.len() == 1;
         owners.first().copied().filter(|_| is_only_member || self.one_is_enough(&owners, partition))
+    }
+
+    /// Returns the number of slots that intersects every majority write quorum.
+    fn needed(&self, partition: Partition) -> usize {
+        (self.n - self.slots_without_the_service(partition)).saturating_sub(self.n / 2).max(1)
+    }
+
+    fn too_few(available: usize, needed: usize) -> String {
+        format!("{available} of the {needed} required owners can answer")
     }
 
     /// Returns whether two nodes are unavailable among those that may hold writes that the asked owners lack: the other

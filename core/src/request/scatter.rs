@@ -211,7 +211,10 @@ impl Scatter<'_> {
             return batches.map(|batch| BatchPlan::new(topology, batch, |at| covers.of(at))).collect();
         }
         let covers = Covers::look(self.shared, topology, of, &partitions, &state.unfit).await;
-        batches.map(|batch| BatchPlan::new(topology, batch, |at| covers.of(at))).collect()
+        // The plan of the whole ring fails by itself, and names a partition.
+        let is_whole = partitions.len() == 1 << topology.placement().bits.get();
+        let side = if is_whole || self.is_tolerant { Ok(()) } else { covers.check_side() };
+        batches.map(|batch| BatchPlan::new(topology, batch, |at| side.clone().and(covers.of(at)))).collect()
     }
 
     /// Finishes the batches for which all nodes have answered, and notes what stood in the way of the others.

@@ -30,6 +30,7 @@ mod releases;
 mod ring_growth;
 mod schedules;
 mod single;
+mod split_readers;
 mod splits;
 mod staleness;
 mod starting;
