@@ -47,7 +47,16 @@ impl Cluster {
     /// The earlier name of [`late_writes_since`](super::Operator::late_writes_since).
     #[doc(hidden)]
     #[deprecated(since = "0.1.4", note = "renamed to `operator().late_writes_since`")]
+    #[expect(deprecated, reason = "both names are released")]
     pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
+        self.operator().late_writes_since(since_ms).await
+    }
+
+    /// The earlier place of [`late_writes_since`](super::Operator::late_writes_since).
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.5", note = "moved to `operator().late_writes_since`")]
+    #[expect(deprecated, reason = "both names are released")]
+    pub async fn late_writes_since(&self, since_ms: u64) -> Option<u64> {
         self.operator().late_writes_since(since_ms).await
     }
 
@@ -178,7 +187,6 @@ impl Cluster {
         pub async fn raise_register_tokens(&self, floor: u64) -> Result<(), ChangeError>;
         pub async fn has_garbage(&self, services: &[&str], prefix: &[u8]) -> Result<bool, GarbageSearchError>;
         pub async fn hot_spots(&self) -> HotSpots;
-        pub async fn late_writes_since(&self, since_ms: u64) -> Option<u64>;
         pub async fn down_within(&self, time: Duration) -> Vec<NodeId>;
         pub async fn repairs(&self) -> Repairs;
         pub async fn repair_now(&self, partition: Option<u16>) -> Repairs;

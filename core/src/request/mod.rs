@@ -53,7 +53,7 @@ pub use query::{
     ValuePage,
 };
 pub use rows::Rows;
-pub use scan::plan::{EncodedRows, ScanPlan};
+pub use scan::plan::{ChangeCursors, EncodedRows, ScanPlan};
 pub use watch::Watch;
 
 /// The earlier name of [`ReadCall`].

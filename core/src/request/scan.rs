@@ -13,28 +13,29 @@
 //! Pages stream with back-pressure. Anything that can't be read, even one row, is an error in the stream and never a
 //! silent omission. The error for a corrupt row names its key, and the other rows of its partition follow.
 
+pub(crate) mod changes;
+mod page;
 pub(super) mod plan;
 mod quorum_read;
 pub(crate) mod stored;
 
+pub(crate) use page::serve;
+
 use super::{
-    cover::{Cover, Covers, LOOK_AGAIN, MajorityCovers, PASSING_MAX, PATIENCE, Unfit},
+    cover::{Cover, Covers, LOOK_AGAIN, MajorityCovers, PASSING_MAX, PATIENCE, RingChecks, Unfit},
     loss::is_of_a_lost_node,
     options::RequestError,
 };
 use crate::{
     dispatch::{Outgoing, Shared},
-    reply::{Failure, FailureCode, Outcome},
-    ring::Partition,
-    store::{
-        Gap, RangeQuery, Store,
-        row::{Body, Row},
-    },
+    reply::{Failure, FailureCode},
+    ring::{Bits, Partition},
     topology::Topology,
-    vnode::{fence::newer_ver, master::core_message, service::items_table},
+    vnode::{fence::newer_ver, master::core_message},
 };
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use page::parse;
 use plan::ScanPlan;
 use rondel_proto::{
     frame::{Head, flags},
@@ -176,6 +177,9 @@ struct Scan {
     plan: ScanPlan,
     message: u16,
     query: Bytes,
+    ring: RingChecks,
+    /// The replication factors for which the reader knows that the scan is incomplete.
+    incomplete: Mutex<BTreeSet<u8>>,
 }
 
 impl Scan {
@@ -188,7 +192,17 @@ impl Scan {
         query: Bytes,
     ) -> Self {
         let topology = Mutex::new(topology.clone());
-        Self { shared: shared.clone(), topology, ahead: Mutex::default(), service, plan, message, query }
+        Self {
+            shared: shared.clone(),
+            topology,
+            ahead: Mutex::default(),
+            service,
+            plan,
+            message,
+            query,
+            ring: RingChecks::default(),
+            incomplete: Mutex::default(),
+        }
     }
 
     /// Runs the scan in a task. With `marks_end`, an empty page follows the last.
@@ -198,6 +212,9 @@ impl Scan {
         env.spawn("scan", async move {
             let ranges: Vec<Partition> = match self.plan.range {
                 Some(range) => vec![range],
+                None if self.plan.changes.is_some() => {
+                    (0..ScanPlan::RANGES).filter_map(|index| Partition::at(index, Bits::SMALLEST)).collect()
+                }
                 None => self.topology().placement().iter().map(|(at, _)| at).collect(),
             };
             stream::iter(ranges)
@@ -219,6 +236,10 @@ impl Scan {
 
     /// Scans the positions of a partition of the current ring, or of a smaller one.
     async fn range(&self, range: Partition, sender: mpsc::Sender<RawPage>) {
+        if let Some(filter) = &self.plan.changes {
+            return self.changes(range, filter, sender).await;
+        }
+
         let mut after = self.first_cursor();
         let mut next = Some(range.first());
         while let Some(first) = next.filter(|first| *first <= range.last() && !sender.is_closed()) {
@@ -298,7 +319,7 @@ impl Scan {
     ) -> Result<Walked, Failure> {
         let mut walks: Vec<OwnerWalk> = Vec::new();
         for n in tried.n_vals.clone() {
-            let Cover { owners, one_is_enough } = self.cover((topology, partition), n, tried).await?;
+            let Cover { owners, one_is_enough } = self.cover((topology, partition), n, tried, sender).await?;
             let patience = if owners.len() > 1 { tried.patience } else { PAGE_DEADLINE };
             // One owner would not reveal the stored rows that have fewer replicas.
             let asked = if one_is_enough && self.message != stored::MESSAGE { &owners[..1] } else { &owners };
@@ -323,12 +344,18 @@ impl Scan {
         (topology, partition): Located<'_>,
         n: u8,
         tried: &mut Tried,
+        sender: &mpsc::Sender<RawPage>,
     ) -> Result<Cover, Failure> {
         let of = (self.service, n);
         let cover = if self.is_of_registers() {
             MajorityCovers::look(&self.shared, topology, of, &[partition], &tried.unfit).await.of(partition)
         } else {
-            Covers::look(&self.shared, topology, of, &[partition], &tried.unfit).await.of(partition)
+            let covers = Covers::look(&self.shared, topology, of, &[partition], &tried.unfit).await;
+            let cover = covers.of(partition);
+            if cover.is_ok() {
+                self.report_uncovered(covers.uncovered_partition(&self.ring), n, sender).await;
+            }
+            cover
         };
 
         cover.map_err(|why| {
@@ -336,6 +363,22 @@ impl Scan {
             tried.failed_n = Some(n);
             tried.store_failure.take().unwrap_or(why)
         })
+    }
+
+    /// Tells the reader once of a partition with too few owners. That partition may be covered by the time of its own turn,
+    /// but the rows that are read now may lack the writes of the nodes that are down.
+    async fn report_uncovered(
+        &self,
+        found: Option<(Partition, Failure)>,
+        n: u8,
+        sender: &mpsc::Sender<RawPage>,
+    ) {
+        let Some((partition, failure)) = found else { return };
+        let is_new = self.incomplete.lock().unwrap_or_else(PoisonError::into_inner).insert(n);
+
+        if is_new && !(self.plan.may_omit)(n) {
+            let _ = sender.send(Err(RequestError::Uncovered { partition: partition.index(), failure })).await;
+        }
     }
 
     fn is_of_registers(&self) -> bool {
@@ -499,157 +542,10 @@ fn can_do_without(walks: &[OwnerWalk], index: usize, n: u8) -> bool {
     whole > n / 2 || (whole > 0 && all >= n)
 }
 
-/// What an owner computes from each row.
-enum Evaluation {
-    Message,
-    Stored(stored::StoredQuery),
-}
-
-impl Evaluation {
-    fn admit(
-        &self,
-        shared: &Shared,
-        topology: &Topology,
-        service: usize,
-        partition: Partition,
-    ) -> Result<(), Failure> {
-        match self {
-            Self::Message => Ok(()),
-            Self::Stored(query) => query.admit(shared, topology, service, partition),
-        }
-    }
-}
-
-/// Answers one page from this node's rows.
-pub(crate) async fn serve(
-    shared: &Arc<Shared>,
-    topology: &Topology,
-    service: usize,
-    head: &Head,
-    key: Bytes,
-    mut body: Bytes,
-) -> Outcome {
-    if body.len() < 11 {
-        return Err(Failure::new(FailureCode::BadRequest));
-    }
-    let (has_after, position, message) = (body.get_u8() != 0, Position(body.get_u64_le()), body.get_u16_le());
-    let of = &shared.master.services[service];
-    let evaluation = match message {
-        stored::MESSAGE => Evaluation::Stored(stored::StoredQuery::decode(body.clone())?),
-        _ if of.scans.contains_key(&message) => Evaluation::Message,
-        _ => return Err(Failure::new(FailureCode::Unsupported)),
-    };
-    let partition = topology.partition(head.position);
-    crate::vnode::master::fence(topology, partition, head)?;
-    // A listing must not treat keys in a lost range as absent.
-    let tolerant = head.flags & flags::PARTIAL != 0;
-    let lacks = || !tolerant && lacks_any(&**shared.store(of.storage), partition);
-    if lacks() {
-        return Err(lacking());
-    }
-    evaluation.admit(shared, topology, service, partition)?;
-    let query = RangeQuery {
-        table: items_table(of.code),
-        first: partition.first(),
-        last: partition.last(),
-        after: has_after.then_some((position, key)),
-        rows_max: PAGE_ROWS_MAX,
-        bytes_max: PAGE_BYTES_MAX,
-    };
-    let slice = match of.scan_cutoff_ms(message, &body)? {
-        0 => shared.store(of.storage).range(query).await,
-        since_ms => shared.store(of.storage).range_since(query, since_ms).await,
-    };
-    let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
-    if lacks() {
-        return Err(lacking());
-    }
-    // The node may have handed the slots off and deleted their rows since `topology`, which for a local page dates from
-    // the start of its partition's scan.
-    let now = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
-    crate::vnode::master::fence(&now, now.partition(head.position), head)?;
-    evaluation.admit(shared, &now, service, partition)?;
-    let mut out = BytesMut::with_capacity(4_096);
-    out.put_u8(u8::from(slice.end));
-    match slice.rows.last() {
-        Some((at, _)) => put_row(&mut out, at.position, &at.key, None),
-        None if slice.end => put_row(&mut out, partition.last(), &[], None),
-        None => return Err(Failure::because(FailureCode::StoreFailed, "a slice has no row to resume after")),
-    }
-    let now_ms = shared.env.unix_ms();
-    for (at, bytes) in &slice.rows {
-        let Ok(Row { body: Body::Item(item), n_val, .. }) = of.row(at, bytes, false) else {
-            shared.metrics.lane.unreadable_rows.increment(1);
-            // A row with a corrupt key can't be attributed. Its real key is missing at another position, and is
-            // repaired there.
-            if (of.position)(&at.key) == at.position {
-                put_row(&mut out, at.position, &at.key, None);
-            }
-            continue;
-        };
-        let reply = match &evaluation {
-            Evaluation::Stored(query) => query.reply(of, n_val, item),
-            Evaluation::Message => {
-                of.shown(item, now_ms).map_or(Ok(None), |item| of.scan(message, &body, at, &item))?
-            }
-        };
-        if let Some(reply) = reply {
-            put_row(&mut out, at.position, &at.key, Some(&reply));
-        }
-    }
-    Ok(out.freeze())
-}
-
 /// Returns whether a retry, perhaps with other owners, may overcome a failure.
 fn may_pass(failure: &Failure) -> bool {
     is_of_a_lost_node(failure)
         || matches!(failure.code, FailureCode::NotReady | FailureCode::Expired | FailureCode::StoreFailed)
-}
-
-/// The reply length that marks an unreadable row.
-const UNREADABLE: u32 = u32::MAX;
-
-fn lacks_any(store: &dyn Store, partition: Partition) -> bool {
-    let overlaps = |gap: &Gap| gap.first <= partition.last() && partition.first() <= gap.last;
-    store.gaps().iter().any(overlaps)
-}
-
-fn lacking() -> Failure {
-    Failure::because(FailureCode::NotReady, "its store is rebuilding lost rows: see `rondel doctor`")
-}
-
-fn put_row(out: &mut BytesMut, position: Position, key: &[u8], reply: Option<&[u8]>) {
-    out.put_u64_le(position.0);
-    out.put_u16_le(u16::try_from(key.len()).expect("keys are bounded where they enter"));
-    out.put_slice(key);
-    let Some(reply) = reply else { return out.put_u32_le(UNREADABLE) };
-    out.put_u32_le(u32::try_from(reply.len()).expect("replies are bounded by their frame"));
-    out.put_slice(reply);
-}
-
-fn parse(mut body: Bytes) -> Result<Page, Failure> {
-    let bad = || Failure::because(FailureCode::BadRequest, "a page of a scan that does not decode");
-    let end = body.try_get_u8().map_err(|_| bad())? != 0;
-    let ScannedRow { at: reached, .. } = take_row(&mut body).ok_or_else(bad)?;
-    let mut rows = Vec::new();
-    while !body.is_empty() {
-        rows.push(take_row(&mut body).ok_or_else(bad)?);
-    }
-    Ok(Page { rows, reached, end })
-}
-
-fn take_row(body: &mut Bytes) -> Option<ScannedRow> {
-    let position = Position(body.try_get_u64_le().ok()?);
-    let key_len = usize::from(body.try_get_u16_le().ok()?);
-    let key = (body.len() >= key_len).then(|| body.split_to(key_len))?;
-    let at = (position, key);
-    let reply_len = body.try_get_u32_le().ok()?;
-    if reply_len == UNREADABLE {
-        return Some(ScannedRow { at, reply: None });
-    }
-    let reply_len = usize::try_from(reply_len).ok()?;
-    let reply = (body.len() >= reply_len).then(|| body.split_to(reply_len))?;
-    Some(ScannedRow { at, reply: Some(reply) })
 }
 
 /// A row that at least one owner has returned.

@@ -36,7 +36,6 @@ impl ErasedService {
         guard!(digest(key, item), |panic| Err(bad(panic)));
         guard!(has_request(item, request), |_| false);
         guard!(issued(item, actor), |_| 0);
-        guard!(written_ms(item), |_| None);
         guard!(settled(item, now_ms), |_| Settled::Same);
         guard!(history(item), |_| Vec::new());
         guard!(forget(item, history), |_| None);
@@ -80,14 +79,7 @@ impl ErasedService {
         item: &Bytes,
     ) -> Result<Option<Bytes>, Failure> {
         let scan = self.scans.get(&message).ok_or_else(|| Failure::new(FailureCode::Unsupported))?;
-        self.call(message, || (scan.row)(query, at, item))?
-    }
-
-    /// Returns the write time before which a scan needs no stored item, or 0.
-    pub(crate) fn scan_cutoff_ms(&self, message: u16, query: &Bytes) -> Result<u64, Failure> {
-        // A scan sees an item's view, whose time may differ from the stored item's.
-        let scan = self.scans.get(&message).filter(|_| self.view.is_none());
-        scan.map_or(Ok(0), |scan| self.call(message, || (scan.written_since_ms)(query)))
+        self.call(message, || scan(query, at, item))?
     }
 
     /// Refuses to write an item on which the index function panics, since no query would find it.

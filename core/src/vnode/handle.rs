@@ -116,8 +116,8 @@ pub trait Scan<V: Vnode>: Message {
     /// Returns the result for one item, or `None` to skip it. It must be pure.
     fn row(query: &Msg<Self>, key: &[u8], item: &Msg<V::Item>) -> Option<Self::Reply>;
 
-    /// Returns a Unix time in milliseconds. Replicas may skip, unread, the items whose [`State::written_ms`] is earlier,
-    /// so [`row`](Self::row) **must** return `None` for those. The default of 0 skips nothing.
+    /// No longer called: [`row`](Self::row) sees every item.
+    #[deprecated(since = "0.1.6", note = "`ScanPlan::changed_since` skips the unchanged items")]
     fn written_since_ms(query: &Msg<Self>) -> u64 {
         let _ = query;
         0
@@ -125,14 +125,8 @@ pub trait Scan<V: Vnode>: Message {
 }
 
 pub(crate) type HandleFn<V> = fn(&mut V, Bytes, &mut Ctx<'_, <V as State>::Item>) -> Result<Bytes, Failure>;
-type RowFn = fn(&Bytes, &RowKey, &Bytes) -> Result<Option<Bytes>, Failure>;
-
-/// The functions of a [`Scan`], on encoded queries and items.
-#[derive(Clone, Copy)]
-pub(crate) struct ScanFn {
-    pub(crate) row: RowFn,
-    pub(crate) written_since_ms: fn(&Bytes) -> u64,
-}
+/// Evaluates a [`Scan`] on an encoded query and item.
+pub(crate) type ScanFn = fn(&Bytes, &RowKey, &Bytes) -> Result<Option<Bytes>, Failure>;
 
 /// The registry of a service's messages.
 pub struct Registry<V: State> {
@@ -212,9 +206,7 @@ impl<V: Vnode> Registry<V> {
     /// As [`Registry::on`].
     pub fn scan<Q: Scan<V>>(&mut self) -> &mut Self {
         self.enter::<Q>();
-        let written_since_ms =
-            |query: &Bytes| Msg::from_bytes(query.clone()).map_or(0, |query| Q::written_since_ms(&query));
-        self.scans.insert(Q::ID, ScanFn { row: run_scan::<V, Q>, written_since_ms });
+        self.scans.insert(Q::ID, run_scan::<V, Q>);
         self
     }
 

@@ -242,9 +242,7 @@ impl VnodeMaster {
                 }
                 let n = body.get_u8();
                 let (stand_in, lazy) = (head.stand_in, head.flags & flags::LAZY != 0);
-                let from = head.flags & (flags::REPAIR | flags::LAZY | flags::KNOWN);
-                let may_be_belated = from == flags::REPAIR;
-                (Op::Absorb { item: body, stand_in, lazy, may_be_belated }, n)
+                (Op::Absorb { item: body, stand_in, lazy }, n)
             }
             core_message::DELTAS => {
                 let Ok(interval) = Msg::<Interval>::from_bytes(body) else {

@@ -22,8 +22,8 @@ use crate::{
     reply::{Failure, FailureCode},
     ring::Partition,
     store::{
-        Families, FamilyOf, RowKey, TableId, WriteTimeOf,
-        row::{Body, Row, RowError, RowTag},
+        Families, FamilyOf, RowKey, TableId,
+        row::{Row, RowError},
     },
 };
 use bytes::Bytes;
@@ -69,12 +69,8 @@ pub(crate) fn aside_table(code: u32) -> TableId {
     TableId(code | 5)
 }
 
-/// Late write markers. See [`super::time::late_writes`].
-pub(crate) fn belated_table(code: u32) -> TableId {
-    TableId(code | 6)
-}
-
-/// The durable bounds of a register service's acceptors. See [`super::acceptors`].
+/// The durable bounds of a register service's acceptors. See [`super::acceptors`]. Stores of earlier releases may have rows in
+/// table 6.
 pub(crate) const fn acceptors_table(code: u32) -> TableId {
     TableId(code | 7)
 }
@@ -84,25 +80,10 @@ pub(crate) fn marks_table(code: u32) -> TableId {
     TableId(code | 8)
 }
 
-/// Returns the key prefix and write time functions of all services.
+/// Returns the key prefix functions of all services.
 pub(crate) fn families(services: &[ErasedService]) -> Families {
     let services = services.iter().filter(|service| !service.is_former());
-    // The store opens before the numbers of the schema versions are known.
-    let write_times = services
-        .clone()
-        .filter(|service| service.layouts.has_one_version())
-        .map(|service| (items_table(service.code), write_time(service)));
     Families::of(services.map(|service| (items_table(service.code), service.family)))
-        .with_write_times(write_times)
-}
-
-/// Rows of another schema version, and rows with a tail of deltas, have no known write time.
-fn write_time(service: &ErasedService) -> WriteTimeOf {
-    let written_ms = Arc::clone(&service.written_ms);
-    Arc::new(move |row| match &row.body {
-        Body::Item(item) if row.tag == RowTag::ITEM => written_ms(item),
-        _ => None,
-    })
 }
 
 /// Set in a service's index version if it has timers, which are index entries too.
@@ -115,7 +96,6 @@ type DigestFn = dyn Fn(&[u8], &Bytes) -> Result<Digest, BadArchive> + Send + Syn
 pub(super) type IndexFn = dyn Fn(&[u8], &Bytes) -> Index + Send + Sync;
 type HasRequestFn = dyn Fn(&Bytes, RequestId) -> bool + Send + Sync;
 type IssuedFn = dyn Fn(&Bytes, Actor) -> u64 + Send + Sync;
-type WrittenFn = dyn Fn(&Bytes) -> Option<u64> + Send + Sync;
 type SettledFn = dyn Fn(&Bytes, u64) -> Settled<Bytes> + Send + Sync;
 type HistoryFn = dyn Fn(&Bytes) -> Vec<Dot> + Send + Sync;
 type ForgetFn = dyn Fn(&Bytes, &[Dot]) -> Option<Bytes> + Send + Sync;
@@ -177,7 +157,6 @@ pub(crate) struct ErasedService {
     pub(crate) digest: Arc<DigestFn>,
     pub(crate) has_request: Arc<HasRequestFn>,
     pub(crate) issued: Arc<IssuedFn>,
-    pub(crate) written_ms: Arc<WrittenFn>,
     pub(crate) layouts: ItemLayouts,
     /// Garbage-collects an item.
     pub(crate) settled: Arc<SettledFn>,
@@ -258,7 +237,6 @@ impl ErasedService {
             issued: Arc::new(|item, actor| {
                 Msg::from_bytes(item.clone()).map_or(0, |item| V::issued(&item, actor))
             }),
-            written_ms: Arc::new(|item| V::written_ms(&Msg::from_bytes(item.clone()).ok()?)),
             layouts: ItemLayouts::new(V::layouts),
             settled: Arc::new(settled::<V>),
             history: Arc::new(|item| {

@@ -109,10 +109,8 @@ pub trait State: Send + 'static {
         0
     }
 
-    /// Returns the time of the item's latest write in Unix milliseconds, if the item records it. Core uses it to track
-    /// late writes, which a query for recent changes would miss. See
-    /// [`Operator::late_writes_since`](crate::node::Operator::late_writes_since).
-    #[doc(alias = "late write")]
+    /// No longer called.
+    #[deprecated(since = "0.1.6", note = "`ScanPlan::changed_since` finds changes without their times")]
     fn written_ms(item: &Msg<Self::Item>) -> Option<u64> {
         let _ = item;
         None

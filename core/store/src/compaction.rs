@@ -14,6 +14,7 @@ use super::{
     files::StoreFiles,
     memtable::Folded,
     serving::Serving,
+    stamp::Stamp,
     stored::{Encoded, InFile},
     tables::{Layout, Rows, Tables},
 };
@@ -130,7 +131,11 @@ impl Compaction {
         let Some(copied) = &self.copied else { return Ok(()) };
         self.converted.write(&self.new)?;
         let moved = moved.of_file(self.number, files.all().len(), None);
-        self.new.change_in_parts(moved.take_while(|(key, _)| *key <= copied), files.part_rows())?;
+        self.new.change_in_parts(
+            moved.take_while(|(key, _)| *key <= copied),
+            &|_| Stamp::OLDEST,
+            files.part_rows(),
+        )?;
         conversion::merge_followers(&self.new)
     }
 

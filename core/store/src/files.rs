@@ -7,7 +7,7 @@
 //! owner (docs/internals/ownership-handoff.md).
 
 use super::{
-    OpenError, StoreConfig, StoreError, TableId,
+    OpenError, StoreConfig, StoreError, TableId, UntrackedError,
     deleted::NamedFile,
     descending::RewindBudget,
     gaps::FileLoss,
@@ -16,6 +16,7 @@ use super::{
     reading::ReadMode,
     redb_file::Writing,
     runs::{RunFolder, ScanMode},
+    sequence::{REBUILT_MARK, collected_mark},
     stamp::Stamp,
     tables::{self, FileSetup, KeptTotals, Layout, Rows, Snapshot, Tables, Value},
     totals::ByClass,
@@ -332,6 +333,28 @@ impl Snapshots {
     /// Returns whether any file is known to be corrupt.
     pub(super) fn is_damaged(&self) -> bool {
         self.0.iter().any(|of| of.file.is_damaged())
+    }
+
+    pub(super) fn has_only_runs(&self) -> bool {
+        self.0.iter().all(|of| of.rows.runs.is_some())
+    }
+
+    /// Returns why the files, as of their latest commits, may not show a delete that was stamped with at least `since`.
+    pub(super) fn untracked_since(
+        &self,
+        table: TableId,
+        since: Stamp,
+    ) -> Result<Option<UntrackedError>, StoreError> {
+        let collected = collected_mark(table);
+        for (mark, why) in [(REBUILT_MARK, UntrackedError::Rebuilt), (&*collected, UntrackedError::Collected)]
+        {
+            for of in &self.0 {
+                if of.file.mark(mark)? >= Some(since.0.into()) {
+                    return Ok(Some(why));
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Returns whether the filters in memory rule out `key`.

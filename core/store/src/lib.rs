@@ -41,6 +41,7 @@ mod row_reader;
 mod runs;
 mod scan;
 mod scrub;
+mod sequence;
 mod serving;
 mod space;
 mod stamp;
@@ -63,6 +64,7 @@ pub use options::{Compression, StoreOptions};
 pub use redb_store::RedbStore;
 pub use row_reader::RowReader;
 pub use scan::{ScanSlice, ScannedRow, ValueFilter};
+pub use sequence::{ChangedKeys, SequenceCursor, UntrackedError};
 pub use tables::FORMAT_MAX;
 pub use totals::{ByClass, Counts, Families, FamilyOf, Total, TotalChange, WriteTimeOf, weigh};
 
@@ -514,11 +516,33 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(async move { slice.await.map(ScanSlice::from) })
     }
 
-    /// Like [`Store::range`], but may omit the rows whose timestamp is before `since_ms`, without reading them. An item's
-    /// timestamp is the time of its latest write, and an index entry's is its expiry time.
+    /// Like [`Store::range`], but may omit the index entries that expire before `since_ms`, without reading them.
     fn range_since(&self, query: RangeQuery, since_ms: u64) -> BoxFuture<Result<Slice, StoreError>> {
         let _ = since_ms;
         self.range(query)
+    }
+
+    /// Returns a durable cursor that precedes every batch applied after this returns, and follows those applied before the
+    /// call. Returns `None` if the store has no sequence.
+    fn take_cursor(&self) -> BoxFuture<Result<Option<SequenceCursor>, StoreError>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns about `rows_max` keys of the items that were stored after a cursor, without reading other items. It omits
+    /// those that were removed again, except by [collection](Store::note_collected), and may list unchanged ones.
+    fn changed_keys(
+        &self,
+        query: RangeQuery,
+        since: SequenceCursor,
+    ) -> BoxFuture<Result<Result<ChangedKeys, UntrackedError>, StoreError>> {
+        drop((query, since));
+        Box::pin(async { Ok(Err(UntrackedError::Unsupported)) })
+    }
+
+    /// Announces that the next removal of this row collects a tombstone. [`Store::changed_keys`] then either lists the key
+    /// or refuses the cursors that precede the tombstone.
+    fn note_collected(&self, at: &RowKey) {
+        let _ = at;
     }
 
     /// Like [`Store::range`] for index entries. It may end at the key `before` of the last position, and omit the entries

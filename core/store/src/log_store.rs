@@ -13,8 +13,9 @@
 //! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
-    Admission, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, RunStats, ScanSlice, Slice,
-    Store, StoreConfig, StoreError, StoreOptions, StoreStats, TableId, ValueFilter, ValueLogStats, Write,
+    Admission, ChangedKeys, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, RunStats,
+    ScanSlice, SequenceCursor, Slice, Store, StoreConfig, StoreError, StoreOptions, StoreStats, TableId,
+    UntrackedError, ValueFilter, ValueLogStats, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     hash_tree::{CellSums, SumChange},
@@ -109,6 +110,10 @@ struct Log {
     aside: Mutex<Vec<PathBuf>>,
     /// The number of batches of earlier incarnations. A batch's log number is `base` plus its LSN.
     base: u64,
+    /// Tells this incarnation's cursors from those of all others.
+    incarnation: u64,
+    /// Serializes the taking of cursors.
+    taking_cursor: tokio::sync::Mutex<()>,
     /// Wakes the log task.
     write: Arc<Notify>,
     /// Wakes the fold task.
@@ -189,7 +194,7 @@ impl LogStore {
         });
         let (files, snapshots, gaps, recovered, config) =
             opened.await.map_err(|lost| OpenError::lost(directory, lost))??;
-        let Recovered { recovery, last, rows, segments, log, tail } = recovered;
+        let Recovered { recovery, last, rows, segments, log, tail, sequence_number } = recovered;
 
         let [write, fold, flush, collect, prepare] = [(); 5].map(|()| Arc::new(Notify::new()));
         let wakes = [&write, &fold, &flush, &collect, &prepare].map(Arc::clone).to_vec();
@@ -200,6 +205,7 @@ impl LogStore {
         let serving = Serving::new(env, &directory.join("log"), config.clone(), tables, wakes, true).await;
         serving.counts.file_bytes.store(files.bytes(), Relaxed);
 
+        serving.view.resume_sequence(sequence_number);
         let left = (!rows.is_empty()).then(|| serving.view.take_back(rows));
         let compresses = files.layout() != Layout::Plain && options.compression != Compression::Off;
         let bases = (files.allows_patches() && options.patches != Some(false)).then(Bases::default);
@@ -230,6 +236,8 @@ impl LogStore {
             filled: Mutex::default(),
             losers: Mutex::default(),
             base: last,
+            incarnation: (new_log >> 64) as u64,
+            taking_cursor: tokio::sync::Mutex::default(),
             write,
             fold,
             flush,
@@ -426,10 +434,26 @@ impl Store for LogStore {
     }
 
     fn range_since(&self, query: RangeQuery, since_ms: u64) -> BoxFuture<Result<Slice, StoreError>> {
-        let since = Stamp::from_ms(since_ms);
+        let since = if query.table.holds_rows() { Stamp::OLDEST } else { Stamp::from_ms(since_ms) };
         self.log.read_past_corruption(query.table.holds_rows(), move |log| {
             log.serving.range(query.clone(), since)
         })
+    }
+
+    fn take_cursor(&self) -> BoxFuture<Result<Option<SequenceCursor>, StoreError>> {
+        Box::pin(Arc::clone(&self.log).take_cursor())
+    }
+
+    fn changed_keys(
+        &self,
+        query: RangeQuery,
+        since: SequenceCursor,
+    ) -> BoxFuture<Result<Result<ChangedKeys, UntrackedError>, StoreError>> {
+        Box::pin(Arc::clone(&self.log).changed_keys(query, since))
+    }
+
+    fn note_collected(&self, at: &RowKey) {
+        self.log.serving.view.note_collected(at);
     }
 
     fn live_entries(
@@ -609,6 +633,7 @@ impl Drop for LogStore {
 
 mod collector;
 mod commit;
+mod cursors;
 mod flush;
 mod fold;
 mod idle;

@@ -6,7 +6,8 @@ use super::{
     Lsn,
     files::{file_of, first_key_of_file},
     hash_tree::Sums,
-    stored::{Encoded, Stored, encode_value},
+    stamp::Stamp,
+    stored::{Encoded, Stored, encode_value, is_of_rows},
     totals::Totals,
 };
 use bytes::Bytes;
@@ -29,6 +30,8 @@ pub(super) trait Entry {
         self.bytes()
     }
 
+    fn is_removal(&self) -> bool;
+
     /// Returns the value or value pointer, or `None` for a removal.
     fn stored(&self) -> Option<Stored>;
 
@@ -50,6 +53,10 @@ impl Entry for Whole {
         self.value.as_ref().map_or(0, |value| value.len() as u64)
     }
 
+    fn is_removal(&self) -> bool {
+        self.value.is_none()
+    }
+
     fn stored(&self) -> Option<Stored> {
         self.value.clone().map(Stored::Here)
     }
@@ -69,6 +76,10 @@ impl Entry for Option<Stored> {
         self.as_ref().and_then(Stored::place).map_or(self.bytes(), |place| u64::from(place.bytes))
     }
 
+    fn is_removal(&self) -> bool {
+        self.is_none()
+    }
+
     fn stored(&self) -> Option<Stored> {
         self.clone()
     }
@@ -86,7 +97,10 @@ pub(super) type Folded = Memtable<Option<Stored>>;
 /// The newest version of each row written by a run of consecutive batches, sorted by key.
 #[derive(Debug)]
 pub(super) struct Memtable<E> {
-    rows: KeyMap<E>,
+    /// Each row has the stamp of its [`ItemWrite`](crate::sequence::ItemWrite).
+    rows: KeyMap<(E, Stamp)>,
+    /// The highest stamp of any row.
+    pub(super) newest: Stamp,
     /// The LSN of the newest batch.
     pub(super) last: Lsn,
     /// How many batches it holds.
@@ -105,6 +119,7 @@ impl<E> Default for Memtable<E> {
     fn default() -> Self {
         Self {
             rows: KeyMap::default(),
+            newest: Stamp::OLDEST,
             last: Lsn(0),
             batches: 0,
             bytes: 0,
@@ -116,15 +131,54 @@ impl<E> Default for Memtable<E> {
 }
 
 impl<E: Entry> Memtable<E> {
-    /// Inserts a row, replacing any older version.
+    #[cfg(test)]
     pub(super) fn put(&mut self, key: Bytes, entry: E) {
+        self.put_stamped(key, entry, Stamp::OLDEST);
+    }
+
+    /// Inserts a row, replacing any older version.
+    pub(super) fn put_stamped(&mut self, key: Bytes, entry: E, stamp: Stamp) {
+        let stamp = self.inherited(&key, &entry, stamp);
+        self.newest = self.newest.max(stamp);
+
         let key_bytes = key.len() as u64;
         self.bytes += key_bytes + ENTRY_OVERHEAD_BYTES + entry.bytes();
         self.value_bytes += entry.value_bytes();
-        if let Some(replaced) = self.rows.insert(key, entry) {
+        if let Some((replaced, _)) = self.rows.insert(key, (entry, stamp)) {
             self.bytes -= key_bytes + ENTRY_OVERHEAD_BYTES + replaced.bytes();
             self.value_bytes -= replaced.value_bytes();
         }
+    }
+
+    /// Returns the stamp of a new entry. A moved value and a collected tombstone keep that of the row which they replace.
+    fn inherited(&self, key: &[u8], entry: &E, stamp: Stamp) -> Stamp {
+        if self.newest == Stamp::OLDEST || stamp > Stamp::UNNUMBERED || !is_of_rows(key) {
+            return stamp;
+        }
+        match self.rows.get(key) {
+            // Another store has taken the item over, so its removal hides no delete.
+            Some((held, _)) if stamp == Stamp::OLDEST && entry.is_removal() && !held.is_removal() => stamp,
+            Some((_, held)) => stamp.max(*held),
+            None => stamp,
+        }
+    }
+
+    pub(super) fn stamp(&self, key: &[u8]) -> Stamp {
+        let stamped = (self.newest > Stamp::OLDEST).then(|| self.rows.get(key)).flatten();
+        stamped.map_or(Stamp::OLDEST, |(_, stamp)| *stamp)
+    }
+
+    /// Returns the keys between the bounds with their stamps, in order.
+    pub(super) fn stamps(
+        &self,
+        lower: Bound<&[u8]>,
+        upper: Bound<&[u8]>,
+    ) -> impl Iterator<Item = (&Bytes, Stamp)> {
+        self.rows.range(lower, upper).map(|(key, (_, stamp))| (key, *stamp))
+    }
+
+    pub(super) fn stamped(&self) -> impl Iterator<Item = (&Bytes, &E, Stamp)> {
+        self.rows.range(Bound::Unbounded, Bound::Unbounded).map(|(key, (entry, stamp))| (key, entry, *stamp))
     }
 
     /// Records that `batches` more batches, up to `last`, have been added.
@@ -138,11 +192,11 @@ impl<E: Entry> Memtable<E> {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&E> {
-        self.rows.get(key)
+        self.rows.get(key).map(|(entry, _)| entry)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &E)> {
-        self.rows.range(Bound::Unbounded, Bound::Unbounded)
+        self.range(Bound::Unbounded, Bound::Unbounded)
     }
 
     /// Returns the rows after `after` that belong to data file `number` of `files`, in order.
@@ -156,7 +210,7 @@ impl<E: Entry> Memtable<E> {
         // A file's rows are contiguous within each table, so seek past the rest.
         std::iter::from_fn(move || {
             loop {
-                let (key, entry) = rows.next()?;
+                let (key, (entry, _)) = rows.next()?;
                 let table = u32::from_be_bytes(*key.first_chunk()?);
                 let table = match file_of(key, files).cmp(&number) {
                     Ordering::Equal => return Some((key, entry)),
@@ -183,7 +237,7 @@ impl<E: Entry> Memtable<E> {
         lower: Bound<&[u8]>,
         upper: Bound<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = (&Bytes, &E)> {
-        self.rows.range(lower, upper)
+        self.rows.range(lower, upper).map(|(key, (entry, _))| (key, entry))
     }
 }
 
@@ -228,7 +282,7 @@ mod tests {
         table.put(key.clone(), here(b"v"));
         assert_eq!(table.bytes, 4 + ENTRY_OVERHEAD_BYTES);
         let place = Place { segment: 1, offset: 2, bytes: 3, saved: 0 };
-        table.put(key.clone(), Some(Stored::There(place, Share::Nothing, crate::stamp::Stamp::UNKNOWN)));
+        table.put(key.clone(), Some(Stored::There(place, Share::Nothing)));
         table.put(key, None);
         assert_eq!(table.bytes, 3 + ENTRY_OVERHEAD_BYTES);
         table.reaches(Lsn(2), 2);

@@ -57,11 +57,7 @@ pub(super) fn slice(
         if captured.stop.as_ref().is_some_and(|stop| key > *stop) {
             break;
         }
-        let stored = match found {
-            None => continue,
-            Some(Stored::There(.., stamp)) if stamp < since => continue,
-            Some(stored) => stored,
-        };
+        let Some(stored) = found else { continue };
         let at = key::decode(&key).ok_or_else(|| captured.tables.blame(&key, "a key is too short"))?;
         bytes += key.len() as u64;
 
@@ -71,7 +67,7 @@ pub(super) fn slice(
                 slice.rows.push((at, ScannedRow::Value(value)));
                 continue;
             }
-            Stored::There(place, share, _) => (place, share, place.value_bytes(&key)),
+            Stored::There(place, share) => (place, share, place.value_bytes(&key)),
             Stored::Patched(place, ref patch) => (place, Patch(patch).share(), Patch(patch).row_bytes()),
         };
         bytes += value_bytes;

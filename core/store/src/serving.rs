@@ -234,6 +234,16 @@ impl Serving {
         })
     }
 
+    pub(super) fn changed_keys(
+        self: &Arc<Self>,
+        query: RangeQuery,
+        since: Stamp,
+    ) -> BoxFuture<Result<Result<crate::ChangedKeys, crate::UntrackedError>, StoreError>> {
+        let this = Arc::clone(self);
+        let list = move |view: &View| view.changed_keys(&query, since);
+        Box::pin(async move { this.judge(Arc::clone(&this.readers).run(list).await) })
+    }
+
     pub(super) fn live_entries(
         self: &Arc<Self>,
         query: RangeQuery,

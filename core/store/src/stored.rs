@@ -7,7 +7,7 @@
 //! In a data file, the values of a row table are stored verbatim unless they start with [`ESCAPE`], which is never a
 //! row tag. The next byte then says what follows. Values of other tables are always verbatim.
 
-use super::{Families, TableId, log::record_bytes, patch::Patch, row::Share, stamp::Stamp};
+use super::{TableId, log::record_bytes, patch::Patch, row::Share};
 use bytes::Bytes;
 
 /// Introduces an escaped value or a value pointer. Never the number of a [`RowTag`](super::row::RowTag).
@@ -73,8 +73,8 @@ fn split_length(length: u32) -> (u32, u16) {
 pub(super) enum Stored {
     /// An inline value.
     Here(Bytes),
-    /// A value pointer, the row's contribution to its hash tree leaf, and its timestamp.
-    There(Place, Share, Stamp),
+    /// A value pointer, and the row's contribution to its hash tree leaf.
+    There(Place, Share),
     /// A value pointer to an earlier version of the row, and the [`Patch`] that gives the current one.
     Patched(Place, Bytes),
 }
@@ -112,13 +112,11 @@ impl Stored {
         match self {
             Self::Here(value) => encode_value(key, value),
             Self::Patched(place, patch) => {
-                let mut out =
-                    [Self::There(*place, Share::Undigested, Stamp::UNKNOWN).encode(key).as_ref(), patch]
-                        .concat();
+                let mut out = [Self::There(*place, Share::Undigested).encode(key).as_ref(), patch].concat();
                 out[1] = PLACE_AND_PATCH;
                 Encoded::Escaped(out)
             }
-            Self::There(place, share, _) => {
+            Self::There(place, share) => {
                 let mut out = [0; PLACE_AND_DIGEST_BYTES];
                 (out[0], out[1]) = (ESCAPE, PLACE_AND_DIGEST);
                 out[2..10].copy_from_slice(&place.segment.to_le_bytes());
@@ -145,14 +143,6 @@ impl Stored {
         match self {
             Self::Here(_) => None,
             Self::There(place, ..) | Self::Patched(place, _) => Some(*place),
-        }
-    }
-
-    pub(super) fn stamp(&self, families: &Families, key: &[u8]) -> Stamp {
-        match self {
-            Self::Here(value) => Stamp::of(families, key, value),
-            Self::There(.., stamp) => *stamp,
-            Self::Patched(..) => Stamp::UNKNOWN,
         }
     }
 
@@ -199,7 +189,7 @@ impl<'a> InFile<'a> {
     pub(super) fn copy(self) -> Stored {
         match self {
             Self::Here(value) => Stored::Here(Bytes::copy_from_slice(value)),
-            Self::There(place, share) => Stored::There(place, share, Stamp::UNKNOWN),
+            Self::There(place, share) => Stored::There(place, share),
             Self::Patched(place, patch) => Stored::Patched(place, Bytes::copy_from_slice(patch)),
         }
     }
@@ -264,7 +254,7 @@ mod tests {
             (Share::Nothing, summed([0; 9])),
             (Share::Digest { n: 3, digest: 0x0102 }, summed([3, 2, 1, 0, 0, 0, 0, 0, 0])),
         ] {
-            let there = Stored::There(PLACE_OF_ONE, share, Stamp::UNKNOWN);
+            let there = Stored::There(PLACE_OF_ONE, share);
             let bytes = there.encode(OF_ROWS);
             assert_eq!(bytes.as_ref(), expected);
             assert_eq!(InFile::decode(OF_ROWS, bytes.as_ref()), InFile::There(PLACE_OF_ONE, share));
@@ -275,7 +265,7 @@ mod tests {
     #[test]
     fn a_pointer_to_a_compressed_record_has_both_lengths() {
         let place = Place::new(1, 2, 0x0103, 0x0103 + 0x0204).unwrap();
-        let there = Stored::There(place, Share::Undigested, Stamp::UNKNOWN);
+        let there = Stored::There(place, Share::Undigested);
         assert_eq!(there.encode(OF_ROWS).as_ref()[14..], [3, 1, 4, 0x82]);
         assert_eq!(InFile::decode(OF_ROWS, there.encode(OF_ROWS).as_ref()).copy(), there);
         assert_eq!(Place::new(1, 2, 1 << 31, 1 << 31), None);
@@ -283,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_value_of_another_table_stands_as_it_is_whatever_it_begins_with() {
-        let there = Stored::There(PLACE_OF_ONE, Share::Undigested, Stamp::UNKNOWN);
+        let there = Stored::There(PLACE_OF_ONE, Share::Undigested);
         let bytes = there.encode(OF_ROWS);
         assert_eq!(InFile::decode(OF_OTHERS, bytes.as_ref()), InFile::Here(bytes.as_ref()));
         assert_eq!(encode_value(OF_OTHERS, &[0, 9]).as_ref(), [0, 9]);

@@ -26,6 +26,7 @@ use super::{
     memtable::Entry as _,
     redb_file::{Flaw, RedbFile, Untouched, Writing},
     runs::{RunFolder, RunSet, RunShelf},
+    stamp::Stamp,
     stored::{Encoded, Stored},
     totals::Families,
 };
@@ -402,11 +403,12 @@ impl Tables {
     pub(super) fn change_in_parts<'a>(
         &self,
         rows: impl Iterator<Item = (&'a Bytes, &'a Option<Stored>)>,
+        stamp_of: &dyn Fn(&[u8]) -> Stamp,
         rows_max: usize,
     ) -> Result<(), StoreError> {
         let mut rows = rows.peekable();
         if self.layout == Layout::Runs && rows.peek().is_some() {
-            let staged = self.stage_run(rows)?;
+            let staged = self.stage_run(rows, stamp_of)?;
             return self.commit_run(self.begin()?, staged);
         }
 

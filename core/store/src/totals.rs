@@ -13,7 +13,7 @@ use super::{
     stored::InFile,
 };
 use bytes::Bytes;
-use std::{collections::BTreeMap, fmt, ops::Bound, panic::AssertUnwindSafe, sync::Arc};
+use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
 /// Returns the length of a key's prefix in bytes, or 0 if it has none.
 pub type FamilyOf = fn(&[u8]) -> usize;
@@ -21,11 +21,10 @@ pub type FamilyOf = fn(&[u8]) -> usize;
 /// Returns the time of the latest write to a row's item in Unix milliseconds, if it is known.
 pub type WriteTimeOf = Arc<dyn Fn(&Row) -> Option<u64> + Send + Sync>;
 
-/// Defines the key prefixes and write times of each table that has them.
+/// Defines the key prefixes of each table that has them.
 #[derive(Clone, Default)]
 pub struct Families {
     prefixes: Arc<BTreeMap<TableId, FamilyOf>>,
-    write_times: Arc<AssertUnwindSafe<BTreeMap<TableId, WriteTimeOf>>>,
 }
 
 impl fmt::Debug for Families {
@@ -38,17 +37,15 @@ impl Families {
     /// Creates the definition from one prefix function per table.
     #[must_use]
     pub fn of(tables: impl IntoIterator<Item = (TableId, FamilyOf)>) -> Self {
-        Self { prefixes: Arc::new(tables.into_iter().collect()), write_times: Arc::default() }
+        Self { prefixes: Arc::new(tables.into_iter().collect()) }
     }
 
-    /// Sets the functions by which [`Store::range_since`](crate::Store::range_since) skips items.
+    /// Has no effect.
     #[must_use]
+    #[deprecated(since = "0.1.6", note = "`Store::changed_keys` finds the items that have changed")]
     pub fn with_write_times(self, tables: impl IntoIterator<Item = (TableId, WriteTimeOf)>) -> Self {
-        Self { write_times: Arc::new(AssertUnwindSafe(tables.into_iter().collect())), ..self }
-    }
-
-    pub(super) fn write_time_of(&self, table: TableId) -> Option<&WriteTimeOf> {
-        self.write_times.get(&table)
+        drop(tables);
+        self
     }
 
     /// Returns the length of the key's prefix in bytes, or `None` if it has none.

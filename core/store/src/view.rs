@@ -12,13 +12,15 @@
 //! lookup is retried.
 
 mod aggregates;
+mod changes;
 mod dead_ranges;
 mod last_entries;
 mod live_entries;
 mod look_up;
+mod range;
 
 use super::{
-    Lsn, Peek, RangeQuery, RowKey, ScanSlice, Slice, StoreError, Write,
+    Lsn, Peek, RowKey, StoreError, Write,
     cache::RowCache,
     deleted::NamedFile,
     files::Snapshots,
@@ -27,11 +29,10 @@ use super::{
         segment::KeptSegment,
         values::{NotNow, Values},
     },
-    memtable::{Change, Entry, Folded, Fresh, Memtable, Whole},
-    merge::{self, Captured},
+    memtable::{Change, Folded, Fresh, Whole},
     pointer_cache::PointerCache,
     scrub::{self, Scrubbed, VerifiedSegments},
-    stamp::Stamp,
+    sequence::ItemWrite,
     stored::{InFile, Place, Stored, is_of_rows},
     totals::Counts,
 };
@@ -41,9 +42,8 @@ use look_up::InMemory;
 use rondel_env::give_way;
 use rustc_hash::FxHasher;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::Hasher as _,
-    ops::Bound,
     sync::{
         Arc, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -53,8 +53,6 @@ use std::{
 /// Number of hash buckets that track when their rows last changed. A collision only costs a skipped cache fill or a
 /// needless memtable lookup.
 const TOUCHED_GROUPS: usize = 1 << 16;
-/// Maximum rows copied from each mutable memtable per slice. Bounds how long a scan holds the lock.
-const CAPTURED_ROWS_MAX: usize = 1024;
 /// Rows looked up before yielding the CPU.
 const ROWS_PER_TURN: usize = 16;
 /// Pointers cached before yielding the CPU.
@@ -131,6 +129,10 @@ struct ViewState {
     folded_upto: Lsn,
     taking: Taking,
     dead_ranges: DeadRanges,
+    /// The number with which items are stamped. It is 0 until the first cursor is taken.
+    sequence_number: u32,
+    /// The tombstones whose removal is about to be applied.
+    collecting: BTreeSet<Bytes>,
 }
 
 /// Whether the store accepts batches.
@@ -156,6 +158,8 @@ impl View {
             folded_upto: Lsn(0),
             taking: Taking::Yes,
             dead_ranges: DeadRanges::default(),
+            sequence_number: 0,
+            collecting: BTreeSet::new(),
         };
         Self {
             state: RwLock::new(state),
@@ -186,7 +190,7 @@ impl View {
         queue: impl FnOnce(Lsn, &[Change]),
     ) -> Result<Lsn, StoreError> {
         let changes = batch.into_iter().map(|write| (key::encode(&write.at), write.value)).collect();
-        self.apply_to(&mut self.write(), changes, counts, queue)
+        self.apply_to(&mut self.write(), changes, counts, ItemWrite::Put, queue)
     }
 
     /// Rewrites the rows that have not changed after `since`, and returns the others, which may have.
@@ -199,7 +203,7 @@ impl View {
         let mut state = self.write();
         let is_unchanged = |(key, _): &Change| state.touched[group(key)] <= since;
         let (unchanged, others) = rows.into_iter().partition(is_unchanged);
-        self.apply_to(&mut state, unchanged, Counts::default(), queue)?;
+        self.apply_to(&mut state, unchanged, Counts::default(), ItemWrite::Upkeep, queue)?;
         Ok(others)
     }
 
@@ -208,6 +212,7 @@ impl View {
         state: &mut ViewState,
         changes: Vec<Change>,
         counts: Counts<'_>,
+        puts: ItemWrite,
         queue: impl FnOnce(Lsn, &[Change]),
     ) -> Result<Lsn, StoreError> {
         match state.taking {
@@ -229,7 +234,12 @@ impl View {
         }
         queue(lsn, &changes);
         for (key, value) in changes {
-            state.active.put(key, Whole { value, queued: state.queued });
+            let write = match value {
+                Some(_) => puts,
+                None => state.collecting.take(&key).map_or(ItemWrite::Upkeep, |_| ItemWrite::Collection),
+            };
+            let stamp = write.stamp(&key, state.sequence_number);
+            state.active.put_stamped(key, Whole { value, queued: state.queued }, stamp);
             state.queued += 1;
         }
         if let Some(changed) = &mut state.active.sums {
@@ -293,22 +303,24 @@ impl View {
     /// concurrently.
     pub(super) fn fold(&self, frozen: &Arc<Fresh>, stored: impl Fn(&[u8], &Whole) -> Option<Stored>) {
         // Update the cache before rows leave the frozen memtable, which readers check first. Removed rows are evicted.
-        let mut rows = frozen.iter();
+        let mut rows = frozen.stamped();
         loop {
             let some: Vec<_> = rows.by_ref().take(FOLDED_ROWS).collect();
             if some.is_empty() {
                 break;
             }
-            for (key, Whole { value, .. }) in &some {
+            for (key, Whole { value, .. }, _) in &some {
                 // Index entries and hints are read by scans, which bypass the cache.
                 self.cache.replace(key, value.as_ref().filter(|_| is_of_rows(key)));
             }
-            let folded: Vec<_> =
-                some.into_iter().map(|(key, whole)| (key.clone(), stored(key, whole))).collect();
+            let folded: Vec<_> = some
+                .into_iter()
+                .map(|(key, whole, stamp)| (key.clone(), stored(key, whole), stamp))
+                .collect();
             give_way();
             let mut state = self.write();
-            for (key, stored) in folded {
-                state.folded.put(key, stored);
+            for (key, stored, stamp) in folded {
+                state.folded.put_stamped(key, stored, stamp);
             }
             self.folded_bytes.store(state.folded.bytes, Relaxed);
         }
@@ -538,71 +550,6 @@ impl View {
         }
     }
 
-    /// A slice of rows, as of some moment of the call. Blocks.
-    pub(super) fn range(&self, query: &RangeQuery, since: Stamp) -> Result<Slice, StoreError> {
-        self.scan(query, since, &|_, _| true).map(ScanSlice::into_values)
-    }
-
-    /// Like [`View::range`], but resolves only the value pointers that `needs_value` accepts. Blocks.
-    pub(super) fn scan(
-        &self,
-        query: &RangeQuery,
-        since: Stamp,
-        needs_value: &dyn Fn(u8, u64) -> bool,
-    ) -> Result<ScanSlice, StoreError> {
-        let Some((mut lower, upper)) = key::bounds(query) else {
-            return Ok(ScanSlice { rows: Vec::new(), end: true });
-        };
-        let upper = upper.as_ref().map_or(Bound::Unbounded, |upper| Bound::Excluded(upper.as_ref()));
-        // One row beyond the slice shows whether the range ends. More are needed only if rows were removed.
-        let mut rows_max = query.rows_max.saturating_add(2).min(CAPTURED_ROWS_MAX);
-        loop {
-            let captured = self.capture(lower.as_ref().map(Bytes::as_ref), upper, rows_max)?;
-            let stop = captured.stop.clone();
-            let resolve = |pointers: &[(Bytes, Place)]| self.values_of_captured(pointers);
-            let slice = merge::slice(
-                captured,
-                lower.as_ref().map(Bytes::as_ref),
-                upper,
-                query,
-                since,
-                needs_value,
-                &resolve,
-            )?;
-            let Some((slice, bytes)) = slice else { continue };
-            let is_short = slice.rows.len() < query.rows_max && bytes < query.bytes_max as u64 / 2;
-            match stop {
-                Some(_) if rows_max < CAPTURED_ROWS_MAX && is_short => rows_max = CAPTURED_ROWS_MAX,
-                // The slice covered only removed rows. Continue, because an empty slice gives the caller no key to
-                // resume from.
-                Some(stop) if slice.rows.is_empty() && !slice.end => lower = Bound::Excluded(stop),
-                _ => return Ok(slice),
-            }
-        }
-    }
-
-    fn capture(
-        &self,
-        lower: Bound<&[u8]>,
-        upper: Bound<&[u8]>,
-        rows_max: usize,
-    ) -> Result<Captured, StoreError> {
-        let state = self.read_state();
-        if state.taking == Taking::Stopped {
-            return Err(StoreError::Stopped);
-        }
-        let tables = state.tables.clone().ok_or(StoreError::Closed)?;
-        let active = rows_of(&state.active, lower, upper, rows_max);
-        let folded = rows_of(&state.folded, lower, upper, rows_max);
-        let stop = [&active, &folded]
-            .into_iter()
-            .filter(|rows| rows.len() == rows_max)
-            .filter_map(|rows| rows.last().map(|(key, _)| key.clone()))
-            .min();
-        let (frozen, moving) = (state.frozen.clone(), state.moving.clone());
-        Ok(Captured { active, frozen, folded, moving, tables, stop })
-    }
-
     /// Bytes of rows in memtables.
     pub(super) fn memtable_bytes(&self) -> u64 {
         self.active_bytes()
@@ -677,17 +624,6 @@ impl ViewState {
         self.frozen.retain(|other| !Arc::ptr_eq(other, frozen));
         self.folded_upto = frozen.last;
     }
-}
-
-/// The first rows of a memtable between the bounds.
-fn rows_of<E: Entry>(
-    table: &Memtable<E>,
-    lower: Bound<&[u8]>,
-    upper: Bound<&[u8]>,
-    rows_max: usize,
-) -> Vec<(Bytes, Option<Stored>)> {
-    let rows = table.range(lower, upper).take(rows_max);
-    rows.map(|(key, entry)| (key.clone(), entry.stored())).collect()
 }
 
 fn group(key: &[u8]) -> usize {

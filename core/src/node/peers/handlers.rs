@@ -35,10 +35,10 @@ use crate::{
         links::{AskLinkNotes, AskLinks},
         registers::{AcceptLoss, AcceptLossInRing, AskLoss, AskLossInRing},
         reports::{
+            changes::{AskBelated, Belated, TakeCursor},
             explanation::AskWaits,
             garbage::AskGarbage,
             hot_keys::AskTraffic,
-            late_writes::AskBelated,
             repairs::AskRepair,
             staleness::{AskStaleness, ProbeRead},
             transfers::AskReport,
@@ -162,6 +162,9 @@ fn reports(table: &mut ControlTable) {
     table.spawned::<ProbeRead, _>("probe-serve", |node, _, body| async move {
         Ok(node.probe_read(owned(body)?).await?.encode())
     });
+    table.spawned::<TakeCursor, _>("cursor-serve", |node, _, _| async move {
+        Ok(node.take_cursor().await?.encode())
+    });
     table.inline::<AskWaits>(|node, _, body| Ok(node.waits(&owned(body)?).unwrap_or_default().encode()));
     table.inline::<AskTraffic>(|node, _, body| Ok(node.traffic(&owned(body)?).encode()));
 }
@@ -169,10 +172,7 @@ fn reports(table: &mut ControlTable) {
 fn replication(table: &mut ControlTable) {
     table.inline::<AskLinks>(|node, _, _| Ok(node.link_reports().encode()));
     table.inline::<AskLinkNotes>(|node, _, _| Ok(node.link_notes().encode()));
-    table.spawned::<AskBelated, _>("belated-serve", |node, _, body| async move {
-        let ask = owned::<AskBelated>(body)?;
-        Ok(node.belated(&ask).await?.encode())
-    });
+    table.inline::<AskBelated>(|_, _, _| Ok(Belated::ANY_TIME.encode()));
     table
         .spawned::<LinkAsk, _>(
             "link-serve",
@@ -220,6 +220,9 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::SCAN, "scan-serve", |request| async move {
         let ServiceRequest { shared, topology, service, head, key, body, .. } = request;
         scan::serve(&shared, &topology, service, &head, key, body).await
+    });
+    table.spawned(core_message::CHANGES, "changes-serve", |request| async move {
+        scan::changes::serve(&request.shared, request.service, request.body).await
     });
     table.spawned(core_message::QUERY, "query-serve", |request| async move {
         query::serve(&request.shared, request.service, request.body).await

@@ -1,10 +1,10 @@
 //! Read-only views of a node and its cluster, for operators and ring-aware clients.
 
+pub(super) mod changes;
 pub(super) mod collection;
 pub(super) mod explanation;
 pub(super) mod garbage;
 pub(super) mod hot_keys;
-pub(super) mod late_writes;
 pub(super) mod network;
 pub(super) mod polling;
 pub(super) mod repairs;

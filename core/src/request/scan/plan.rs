@@ -2,19 +2,36 @@
 
 use super::{RawRow, Scan};
 use crate::{
+    register::{Register, Registers},
     request::{RequestError, Service, decode},
     ring::{Bits, Partition},
+    store::SequenceCursor,
     vnode::{self, Vnode},
 };
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use rondel_proto::id::NodeId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 /// Pages of keys and encoded replies. The scan is incomplete after an error, unless that names a
 /// [corrupt key](RequestError::corrupt_key).
 pub type EncodedRows = BoxStream<'static, Result<Vec<(Bytes, Bytes)>, RequestError>>;
 
 type FactorFn = dyn Fn(&[u8]) -> Option<u8> + Send + Sync;
+
+/// A cursor in the store of each member. See [`Operator::take_cursors`](crate::node::Operator::take_cursors).
+pub type ChangeCursors = BTreeMap<NodeId, SequenceCursor>;
+
+/// Restricts a scan to the items that have changed.
+#[derive(Clone)]
+pub(super) struct ChangeFilter {
+    pub(super) since: ChangeCursors,
+    pub(super) on_absent: Arc<dyn Fn(NodeId) + Send + Sync>,
+}
 
 /// The items that a scan covers.
 #[derive(Clone)]
@@ -25,6 +42,7 @@ pub struct ScanPlan {
     /// `None` for the whole ring.
     pub(super) range: Option<Partition>,
     pub(super) after: Option<Bytes>,
+    pub(super) changes: Option<ChangeFilter>,
 }
 
 impl ScanPlan {
@@ -35,7 +53,14 @@ impl ScanPlan {
     /// with that replication factor, but no owner reads a row twice.
     #[must_use]
     pub fn new(n_vals: BTreeSet<u8>, n_of: impl Fn(&[u8]) -> Option<u8> + Send + Sync + 'static) -> Self {
-        Self { n_vals, n_of: Arc::new(n_of), may_omit: Arc::new(|_| false), range: None, after: None }
+        Self {
+            n_vals,
+            n_of: Arc::new(n_of),
+            may_omit: Arc::new(|_| false),
+            range: None,
+            after: None,
+            changes: None,
+        }
     }
 
     /// Calls `may_omit` with a replication factor for which too few owners of a partition answer. If it returns `true`,
@@ -43,6 +68,22 @@ impl ScanPlan {
     #[must_use]
     pub fn on_uncovered(self, may_omit: impl Fn(u8) -> bool + Send + Sync + 'static) -> Self {
         Self { may_omit: Arc::new(may_omit), ..self }
+    }
+
+    /// Covers only the keys that some member has stored since its cursor, and reads no other row. A key without an item has
+    /// an empty reply.
+    ///
+    /// Take the cursors for the next scan before this one begins. A member for which `on_absent` is called, which happens
+    /// before the affected page is returned, must keep its old cursor instead.
+    ///
+    /// The scan ends with [`RequestError::Refused`] if a member can't list its changes. Only a whole scan finds them then.
+    #[must_use]
+    pub fn changed_since(
+        self,
+        since: ChangeCursors,
+        on_absent: impl Fn(NodeId) + Send + Sync + 'static,
+    ) -> Self {
+        Self { changes: Some(ChangeFilter { since, on_absent: Arc::new(on_absent) }), ..self }
     }
 
     /// Covers one range of the ring, with its rows and corrupt keys in ring order. Any node can therefore resume the scan
@@ -65,13 +106,40 @@ impl ScanPlan {
         service: &Service<V>,
         query: &Q,
     ) -> Result<EncodedRows, RequestError> {
+        let checked: fn(RawRow) -> Result<RawRow, RequestError> = match self.changes {
+            Some(_) => |(key, reply)| {
+                if reply.is_empty() { Ok((key, reply)) } else { validated::<V, Q>((key, reply)) }
+            },
+            None => validated::<V, Q>,
+        };
+        self.start_encoded(service, (Q::ID, query.encode()), checked)
+    }
+
+    /// Lists the keys of the registers that have [changed](Self::changed_since), each with an empty reply. The caller reads
+    /// them, because a replica does not know whether its value was chosen.
+    ///
+    /// # Errors
+    /// As [`ScanPlan::start`], or [`RequestError::Refused`] for a plan without cursors.
+    pub fn list_changed<R: Register>(self, registers: &Registers<R>) -> Result<EncodedRows, RequestError> {
+        if self.changes.is_none() {
+            return Err(RequestError::Refused("a listing of changes needs cursors".into()));
+        }
+        self.start_encoded(&registers.service, (0, Bytes::new()), Ok)
+    }
+
+    fn start_encoded<V: Vnode>(
+        self,
+        service: &Service<V>,
+        (message, query): (u16, Bytes),
+        checked: fn(RawRow) -> Result<RawRow, RequestError>,
+    ) -> Result<EncodedRows, RequestError> {
         let topology = service.topology()?;
         let replicas = topology.replicas();
         if let Some(&n) = self.n_vals.iter().find(|n| !(1..=replicas).contains(*n)) {
             return Err(RequestError::TooFewReplicas { n, replicas });
         }
 
-        let scan = Scan::new(&service.shared, &topology, service.index, self, Q::ID, query.encode());
+        let scan = Scan::new(&service.shared, &topology, service.index, self, message, query);
         if scan
             .first_cursor()
             .is_some_and(|(at, _)| scan.plan.range != Some(Partition::of(at, Bits::SMALLEST)))
@@ -79,8 +147,6 @@ impl ScanPlan {
             return Err(RequestError::Refused("the key to resume after is in another range".into()));
         }
 
-        let checked: fn(RawRow) -> Result<RawRow, RequestError> =
-            |(key, reply)| Ok((key, decode::<Q::Reply>(reply)?.bytes().clone()));
         Ok(Box::pin(stream::unfold(Some(scan.spawn(true)), move |pages| async move {
             let mut pages = pages?;
             match pages.recv().await {
@@ -92,6 +158,10 @@ impl ScanPlan {
             }
         })))
     }
+}
+
+fn validated<V: Vnode, Q: vnode::Scan<V>>((key, reply): RawRow) -> Result<RawRow, RequestError> {
+    Ok((key, decode::<Q::Reply>(reply)?.bytes().clone()))
 }
 
 impl fmt::Debug for ScanPlan {

@@ -23,24 +23,26 @@ impl Scan {
         n: u8,
     ) -> Result<Option<Bytes>, Failure> {
         let of = &self.shared.master.services[self.service];
-        let need = n / 2 + 1;
         let at = self.shared.master.row(self.service, position, key.clone());
-        let found = match self.read_replicas(&at, n, need).await {
-            Ok(found) => found,
+        let item = self.read_majority(&at, n).await?.shown(&self.shared);
+        item.map_or(Ok(None), |item| of.scan(self.message, &self.query, &at, &item))
+    }
+
+    pub(super) async fn read_majority(&self, at: &RowKey, n: u8) -> Result<read::RawFound, Failure> {
+        let need = n / 2 + 1;
+        match self.read_replicas(at, n, need).await {
+            Ok(found) => Ok(found),
             Err(error) => {
                 // In a cluster of one or two nodes, the first corrupt replica already ends a quorum read.
                 let corrupt = error.corrupt_replicas();
                 let is_corrupt = corrupt > usize::from(n - need)
-                    || corrupt > 0 && self.is_corrupt_on_all_owners(&at, n).await;
-                return Err(Failure::because(
+                    || corrupt > 0 && self.is_corrupt_on_all_owners(at, n).await;
+                Err(Failure::because(
                     if is_corrupt { FailureCode::Corrupt } else { FailureCode::NotReady },
                     error,
-                ));
+                ))
             }
-        };
-
-        let item = found.shown(&self.shared);
-        item.map_or(Ok(None), |item| of.scan(self.message, &self.query, &at, &item))
+        }
     }
 
     async fn is_corrupt_on_all_owners(&self, at: &RowKey, n: u8) -> bool {
@@ -58,10 +60,24 @@ impl Scan {
         n: u8,
         need: u8,
     ) -> Result<read::RawFound, RequestError> {
+        self.read_quorum(at, Quorum { n, need, durable: need, owners: 0, nodes: 0, strict: false }).await
+    }
+
+    /// As [`Scan::read_replicas`], but no fallback counts.
+    pub(super) async fn read_owners(
+        &self,
+        at: &RowKey,
+        n: u8,
+        need: u8,
+    ) -> Result<read::RawFound, RequestError> {
+        self.read_quorum(at, Quorum { n, need, durable: need, owners: need, nodes: 0, strict: true }).await
+    }
+
+    async fn read_quorum(&self, at: &RowKey, quorum: Quorum) -> Result<read::RawFound, RequestError> {
         let spec = ReadSpec {
             service: self.service,
             at: at.clone(),
-            quorum: Quorum { n, need, durable: need, owners: 0, nodes: 0, strict: false },
+            quorum,
             rule: ReadRule { notfound_ok: true, basic_quorum: false },
             deadline: self.shared.env.now() + PAGE_DEADLINE,
         };

@@ -71,8 +71,8 @@ pub(crate) enum Op {
     /// Run a handler as the coordinator, and pass the item to `early` at once. `lazy` requests no immediate sync.
     Coordinate { run: Run, early: Early, lazy: bool },
     /// Merge an item, write hints for the `stand_in` slots, and reply with the row's digest. `lazy` requests no
-    /// immediate sync. With `may_be_belated`, an old item gets a late write marker.
-    Absorb { item: Bytes, stand_in: u16, lazy: bool, may_be_belated: bool },
+    /// immediate sync.
+    Absorb { item: Bytes, stand_in: u16, lazy: bool },
     /// As `Absorb`, given the deltas that lead to the item. Refuse if the row lacks their starting point.
     Deltas { interval: Msg<Interval>, stand_in: u16, lazy: bool },
     /// Act on a register as its acceptor. A collection lists the feed `marks` that would prevent it.

@@ -316,8 +316,8 @@ impl Lane {
                 early(executed);
                 failed.map_or_else(|| Ok(Reply::written(Bytes::new(), lazy)), Err)
             }
-            Op::Absorb { item, stand_in, lazy, may_be_belated } => {
-                let incoming = Incoming { item, stand_in, lazy, may_be_belated };
+            Op::Absorb { item, stand_in, lazy } => {
+                let incoming = Incoming { item, stand_in, lazy };
                 self.absorb(&mut family, &target, incoming)
             }
             Op::Deltas { interval, stand_in, lazy } => {

@@ -36,6 +36,9 @@ pub(crate) const SPLIT_LEAF: u16 = 0xFF0F;
 /// The replica writes of many keys, of any partitions. See `dispatch::write_batches`.
 pub(crate) const ABSORB_BATCH: u16 = 0xFF10;
 
+/// A page of the keys that a member has stored since a cursor. See `request::scan::changes`.
+pub(crate) const CHANGES: u16 = 0xFF11;
+
 /// Item counts by key prefix. See `request::totals`.
 pub(crate) const TOTALS: u16 = 0xFF20;
 /// As `QUERY`, with a minimum index version.
@@ -72,7 +75,7 @@ pub(crate) const DELTAS: u16 = 0xFF80;
 /// An empty request with an empty reply. See `transaction::coordinator::crashes`.
 pub(crate) const PING: u16 = 0xFF2D;
 
-pub(crate) const ALL: [(u16, &str); 29] = [
+pub(crate) const ALL: [(u16, &str); 30] = [
     (ABSORB, "absorb"),
     (FETCH, "fetch"),
     (SCAN, "scan"),
@@ -88,6 +91,7 @@ pub(crate) const ALL: [(u16, &str); 29] = [
     (ABSENT, "absent"),
     (SPLIT_LEAF, "split-leaf"),
     (ABSORB_BATCH, "absorb-batch"),
+    (CHANGES, "changes"),
     (TOTALS, "totals"),
     (QUERY_SINCE, "query-since"),
     (QUERY_IF_CURRENT, "query-if-current"),
@@ -115,6 +119,7 @@ pub(crate) fn concerns_items(message: u16) -> bool {
         message,
         ABSORB
             | ABSORB_BATCH
+            | CHANGES
             | FETCH
             | RANGE
             | COMPARE

@@ -76,7 +76,6 @@ impl ErasedService {
             }),
             has_request: with!(|of, up, item, id| up(item).is_some_and(|item| (of.has_request)(&item, id))),
             issued: with!(|of, up, item, actor| up(item).map_or(0, |item| (of.issued)(&item, actor))),
-            written_ms: with!(|of, up, item| (of.written_ms)(&up(item)?)),
             layouts,
             settled: with!(|of, up, item, now_ms| {
                 let settled = up(item).map_or(Settled::Same, |item| (of.settled)(&item, now_ms));

@@ -399,11 +399,6 @@ impl ItemLayouts {
         self.guarded(|| self.convert_other(row)).unwrap_or(Err(unknown))
     }
 
-    /// Returns whether the program declares no earlier schema version.
-    pub(crate) fn has_one_version(&self) -> bool {
-        self.earlier.is_empty()
-    }
-
     fn convert_other(&self, row: Row) -> Result<Row, RowError> {
         let number = row.tag.layout();
         let Body::Item(item) = &row.body else { return Ok(row) };

@@ -1,7 +1,6 @@
 //! The clocks, timestamps and timers of vnodes.
 
 pub(super) mod clock;
-pub(crate) mod late_writes;
 pub(crate) mod stamp;
 pub(super) mod uptime;
 pub(crate) mod wake;

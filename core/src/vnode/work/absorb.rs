@@ -9,7 +9,6 @@ use crate::{
             batch::Put,
             key_rows::{After, KeyRows, Reply, Target},
         },
-        time::late_writes,
     },
 };
 use bytes::Bytes;
@@ -22,8 +21,6 @@ pub(in crate::vnode) struct Incoming {
     pub(in crate::vnode) stand_in: u16,
     /// No immediate sync is requested.
     pub(in crate::vnode) lazy: bool,
-    /// The item may be a late write.
-    pub(in crate::vnode) may_be_belated: bool,
 }
 
 impl Lane {
@@ -32,7 +29,7 @@ impl Lane {
         &mut self,
         family: &mut KeyRows,
         target: &Target<'_>,
-        Incoming { item, stand_in, lazy, may_be_belated }: Incoming,
+        Incoming { item, stand_in, lazy }: Incoming,
     ) -> Result<Reply, Failure> {
         let (service, at) = (target.service, target.at);
         let bad = |bad: BadArchive| Failure::because(FailureCode::BadRequest, bad);
@@ -62,11 +59,6 @@ impl Lane {
         {
             // This item was just garbage-collected here, and the sender will collect it too.
             return Ok(reply);
-        }
-        if changes && may_be_belated {
-            let written_ms = (service.written_ms)(&merged);
-            let now_ms = self.context.env.unix_ms();
-            family.beside.extend(written_ms.and_then(|written_ms| late_writes::mark(at, written_ms, now_ms)));
         }
         if changes {
             // `mine` is this replica's own, never the sender's, and lives no longer than its row.

@@ -36,7 +36,10 @@ impl Lane {
         };
         family.after = match settled {
             Settled::Same => return Ok(Reply::yes_or_no(false)),
-            Settled::Nothing => After::Gone,
+            Settled::Nothing => {
+                self.context.durable.note_collected(at);
+                After::Gone
+            }
             Settled::Less(item) => {
                 let n_val = family.held.item().map_or(target.n, |(_, n)| n);
                 let digest = target.digest(&item)?;

@@ -125,6 +125,7 @@ impl RegisterRow<'_> {
                 {
                     // The bounds keep the tombstone's round and token, or the key's tokens would start again.
                     acceptor.collect(ballot, held.token.to_native());
+                    context.durable.note_collected(at);
                     self.rows.after = After::Gone;
                 }
                 Ok(Answer::Done)

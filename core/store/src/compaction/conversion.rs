@@ -1,7 +1,7 @@
 //! The part of a compaction that is particular to converting a B-tree to sorted runs.
 //!
 //! The copied rows form the oldest run, and each flush during the copy adds a newer one. Every value is read once from
-//! the log: a small one moves into the run, and a large one yields the timestamp for its pointer.
+//! the log, and a small one moves into the run.
 
 use crate::{
     StoreConfig, StoreError,
@@ -42,12 +42,12 @@ impl ConvertedRows {
         for (key, stored) in entries {
             let mut stored = InFile::decode(&key, &stored).copy();
             // An unreadable value keeps its pointer, for the scrubber to find.
-            if let Stored::There(place, share, _) = stored
+            if let Stored::There(place, share) = stored
                 && let Some(value) = values.next().flatten()
             {
                 // A later patch may refer to the record of a row with a tail, so its segment must stay alive.
                 stored = match config.log.keeps_in_log(&key, &value) || base_of(&value).is_some() {
-                    true => Stored::There(place, share, Stamp::of(&config.families, &key, &value)),
+                    true => Stored::There(place, share),
                     false => Stored::Here(value),
                 };
             }
@@ -63,7 +63,9 @@ impl ConvertedRows {
         if rows.is_empty() {
             return Ok(());
         }
-        new.commit_appended(new.stage_run(rows.iter().map(|(key, stored)| (key, stored)))?)
+        new.commit_appended(
+            new.stage_run(rows.iter().map(|(key, stored)| (key, stored)), &|_| Stamp::OLDEST)?,
+        )
     }
 }
 

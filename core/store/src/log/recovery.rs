@@ -31,9 +31,10 @@ use crate::{
     StoreConfig, StoreError,
     files::StoreFiles,
     gaps::{FileLoss, GAPS_MARK},
+    key,
     memtable::Folded,
     row::Share,
-    stamp::Stamp,
+    sequence::{CursorHistory, HISTORY_ROW, ItemWrite, SEQUENCE_MARK},
     stored::{InFile, Stored},
     tables::{APPLIED_MARK, Tables, make_directory},
 };
@@ -99,6 +100,8 @@ pub(crate) struct Recovered {
     pub(crate) log: u128,
     /// Where the next group will be written.
     pub(crate) tail: Tail,
+    /// At least the number of the last cursor that the store has issued.
+    pub(crate) sequence_number: u32,
 }
 
 /// The end of the records in a segment.
@@ -146,6 +149,8 @@ pub(crate) fn recover(
         files.all().iter().map(|file| Ok(file.loss()?.parts != 0)).collect::<Result<Vec<_>, StoreError>>()?;
     let is_orphan = |file: usize, base| has_gaps[file] && !live.contains_key(&base) && !is_needed(base);
     let mut replay = LogReplay::new(files, &applied, &is_orphan, config);
+    let flushed_number = files.marks(SEQUENCE_MARK)?.into_iter().max().unwrap_or(0);
+    replay.sequence_number = u32::try_from(flushed_number).unwrap_or(u32::MAX);
     if let Some(needed) = needed {
         replay.read(needed, &chain)?;
         // Data files commit one at a time, so the log must durably hold whatever any of them receives.
@@ -172,7 +177,15 @@ pub(crate) fn recover(
         );
     }
     let recovery = Recovery { lost_values, ..replay.recovery };
-    Ok(Recovered { recovery, last, rows, segments: opening.segments, log, tail })
+    Ok(Recovered {
+        recovery,
+        last,
+        rows,
+        segments: opening.segments,
+        log,
+        tail,
+        sequence_number: replay.sequence_number,
+    })
 }
 
 /// The last phase of recovery, which starts a new segment and records it in the data files.
@@ -231,6 +244,9 @@ impl Opening<'_> {
             }
             transaction.mark(LOG_MARK, self.log)?;
             transaction.mark(FIRST_MARK, Needed::from(tail.header.number).mark())?;
+            if replay.sequence_number > 0 {
+                transaction.mark(SEQUENCE_MARK, replay.sequence_number.into())?;
+            }
             if is_lost {
                 transaction.mark_loss(&FileLoss::ALL)?;
                 transaction.mark(LOST_FROM_MARK, 0)?;
@@ -289,6 +305,8 @@ struct LogReplay<'a> {
     read: Vec<Tail>,
     /// The offset and bytes of the newest group, which may not be durable yet.
     unproven: Option<(u64, Vec<u8>)>,
+    /// At least the sequence number at which the next batch was applied.
+    sequence_number: u32,
 }
 
 /// The extent of a segment's complete groups, as offsets from its first record.
@@ -322,6 +340,7 @@ impl<'a> LogReplay<'a> {
             next: applied.iter().min().map_or(1, |applied| applied + 1),
             read: Vec::new(),
             unproven: None,
+            sequence_number: 0,
         }
     }
 
@@ -450,11 +469,7 @@ impl<'a> LogReplay<'a> {
                     let stored = value.map(|value| {
                         let place = values::place(header, at, &record);
                         match place.filter(|_| self.config.log.keeps_in_log(key, value)) {
-                            Some(place) => {
-                                let stamp =
-                                    Stamp::of(&self.config.families, key, &Bytes::copy_from_slice(value));
-                                Stored::There(place, Share::of(value), stamp)
-                            }
+                            Some(place) => Stored::There(place, Share::of(value)),
                             None => Stored::Here(Bytes::copy_from_slice(value)),
                         }
                     });
@@ -496,7 +511,11 @@ impl<'a> LogReplay<'a> {
 
     /// Replays a complete group, skipping rows that the data files already have.
     fn take(&mut self, group: Vec<(u64, Bytes, Option<Stored>)>) {
+        let history_key = key::encode(&HISTORY_ROW);
         for (number, key, stored) in group {
+            if let Some(Stored::Here(history)) = stored.as_ref().filter(|_| key == history_key) {
+                self.sequence_number = self.sequence_number.max(CursorHistory::decode(history).last_number());
+            }
             if number >= self.next {
                 self.recovery.batches += 1;
                 self.next = number + 1;
@@ -508,7 +527,11 @@ impl<'a> LogReplay<'a> {
                 // next start without its index entries.
                 let is_lost =
                     matches!(&stored, Some(Stored::Patched(base, _)) if (self.is_orphan)(file, base.segment));
-                self.rows.put(key, stored.filter(|_| !is_lost));
+                let stored = stored.filter(|_| !is_lost);
+                // The log does not say why a row was written, and these two never hide a change.
+                let write = if stored.is_some() { ItemWrite::Put } else { ItemWrite::Collection };
+                let stamp = write.stamp(&key, self.sequence_number);
+                self.rows.put_stamped(key, stored, stamp);
             }
         }
     }
@@ -526,7 +549,8 @@ impl<'a> LogReplay<'a> {
         let rows = std::mem::take(&mut self.rows);
         self.moved |= !rows.is_empty();
         for (number, file) in self.files.all().iter().enumerate().rev() {
-            file.change_in_parts(rows.of_file(number, self.files.all().len(), None), self.files.part_rows())?;
+            let own = rows.of_file(number, self.files.all().len(), None);
+            file.change_in_parts(own, &|key| rows.stamp(key), self.files.part_rows())?;
         }
         Ok(())
     }

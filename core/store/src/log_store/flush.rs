@@ -9,6 +9,7 @@ use crate::{
         segment::{FREE_MAX, LiveValues, remove},
     },
     memtable::{Entry as _, Folded},
+    sequence::SEQUENCE_MARK,
     serving::Damage,
     space::slow_at,
     tables::{Layout, Tables, Transaction},
@@ -259,8 +260,12 @@ impl Log {
         applied: u64,
         needed: u128,
     ) -> Result<(), StoreError> {
+        let sequence_number = self.serving.view.sequence_number();
         let begin = move |file: &Tables| {
             let transaction = file.begin()?;
+            if sequence_number > 0 {
+                transaction.mark(SEQUENCE_MARK, sequence_number.into())?;
+            }
             // Record the last batch with the Bloom filter's additions, or a restart would not find the flushed rows.
             transaction.mark_applied(u128::from(applied))?;
             transaction.mark(FIRST_MARK, needed)?;
@@ -307,7 +312,9 @@ impl Log {
             let file = Arc::clone(&files.all()[number]);
             let file_count = files.all().len();
             let rows = Arc::clone(moving);
-            let flush = move || match file.stage_run(rows.of_file(number, file_count, None)) {
+            let flush = move || match file
+                .stage_run(rows.of_file(number, file_count, None), &|key| rows.stamp(key))
+            {
                 Err(error) if error.is_shortage() => Ok(Some(error)),
                 staged => file.commit_run(begin(&file)?, staged?).map(|()| None),
             };

@@ -2,7 +2,7 @@
 //! log.
 
 use super::{Log, Taking};
-use crate::{Lsn, StoreError, log::record_bytes, memtable::Folded, row::Share, stamp::Stamp, stored::Stored};
+use crate::{Lsn, StoreError, log::record_bytes, memtable::Folded, row::Share, stored::Stored};
 use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
 
 /// The active memtable is folded at `1 / FRESH_SHARE` of the memory limit. Two such memtables and two folded ones fit
@@ -56,7 +56,6 @@ impl Log {
         self.until_durable(frozen.last).await?;
         let (view, config) = (Arc::clone(&self.serving.view), self.serving.config.log.clone());
         let locations = Arc::clone(&self.locations);
-        let families = self.serving.config.families.clone();
         let fold = move || {
             let last =
                 frozen.iter().map(|(_, whole)| whole.queued).max().expect("a frozen memtable has rows");
@@ -69,7 +68,7 @@ impl Log {
                 let value = whole.value.as_ref()?;
                 let place = || locations.place(whole.queued, record_bytes(key.len(), value.len()));
                 Some(match config.keeps_in_log(key, value).then(place).flatten() {
-                    Some(place) => Stored::There(place, Share::of(value), Stamp::of(&families, key, value)),
+                    Some(place) => Stored::There(place, Share::of(value)),
                     None => Stored::Here(value.clone()),
                 })
             });

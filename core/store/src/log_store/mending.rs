@@ -14,6 +14,8 @@ use crate::{
     key,
     row::{Notes, Row},
     scrub::{ScrubPlace, Scrubbed},
+    sequence::REBUILT_MARK,
+    stamp::Stamp,
     tables::Tables,
     until_durable,
 };
@@ -188,8 +190,12 @@ impl Log {
         loss: FileLoss,
     ) -> Result<(), StoreError> {
         let file = Arc::clone(file);
+        let sequence_number = self.serving.view.sequence_number();
         let note = move || {
             let transaction = file.begin()?;
+            if loss.parts == 0 && sequence_number > 0 {
+                transaction.mark(REBUILT_MARK, Stamp::of_number(sequence_number).0.into())?;
+            }
             transaction.mark_loss(&loss)?;
             transaction.commit().map(|()| loss)
         };

@@ -435,6 +435,7 @@ mod room;
 mod runs;
 mod salvage;
 mod scrubber;
+mod sequence;
 mod values;
 
 /// Totals match the rows, whether those are in memtables, in data files or from an earlier incarnation.

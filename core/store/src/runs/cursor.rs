@@ -24,6 +24,8 @@ pub(crate) enum ScanMode {
     Query(Stamp),
     /// Like `Query`, but the caller also sees the removed rows that cost the scan time.
     WithRemovals(Stamp),
+    /// Bypasses the cache, and returns only the item versions with at least this stamp, even those that are hidden.
+    Changes(Stamp),
     /// Bypasses the cache.
     Copy,
     /// Bypasses the cache, and also verifies the spare indexes.
@@ -37,9 +39,14 @@ impl ScanMode {
 
     fn since(self) -> Stamp {
         match self {
-            Self::Query(since) | Self::WithRemovals(since) => since,
+            Self::Query(since) | Self::WithRemovals(since) | Self::Changes(since) => since,
             Self::Copy | Self::Verify => Stamp::OLDEST,
         }
+    }
+
+    /// Whether the scan reads a row with this stamp, or a block or section of which it is the highest.
+    fn wants(self, stamp: Stamp) -> bool {
+        stamp >= self.since() && !(stamp == Stamp::UNKNOWN && matches!(self, Self::Changes(_)))
     }
 }
 
@@ -99,7 +106,8 @@ impl MergedRows {
 
         // A cursor may have skipped a newer version for its timestamp.
         let newer = self.cursors[..age].iter().map(|cursor| &cursor.run);
-        if self.mode.since() > Stamp::OLDEST && find_in::<StoreError>(newer, &row.key)?.is_some() {
+        let may_be_hidden = self.mode.is_query() && self.mode.since() > Stamp::OLDEST;
+        if may_be_hidden && find_in::<StoreError>(newer, &row.key)?.is_some() {
             self.cursors[age].run.skipped_bytes.fetch_add(row.bytes(), Relaxed);
             row.shape = RowShape::REMOVED;
         }
@@ -197,7 +205,7 @@ impl RunCursor {
             if self.row == block.len() {
                 self.block = self.next_block()?;
                 self.row = 0;
-            } else if since > Stamp::OLDEST && block.stamp(self.row, &mut self.key) < since {
+            } else if since > Stamp::OLDEST && !self.mode.wants(block.stamp(self.row, &mut self.key)) {
                 self.row += 1;
             } else {
                 block.key(self.row, &mut self.key);
@@ -223,7 +231,7 @@ impl RunCursor {
                 break;
             }
 
-            if section.stamp >= self.mode.since()
+            if self.mode.wants(section.stamp)
                 && let Some(block) = self.next_block_of(file, section)?
             {
                 return Ok(Some(block));
@@ -263,7 +271,7 @@ impl RunCursor {
     }
 
     fn wants(&self, index: &BlockIndex, block: usize) -> bool {
-        index.stamp(block) >= self.mode.since() && !self.is_past_end(index.bound(block))
+        self.mode.wants(index.stamp(block)) && !self.is_past_end(index.bound(block))
     }
 
     /// Reads a block, together with the wanted blocks that follow it.

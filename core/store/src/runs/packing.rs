@@ -31,7 +31,7 @@ pub(crate) struct PackedRow {
     pub(crate) key: Vec<u8>,
     pub(super) value: Vec<u8>,
     pub(super) shape: RowShape,
-    pub(super) stamp: Stamp,
+    pub(crate) stamp: Stamp,
 }
 
 impl PackedRow {

@@ -9,7 +9,9 @@ use super::{
     index::{BlockIndex, COPIES, Section},
     packing::PackedRow,
 };
-use crate::{StoreError, key::table_and_position, log::io_error, reading::open_error};
+use crate::{
+    StoreError, key::table_and_position, log::io_error, reading::open_error, stamp::Stamp, stored::is_of_rows,
+};
 use rondel_env::File;
 use std::{
     path::PathBuf,
@@ -65,6 +67,10 @@ impl RunWriter {
             }
         }
 
+        // A listing of changes skips the blocks with this stamp, so only 0.1.5 may have written them.
+        if row.stamp == Stamp::UNKNOWN && is_of_rows(&row.key) {
+            row.stamp = Stamp::UNNUMBERED;
+        }
         if self.rows.len() == self.row_count {
             self.rows.push(PackedRow::default());
         }

@@ -7,17 +7,22 @@
 
 use super::{Layout, Tables, Transaction, counting::RowDeltas, guarded, lock};
 use crate::{
-    StoreError,
+    StoreError, TableId,
     key::table_and_position,
     log::{io_error, values::NotNow},
     reading::{READS_IN_FLIGHT, is_of_place},
     redb_file::Untouched,
     runs::{ListedRun, MergeOutput, PackedRow, RunFile, RunSet, RunShelf, RunWriter},
+    sequence::collected_mark,
+    stamp::Stamp,
     stored::Stored,
 };
 use bytes::Bytes;
 use redb::{ReadableDatabase as _, TableDefinition, WriteTransaction};
-use std::sync::{Arc, Mutex};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+};
 
 /// Two tables, and so two pages, hold the list of runs under [`LIST_KEY`]. Without the list, all rows would be lost.
 pub(super) const LISTS: [TableDefinition<'static, &[u8], &[u8]>; 2] =
@@ -35,6 +40,8 @@ pub(crate) struct StagedRun<'a> {
     files: Vec<Arc<RunFile>>,
     garbage_bytes: u64,
     deltas: RowDeltas<'a>,
+    /// For each table, the highest stamp among its collected tombstones, if that has risen.
+    collected: BTreeMap<TableId, Stamp>,
 }
 
 impl Tables {
@@ -81,10 +88,12 @@ impl Tables {
         self.runs.as_ref().expect("the caller has checked the layout")
     }
 
-    /// Writes sorted rows to new run files. An error leaves no trace, so the call can be repeated. Blocks.
+    /// Writes sorted rows to new run files. `stamp_of` returns a row's stamp in its memtable. An error leaves no trace, so
+    /// the call can be repeated. Blocks.
     pub(crate) fn stage_run<'a>(
         &self,
         rows: impl Iterator<Item = (&'a Bytes, &'a Option<Stored>)>,
+        stamp_of: &dyn Fn(&[u8]) -> Stamp,
     ) -> Result<StagedRun<'_>, StoreError> {
         let shelf = self.shelf();
         let runs = self.runs().unwrap_or_default();
@@ -93,6 +102,7 @@ impl Tables {
         let mut deltas = RowDeltas::new(&self.families);
         let mut garbage_bytes = 0;
         let mut row = PackedRow::default();
+        let mut collected = BTreeMap::new();
 
         for some in rows.collect::<Vec<_>>().chunks(READS_IN_FLIGHT) {
             shelf.folder.writing.give_way();
@@ -101,11 +111,21 @@ impl Tables {
                     deltas.count(key, &old.unpack().unwrap_or_default(), -1);
                     garbage_bytes += old.bytes();
                 }
+                let items =
+                    table_and_position(key).map(|(table, _)| table).filter(|table| table.holds_rows());
+                let own = items.map_or(Stamp::OLDEST, |_| stamp_of(key));
+                let stamp = old.as_ref().map_or(own, |old| own.max(old.stamp.numbered())).numbered();
+                if let Some(table) = items.filter(|_| stored.is_none() && own > Stamp::OLDEST) {
+                    let highest = collected.entry(table).or_insert(stamp);
+                    *highest = stamp.max(*highest);
+                }
+
                 match stored {
                     Some(stored) => {
                         let encoded = stored.encode(key);
                         deltas.count(key, encoded.as_ref(), 1);
-                        row.pack(key, Some((encoded.as_ref(), stored.stamp(&self.families, key))));
+                        let stamp = items.map_or_else(|| Stamp::of_entry(key, encoded.as_ref()), |_| stamp);
+                        row.pack(key, Some((encoded.as_ref(), stamp)));
                     }
                     None if old.is_some() => {
                         row.pack(key, None);
@@ -116,7 +136,13 @@ impl Tables {
                 writer.push(&mut row)?;
             }
         }
-        Ok(StagedRun { files: writer.finish()?, garbage_bytes, deltas })
+
+        for (table, stamp) in collected.clone() {
+            if self.mark(&collected_mark(table))? >= Some(stamp.0.into()) {
+                collected.remove(&table);
+            }
+        }
+        Ok(StagedRun { files: writer.finish()?, garbage_bytes, deltas, collected })
     }
 
     /// Commits `transaction` with a new newest run. Blocks.
@@ -125,6 +151,9 @@ impl Tables {
         transaction: Transaction,
         staged: StagedRun<'_>,
     ) -> Result<(), StoreError> {
+        for (table, stamp) in &staged.collected {
+            transaction.mark(&collected_mark(*table), stamp.0.into())?;
+        }
         if staged.files.is_empty() {
             return transaction.commit();
         }

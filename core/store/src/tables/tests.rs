@@ -2,7 +2,6 @@ use super::*;
 use crate::{
     SumChange, TableId,
     row::Share,
-    stamp::Stamp,
     stored::InFile,
     stored::{Place, Stored},
 };
@@ -32,7 +31,6 @@ fn what_a_part_says_of_the_log_is_as_durable_as_its_rows() {
                     Stored::There(
                         Place { segment: *segment, offset: 0, bytes: 10, saved: 0 },
                         Share::Undigested,
-                        Stamp::UNKNOWN,
                     ),
                 )
             })
@@ -120,7 +118,7 @@ fn sums_that_have_rotted_are_found_from_the_rows() {
             let share = Share::Digest { n: 3, digest: u64::from(number) << 40 };
             (
                 Bytes::copy_from_slice(&[0, 0, 0, 16, number, 0, 0, 0, 0, 0, 0, 0, 1]),
-                Stored::There(place, share, Stamp::UNKNOWN),
+                Stored::There(place, share),
             )
         })
         .collect();

@@ -1,6 +1,6 @@
 //! Scans of live index entries. They remember long stretches of dead ones, which later scans skip.
 
-use super::{CAPTURED_ROWS_MAX, UNREADABLE, View, dead_ranges::DeadRange};
+use super::{UNREADABLE, View, dead_ranges::DeadRange, range::CAPTURED_ROWS_MAX};
 use crate::{
     Lsn, RangeQuery, Slice, StoreError, key,
     merge::{Captured, NewestRows},

@@ -489,7 +489,12 @@ fn a_file_with_everything_does_not_take_older_versions_again() {
         let ahead = life.files.of(&key(b'a'));
         assert_eq!(ahead, 1);
         let file = &life.files.all()[ahead];
-        file.change_in_parts([(&key(b'a'), &Some(Stored::Here("newer".into())))].into_iter(), 1).unwrap();
+        file.change_in_parts(
+            [(&key(b'a'), &Some(Stored::Here("newer".into())))].into_iter(),
+            &|_| crate::stamp::Stamp::OLDEST,
+            1,
+        )
+        .unwrap();
         let transaction = file.begin().unwrap();
         transaction.mark(APPLIED_MARK, 2).unwrap();
         transaction.commit().unwrap();

@@ -1,19 +1,13 @@
 //! Tests of a store of sorted runs: power cuts, conversion, space, and the cost of reads.
 
 use super::*;
-use crate::{RedbStore, WriteTimeOf, conformance::dump, inspect::locate_block};
+use crate::{RedbStore, conformance::dump, inspect::locate_block};
 
 const ROWS: u64 = 400;
 const RING: (Position, Position) = (Position(0), Position(u64::MAX));
 
-/// The first eight bytes of an item are its write time.
 fn config() -> StoreConfig {
-    let written_ms: WriteTimeOf = Arc::new(|row| match &row.body {
-        Body::Item(item) => item.first_chunk().copied().map(u64::from_le_bytes),
-        Body::Hole => None,
-    });
-    let families =
-        Families::of([(TableId(0), (|_| 3) as FamilyOf)]).with_write_times([(TableId(0), written_ms)]);
+    let families = Families::of([(TableId(0), (|_| 3) as FamilyOf)]);
     let log = LogConfig {
         store_files: 1,
         segment_bytes: 64 << 10,
@@ -32,7 +26,7 @@ fn config() -> StoreConfig {
 }
 
 /// Every 16th value stays in the log.
-fn version(number: u64, second: u64) -> Write {
+pub(super) fn version(number: u64, second: u64) -> Write {
     let at = numbered(number, None).at;
     let value = noise(number << 32 | second, if number.is_multiple_of(16) { 1500 } else { 200 });
     let body = Body::Item([&(second * 1000).to_le_bytes()[..], &value].concat().into());
@@ -40,11 +34,11 @@ fn version(number: u64, second: u64) -> Write {
     Write { value: Some(Row { tag: RowTag::ITEM, n_val: 3, mine: None, body }.encode_with(&at, notes)), at }
 }
 
-fn versions(numbers: impl Iterator<Item = u64>, second: u64) -> Vec<Write> {
+pub(super) fn versions(numbers: impl Iterator<Item = u64>, second: u64) -> Vec<Write> {
     numbers.map(|number| version(number, second)).collect()
 }
 
-fn everything() -> RangeQuery {
+pub(super) fn everything() -> RangeQuery {
     RangeQuery {
         table: TableId(0),
         first: RING.0,
@@ -308,7 +302,7 @@ fn removed_rows_free_their_space_on_a_disk_too_full_for_a_copy_of_the_rest() {
 }
 
 #[test]
-fn a_scan_since_a_time_reads_only_newer_blocks_and_values() {
+fn a_conversion_moves_small_values_out_of_the_log() {
     let sim = Sim::new(6);
     sim.run_until(async {
         let store = restart_with(&sim, config(), Some(false)).await;
@@ -317,10 +311,7 @@ fn a_scan_since_a_time_reads_only_newer_blocks_and_values() {
         let store = restart_with(&sim, config(), Some(true)).await;
         sim.sleep(Duration::from_secs(7)).await;
 
-        let before = sim.disk(0).read_bytes();
-        assert_eq!(store.range_since(everything(), 9_000).await.unwrap().rows.len(), 2);
-        assert_eq!(store.range_since(everything(), 9_001).await.unwrap().rows.len(), 0);
-        assert!(sim.disk(0).read_bytes() - before < 20 << 10);
+        assert_eq!(store.range(everything()).await.unwrap().rows.len(), 2_000);
         assert!(store.stats().value_bytes < 2_000 / 16 * 1_600, "the small values have left the log");
     });
 }
