@@ -2,13 +2,13 @@
 
 use super::{Client, UpdateError};
 use crate::{
-    command::{MergeBackup, Restore, RestoreReply, Whole},
-    facts::{self, Facts},
+    command::{MergeBackup, RestoreReply, Whole},
+    facts::{self, Difference, Facts},
     key::Key,
 };
 use bytes::Bytes;
 use rondel_core::{
-    causal::{Dot, Entries as _, VersionVector},
+    causal::{Entries as _, VersionVector},
     proto::Msg,
     request::{EncodedRows, Need, Options, RequestError, Rows, ScanPlan},
 };
@@ -50,9 +50,9 @@ impl Client {
         plan.start(&self.service, &Whole { with_removed: true })
     }
 
-    /// Restores a value if the key has none or `replace` is set. Returns whether it was restored, or `None` if the
-    /// backup holds no value. It is idempotent, even after a failed attempt. With `is_trial` it only reports the
-    /// outcome.
+    /// Restores a value if the key has none, or has another and `replace` is set. Concurrent updates stay. Returns whether
+    /// it was restored, or `None` if the backup holds no value. It is idempotent, even after a failed attempt. With
+    /// `is_trial` it only reports the outcome.
     ///
     /// # Errors
     /// [`UpdateError`].
@@ -67,11 +67,68 @@ impl Client {
         if backup.facts.is_empty() {
             return Ok(None);
         }
-        let held = self.service.read(self.row(key)).options(reads).await?.item;
+        let (held, _) = self.read_for_restore(key, reads).await?;
         self.supersede(key, (&backup, held), (replace, is_trial), writes).await
     }
 
-    /// Restores a value under a new dot, which supersedes what a quorum holds.
+    /// Applies the difference between two values of backups, of which an empty one stands for an absent key. Later updates
+    /// stay. Returns `false`, and changes nothing, if another restore or the removal of a counter has come in between.
+    ///
+    /// All attempts must give the same `at_ms`. `undoes_ms` is that of the opposite rewind, if this one reverses it.
+    ///
+    /// # Errors
+    /// [`UpdateError`]. Trying again is harmless.
+    pub async fn rewind(
+        &self,
+        key: &Key,
+        [from, to]: [Bytes; 2],
+        (at_ms, undoes_ms): (u64, Option<u64>),
+        (reads, writes): (Options, Options),
+    ) -> Result<bool, UpdateError> {
+        let facts =
+            |value: Bytes| (!value.is_empty()).then(|| decode(value).map(|it| it.to_owned())).transpose();
+        let from = facts(from)?.unwrap_or_default();
+        let to = facts(to)?.unwrap_or_default();
+
+        let (held, _) = self.read_for_restore(key, reads).await?;
+        let held = held.map(|held| held.to_owned()).unwrap_or_default();
+        match (Difference { from: &from, to: &to, at_ms, undoes_ms }).apply(held) {
+            Some(facts) => self.merge_backup(key, MergeBackup { facts, replace: true }, writes).await,
+            None => Ok(false),
+        }
+    }
+
+    /// Reads a key from all its owners, or else from a majority of them. Also returns whether all have answered. Fallbacks
+    /// don't count: a counter that they lack would be restored on top of itself.
+    async fn read_for_restore(
+        &self,
+        key: &Key,
+        reads: Options,
+    ) -> Result<(Option<Msg<Facts>>, bool), RequestError> {
+        let of_all = Options { need: Need::All, owners: Need::All, deadline: ALL_REPLICAS_TIMEOUT, ..reads };
+        if let Ok(found) = self.service.read(self.row(key)).options(of_all).await {
+            return Ok((found.item, true));
+        }
+        let of_majority = Options { need: Need::Quorum, owners: Need::Quorum, ..reads };
+        Ok((self.service.read(self.row(key)).options(of_majority).await?.item, false))
+    }
+
+    /// Returns whether the coordinator has merged the value. A retry on another replica is safe, as any merge is.
+    async fn merge_backup(
+        &self,
+        key: &Key,
+        merge: MergeBackup,
+        writes: Options,
+    ) -> Result<bool, UpdateError> {
+        let options = Options { retry_elsewhere: true, ..writes };
+        match self.service.update(self.row(key), merge).options(options).await {
+            Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(true),
+            Ok(RestoreReply::Stays) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Restores a value under a new dot, by its difference from what a quorum holds.
     async fn supersede(
         &self,
         key: &Key,
@@ -82,24 +139,20 @@ impl Client {
         if backup.facts.is_empty() {
             return Ok(None);
         }
-        if held.as_ref().is_some_and(|held| !held.facts.is_empty()) && !replace {
+        let from = held.map(|held| held.to_owned()).unwrap_or_default();
+        let to = backup.to_owned();
+        if !from.facts.is_empty() && (!replace || from.content() == to.content()) {
             return Ok(Some(false));
         }
         if is_trial {
             return Ok(Some(true));
         }
-        let (facts, mut seen) =
-            (backup.to_owned(), held.map(|held| held.causal_context()).unwrap_or_default());
-        // The dot follows from the time, so the removal of an earlier restore does not cover it, even if the quorum has
-        // collected that removal and another replica has not.
-        seen.add(Dot { counter: self.cluster.env().unix_ms(), ..facts::restoring(&facts, &seen) });
-        let restore = Restore { seen, facts, replace };
-        // Retrying on another replica is safe: both produce the same facts.
-        let options = Options { retry_elsewhere: true, ..writes };
-        match self.service.update(self.row(key), restore).options(options).await {
-            Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(Some(true)),
-            Ok(RestoreReply::Stays) => Ok(Some(false)),
-            Err(error) => Err(error.into()),
+
+        let difference =
+            Difference { from: &from, to: &to, at_ms: self.cluster.env().unix_ms(), undoes_ms: None };
+        match difference.apply(from.clone()) {
+            Some(facts) => self.merge_backup(key, MergeBackup { facts, replace }, writes).await.map(Some),
+            None => Ok(Some(false)),
         }
     }
 
@@ -120,15 +173,12 @@ impl Client {
         let has_value = !backup.facts.is_empty();
 
         // A removal on any replica would cover the backup's dots, even if a quorum has collected it.
-        let of_all = Options { need: Need::All, owners: Need::All, deadline: ALL_REPLICAS_TIMEOUT, ..reads };
-        let read = self.service.read(self.row(key)).options(of_all).await;
-        let may_miss_removal = read.is_err() && self.cluster.collected_until_ms() > 0;
-        let held = match read {
-            Ok(found) => found.item,
-            Err(_) => self.service.read(self.row(key)).options(reads).await?.item,
-        };
+        let (held, is_of_all) = self.read_for_restore(key, reads).await?;
+        let may_miss_removal = !is_of_all && self.cluster.collected_until_ms() > 0;
 
-        let stays = !replace && held.as_ref().is_some_and(|held| !held.facts.is_empty());
+        let is_kept =
+            |held: &Msg<Facts>| !replace || held.to_owned().content() == backup.to_owned().content();
+        let stays = held.as_ref().is_some_and(|held| !held.facts.is_empty() && is_kept(held));
         let keeps_history = held.as_ref().is_none_or(|held| {
             // An earlier attempt may have reached only some replicas, so the backup's own value is written again.
             let is_repeated = backup.vector.to_vector() == held.vector.to_vector()
@@ -140,13 +190,9 @@ impl Client {
         if is_trial || !keeps_history || (may_miss_removal && has_value) {
             return self.supersede(key, (&backup, held), (replace, is_trial), writes).await;
         }
-        let merge = MergeBackup { facts: backup.to_owned(), replace };
-        let options = Options { retry_elsewhere: true, ..writes };
-        match self.service.update(self.row(key), merge).options(options).await {
-            Ok(RestoreReply::Done) | Err(RequestError::Repeated) => Ok(has_value.then_some(!stays)),
-            Ok(RestoreReply::Stays) => Ok(has_value.then_some(false)),
-            Err(error) => Err(error.into()),
-        }
+        let is_merged =
+            self.merge_backup(key, MergeBackup { facts: backup.to_owned(), replace }, writes).await?;
+        Ok(has_value.then_some(is_merged && !stays))
     }
 
     /// The fast path of [`Client::restore_with_history`]: merges in batches those values whose keys the cluster has never
@@ -175,6 +221,9 @@ impl Client {
     ) -> Result<Option<VersionVector>, RequestError> {
         Ok(self.service.read(self.row(key)).options(reads).await?.item.map(|held| held.vector.to_vector()))
     }
+
+    /// The actor of restores, which unrelated clusters share. Only the counter of its dot tells one restore from another.
+    pub const RESTORER: rondel_core::causal::Actor = facts::RESTORER;
 
     /// Returns the version vector of an encoded value if a restore has written it under a new dot. Such a value may share
     /// no history with the original.

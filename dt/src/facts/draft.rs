@@ -64,10 +64,15 @@ impl Draft {
         }
     }
 
+    /// Removes the local facts at a path, but none below it.
+    pub(crate) fn retract(&mut self, place: &[u8]) {
+        let known = self.at(place);
+        self.gone[known].fill(true);
+    }
+
     /// Adds a fact that replaces all local facts at its path.
     pub(crate) fn state(&mut self, place: Vec<u8>, holds: Option<Holds>) {
-        let known = self.at(&place);
-        self.gone[known].fill(true);
+        self.retract(&place);
         self.stated.insert(place, holds.map(Box::new));
     }
 

@@ -15,6 +15,7 @@
 //! Sources: the set without tombstones \[ORSWOT\]; the causal context that all parts of a value share \[Delta\].
 
 mod delta;
+mod difference;
 mod draft;
 pub(crate) mod folding;
 mod history;
@@ -23,6 +24,7 @@ mod reading;
 mod splice;
 
 pub(crate) use delta::{Delta, diff, join};
+pub(crate) use difference::{Difference, RESTORER};
 pub(crate) use draft::Draft;
 pub(crate) use history::{forget, history, is_long, seen_by};
 pub(crate) use place::{FactPlace, Step};
