@@ -132,7 +132,13 @@ impl Recorder<'_> {
                     self.replicate(&version);
                 }
             }
-            (Cause::Resync, _) => self.add_range(self.head.versions.first().map_or(0, Version::serial), 0),
+            (Cause::Resync, _) => {
+                for version in self.head.versions.iter_mut().filter(|version| !version.extension.is_replica) {
+                    version.extension.is_replicated |=
+                        replicates(&self.scope.context.replication, self.scope.key, version);
+                }
+                self.add_range(self.head.versions.first().map_or(0, Version::serial), 0);
+            }
             (Cause::Annotation(_) | Cause::Maintenance, _) => {}
         }
     }

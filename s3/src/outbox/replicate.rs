@@ -30,7 +30,7 @@ pub enum ReplicationStatus {
 }
 
 impl Store {
-    /// Returns a version's replication status. It has none unless a rule selected it when it was written or changed,
+    /// Returns a version's replication status. It has none unless a rule selected it when it was written, changed or resynced,
     /// and none if the present destination has yet to get it by a resync.
     ///
     /// # Errors

@@ -171,3 +171,23 @@ fn a_resync_repairs_damaged_replicas_also_while_their_tags_are_pending() {
         assert_eq!(replica.latest("tagged").await.object.unwrap().attributes.tags, tags("new"));
     });
 }
+
+#[test]
+fn a_version_that_only_a_resync_has_sent_has_a_status() {
+    simulate_versioned(
+        6,
+        |_| {},
+        async |cluster, mut clients| {
+            let receiver = Receiver::start(cluster, &clients).await;
+            let client = &mut clients[0];
+            let id = client.put(KEY, b"old").await.unwrap().id();
+            client.configure(|bucket| bucket.change_settings(replicate)).await;
+            assert_eq!(client.replication_status(KEY, id).await, None);
+
+            client.store.resync(&client.bucket, "").await.unwrap();
+            assert_eq!(client.replication_status(KEY, id).await, Some(ReplicationStatus::Pending));
+            receiver.recover(cluster).await;
+            assert_eq!(client.replication_status(KEY, id).await, Some(ReplicationStatus::Completed));
+        },
+    );
+}
