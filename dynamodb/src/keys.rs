@@ -9,7 +9,7 @@
 //! | segment | as its head, then the batch number |
 
 use crate::{
-    KeySchema, STREAM_SHARDS, SecondaryIndex,
+    KeySchema, KeyType, STREAM_SHARDS, SecondaryIndex,
     model::{AttributeValue, Item},
 };
 use bytes::Bytes;
@@ -61,6 +61,23 @@ pub(crate) fn of_collection<'a>(
 /// Returns the key of an item's row. The item must have valid key attributes.
 pub(crate) fn of_item(table: u64, keys: &KeySchema, item: &Item) -> Vec<u8> {
     with_attributes(&table.to_be_bytes(), keys, item)
+}
+
+/// Returns the key attributes in the key of an item's row.
+pub(crate) fn attributes_of(keys: &KeySchema, item_key: &[u8]) -> Option<Item> {
+    let mut rest = item_key.get(ID_BYTES + HASH_BYTES..)?;
+    let mut item = Item::new();
+    for attribute in keys.attributes() {
+        let value = match attribute.kind {
+            KeyType::Number => AttributeValue::take_number_key(&mut rest)?,
+            KeyType::Binary => AttributeValue::Binary(AttributeValue::take_bytes_key(&mut rest)?),
+            KeyType::String => {
+                AttributeValue::String(AttributeValue::take_bytes_key(&mut rest)?.try_into().ok()?)
+            }
+        };
+        item.insert(attribute.name.clone(), value);
+    }
+    rest.is_empty().then_some(item)
 }
 
 /// Returns an item's term in a local index, or the key of its pointer in a global one, if it has a valid index key.
@@ -116,4 +133,34 @@ fn with_attributes(prefix: &[u8], keys: &KeySchema, item: &Item) -> Vec<u8> {
         .filter_map(|attribute| item.get(&attribute.name))
         .for_each(|value| value.encode_key(&mut key));
     key
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::KeyAttribute;
+
+    #[test]
+    fn the_key_of_a_row_yields_the_attributes_that_it_was_made_of() {
+        let numbers =
+            ["0", "1", "-1", "-1.5", "10", "0.001", "-1E-130", "9.99E+125", "1234567890123456789.0123456789"];
+        let numbers = numbers.map(|text| (KeyType::Number, AttributeValue::Number(text.parse().unwrap())));
+        let texts = ["a", "\0", "a\0\u{1}", "\u{fc}"]
+            .map(|text| (KeyType::String, AttributeValue::String(text.into())));
+        let bytes = [&[0][..], &[0, 255, 0], &[255]]
+            .map(|bytes| (KeyType::Binary, AttributeValue::Binary(bytes.into())));
+        let values = [&numbers[..], &texts, &bytes].concat();
+
+        for (partition, sort) in
+            values.iter().flat_map(|first| values.iter().map(move |second| (first, second)))
+        {
+            let attribute = |name: &str, kind| vec![KeyAttribute { name: name.into(), kind }];
+            let schema = KeySchema { partition: attribute("p", partition.0), sort: attribute("s", sort.0) };
+            let item = Item::from([("p".into(), partition.1.clone()), ("s".into(), sort.1.clone())]);
+
+            let key = of_item(7, &schema, &item);
+            assert_eq!(attributes_of(&schema, &key), Some(item));
+            assert_eq!(attributes_of(&schema, &key[..key.len() - 1]), None);
+        }
+    }
 }

@@ -3,6 +3,7 @@
 //! Each item is a register. A write stores the item together with its outbox, from which couriers update the global
 //! indexes and the stream. [`TableStore`] is a node's handle. It knows neither users nor the JSON protocol.
 
+mod backup;
 mod cache;
 mod catalog;
 mod error;
@@ -23,6 +24,7 @@ mod transactions;
 mod upkeep;
 mod write;
 
+pub use backup::ChangedItem;
 pub use error::{CancellationReason, TableError};
 pub use items::{ItemWrite, WriteAction, WriteOutcome, WrittenItem};
 pub use query::{ItemPage, ItemQuery, ItemSelection, SnapshotPage, SortCondition};

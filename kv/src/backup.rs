@@ -24,10 +24,6 @@ impl Scan<KvVnode> for Whole {
     fn row(query: &Msg<Self>, _: &[u8], item: &Msg<Object>) -> Option<Object> {
         (latest(item).0 >> 16 >= query.since_ms.to_native()).then(|| item.to_owned())
     }
-
-    fn written_since_ms(query: &Msg<Self>) -> u64 {
-        query.since_ms.to_native()
-    }
 }
 
 /// A running backup scan. Each object comes with its row key: see [`Bucket::row`](crate::Bucket::row).

@@ -52,6 +52,7 @@ mod prefetch;
 mod properties;
 mod put;
 mod restore;
+mod rewind;
 mod scan;
 mod touch;
 mod view;
@@ -82,6 +83,7 @@ pub use object::{Object, Sibling};
 pub use prefetch::Prefetched;
 pub use put::{PutOptions, Stored};
 pub use restore::Restored;
+pub use rewind::KeyRewind;
 pub use rondel_buckets::{
     Bucket, BucketType, Buckets, DEFAULT_TYPE, DataType, HookName, InvalidProp, NAME_BYTES_MAX, NameError,
     Placement, Props, PropsChange, PropsError, Reads, Repl, ShortOfCopies, SurplusCopies, SyncOnWrite,

@@ -11,6 +11,7 @@ use crate::{
     get::GetOptions,
     object::{self, Object, Sibling, latest},
     put::read_failed,
+    rewind::have_same_content,
     view::{ObjectView, view},
     vnode::KvVnode,
 };
@@ -87,8 +88,8 @@ enum History {
 }
 
 impl Client {
-    /// Restores an object as a new write, with all its siblings and their expiry times, if the key has no value or
-    /// `replace` is set. Commit hooks do not run. With `is_trial` it only reports the outcome.
+    /// Restores an object as a new write, with all its siblings and their expiry times, if the key has no value, or has
+    /// others and `replace` is set. Commit hooks do not run. With `is_trial` it only reports the outcome.
     ///
     /// # Errors
     /// [`PutError`]. Trying again is harmless.
@@ -105,8 +106,6 @@ impl Client {
     /// As [`Client::restore`], for the backup of another cluster. If this cluster knows nothing of the key that the backup
     /// does not know, the object keeps its dots and timestamps, and so does a tombstone. It then merges correctly with the
     /// replicas of any cluster that shares its history.
-    ///
-    /// An incremental backup of this cluster misses such an object, because its timestamp is old: take a full one next.
     ///
     /// # Errors
     /// [`PutError`]. Trying again is harmless.
@@ -157,11 +156,29 @@ impl Client {
     }
 
     /// The values that a reader would see in an object, newest first.
-    fn values_of(&self, object: &Msg<Object>, props: Option<&Props>) -> Vec<Sibling> {
+    pub(crate) fn values_of(&self, object: &Msg<Object>, props: Option<&Props>) -> Vec<Sibling> {
         let keeps_siblings = props.is_none_or(Props::keeps_siblings);
         let mut values = ObjectView::of(object).siblings(self.now_ms(), keeps_siblings);
         values.retain(|sibling| !sibling.is_deleted());
         values
+    }
+
+    /// Reads a key from all its owners, or else from a quorum. Also returns whether all have answered.
+    pub(crate) async fn read_for_restore(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+    ) -> Result<(crate::get::Read, bool), PutError> {
+        let of_all = GetOptions {
+            r: Some(Need::All),
+            pr: Some(Need::All),
+            timeout: Some(ALL_REPLICAS_TIMEOUT),
+            ..GetOptions::default()
+        };
+        if let Ok(read) = self.read(bucket, key, &of_all).await {
+            return Ok((read, true));
+        }
+        Ok((self.read(bucket, key, &GetOptions::default()).await.map_err(read_failed)?, false))
     }
 
     async fn restore_as(
@@ -188,22 +205,14 @@ impl Client {
         };
 
         // A tombstone on any replica would cover the backup's dots, even if a quorum has collected it.
-        let of_all = GetOptions {
-            r: Some(Need::All),
-            pr: Some(Need::All),
-            timeout: Some(ALL_REPLICAS_TIMEOUT),
-            ..GetOptions::default()
-        };
-        let read = self.read(&bucket, key, &of_all).await;
-        let may_miss_tombstone = read.is_err() && self.cluster.collected_until_ms() > 0;
+        let (read, is_of_all) = self.read_for_restore(&bucket, key).await?;
+        let may_miss_tombstone = !is_of_all && self.cluster.collected_until_ms() > 0;
         let history = if may_miss_tombstone && !values.is_empty() { History::Rewrite } else { history };
-        let read = match read {
-            Ok(read) => read,
-            Err(_) => self.read(&bucket, key, &GetOptions::default()).await.map_err(read_failed)?,
-        };
 
         let (held, has_value) = (read.object(), read.fetched(true).is_some_and(|found| !found.is_deleted()));
-        let stays = has_value && !replace;
+        let is_equal =
+            held.is_some_and(|held| have_same_content(&self.values_of(held, Some(&props)), &values));
+        let stays = has_value && (!replace || is_equal);
         let outcome = if stays && !values.is_empty() { Restored::Stays } else { outcome };
         // An earlier attempt may have reached only some replicas, so the backup's own object is written again.
         let is_repeated = history == History::Keep
@@ -228,7 +237,7 @@ impl Client {
     }
 }
 
-fn bucket_of(row: &[u8]) -> Result<(Bucket, &[u8]), NameError> {
+pub(crate) fn bucket_of(row: &[u8]) -> Result<(Bucket, &[u8]), NameError> {
     let [kind, name, key] = parts(row).ok_or(NameError::EmptyKey)?;
     Ok((Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name))?, key))
 }
@@ -258,7 +267,7 @@ fn first_u64(hash: blake3::Hash) -> u64 {
 /// The actor follows from the values, so of two requesters that have not heard of each other the later one supersedes the
 /// earlier. The counters follow from the time, so no tombstone of an earlier restore covers them, even if the quorum has
 /// collected it and another replica has not.
-fn superseding(held: Option<&Msg<Object>>, values: Vec<Sibling>, now_ms: u64) -> Object {
+pub(crate) fn superseding(held: Option<&Msg<Object>>, values: Vec<Sibling>, now_ms: u64) -> Object {
     let mut hasher = blake3::Hasher::new_derive_key("rondel 2: the actor of a restored object");
     for value in &values {
         hasher.update(value.vtag().as_bytes()).update(&value.content_hash);

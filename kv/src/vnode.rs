@@ -73,10 +73,6 @@ impl State for KvVnode {
         item.vector.get(actor)
     }
 
-    fn written_ms(item: &Msg<Object>) -> Option<u64> {
-        Some(object::latest(item).0 >> 16)
-    }
-
     fn has_request(item: &Msg<Object>, request: RequestId) -> bool {
         object::has_request(item, request)
     }

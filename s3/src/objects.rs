@@ -8,11 +8,21 @@ use crate::{
     object::{Content, Extension},
     write::{BodyReader, PutGuard},
 };
-use rondel_core::proto::boxed;
+use futures_util::{
+    TryStreamExt as _,
+    stream::{self, BoxStream},
+};
+use rondel_core::{
+    proto::boxed,
+    request::{RequestError, ScanPlan},
+};
 use std::sync::Arc;
 
 /// A versioned bucket inlines objects up to this fraction of the usual size, because a head holds many versions.
 const VERSIONED_INLINE_DIVISOR: u64 = 64;
+
+/// Pages of bucket ids and keys.
+type ChangedKeys = BoxStream<'static, Result<Vec<(u64, String)>, RequestError>>;
 
 /// The options of a write that creates a version.
 #[derive(Debug, Clone, Default)]
@@ -260,6 +270,25 @@ impl Store {
     pub async fn versions(&self, bucket: &Bucket, key: &str) -> Result<Vec<Version>, Error> {
         let key = HeadKey::new(bucket.id, key)?;
         self.collect_versions(&key, &self.read_head(&key).await?, None, usize::MAX).await
+    }
+
+    /// Streams the bucket ids and keys whose heads may have changed. `since` restricts a plan by [`ScanPlan::changed_since`].
+    ///
+    /// # Errors
+    /// As [`ScanPlan::list_changed`].
+    pub fn changed_keys(
+        &self,
+        since: impl FnOnce(ScanPlan) -> ScanPlan,
+    ) -> Result<ChangedKeys, RequestError> {
+        let (Ok(n), Ok(heads)) = (self.replicas(), self.heads()) else {
+            return Ok(Box::pin(stream::empty()));
+        };
+        let pages = since(ScanPlan::new([n].into(), move |_| Some(n))).list_changed(&heads)?;
+
+        let named = |(row, _): (bytes::Bytes, _)| {
+            HeadKey::decode(&row).map(|key| (key.bucket(), key.key().to_owned()))
+        };
+        Ok(Box::pin(pages.map_ok(move |page| page.into_iter().filter_map(named).collect())))
     }
 
     /// As [`Store::versions`], but tells a lost head from one that is only unavailable.

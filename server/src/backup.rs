@@ -5,21 +5,26 @@
 //! Rows are encoded as frames, both between a node and the backup command and in the backup's files. S3 buckets have
 //! their own module, [`s3`].
 
+mod changes;
 mod consistent;
+mod content;
 mod dependencies;
 mod feeds;
-mod old_writes;
 mod origin;
 mod range;
+mod rewind;
 mod rows;
 pub mod s3;
 mod skipped;
 mod snapshot;
 mod tables;
 
+pub use changes::Cursors;
 pub use consistent::TOKEN_MARGIN;
+pub use content::RowContent;
 pub(crate) use origin::Origin;
 pub use range::RingRange;
+pub use rewind::RewindOptions;
 pub use rows::{Gap, Rows};
 pub use skipped::Skipped;
 pub use tables::TableRecord;
@@ -27,7 +32,6 @@ pub use tables::TableRecord;
 use crate::services::{BackupMode, BucketService, RestoreOptions, ServiceRegistry};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use old_writes::OldWrites;
 use rondel_access::{DYNAMODB_TYPE, S3_TYPE};
 use rondel_buckets::{PropsError, SERVICE, parts, put_part, take_part, type_of_set, unescaped};
 use rondel_core::{
@@ -92,7 +96,7 @@ pub struct Row {
     /// The bucket type, bucket and key: see [`Bucket::row`](rondel_buckets::Bucket::row). Unless the row is an object
     /// or a CRDT, the name of its service precedes them. [`Row::names`] reads both forms.
     pub row: Bytes,
-    /// The encoded item.
+    /// The encoded item. Among [changes](Rows::changed_since), an empty one says that the key is gone.
     pub item: Bytes,
 }
 
@@ -258,6 +262,18 @@ impl Setting {
         type_of_set(&self.name).filter(|_| self.service == SERVICE)
     }
 
+    /// Returns a bucket's properties for a copy of it under another name, which has no commit hooks.
+    #[must_use]
+    pub fn of_copy(&self, bucket: &[u8]) -> Option<Self> {
+        let (kind, _) = self.name.strip_prefix("bucket/")?.split_once('/')?;
+        let mut json: serde_json::Value = serde_json::from_str(&self.properties).ok()?;
+        if let Some(props) = json.get_mut("props").and_then(serde_json::Value::as_object_mut) {
+            props.retain(|name, _| !["precommit", "postcommit"].contains(&name.as_str()));
+        }
+        let name = format!("bucket/{kind}/{}", rondel_buckets::escaped(bucket));
+        Some(Self { name, properties: json.to_string(), ..self.clone() })
+    }
+
     /// The bucket whose own properties it holds; `None` for those of a type, and for other services.
     #[must_use]
     pub fn bucket(&self) -> Option<Bytes> {
@@ -313,7 +329,6 @@ impl RestoreError {
 #[derive(Clone)]
 pub struct Backups {
     registry: ServiceRegistry,
-    old_writes: OldWrites,
 }
 
 impl Backups {
@@ -326,7 +341,13 @@ impl Backups {
     /// Backs up and restores the rows and settings of all registered services.
     #[must_use]
     pub fn from_registry(registry: &ServiceRegistry) -> Self {
-        Self { registry: registry.clone(), old_writes: OldWrites::of(registry.cluster()) }
+        Self { registry: registry.clone() }
+    }
+
+    /// Returns the cluster that is backed up.
+    #[must_use]
+    pub fn cluster(&self) -> &Cluster {
+        self.registry.cluster()
     }
 
     /// Returns the rows of a backup: first those written since `since_ms` (milliseconds since 1970) in services with
@@ -364,9 +385,6 @@ impl Backups {
         };
         self.check_consistency_of(&row)?;
         let key = row.row.slice_ref(key);
-        if options.keep_history && !options.dry_run && !row.is_consistent() {
-            self.old_writes.announce().await?;
-        }
         service.restore(key, row.item, options).await
     }
 
@@ -389,7 +407,7 @@ impl Backups {
                 is_of_service.then(|| (index, (row.row.slice_ref(key), row.item.clone())))
             };
             let (indexes, own): (Vec<usize>, Vec<_>) = rows.iter().enumerate().filter_map(of_service).unzip();
-            if !own.is_empty() && self.old_writes.announce().await.is_ok() {
+            if !own.is_empty() {
                 for (index, outcome) in indexes.into_iter().zip(service.restore_absent(&own).await) {
                     outcomes[index] = outcome.map(Ok);
                 }
@@ -428,17 +446,16 @@ impl Backups {
         Origin::record(self.registry.cluster(), lineage, began_ms).await
     }
 
-    /// Returns the write time of the oldest late write that has arrived since `since_ms`, or `None` if there was none.
-    /// Both times are in milliseconds since 1970: see [`Operator::late_writes_since`](rondel_core::node::Operator::late_writes_since).
+    /// Returns 0: a write of any age may have arrived since `since_ms`.
+    #[deprecated(since = "0.1.6", note = "`Rows::changed_since` finds changes whenever they were made")]
+    #[expect(deprecated, reason = "both methods are released")]
     pub async fn late_writes_since(&self, since_ms: u64) -> Option<u64> {
-        if self.old_writes.may_have_come_since(since_ms) {
-            return Some(0);
-        }
         self.registry.cluster().operator().late_writes_since(since_ms).await
     }
 
     /// The earlier name of [`late_writes_since`](Self::late_writes_since).
     #[deprecated(since = "0.1.4", note = "renamed to `late_writes_since`")]
+    #[expect(deprecated, reason = "both names are released")]
     pub async fn belated_since(&self, since_ms: u64) -> Option<u64> {
         self.late_writes_since(since_ms).await
     }

@@ -75,6 +75,23 @@ impl Number {
         key.push(mask);
     }
 
+    /// Reverses [`Number::encode_key`].
+    pub(crate) fn take_key(key: &mut &[u8]) -> Option<Self> {
+        let (sign, mask) = match key.split_off_first()? {
+            1 => ("-", 0xff),
+            2 => return Some(Self::from(0)),
+            3 => ("", 0),
+            _ => return None,
+        };
+        let magnitude = i32::from(key.split_off_first()? ^ mask) - 130;
+
+        let mut digits = String::new();
+        while let Some(pair) = (key.split_off_first()? ^ mask).checked_sub(1) {
+            digits += &format!("{pair:02}");
+        }
+        format!("{sign}0.{digits}E{}", magnitude + 1).parse().ok()
+    }
+
     fn digits(&self) -> u32 {
         self.coefficient.unsigned_abs().checked_ilog10().map_or(0, |log| log + 1)
     }

@@ -106,6 +106,23 @@ impl AttributeValue {
         }
     }
 
+    /// Removes a number in the form of [`encode_key`](Self::encode_key) from the start of `key`.
+    pub fn take_number_key(key: &mut &[u8]) -> Option<Self> {
+        Number::take_key(key).map(Self::Number)
+    }
+
+    /// Removes a string or binary in the form of [`encode_key`](Self::encode_key) from the start of `key`.
+    pub fn take_bytes_key(key: &mut &[u8]) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        loop {
+            let byte = *key.split_off_first()?;
+            if byte == 0 && *key.split_off_first()? == 0 {
+                return Some(bytes);
+            }
+            bytes.push(byte);
+        }
+    }
+
     /// The levels of nesting, counting the value itself.
     pub(crate) fn levels(&self) -> usize {
         let below = match self {

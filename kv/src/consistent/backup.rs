@@ -4,7 +4,10 @@
 //! key's fencing token, as 8 little-endian bytes, followed by its encoded [`Content`].
 
 use super::ConsistentObject;
-use crate::{client::Client, content::Content, error::PutError, index, object::nameless, restore::Restored};
+use crate::{
+    client::Client, content::Content, error::PutError, index, object::nameless, restore::Restored,
+    rewind::KeyRewind,
+};
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 use rondel_buckets::{Bucket, BucketType, Located, NameError, keys_field, parts};
@@ -12,11 +15,11 @@ use rondel_core::{
     message,
     proto::{Msg, Wire, id::RequestId},
     register::{Alter, Draft, RegisterError, Registers},
-    request::{IndexQuery, RequestError},
+    request::{IndexQuery, RequestError, ScanPlan},
     transaction::Snapshot,
     vnode::Refusal,
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The number of keys in a page of the key index.
 const PAGE_KEYS: usize = 1_000;
@@ -43,7 +46,7 @@ impl Alter<ConsistentObject> for ConsistentRestore {
             let is_restored =
                 draft.token() >= Some(token) && Content::decode(&held.sibling.content) == content;
             if is_restored || !replace {
-                return Ok(replace);
+                return Ok(false);
             }
         }
         let object = ConsistentObject::written(draft, request, content, ttl_ms);
@@ -52,7 +55,38 @@ impl Alter<ConsistentObject> for ConsistentRestore {
     }
 }
 
+/// Writes or deletes a value if the key still has `token`, and replies whether it has.
+#[message(id = 6, reply = bool, released = none)]
+pub(super) struct ConsistentRewind {
+    token: Option<u64>,
+    content: Option<Content>,
+    request: RequestId,
+}
+
+impl Alter<ConsistentObject> for ConsistentRewind {
+    fn alter(rewind: &Msg<Self>, draft: &mut Draft<'_, ConsistentObject>) -> Result<bool, Refusal> {
+        let Self { token, content, request } = rewind.to_owned();
+        if draft.token() != token {
+            return Ok(false);
+        }
+        match content {
+            Some(content) => {
+                let object = ConsistentObject::written(draft, request, content, None);
+                draft.set(&object);
+            }
+            None => draft.delete(),
+        }
+        Ok(true)
+    }
+}
+
 impl ConsistentObject {
+    /// Returns the value in an item of [`Client::back_up_consistent`], or `None` if the item is malformed.
+    #[must_use]
+    pub fn content_in_backup(item: &Bytes) -> Option<Content> {
+        decode_item(item).map(|(_, content)| content)
+    }
+
     /// Returns the fencing token in an item of [`Client::back_up_consistent`], or `None` if the item is truncated.
     #[must_use]
     pub fn token_in_backup(item: &[u8]) -> Option<u64> {
@@ -80,6 +114,74 @@ impl Client {
         self.scan_types(None, Some(snapshot))
     }
 
+    /// As [`Client::back_up_snapshot`], for the keys that may have changed. A deleted key has an empty item. `since` restricts
+    /// a plan by [`ScanPlan::changed_since`].
+    ///
+    /// # Errors
+    /// As [`ScanPlan::list_changed`].
+    pub fn back_up_changes(
+        &self,
+        snapshot: &Arc<Snapshot>,
+        since: impl FnOnce(ScanPlan) -> ScanPlan,
+    ) -> Result<rondel_core::request::EncodedRows, RequestError> {
+        let types = self.buckets.types().into_iter().filter(|kind| kind.active && kind.props.is_consistent());
+        let n_vals: BTreeMap<Bytes, u8> = types.map(|kind| (kind.name.clone(), kind.props.n_val)).collect();
+        if n_vals.is_empty() {
+            return Ok(Box::pin(stream::empty()));
+        }
+        let registers = self.registers()?.clone();
+        let all = n_vals.values().copied().collect();
+        let n_of = move |row: &[u8]| n_vals.get(parts(row)?[0]).copied();
+        let pages = since(ScanPlan::new(all, n_of.clone())).list_changed(&registers)?;
+
+        let snapshot = Arc::clone(snapshot);
+        let rows = pages.map_ok(|page| stream::iter(page).map(|(row, _)| Ok(row))).try_flatten();
+        let reads = rows.map(move |row: Result<Bytes, RequestError>| {
+            let n = row.as_ref().ok().and_then(|row| n_of(row)).unwrap_or_default();
+            let source = Source { registers: registers.clone().n(n), snapshot: Some(Arc::clone(&snapshot)) };
+            async move {
+                let row = row?;
+                let found = read_item(source, Ok(row.clone())).await?;
+                Ok(if found.is_empty() { vec![(row, Bytes::new())] } else { found })
+            }
+        });
+        Ok(Box::pin(reads.buffered(READS_AT_ONCE)))
+    }
+
+    /// Rewinds a consistent key, and returns whether it now has the value of `to`. If not, a client has written it since.
+    ///
+    /// # Errors
+    /// [`PutError`], also if either value expires: it may be a lock, whose holder a rewind can't inform. Trying again is
+    /// harmless.
+    pub async fn rewind_consistent(&self, row: &[u8], rewind: &KeyRewind) -> Result<bool, PutError> {
+        let (bucket, key) = crate::restore::bucket_of(row)?;
+        let Located { row, props, .. } = self.buckets.locate(&bucket, key)?;
+        if !props.is_consistent() {
+            return Err(refused("its bucket type is strongly consistent only in the backup").into());
+        }
+        let decode = |item: &Bytes| match decode_item(item) {
+            None if !item.is_empty() => Err(refused("its value in the backup is malformed")),
+            Some((_, content)) if content.expires_at_ms.is_some() => {
+                Err(refused("it expires, and may be a lock"))
+            }
+            decoded => Ok(decoded.unzip()),
+        };
+        let (from_token, from) = decode(&rewind.from)?;
+        let (_, to) = decode(&rewind.to)?;
+
+        let registers = self.registers_for(&props, None)?;
+        let held = registers.get(&row).await.map_err(RegisterError::into_request_error)?;
+        let token = held.as_ref().map(|held| held.token);
+        let content = held.map(|held| held.value.sibling.content);
+        if content == to || content != from || rewind.undoes_ms.is_none() && token != from_token {
+            return Ok(content == to);
+        }
+
+        let request = nameless(self.service.new_request_id());
+        let rewound = registers.alter(&row, &ConsistentRewind { token, content: to, request }).await;
+        Ok(rewound.map_err(RegisterError::into_request_error)?)
+    }
+
     /// Scans the active consistent types, or only those whose `n_val` is `n`.
     fn scan_types(
         &self,
@@ -99,7 +201,7 @@ impl Client {
         stream::iter(scans).try_flatten()
     }
 
-    /// Restores an item of [`Client::back_up_consistent`] under a new token, if the key has no value or `replace` is set. The
+    /// Restores an item of [`Client::back_up_consistent`] under a new token, if the key has no value, or has another and `replace` is set. The
     /// value keeps its expiry time, and commit hooks do not run. A dry run only reports the outcome.
     ///
     /// Call [`Operator::raise_register_tokens`](rondel_core::node::Operator::raise_register_tokens) first, or tokens may go back.
@@ -132,7 +234,8 @@ impl Client {
         }
         let registers = self.registers_for(&props, None)?;
         let is_restored = if dry_run {
-            registers.get(&row).await.map(|held| replace || held.is_none())
+            let differs = |held: ConsistentObject| replace && held.sibling.content != content;
+            registers.get(&row).await.map(|held| held.is_none_or(|held| differs(held.value)))
         } else {
             let request = nameless(self.service.new_request_id());
             registers.alter(&row, &ConsistentRestore { content, ttl_ms, token, request, replace }).await

@@ -85,7 +85,8 @@ impl Register for ConsistentObject {
             .add::<ConsistentRestore>()
             .add::<ConsistentStep>()
             .add::<ConsistentTouch>()
-            .add::<ConsistentAdd>();
+            .add::<ConsistentAdd>()
+            .add::<super::backup::ConsistentRewind>();
     }
 
     fn ttl(&self) -> Option<Duration> {

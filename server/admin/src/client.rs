@@ -66,14 +66,42 @@ pub struct AdminClient {
     timeout: Duration,
     waiter: Option<RateLimitWaiter>,
     on_warning: fn(&str),
+    transport: Option<Arc<dyn Transport>>,
 }
 
 /// Receives the chunks of a streamed response. An error ends the request with [`AdminError::Sink`].
 pub type Sink<'a> = &'a mut (dyn FnMut(Bytes) -> Result<(), Box<dyn Error + Send + Sync>> + Send);
 
+/// Carries requests in place of the network and its timeouts. It is for simulations.
+#[doc(hidden)]
+pub trait Transport: Send + Sync {
+    /// Returns the response. A successful one goes to `sink` instead, if there is one.
+    fn exchange<'a>(
+        &'a self,
+        address: &'a str,
+        request: Request<Full<Bytes>>,
+        sink: Option<Sink<'a>>,
+    ) -> futures_util::future::BoxFuture<'a, Result<Answer, AdminError>>;
+}
+
+impl AdminClient {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_transport(self, transport: Arc<dyn Transport>) -> Self {
+        Self { transport: Some(transport), ..self }
+    }
+}
+
 impl Default for AdminClient {
     fn default() -> Self {
-        Self { tls: None, authorization: None, timeout: TIMEOUT_DEFAULT, waiter: None, on_warning: |_| {} }
+        Self {
+            tls: None,
+            authorization: None,
+            timeout: TIMEOUT_DEFAULT,
+            waiter: None,
+            on_warning: |_| {},
+            transport: None,
+        }
     }
 }
 
@@ -191,6 +219,10 @@ impl AdminClient {
         sink: Sink<'_>,
         silence_max: Duration,
     ) -> Result<Answer, AdminError> {
+        if let Some(transport) = &self.transport {
+            return transport.exchange(address, request, Some(sink)).await;
+        }
+
         let chunks = AtomicU64::new(0);
         let mut sink = |chunk| {
             chunks.fetch_add(1, Ordering::Relaxed);
@@ -222,6 +254,10 @@ impl AdminClient {
         request: Request<Full<Bytes>>,
         timeout: Duration,
     ) -> Result<Answer, AdminError> {
+        if let Some(transport) = &self.transport {
+            return transport.exchange(address, request, None).await;
+        }
+
         loop {
             let answer = within(timeout, self.exchange(address, request.clone(), None)).await;
             let answer = answer.ok_or_else(|| AdminError::Timeout { address: address.into(), timeout })??;

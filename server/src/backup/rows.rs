@@ -4,10 +4,10 @@
 //! whose [`ScanPlan`] knows the `n_val` of each bucket. Consistent objects have a single scan too, because a transaction may
 //! span bucket types. Any other service has one scan for each `n_val` in use, which keeps only the rows with that `n_val`.
 
-use super::{Holds, RingRange, Row, Skipped, snapshot};
+use super::{Cursors, Holds, RingRange, Row, Skipped, changes::ChangeScope, snapshot};
 use crate::services::{BucketService, DataTypes, RowStream, ServiceRegistry};
 use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use rondel_buckets::{escaped, parts, unescaped};
 use rondel_core::{
     node::MemberState,
@@ -35,6 +35,8 @@ const NAMES_MAX: usize = 5;
 pub struct Rows {
     registry: ServiceRegistry,
     since_ms: u64,
+    /// `None` for all rows.
+    changes: Option<ChangeScope>,
     slots: Arc<SlotCounts>,
     /// `None` for the whole ring.
     range: Option<RingRange>,
@@ -67,6 +69,8 @@ enum Pass {
     Consistent,
     /// The rows of another service that have this many slots.
     Other(u8),
+    /// The changed keys of S3 buckets.
+    S3Keys,
 }
 
 /// What the scans could not read. Their tasks record it before they return a later page.
@@ -133,6 +137,7 @@ impl Rows {
         Self {
             registry: registry.clone(),
             since_ms,
+            changes: None,
             left: scans.collect(),
             slots: Arc::new(slots),
             range: None,
@@ -157,6 +162,27 @@ impl Rows {
     pub fn outside_ranges(mut self) -> Self {
         self.left.retain(|(_, pass)| !matches!(pass, Pass::Objects | Pass::DataTypes));
         self
+    }
+
+    /// Keeps only the rows that some member has stored since its cursor. The caller must record the
+    /// [absent members](Self::take_absent). [`RequestError::Refused`] then says why only all rows can show the changes.
+    #[must_use]
+    pub fn changed_since(self, cursors: Cursors) -> Self {
+        Self { changes: Some(ChangeScope::new(cursors)), ..self }
+    }
+
+    /// Replaces the [changed](Self::changed_since) rows with an empty [one for each S3 key](Row::of_s3_key) that has changed.
+    /// The bucket's id, in decimal, stands for its name.
+    #[must_use]
+    pub fn s3_keys(mut self) -> Self {
+        self.left.truncate(1);
+        self.left.iter_mut().for_each(|(_, pass)| *pass = Pass::S3Keys);
+        self
+    }
+
+    /// Returns the ids of the members that have missed a part of the [changes](Self::changed_since) since the last call.
+    pub fn take_absent(&mut self) -> BTreeSet<String> {
+        self.changes.as_ref().map(ChangeScope::take_absent).unwrap_or_default()
     }
 
     /// Lets the backup go on where a bucket's only replica is down, provided that other buckets have more replicas. The
@@ -296,7 +322,21 @@ impl Rows {
                 let values = DataTypes::new(registry.cluster(), registry.kv().buckets().clone());
                 values.client.whole_values_in(self.next_plan()?)
             }
-            Pass::Consistent => Ok(snapshot::scan(registry)),
+            Pass::Consistent => Ok(snapshot::scan(registry, self.changes.clone())),
+            Pass::S3Keys => {
+                let Some((store, changes)) = registry.s3().zip(self.changes.as_ref()) else {
+                    return Ok(Box::pin(futures_util::stream::empty()));
+                };
+                let named = |(id, key): (u64, String)| {
+                    (Row::of_s3_key(&id.to_string(), key.as_bytes(), Bytes::new()).row, Bytes::new())
+                };
+                let keys = store.changed_keys(|plan| changes.restrict(plan))?;
+                Ok(Box::pin(keys.map_ok(move |page| page.into_iter().map(named).collect())))
+            }
+            Pass::Other(_) if self.changes.is_some() => Err(RequestError::Refused(format!(
+                "the service `{}` does not list its changes",
+                service.name()
+            ))),
             Pass::Other(n) => service.back_up(n, self.since_ms),
         }
     }
@@ -307,6 +347,10 @@ impl Rows {
         let allows_gaps = !self.tolerated.is_empty();
         let plan = ScanPlan::new(slots.counts(), move |key| slots.of_key(key).map(|(.., n)| n))
             .on_uncovered(move |n| uncovered.record(n, allows_gaps));
+        let plan = match &self.changes {
+            Some(changes) => changes.restrict(plan),
+            None => plan,
+        };
 
         let Some(range) = &mut self.range else { return Ok(plan) };
         // The cursor applies only to the first pass.

@@ -29,7 +29,7 @@ pub struct Skipped {
     /// The percent-encoded [`Row::row`] of a [`Holds::Value`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value_row: Option<String>,
-    /// Whether it is a [`Holds::Object`], which incremental backups select by its timestamp.
+    /// Whether it is a [`Holds::Object`], as opposed to a value or an S3 key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_object: bool,
 }

@@ -3,7 +3,7 @@
 //! A cluster has one snapshot at a time. The scan therefore runs in its own task, which can release the snapshot even if the
 //! client has stopped reading.
 
-use super::tables;
+use super::{changes::ChangeScope, tables};
 use crate::services::{RowStream, ServiceRegistry};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -28,7 +28,7 @@ const BUFFERED_PAGES: usize = 16;
 type Page = Result<Vec<(Bytes, Bytes)>, RequestError>;
 
 /// Streams the objects of all consistent bucket types, and then the tables. The stream ends with an error unless the snapshot was valid throughout.
-pub(super) fn scan(registry: ServiceRegistry) -> RowStream {
+pub(super) fn scan(registry: ServiceRegistry, changes: Option<ChangeScope>) -> RowStream {
     let has_tables = registry.tables().is_some_and(TableStore::is_enabled);
     if !has_tables
         && !registry.kv().buckets().types().iter().any(|kind| kind.active && kind.props.is_consistent())
@@ -43,7 +43,7 @@ pub(super) fn scan(registry: ServiceRegistry) -> RowStream {
         tokio::select! {
             biased;
             () = sender.closed() => {}
-            outcome = send_pages(&registry, &sender) => drop(report.send(outcome)),
+            outcome = send_pages(&registry, changes, &sender) => drop(report.send(outcome)),
         }
     });
 
@@ -52,15 +52,25 @@ pub(super) fn scan(registry: ServiceRegistry) -> RowStream {
     Box::pin(stream::poll_fn(move |context| pages.poll_recv(context)).chain(stream::once(last)))
 }
 
-async fn send_pages(registry: &ServiceRegistry, sender: &mpsc::Sender<Page>) -> Result<(), RequestError> {
+async fn send_pages(
+    registry: &ServiceRegistry,
+    changes: Option<ChangeScope>,
+    sender: &mpsc::Sender<Page>,
+) -> Result<(), RequestError> {
     let cluster = registry.cluster();
     let snapshot = Arc::new(wait_for_snapshot(cluster).await?);
 
-    let tables: RowStream = match registry.tables() {
-        Some(store) if store.is_enabled() => tables::scan(store.clone(), snapshot.clone()),
-        _ => Box::pin(stream::empty()),
+    // Changes are listed after the snapshot has begun. A write that it hides therefore follows the backup's cursors.
+    let objects: RowStream = match &changes {
+        Some(changes) => registry.kv().back_up_changes(&snapshot, |plan| changes.restrict(plan))?,
+        None => Box::pin(registry.kv().back_up_snapshot(&snapshot)),
     };
-    let mut pages = pin!(registry.kv().back_up_snapshot(&snapshot).chain(tables));
+    let tables: RowStream = match (registry.tables().filter(|store| store.is_enabled()), changes) {
+        (Some(store), Some(changes)) => tables::scan_changes(store.clone(), snapshot.clone(), changes),
+        (Some(store), None) => tables::scan(store.clone(), snapshot.clone()),
+        (None, _) => Box::pin(stream::empty()),
+    };
+    let mut pages = objects.chain(tables);
     while let Some(page) = pages.next().await {
         if page.as_ref().is_err_and(|error| error.corrupt_key().is_none()) {
             return page.map(drop);

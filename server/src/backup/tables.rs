@@ -3,18 +3,21 @@
 //! A table's [`TableRecord`] follows its items, and is left out if the table is deleted during the scan. Items without a
 //! record are therefore incomplete, and must not be restored. A restore is ordinary writes, which rebuild the indexes.
 
-use super::{Backups, Holds, RestoreError, Row, SERVICE_MARKER, s3::BucketOutcome, user_id};
+use super::{
+    Backups, Holds, RestoreError, Row, SERVICE_MARKER, changes::ChangeScope, s3::BucketOutcome, user_id,
+};
 use crate::{
     links::{has_type, part_name},
     services::{RestoreOptions, RowStream},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use futures_util::{TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use rondel_access::DYNAMODB_TYPE;
 use rondel_buckets::put_part;
 use rondel_core::{node::ChangeError, request::RequestError, transaction::Snapshot};
 use rondel_dynamodb::{
-    ItemWrite, SecondaryIndex, Table, TableDefinition, TableError, TableOwner, TableStore, WriteAction,
+    ChangedItem, ItemWrite, SecondaryIndex, Table, TableDefinition, TableError, TableOwner, TableStore,
+    WriteAction,
     model::{self, AttributePath, Condition, Item},
 };
 use rondel_kv::Restored;
@@ -37,6 +40,9 @@ pub struct TableRecord {
     pub owner_id: u64,
     /// Whether the owner had been removed, so that no user of that name may get the table.
     pub is_orphaned: bool,
+    /// Tells the table from earlier ones of the same name. Earlier releases record none.
+    #[serde(default)]
+    pub id: u64,
     account: u64,
     /// The encoded [`portable_definition`], in Base64.
     definition: String,
@@ -50,8 +56,25 @@ impl TableRecord {
             owner: owner.name.clone(),
             owner_id: owner.id,
             is_orphaned: user_id(store.cluster(), &owner.name) != Some(owner.id),
+            id: table.id,
             account: store.account()?,
             definition: BASE64_STANDARD.encode(portable_definition(table).encode()),
+        })
+    }
+
+    /// Returns the record of a copy under another name, which has the indexes but no stream, TTL or deletion protection.
+    /// Returns `None` if the definition is malformed.
+    #[must_use]
+    pub fn copy_named(&self, name: &str) -> Option<Self> {
+        let mut definition = self.to_definition()?;
+        name.clone_into(&mut definition.name);
+        definition.schema.stream = None;
+        definition.schema.ttl_attribute = None;
+        definition.is_protected = false;
+        Some(Self {
+            name: name.into(),
+            definition: BASE64_STANDARD.encode(definition.encode()),
+            ..self.clone()
         })
     }
 
@@ -86,6 +109,11 @@ impl Row {
     pub fn table_record(&self) -> Option<serde_json::Result<TableRecord>> {
         let is_record = self.table_name().is_some() && matches!(self.names(), Some([_, _, []]));
         is_record.then(|| serde_json::from_slice(&self.item))
+    }
+
+    fn of_table_record(store: &TableStore, table: &Table) -> Result<Self, TableError> {
+        let record = serde_json::json!(TableRecord::new(store, table)?);
+        Ok(Self::in_table(table.name(), "", record.to_string().into()))
     }
 
     fn in_table(table: &str, label: &str, item: Vec<u8>) -> Self {
@@ -161,11 +189,67 @@ impl Backups {
             Err(TableError::ConditionFailed(_)) => Ok(Restored::Stays),
             // The real restore creates the table first.
             Err(TableError::NotEnabled | TableError::NoSuchTable(_)) if options.dry_run => Ok(Restored::Done),
-            Err(error @ (TableError::NotEnabled | TableError::Throttled(_) | TableError::Register(_))) => {
-                Err(request_error(error).into())
-            }
-            Err(error) => Err(RestoreError::Bad(error.to_string())),
+            Err(error) => Err(restore_error(error)),
         }
+    }
+
+    pub(super) async fn rewind_item(
+        &self,
+        table: &str,
+        from: Option<Item>,
+        to: Option<Item>,
+    ) -> Result<bool, RestoreError> {
+        let store = self.registry.tables().filter(|store| store.is_enabled());
+        let store = store.ok_or_else(|| RestoreError::Bad("the cluster has no tables".into()))?;
+        store.replace_item(table, from.as_ref(), to.as_ref()).await.map_err(restore_error)
+    }
+}
+
+fn restore_error(error: TableError) -> RestoreError {
+    match error {
+        TableError::NotEnabled | TableError::Throttled(_) | TableError::Register(_) => {
+            request_error(error).into()
+        }
+        error => RestoreError::Bad(error.to_string()),
+    }
+}
+
+/// As [`scan`], for the items that may have changed. All records follow them.
+pub(super) fn scan_changes(store: TableStore, snapshot: Arc<Snapshot>, changes: ChangeScope) -> RowStream {
+    let pages = async move {
+        let tables = all_tables(&store).await?;
+        let items = store.changed_items(snapshot, &tables, |plan| changes.restrict(plan))?;
+        let items = items.map(|changed| {
+            let Some(ChangedItem { table, key, item, .. }) = changed.map_err(request_error)? else {
+                return Ok(Vec::new());
+            };
+            let named = Row::in_table(&table, &model::item_to_json(&key).to_string(), Vec::new()).row;
+            let item = item.map_err(|partition| RequestError::corrupt_row(partition, &named))?;
+            Ok(vec![(named, item.map(|item| model::encode_item(&item).into()).unwrap_or_default())])
+        });
+
+        let records = async move {
+            // A sweep does not respect snapshots, so the items of a table that is gone by now may be incomplete.
+            let mut remaining = all_tables(&store).await?;
+            remaining.retain(|table| tables.iter().any(|listed| listed.id == table.id));
+            let records = remaining
+                .iter()
+                .map(|table| Row::of_table_record(&store, table).map(|row| (row.row, row.item)));
+            records.collect::<Result<Vec<_>, TableError>>()
+        };
+        Ok::<_, TableError>(items.chain(stream::once(records).map_err(request_error)))
+    };
+    Box::pin(stream::once(pages).map_err(request_error).try_flatten())
+}
+
+async fn all_tables(store: &TableStore) -> Result<Vec<Table>, TableError> {
+    let mut tables: Vec<Table> = Vec::new();
+    loop {
+        let page = store.list_tables(tables.last().map(Table::name), TABLES_PER_PAGE).await?;
+        if page.is_empty() {
+            return Ok(tables);
+        }
+        tables.extend(page);
     }
 }
 
@@ -218,8 +302,7 @@ impl TableScan {
         if self.cursor.is_some() {
             self.tables.push(table);
         } else {
-            let record = serde_json::json!(TableRecord::new(&self.store, &table)?);
-            rows.push(Ok(Row::in_table(table.name(), "", record.to_string().into())));
+            rows.push(Ok(Row::of_table_record(&self.store, &table)?));
         }
         Ok(Some(rows))
     }
@@ -235,9 +318,14 @@ async fn write_item(
     let item = model::decode_item(item)?;
     let table = store.table(table).await?;
     let keys = &table.schema().keys;
+    if options.dry_run || options.replace {
+        let held = store.get_item(&table, &keys.extract(&item)).await?;
+        if held.is_some_and(|held| !options.replace || held == item) {
+            return Err(TableError::ConditionFailed(None));
+        }
+    }
     if options.dry_run {
-        let stays = !options.replace && store.get_item(&table, &keys.extract(&item)).await?.is_some();
-        return if stays { Err(TableError::ConditionFailed(None)) } else { Ok(()) };
+        return Ok(());
     }
 
     let is_absent = keys.partition.first().map(|key| Condition::NotExists(AttributePath::new(&key.name)));

@@ -163,7 +163,12 @@ async fn sample(registry: &ServiceRegistry) -> Result<Vec<Suspect>, ProvenanceEr
 }
 
 fn actors(vector: &VersionVector) -> BTreeSet<(u64, u64)> {
-    vector.iter().map(|(actor, _)| (actor.incarnation.0, actor.birth)).collect()
+    let identity =
+        |(actor, counter): (rondel_core::causal::Actor, u64)| match actor == rondel_dt::Client::RESTORER {
+            true => (counter, actor.birth),
+            false => (actor.incarnation.0, actor.birth),
+        };
+    vector.iter().map(identity).collect()
 }
 
 #[cfg(test)]

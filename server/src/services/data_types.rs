@@ -15,8 +15,8 @@ use rondel_core::{
 };
 use rondel_dt::{BadKey, Client, Config, DtVnode, Fetched, Key, Kind, Names};
 use rondel_kv::{
-    Bucket, DEFAULT_TYPE, DataType, GetError, ListError, ListOptions, NameError, Props, PropsError, Reads,
-    Restored, Writes,
+    Bucket, DEFAULT_TYPE, DataType, GetError, KeyRewind, ListError, ListOptions, NameError, Props,
+    PropsError, Reads, Restored, Writes,
 };
 use std::sync::Arc;
 
@@ -54,6 +54,17 @@ impl DataTypes {
         let [kind, name, key] = parts(row)?;
         let bucket = Bucket::typed(Bytes::copy_from_slice(kind), Bytes::copy_from_slice(name)).ok()?;
         Some((Key::new(kind, name, key).ok()?, self.buckets.props(&bucket).ok()?))
+    }
+
+    /// See [`Client::rewind`].
+    pub(crate) async fn rewind(&self, row: &[u8], rewind: &KeyRewind) -> Result<bool, RestoreError> {
+        let (key, props) = self
+            .key_of(row)
+            .ok_or_else(|| RestoreError::Bad("the cluster lacks its bucket type".to_owned()))?;
+        let quorums = (Reads::default().of_core(&props)?, Writes::default().of_core(&props)?);
+
+        let values = [rewind.from.clone(), rewind.to.clone()];
+        Ok(self.client.rewind(&key, values, (rewind.at_ms, rewind.undoes_ms), quorums).await?)
     }
 
     async fn restore_row(

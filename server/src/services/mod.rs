@@ -165,9 +165,10 @@ pub trait BucketService: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BackupMode {
-    /// The rows written since the given time, tombstones included. A row supersedes the same row of earlier backups.
+    /// The rows written since the given time, tombstones included. `rondel backup` asks for all of them, and stores those
+    /// that have changed.
     Incremental,
-    /// All rows, whatever the given time. The backup client stores only a hash of each row that has not changed.
+    /// All rows, whatever the given time. `rondel backup` stores those that have changed.
     Full,
 }
 

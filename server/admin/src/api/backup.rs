@@ -1,9 +1,12 @@
 //! Backup and restore: `/v1/backup/…`.
 
 use bytes::{BufMut as _, BytesMut};
-use rondel_server::backup::{BadFrame, Gap, Setting, s3::Serial};
+use rondel_server::backup::{BadFrame, Cursors, Gap, RingRange, Setting, s3::Serial};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, ops::AddAssign};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::AddAssign,
+};
 
 /// The response to `GET /v1/backups`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -130,6 +133,69 @@ pub enum Notice {
     Failed(String),
 }
 
+/// A further message in the response to `GET /v1/backup/changes`, in the encoding of a [`Notice`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(clippy::exhaustive_enums, reason = "a client must handle every notice that it asks for")]
+pub enum ChangeNotice {
+    /// The ids of members that must keep their old cursors. It precedes the rows that they had no part in.
+    Absent(BTreeSet<String>),
+    /// Only all rows can show the changes, for this reason. No end marker follows.
+    Untracked(String),
+    /// A notice that other responses have too.
+    #[serde(untagged)]
+    Other(Notice),
+}
+
+impl ChangeNotice {
+    pub(crate) fn put(&self, out: &mut BytesMut) {
+        put_notice(self, out);
+    }
+
+    /// As [`Notice::take`].
+    ///
+    /// # Errors
+    /// [`BadFrame`]: the bytes are not a notice.
+    pub fn take(from: &mut BytesMut) -> Result<Option<Self>, BadFrame> {
+        take_notice(from)
+    }
+}
+
+/// The body of `GET /v1/backup/changes`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "a client must give each field")]
+pub struct ChangesRequest {
+    /// The cursors of the previous backup.
+    pub since: Cursors,
+    /// The rows to list.
+    pub part: BackupPart,
+}
+
+/// A part of a cluster's rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum BackupPart {
+    /// The objects and CRDTs in a range of the ring.
+    Range(RingRange),
+    /// Consistent keys, tables and the rows of further services.
+    Rest,
+    /// The names of S3 keys.
+    S3Keys,
+}
+
+/// The response to `POST /v1/backup/rewind`. Steps are named by their indexes in the request. All others were applied.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Rewound {
+    /// The keys that a client has written since the plan.
+    pub conflicts: BTreeSet<usize>,
+    /// The steps that have failed and may be retried, with their errors.
+    pub left: BTreeMap<usize, String>,
+    /// The steps that a retry would not help, with the reasons.
+    pub refused: BTreeMap<usize, String>,
+}
+
 impl Notice {
     /// The first byte of a notice. No frame begins with it.
     pub const TAG: u8 = 253;
@@ -137,10 +203,7 @@ impl Notice {
     const BYTES_MAX: usize = 16 << 20;
 
     pub(crate) fn put(&self, out: &mut BytesMut) {
-        let json = serde_json::to_vec(self).expect("a notice has only text and flags");
-        out.put_u8(Self::TAG);
-        out.put_u32_le(u32::try_from(json.len()).expect("the properties of a cluster are bounded"));
-        out.put_slice(&json);
+        put_notice(self, out);
     }
 
     /// Takes the notice with which `from` begins, if all of it is there.
@@ -148,16 +211,27 @@ impl Notice {
     /// # Errors
     /// [`BadFrame`]: the bytes are not a notice.
     pub fn take(from: &mut BytesMut) -> Result<Option<Self>, BadFrame> {
-        let Some(&[tag, a, b, c, d]) = from.first_chunk() else { return Ok(None) };
-        let length = u32::from_le_bytes([a, b, c, d]) as usize;
-        if tag != Self::TAG || length > Self::BYTES_MAX {
-            return Err(BadFrame);
-        }
-        if from.len() < 5 + length {
-            return Ok(None);
-        }
-        serde_json::from_slice(&from.split_to(5 + length)[5..]).map(Some).map_err(|_| BadFrame)
+        take_notice(from)
     }
+}
+
+fn put_notice(notice: &impl Serialize, out: &mut BytesMut) {
+    let json = serde_json::to_vec(notice).expect("a notice has only text and flags");
+    out.put_u8(Notice::TAG);
+    out.put_u32_le(u32::try_from(json.len()).expect("the properties of a cluster are bounded"));
+    out.put_slice(&json);
+}
+
+fn take_notice<T: serde::de::DeserializeOwned>(from: &mut BytesMut) -> Result<Option<T>, BadFrame> {
+    let Some(&[tag, a, b, c, d]) = from.first_chunk() else { return Ok(None) };
+    let length = u32::from_le_bytes([a, b, c, d]) as usize;
+    if tag != Notice::TAG || length > Notice::BYTES_MAX {
+        return Err(BadFrame);
+    }
+    if from.len() < 5 + length {
+        return Ok(None);
+    }
+    serde_json::from_slice(&from.split_to(5 + length)[5..]).map(Some).map_err(|_| BadFrame)
 }
 
 /// The query of `GET /v1/backup/belated`, `/v1/backup/range` and `/v1/backup/rest`.
@@ -168,7 +242,8 @@ pub struct Since {
     pub since_ms: u64,
 }
 
-/// Late writes, which arrived long after they were made: `GET /v1/backup/belated`.
+/// Late writes, which arrived long after they were made: `GET /v1/backup/belated`. Nodes now always answer 0, so that a
+/// client of an earlier release makes a full backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Belated {
     /// The write time of the oldest such row, in milliseconds since 1970; none if there is no such row.

@@ -7,8 +7,8 @@ use super::{
     node::NodeAdmin,
 };
 use crate::api::backup::{
-    Adopted, Belated, Members, Notice, Origin, OwnOrigin, RowsQuery, Since, SkipQuery, TablesQuery, Taken,
-    Tokens, Trial, Within,
+    Adopted, BackupPart, Belated, ChangeNotice, ChangesRequest, Members, Notice, Origin, OwnOrigin, Rewound,
+    RowsQuery, Since, SkipQuery, TablesQuery, Taken, Tokens, Trial, Within,
 };
 use axum::{
     Json, Router,
@@ -16,7 +16,7 @@ use axum::{
     extract::{Query, State, rejection::JsonRejection},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::{MethodRouter, get, post},
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
@@ -24,7 +24,10 @@ use rondel_access::Permission::Administer;
 use rondel_core::{env::Env, request::RequestError};
 use rondel_kv::Restored;
 use rondel_server::{
-    backup::{Backups, Frame, RingRange, Row, Rows, Settings, TableRecord, s3::BucketOutcome},
+    backup::{
+        Backups, Cursors, Frame, RewindOptions, RingRange, Row, Rows, Settings, TableRecord,
+        s3::BucketOutcome,
+    },
     links::consistent_types,
     services::RestoreOptions,
 };
@@ -37,28 +40,52 @@ const PIECE_EVERY: Duration = Duration::from_secs(5);
 /// The most bytes of rows in one restore request. A single row may be larger.
 pub(super) const REQUEST_BYTES_MAX: usize = 96 << 20;
 
+/// The backups of the node that serves a request, once it runs.
+#[derive(Clone)]
+pub(super) struct BackupSource(Arc<dyn Fn() -> Result<Backups, ErrorResponse> + Send + Sync>);
+
+impl BackupSource {
+    pub(super) fn get(&self) -> Result<Backups, ErrorResponse> {
+        (self.0)()
+    }
+}
+
 /// Returns the routes.
 pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
-    Resources::new(authorizer)
-        .route(Administer, "/v1/backup/settings", get(settings))
-        .route(Administer, "/v1/backup/settings", post(adopt))
-        .route(Administer, "/v1/backup/belated", get(belated))
-        .route(Administer, "/v1/backup/members", get(members))
-        .route(Administer, "/v1/backup/rows", get(rows))
+    let writes = super::backup_s3::router(authorizer, Arc::clone(&node));
+    let source = BackupSource(Arc::new(move || backups(&node)));
+
+    let add = |resources: Resources<_>, (path, methods)| resources.route(Administer, path, methods);
+    routes().fold(Resources::new(authorizer), add).with_state(source).merge(writes)
+}
+
+/// Returns the routes without authorization, and without those that write to S3 buckets. It is for simulations.
+#[doc(hidden)]
+pub fn unguarded_backup_router(backups: Backups) -> Router {
+    let router = routes().fold(Router::new(), |router, (path, methods)| router.route(path, methods));
+    router.with_state(BackupSource(Arc::new(move || Ok(backups.clone()))))
+}
+
+fn routes() -> impl Iterator<Item = (&'static str, MethodRouter<BackupSource>)> {
+    let own = [
+        ("/v1/backup/settings", get(settings).post(adopt)),
+        ("/v1/backup/belated", get(belated)),
+        ("/v1/backup/members", get(members)),
+        // A `POST` would be audited as a change.
+        ("/v1/backup/cursors", get(cursors)),
+        ("/v1/backup/changes", get(changes)),
+        ("/v1/backup/rows", get(rows).post(restore)),
         // Earlier releases would ignore a parameter of `rows`, and send everything.
-        .route(Administer, "/v1/backup/range", get(range))
-        .route(Administer, "/v1/backup/rest", get(rest))
-        .route(Administer, "/v1/backup/rows", post(restore))
+        ("/v1/backup/range", get(range)),
+        ("/v1/backup/rest", get(rest)),
         // Earlier releases ignore `keep_history`, and lack this route. So a client that depends on it posts here.
-        .route(Administer, "/v1/backup/history", post(restore))
-        .route(Administer, "/v1/backup/origin", get(own_origin))
-        .route(Administer, "/v1/backup/origin", post(origin))
-        .route(Administer, "/v1/backup/tokens", get(tokens))
-        .route(Administer, "/v1/backup/tokens", post(raise_tokens))
-        .route(Administer, "/v1/backup/tables", get(has_table))
-        .route(Administer, "/v1/backup/tables", post(restore_table))
-        .with_state(node.clone())
-        .merge(super::backup_s3::router(authorizer, node))
+        ("/v1/backup/history", post(restore)),
+        ("/v1/backup/rewind", post(rewind)),
+        ("/v1/backup/origin", get(own_origin).post(origin)),
+        ("/v1/backup/tokens", get(tokens).post(raise_tokens)),
+        ("/v1/backup/tables", get(has_table).post(restore_table)),
+    ];
+    own.into_iter().chain(super::backup_s3::reading_routes())
 }
 
 pub(super) fn backups(node: &NodeAdmin) -> Result<Backups, ErrorResponse> {
@@ -72,35 +99,36 @@ pub(super) fn unavailable(message: impl ToString) -> ErrorResponse {
     ErrorResponse { status: StatusCode::SERVICE_UNAVAILABLE, message: message.to_string(), advice }
 }
 
-async fn settings(State(node): State<Arc<NodeAdmin>>) -> Answer<Settings> {
-    Ok(Json(backups(&node)?.settings()))
+async fn settings(State(node): State<BackupSource>) -> Answer<Settings> {
+    Ok(Json(node.get()?.settings()))
 }
 
 async fn adopt(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     settings: Result<Json<Settings>, JsonRejection>,
 ) -> Answer<Adopted> {
-    let (backups, Json(Settings { sets, .. })) = (backups(&node)?, settings?);
+    let (backups, Json(Settings { sets, .. })) = (node.get()?, settings?);
     Ok(Json(Adopted { new: backups.adopt(&sets).await? }))
 }
 
-async fn own_origin(State(node): State<Arc<NodeAdmin>>) -> Answer<OwnOrigin> {
-    let backups = backups(&node)?;
+async fn own_origin(State(node): State<BackupSource>) -> Answer<OwnOrigin> {
+    let backups = node.get()?;
     let origin = Origin { lineage: backups.settings().lineage, began_ms: backups.synced_ms().await };
-    Ok(Json(OwnOrigin { origin, passed_ms: Some(running(&node)?.env().passed_ms()) }))
+    Ok(Json(OwnOrigin { origin, passed_ms: Some(node.get()?.cluster().env().passed_ms()) }))
 }
 
 async fn origin(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     origin: Result<Json<Origin>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
-    let (backups, Json(Origin { lineage, began_ms })) = (backups(&node)?, origin?);
+    let (backups, Json(Origin { lineage, began_ms })) = (node.get()?, origin?);
     backups.record_origin(&lineage, began_ms).await?;
     Ok(Json(serde_json::json!({})))
 }
 
-async fn tokens(State(node): State<Arc<NodeAdmin>>) -> Answer<Tokens> {
-    let cluster = running(&node)?;
+async fn tokens(State(node): State<BackupSource>) -> Answer<Tokens> {
+    let backups = node.get()?;
+    let cluster = backups.cluster();
     Ok(Json(Tokens {
         highest_token: cluster.operator().register_token_bound(),
         uses_transactions: cluster.uses_transactions(),
@@ -109,10 +137,10 @@ async fn tokens(State(node): State<Arc<NodeAdmin>>) -> Answer<Tokens> {
 }
 
 async fn raise_tokens(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     tokens: Result<Json<Tokens>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
-    let backups = backups(&node)?;
+    let backups = node.get()?;
     let Json(Tokens { highest_token, types, in_place, for_s3, dry_run, .. }) = tokens?;
     match in_place {
         _ if for_s3 && !dry_run => backups.raise_s3_sequencers(highest_token).await?,
@@ -122,18 +150,38 @@ async fn raise_tokens(
     Ok(Json(serde_json::json!({})))
 }
 
-async fn belated(
-    State(node): State<Arc<NodeAdmin>>,
-    Query(Since { since_ms }): Query<Since>,
-) -> Answer<Belated> {
-    Ok(Json(Belated { written_ms: backups(&node)?.late_writes_since(since_ms).await }))
+async fn belated() -> Json<Belated> {
+    Json(Belated { written_ms: Some(0) })
+}
+
+async fn cursors(State(node): State<BackupSource>) -> Answer<Option<Cursors>> {
+    Ok(Json(node.get()?.take_cursors().await))
+}
+
+/// As [`range`] or [`rest`], for the rows that have changed.
+async fn changes(
+    State(node): State<BackupSource>,
+    request: Result<Json<ChangesRequest>, JsonRejection>,
+) -> Result<Response, ErrorResponse> {
+    let backups = node.get()?;
+    let Json(ChangesRequest { since, part }) = request?;
+
+    let rows = backups.rows(0).changed_since(since).with_gaps().skipping_damaged();
+    let rows = match part {
+        BackupPart::Range(range) => rows.in_range(range),
+        BackupPart::Rest => rows.outside_ranges(),
+        BackupPart::S3Keys => rows.s3_keys(),
+    };
+    let env = backups.cluster().env().clone();
+    Ok(respond(BackupStream { rows, notices: true, announces_gap: true, is_of_changes: true, sent: 0, env }))
 }
 
 async fn members(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(Within { within_ms }): Query<Within>,
 ) -> Answer<Members> {
-    let cluster = running(&node)?;
+    let backups = node.get()?;
+    let cluster = backups.cluster();
     let away = cluster.operator().down_within(Duration::from_millis(within_ms)).await;
     let members = cluster.members().borrow().members.iter().map(|member| member.node.to_string()).collect();
     Ok(Json(Members { members, away: away.iter().map(ToString::to_string).collect() }))
@@ -141,13 +189,13 @@ async fn members(
 
 /// Streams all rows and an end marker. A stream without the marker has failed.
 async fn rows(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(RowsQuery { since_ms, notices, consistent, s3 }): Query<RowsQuery>,
     Query(SkipQuery { skip_damaged }): Query<SkipQuery>,
     Query(TablesQuery { tables, .. }): Query<TablesQuery>,
 ) -> Result<Response, ErrorResponse> {
     check_client_stores_tables(&node, tables).await?;
-    let backups = backups(&node)?;
+    let backups = node.get()?;
     let rows = backups.rows(since_ms);
     if let Some(storage) = backups.s3().filter(|_| !s3)
         && storage.has_buckets().await?
@@ -158,7 +206,7 @@ async fn rows(
             advice: "run `rondel backup` of the same release as the nodes",
         });
     }
-    if !consistent && !consistent_types(running(&node)?).is_empty() {
+    if !consistent && !consistent_types(node.get()?.cluster()).is_empty() {
         return Err(ErrorResponse {
             status: StatusCode::CONFLICT,
             message: "the cluster has strongly consistent bucket types, which this client can't back up"
@@ -168,36 +216,43 @@ async fn rows(
     }
     let rows = if notices { rows.with_gaps() } else { rows };
     let rows = if skip_damaged { rows.skipping_damaged() } else { rows };
-    let env = running(&node)?.env().clone();
-    Ok(respond(BackupStream { rows, notices, announces_gap: false, sent: 0, env }))
+    let env = node.get()?.cluster().env().clone();
+    Ok(respond(BackupStream { rows, notices, announces_gap: false, is_of_changes: false, sent: 0, env }))
 }
 
 /// As [`rows`], for the objects and CRDTs of one range of the ring.
 async fn range(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(Since { since_ms }): Query<Since>,
     range: Result<Json<RingRange>, JsonRejection>,
 ) -> Result<Response, ErrorResponse> {
-    let rows = backups(&node)?.rows(since_ms).in_range(range?.0).with_gaps().skipping_damaged();
-    let env = running(&node)?.env().clone();
-    Ok(respond(BackupStream { rows, notices: true, announces_gap: true, sent: 0, env }))
+    let rows = node.get()?.rows(since_ms).in_range(range?.0).with_gaps().skipping_damaged();
+    let env = node.get()?.cluster().env().clone();
+    Ok(respond(BackupStream { rows, notices: true, announces_gap: true, is_of_changes: false, sent: 0, env }))
 }
 
 /// As [`rows`], for those that no [`range`] has.
 async fn rest(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(Since { since_ms }): Query<Since>,
     Query(TablesQuery { tables, .. }): Query<TablesQuery>,
 ) -> Result<Response, ErrorResponse> {
     check_client_stores_tables(&node, tables).await?;
-    let rows = backups(&node)?.rows(since_ms).outside_ranges().with_gaps().skipping_damaged();
-    let env = running(&node)?.env().clone();
-    Ok(respond(BackupStream { rows, notices: true, announces_gap: false, sent: 0, env }))
+    let rows = node.get()?.rows(since_ms).outside_ranges().with_gaps().skipping_damaged();
+    let env = node.get()?.cluster().env().clone();
+    Ok(respond(BackupStream {
+        rows,
+        notices: true,
+        announces_gap: false,
+        is_of_changes: false,
+        sent: 0,
+        env,
+    }))
 }
 
 /// Refuses a client that would write tables in a format from which no release restores them.
-async fn check_client_stores_tables(node: &NodeAdmin, stores_tables: bool) -> Result<(), ErrorResponse> {
-    if stores_tables || !backups(node)?.has_table(None).await.map_err(unavailable)? {
+async fn check_client_stores_tables(node: &BackupSource, stores_tables: bool) -> Result<(), ErrorResponse> {
+    if stores_tables || !node.get()?.has_table(None).await.map_err(unavailable)? {
         return Ok(());
     }
     Err(ErrorResponse {
@@ -207,12 +262,12 @@ async fn check_client_stores_tables(node: &NodeAdmin, stores_tables: bool) -> Re
     })
 }
 
-async fn has_table(State(node): State<Arc<NodeAdmin>>, Query(query): Query<TablesQuery>) -> Answer<bool> {
-    Ok(Json(backups(&node)?.has_table(query.name.as_deref()).await.map_err(unavailable)?))
+async fn has_table(State(node): State<BackupSource>, Query(query): Query<TablesQuery>) -> Answer<bool> {
+    Ok(Json(node.get()?.has_table(query.name.as_deref()).await.map_err(unavailable)?))
 }
 
 async fn restore_table(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(trial): Query<Trial>,
     Query(query): Query<TablesQuery>,
     record: Result<Json<TableRecord>, JsonRejection>,
@@ -220,7 +275,7 @@ async fn restore_table(
     let mut options = RestoreOptions::default();
     options.replace = trial.replace;
     options.dry_run = trial.dry_run;
-    Ok(Json(backups(&node)?.restore_table(&record?.0, options, !query.unnamed).await?))
+    Ok(Json(node.get()?.restore_table(&record?.0, options, !query.unnamed).await?))
 }
 
 fn respond(sending: BackupStream) -> Response {
@@ -228,6 +283,11 @@ fn respond(sending: BackupStream) -> Response {
         let mut sending = sending?;
         let reason = match sending.piece().await {
             Ok((piece, goes_on)) => return Some((Ok(piece), Some(sending).filter(|_| goes_on))),
+            Err(RequestError::Refused(reason)) if sending.is_of_changes => {
+                let mut notice = BytesMut::new();
+                ChangeNotice::Untracked(reason).put(&mut notice);
+                return Some((Ok(notice.freeze()), None));
+            }
             Err(error) => sending.rows.explain(&error),
         };
         tracing::warn!(error = reason, "the backup cannot continue");
@@ -248,6 +308,8 @@ struct BackupStream {
     notices: bool,
     /// Whether the next gap must precede the rows after it, because the client may resume behind them.
     announces_gap: bool,
+    /// Whether the client understands a [`ChangeNotice`].
+    is_of_changes: bool,
     sent: u64,
     env: Env,
 }
@@ -260,6 +322,11 @@ impl BackupStream {
         // The scan may return empty pages for a long time.
         while out.len() < PIECE_BYTES && self.env.now() < until {
             let Ok(page) = self.env.timeout_at(until, self.rows.next()).await else { break };
+            let absent = self.rows.take_absent();
+            if !absent.is_empty() {
+                ChangeNotice::Absent(absent).put(&mut out);
+            }
+
             let Some(page) = page else {
                 if self.notices {
                     Notice::Gaps(self.rows.gaps()).put(&mut out);
@@ -285,23 +352,12 @@ impl BackupStream {
 }
 
 async fn restore(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(Trial { replace, dry_run, keep_history }): Query<Trial>,
     body: Body,
 ) -> Answer<Taken> {
-    let backups = backups(&node)?;
-    let bad = |message: String| ErrorResponse {
-        status: StatusCode::BAD_REQUEST,
-        message,
-        advice: "send what `rondel backup restore` sends",
-    };
-    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| bad(error.to_string()))?;
-    let (mut body, mut rows) = (BytesMut::from(body), Vec::<Row>::new());
-    while let Some(frame) = Frame::take(&mut body).map_err(|error| bad(error.to_string()))? {
-        if let Frame::Row(row) = frame {
-            rows.push(row);
-        }
-    }
+    let backups = node.get()?;
+    let rows = read_rows(body).await?;
     let mut options = RestoreOptions::default();
     (options.replace, options.dry_run, options.keep_history) = (replace, dry_run, keep_history);
     let mut taken = Taken::default();
@@ -318,4 +374,41 @@ async fn restore(
         }
     }
     Ok(Json(taken))
+}
+
+/// Applies the steps of a rewind. Each is two rows: what its key must have, and what it gets.
+async fn rewind(
+    State(node): State<BackupSource>,
+    Query(options): Query<RewindOptions>,
+    body: Body,
+) -> Answer<Rewound> {
+    let backups = node.get()?;
+    let rows = read_rows(body).await?;
+
+    let mut rewound = Rewound::default();
+    for (index, outcome) in backups.rewind_all(rows.as_chunks().0, options).await.into_iter().enumerate() {
+        match outcome {
+            Ok(true) => {}
+            Ok(false) => _ = rewound.conflicts.insert(index),
+            Err(error) if error.may_pass() => _ = rewound.left.insert(index, error.to_string()),
+            Err(error) => _ = rewound.refused.insert(index, error.to_string()),
+        }
+    }
+    Ok(Json(rewound))
+}
+
+async fn read_rows(body: Body) -> Result<Vec<Row>, ErrorResponse> {
+    let bad = |message: String| ErrorResponse {
+        status: StatusCode::BAD_REQUEST,
+        message,
+        advice: "send what `rondel backup restore` sends",
+    };
+    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| bad(error.to_string()))?;
+    let (mut body, mut rows) = (BytesMut::from(body), Vec::<Row>::new());
+    while let Some(frame) = Frame::take(&mut body).map_err(|error| bad(error.to_string()))? {
+        if let Frame::Row(row) = frame {
+            rows.push(row);
+        }
+    }
+    Ok(rows)
 }

@@ -2,7 +2,7 @@
 
 use super::{
     authorization::{Authorizer, Resources},
-    backup::{REQUEST_BYTES_MAX, backups, unavailable},
+    backup::{BackupSource, REQUEST_BYTES_MAX, backups, unavailable},
     cluster::{Answer, ErrorResponse, running},
     node::NodeAdmin,
 };
@@ -13,7 +13,7 @@ use axum::{
     extract::{Query, State},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::{MethodRouter, get, post},
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
@@ -23,9 +23,10 @@ use rondel_server::{
     Principal,
     audit::Event,
     backup::s3::{
-        BucketOutcome, BucketRecord, KeyPage, S3BackupError, S3Backups, S3Frame, VersionAccess,
+        BucketOutcome, BucketRecord, KeyPage, S3BackupError, S3Backups, S3Frame, S3Rewind, VersionAccess,
         VersionOutcome, VersionRecord,
     },
+    backup::{Backups, RewindOptions},
 };
 use serde::de::DeserializeOwned;
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -33,14 +34,14 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 /// The longest pause within a streamed version. A client that has lost power would otherwise hold the upload's memory.
 const SILENCE_MAX: Duration = Duration::from_secs(600);
 
+/// More than the records of two versions with 10,000 parts take.
+const REWIND_BYTES_MAX: usize = 4 << 20;
+
 const UPGRADE_ADVICE: &str = "run `rondel backup` of the same release as the nodes";
 
-/// Returns the routes.
+/// Returns the routes that restore.
 pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
-        .route(Administer, "/v1/backup/s3/buckets", get(buckets))
-        .route(Administer, "/v1/backup/s3/keys", get(keys))
-        .route(Administer, "/v1/backup/s3/versions", get(read))
         .route(Administer, "/v1/backup/s3/enable", post(enable))
         .route(Administer, "/v1/backup/s3/extend", post(extend))
         .route(Administer, "/v1/backup/s3/buckets", post(restore_bucket))
@@ -50,7 +51,16 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .route(Administer, "/v1/backup/s3/match", post(match_versions))
         .route(Administer, "/v1/backup/s3/versions", post(restore_versions))
         .route(Administer, "/v1/backup/s3/version", post(restore_version))
+        .route(Administer, "/v1/backup/s3/rewind", post(rewind))
         .with_state(node)
+}
+
+pub(super) fn reading_routes() -> [(&'static str, MethodRouter<BackupSource>); 3] {
+    [
+        ("/v1/backup/s3/buckets", get(buckets)),
+        ("/v1/backup/s3/keys", get(keys)),
+        ("/v1/backup/s3/versions", get(read)),
+    ]
 }
 
 /// The part of a restore's query that identifies its backup. Clients of earlier releases send none.
@@ -80,7 +90,11 @@ impl From<S3BackupError> for ErrorResponse {
 }
 
 fn s3(node: &NodeAdmin) -> Result<S3Backups, ErrorResponse> {
-    backups(node)?.s3().ok_or_else(|| ErrorResponse {
+    s3_of(&backups(node)?)
+}
+
+fn s3_of(backups: &Backups) -> Result<S3Backups, ErrorResponse> {
+    backups.s3().ok_or_else(|| ErrorResponse {
         status: StatusCode::NOT_FOUND,
         message: "this node has no S3 storage".to_owned(),
         advice: "run `rondel` of the same release on all nodes",
@@ -98,10 +112,10 @@ async fn json<T: DeserializeOwned>(body: Body) -> Result<T, ErrorResponse> {
 }
 
 async fn buckets(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(S3BucketsQuery { after, extended }): Query<S3BucketsQuery>,
 ) -> Answer<Vec<BucketRecord>> {
-    let buckets = s3(&node)?.buckets(&after).await?;
+    let buckets = s3_of(&node.get()?)?.buckets(&after).await?;
     if !extended && let Some(bucket) = buckets.iter().find(|bucket| bucket.is_extended()) {
         let message = format!("s3/{} has settings that this client can't back up", bucket.name);
         return Err(ErrorResponse { status: StatusCode::CONFLICT, message, advice: UPGRADE_ADVICE });
@@ -110,20 +124,20 @@ async fn buckets(
 }
 
 async fn keys(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(S3KeysQuery { bucket, id, after }): Query<S3KeysQuery>,
 ) -> Answer<KeyPage> {
-    Ok(Json(s3(&node)?.keys(&bucket, id, after).await?))
+    Ok(Json(s3_of(&node.get()?)?.keys(&bucket, id, after).await?))
 }
 
 /// Streams the versions of the keys in the body. It is a `GET`, because every other method is audited as a change.
 async fn read(
-    State(node): State<Arc<NodeAdmin>>,
+    State(node): State<BackupSource>,
     Query(SkipQuery { skip_damaged }): Query<SkipQuery>,
     Query(S3VersionsQuery { extended, current, below, limit }): Query<S3VersionsQuery>,
     body: Body,
 ) -> Result<Response, ErrorResponse> {
-    let s3 = s3(&node)?;
+    let s3 = s3_of(&node.get()?)?;
     let request = json(body).await?;
 
     let frames = match skip_damaged {
@@ -299,6 +313,36 @@ async fn restore_version(
     };
     let mut data = stream::iter([Ok(buffer.freeze())]).chain(chunks);
     Ok(Json(s3.restore_version(&query.bucket, &record, &mut data, query.replace).await?))
+}
+
+/// Rewinds one key. The body is an [`S3Rewind`] in one line of JSON, and then the data of its target.
+async fn rewind(
+    State(node): State<Arc<NodeAdmin>>,
+    Query(query): Query<S3RestoreQuery>,
+    Query(options): Query<RewindOptions>,
+    body: Body,
+) -> Answer<bool> {
+    let s3 = writer(&node, &query)?;
+    let env = running(&node)?.env().clone();
+    let mut chunks = Box::pin(stream::unfold((env, body.into_data_stream()), next_chunk));
+
+    let mut buffer = BytesMut::new();
+    let line = loop {
+        match buffer.iter().position(|byte| *byte == b'\n') {
+            Some(end) => break buffer.split_to(end + 1),
+            None if buffer.len() > REWIND_BYTES_MAX => return Err(bad_request("the first line is too long")),
+            None => {}
+        }
+        let chunk = chunks.next().await.ok_or_else(|| bad_request("the body ends within its first line"))?;
+        buffer.extend_from_slice(&chunk.map_err(bad_request)?);
+    };
+    let step: S3Rewind = serde_json::from_slice(&line).map_err(bad_request)?;
+
+    let mut data = stream::iter([Ok(buffer.freeze())]).chain(chunks);
+    let rewound = s3.rewind(&query.bucket, &step, &mut data, options).await;
+    // A client that is still sending would get a broken connection instead of the response.
+    while data.next().await.is_some_and(|chunk| chunk.is_ok()) {}
+    Ok(Json(rewound?))
 }
 
 /// As [`s3`], for the routes that always write.

@@ -55,6 +55,8 @@ mod status_rpc;
 mod vitals;
 mod warnings;
 
+#[doc(hidden)]
+pub use backup::unguarded_backup_router;
 pub use data::ListingPolicy;
 pub use key_file::{KeyFile, KeyFileError};
 pub use logs::LogFilter;

@@ -12,6 +12,7 @@ mod policy_statements;
 mod read;
 mod record;
 mod restore;
+mod rewind;
 mod sharing;
 mod version_access;
 
@@ -21,6 +22,7 @@ pub use read::{KeyPage, KeyRequest, ReadRequest};
 pub(crate) use record::CurrentText;
 pub use record::{BucketRecord, Serial, VersionRecord};
 pub use restore::{BucketOutcome, VersionOutcome};
+pub use rewind::S3Rewind;
 pub use sharing::AccessSetting;
 pub use version_access::VersionAccess;
 

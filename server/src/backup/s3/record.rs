@@ -159,6 +159,17 @@ impl BucketRecord {
         true
     }
 
+    /// Turns the record into that of a private copy under another name. Only versioning and encryption stay.
+    pub fn make_copy(&mut self, name: &str) {
+        let mut settings = Settings::of(&BTreeMap::new());
+        settings.encrypts = self.encrypts();
+
+        name.clone_into(&mut self.name);
+        self.lifecycle.clear();
+        self.documents.clear();
+        settings.store(&mut self.documents);
+    }
+
     pub(super) fn new(bucket: &Bucket, is_orphaned: bool) -> Self {
         Self {
             name: bucket.name.clone(),
@@ -295,6 +306,41 @@ impl VersionRecord {
     pub fn remove_current_record(&mut self) -> bool {
         let current = self.current.take();
         self.is_delete_marker() || current.is_none_or(|CurrentText(record)| !record.sets_aside(self.serial.0))
+    }
+
+    /// Whether a user has made an older version current, or none.
+    #[must_use]
+    pub fn is_set_aside(&self) -> bool {
+        self.current.is_some_and(|CurrentText(record)| record.sets_aside(self.serial.0))
+    }
+
+    /// Removes the ACL and the lock, for a [private copy](BucketRecord::make_copy) of the bucket.
+    pub fn make_copy(&mut self) {
+        self.is_public = false;
+        self.retention = None;
+        self.has_legal_hold = false;
+        self.is_replica = false;
+    }
+
+    pub(crate) fn modified_ms(&self) -> u64 {
+        self.modified_ms
+    }
+
+    /// Returns a hash of the data, headers and tags.
+    pub(crate) fn content_mark(&self) -> [u8; 16] {
+        crate::backup::Row::mark_of(
+            serde_json::json!([self.etag, self.size, self.headers, self.tags]).to_string().as_bytes(),
+        )
+    }
+
+    /// Whether this version has the content of `original`. A put gives the data of a multipart upload another ETag, so
+    /// there one since `since_ms` is judged by the rest.
+    pub(super) fn is_copy_of(&self, original: &Self, since_ms: u64) -> bool {
+        let is_multipart = |record: &Self| record.etag.as_ref().is_some_and(|etag| etag.contains('-'));
+        let may_have_data = self.etag == original.etag
+            || is_multipart(original) && !is_multipart(self) && self.modified_ms >= since_ms;
+        may_have_data
+            && (self.size, &self.headers, &self.tags) == (original.size, &original.headers, &original.tags)
     }
 
     /// Whether the cluster stores the version encrypted. A backup receives its plain text.

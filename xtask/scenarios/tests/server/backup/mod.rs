@@ -136,18 +136,18 @@ fn concurrent_restores_through_different_nodes_add_no_sibling() {
 }
 
 #[test]
-fn the_backup_after_a_restore_with_old_timestamps_reaches_back_to_them() {
+fn the_changes_after_a_restore_include_its_objects_with_old_timestamps() {
     with_clusters(45, async |[old, new]| {
         let (source, target) = (Node::of(old, 0).await, Node::of(new, 0).await);
         source.set("b", "k", "v").await;
         let rows = all(&mut source.backups.rows(0)).await;
         old.control().sleep(SETTLE).await;
-        let (other, before_ms) = (Node::of(new, 1).await, target.cluster.env().unix_ms());
-        assert_eq!(other.backups.late_writes_since(before_ms).await, None);
+
+        let other = Node::of(new, 1).await;
+        let cursors = other.backups.take_cursors().await.unwrap();
+        assert_eq!(all(&mut other.backups.rows(0).changed_since(cursors.clone())).await, []);
         target.restore(&rows, false, true).await;
-        assert_eq!(all(&mut other.backups.rows(before_ms)).await, []);
-        assert_eq!(other.backups.late_writes_since(before_ms).await, Some(0));
-        assert_eq!(other.backups.late_writes_since(before_ms + 3_600_000).await, None);
+        assert_eq!(all(&mut other.backups.rows(0).changed_since(cursors)).await, rows);
     });
 }
 

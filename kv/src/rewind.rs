@@ -1,0 +1,108 @@
+//! Rewinds an object: replaces the values that one backup has with those of another, unless they have changed since.
+
+use crate::{
+    client::Client,
+    content::Content,
+    error::PutError,
+    object::{Object, Sibling, latest, nameless},
+    restore::{Restore, bucket_of, superseding},
+    view::ObjectView,
+};
+use bytes::Bytes;
+use rondel_buckets::Writes;
+use rondel_core::{
+    causal::{Dot, Entries as _, Hlc},
+    proto::{
+        Msg, Wire as _,
+        id::{Actor, Incarnation},
+    },
+    request::{Options, RequestError},
+};
+use std::collections::BTreeSet;
+
+/// The change of one key from its item in one backup to that in another. An empty item stands for an absent key.
+#[derive(Debug, Clone)]
+#[expect(clippy::exhaustive_structs, reason = "a caller must decide on each field")]
+pub struct KeyRewind {
+    /// The item that the key must still have.
+    pub from: Bytes,
+    /// The item whose content it gets.
+    pub to: Bytes,
+    /// The time of the plan, in Unix milliseconds. Dots and timestamps follow from it, so that all attempts write the same.
+    pub at_ms: u64,
+    /// The time of the rewind that this one reverses. The key then need only have the content of `from`, not its version.
+    pub undoes_ms: Option<u64>,
+}
+
+impl Object {
+    /// Returns the values that readers see at `now_ms` in an item of a backup, newest first, and the time of its last write.
+    /// Returns `None` if the item is malformed.
+    #[must_use]
+    pub fn values_in_backup(item: &Bytes, now_ms: u64) -> Option<(Vec<Content>, u64)> {
+        let object = Msg::<Self>::from_bytes(item.clone()).ok()?;
+        let values =
+            ObjectView::of(&object).siblings(now_ms, true).into_iter().filter(|value| !value.is_deleted());
+        Some((values.map(|value| value.content).collect(), latest(&object).0 >> 16))
+    }
+}
+
+impl Client {
+    /// Rewinds an object, and returns whether it now has the values of `to`. If not, a client has written it since. Commit
+    /// hooks do not run.
+    ///
+    /// # Errors
+    /// [`PutError`]. Trying again is harmless.
+    pub async fn rewind(&self, row: &[u8], rewind: &KeyRewind) -> Result<bool, PutError> {
+        let (bucket, key) = bucket_of(row)?;
+        let props = self.buckets.props(&bucket)?;
+        let from = decode(&rewind.from)?;
+        let to = decode(&rewind.to)?;
+
+        let (read, _) = self.read_for_restore(&bucket, key).await?;
+        let held = read.object();
+        let values = |object: Option<&Msg<Object>>| {
+            object.map(|it| self.values_of(it, Some(&props))).unwrap_or_default()
+        };
+        let mut target = values(to.as_ref());
+        if have_same_content(&values(held), &target) {
+            return Ok(true);
+        }
+
+        let is_planned = |dot: Dot| from.as_ref().is_some_and(|from| from.vector.covers(dot));
+        let has_version =
+            held.is_none_or(|held| held.siblings.iter().all(|sibling| is_planned((&sibling.dot).into())));
+        if !have_same_content(&values(held), &values(from.as_ref()))
+            || rewind.undoes_ms.is_none() && !has_version
+        {
+            return Ok(false);
+        }
+
+        if target.is_empty() {
+            let dot = Dot { actor: Actor { incarnation: Incarnation(0), birth: 0 }, counter: rewind.at_ms };
+            target.push(Sibling::new(
+                dot,
+                nameless(self.service.new_request_id()),
+                Hlc(0),
+                Content::tombstone(),
+            ));
+        }
+        // The coordinator refuses if it has a value that this read has not seen. One that it lacks too becomes a sibling.
+        let restore = Restore { object: superseding(held, target, rewind.at_ms), replace: false };
+        let options = Options { retry_elsewhere: true, ..Writes::default().of_core(&props)? };
+        match self.service.update(self.buckets.row(&bucket, key)?, restore).options(options).await {
+            Err(RequestError::Repeated) => Ok(true),
+            written => Ok(written?),
+        }
+    }
+}
+
+fn decode(item: &Bytes) -> Result<Option<Msg<Object>>, RequestError> {
+    let object = (!item.is_empty()).then(|| Msg::from_bytes(item.clone())).transpose();
+    object.map_err(|bad| RequestError::Refused(bad.to_string()))
+}
+
+pub(crate) fn have_same_content(one: &[Sibling], other: &[Sibling]) -> bool {
+    let contents =
+        |values: &[Sibling]| values.iter().map(|value| value.content.encode()).collect::<BTreeSet<_>>();
+    contents(one) == contents(other)
+}
