@@ -1,13 +1,18 @@
 //! Requests to the admin API of a cluster, with failover between its nodes.
 
+use crate::runtime;
 use bytes::Bytes;
 use hyper::StatusCode;
 use rondel_admin::{
     api::backup::Members,
     client::{AdminClient, AdminError, Answer},
 };
+use rondel_env::Env;
 use serde::{Serialize, de::DeserializeOwned};
-use std::{error::Error, time::Duration};
+use std::{
+    error::Error,
+    time::{Duration, Instant},
+};
 
 /// The route of the cluster's bucket types, properties and users.
 pub(crate) const SETTINGS_PATH: &str = "/v1/backup/settings";
@@ -34,6 +39,8 @@ pub(crate) fn query_value(text: &str) -> String {
 /// The cluster to back up, or to restore into.
 pub struct Cluster<'a> {
     discover: Box<dyn Fn() -> Result<Endpoints, Box<dyn Error + Send + Sync>> + 'a>,
+    /// The clock of a simulation.
+    env: Option<Env>,
 }
 
 /// The admin listeners of a cluster at one time, and the client with which to call them.
@@ -48,7 +55,25 @@ impl<'a> Cluster<'a> {
     /// Returns a cluster whose endpoints come from `discover`. It is called before every request and every retry, so that
     /// a long backup or restore follows changes of addresses and certificates.
     pub fn new(discover: impl Fn() -> Result<Endpoints, Box<dyn Error + Send + Sync>> + 'a) -> Self {
-        Self { discover: Box::new(discover) }
+        Self { discover: Box::new(discover), env: None }
+    }
+
+    /// Makes pauses follow the clock of a simulation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_env(self, env: Env) -> Self {
+        Self { env: Some(env), ..self }
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.env.as_ref().map_or_else(runtime::now, Env::now)
+    }
+
+    pub(crate) async fn sleep(&self, delay: Duration) {
+        match &self.env {
+            Some(env) => env.sleep(delay).await,
+            None => runtime::sleep(delay).await,
+        }
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClusterError> {
@@ -137,6 +162,9 @@ pub enum ClusterError {
     /// The cluster cannot store the uploaded rows at present, for the given reason.
     #[error("{0}")]
     RowsDeferred(String),
+    /// The cluster cannot list its changes, for the given reason. A backup then compares all rows.
+    #[error("{0}")]
+    Untracked(String),
 }
 
 impl ClusterError {
@@ -154,6 +182,7 @@ impl ClusterError {
             Self::Discovery(_)
             | Self::Unreachable(_)
             | Self::InvalidResponse(_)
+            | Self::Untracked(_)
             | Self::EarlierRelease(_) => false,
         }
     }

@@ -1,9 +1,6 @@
 //! The clock, timers, threads and randomness of this crate.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "a backup client is no part of a node, and is never simulated"
-)]
+#![expect(clippy::disallowed_methods, reason = "a backup client is no part of a node")]
 
 use std::{
     io, thread,

@@ -89,7 +89,7 @@ fn check_backup(directory: &Directory, name: &str, checked: &mut Checked) -> Ver
     );
     verdict?;
 
-    for entry in directory.catalog(&manifest) {
+    for entry in directory.own_catalog(&manifest) {
         if let Entry::Version { data, .. } = entry?
             && data.offset.checked_add(data.bytes).is_none_or(|end| end > pack_bytes)
         {

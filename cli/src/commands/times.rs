@@ -1,6 +1,6 @@
 //! Parsers for durations and timestamps on the command line.
 
-use rondel_backup::name_at;
+use rondel_backup::{Moment, name_at};
 use rondel_kv::PropsChange;
 use time::{Date, Month, OffsetDateTime, UtcOffset};
 
@@ -30,6 +30,17 @@ pub(super) fn moment(text: &str) -> Result<String, String> {
     // A backup's name may have that of another backup as a prefix.
     let date = text.rsplit_once("Z_").map_or(text, |(_, date)| date);
     unix_ms(date).map(name_at)
+}
+
+/// Parses the name of a backup, an ISO 8601 date as [`moment`] does, or an age with a unit, such as `10m`.
+pub(super) fn backup_moment(text: &str) -> Result<Moment, String> {
+    if let Ok(name) = moment(text) {
+        return Ok(if text.ends_with(&name) { Moment::Backup(name) } else { Moment::Time(unix_ms(text)?) });
+    }
+
+    let age = seconds(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
+    let age = age.ok_or("give the name of a backup, an age such as 10m, or a time such as 2026-12-01T10:00 (UTC) or 2026-12-01T12:00+02:00")?;
+    Ok(Moment::Time(crate::rt::unix_ms().saturating_sub(age.saturating_mul(1000))))
 }
 
 /// Parses an ISO 8601 date as [`moment`] does, into Unix milliseconds.

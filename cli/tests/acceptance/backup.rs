@@ -115,9 +115,9 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     are_the_same(&objects(&new, "b"), &before);
     assert_eq!(counter(&new).trim(), "4", "other buckets stay as they are");
 
-    // The backup job goes on in the new cluster. Restored objects have old timestamps, so no backup is incremental yet.
+    // The backup job goes on in the new cluster. It begins a new chain.
     assert!(backup(&new, &["create", copies]).contains(": full"));
-    assert!(backup(&new, &["create", copies]).contains(": full"));
+    assert!(backup(&new, &["create", copies]).contains(": incremental"));
     let (dir, last) = (new.dir(), json(&rondel(["backup", "list", copies, "--format", "json"]).ok()));
     let last_of_lost = last["copies"][1]["name"].as_str().unwrap();
     let restore = ["backup", "restore", copies, "--dir", dir.to_str().unwrap()];

@@ -12,6 +12,7 @@ mod audit_log;
 mod backup;
 mod backup_resume;
 mod backup_s3;
+mod backup_undo;
 mod bad_start;
 mod batches;
 mod builds;

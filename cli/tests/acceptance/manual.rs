@@ -1,6 +1,7 @@
 //! The examples of the manual: each command does what the page says, and prints what it shows.
 
 use crate::{
+    backup_undo::quiet_second,
     harness::{Dev, Node, RONDEL, eventually, rondel, skipped},
     python_client,
 };
@@ -125,13 +126,23 @@ fn the_tour_is_true() {
 fn the_examples_for_backups_are_true() {
     let folder = tempfile::tempdir().unwrap();
     let page = include_str!("../../../docs/operating/backup.md");
-    let (before, after) = page.split_once("## Disaster recovery").unwrap();
-    for (name, part) in [("old", before), ("new", after)] {
-        let node = Node::start(&folder.path().join(name), &[]);
+    let [old, new] = ["old", "new"].map(|name| Node::start(&folder.path().join(name), &[]));
+    let run = |node: &Node, part: &str| {
         node.serves();
-        let environment = [("RONDEL_ADMIN", node.admin()), ("RONDEL_HOSTS", node.pb())];
-        are_true(part, folder.path(), "", &environment);
-    }
+        are_true(part, folder.path(), "", &[("RONDEL_ADMIN", node.admin()), ("RONDEL_HOSTS", node.pb())]);
+    };
+
+    let (setup, rest) = page.split_once("## Undoing a mistake").unwrap();
+    run(&old, setup);
+    let deployed = quiet_second();
+    let (deploy, rest) = rest.split_once("You stop it").unwrap();
+    run(&old, deploy);
+    let stopped = quiet_second();
+
+    let rest = rest.replace("2026-12-01T10:00", &deployed).replace("2026-12-01T10:20", &stopped);
+    let (rewind, recovery) = rest.split_once("## Disaster recovery").unwrap();
+    run(&old, rewind);
+    run(&new, recovery);
 }
 
 /// Two clusters are linked, and what one has arrives in the other.

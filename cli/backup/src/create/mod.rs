@@ -1,26 +1,35 @@
 //! Creates a backup of a running cluster: incremental if the newest backup can serve as its base, and full otherwise.
 //!
-//! The backup's time comes from the cluster's clock, before any row is read. The manifest is committed last, so a failed
+//! The backup's time and its cursors come from the cluster, before any row is read.
+//! The manifest is committed last, so a failed
 //! attempt leaves only garbage, which the next attempt collects.
 
+mod absorb;
 mod base;
+mod compare;
+mod cursors;
 mod download;
+#[cfg(test)]
+mod model;
 mod receive;
 mod s3;
+
+pub(crate) use cursors::SavedCursors;
 
 use crate::{
     Cluster, ClusterError, Summary,
     cluster::{BACKUPS_PATH, ORIGIN_PATH, SETTINGS_PATH, TOKENS_PATH},
     directory::{
-        DataFile, Directory, DirectoryError, FORMAT, FORMAT_CONSISTENT, FORMAT_SKIPPED, FORMAT_TABLES,
-        Manifest, SettingsFile, date_of, name_after, name_at,
+        DataFile, Directory, DirectoryError, FORMAT, FORMAT_CHANGES, FORMAT_CONSISTENT, FORMAT_SKIPPED,
+        FORMAT_TABLES, Manifest, SettingsFile, date_of, name_after, name_at,
     },
-    runtime,
 };
+use base::Base;
+use download::Download;
 use hyper::StatusCode;
 use receive::Downloaded;
 use rondel_admin::api::backup::{BackupHistory, CompletedBackup, Members, OwnOrigin, Tokens};
-use rondel_server::backup::{Gap, Setting, Settings};
+use rondel_server::backup::{Cursors, Gap, Setting, Settings};
 use std::time::Duration;
 
 /// Widens the period in which members must have been reachable, to allow for rounding. A node that returned just before
@@ -35,6 +44,8 @@ pub struct CreateOptions {
     pub full: bool,
     /// Removes older backups afterwards, except those on which newer ones build. By default all are kept.
     pub keep: Option<Duration>,
+    /// Of the backups that are older than this, keeps only one for each hour. By default all are kept.
+    pub thin: Option<Duration>,
 }
 
 /// The progress of [`create`].
@@ -64,6 +75,15 @@ pub enum CreateEvent {
     PlainText(u64),
     /// The newest backup, which has this name, is dated in the future. The new one will be full.
     FutureBase(String),
+    /// The backup will be full, for this reason.
+    Full(String),
+    /// The cluster can't list the changes of some keys, so all of them are read and compared with the previous backup.
+    Comparing {
+        /// The kinds of keys.
+        what: &'static str,
+        /// The reason.
+        why: String,
+    },
 }
 
 /// The result of [`create`].
@@ -110,53 +130,64 @@ pub async fn create(
 ) -> Result<CreateReport, CreateError> {
     directory.check_keys()?;
 
-    let started = runtime::now();
+    let started = cluster.now();
     let (name, settings) = begin(directory, cluster).await?;
     let own = own_origin(cluster).await?;
     let passed_ms = own.as_ref().and_then(|own| own.passed_ms).unwrap_or(u64::MAX).min(settings.now_ms);
     let synced_ms = own.map(|own| own.origin.began_ms).filter(|synced_ms| *synced_ms < settings.now_ms);
-    let base =
-        if options.full { None } else { base::find(directory, cluster, &settings, &mut on_event).await? };
     let token_bound = token_bound(cluster, &settings).await?;
-    let Downloaded { files, gaps, highest_token, mut skipped, tables, has_table_rows } =
-        download::rows(directory, cluster, base.as_ref(), &mut on_event).await?;
-    let settings_file = settings_file(cluster, settings.clone(), highest_token.is_some()).await?;
-    let no_base = s3::S3Base::default();
-    let s3_base = base.as_ref().map_or(&no_base, |base| &base.s3);
-    let s3 = s3::buckets(directory, cluster, s3_base, &mut skipped, &mut on_event).await?;
+
+    // The cursors come before any row. A write that the download misses is then listed by the next backup.
+    let cursors = take_cursors(cluster).await?;
+    let base = match &cursors {
+        _ if options.full || directory.names()?.is_empty() => None,
+        Ok(_) => base::find(directory, &settings, &mut on_event)?,
+        Err(why) => {
+            on_event(CreateEvent::Full((*why).into()));
+            None
+        }
+    };
+    let (base, mut rows) =
+        download(directory, cluster, base.zip(cursors.as_ref().ok()), &mut on_event).await?;
+    let chain = base.as_ref().map_or(&[][..], |base| &base.chain);
+
+    let mut settings_file = settings_file(cluster, settings.clone(), rows.highest_token.is_some()).await?;
+    let s3_base = s3::S3Base::load(directory, chain, rows.s3_keys.take())?;
+    let s3 = s3::buckets(directory, cluster, &s3_base, &mut rows.skipped, &mut on_event).await?;
     // The sequencers of S3 events are made of fencing tokens.
     let s3_token_bound = match &s3 {
         Some(_) => Some(cluster.get::<Tokens>(TOKENS_PATH).await?.highest_token),
         None => None,
     };
-    let highest_token = highest_token.max(token_bound).max(s3_token_bound);
-    let format = if highest_token.is_some() { FORMAT_CONSISTENT } else { FORMAT };
-    // A node of an earlier release scans as it does for its own format, on which no incremental backup builds.
-    let (format, mut gaps) = gaps.map_or((1, Vec::new()), |gaps| (format, gaps));
-    let format = if skipped.is_empty() { format } else { FORMAT_SKIPPED };
+    let earlier_token = chain.first().and_then(|base| base.highest_token);
+    let highest_token =
+        [rows.highest_token, token_bound, s3_token_bound, earlier_token].into_iter().max().flatten();
     let (s3, s3_format) = s3.unzip();
-    let format = if has_table_rows { FORMAT_TABLES } else { format.max(s3_format.unwrap_or(0)) };
+
+    let elapsed = cluster.now().saturating_duration_since(started);
+    let members = cluster.members(elapsed + ROUNDING_MARGIN).await.ok();
+    let saved = base.as_ref().map(|base| base.cursors.clone()).unwrap_or_default();
+    settings_file.cursors = cursors.ok().map(|fresh| next_cursors(saved, fresh, members.as_ref(), &rows));
+    settings_file.ended_ms = Some(settings.now_ms + u64::try_from(elapsed.as_millis()).unwrap_or(0));
+    settings_file.has_stray_items = rows.has_stray_items();
+    if let Some(earlier) = chain.first().filter(|_| rows.highest_token.is_none()) {
+        settings_file.uses_transactions = directory.settings_file(earlier)?.uses_transactions;
+    }
+
+    let format = if base.is_some() { FORMAT_CHANGES } else { full_format(&rows, highest_token, s3_format) };
+    let Downloaded { files, gaps, skipped, tables, .. } = rows;
+    let mut gaps = gaps.unwrap_or_default();
     // Without a readable earlier backup, the rows of the reachable nodes are the only evidence.
     let _ = mark_known_rows(directory, &files, &mut gaps);
-    let (after, away_before) = base.map(|base| (base.name, base.away)).unzip();
-    // Without an answer, the absent nodes are unknown, and the next backup reaches further back.
-    let members = cluster.members(runtime::now().saturating_duration_since(started) + ROUNDING_MARGIN).await;
-    // The two answers may come from different nodes, so a node counts as away if either says so.
-    let (members, away) = members.map_or_else(
-        |_| <_>::default(),
-        |Members { members, away }| (members, Some(&away | &away_before.unwrap_or_default())),
-    );
-    // If the clocks are ahead, later writes get earlier timestamps. The next backup must then reach further back too.
-    let away = away.filter(|_| settings.now_ms - passed_ms < base::OVERLAP_MS / 2);
     let manifest = Manifest {
         format,
         cluster: settings.cluster.clone(),
         lineage: settings.lineage.clone(),
         began_ms: settings.now_ms,
         synced_ms,
-        after,
-        members,
-        away,
+        after: base.as_ref().map(|base| base.name.clone()),
+        members: members.map(|members| members.members).unwrap_or_default(),
+        away: None,
         // Written after the rows, because each download attempt collects the files that no manifest names.
         settings: directory.put_settings(&SettingsFile { tables, ..settings_file })?,
         files,
@@ -165,6 +196,7 @@ pub async fn create(
         s3,
         skipped,
     };
+    let manifest = absorb::absorb(directory, manifest, chain)?;
     directory.commit(&name, &manifest)?;
 
     let summary = Summary::of(&manifest);
@@ -172,9 +204,68 @@ pub async fn create(
         on_event(CreateEvent::Unreported(error));
     }
 
-    let keep_ms = options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok()).unwrap_or(u64::MAX);
-    let removed = directory.remove_before(passed_ms.saturating_sub(keep_ms));
+    let before_ms = |age: Option<Duration>| {
+        passed_ms.saturating_sub(age.and_then(|age| u64::try_from(age.as_millis()).ok()).unwrap_or(u64::MAX))
+    };
+    let removed = directory.remove_before(before_ms(options.keep), before_ms(options.thin));
     Ok(CreateReport { name, summary, removed })
+}
+
+/// Returns new cursors, or why the cluster gives none.
+async fn take_cursors(cluster: &Cluster<'_>) -> Result<Result<Cursors, &'static str>, ClusterError> {
+    match cluster.get::<Option<Cursors>>("/v1/backup/cursors").await {
+        Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+            Ok(Err("the node runs an earlier release"))
+        }
+        cursors => Ok(cursors?.ok_or("incremental backups wait for `rondel cluster finalize`")),
+    }
+}
+
+/// Downloads the changes since a base if it can, and otherwise all rows. Returns the base in the first case.
+async fn download(
+    directory: &Directory,
+    cluster: &Cluster<'_>,
+    base: Option<(Base, &Cursors)>,
+    on_event: &mut (impl FnMut(CreateEvent) + Send),
+) -> Result<(Option<Base>, Downloaded), CreateError> {
+    if let Some((base, fresh)) = base
+        && let Some(rows) =
+            Download::new(directory, cluster, on_event).changes(&base, base.cursors.since(fresh)).await?
+    {
+        return Ok((Some(base), rows));
+    }
+    Ok((None, Download::new(directory, cluster, on_event).all_rows().await?))
+}
+
+fn next_cursors(
+    saved: SavedCursors,
+    fresh: Cursors,
+    members: Option<&Members>,
+    rows: &Downloaded,
+) -> SavedCursors {
+    // Without an answer, any member may have been absent.
+    let Some(Members { members, away }) = members else {
+        let all = &fresh.members() | &rows.absent;
+        return saved.next(fresh, &all, &all, rows.has_scanned);
+    };
+    let absent = if rows.has_scanned { away | &rows.absent } else { rows.absent.clone() };
+    saved.next(fresh, members, &absent, rows.has_scanned)
+}
+
+/// Returns the earliest format that can hold a full backup, so that as many releases as possible read it.
+fn full_format(rows: &Downloaded, highest_token: Option<u64>, s3_format: Option<u32>) -> u32 {
+    let needs = [
+        // A node of the first releases reports no gaps, and scans as it does for format 1.
+        (rows.gaps.is_some(), if highest_token.is_some() { FORMAT_CONSISTENT } else { FORMAT }),
+        (!rows.skipped.is_empty(), FORMAT_SKIPPED),
+        (!rows.table_names.is_empty(), FORMAT_TABLES),
+    ];
+    needs
+        .into_iter()
+        .filter_map(|(applies, format)| applies.then_some(format))
+        .chain(s3_format)
+        .max()
+        .unwrap_or(1)
 }
 
 /// Tells the cluster of a backup that lacks nothing, so that its nodes can report the backup's age.
@@ -268,7 +359,7 @@ async fn begin(directory: &Directory, cluster: &Cluster<'_>) -> Result<(String, 
         let date = name_at(settings.now_ms);
         match directory.names()?.pop() {
             // Names have a resolution of one second.
-            Some(newest) if date_of(&newest) == date => runtime::sleep(Duration::from_secs(1)).await,
+            Some(newest) if date_of(&newest) == date => cluster.sleep(Duration::from_secs(1)).await,
             Some(newest) => return Ok((name_after(&newest, &date), settings)),
             None => return Ok((date, settings)),
         }

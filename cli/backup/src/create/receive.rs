@@ -3,19 +3,22 @@
 //! Concurrent responses share the files. A range advances only with a row that is written, so each row is stored once
 //! wherever a response breaks off.
 
-use super::{CreateError, CreateEvent, base::Base};
+use super::{
+    CreateError, CreateEvent,
+    compare::{BaseRows, Comparison},
+};
 use crate::{
     ClusterError,
     directory::{DataFile, Directory, DirectoryError, RowWriter},
 };
 use bytes::BytesMut;
 use rondel_admin::{
-    api::backup::Notice,
+    api::backup::{BackupPart, ChangeNotice, ChangesRequest, Notice},
     client::{AdminClient, AdminError, Sink},
 };
-use rondel_server::backup::{BadFrame, Frame, Gap, Holds, RingRange, Row, Skipped, TableRecord};
+use rondel_server::backup::{BadFrame, Cursors, Frame, Gap, Holds, RingRange, Row, Skipped, TableRecord};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
@@ -29,18 +32,52 @@ pub(super) struct Downloaded {
     pub(super) highest_token: Option<u64>,
     pub(super) skipped: BTreeSet<Skipped>,
     pub(super) tables: Vec<TableRecord>,
-    /// Whether any row was of a table, if only of one that was deleted meanwhile.
-    pub(super) has_table_rows: bool,
+    /// The tables of which any row has come, even if they were deleted meanwhile.
+    pub(super) table_names: BTreeSet<String>,
+    /// The changed keys by the id of their S3 bucket, or `None` if all keys must be read.
+    pub(super) s3_keys: Option<BTreeMap<u64, Vec<String>>>,
+    /// The ids of the members that have missed a listing of changes.
+    pub(super) absent: BTreeSet<String>,
+    /// Whether any part was read in full. Such a scan does not report absent members.
+    pub(super) has_scanned: bool,
+}
+
+impl Downloaded {
+    pub(super) fn has_stray_items(&self) -> bool {
+        self.table_names.iter().any(|name| self.tables.iter().all(|table| table.name != *name))
+    }
+
+    /// Whether a key's absence from the download proves nothing.
+    fn may_lack(&self, row: &Row) -> bool {
+        let Some([kind, bucket, key]) = row.names() else { return false };
+        let is_skipped = |skipped: &Skipped| {
+            let names = skipped.names();
+            // A damaged item is named by its stored key, which no row has.
+            names[0] == kind && names[1] == bucket && (names[2] == key || row.table_name().is_some())
+        };
+        self.skipped.iter().any(is_skipped)
+            || self.gaps.iter().flatten().any(|gap| gap.overlaps(Some(kind), Some(bucket)))
+    }
+}
+
+/// What a request asks for.
+#[derive(Clone, Copy)]
+pub(super) enum RowSource<'a> {
+    /// All rows under this path.
+    All(&'a str),
+    /// The changes since these cursors, in a part or else in the range of the request.
+    Changes(&'a Cursors, Option<&'a BackupPart>),
 }
 
 /// The destination of responses. A directory can have only one at a time.
 pub(super) struct RowSink<'a>(Mutex<Output<'a>>);
 
 impl<'a> RowSink<'a> {
-    /// Continues the download `earlier`, and removes the files of all other uncommitted ones.
+    /// Continues the download `earlier`, and removes the files of all other uncommitted ones. With `base`, it
+    /// stores only the differences from that.
     pub(super) fn new(
         directory: &'a Directory,
-        base: Option<&'a Base>,
+        base: Option<&'a BaseRows<'a>>,
         earlier: Downloaded,
         on_event: &'a mut (dyn FnMut(CreateEvent) + Send),
     ) -> Self {
@@ -48,7 +85,7 @@ impl<'a> RowSink<'a> {
         let _ = directory.collect_garbage_except(&earlier.files);
 
         Self(Mutex::new(Output {
-            base,
+            comparison: base.map(Comparison::new),
             objects: RowWriter::new(directory),
             values: RowWriter::new(directory),
             on_event,
@@ -63,22 +100,28 @@ impl<'a> RowSink<'a> {
         &self,
         client: &AdminClient,
         address: &str,
-        path: &str,
+        source: RowSource<'_>,
         range: Option<&mut RingRange>,
     ) -> Result<(), CreateError> {
         let body = range.as_deref().cloned();
         let mut response = Response { range, ..Response::default() };
         let sink: Sink<'_> = &mut |chunk| Ok(response.receive(&chunk, &mut self.output())?);
-        let answer = match body {
-            Some(range) => client.stream_with_body(address, path, &range, sink).await,
-            None => client.stream(address, path, sink).await,
+        let answer = match (source, body) {
+            (RowSource::All(path), Some(range)) => client.stream_with_body(address, path, &range, sink).await,
+            (RowSource::All(path), None) => client.stream(address, path, sink).await,
+            (RowSource::Changes(since, part), range) => {
+                let part = range.map(BackupPart::Range).or(part.cloned()).unwrap_or(BackupPart::Rest);
+                let request = ChangesRequest { since: since.clone(), part };
+                client.stream_with_body(address, "/v1/backup/changes", &request, sink).await
+            }
         };
+        self.output().downloaded.has_scanned |= matches!(source, RowSource::All(_));
 
         if let Some(error) = self.output().write_error.take() {
             return Err(CreateError::WriteRow(error));
         }
-        if let Some(reason) = response.failure {
-            return Err(ClusterError::ScanFailed(reason).into());
+        if let Some(error) = response.failure {
+            return Err(error.into());
         }
         let answer = answer.map_err(|error| match error {
             // The rows before a malformed frame or a wrong count can't be trusted, so the range must not resume after them.
@@ -92,11 +135,8 @@ impl<'a> RowSink<'a> {
             return Err(ClusterError::IncompleteDownload(address.to_owned()).into());
         }
 
-        response
-            .skipped
-            .into_iter()
-            .try_for_each(|skipped| self.output().skip(skipped))
-            .map_err(CreateError::WriteRow)
+        self.output().downloaded.skipped.extend(response.skipped);
+        Ok(())
     }
 
     pub(super) fn report(&self, event: CreateEvent) {
@@ -105,8 +145,15 @@ impl<'a> RowSink<'a> {
 
     /// Closes the files.
     pub(super) fn finish(self) -> Result<Downloaded, CreateError> {
-        let Output { objects, values, mut downloaded, .. } =
-            self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut output = self.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+        for deletion in output.comparison.take().into_iter().flat_map(Comparison::deletions) {
+            let deletion = deletion?;
+            if !output.downloaded.may_lack(&deletion) {
+                output.write(deletion)?;
+            }
+        }
+
+        let Output { objects, values, mut downloaded, .. } = output;
         downloaded.files.extend(objects.finish()?);
         downloaded.files.extend(values.finish()?);
         Ok(downloaded)
@@ -118,7 +165,7 @@ impl<'a> RowSink<'a> {
 }
 
 struct Output<'a> {
-    base: Option<&'a Base>,
+    comparison: Option<Comparison<'a>>,
     /// Ranges reach their values at different times, and a single writer would begin a file at each change of kind.
     objects: RowWriter<'a>,
     values: RowWriter<'a>,
@@ -131,7 +178,16 @@ struct Output<'a> {
 
 impl Output<'_> {
     fn put(&mut self, row: Row) -> Result<(), DirectoryError> {
-        self.downloaded.has_table_rows |= row.table_name().is_some();
+        if let Some(name) = row.table_name().filter(|name| !self.downloaded.table_names.contains(*name)) {
+            self.downloaded.table_names.insert(name.to_owned());
+        }
+        if let Some(([_, id, key], keys)) =
+            row.names().filter(|_| row.is_s3_key()).zip(self.downloaded.s3_keys.as_mut())
+        {
+            let id = String::from_utf8_lossy(id).parse().map_err(|_| BadFrame)?;
+            keys.entry(id).or_default().push(String::from_utf8_lossy(key).into_owned());
+            return Ok(());
+        }
         if let Some(record) = row.table_record() {
             self.downloaded.tables.push(record?);
             return Ok(());
@@ -141,19 +197,12 @@ impl Output<'_> {
         (self.on_event)(CreateEvent::Downloaded(self.rows));
         self.downloaded.highest_token = self.downloaded.highest_token.max(row.token());
 
-        match self.base {
-            _ if row.holds == Holds::Object => self.objects.put(row),
-            Some(base) => self.values.put(base.deduplicate(row)),
-            None => self.values.put(row),
-        }
+        let is_new = self.comparison.as_mut().is_none_or(|comparison| comparison.is_new(&row));
+        if is_new { self.write(row) } else { Ok(()) }
     }
 
-    fn skip(&mut self, skipped: Skipped) -> Result<(), DirectoryError> {
-        if let Some(row) = self.base.and_then(|base| base.last_good_copy(&skipped)) {
-            self.values.put(row)?;
-        }
-        self.downloaded.skipped.insert(skipped);
-        Ok(())
+    fn write(&mut self, row: Row) -> Result<(), DirectoryError> {
+        if row.holds == Holds::Object { self.objects.put(row) } else { self.values.put(row) }
     }
 
     fn add_gaps(&mut self, gaps: Vec<Gap>) {
@@ -186,7 +235,7 @@ struct Response<'a> {
     skipped: Vec<Skipped>,
     has_end_marker: bool,
     /// The node's reason for ending the response early.
-    failure: Option<String>,
+    failure: Option<ClusterError>,
 }
 
 impl Response<'_> {
@@ -194,9 +243,13 @@ impl Response<'_> {
         self.buffer.extend_from_slice(chunk);
         loop {
             if self.buffer.first() == Some(&Notice::TAG) {
-                match Notice::take(&mut self.buffer)? {
-                    Some(Notice::Gaps(gaps)) => output.add_gaps(gaps),
-                    Some(Notice::Failed(reason)) => self.failure = Some(reason),
+                match ChangeNotice::take(&mut self.buffer)? {
+                    Some(ChangeNotice::Other(Notice::Gaps(gaps))) => output.add_gaps(gaps),
+                    Some(ChangeNotice::Other(Notice::Failed(why))) => {
+                        self.failure = Some(ClusterError::ScanFailed(why))
+                    }
+                    Some(ChangeNotice::Untracked(why)) => self.failure = Some(ClusterError::Untracked(why)),
+                    Some(ChangeNotice::Absent(members)) => output.downloaded.absent.extend(members),
                     None => return Ok(()),
                 }
                 continue;
@@ -228,7 +281,7 @@ impl Response<'_> {
             range.advance(&row);
         }
 
-        self.skipped.drain(..).try_for_each(|skipped| output.skip(skipped))?;
+        output.downloaded.skipped.extend(self.skipped.drain(..));
         output.put(row)
     }
 }

@@ -13,21 +13,20 @@ use crate::{
     cluster::{S3_PATH, query_value},
     directory::{
         DataFile, Directory, DirectoryError, Entry, Extent, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED,
-        Manifest, Packs, S3Files, S3Writer,
+        Manifest, Packs, S3Files, S3Writer, StoredVersions, key_mark,
     },
-    runtime,
 };
 use bytes::BytesMut;
 use hyper::StatusCode;
 use rondel_server::backup::{
-    BadFrame, Row, Skipped,
+    BadFrame, Skipped,
     s3::{BucketRecord, KeyPage, KeyRequest, ReadRequest, S3Frame, Serial, VersionRecord},
 };
-use rustc_hash::FxHashMap;
 use serde::de::DeserializeOwned;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
+    sync::Arc,
 };
 
 /// Releases that read only [`FORMAT_S3`] keep at most this many versions of a key.
@@ -36,37 +35,37 @@ const BASIC_VERSIONS_MAX: usize = 1_000;
 const PAGE_VERSIONS: usize = 2_000;
 /// The stored versions that are named for one page. The excess allows for those that have been deleted since.
 const PAGE_KNOWN_MAX: usize = 4 * PAGE_VERSIONS;
+/// The changed keys that are read in one request.
+const PAGE_KEYS: usize = 1_000;
 /// A request takes no further key once it names this many stored versions.
 const REQUEST_KNOWN_MAX: usize = 100_000;
 
-/// The S3 data that a chain has.
+/// The S3 data that a chain has, and what has changed since.
 #[derive(Debug, Default)]
 pub(super) struct S3Base {
-    /// By the hash of the bucket's id and the key: the versions that have data, oldest first.
-    keys: FxHashMap<[u8; 16], Vec<(Serial, Extent)>>,
+    /// For each catalog of the chain, newest first.
+    catalogs: Vec<Arc<StoredVersions>>,
     /// The size of the chain's packs.
     bytes: u64,
+    /// The changed keys by the id of their bucket, or `None` to read all keys.
+    changed: Option<BTreeMap<u64, Vec<String>>>,
 }
 
 impl S3Base {
-    /// Reads the newest catalog of a chain, which is newest first.
-    pub(super) fn load(directory: &Directory, chain: &[Manifest]) -> Result<Self, DirectoryError> {
-        let (mut base, mut id) =
-            (Self { bytes: Packs::new(directory, chain).total_bytes(), ..Self::default() }, 0);
-        for entry in chain.iter().take(1).flat_map(|newest| directory.catalog(newest)) {
-            match entry? {
-                Entry::Bucket(bucket) => id = bucket.id,
-                Entry::Version { record, data } if record.size > 0 => {
-                    let stored =
-                        base.keys.entry(hash(id, &record.key)).or_insert_with(|| Vec::with_capacity(1));
-                    stored.push((record.serial, data));
-                }
-                Entry::Version { .. } => {}
-            }
-        }
+    /// Reads the catalogs of a chain, which is newest first, unless no key has changed.
+    pub(super) fn load(
+        directory: &Directory,
+        chain: &[Manifest],
+        changed: Option<BTreeMap<u64, Vec<String>>>,
+    ) -> Result<Self, DirectoryError> {
+        let is_idle = changed.as_ref().is_some_and(BTreeMap::is_empty);
+        let catalogs = if is_idle { Vec::new() } else { directory.stored_versions(chain)? };
+        Ok(Self { catalogs, bytes: Packs::new(directory, chain).total_bytes(), changed })
+    }
 
-        base.keys.values_mut().for_each(|stored| stored.sort_unstable_by_key(|(serial, _)| *serial));
-        Ok(base)
+    fn versions(&self, bucket: u64, key: &str) -> &[(Serial, Extent)] {
+        let mark = key_mark(bucket, key.as_bytes());
+        self.catalogs.iter().find_map(|catalog| catalog.get(&mark)).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -113,11 +112,8 @@ fn take_batch<'a>(keys: &mut VecDeque<PendingKey<'a>>) -> VecDeque<PendingKey<'a
     keys.drain(..count).collect()
 }
 
-fn hash(bucket: u64, key: &str) -> [u8; 16] {
-    Row::mark_of(&[&bucket.to_be_bytes(), key.as_bytes()].concat())
-}
-
-/// Downloads all buckets and versions, except the data that `base` has. Returns the files and the format that they need,
+/// Downloads all buckets, and the versions of all or of the changed keys, except the data that `base` has.
+/// Returns the files and the format that they need,
 /// or `None` if the cluster has no S3 bucket. Adds the damaged keys and versions to `skipped`.
 pub(super) async fn buckets(
     directory: &Directory,
@@ -126,7 +122,7 @@ pub(super) async fn buckets(
     skipped: &mut BTreeSet<Skipped>,
     on_event: &mut (impl FnMut(CreateEvent) + Send),
 ) -> Result<Option<(S3Files, u32)>, CreateError> {
-    let writer = S3Writer::new(directory, base.bytes)?;
+    let writer = S3Writer::new(directory, base.bytes, base.changed.is_some())?;
     let mut download = Download::new(writer, skipped, on_event);
     let page: Vec<BucketRecord> = match download.get(cluster, "buckets?extended=true").await {
         // S3 can't be enabled while any member runs a release without it.
@@ -242,20 +238,30 @@ impl<'a> Download<'a> {
         let (name, id, mut next) = (bucket.name.clone(), bucket.id, Some(String::new()));
         self.is_extended |= bucket.is_extended();
         self.writer.put_entry(&Entry::Bucket(bucket)).map_err(CreateError::WriteRow)?;
+        let mut changed =
+            base.changed.as_ref().map(|all| all.get(&id).map_or(&[][..], Vec::as_slice).chunks(PAGE_KEYS));
         while let Some(after) = next {
-            let resource =
-                format!("keys?bucket={}&id={id}&after={}", query_value(&name), query_value(&after));
-            let page: KeyPage = self.get(cluster, &resource).await?;
-            self.queue.extend(page.keys.into_iter().map(|key| {
-                let base = base.keys.get(&hash(id, &key)).map(Vec::as_slice).unwrap_or_default();
-                PendingKey { key, base, ..PendingKey::default() }
-            }));
+            let mut page = KeyPage::default();
+            match &mut changed {
+                Some(pages) => {
+                    page.keys = pages.next().unwrap_or_default().to_vec();
+                    page.next = (!page.keys.is_empty()).then(String::new);
+                }
+                None => {
+                    let resource =
+                        format!("keys?bucket={}&id={id}&after={}", query_value(&name), query_value(&after));
+                    page = self.get(cluster, &resource).await?;
+                }
+            }
+            let pending =
+                |key: String| PendingKey { base: base.versions(id, &key), key, ..PendingKey::default() };
+            self.queue.extend(page.keys.into_iter().map(pending));
 
             while !self.queue.is_empty() {
                 let mut keys = take_batch(&mut self.queue);
                 while !keys.is_empty() {
                     match self.read(cluster, &name, id, &mut keys).await {
-                        Err(CreateError::Cluster(error)) => self.pause_after(error).await?,
+                        Err(CreateError::Cluster(error)) => self.pause_after(cluster, error).await?,
                         read => read?,
                     }
                 }
@@ -272,7 +278,7 @@ impl<'a> Download<'a> {
     ) -> Result<T, ClusterError> {
         loop {
             match cluster.get(&format!("{S3_PATH}/{resource}")).await {
-                Err(error) => self.pause_after(error).await?,
+                Err(error) => self.pause_after(cluster, error).await?,
                 answer => {
                     self.failures = 0;
                     return answer;
@@ -282,14 +288,14 @@ impl<'a> Download<'a> {
     }
 
     /// Waits before the next attempt, or returns the error if there is to be none.
-    async fn pause_after(&mut self, error: ClusterError) -> Result<(), ClusterError> {
+    async fn pause_after(&mut self, cluster: &Cluster<'_>, error: ClusterError) -> Result<(), ClusterError> {
         (self.failures, self.listener) = (self.failures + 1, self.listener + 1);
         let is_transient = error.is_transient() || matches!(error, ClusterError::Unreachable(_));
         if self.failures >= ATTEMPTS_MAX || !is_transient {
             return Err(error);
         }
         (self.on_event)(CreateEvent::Resuming(error));
-        runtime::sleep(RETRY_DELAY).await;
+        cluster.sleep(RETRY_DELAY).await;
         Ok(())
     }
 
@@ -404,6 +410,9 @@ impl<'a> Download<'a> {
         let next =
             versions.last().filter(|_| versions.len() >= PAGE_VERSIONS).map(|(record, _)| record.serial);
         let entry = |(record, data)| Entry::Version { record, data };
+        if key.below.is_none() {
+            self.writer.put_key(key.key.clone().into())?;
+        }
         if key.below.is_none()
             && let Some(newest) = versions.iter().position(|(record, _)| !record.is_delete_marker())
         {
@@ -441,7 +450,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::open_or_create(dir.path()).unwrap();
         let empty = directory.manifest(&copy(&directory, 1, None, Vec::new())).unwrap();
-        let writer = S3Writer::new(&directory, 0).unwrap();
+        let writer = S3Writer::new(&directory, 0, false).unwrap();
         let skipped = &mut BTreeSet::new();
         let on_event = &mut drop;
         let mut download = Download::new(writer, skipped, on_event);
@@ -462,7 +471,7 @@ mod tests {
             Entry::Version { data, .. } => io::read_to_string(packs.open(data).unwrap()).unwrap(),
             other => panic!("{other:?}"),
         };
-        assert_eq!(directory.catalog(&manifest).map(read).collect::<Vec<_>>(), ["new", "kept"]);
+        assert_eq!(directory.own_catalog(&manifest).map(read).collect::<Vec<_>>(), ["new", "kept"]);
     }
 
     #[test]
@@ -474,7 +483,7 @@ mod tests {
         let base: Vec<_> = (0..).map(stored).take(PAGE_KNOWN_MAX + 2).collect();
         let skipped = &mut BTreeSet::new();
         let on_event = &mut drop;
-        let mut download = Download::new(S3Writer::new(&directory, 0).unwrap(), skipped, on_event);
+        let mut download = Download::new(S3Writer::new(&directory, 0, false).unwrap(), skipped, on_event);
         download.queue.push_back(PendingKey { key: "k".into(), base: &base, ..PendingKey::default() });
 
         for page in base.rchunks(PAGE_VERSIONS) {
@@ -487,7 +496,7 @@ mod tests {
         assert!(download.queue.is_empty() && download.is_extended);
 
         let manifest = Manifest { s3: Some(download.writer.finish().unwrap()), ..empty };
-        let found = directory.catalog(&manifest).map(|entry| match entry.unwrap() {
+        let found = directory.own_catalog(&manifest).map(|entry| match entry.unwrap() {
             Entry::Version { record, data } => (record.serial, data),
             other => panic!("{other:?}"),
         });

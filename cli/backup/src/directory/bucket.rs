@@ -59,7 +59,14 @@ impl Directory {
 
     fn in_bucket(url: &str, client: Arc<Client>, lease: Option<Lease>) -> Self {
         let bucket = Some(AssertUnwindSafe(Bucket { client, lease, manifests: Mutex::default() }));
-        Self { path: PathBuf::from(url), _writer_lock: None, readers_lock: None, bucket, keys: None }
+        Self {
+            path: PathBuf::from(url),
+            _writer_lock: None,
+            readers_lock: None,
+            bucket,
+            keys: None,
+            cache: <_>::default(),
+        }
     }
 
     /// Fails unless this process is still the only writer. A file lock can't be lost.

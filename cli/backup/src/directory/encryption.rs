@@ -81,7 +81,7 @@ impl Directory {
         let mut has_readable = false;
         let mut plain = None;
         for name in self.names()?.iter().rev() {
-            match self.manifest(name) {
+            match self.cached_manifest(name) {
                 Ok(_) => has_readable = true,
                 Err(error @ DirectoryError::MissingKey { .. }) => return Err(error),
                 Err(error @ DirectoryError::NotEncrypted(_)) => plain = Some(error),

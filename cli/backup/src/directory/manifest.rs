@@ -10,8 +10,10 @@
 //! these and still read the others. Likewise, format 4 adds `s3`, and only backups with an S3 bucket have it.
 //! Format 5 adds `skipped`, and only backups that have skipped a damaged key have it. Format 6 adds fields to the
 //! S3 catalog. Format 7 is the [envelope](super::encryption) of an encrypted manifest, which has one of the other formats.
+//! Format 10 is an incremental backup in which every row supersedes its earlier versions, or the plan of a rewind.
 
 use super::{DirectoryError, Pack, S3Files};
+use crate::{create::SavedCursors, rewind::PlanRecord};
 use rondel_server::backup::{Gap, Settings, Skipped, TableRecord};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, path::Path};
@@ -32,8 +34,10 @@ pub(super) const FORMAT_ENCRYPTED: u32 = 7;
 pub(crate) const FORMAT_S3_CURRENT: u32 = 8;
 /// The format version of a backup with a DynamoDB table.
 pub(crate) const FORMAT_TABLES: u32 = 9;
+/// The format version of a backup that has the changes since its base. An empty item says that a key is gone.
+pub(crate) const FORMAT_CHANGES: u32 = 10;
 /// The newest format of backups that this release reads.
-pub const FORMAT_MAX: u32 = FORMAT_TABLES;
+pub const FORMAT_MAX: u32 = FORMAT_CHANGES;
 /// The length of what follows the checksummed bytes: see [`trailer`].
 const TRAILER_BYTES: usize = 84;
 
@@ -56,8 +60,8 @@ pub(crate) struct Manifest {
     /// The ids of the cluster's members; empty if unknown.
     #[serde(default)]
     pub(crate) members: BTreeSet<String>,
-    /// The ids of the nodes that were unreachable at some time during the backup. Writes that only they hold are missing,
-    /// and reach the other nodes later with their old timestamps. `None` if unknown, as in backups of earlier releases.
+    /// The ids of the nodes that were unreachable during a backup of release 0.1.5 or earlier. Without it, those releases
+    /// build no backup on this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) away: Option<BTreeSet<String>>,
     /// The name of the file that holds the cluster's settings.
@@ -88,11 +92,30 @@ pub(crate) struct SettingsFile {
     /// The tables of which the backup has all items.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tables: Vec<TableRecord>,
+    /// Whether the backup has items of a table that was deleted while it was read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_stray_items: bool,
+    /// The backup has no write after this time, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ended_ms: Option<u64>,
+    /// `None` if no backup can build on this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cursors: Option<SavedCursors>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) plan: Option<PlanRecord>,
 }
 
 impl From<Settings> for SettingsFile {
     fn from(settings: Settings) -> Self {
-        Self { settings, uses_transactions: false, tables: Vec::new() }
+        Self {
+            settings,
+            uses_transactions: false,
+            tables: Vec::new(),
+            has_stray_items: false,
+            ended_ms: None,
+            cursors: None,
+            plan: None,
+        }
     }
 }
 

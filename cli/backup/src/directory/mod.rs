@@ -12,6 +12,8 @@
 //! the same layout, and so has one with [encryption].
 
 mod bucket;
+mod cache;
+mod catalog;
 mod cipher;
 mod encryption;
 mod error;
@@ -22,21 +24,26 @@ mod reader;
 mod restores;
 mod retention;
 mod s3;
+mod state;
 mod storage;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writer;
 
+pub use cache::DirectoryCache;
+pub(crate) use catalog::{StoredVersions, catalog_chain, key_mark};
 pub use encryption::BackupKeys;
 pub use error::DirectoryError;
 pub use manifest::FORMAT_MAX;
 pub(crate) use manifest::{
-    DataFile, FORMAT, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED, FORMAT_SKIPPED,
-    FORMAT_TABLES, Manifest, SettingsFile,
+    DataFile, FORMAT, FORMAT_CHANGES, FORMAT_CONSISTENT, FORMAT_S3, FORMAT_S3_CURRENT, FORMAT_S3_EXTENDED,
+    FORMAT_SKIPPED, FORMAT_TABLES, Manifest, SettingsFile,
 };
 pub use names::name_at;
 pub(crate) use names::{date_of, name_after};
+pub(crate) use retention::HOUR_MS;
 pub(crate) use s3::{Entry, Extent, Pack, Packs, S3Files, S3Writer};
+pub(crate) use state::{ChainRows, identity};
 pub(crate) use writer::RowWriter;
 
 use std::{
@@ -66,6 +73,7 @@ pub struct Directory {
     bucket: Option<AssertUnwindSafe<bucket::Bucket>>,
     /// `None` if the backups are not encrypted.
     keys: Option<BackupKeys>,
+    cache: DirectoryCache,
 }
 
 impl Directory {
@@ -82,7 +90,14 @@ impl Directory {
         let lock_path = path.join(READERS_LOCK);
         let readers_lock = open_lock(&lock_path).or_else(|_| File::open(&lock_path)).ok();
         let readers_lock = readers_lock.filter(|lock| lock.lock_shared().is_ok());
-        Ok(Self { path: path.to_owned(), _writer_lock: None, readers_lock, bucket: None, keys: None })
+        Ok(Self {
+            path: path.to_owned(),
+            _writer_lock: None,
+            readers_lock,
+            bucket: None,
+            keys: None,
+            cache: <_>::default(),
+        })
     }
 
     /// Opens a directory for adding backups, and creates it if necessary. Only its owner can read a new directory, because
@@ -117,7 +132,12 @@ impl Directory {
             readers_lock,
             bucket: None,
             keys: None,
+            cache: <_>::default(),
         })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// The names of all backups, in the order of their creation.
@@ -129,6 +149,7 @@ impl Directory {
             );
         }
         names.sort_unstable();
+        self.cache.forget_others(&names);
         if let Some(bucket) = &self.bucket {
             bucket.forget_others(&names);
         }

@@ -14,7 +14,7 @@ use std::{
 use zstd::stream::read::Decoder;
 
 /// How many decompressed bytes are read at once.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 256 << 10;
 /// More than any file of rows has, including one that was copied from a local directory into a bucket.
 const FILE_BYTES_MAX: u64 = 512 << 20;
 /// How often incremental backups hash each file of their base.
@@ -33,6 +33,18 @@ impl Directory {
 
     pub(crate) fn rows(&self, file: &DataFile) -> Result<RowReader, DirectoryError> {
         Ok(RowReader { file: self.decompress(&file.name)?, buffer: BytesMut::new(), rows_left: file.rows })
+    }
+
+    /// Streams the rows of several files, each of which is opened when its turn comes.
+    pub(crate) fn rows_of<'a, F: IntoIterator<Item = &'a DataFile>>(
+        &'a self,
+        files: F,
+    ) -> impl Iterator<Item = Result<Row, DirectoryError>> + use<'a, F> {
+        files.into_iter().flat_map(|file| {
+            let (rows, error) =
+                self.rows(file).map_or_else(|error| (None, Some(Err(error))), |rows| (Some(rows), None));
+            rows.into_iter().flatten().chain(error)
+        })
     }
 
     /// Checks the hashes of a manifest's settings and data files, without decompressing any. S3 data is not among them.
@@ -75,14 +87,19 @@ impl Directory {
         &self,
         manifests: impl Iterator<Item = &'a Manifest>,
     ) -> Result<(), DirectoryError> {
-        let sizes = self.file_sizes()?;
-        let size =
-            |name: &str| sizes.get(name).ok_or_else(|| self.unreadable(name)(io::ErrorKind::NotFound.into()));
+        let listed = self.bucket_file_sizes()?;
+        let size = |name: &str| {
+            let size = match &listed {
+                Some(listed) => listed.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into()),
+                None => self.file_path(name).metadata().map(|file| file.len()),
+            };
+            size.map_err(self.unreadable(name))
+        };
         for manifest in manifests {
             size(&manifest.settings)?;
             for (name, bytes) in manifest.sized_files() {
                 let bytes = if self.is_encrypted() { encrypted_size(bytes) } else { bytes };
-                if *size(name)? != bytes {
+                if size(name)? != bytes {
                     return Err(DirectoryError::CorruptFile(self.file_path(name)));
                 }
             }

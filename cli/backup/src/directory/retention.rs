@@ -4,7 +4,12 @@
 //! unreadable, the files that it needs are unknown: the methods then remove only drafts, and fail.
 
 use super::{DRAFT, DataFile, Directory, DirectoryError, FILES, MANIFESTS, Manifest};
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+pub(crate) const HOUR_MS: u64 = 3600 * 1000;
 
 impl Directory {
     /// Removes the files that belong to no backup, such as those of an aborted attempt.
@@ -31,7 +36,9 @@ impl Directory {
     /// previous cluster until the first backup of its successor has expired too. An operator who has lost a cluster may
     /// notice late that the new one lacks data. If a cluster's last backup has gaps, its last one without gaps stays too.
     /// If an unexpired or last backup has skipped a damaged key, the last one that could read that key stays.
-    pub(crate) fn remove_before(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
+    ///
+    /// Of those that began before `thin_ms`, only the first of each hour of a chain counts as unexpired.
+    pub(crate) fn remove_before(&self, unix_ms: u64, thin_ms: u64) -> Result<u64, DirectoryError> {
         self.remove_files(|name| name.starts_with(DRAFT))?;
         let has_readers = match &self.bucket {
             Some(bucket) => bucket.has_readers()?,
@@ -40,17 +47,18 @@ impl Directory {
         if has_readers {
             return Ok(0);
         }
-        let removed = self.remove_expired(unix_ms);
+        let removed = self.remove_expired(unix_ms, thin_ms);
         if let Some(lock) = &self.readers_lock {
             lock.unlock()?;
         }
         removed
     }
 
-    fn remove_expired(&self, unix_ms: u64) -> Result<u64, DirectoryError> {
+    fn remove_expired(&self, unix_ms: u64, thin_ms: u64) -> Result<u64, DirectoryError> {
         let mut removed = 0;
         let mut needed = BTreeSet::new();
         let manifests = self.manifests()?;
+        let hourly = first_of_each_hour(&manifests);
         let mut awaits_complete = false;
         let mut damaged = BTreeSet::new();
         let mut next: Option<&Manifest> = None;
@@ -62,7 +70,8 @@ impl Directory {
             let is_last_complete = awaits_complete && manifest.gaps.is_empty();
             awaits_complete &= !is_last_complete;
 
-            let is_expired = manifest.began_ms < unix_ms && !is_last;
+            let is_thinned = manifest.began_ms < thin_ms && !hourly.contains(&**name);
+            let is_expired = (manifest.began_ms < unix_ms || is_thinned) && !is_last;
             let damaged_before = damaged.len();
             damaged.retain(|key| !manifest.has_read(key));
             let has_last_copy = damaged.len() < damaged_before;
@@ -82,8 +91,11 @@ impl Directory {
     }
 
     /// All manifests with their names, oldest first.
-    fn manifests(&self) -> Result<Vec<(String, Manifest)>, DirectoryError> {
-        self.names()?.into_iter().map(|name| self.manifest(&name).map(|manifest| (name, manifest))).collect()
+    fn manifests(&self) -> Result<Vec<(String, Arc<Manifest>)>, DirectoryError> {
+        self.names()?
+            .into_iter()
+            .map(|name| self.cached_manifest(&name).map(|manifest| (name, manifest)))
+            .collect()
     }
 
     fn remove_files(&self, is_garbage: impl Fn(&str) -> bool) -> Result<(), DirectoryError> {
@@ -95,6 +107,22 @@ impl Directory {
         }
         Ok(garbage.iter().try_for_each(|name| self.remove(FILES, name))?)
     }
+}
+
+/// Returns the names of the backups that begin an hour, counted from their full backup. Later backups build on these.
+fn first_of_each_hour(manifests: &[(String, Arc<Manifest>)]) -> BTreeSet<&str> {
+    let mut full_ms = BTreeMap::<&str, u64>::new();
+    let mut first = BTreeMap::<(u64, u64), &str>::new();
+    for (name, manifest) in manifests {
+        let began_ms = manifest
+            .after
+            .as_deref()
+            .and_then(|base| full_ms.get(base).copied())
+            .unwrap_or(manifest.began_ms);
+        full_ms.insert(name, began_ms);
+        first.entry((began_ms, manifest.began_ms.saturating_sub(began_ms) / HOUR_MS)).or_insert(name);
+    }
+    first.into_values().collect()
 }
 
 /// Whether this is the name of a data file. Entries with other names are not ours to remove.

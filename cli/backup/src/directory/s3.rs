@@ -1,11 +1,12 @@
 //! The S3 buckets of a backup: its catalog, and the packs with the data of versions.
 //!
-//! Every backup has a complete *catalog*: rows whose items are [`Entry`]s in JSON, each bucket before its versions. A backup's
+//! Every backup has a [*catalog*](super::catalog): rows whose items are [`Entry`]s in JSON, each bucket before its versions. A backup's
 //! *packs* have only the data that its base lacks. The packs of a chain, oldest first, form one sequence of bytes, in which the
-//! data of a version is an [`Extent`] of zstd frames. So a restore reads just the newest catalog and the extents that it needs.
+//! data of a version is an [`Extent`] of zstd frames. So a restore reads just the extents that it needs.
 
 use super::{
     DataFile, Directory, DirectoryError, Manifest, RowWriter,
+    catalog::CatalogRow,
     storage::{FileReader, NewFile},
 };
 use bytes::Bytes;
@@ -26,6 +27,9 @@ const SKIP_BYTES_MAX: u64 = 256 << 10;
 pub(crate) struct S3Files {
     pub(crate) catalog: Vec<DataFile>,
     pub(crate) packs: Vec<Pack>,
+    /// Whether the catalog has only the keys that have changed since the base.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_delta: bool,
 }
 
 /// A manifest's entry for one pack.
@@ -71,22 +75,6 @@ pub(crate) struct Extent {
     pub(crate) bytes: u64,
 }
 
-impl Directory {
-    /// Streams the catalog of a backup. It is empty if the backup has no S3 bucket.
-    pub(crate) fn catalog<'a>(
-        &'a self,
-        manifest: &'a Manifest,
-    ) -> impl Iterator<Item = Result<Entry, DirectoryError>> + 'a {
-        let files = manifest.s3.iter().flat_map(|s3| &s3.catalog);
-        let rows = files.flat_map(|file| {
-            let (rows, error) =
-                self.rows(file).map_or_else(|error| (None, Some(Err(error))), |rows| (Some(rows), None));
-            rows.into_iter().flatten().chain(error)
-        });
-        rows.map(|row| Ok(serde_json::from_slice(&row?.item)?))
-    }
-}
-
 /// Writes the catalog and the packs of a new backup.
 pub(crate) struct S3Writer<'a> {
     directory: &'a Directory,
@@ -95,18 +83,34 @@ pub(crate) struct S3Writer<'a> {
     current: Option<NewFile>,
     packs: Vec<Pack>,
     offset: u64,
+    is_delta: bool,
 }
 
 impl<'a> S3Writer<'a> {
     /// `offset` is the size of all packs of the base's chain.
-    pub(crate) fn new(directory: &'a Directory, offset: u64) -> Result<Self, DirectoryError> {
+    pub(crate) fn new(directory: &'a Directory, offset: u64, is_delta: bool) -> Result<Self, DirectoryError> {
         let (catalog, compressor) =
             (RowWriter::new(directory), Compressor::new(zstd::DEFAULT_COMPRESSION_LEVEL)?);
-        Ok(Self { directory, catalog, compressor, current: None, packs: Vec::new(), offset })
+        Ok(Self { directory, catalog, compressor, current: None, packs: Vec::new(), offset, is_delta })
     }
 
     pub(crate) fn put_entry(&mut self, entry: &Entry) -> Result<(), DirectoryError> {
         self.catalog.put(entry.to_row()?)
+    }
+
+    /// Marks a key of the last bucket as changed, if the catalog is a delta.
+    pub(crate) fn put_key(&mut self, key: Bytes) -> Result<(), DirectoryError> {
+        match self.is_delta {
+            true => self.catalog.put(Row { holds: Holds::Value, row: key, item: Bytes::new() }),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn put_row(&mut self, row: CatalogRow) -> Result<(), DirectoryError> {
+        match row {
+            CatalogRow::Entry(entry) => self.put_entry(&entry),
+            CatalogRow::Key(key) => self.put_key(key),
+        }
     }
 
     /// Writes entries into files that are not yet part of the catalog: see [`S3Writer::put_files`].
@@ -139,7 +143,7 @@ impl<'a> S3Writer<'a> {
 
     pub(crate) fn finish(mut self) -> Result<S3Files, DirectoryError> {
         self.close_pack()?;
-        Ok(S3Files { catalog: self.catalog.finish()?, packs: self.packs })
+        Ok(S3Files { catalog: self.catalog.finish()?, packs: self.packs, is_delta: self.is_delta })
     }
 
     fn close_pack(&mut self) -> Result<(), DirectoryError> {
@@ -242,7 +246,8 @@ mod tests {
         let empty = directory.manifest(&copy(&directory, 1, None, Vec::new())).unwrap();
         let (mut chain, mut extents) = (Vec::new(), Vec::new());
         for versions in [["ab", "cd"], ["ef", "gh"]] {
-            let mut writer = S3Writer::new(&directory, Packs::new(&directory, &chain).total_bytes()).unwrap();
+            let mut writer =
+                S3Writer::new(&directory, Packs::new(&directory, &chain).total_bytes(), false).unwrap();
             for version in versions {
                 let offset = writer.offset();
                 writer.put_data(&version.as_bytes()[..1]).unwrap();

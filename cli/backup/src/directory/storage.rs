@@ -40,13 +40,12 @@ impl Directory {
         }
     }
 
-    /// The sizes of the entries in [`FILES`], by name.
-    pub(super) fn file_sizes(&self) -> io::Result<BTreeMap<String, u64>> {
-        if let Some(bucket) = &self.bucket {
-            return Ok(bucket.client.list(&format!("{FILES}/"))?.into_iter().collect());
-        }
-        let sized = |name: String| fs::metadata(self.file_path(&name)).ok().map(|file| (name, file.len()));
-        Ok(self.entries(FILES)?.into_iter().filter_map(sized).collect())
+    /// The sizes of the entries in [`FILES`] by name, if the directory is in a bucket. One listing is cheaper there than a
+    /// request for each file.
+    pub(super) fn bucket_file_sizes(&self) -> io::Result<Option<BTreeMap<String, u64>>> {
+        let listed =
+            self.bucket.as_ref().map(|bucket| bucket.client.list(&format!("{FILES}/"))).transpose()?;
+        Ok(listed.map(|files| files.into_iter().collect()))
     }
 
     /// Opens a file at an offset in its plain text.

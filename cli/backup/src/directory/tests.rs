@@ -46,6 +46,20 @@ pub(crate) fn copy(directory: &Directory, began_ms: u64, after: Option<u64>, row
 }
 
 #[test]
+fn thinning_leaves_one_old_backup_of_each_hour_and_all_bases() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Directory::open_or_create(dir.path()).unwrap();
+    let time_ms = |minute: u64| 10 * HOUR_MS + minute * 60_000;
+    let backups = [(0, None), (30, Some(0)), (60, Some(0)), (80, Some(60)), (90, Some(60)), (110, Some(90))];
+    for (minute, base) in backups {
+        copy(&directory, time_ms(minute), base.map(time_ms), Vec::new());
+    }
+
+    assert_eq!(directory.remove_before(0, time_ms(100)).unwrap(), 2);
+    assert_eq!(directory.names().unwrap(), [0, 60, 90, 110].map(|minute| time_ms(minute).to_string()));
+}
+
+#[test]
 fn rows_come_back_and_damage_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Directory::open_or_create(&dir.path().join("new")).unwrap();
@@ -79,11 +93,11 @@ fn what_a_later_copy_builds_on_stays() {
     copy(&directory, 4, Some(3), object("d"));
     copy(&directory, 5, Some(4), object("e"));
     let files = || fs::read_dir(dir.path().join("files")).unwrap().count();
-    assert_eq!((directory.remove_before(0).unwrap(), files()), (0, 10));
-    assert_eq!((directory.remove_before(5).unwrap(), files()), (2, 6));
+    assert_eq!((directory.remove_before(0, 0).unwrap(), files()), (0, 10));
+    assert_eq!((directory.remove_before(5, 0).unwrap(), files()), (2, 6));
     assert_eq!(directory.names().unwrap(), ["3", "4", "5"]);
     assert_eq!(directory.chain("5").unwrap().len(), 3);
-    assert_eq!(directory.remove_before(99).unwrap(), 0, "the newest copy is the last that goes");
+    assert_eq!(directory.remove_before(99, 0).unwrap(), 0, "the newest copy is the last that goes");
 }
 
 /// Aborted attempts leave complete files behind, many of them on a large cluster.
@@ -114,9 +128,9 @@ fn the_last_copy_of_a_lost_cluster_outlasts_the_first_ones_of_the_next() {
         let copy = Manifest { lineage: lineage.into(), ..directory.manifest(&name).unwrap() };
         directory.commit(&name, &copy).unwrap();
     }
-    assert_eq!(directory.remove_before(7).unwrap(), 1);
+    assert_eq!(directory.remove_before(7, 0).unwrap(), 1);
     assert_eq!(directory.names().unwrap(), ["2", "8", "9"]);
-    assert_eq!(directory.remove_before(9).unwrap(), 2);
+    assert_eq!(directory.remove_before(9, 0).unwrap(), 2);
     assert_eq!(directory.names().unwrap(), ["9"]);
 }
 
@@ -128,9 +142,9 @@ fn nothing_is_removed_while_somebody_reads() {
         copy(&directory, began_ms, None, vec![row(Holds::Object, "a", 9)]);
     }
     let readers = [Directory::open(dir.path()).unwrap(), Directory::open(dir.path()).unwrap()];
-    assert_eq!(directory.remove_before(99).unwrap(), 0);
+    assert_eq!(directory.remove_before(99, 0).unwrap(), 0);
     drop(readers);
-    assert_eq!(directory.remove_before(99).unwrap(), 2);
+    assert_eq!(directory.remove_before(99, 0).unwrap(), 2);
     Directory::open(dir.path()).unwrap();
 }
 
@@ -146,7 +160,7 @@ fn a_damaged_copy_hides_no_other() {
     fs::write(&left, "half a file").unwrap();
     let listed = crate::list(&directory).unwrap();
     assert_eq!(listed.values().map(Result::is_err).collect::<Vec<_>>(), [false, true, false]);
-    assert!(directory.remove_before(99).is_err(), "nobody knows what it needs");
+    assert!(directory.remove_before(99, 0).is_err(), "nobody knows what it needs");
     assert!(!left.exists(), "what was left behind is removed all the same");
     assert_eq!(directory.names().unwrap().len(), 3);
 }
@@ -234,7 +248,7 @@ fn entries_of_file_systems_and_desktops_are_ignored_and_left_in_place() {
     fs::create_dir(directory.file_path("@eaDir")).unwrap();
     let foreign = [directory.manifest_path("._1"), directory.file_path("notes.txt")];
     foreign.iter().for_each(|path| fs::write(path, [0, 5, 22, 7]).unwrap());
-    assert_eq!(directory.remove_before(99).unwrap(), 1);
+    assert_eq!(directory.remove_before(99, 0).unwrap(), 1);
     let report = crate::verify(&directory).unwrap();
     assert_eq!((report.backups, report.corrupt.len()), (1, 0));
     assert!(foreign.iter().all(|path| path.exists()));
@@ -261,13 +275,13 @@ fn the_newest_backup_without_gaps_outlives_its_retention() {
             directory.commit(&name, &Manifest { gaps, ..directory.manifest(&name).unwrap() }).unwrap();
         }
     }
-    directory.remove_before(99).unwrap();
+    directory.remove_before(99, 0).unwrap();
     assert_eq!(directory.names().unwrap(), ["2", "4"]);
     let name = copy(&directory, 9, None, Vec::new());
     directory
         .commit(&name, &Manifest { lineage: "successor".into(), ..directory.manifest(&name).unwrap() })
         .unwrap();
-    directory.remove_before(8).unwrap();
+    directory.remove_before(8, 0).unwrap();
     assert_eq!(directory.names().unwrap(), ["2", "4", "9"], "it may be all that is left of a lost cluster");
 }
 
@@ -294,12 +308,12 @@ fn retention_keeps_the_last_good_copy_of_each_skipped_key() {
         directory.commit(&name, &Manifest { skipped, ..directory.manifest(&name).unwrap() }).unwrap();
     }
 
-    directory.remove_before(9).unwrap();
+    directory.remove_before(9, 0).unwrap();
     assert_eq!(directory.names().unwrap(), ["2", "4", "6"]);
     assert_eq!(directory.newest_base().unwrap().unwrap(), "2");
 
     copy(&directory, 7, None, Vec::new());
-    directory.remove_before(9).unwrap();
+    directory.remove_before(9, 0).unwrap();
     assert_eq!(directory.names().unwrap(), ["7"]);
 }
 
@@ -316,13 +330,13 @@ fn a_missing_key_is_named_and_stops_retention() {
         directory = directory.with_keys(held);
         let error = crate::verify(&directory).unwrap_err().to_string();
         assert!(error.ends_with(&keys(&[missing]).newest.to_string()), "{error}");
-        assert!(matches!(directory.remove_before(99), Err(DirectoryError::MissingKey { .. })));
+        assert!(matches!(directory.remove_before(99, 0), Err(DirectoryError::MissingKey { .. })));
     }
 
     directory = directory.with_keys(Some(keys(&[1, 2])));
     assert!(crate::verify(&directory).unwrap().corrupt.is_empty());
     assert_eq!(["1", "2"].map(|name| directory.has_older_key(name).unwrap()), [true, false]);
-    assert_eq!(directory.remove_before(99).unwrap(), 1);
+    assert_eq!(directory.remove_before(99, 0).unwrap(), 1);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use rondel_server::backup::Setting;
 
 /// The newest backup of one cluster, taken after the restored backup.
 pub(super) struct LaterBackup {
+    pub(super) name: String,
     pub(super) manifest: Manifest,
     pub(super) sets: Vec<Setting>,
     /// Whether it is of the same cluster as the restored backup, which therefore once had all that the latter has.
@@ -18,13 +19,15 @@ pub(super) fn backups_after(
     restored: &Manifest,
 ) -> Result<Vec<LaterBackup>, DirectoryError> {
     let mut later: Vec<LaterBackup> = Vec::new();
-    for (_, manifest) in directory.readable_manifests()?.take_while(|(other, _)| other.as_str() > name) {
+    for (later_name, manifest) in
+        directory.readable_manifests()?.take_while(|(other, _)| other.as_str() > name)
+    {
         // The operator may have chosen an earlier backup because this one is corrupt.
         if later.iter().all(|newer| newer.manifest.lineage != manifest.lineage)
             && let Ok(settings) = directory.settings(&manifest)
         {
             let is_of_source = manifest.is_of_same_cluster(restored);
-            later.push(LaterBackup { manifest, sets: settings.sets, is_of_source });
+            later.push(LaterBackup { name: later_name, manifest, sets: settings.sets, is_of_source });
         }
     }
     Ok(later)

@@ -7,26 +7,28 @@ mod consistent;
 mod credentials;
 mod delegations;
 mod later;
-mod merge;
 mod owners;
 mod receipts;
 mod rows;
-mod s3;
+pub(crate) mod s3;
 mod s3_access;
-mod select;
+pub(crate) mod select;
 mod settings;
 mod tables;
 pub(crate) mod upload;
 
 use crate::{
-    Cluster, ClusterError,
+    Cluster, ClusterError, Moment, choose,
     cluster::SETTINGS_PATH,
-    directory::{Directory, DirectoryError, Manifest, SettingsFile},
+    directory::{ChainRows, Directory, DirectoryError, Manifest, SettingsFile},
 };
 use bytes::Bytes;
 use rondel_admin::api::backup::{Members, Tally};
 use rondel_server::backup::{Gap, Row, Setting, Settings, Skipped};
 use std::{collections::BTreeMap, time::Duration};
+
+/// More than the name of any bucket has. A row key has no room for much more.
+const NAME_BYTES_MAX: usize = 1 << 14;
 
 /// The options of [`restore`]. The default restores all of the newest backup, and keeps the values that the cluster has.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +37,11 @@ pub struct RestoreOptions {
     /// Restores the newest backup whose date is not later than that of this name. [`name_at`](crate::name_at) turns a time into a
     /// name.
     pub at: Option<String>,
+    /// Restores the newest backup that has no write after this time, in milliseconds since 1970. It overrides `at`.
+    pub ended_by_ms: Option<u64>,
+    /// Restores the selected `bucket` under this name in its bucket type, without its access settings, rules, locks,
+    /// hooks, stream and TTL attribute.
+    pub into: Option<Bytes>,
     /// Restores only the rows and settings of this bucket type. The type `s3` has all S3 buckets, and `dynamodb` all tables.
     pub bucket_type: Option<String>,
     /// Restores only the rows of this bucket, its own properties, and its type if the cluster lacks that. The type is
@@ -43,7 +50,7 @@ pub struct RestoreOptions {
     pub bucket: Option<Bytes>,
     /// Restores only the rows with this key, and no properties of buckets. The key of a table's item is in DynamoDB's JSON.
     pub key: Option<Bytes>,
-    /// Overwrites values that the cluster has.
+    /// Overwrites the values of the cluster that differ.
     pub replace: bool,
     /// Leaves out users, groups and grants.
     pub skip_users: bool,
@@ -161,6 +168,15 @@ pub enum RestoreError {
     /// The named listener runs a release without tables.
     #[error("{0} runs an earlier release, which can't restore DynamoDB tables")]
     TablesUnsupported(String),
+    /// The named backup has a gap at the selected key, or has skipped it as damaged.
+    #[error("the backup {0} could not read this key")]
+    UnreadableKey(String),
+    /// The directory holds the plan of a rewind.
+    #[error("the directory holds the plan of a rewind, and no backup")]
+    IsPlan,
+    /// [`RestoreOptions::into`] is given without a bucket, or names no other bucket of its type.
+    #[error("a copy needs one selected bucket, and another name in the same bucket type")]
+    InvalidCopy,
 }
 
 /// Restores a backup of `directory` into `cluster`.
@@ -173,12 +189,14 @@ pub async fn restore(
     options: &RestoreOptions,
     mut on_event: impl FnMut(RestoreEvent),
 ) -> Result<RestoreReport, RestoreError> {
-    directory.check_keys()?;
-
-    let name = select::backup(directory, options.at.as_deref())?;
+    let at = options.ended_by_ms.map(Moment::Time).or_else(|| options.at.clone().map(Moment::Backup));
+    let crate::ChosenBackup { name, warning } = choose(directory, at.as_ref())?;
     let chain = directory.chain(&name)?;
-    let SettingsFile { settings: Settings { sets, .. }, uses_transactions, tables } =
+    let SettingsFile { settings: Settings { sets, .. }, uses_transactions, tables, plan, .. } =
         directory.settings_file(&chain[0])?;
+    if plan.is_some() {
+        return Err(RestoreError::IsPlan);
+    }
     let options = &options.resolve_table(tables.iter().map(|table| &*table.name));
     let has_table = options.key.is_none() && tables.iter().any(|table| options.includes_table(table));
     // A corrupt file must not leave the cluster half restored.
@@ -198,7 +216,9 @@ pub async fn restore(
         let selection = gaps.iter().fold(selection, |text, gap| format!("{text}; it lacks {gap}"));
         return Err(RestoreError::NothingSelected { name, selection });
     }
-    let mut report = RestoreReport { name, gaps, skipped, ..RestoreReport::default() };
+    let options = &options.resolve_copy(has_s3)?;
+    let mut report =
+        RestoreReport { name, gaps, skipped, warnings: Vec::from_iter(warning), ..RestoreReport::default() };
     // A node that can't restore S3 buckets is found before anything changes.
     if let Some(needs) = s3_needs {
         s3::enable(cluster, needs, true).await?;
@@ -217,7 +237,7 @@ pub async fn restore(
         restore.check_tables(&tables).await?;
         has_raised_tokens = restore.raise_tokens(&mut report).await?;
         let added = restore.restore_settings(&mut report).await?;
-        let tables = restore.restore_tables(&tables, &mut report, &mut on_event).await?;
+        let tables = restore.restore_tables(&tables, &added, &mut report, &mut on_event).await?;
         on_event(RestoreEvent::UploadStarted);
         restore.restore_rows(&added, &tables, &mut report, &mut on_event).await?;
         if uses_transactions {
@@ -255,7 +275,7 @@ struct Restore<'a> {
 }
 
 /// Whether the backup has a row of the selection, or the properties of exactly the selected type or bucket.
-fn has_selection(
+pub(crate) fn has_selection(
     directory: &Directory,
     options: &RestoreOptions,
     chain: &[Manifest],
@@ -265,14 +285,7 @@ fn has_selection(
     if options.key.is_none() && sets.iter().any(is_exact) {
         return Ok(true);
     }
-    for file in chain.iter().flat_map(|manifest| &manifest.files) {
-        for row in directory.rows(file)? {
-            if options.includes_row(&row?) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
+    Ok(ChainRows::new(directory, chain, |row| options.includes_row(row)).next().transpose()?.is_some())
 }
 
 /// Returns [`RestoreReport::skipped`].
@@ -296,13 +309,30 @@ fn selected_skipped(
 }
 
 impl RestoreOptions {
-    fn selected_type(&self) -> Option<&[u8]> {
+    pub(crate) fn selected_type(&self) -> Option<&[u8]> {
         let implied = self.bucket.as_ref().map(|_| "default");
         self.bucket_type.as_deref().or(implied).map(str::as_bytes)
     }
 
+    /// Removes from the name of a copy the prefix of an S3 bucket or table, which the selection implies.
+    fn resolve_copy(&self, is_of_s3: bool) -> Result<Self, RestoreError> {
+        let Some(into) = &self.into else { return Ok(self.clone()) };
+        let bucket = self.bucket.as_ref().ok_or(RestoreError::InvalidCopy)?;
+        let prefix: &[u8] = match self.bucket_type.as_deref() {
+            _ if is_of_s3 => b"s3/",
+            Some(tables::DYNAMODB_TYPE) => b"dynamodb/",
+            _ => b"",
+        };
+
+        let [into, bucket] = [into, bucket].map(|name| name.strip_prefix(prefix).unwrap_or(name));
+        if into.is_empty() || into == bucket || into.len() > NAME_BYTES_MAX {
+            return Err(RestoreError::InvalidCopy);
+        }
+        Ok(Self { into: Some(Bytes::copy_from_slice(into)), ..self.clone() })
+    }
+
     /// Describes what is selected; `None` if everything is.
-    fn selection(&self) -> Option<String> {
+    pub(crate) fn selection(&self) -> Option<String> {
         let has_prefix = |name: &Bytes| name.starts_with(b"s3/") || name.starts_with(b"dynamodb/");
         let names_type = self.bucket_type.is_none() && self.bucket.as_ref().is_some_and(has_prefix);
         let parts = [
@@ -320,14 +350,14 @@ impl RestoreOptions {
         !self.skip_users && self.selected_type().is_none() && self.key.is_none()
     }
 
-    fn includes_skipped(&self, skipped: &Skipped) -> bool {
+    pub(crate) fn includes_skipped(&self, skipped: &Skipped) -> bool {
         let [bucket_type, bucket, key] = skipped.names();
         let is_in_s3_bucket = bucket_type == s3::S3_TYPE && self.includes_s3_bucket(&skipped.bucket);
         is_in_s3_bucket && self.key.as_ref().is_none_or(|selected| *selected == key)
             || self.includes_names(Some([&bucket_type, &bucket, &key]))
     }
 
-    fn includes_row(&self, row: &Row) -> bool {
+    pub(crate) fn includes_row(&self, row: &Row) -> bool {
         self.includes_names(row.names())
     }
 

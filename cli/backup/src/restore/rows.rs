@@ -2,10 +2,9 @@
 
 use super::{
     Restore, RestoreError, RestoreEvent, RestoreReport,
-    merge::ChainMerge,
     upload::{self, Batches},
 };
-use crate::{ClusterError, cluster::ORIGIN_PATH};
+use crate::{ClusterError, cluster::ORIGIN_PATH, directory::ChainRows};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::StatusCode;
@@ -36,38 +35,38 @@ impl Restore<'_> {
         report: &mut RestoreReport,
         on_event: &mut impl FnMut(RestoreEvent),
     ) -> Result<(), RestoreError> {
-        if !self.is_in_place && !self.options.dry_run {
+        let options = self.options;
+        if self.keeps_history() && !options.dry_run {
             self.record_origin().await?;
         }
 
         let mut scripts = self.needed_scripts(added);
         let mut mismatched = self.types_with_other_datatype();
-        let mut merge = ChainMerge::default();
-        for (index, manifest) in self.chain.iter().enumerate() {
-            merge.begin_backup(index, self.chain.len());
+        let is_wanted = |row: &Row| {
+            let has_table = row.table_name().is_none_or(|table| tables.contains(table));
+            row.script_key().is_some() || has_table && options.includes_row(row)
+        };
+        let mut rows = ChainRows::new(self.directory, self.chain, is_wanted);
+        {
             let mut to_upload = |row: Row| {
-                if row.table_name().is_some_and(|table| !tables.contains(table)) {
-                    return None;
-                }
                 if let Some(script) = row.script_key().and_then(|key| scripts.get_mut(key)) {
-                    script.row.get_or_insert(row);
+                    script.row = Some(row);
                     return None;
                 }
-                let row = self.options.includes_row(&row).then(|| merge.filter(row))??;
-                match row.names().and_then(|[kind, ..]| mismatched.get_mut(kind)) {
-                    Some(refused) if row.holds == Holds::Value => *refused += 1,
-                    _ => return Some(row),
+                let row = Some(row).filter(|row| options.includes_row(row))?;
+                match (row.names().and_then(|[kind, ..]| mismatched.get_mut(kind)), &options.into) {
+                    (Some(refused), _) if row.holds == Holds::Value => *refused += 1,
+                    (_, Some(bucket)) => return Some(row.in_bucket(bucket)),
+                    (_, None) => return Some(row),
                 }
                 None
             };
-            for file in &manifest.files {
-                let rows = self.directory.rows(file)?.filter_map(|row| row.map(&mut to_upload).transpose());
-                let uploads =
-                    stream::iter(Batches::new(rows)).map(|batch| async { self.upload(batch?).await });
-                let mut uploads = pin!(uploads.buffer_unordered(CONCURRENCY));
-                while let Some(taken) = uploads.try_next().await? {
-                    report.count(taken, on_event);
-                }
+            let selected = rows.by_ref().filter_map(|row| row.map(&mut to_upload).transpose());
+            let uploads =
+                stream::iter(Batches::new(selected)).map(|batch| async { self.upload(batch?).await });
+            let mut uploads = pin!(uploads.buffer_unordered(CONCURRENCY));
+            while let Some(taken) = uploads.try_next().await? {
+                report.count(taken, on_event);
             }
         }
 
@@ -81,7 +80,7 @@ impl Restore<'_> {
                 "the bucket type `{kind}` has another datatype in the cluster"
             )));
         }
-        match merge.unresolved_references() {
+        match rows.unresolved_references() {
             0 => Ok(()),
             missing => Err(RestoreError::MissingValues(missing)),
         }
@@ -130,11 +129,16 @@ impl Restore<'_> {
         Ok(())
     }
 
+    /// A copy shares no history with any key.
+    fn keeps_history(&self) -> bool {
+        !self.is_in_place && self.options.into.is_none()
+    }
+
     async fn upload(&self, rows: Vec<Row>) -> Result<Taken, RestoreError> {
         let mode = Trial {
             replace: self.options.replace,
             dry_run: self.options.dry_run,
-            keep_history: !self.is_in_place,
+            keep_history: self.keeps_history(),
         };
         Ok(upload::send(self.cluster, mode, rows).await?)
     }

@@ -12,7 +12,6 @@ use crate::{
     Cluster, ClusterError,
     cluster::{S3_PATH, query_value},
     directory::{Directory, DirectoryError, Entry, Extent, Manifest, Packs},
-    runtime,
 };
 use bytes::{Bytes, BytesMut};
 use hyper::StatusCode;
@@ -28,7 +27,7 @@ use std::{
 };
 
 /// The bucket type under which options and reports name S3 buckets.
-pub(super) const S3_TYPE: &str = "s3";
+pub(crate) const S3_TYPE: &str = "s3";
 const BATCH_VERSIONS: usize = 256;
 /// A batch is also closed at this size of data, so that a request holds at most twice as much.
 const BATCH_BYTES: u64 = 8 << 20;
@@ -48,13 +47,13 @@ impl RestoreOptions {
 }
 
 /// Streams the selected entries of a backup's catalog. With a key selected, a bucket is included only if it has that key.
-pub(super) fn selected<'a>(
+pub(crate) fn selected<'a>(
     directory: &'a Directory,
     options: &'a RestoreOptions,
-    manifest: &'a Manifest,
+    chain: &'a [Manifest],
 ) -> impl Iterator<Item = Result<Entry, DirectoryError>> + 'a {
     let (mut is_selected, mut held_back) = (false, None);
-    let entries = directory.catalog(manifest).flat_map(move |entry| match &entry {
+    let entries = directory.catalog(chain).flat_map(move |entry| match &entry {
         Ok(Entry::Bucket(bucket)) => {
             is_selected = options.includes_s3_bucket(&bucket.name);
             held_back = Some(entry).filter(|_| is_selected);
@@ -66,7 +65,15 @@ pub(super) fn selected<'a>(
         }
         Err(_) => [Some(entry), None],
     });
-    entries.flatten()
+    entries.flatten().map(|entry| {
+        let mut entry = entry?;
+        match (&mut entry, &options.into) {
+            (Entry::Bucket(bucket), Some(name)) => bucket.make_copy(&String::from_utf8_lossy(name)),
+            (Entry::Version { record, .. }, Some(_)) => record.make_copy(),
+            (_, None) => {}
+        }
+        Ok(entry)
+    })
 }
 
 /// What the selected buckets and versions need of a cluster.
@@ -85,7 +92,7 @@ pub(super) fn check(
     let packs = Packs::new(directory, chain);
     let mut needed_packs = BTreeSet::new();
     let mut needs: Option<Needs> = None;
-    for entry in selected(directory, options, &chain[0]) {
+    for entry in selected(directory, options, chain) {
         let entry = entry?;
         let needs = needs.get_or_insert_default();
         needs.extended |= entry.is_extended();
@@ -129,7 +136,7 @@ pub(super) async fn restore(
         Upload { requests, packs, review, bucket: None, report, on_event, skipped_markers: None };
 
     let (mut batch, mut batch_bytes, mut outcome) = (Vec::new(), 0_u64, BucketOutcome::Equal);
-    for entry in selected(directory, options, &chain[0]) {
+    for entry in selected(directory, options, chain) {
         match (entry?, &outcome) {
             (Entry::Bucket(mut bucket), _) => {
                 upload.batch(mem::take(&mut batch)).await?;
@@ -422,7 +429,7 @@ impl Requests<'_> {
             if attempts >= upload::ATTEMPTS_MAX || !error.is_transient() {
                 return Err(error.into());
             }
-            runtime::sleep(upload::RETRY_DELAY).await;
+            self.cluster.sleep(upload::RETRY_DELAY).await;
         }
     }
 }

@@ -295,10 +295,11 @@ impl LaterCatalog {
     fn read(directory: &Directory, options: &RestoreOptions, backup: &LaterBackup) -> Self {
         // A bucket's settings matter even if it has lost the selected key.
         let options = RestoreOptions { key: None, ..options.clone() };
+        let chain = directory.chain(&backup.name).unwrap_or_default();
 
         let mut buckets = Vec::new();
         let mut tested_tags = TestedTags::default();
-        for entry in selected(directory, &options, &backup.manifest).map_while(Result::ok) {
+        for entry in selected(directory, &options, &chain).map_while(Result::ok) {
             match entry {
                 Entry::Bucket(record) => {
                     tested_tags = record.tested_tags();

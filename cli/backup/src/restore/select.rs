@@ -7,7 +7,7 @@ use crate::directory::{Directory, Manifest, date_of};
 ///
 /// Without `at`, all backups must come from one cluster. After a cluster is lost, a scheduled backup job goes on with its
 /// empty replacement, so the newest backup may be the wrong one.
-pub(super) fn backup(directory: &Directory, at: Option<&str>) -> Result<String, RestoreError> {
+pub(crate) fn backup(directory: &Directory, at: Option<&str>) -> Result<String, RestoreError> {
     let mut names = directory.names()?;
     let newest = match at.map(date_of) {
         Some(at) => {

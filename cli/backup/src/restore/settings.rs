@@ -3,6 +3,7 @@
 
 use super::{Restore, RestoreError, RestoreOptions, RestoreReport, credentials};
 use crate::{ClusterError, cluster::SETTINGS_PATH};
+use bytes::Bytes;
 use rondel_admin::api::backup::Adopted;
 use rondel_server::backup::{Setting, Settings};
 use serde_json::Value;
@@ -21,7 +22,10 @@ impl Restore<'_> {
         report: &mut RestoreReport,
     ) -> Result<Vec<Setting>, RestoreError> {
         let review = self.review_credentials();
-        let (mut missing, differing) = plan(self.options, &review.sets, &self.current.sets);
+        let (mut missing, differing) = match &self.options.into {
+            Some(bucket) => self.plan_copy(bucket, report),
+            None => plan(self.options, &review.sets, &self.current.sets),
+        };
         self.review_hooks(&mut missing, report);
         self.report_keys_of_namesakes(&review.sets, report);
         report.differing_settings = [differing, review.superseded].concat();
@@ -61,6 +65,25 @@ impl Restore<'_> {
             }
         }
         Ok(missing)
+    }
+
+    /// As [`plan`], with the selected bucket's properties under the name of its copy.
+    fn plan_copy(&self, bucket: &Bytes, report: &mut RestoreReport) -> (Vec<Setting>, Vec<String>) {
+        let renamed = |set: &Setting| match set.bucket() {
+            None => Some(set.clone()),
+            Some(_) if self.options.includes_setting(set) => set.of_copy(bucket),
+            Some(_) => None,
+        };
+        let sets: Vec<Setting> = self.sets.iter().filter_map(renamed).collect();
+
+        report.warnings.push(
+            "the grants, hooks, feeds and search index of the whole bucket type apply to the copy too".into(),
+        );
+        plan(
+            &RestoreOptions { bucket: Some(bucket.clone()), ..self.options.clone() },
+            &sets,
+            &self.current.sets,
+        )
     }
 
     fn report_keys_of_namesakes(&self, sets: &[Setting], report: &mut RestoreReport) {

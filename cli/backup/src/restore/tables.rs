@@ -1,21 +1,23 @@
 //! Creates the DynamoDB tables of a backup. Their items are restored with the other rows.
 
 use super::{
-    Restore, RestoreError, RestoreEvent, RestoreOptions, RestoreReport, owners::OwnedResource,
+    Restore, RestoreError, RestoreEvent, RestoreOptions, RestoreReport,
+    owners::OwnedResource,
     receipts::RestoreReceipts,
+    settings::{full_name, json},
 };
 use crate::{ClusterError, cluster::TABLES_PATH};
 use hyper::StatusCode;
 use rondel_dynamodb_model::{item_from_json, item_to_json};
 use rondel_s3::Owner;
-use rondel_server::backup::{TableRecord, s3::BucketOutcome};
+use rondel_server::backup::{Setting, TableRecord, s3::BucketOutcome};
 use std::collections::BTreeSet;
 
-const DYNAMODB_TYPE: &str = "dynamodb";
+pub(super) const DYNAMODB_TYPE: &str = "dynamodb";
 
 impl RestoreOptions {
     /// Rewrites the selection of a table and its key to the names that its rows have.
-    pub(super) fn resolve_table<'a>(&self, mut names: impl Iterator<Item = &'a str>) -> Self {
+    pub(crate) fn resolve_table<'a>(&self, mut names: impl Iterator<Item = &'a str>) -> Self {
         let selected = match self.bucket_type.as_deref() {
             None => self.bucket.as_ref().and_then(|bucket| bucket.strip_prefix(b"dynamodb/")),
             Some(kind) => self.bucket.as_deref().filter(|_| kind == DYNAMODB_TYPE),
@@ -31,7 +33,7 @@ impl RestoreOptions {
         }
     }
 
-    pub(super) fn includes_table(&self, table: &TableRecord) -> bool {
+    pub(crate) fn includes_table(&self, table: &TableRecord) -> bool {
         let key = self.key.as_deref().filter(|_| self.bucket.is_some()).unwrap_or_default();
         self.includes_names(Some([DYNAMODB_TYPE.as_bytes(), table.name.as_bytes(), key]))
     }
@@ -47,9 +49,11 @@ impl Restore<'_> {
     }
 
     /// Creates the selected tables that the cluster lacks, and returns the names of those whose items may be restored.
+    /// `added` are the settings that this restore has added.
     pub(super) async fn restore_tables(
         &self,
         tables: &[TableRecord],
+        added: &[Setting],
         report: &mut RestoreReport,
         on_event: &mut impl FnMut(RestoreEvent),
     ) -> Result<BTreeSet<String>, RestoreError> {
@@ -59,6 +63,10 @@ impl Restore<'_> {
         let mut created = 0;
 
         for mut table in tables.iter().filter(|table| self.options.includes_table(table)).cloned() {
+            let source = table.name.clone();
+            if let Some(name) = &self.options.into {
+                table = table.copy_named(&String::from_utf8_lossy(name)).ok_or(RestoreError::InvalidCopy)?;
+            }
             let owner = Owner { name: table.owner.clone(), id: table.owner_id };
             let name = format!("{DYNAMODB_TYPE}/{}", table.name);
             let remedy = "`rondel security grant` gives a user access";
@@ -69,7 +77,9 @@ impl Restore<'_> {
             match self.send_table(&table, self.options.dry_run).await? {
                 BucketOutcome::Created => {
                     created += 1;
-                    report.settings.push(name);
+                    report.settings.push(name.clone());
+                    self.restore_quota(&name, added, report).await?;
+                    self.report_grants(&name, added, report);
                     report.held_back.extend(review.held_back);
                     report.warnings.extend(review.warning);
                 }
@@ -81,7 +91,7 @@ impl Restore<'_> {
                     continue;
                 }
             }
-            accepted.insert(table.name);
+            accepted.insert(source);
         }
         self.store_receipts(receipts, report).await;
 
@@ -91,6 +101,43 @@ impl Restore<'_> {
             );
         }
         Ok(accepted)
+    }
+
+    /// Gives a new table its quota back. Deleting the table has removed that.
+    async fn restore_quota(
+        &self,
+        table: &str,
+        added: &[Setting],
+        report: &mut RestoreReport,
+    ) -> Result<(), RestoreError> {
+        let is_quota = |set: &&Setting| set.is_of_users() && set.name == format!("quota/on/{table}");
+        let is_present = self.current.sets.iter().chain(added).any(|set| is_quota(&set));
+        let Some(quota) = self.sets.iter().find(is_quota).filter(|_| !is_present) else { return Ok(()) };
+
+        match self.options.dry_run {
+            true => report.settings.push(full_name(quota)),
+            false => report.settings.extend(self.adopt(vec![quota.clone()]).await?),
+        }
+        Ok(())
+    }
+
+    /// Names the grants on a new table that its users no longer have. Nothing shows whether they were revoked on purpose.
+    fn report_grants(&self, table: &str, added: &[Setting], report: &mut RestoreReport) {
+        let granted = |role: &Setting| -> BTreeSet<String> {
+            serde_json::from_value(json(role)["grants"][table].take()).unwrap_or_default()
+        };
+        for role in self.sets.iter().filter(|set| set.is_of_users()) {
+            let Some(name) = role.name.strip_prefix("role/") else { continue };
+            let present =
+                self.current.sets.iter().chain(added).find(|set| set.is_of_users() && set.name == role.name);
+            let lacking = &granted(role) - &present.map(granted).unwrap_or_default();
+            if !lacking.is_empty() {
+                let permissions = Vec::from_iter(lacking).join(",");
+                report.held_back.push(format!(
+                    "the grant of {permissions} on {table} to {name}; `rondel security grant` gives it back"
+                ));
+            }
+        }
     }
 
     async fn send_table(&self, table: &TableRecord, dry_run: bool) -> Result<BucketOutcome, RestoreError> {

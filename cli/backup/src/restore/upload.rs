@@ -2,7 +2,7 @@
 //!
 //! Restoring a row twice changes nothing, so a batch whose response was lost is simply sent again.
 
-use crate::{Cluster, ClusterError, directory::DirectoryError, runtime};
+use crate::{Cluster, ClusterError, directory::DirectoryError};
 use bytes::BytesMut;
 use hyper::StatusCode;
 use rondel_admin::api::backup::{Taken, Trial};
@@ -12,8 +12,8 @@ use std::time::Duration;
 /// A batch is closed once it has this many bytes.
 const BATCH_BYTES: usize = 2 << 20;
 /// The attempts for one batch, over all nodes.
-pub(super) const ATTEMPTS_MAX: usize = 40;
-pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const ATTEMPTS_MAX: usize = 40;
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Groups a stream of rows into batches. It ends after the first error.
 pub(super) struct Batches<R> {
@@ -88,6 +88,6 @@ pub(crate) async fn send(
         if attempts >= ATTEMPTS_MAX || !error.is_transient() {
             return Err(error);
         }
-        runtime::sleep(RETRY_DELAY).await;
+        cluster.sleep(RETRY_DELAY).await;
     }
 }

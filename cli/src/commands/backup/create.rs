@@ -10,9 +10,10 @@ use crate::{
     failure::{Kind, failure, failure_of},
     output::{Output, Report, counted, message},
     rt,
+    targets::AdminHosts,
 };
 use indicatif::HumanBytes;
-use rondel_backup::{CreateEvent, CreateOptions, Directory};
+use rondel_backup::{CreateEvent, CreateOptions, Directory, DirectoryCache};
 use serde::Serialize;
 use std::{
     future,
@@ -23,7 +24,7 @@ use std::{
 
 /// The result of a backup.
 #[derive(Serialize)]
-struct CreateReport {
+pub(super) struct CreateReport {
     #[serde(flatten)]
     copy: BackupEntry,
     /// The number of old backups that were removed.
@@ -31,9 +32,16 @@ struct CreateReport {
     /// The error that stopped the removal of old backups, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     not_removed: Option<String>,
+    /// Why the backup is full, or has read unchanged keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
 }
 
 impl CreateReport {
+    pub(super) fn into_name(self) -> String {
+        self.copy.name
+    }
+
     /// Fails if the backup has skipped a damaged object, or lacks part of a bucket that has data.
     fn check_complete(&self) -> anyhow::Result<()> {
         if !self.copy.skipped.is_empty() {
@@ -59,6 +67,7 @@ impl Report for CreateReport {
         let what = after.as_ref().map_or("full".to_owned(), |after| format!("incremental since {after}"));
         let what = what + &except(&self.copy);
         writeln!(out, "{name}: {what}, {} in {}", counted(*rows, "row"), HumanBytes(*bytes))?;
+        self.notes.iter().try_for_each(|note| writeln!(out, "  {note}"))?;
         skipped.iter().try_for_each(|key| writeln!(out, "  damaged, and skipped: {key}"))?;
         if let Some(why) = &self.not_removed {
             return writeln!(out, "no old backup was removed: {why}");
@@ -73,31 +82,43 @@ impl Report for CreateReport {
 
 /// Takes one backup, or periodic backups until interrupted.
 pub(super) async fn run(options: &Create, output: Output) -> anyhow::Result<()> {
-    let directory = location::open_or_create(&options.folder, &options.keys, output)?;
+    let mut wanted = CreateOptions::default();
+    wanted.full = options.full;
+    wanted.keep = options.keep.map(Duration::from_secs);
+    wanted.thin = options.thin.map(Duration::from_secs);
+
+    let open = || location::wait_for_writer(&options.folder, &options.keys, output);
+    let directory = open().await?;
     let Some(every) = options.every else {
         let created = tokio::select! {
             biased;
             error = interruption(&options.folder) => return Err(error),
-            created = create(&directory, options, output) => created?,
+            created = take(&directory, &options.hosts, &wanted, output) => created?,
         };
         output.report_outcome(&created)?;
         return created.check_complete();
     };
 
-    // The key file is read only once, so no later attempt could succeed.
+    // A wrong key file is a mistake in the command, which no later attempt overcomes.
     directory.check_keys().map_err(directory_failure)?;
-    let (every, mut ends) = (Duration::from_secs(every), rt::Ends::listen()?);
+    drop(directory);
+
+    let cache = DirectoryCache::default();
+    let mut ends = rt::Ends::listen()?;
     loop {
-        let begun = rt::now();
+        let due = rt::now() + Duration::from_secs(every);
+        // The lock is free between backups, so that a manual one can come in between.
+        let created =
+            async { take(&open().await?.with_cache(cache.clone()), &options.hosts, &wanted, output).await };
         let taken = async {
-            match create(&directory, options, output).await {
+            match created.await {
                 Ok(created) => {
                     output.report_outcome(&created)?;
                     created.check_complete().unwrap_or_else(|error| output.error(&error));
                 }
                 Err(error) => output.error(&error.context("no backup was created")),
             }
-            rt::sleep((begun + every).saturating_duration_since(rt::now())).await;
+            rt::sleep(due.saturating_duration_since(rt::now()).max(3 * location::LOCK_POLL)).await;
             anyhow::Ok(())
         };
         tokio::select! {
@@ -120,10 +141,15 @@ async fn interruption(folder: &Path) -> anyhow::Error {
     failure("interrupted: no backup was created", "run the command again")
 }
 
-async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow::Result<CreateReport> {
-    let mut options = CreateOptions::default();
-    options.full = flags.full;
-    options.keep = flags.keep.map(Duration::from_secs);
+/// Takes one backup.
+pub(super) async fn take(
+    directory: &Directory,
+    hosts: &AdminHosts,
+    options: &CreateOptions,
+    output: Output,
+) -> anyhow::Result<CreateReport> {
+    let mut notes = Vec::new();
+    let reasons = &mut notes;
     let mut progress = None;
     let show = move |event| match event {
         CreateEvent::CorruptBase { name, error } => {
@@ -133,6 +159,10 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
             output.warn(format!(
                 "creating a full backup, as {name} is dated in the future; check that the nodes' clocks are right now"
             ));
+        }
+        CreateEvent::Full(why) => reasons.push(format!("it is full, because {why}")),
+        CreateEvent::Comparing { what, why } => {
+            reasons.push(format!("it has compared all {what}, because {why}"))
         }
         CreateEvent::DownloadStarted => progress = Some(Progress::new("rows", None, output.is_json())),
         CreateEvent::Downloaded(rows) => progress.iter().for_each(|progress| progress.set(rows, rows)),
@@ -151,11 +181,11 @@ async fn create(directory: &Directory, flags: &Create, output: Output) -> anyhow
         )),
         _ => {}
     };
-    let report = rondel_backup::create(directory, &cluster(&flags.hosts, output), &options, show).await;
+    let report = rondel_backup::create(directory, &cluster(hosts, output), options, show).await;
     let report = report.map_err(create_failure)?;
     let (removed, not_removed) = match report.removed {
         Ok(removed) => (removed, None),
         Err(error) => (0, Some(message(&error.into()))),
     };
-    Ok(CreateReport { copy: BackupEntry::new(report.name, report.summary), removed, not_removed })
+    Ok(CreateReport { copy: BackupEntry::new(report.name, report.summary), removed, not_removed, notes })
 }

@@ -7,7 +7,7 @@ use crate::{
     output::message,
 };
 use rondel_admin::client::Answer;
-use rondel_backup::{ClusterError, CreateError, DirectoryError, RestoreError};
+use rondel_backup::{ClusterError, CreateError, DirectoryError, RestoreError, RewindError};
 
 /// Carries a failure to find the nodes through the library, so that it keeps its advice and exit code.
 #[derive(Debug, thiserror::Error)]
@@ -53,11 +53,35 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
         RestoreError::S3Unsupported(_) | RestoreError::TablesUnsupported(_) => {
             failure(error, "upgrade all nodes of the cluster, and run the command again")
         }
+        RestoreError::UnreadableKey(_) => failure(error, "name an earlier backup with --at"),
+        RestoreError::IsPlan => failure(error, "run `rondel backup apply` with it"),
+        RestoreError::InvalidCopy => failure(error, "give --into a name that differs from --bucket"),
         RestoreError::MissingValues(_) => {
             failure(error, "restore an older backup as well: `rondel backup list` shows their names")
         }
         _ => error.into(),
     }
+}
+
+pub(super) fn rewind_failure(error: RewindError) -> anyhow::Error {
+    let advice = match error {
+        RewindError::Restore(error @ RestoreError::NothingSelected { .. }) => {
+            let advice =
+                "check the spelling, --type and --to. A bucket that was new at that time can only be deleted";
+            return failure_of(Kind::NotFound, error, advice);
+        }
+        RewindError::Restore(error) => return restore_failure(error),
+        RewindError::EmptyWindow { .. } => "give --to a time before the mistake, and --until one after it",
+        RewindError::PlanExists(_) => "give --plan a new directory",
+        RewindError::NotAPlan(_) => "name the directory that `rondel backup rewind` was given as --plan",
+        RewindError::OtherCluster(_) => {
+            "name the right cluster with --admin, or make a new plan without --until"
+        }
+        RewindError::Expired | RewindError::Undone => "make a new plan with `rondel backup rewind`",
+        RewindError::Unsupported(_) => "upgrade all nodes of the cluster, and run the command again",
+        _ => return error.into(),
+    };
+    failure(error, advice)
 }
 
 fn directory_advice(error: &DirectoryError) -> Option<&'static str> {

@@ -1,13 +1,21 @@
 //! Opens the backup directory that an argument names: a path, or an `s3://` URL with its settings in the AWS variables.
 
 use super::errors::directory_failure;
-use crate::{failure::failure, output::Output};
+use crate::{failure::failure, output::Output, rt};
 use clap::Args;
-use rondel_backup::{BackupKeys, Directory, S3Config};
+use rondel_backup::{BackupKeys, Directory, DirectoryError, S3Config};
 use std::{
     env,
     path::{Path, PathBuf},
+    time::Duration,
 };
+
+/// How long a backup waits for another one in the same directory.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How often it tries a local lock. A schedule pauses for longer than this between its backups.
+pub(super) const LOCK_POLL: Duration = Duration::from_millis(100);
+/// How often it tries a lease in a bucket.
+const LEASE_POLL: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug, Default)]
 pub(super) struct KeyFile {
@@ -32,14 +40,38 @@ pub(super) fn open(folder: &Path, keys: &KeyFile, output: Output) -> anyhow::Res
     Ok(directory.map_err(directory_failure)?.with_keys(keys))
 }
 
-/// Opens a directory for adding backups.
-pub(super) fn open_or_create(folder: &Path, keys: &KeyFile, output: Output) -> anyhow::Result<Directory> {
+/// Opens a directory for adding backups, once no other process does.
+pub(super) async fn wait_for_writer(
+    folder: &Path,
+    keys: &KeyFile,
+    output: Output,
+) -> anyhow::Result<Directory> {
     let keys = keys.read()?;
-    let directory = match s3_url(folder) {
-        Some(url) => Directory::open_or_create_s3(url, &waiting_config(output)?),
-        None => Directory::open_or_create(folder),
-    };
-    Ok(directory.map_err(directory_failure)?.with_keys(keys))
+    let began = rt::now();
+    let mut has_waited = false;
+    loop {
+        let (opened, pause) = match s3_url(folder) {
+            Some(url) => (Directory::open_or_create_s3(url, &waiting_config(output)?), LEASE_POLL),
+            None => (Directory::open_or_create(folder), LOCK_POLL),
+        };
+        match opened {
+            Err(DirectoryError::Locked(_) | DirectoryError::Leased(_)) if rt::now() < began + WAIT_MAX => {}
+            opened => return Ok(opened.map_err(directory_failure)?.with_keys(keys)),
+        }
+
+        if !std::mem::replace(&mut has_waited, true) {
+            output.note(format!("waiting for the other backup in {}", folder.display()));
+        }
+        rt::sleep(pause).await;
+    }
+}
+
+/// Opens or creates the local directory of a plan.
+pub(super) fn open_plan(folder: &Path, keys: &KeyFile) -> anyhow::Result<Directory> {
+    if s3_url(folder).is_some() {
+        return Err(failure("a plan can't be in an S3 bucket", "name a local directory"));
+    }
+    Ok(Directory::open_or_create(folder).map_err(directory_failure)?.with_keys(keys.read()?))
 }
 
 pub(super) fn s3_url(folder: &Path) -> Option<&str> {

@@ -2,18 +2,20 @@
 
 mod create;
 mod errors;
+mod inspect;
 mod key;
 mod location;
 mod restore;
+mod rewind;
+mod selection;
 mod table_import;
 
 pub(crate) use table_import::TableImport;
 
 use crate::{
     admin_client,
-    commands::times::{moment, retention, seconds},
+    commands::times::{backup_moment, retention, seconds},
     failure::{Kind, failure, failure_of},
-    help::ENCODING_OPTIONS,
     output::{Output, Report, Table, counted, message},
     rt,
     targets::AdminHosts,
@@ -22,7 +24,8 @@ use clap::{Args, Subcommand};
 use errors::{DiscoveryError, directory_failure};
 use indicatif::{HumanBytes, HumanCount};
 use location::KeyFile;
-use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, Skipped, Summary};
+use rondel_backup::{Cluster, Directory, DirectoryError, Endpoints, Gap, Moment, Skipped, Summary};
+use selection::SelectionFlags;
 use serde::Serialize;
 use std::{
     collections::BTreeMap,
@@ -43,6 +46,14 @@ pub(crate) enum Command {
     Verify(Of),
     /// Restore what a backup has and the cluster lacks: objects, CRDTs, S3 buckets, tables, bucket types and users
     Restore(Restore),
+    /// Show which keys differ between two backups
+    Diff(inspect::Diff),
+    /// Print the value that a key has in a backup
+    Get(inspect::Get),
+    /// Plan to return a bucket, type or table to a backup, or to undo its changes in a window
+    Rewind(rewind::Rewind),
+    /// Apply the plan of a rewind, resume it, or undo it
+    Apply(rewind::Apply),
     /// Generate the keys that encrypt backups
     #[command(subcommand)]
     Key(key::Command),
@@ -64,12 +75,15 @@ pub(crate) struct Create {
     folder: PathBuf,
     #[command(flatten)]
     keys: KeyFile,
-    /// Keep running, and create a backup at this interval: 5m, 1h
+    /// Keep running, and create a backup at this interval: 10s, 1h
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     every: Option<u64>,
     /// Remove backups older than this, with a unit: 12h, 30d. Those that later backups depend on are kept
     #[arg(long, value_name = "TIME", value_parser = retention)]
     keep: Option<u64>,
+    /// Of the backups older than this, keep only one for each hour: 6h
+    #[arg(long, value_name = "TIME", value_parser = retention)]
+    thin: Option<u64>,
     /// Create a full backup instead of an incremental one
     #[arg(long)]
     full: bool,
@@ -84,26 +98,16 @@ pub(crate) struct Restore {
     folder: PathBuf,
     #[command(flatten)]
     keys: KeyFile,
-    /// Restore the newest backup begun before this time (ISO 8601, UTC unless it has an offset) [default: the newest
-    /// backup]
-    #[arg(long, value_name = "TIME", value_parser = moment)]
-    at: Option<String>,
-    /// Only this bucket type; s3 for all S3 buckets, dynamodb for all tables
-    #[arg(long = "type", value_name = "TYPE")]
-    bucket_type: Option<String>,
-    /// Only this bucket; s3/NAME for an S3 bucket, dynamodb/NAME for a table [default type: default]
-    #[arg(long, value_name = "BUCKET")]
-    bucket: Option<OsString>,
-    /// The bucket is in Base64, as `--format json` prints binary names
-    #[arg(long, requires = "bucket", help_heading = ENCODING_OPTIONS)]
-    bucket_base64: bool,
-    /// Only this key of the bucket; for a table, in DynamoDB's JSON
-    #[arg(long, value_name = "KEY", requires = "bucket")]
-    key: Option<OsString>,
-    /// The key is in Base64, as `--format json` prints binary names
-    #[arg(long, requires = "key", help_heading = ENCODING_OPTIONS)]
-    key_base64: bool,
-    /// Also overwrite newer data in the cluster, which is otherwise kept
+    /// The backup to restore: its name, an age such as 10m, or a time (ISO 8601, UTC unless it has an offset) by which it
+    /// had ended [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = backup_moment)]
+    at: Option<Moment>,
+    #[command(flatten)]
+    selection: SelectionFlags,
+    /// Restore the bucket or table as a copy under this name, and leave the original alone
+    #[arg(long, value_name = "BUCKET", requires = "bucket")]
+    into: Option<OsString>,
+    /// Also overwrite the keys that have other values in the cluster, which are otherwise kept
     #[arg(long)]
     replace: bool,
     /// Do not restore users, groups and grants
@@ -134,6 +138,10 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {
         Command::Create(options) => rt::single_threaded()?.block_on(create::run(&options, output)),
         Command::Restore(options) => rt::single_threaded()?.block_on(restore::run(&options, output)),
+        Command::Diff(flags) => inspect::diff(&flags, output),
+        Command::Get(flags) => inspect::get(&flags, output),
+        Command::Rewind(flags) => rt::single_threaded()?.block_on(rewind::plan(&flags, output)),
+        Command::Apply(flags) => rt::single_threaded()?.block_on(rewind::apply(&flags, output)),
         Command::List(Of { folder, keys }) => {
             Ok(output.report(&list(&location::open(&folder, &keys, output)?).map_err(directory_failure)?)?)
         }
@@ -292,7 +300,10 @@ mod tests {
     /// `--at` is compared with the names of backups as text.
     #[test]
     fn a_time_on_the_command_line_is_formatted_like_the_name_of_a_backup() {
-        assert_eq!(moment("2026-12-01 10:00").unwrap(), rondel_backup::name_at(1_796_119_200_999));
+        assert_eq!(
+            crate::commands::times::moment("2026-12-01 10:00").unwrap(),
+            rondel_backup::name_at(1_796_119_200_999)
+        );
     }
 
     #[test]

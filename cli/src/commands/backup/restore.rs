@@ -8,7 +8,7 @@ use crate::{
 };
 use indicatif::HumanCount;
 use rondel_admin::api::backup::Tally;
-use rondel_backup::{Gap, RestoreEvent, RestoreOptions, RestoreReport, Skipped};
+use rondel_backup::{Gap, Moment, RestoreEvent, RestoreOptions, RestoreReport, Selection, Skipped};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -81,7 +81,7 @@ impl Report for RestoreOutput {
         writeln!(out, "  {back}: {}", HumanCount(restored))?;
         if stayed > 0 {
             let hint = match self.replace {
-                true => "the cluster has these versions, and any newer ones stay on top",
+                true => "the cluster has these values or versions, and any newer S3 versions stay on top",
                 false => "--replace overwrites them",
             };
             writeln!(out, "  left unchanged: {}; {hint}", HumanCount(stayed))?;
@@ -171,10 +171,16 @@ pub(super) async fn run(flags: &Restore, output: Output) -> anyhow::Result<()> {
 impl Restore {
     fn options(&self) -> anyhow::Result<RestoreOptions> {
         let mut options = RestoreOptions::default();
-        options.at = self.at.clone();
-        options.bucket_type = self.bucket_type.clone();
-        options.bucket = self.bucket.as_deref().map(|bucket| name(bucket, self.bucket_base64)).transpose()?;
-        options.key = self.key.as_deref().map(|key| name(key, self.key_base64)).transpose()?;
+        match &self.at {
+            Some(Moment::Backup(name)) => options.at = Some(name.clone()),
+            Some(Moment::Time(at_ms)) => options.ended_by_ms = Some(*at_ms),
+            _ => {}
+        }
+        let Selection { bucket_type, bucket, key, .. } = self.selection.read()?;
+        options.bucket_type = bucket_type;
+        options.bucket = bucket;
+        options.key = key;
+        options.into = self.into.as_deref().map(|bucket| name(bucket, false)).transpose()?;
         options.replace = self.replace;
         options.skip_users = self.no_users;
         options.revive_users = self.revive_users;

@@ -284,8 +284,30 @@ fn assert_restores(dev: &Dev, archive: &[u8]) {
     run(dev, &["backup", "restore", backup]);
     assert_contents(dev, "node2", &restored, Vec::dedup);
     assert_has_quota(dev);
+    assert_rewinds(dev, backup);
+    assert_contents(dev, "node2", &restored, Vec::dedup);
     run(dev, &["security", "enable"]);
     assert_login(dev, &login, &run(dev, &["security", "ca"]));
+}
+
+/// Compares the two backups in a directory, damages the cluster that was restored from it, and rewinds that.
+fn assert_rewinds(dev: &Dev, backup: &str) {
+    let listed = json(&rondel(["backup", "list", backup, "--format", "json"]).ok());
+    let [full, last] = [0, 1].map(|index| listed["copies"][index]["name"].as_str().unwrap());
+    let diff = json(&rondel(["backup", "diff", backup, "--from", full, "--keys", "--format", "json"]).ok());
+    let is_stored =
+        |key: &&Value| key["type"] == "default" && key["change"] != "removed" && key["key"].is_string();
+    let changed = diff["keys"].as_array().unwrap().iter().find(is_stored).unwrap();
+    let [bucket, key] = ["bucket", "key"].map(|field| changed[field].as_str().unwrap());
+
+    dev.kv(&["set", bucket, key, "bad"]).ok();
+    dev.kv(&["set", bucket, "junk", "bad"]).ok();
+    let plan = dev.scratch("plan");
+    let plan = plan.to_str().unwrap();
+    let flags = ["--bucket", bucket, "--to", last, "--plan", plan, "--format", "json"];
+    let planned = json(&run(dev, &[&["backup", "rewind", backup], &flags[..]].concat()));
+    assert_eq!(["revert", "recreate", "delete"].map(|change| planned[change].as_u64()), [1, 0, 1].map(Some));
+    run(dev, &["backup", "apply", plan]);
 }
 
 #[track_caller]

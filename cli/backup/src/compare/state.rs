@@ -1,0 +1,128 @@
+//! The keys of one backup, with the current object of each S3 key as a row.
+
+use crate::{
+    RestoreOptions, Selection,
+    directory::{ChainRows, Directory, DirectoryError, Entry, Extent, Manifest, SettingsFile},
+    restore::s3::{S3_TYPE, selected},
+};
+use rondel_server::backup::{Row, Skipped, s3::VersionRecord};
+use rustc_hash::FxHashMap;
+
+/// One backup, and the keys of it that are selected.
+pub(crate) struct BackupState<'a> {
+    pub(crate) directory: &'a Directory,
+    pub(crate) name: String,
+    pub(crate) chain: Vec<Manifest>,
+    pub(crate) settings: SettingsFile,
+    pub(crate) options: RestoreOptions,
+}
+
+impl<'a> BackupState<'a> {
+    pub(crate) fn open(
+        directory: &'a Directory,
+        name: String,
+        selection: &Selection,
+    ) -> Result<Self, DirectoryError> {
+        let chain = directory.chain(&name)?;
+        let settings = directory.settings_file(&chain[0])?;
+        let options = selection.to_options().resolve_table(settings.tables.iter().map(|table| &*table.name));
+        Ok(Self { directory, name, chain, settings, options })
+    }
+
+    /// Calls `visit` with each selected row, in the same order each time. The row of a deleted key may be among them.
+    pub(crate) fn visit<E: From<DirectoryError>>(
+        &self,
+        mut visit: impl FnMut(Row) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if self.visit_s3(&mut visit)? && self.options.selected_type().is_some() {
+            return Ok(());
+        }
+
+        let has_table = |name: &str| self.settings.tables.iter().any(|table| table.name == name);
+        let is_selected =
+            |row: &Row| self.options.includes_row(row) && row.table_name().is_none_or(has_table);
+        let mut rows = ChainRows::new(self.directory, &self.chain, is_selected);
+        rows.by_ref().try_for_each(|row| visit(row?))?;
+        match rows.unresolved_references() {
+            0 => Ok(()),
+            _ => Err(DirectoryError::MissingData.into()),
+        }
+    }
+
+    /// Returns whether any S3 bucket is selected.
+    fn visit_s3<E: From<DirectoryError>>(
+        &self,
+        visit: &mut impl FnMut(Row) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let mut has_bucket = false;
+        let mut current = FxHashMap::default();
+        // The versions of a key need not be adjacent, so the first pass finds the current one.
+        for is_second_pass in [false, true] {
+            let mut bucket = String::new();
+            for entry in selected(self.directory, &self.options, &self.chain) {
+                let (record, data) = match entry? {
+                    Entry::Bucket(record) => {
+                        bucket = record.name;
+                        has_bucket = true;
+                        continue;
+                    }
+                    Entry::Version { record, .. } if record.is_set_aside() => continue,
+                    Entry::Version { record, data } => (record, data),
+                };
+
+                let key = Row::mark_of(&[bucket.as_bytes(), b"/", record.key.as_bytes()].concat());
+                let newest = current.entry(key).or_insert(record.serial);
+                *newest = record.serial.max(*newest);
+                if is_second_pass && *newest == record.serial && !record.is_delete_marker() {
+                    visit(s3_row(&bucket, &record, data)?)?;
+                }
+            }
+        }
+        Ok(has_bucket)
+    }
+
+    /// Whether the backup has the selected bucket or type, if only its properties. The key does not matter.
+    pub(crate) fn has_selected_bucket(&self) -> Result<bool, DirectoryError> {
+        let options = RestoreOptions { key: None, ..self.options.clone() };
+        Ok(self.settings.tables.iter().any(|table| options.includes_table(table))
+            || selected(self.directory, &options, &self.chain).next().transpose()?.is_some()
+            || crate::restore::has_selection(
+                self.directory,
+                &options,
+                &self.chain,
+                &self.settings.settings.sets,
+            )?)
+    }
+
+    /// Returns the selected keys that the backup has skipped as damaged.
+    pub(crate) fn skipped(&self) -> impl Iterator<Item = &Skipped> {
+        self.chain[0].skipped.iter().filter(|skipped| self.options.includes_skipped(skipped))
+    }
+
+    /// Whether the backup may lack the state of a key because of a gap or of damage.
+    pub(crate) fn may_lack(&self, row: &Row, is_absent: bool) -> bool {
+        let Some([kind, bucket, key]) = row.names() else { return false };
+        let is_skipped = |skipped: &Skipped| {
+            let names = skipped.names();
+            // A damaged item is named by its stored key, which no row has.
+            let may_be_item = is_absent && row.table_name().is_some();
+            names[0] == kind && names[1] == bucket && (names[2] == key || may_be_item)
+        };
+        self.chain[0].skipped.iter().any(is_skipped)
+            || kind != S3_TYPE.as_bytes()
+                && self.chain[0].gaps.iter().any(|gap| gap.overlaps(Some(kind), Some(bucket)))
+    }
+}
+
+/// Returns the row of an S3 object. Its item is the record and the extent, both in JSON.
+pub(crate) fn s3_row(bucket: &str, record: &VersionRecord, data: Extent) -> Result<Row, DirectoryError> {
+    let item = [serde_json::to_vec(record)?, serde_json::to_vec(&data)?].concat();
+    Ok(Row::of_s3_key(bucket, record.key.as_bytes(), item.into()))
+}
+
+/// Returns what [`s3_row`] was given, or `None` for any other row.
+pub(crate) fn s3_object(row: &Row) -> Option<(VersionRecord, Extent)> {
+    let record = row.s3_record()?;
+    let mut parts = serde_json::Deserializer::from_slice(&row.item).into_iter::<serde_json::Value>();
+    Some((record, serde_json::from_value(parts.nth(1)?.ok()?).ok()?))
+}

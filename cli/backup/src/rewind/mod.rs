@@ -1,0 +1,79 @@
+//! Rewinds keys to an earlier backup, and undoes that (docs/internals/backups.md).
+//!
+//! [`plan_rewind`] compares two backups, and saves each differing key's two states in a *plan*. [`apply_rewind`] writes them
+//! conditionally. A plan is a backup directory of its own, so it outlives the backups and needs none of their locks.
+
+mod apply;
+mod journal;
+mod plan;
+
+pub use apply::{ApplyEvent, ApplyReport, apply_rewind};
+pub use plan::{PlanReport, PlannedChange, RewindRequest, first_backup_after, plan_rewind};
+
+use crate::{ClusterError, DirectoryError, RestoreError};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+
+/// What a plan records beside its rows, which come in pairs: a key's present state, and then its target.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct PlanRecord {
+    /// The name of the backup that the keys return to.
+    target: String,
+    /// The number of selected keys that a backup could not read.
+    unreadable: u64,
+}
+
+/// A rewind was not planned, or has stopped. Applying the plan again resumes it.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RewindError {
+    /// A backup can't be chosen or read, or a request has failed.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// Neither a bucket nor a bucket type is selected.
+    #[error("a rewind needs a bucket, a table or a bucket type")]
+    NoSelection,
+    /// The target is not older than the backup with the present state.
+    #[error("the backup {target} is not older than {present}")]
+    EmptyWindow {
+        /// The name of the target.
+        target: String,
+        /// The name of the backup with the present state.
+        present: String,
+    },
+    /// The directory for a new plan is in use.
+    #[error("{} already holds a plan or backups", .0.display())]
+    PlanExists(PathBuf),
+    /// The directory holds no plan.
+    #[error("{} is not the plan of a rewind", .0.display())]
+    NotAPlan(PathBuf),
+    /// The named backup or plan is of another cluster.
+    #[error("{0} was made of another cluster")]
+    OtherCluster(String),
+    /// The cluster may have collected the tombstones of deletes since the plan.
+    #[error("the plan is too old: the cluster may have forgotten later deletes")]
+    Expired,
+    /// The plan has been undone, wholly or in part.
+    #[error("the plan has been undone")]
+    Undone,
+    /// The named listener runs a release without rewinds.
+    #[error("{0} runs an earlier release, which can't rewind")]
+    Unsupported(String),
+}
+
+impl From<DirectoryError> for RewindError {
+    fn from(error: DirectoryError) -> Self {
+        Self::Restore(error.into())
+    }
+}
+
+impl From<ClusterError> for RewindError {
+    fn from(error: ClusterError) -> Self {
+        match error {
+            ClusterError::Refused { address, status: hyper::StatusCode::NOT_FOUND, .. } => {
+                Self::Unsupported(address)
+            }
+            error => Self::Restore(error.into()),
+        }
+    }
+}

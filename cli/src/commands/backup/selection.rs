@@ -1,0 +1,126 @@
+//! The flags that select keys, and the list of keys in a report.
+
+use crate::{commands::kv::name, help::ENCODING_OPTIONS};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use clap::Args;
+use indicatif::HumanCount;
+use rondel_backup::Selection;
+use serde::Serialize;
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    io::{self, Write},
+};
+
+/// Without `--keys`, a report names this many keys of each kind.
+const EXAMPLES_MAX: u64 = 3;
+
+#[derive(Args, Debug)]
+pub(super) struct SelectionFlags {
+    /// Only this bucket type; s3 for all S3 buckets, dynamodb for all tables
+    #[arg(long = "type", value_name = "TYPE")]
+    pub(super) bucket_type: Option<String>,
+    /// Only this bucket; s3/NAME for an S3 bucket, dynamodb/NAME for a table [default type: default]
+    #[arg(long, value_name = "BUCKET")]
+    pub(super) bucket: Option<OsString>,
+    /// The bucket is in Base64, as `--format json` prints binary names
+    #[arg(long, requires = "bucket", help_heading = ENCODING_OPTIONS)]
+    bucket_base64: bool,
+    /// Only this key of the bucket; for a table, in DynamoDB's JSON
+    #[arg(long, value_name = "KEY", requires = "bucket")]
+    key: Option<OsString>,
+    /// The key is in Base64, as `--format json` prints binary names
+    #[arg(long, requires = "key", help_heading = ENCODING_OPTIONS)]
+    key_base64: bool,
+}
+
+impl SelectionFlags {
+    pub(super) fn read(&self) -> anyhow::Result<Selection> {
+        let mut selection = Selection::default();
+        selection.bucket_type.clone_from(&self.bucket_type);
+        selection.bucket =
+            self.bucket.as_deref().map(|bucket| name(bucket, self.bucket_base64)).transpose()?;
+        selection.key = self.key.as_deref().map(|key| name(key, self.key_base64)).transpose()?;
+        Ok(selection)
+    }
+}
+
+/// The number of keys of each kind, and some or all of their names.
+#[derive(Serialize)]
+pub(super) struct KeyList {
+    #[serde(flatten)]
+    counts: BTreeMap<&'static str, u64>,
+    keys: Vec<ListedKey>,
+    #[serde(skip)]
+    names_all: bool,
+}
+
+#[derive(Serialize)]
+struct ListedKey {
+    change: &'static str,
+    /// `type`, `bucket` and `key`. A binary name has the suffix `_base64`.
+    #[serde(flatten)]
+    names: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
+    #[serde(skip)]
+    text: String,
+}
+
+impl KeyList {
+    pub(super) fn new(kinds: &[&'static str], names_all: bool) -> Self {
+        Self { counts: kinds.iter().map(|kind| (*kind, 0)).collect(), keys: Vec::new(), names_all }
+    }
+
+    pub(super) fn count(&self, change: &str) -> u64 {
+        self.counts.get(change).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add(&mut self, change: &'static str, parts: [&[u8]; 3], reason: Option<&str>) {
+        let count = self.counts.entry(change).or_default();
+        *count += 1;
+        if *count > EXAMPLES_MAX && !self.names_all {
+            return;
+        }
+
+        let field = |(field, name): (&str, &[u8])| match str::from_utf8(name) {
+            Ok(text) => (field.to_owned(), text.to_owned()),
+            Err(_) => (format!("{field}_base64"), BASE64_STANDARD.encode(name)),
+        };
+        let names = ["type", "bucket", "key"].into_iter().zip(parts).map(field).collect();
+        self.keys.push(ListedKey {
+            change,
+            names,
+            reason: reason.map(str::to_owned),
+            text: parts.map(printable).join("/"),
+        });
+    }
+
+    /// Writes the count of one kind under `label`, and its keys.
+    pub(super) fn write(&self, out: &mut dyn Write, change: &str, label: &str) -> io::Result<()> {
+        let count = self.count(change);
+        writeln!(out, "  {label}: {}", HumanCount(count))?;
+
+        let mut keys: Vec<_> = self.keys.iter().filter(|key| key.change == change).collect();
+        keys.sort_by_key(|key| &key.text);
+        for ListedKey { text, reason, .. } in &keys {
+            writeln!(
+                out,
+                "    {text}{}",
+                reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
+            )?;
+        }
+        match count - keys.len() as u64 {
+            0 => Ok(()),
+            more => writeln!(out, "    and {} more; --keys lists all", HumanCount(more)),
+        }
+    }
+}
+
+/// Returns a name without the control characters that a terminal would act on.
+fn printable(name: &[u8]) -> String {
+    let escaped =
+        |letter: char| if letter.is_control() { letter.escape_default().to_string() } else { letter.into() };
+    str::from_utf8(name)
+        .map_or_else(|_| name.escape_ascii().to_string(), |text| text.chars().map(escaped).collect())
+}
