@@ -5,6 +5,7 @@ use super::{
     archive::{Archive, form_remote},
     backup::Backup,
     bank::Bank,
+    chains::Chains,
     client::{Client, Contract},
     feeds::Mirror,
     node::Node,
@@ -104,6 +105,10 @@ impl Driver {
         self.prepare().await.map_err(|violation| format!("at the start: {violation}"))?;
         let mut mirrors = Mirror::create_some(&self.site, self.control.rng("feeds")).await?;
         self.site.check_hook(None).await.map_err(|violation| format!("at the start: {violation}"))?;
+        let mut chains = Chains::new(&self.control)?;
+        Box::pin(chains.check(&self.site, true))
+            .await
+            .map_err(|violation| format!("at the start: {violation}"))?;
         // The rotation of the S3 master key spans this episode.
         let rotation = self.control.rng("rotation").index(scenario.episodes.len());
 
@@ -121,7 +126,7 @@ impl Driver {
 
             let earlier_site = self.site.clone();
             self.probes.schedule(&self.site, *episode).await.map_err(context("before"))?;
-            let performed = Box::pin(self.perform_with_consumers(*episode, &mut mirrors));
+            let performed = Box::pin(self.perform_with_consumers(*episode, &mut mirrors, &mut chains));
             let performed = Box::pin(earlier_site.with_table(Some(*episode), performed));
             earlier_site.with_entities(Some(*episode), performed).await.map_err(context("in"))?;
             Box::pin(self.restore_table(*episode)).await.map_err(context("in"))?;
@@ -135,6 +140,7 @@ impl Driver {
             self.site.check_hook(Some(*episode)).await.map_err(context("after"))?;
             self.probes.check(&self.site, *episode).await.map_err(context("after"))?;
             self.site.ledger().loss = None;
+            Box::pin(chains.check(&self.site, is_new_cluster)).await.map_err(context("after"))?;
 
             self.site.with_archive(Archive::checkpoint).await.map_err(context("after"))?;
             if index == rotation {
@@ -154,10 +160,16 @@ impl Driver {
                 .map_err(|violation| format!("in the failover, {violation}"))?;
         }
         Box::pin(self.check_wrong_clocks()).await?;
-        Box::pin(self.check_folding()).await
+        Box::pin(self.check_folding()).await?;
+        Box::pin(self.check_rewinds(&mut chains)).await
     }
 
-    async fn perform_with_consumers(&mut self, episode: Episode, mirrors: &mut [Mirror]) -> CheckResult {
+    async fn perform_with_consumers(
+        &mut self,
+        episode: Episode,
+        mirrors: &mut [Mirror],
+        chains: &mut Chains,
+    ) -> CheckResult {
         let site = self.site.clone();
         let is_over = Cell::new(false);
         let consumers = try_join_all(mirrors.iter_mut().map(|mirror| mirror.consume(&site, &is_over)));
@@ -167,7 +179,11 @@ impl Driver {
             is_over.set(true);
             outcome
         };
-        try_join(performed, consumers).await.map(drop)
+        let backups = async {
+            chains.keep_backing_up(&site, &is_over).await;
+            Ok(())
+        };
+        try_join3(performed, consumers, Box::pin(backups)).await.map(drop)
     }
 
     async fn prepare(&mut self) -> CheckResult {

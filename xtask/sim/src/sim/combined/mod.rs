@@ -14,6 +14,7 @@ mod attempts;
 mod availability;
 mod backup;
 mod bank;
+mod chains;
 mod client;
 mod convergence;
 mod counters;
