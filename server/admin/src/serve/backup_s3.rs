@@ -338,7 +338,7 @@ async fn rewind(
     };
     let step: S3Rewind = serde_json::from_slice(&line).map_err(bad_request)?;
 
-    let mut data = stream::iter([Ok(buffer.freeze())]).chain(chunks);
+    let mut data = stream::iter([Ok(buffer.freeze())]).chain(chunks).fuse();
     let rewound = s3.rewind(&query.bucket, &step, &mut data, options).await;
     // A client that is still sending would get a broken connection instead of the response.
     while data.next().await.is_some_and(|chunk| chunk.is_ok()) {}
