@@ -4,12 +4,13 @@ use crate::{
     client::Client,
     content::Content,
     error::PutError,
+    losers::without_losers,
     object::{Object, Sibling, latest, nameless},
     restore::{Restore, bucket_of, superseding},
     view::ObjectView,
 };
 use bytes::Bytes;
-use rondel_buckets::Writes;
+use rondel_buckets::{SiblingRules, Writes};
 use rondel_core::{
     causal::{Dot, Entries as _, Hlc},
     proto::{
@@ -43,6 +44,15 @@ impl Object {
         let values =
             ObjectView::of(&object).siblings(now_ms, true).into_iter().filter(|value| !value.is_deleted());
         Some((values.map(|value| value.content).collect(), latest(&object).0 >> 16))
+    }
+
+    /// Returns an item of a backup without the values that its bucket hides from readers, or `None` if it stays as it is.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_hidden_values(row: &[u8], item: &Bytes, rules: &SiblingRules) -> Option<Bytes> {
+        let object = Msg::<Self>::from_bytes(item.clone()).ok().filter(|object| object.siblings.len() > 1)?;
+        let (bucket, _) = bucket_of(row).ok()?;
+        (!rules.keeps_siblings(&bucket)).then(|| Msg::new(&without_losers(&object, false)).bytes().clone())
     }
 }
 

@@ -43,6 +43,6 @@ pub use types::{
 };
 #[doc(hidden)]
 pub use types::{
-    SERVICE, data_type_of, escaped, is_active, is_consistent, is_default_type, marks_removal,
+    SERVICE, SiblingRules, data_type_of, escaped, is_active, is_consistent, is_default_type, marks_removal,
     placement_of_set, reopened_type, type_of_set, unescaped, without_hook_owners,
 };

@@ -10,12 +10,14 @@ mod hook_owners;
 mod placement;
 mod removal;
 mod replicas;
+mod saved;
 
 pub use consistent::is_consistent;
 pub use copies::{ShortOfCopies, SurplusCopies};
 pub use hook_owners::{HookOwner, StoredHooks, without_hook_owners};
 pub use placement::{Located, placement_of_set};
 pub use removal::{ResetMarker, marks_removal, reopened_type};
+pub use saved::SiblingRules;
 
 use crate::{
     bucket::{Bucket, DEFAULT_TYPE, check_type},

@@ -1,10 +1,10 @@
 //! What the rows of a backup hold for a reader, whatever their histories. Comparing backups needs no cluster.
 
-use super::{Holds, Row, SERVICE_MARKER, s3::VersionRecord};
+use super::{Holds, Row, SERVICE_MARKER, Settings, s3::VersionRecord};
 use bytes::Bytes;
 use rondel_access::S3_TYPE;
-use rondel_buckets::put_part;
-use rondel_core::{register::Register as _, vnode::Vnode as _};
+use rondel_buckets::{SERVICE, SiblingRules, put_part};
+use rondel_core::{consensus::PropertySet, register::Register as _, vnode::Vnode as _};
 use rondel_dt::{DtVnode, Facts, Kind, Value};
 use rondel_dynamodb::model::{self, Item};
 use rondel_kv::{ConsistentObject, Content, KvVnode, Object};
@@ -64,6 +64,26 @@ fn crdt_json(value: &Value) -> serde_json::Value {
                 (format!("{}_{}", text(&field.name), field.kind.word()), crdt_json(value))
             });
             named.collect::<serde_json::Map<_, _>>().into()
+        }
+    }
+}
+
+impl Settings {
+    /// Returns a function that removes from a row the values that have lost in a bucket without siblings. Nodes store such
+    /// values for a while, but no reader sees them.
+    pub fn hide_losers(&self) -> impl Fn(Row) -> Row + use<> {
+        let mut rules = SiblingRules::default();
+        for set in self.sets.iter().filter(|set| set.service == SERVICE) {
+            rules.add(&set.name, &PropertySet::new(set.n_val, set.properties.clone().into_bytes()));
+        }
+
+        move |row| {
+            let (service, key) = row.service_and_key();
+            let is_object = service == KvVnode::NAME.as_bytes();
+            match is_object.then(|| Object::without_hidden_values(key, &row.item, &rules)).flatten() {
+                Some(item) => Row { item, ..row },
+                None => row,
+            }
         }
     }
 }

@@ -42,7 +42,8 @@ impl<'a> BackupState<'a> {
         let is_selected =
             |row: &Row| self.options.includes_row(row) && row.table_name().is_none_or(has_table);
         let mut rows = ChainRows::new(self.directory, &self.chain, is_selected);
-        rows.by_ref().try_for_each(|row| visit(row?))?;
+        let hide_losers = self.settings.settings.hide_losers();
+        rows.by_ref().try_for_each(|row| visit(hide_losers(row?)))?;
         match rows.unresolved_references() {
             0 => Ok(()),
             _ => Err(DirectoryError::MissingData.into()),
