@@ -35,7 +35,7 @@ pub(super) fn moment(text: &str) -> Result<String, String> {
 /// Parses the name of a backup, an ISO 8601 date as [`moment`] does, or an age with a unit, such as `10m`.
 pub(super) fn backup_moment(text: &str) -> Result<Moment, String> {
     if let Ok(name) = moment(text) {
-        return Ok(if text.ends_with(&name) { Moment::Backup(name) } else { Moment::Time(unix_ms(text)?) });
+        return Ok(if text.ends_with(&name) { Moment::Backup(name) } else { Moment::Time(exact_ms(text)?) });
     }
 
     let age = seconds(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
@@ -45,9 +45,13 @@ pub(super) fn backup_moment(text: &str) -> Result<Moment, String> {
 
 /// Parses an ISO 8601 date as [`moment`] does, into Unix milliseconds.
 pub(super) fn unix_ms(date: &str) -> Result<u64, String> {
+    exact_ms(date).map(|unix_ms| unix_ms - unix_ms % 1000)
+}
+
+/// As [`unix_ms`], but keeps the fraction of a second.
+fn exact_ms(date: &str) -> Result<u64, String> {
     let at = parse_moment(&date.trim().to_ascii_uppercase());
-    let seconds = at.and_then(|at| u64::try_from(at.unix_timestamp()).ok());
-    seconds.map(|seconds| seconds * 1000).ok_or_else(|| {
+    at.and_then(|at| u64::try_from(at.unix_timestamp_nanos().div_euclid(1_000_000)).ok()).ok_or_else(|| {
         "give a date and time as in ISO 8601, such as 2026-12-01T10:00 (UTC) or 2026-12-01T12:00+02:00"
             .to_owned()
     })
@@ -76,7 +80,8 @@ fn parse_moment(text: &str) -> Option<OffsetDateTime> {
         (&[hour, minute, second], _) if fraction.is_none_or(is_digits) => (hour, minute, second),
         _ => return None,
     };
-    Some(date.ok()?.with_hms(hour, minute, second).ok()?.assume_offset(offset))
+    let millisecond = format!("{:0<3.3}", fraction.unwrap_or_default()).parse().ok()?;
+    Some(date.ok()?.with_hms_milli(hour, minute, second, millisecond).ok()?.assume_offset(offset))
 }
 
 /// Splits a time of day from its offset. `10-05` and `10-05-30` have none: they are times as in a backup's name.
@@ -138,6 +143,13 @@ mod tests {
         }
         assert_eq!(moment("2026-12-01").as_deref(), Ok("2026-12-01T00-00-00Z"));
         assert_eq!(moment("2026-12-01T10-05").as_deref(), Ok("2026-12-01T10-05-00Z"));
+    }
+
+    #[test]
+    fn a_time_that_selects_a_backup_keeps_its_fraction() {
+        for (text, unix_ms) in [("00:00:01", 1_000), ("00:00:01.5", 1_500), ("00:00:01,0379Z", 1_037)] {
+            assert_eq!(backup_moment(&format!("1970-01-01T{text}")), Ok(Moment::Time(unix_ms)));
+        }
     }
 
     #[test]

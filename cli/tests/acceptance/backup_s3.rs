@@ -169,11 +169,11 @@ fn s3_buckets_are_backed_up_incrementally_into_another_cluster_and_restored_with
     assert_eq!(new_plain.versions(), plain.versions());
     assert!(new_plain.get("chunked", "tagging").text().contains("final"));
 
-    // One process writes at a time, and releases its lease when it is stopped.
+    // A schedule holds the lease only while it writes.
     let service =
         Running::spawn(command(&vault, "create").args(["--every", "1h", "--dir"]).arg(source.dir()));
     eventually("the service's first backup", || service.out().contains("incremental").then_some(()));
-    backup(&vault, "create", &source, &[]).fails(1, &["is being written by another process"]);
+    backup(&vault, "create", &source, &[]).ok();
     service.ended_by(nix::sys::signal::Signal::SIGTERM).ok();
 
     // Retention removes the old chain with its data, once all of it has expired.
@@ -212,10 +212,10 @@ fn a_backup_skips_damaged_objects_and_an_earlier_one_repairs_them() {
     }
     dev.steer("start", "node1").ok();
 
-    // An incremental backup keeps the data of its base.
-    run_in(&dev, &["backup", "create", folder]).fails(1, &["skipped 1 damaged object"]);
+    // An incremental backup does not read unchanged keys, and keeps the data of its base.
+    run_in(&dev, &["backup", "create", folder]).ok();
     let new = Dev::start(1);
-    run_in(&new, &["backup", "restore", folder, "--type", "strong"]).fails(1, &["skipped 1 damaged object"]);
+    run_in(&new, &["backup", "restore", folder, "--type", "strong"]).ok();
     assert!(http(&new).get(lock_path).body == lock);
 
     run_in(&dev, &["backup", "create", folder, "--full", "--keep", "1s"])

@@ -90,6 +90,10 @@ fn a_rewind_undoes_a_bad_deploy_and_keeps_later_writes() {
     assert_eq!(site.inspect("get", "--bucket b --key junk").ok().trim_end(), "bad");
     site.inspect("get", &format!("--bucket b --key junk --at {good}")).fails(4, &["junk"]);
 
+    let refused = format!("backup rewind {} --plan {}-plan --bucket b", site.copies, site.copies);
+    site.run(&format!("{refused} --to {stopped} --until {deployed}")).fails(1, &["not before --until"]);
+    site.run(&format!("{refused} --to {good} --key absent")).fails(4, &["absent"]);
+
     let (plan, planned) = site.plan("plan", &format!("--bucket b --to {deployed} --until {stopped}"));
     assert_eq!(planned, [3, 1, 1]);
     assert_eq!(objects(&site.dev, "b"), damaged, "a plan changes nothing");
@@ -105,6 +109,20 @@ fn a_rewind_undoes_a_bad_deploy_and_keeps_later_writes() {
 }
 
 #[test]
+fn a_backup_shows_no_value_that_has_lost() {
+    let site = Site::new(Dev::start(1));
+    for value in ["loser", "winner"] {
+        site.run(&format!("kv put b k {value}")).ok();
+    }
+    let with_siblings = site.create();
+    site.run("bucket set b allow_mult=false").ok();
+    site.create();
+
+    assert_eq!(site.inspect("get", "--bucket b --key k").ok(), "winner");
+    assert!(site.inspect("get", &format!("--bucket b --key k --at {with_siblings}")).ok().contains("loser"));
+}
+
+#[test]
 fn counters_and_consistent_keys_are_rewound_and_copied() {
     let site = Site::new(Dev::start(3));
     site.run("bucket-type create counters datatype=counter --activate").ok();
@@ -115,9 +133,20 @@ fn counters_and_consistent_keys_are_rewound_and_copied() {
     let good = site.create();
 
     site.run("dt counter add hits page 100").ok();
+    site.run(&format!("backup restore {} --type counters --bucket hits --into copy", site.copies)).ok();
+    assert_eq!(site.run("dt counter get copy page").ok().trim(), "5");
+    assert_eq!(site.run("dt counter get hits page").ok().trim(), "105");
+
     site.run("kv set --type strong b kept 2").ok();
     site.run("kv set --type strong b junk 2").ok();
     site.run("kv delete --type strong b deleted").ok();
+    let stopped = quiet_second();
+    let window = format!(
+        "backup rewind {} --plan {}-plan --type strong --to {good} --until {stopped}",
+        site.copies, site.copies
+    );
+    assert!(site.run(&window).ok().contains("keys without a write time: 3"));
+
     for (bucket_type, expected) in [("counters", [1, 0, 0]), ("strong", [1, 1, 1])] {
         let (plan, planned) = site.plan(bucket_type, &format!("--type {bucket_type} --to {good}"));
         assert_eq!(planned, expected);
@@ -126,10 +155,6 @@ fn counters_and_consistent_keys_are_rewound_and_copied() {
     assert_eq!(site.run("dt counter get hits page").ok().trim(), "5");
     assert_eq!(site.run("kv get --type strong b kept").ok().trim(), "1");
     assert_eq!(site.run("kv list --type strong b").ok(), "deleted\nkept\n");
-
-    site.run(&format!("backup restore {} --type counters --bucket hits --into copy", site.copies)).ok();
-    assert_eq!(site.run("dt counter get copy page").ok().trim(), "105");
-    assert_eq!(site.run("dt counter get hits page").ok().trim(), "5");
 }
 
 #[test]

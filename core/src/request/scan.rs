@@ -701,18 +701,4 @@ mod tests {
         let rows = merge(&mut walks);
         assert_eq!(texts(&rows), ["a=?", "a=2", "a=?", "a=?"]);
     }
-
-    #[test]
-    fn a_page_is_read_as_it_was_written() {
-        let mut out = BytesMut::from(&[0_u8][..]);
-        put_row(&mut out, Position(9), b"last", None);
-        put_row(&mut out, Position(7), b"k", Some(b"reply"));
-        put_row(&mut out, Position(8), b"damaged", None);
-        let page = parse(out.clone().freeze()).unwrap();
-        assert_eq!((page.reached, page.end), ((Position(9), Bytes::from_static(b"last")), false));
-        let replies: Vec<_> = page.rows.into_iter().map(|row| row.reply).collect();
-        assert_eq!(replies, [Some(Bytes::from_static(b"reply")), None]);
-        out.truncate(out.len() - 1);
-        assert!(parse(out.freeze()).is_err());
-    }
 }

@@ -109,7 +109,8 @@ pub async fn plan_rewind(
     let mut keys = FxHashSet::default();
     let mut bytes = 0;
     let mut unreadable = 0;
-    let mut has_untimed = false;
+    let mut untimed = 0;
+    let mut differing = 0;
     let unchanged = compare(&target, &present, |row, change, row_bytes| {
         let window = request.until_ms.map(|until_ms| since_ms..=until_ms);
         let is_outside = window.zip(row.written_ms()).is_some_and(|(window, at_ms)| !window.contains(&at_ms));
@@ -123,11 +124,16 @@ pub async fn plan_rewind(
         if planned < PlannedChange::Keep {
             keys.insert(identity(row));
             bytes += row_bytes + ROW_OVERHEAD_BYTES;
-            has_untimed |= request.until_ms.is_some() && row.written_ms().is_none();
+            untimed += u64::from(request.until_ms.is_some() && row.written_ms().is_none());
         }
+        differing += 1;
         unreadable += u64::from(planned == PlannedChange::Unreadable);
         on_key(row.names().unwrap_or([&row.row, b"", b""]), planned);
     })?;
+
+    if target.options.key.is_some() && unchanged + differing == 0 {
+        return Err(nothing_selected(&target).into());
+    }
 
     let mut writer = PlanWriter::new(plan)?;
     let passes = bytes.div_ceil(PAIRED_BYTES_MAX) as u128;
@@ -137,10 +143,13 @@ pub async fn plan_rewind(
     }
     writer.commit(PlanRecord { target: target.name.clone(), unreadable }, settings, members)?;
 
-    let untimed =
-        format!("some keys have no write time: the plan undoes all their writes up to {}", present.name);
+    let window_s = present.chain[0].began_ms.saturating_sub(target.chain[0].began_ms).div_ceil(1000);
+    let wider = format!(
+        "keys without a write time: {untimed}. The plan undoes all their changes in the {window_s} s between the two \
+         backups, also those before --to and after --until"
+    );
     let cautions = [
-        (has_untimed, &*untimed),
+        (untimed > 0, &*wider),
         (!away.is_empty(), "some nodes are down: writes that only they hold need another rewind"),
         (present.chain[0].synced_ms.is_some(), "a link lags: writes that arrive later need another rewind"),
         (!target.chain[0].is_of_same_cluster(&present.chain[0]), "the target is a backup of another cluster"),

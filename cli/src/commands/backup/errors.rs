@@ -45,11 +45,9 @@ pub(super) fn restore_failure(error: RestoreError) -> anyhow::Error {
                  {newest}"
             ),
         ),
-        RestoreError::NothingSelected { .. } => failure_of(
-            Kind::NotFound,
-            error,
-            "check the spelling and --type, or name an earlier backup with --at",
-        ),
+        RestoreError::NothingSelected { .. } => {
+            failure_of(Kind::NotFound, error, "check the spelling and --type, or choose another backup")
+        }
         RestoreError::S3Unsupported(_) | RestoreError::TablesUnsupported(_) => {
             failure(error, "upgrade all nodes of the cluster, and run the command again")
         }

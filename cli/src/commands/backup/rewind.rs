@@ -10,6 +10,7 @@ use crate::{
     commands::{progress::Progress, times::backup_moment},
     failure::failure,
     output::{Output, Report, counted},
+    rt,
     targets::AdminHosts,
 };
 use clap::{ArgGroup, Args};
@@ -96,6 +97,16 @@ impl Report for PlanOutput {
 
 pub(super) async fn plan(flags: &Rewind, output: Output) -> anyhow::Result<()> {
     let selection = flags.selection.read()?;
+    let until_ms = match flags.until {
+        Some(Moment::Time(until_ms)) => Some(until_ms),
+        _ => None,
+    };
+    if let Moment::Time(to_ms) = flags.to
+        && to_ms >= until_ms.unwrap_or_else(rt::unix_ms)
+    {
+        let what = if until_ms.is_some() { "--to is not before --until" } else { "--to is in the future" };
+        return Err(failure(what, "give --to a time before the mistake. Times without an offset are in UTC"));
+    }
     if Directory::open(&flags.plan)
         .is_ok_and(|plan| rondel_backup::list(&plan).map_or(true, |all| !all.is_empty()))
     {
@@ -104,11 +115,6 @@ pub(super) async fn plan(flags: &Rewind, output: Output) -> anyhow::Result<()> {
     let plan = location::open_plan(&flags.plan, &flags.key_file)?;
     let present = present_backup(flags, output).await?;
 
-    // A time includes all of its second.
-    let until_ms = match flags.until {
-        Some(Moment::Time(until_ms)) => Some(until_ms - until_ms % 1000 + 999),
-        _ => None,
-    };
     let request = RewindRequest { selection, to: flags.to.clone(), present, until_ms };
     let mut keys = KeyList::new(&["revert", "recreate", "delete", "keep", "unreadable"], flags.keys);
     let list = |names: [&[u8]; 3], change| {
@@ -208,8 +214,11 @@ pub(super) async fn apply(flags: &Apply, output: Output) -> anyhow::Result<()> {
     }
     if report.conflicts > 0 {
         return Err(failure(
-            format!("clients have written {} since; all others are done", counted(report.conflicts, "key")),
-            "check these keys: `rondel backup get` shows their earlier values, and a new plan without --until rewinds them",
+            format!(
+                "a client or another rewind has written {} since; all others are done",
+                counted(report.conflicts, "key")
+            ),
+            "check these keys: `rondel backup get` shows their values in any backup",
         ));
     }
     check_readable(report.unreadable)

@@ -51,6 +51,8 @@ pub(super) struct KeyList {
     #[serde(flatten)]
     counts: BTreeMap<&'static str, u64>,
     keys: Vec<ListedKey>,
+    /// The number of keys that only `--keys` would list.
+    unlisted: u64,
     #[serde(skip)]
     names_all: bool,
 }
@@ -69,7 +71,12 @@ struct ListedKey {
 
 impl KeyList {
     pub(super) fn new(kinds: &[&'static str], names_all: bool) -> Self {
-        Self { counts: kinds.iter().map(|kind| (*kind, 0)).collect(), keys: Vec::new(), names_all }
+        Self {
+            counts: kinds.iter().map(|kind| (*kind, 0)).collect(),
+            keys: Vec::new(),
+            unlisted: 0,
+            names_all,
+        }
     }
 
     pub(super) fn count(&self, change: &str) -> u64 {
@@ -80,6 +87,7 @@ impl KeyList {
         let count = self.counts.entry(change).or_default();
         *count += 1;
         if *count > EXAMPLES_MAX && !self.names_all {
+            self.unlisted += 1;
             return;
         }
 

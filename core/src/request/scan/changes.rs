@@ -241,7 +241,7 @@ impl Scan {
 
         let reach = self.shared.reach(self.shared.master.services[self.service].code);
         let mut requests = Vec::new();
-        for (&node, member) in &topology.members {
+        for &node in topology.members.keys() {
             let has_failed =
                 partitions.iter().all(|partition| listing.unfit.contains(&(node, partition.index())));
             match filter.since.get(&node) {
@@ -249,7 +249,9 @@ impl Scan {
                 _ if has_failed || !reach.up(node) => (filter.on_absent)(node),
                 Some(cursor) => requests.push((node, self.request(topology, partitions, listing, *cursor))),
                 None => {
-                    return Err(untracked(format!("the previous backup has no cursor for {}", member.name)));
+                    return Err(untracked(
+                        "a node has joined, or has missed a backup that read all keys".to_owned(),
+                    ));
                 }
             }
         }

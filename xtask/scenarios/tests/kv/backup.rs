@@ -90,7 +90,7 @@ fn changes_come_in_pages_and_need_a_cursor_for_every_member_that_is_up() {
 
         since.pop_last();
         assert!(
-            matches!(changes(&nodes, 1, &since).await, Err(RequestError::Refused(why)) if why.contains("no cursor"))
+            matches!(changes(&nodes, 1, &since).await, Err(RequestError::Refused(why)) if why.contains("a node has joined"))
         );
     });
 }

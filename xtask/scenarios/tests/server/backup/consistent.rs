@@ -44,7 +44,7 @@ fn a_restore_into_a_new_cluster_never_takes_tokens_back() {
 
         // A second run writes nothing, even with `replace`.
         assert_eq!(backup.restore(&target, RestoreOptions::default()).await, [Restored::Stays]);
-        assert_eq!(backup.restore(&target, replace()).await, [Restored::Done]);
+        assert_eq!(backup.restore(&target, replace()).await, [Restored::Stays]);
         assert_eq!(target.read("held").await.unwrap().0, context);
 
         let newer = target.write("held", "kim").await;

@@ -68,7 +68,7 @@ fn a_restore_creates_placed_types_and_encodes_rows_for_the_types_that_exist() {
             let target = Node::of(cluster, 0).await;
             target.backups.adopt(&settings.sets).await.unwrap();
             assert_eq!(target.restore(&rows, false, true).await, [Restored::Done; 3]);
-            assert_eq!(target.restore(&rows, true, false).await, [Restored::Done; 3]);
+            assert_eq!(target.restore(&rows, true, false).await, [Restored::Stays; 3]);
             assert!(target.has_object("objects", "ada/1").await && target.has_object("locks", "ada/1").await);
             assert!(target.has_counter("ada/1").await);
             cluster.settle().await.unwrap();

@@ -51,8 +51,8 @@ fn a_restored_cluster_that_is_linked_to_the_survivor_changes_nothing_there() {
         let restored = Node::of(new, 0).await;
         restored.backups.adopt(&settings.sets).await.unwrap();
         // `replace` must not rewrite what the first run has restored.
-        for replace in [false, true] {
-            assert_eq!(restored.restore(&rows, replace, true).await, [Restored::Done; 4]);
+        for (replace, outcome) in [(false, Restored::Done), (true, Restored::Stays)] {
+            assert_eq!(restored.restore(&rows, replace, true).await, [outcome; 4]);
         }
         assert_eq!(restored.values("deleted", "k").await, ["old"]);
         link(east, new).await;
