@@ -175,6 +175,11 @@ rondel backup create /mnt/backup --every 5m --keep 30d
 rondel backup list /mnt/backup
 rondel backup verify /mnt/backup
 rondel backup restore /mnt/backup --at 2026-12-01T10:00 --bucket carts --dry-run
+rondel backup diff /mnt/backup --from 1h --bucket carts --keys
+rondel backup get /mnt/backup --at 1h --bucket carts --key ann
+rondel backup rewind /mnt/backup --bucket carts --to 2026-12-01T10:00 --until 2026-12-01T10:20 --plan repair
+rondel backup apply repair
+rondel backup apply repair --undo
 rondel backup key generate /etc/rondel/backup.keys
 rondel link
 rondel link list

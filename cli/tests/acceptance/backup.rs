@@ -46,12 +46,10 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
         rondel(words.iter().copied().chain(["--dir", dir.to_str().unwrap()])).ok()
     };
     run(&["bucket-type", "create", "counters", "datatype=counter", "--activate"]);
-    run(&["bucket-type", "create", "short", "n_val=2", "--activate"]);
     run(&["security", "add-user", "ann", "password=rosebud"]);
     dev.load("b", 3_000);
     dev.kv(&["put", "b", "key 7", "another"]).ok();
     dev.kv(&["delete", "b", "key 8"]).ok();
-    dev.kv(&["put", "--type", "short", "s", "k", "of two"]).ok();
     for amount in ["5", "-2"] {
         run(&["dt", "counter", "add", "hits", "page", amount]);
     }
@@ -74,6 +72,11 @@ fn a_copy_taken_while_a_node_fails_brings_a_cluster_back() {
     creating.ended().ok();
     writer.ended().ok();
     dev.steer("start", "node1").ok();
+
+    // Not before the failure: if the dead node had hints for the only other owner, a backup would rightly fail.
+    dev.settle();
+    run(&["bucket-type", "create", "short", "n_val=2", "--activate"]);
+    dev.kv(&["put", "--type", "short", "s", "k", "of two"]).ok();
 
     // An incremental backup.
     run(&["dt", "counter", "add", "hits", "page", "1"]);

@@ -226,7 +226,10 @@ fn http(listener: &'static str, method: &'static str, target: &str, body: &'stat
 /// Returns the admin routes that this method of the router adds.
 fn admin(adder: &str) -> Vec<Route> {
     let mut routes = Vec::new();
-    for call in source("admin/src/serve").split(adder).skip(1).filter(|call| !call.starts_with("path")) {
+    // The routes of backups stand in a table, whose rows a loop adds.
+    let source = source("admin/src/serve").replace("  (\"/v1/backup/", ".route(\"/v1/backup/");
+    let is_literal = |call: &&str| !call.starts_with("path") && !call.starts_with("Administer, path");
+    for call in source.split(adder).skip(1).filter(is_literal) {
         let mut parts = call.split('"').skip(1);
         let path = parts.next().unwrap().replace("{month}", "2020-01");
         let handlers = parts.next().unwrap().split([';', '}']).next().unwrap();

@@ -44,8 +44,8 @@ pub(crate) struct Options {
     /// How many objects of 1 KiB the nodes hold
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     objects: u64,
-    /// Seconds between the last write and the full backup. The incremental backup repeats the 11 minutes before it
-    #[arg(long, default_value_t = 700)]
+    /// Seconds between the last write and the full backup
+    #[arg(long, default_value_t = 30)]
     wait: u64,
     /// Seconds of each run of the clients
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=3600))]

@@ -3,7 +3,7 @@
 use rondel_core::{
     env::Rng,
     request::{Need, Options},
-    testing::{CrashMode, Shape, Sim, TestCluster},
+    testing::{CrashMode, Link, Shape, Sim, TestCluster},
 };
 use rondel_dt::{
     Client, Config, Context, DtVnode, Field, Key, Kind, MapChange, UpdateError, UpdateOptions, Value,
@@ -168,14 +168,23 @@ fn what_was_acknowledged_on_both_sides_of_a_split_and_over_a_crash_is_there_once
 /// without reaching any replica that the second node contacts.
 #[test]
 fn what_is_brought_back_on_both_sides_of_a_split_counts_once() {
+    // The cut comes before the first attempt's read, before its replication, or after both.
+    let outcomes = [0, 12, 40].map(|cut_ms| restore_across_a_cut(Duration::from_millis(cut_ms)));
+    assert_eq!(outcomes, [(false, false), (true, false), (true, true)]);
+}
+
+/// Returns whether the first attempt has reached its own node, and whether it has reached the others.
+fn restore_across_a_cut(cut_after: Duration) -> (bool, bool) {
     let sim = Sim::new(7);
     let cluster = TestCluster::new(&sim, Shape::of(3), |node| node.service::<DtVnode>(()));
     sim.run_until(async {
         cluster.form().await;
         let (one, other, home) = (client(&cluster, 0).await, client(&cluster, 1).await, key("home"));
+        let attempt = async |client: &Client, copy: &bytes::Bytes| {
+            client.restore(&home, copy.clone(), (false, false), (short(), short())).await
+        };
         let restore = async |client: &Client, copy: &bytes::Bytes| {
-            let asked = (short(), short());
-            while client.restore(&home, copy.clone(), (false, false), asked.clone()).await != Ok(Some(true)) {
+            while attempt(client, copy).await.is_err() {
                 sim.sleep(Duration::from_secs(1)).await;
             }
         };
@@ -188,8 +197,20 @@ fn what_is_brought_back_on_both_sides_of_a_split_counts_once() {
         one.delete(&home, UpdateOptions::default()).await.unwrap();
         cluster.settle().await.unwrap();
 
-        cluster.isolate(0);
-        restore(&one, &copy).await;
+        let latency = Duration::from_millis(5);
+        sim.net().set_links(Link { latency_min: latency, latency_max: latency, ..Link::perfect() });
+        let cut = async {
+            sim.sleep(cut_after).await;
+            cluster.isolate(0);
+        };
+        let _ = tokio::join!(attempt(&one, &copy), cut);
+        sim.sleep(Duration::from_secs(20)).await;
+
+        let of_one = Options { need: Need::Count(1), ..short() };
+        let has_it = async |client: &Client| {
+            client.counter(home.clone()).with_options(of_one.clone()).value().await == Ok(5)
+        };
+        let reached = (has_it(&one).await, has_it(&other).await);
         restore(&other, &copy).await;
         cluster.heal();
         cluster.settle().await.unwrap();
@@ -201,5 +222,6 @@ fn what_is_brought_back_on_both_sides_of_a_split_counts_once() {
         assert_eq!(counter.value().await, Ok(0));
         restore(&other, &copy).await;
         assert_eq!(counter.value().await, Ok(5), "a restore works again after a second delete");
-    });
+        reached
+    })
 }

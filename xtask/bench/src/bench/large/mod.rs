@@ -44,8 +44,8 @@ pub(crate) struct Options {
     /// How many objects the three nodes hold
     #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u64).range(1_000..=1_000_000_000))]
     cluster_objects: u64,
-    /// Seconds between their load and the full backup. The incremental backup repeats the 11 minutes before it
-    #[arg(long, default_value_t = 665)]
+    /// Seconds between their load and the full backup
+    #[arg(long, default_value_t = 30)]
     wait: u64,
     /// The binary with which the part `small` compares
     #[arg(long, value_name = "FILE")]

@@ -20,7 +20,7 @@ const CHANGED_ONE_IN: u64 = 100;
 /// Requests per second while a node is replaced, half of them gets.
 const RATE: u32 = 1_000;
 
-/// `meanwhile` runs while the idle cluster waits for its objects to be older than an incremental backup's cutoff.
+/// `meanwhile` runs while the idle cluster rests before its backups.
 pub(super) async fn run(
     options: &Options,
     plan: &Plan,

@@ -93,7 +93,7 @@ impl Backups {
         })
     }
 
-    /// Takes a backup before the faults, because an incremental one needs a base for which all members were up.
+    /// Takes a backup before the faults, so that incremental ones have a base.
     pub(super) async fn take_base(&self, ledger: &Ledger) -> anyhow::Result<()> {
         let backup = self.take(true, ledger).await?;
         self.taken.borrow_mut().push(backup);
