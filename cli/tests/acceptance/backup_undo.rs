@@ -147,12 +147,13 @@ fn counters_and_consistent_keys_are_rewound_and_copied() {
     );
     assert!(site.run(&window).ok().contains("keys without a write time: 3"));
 
-    for (bucket_type, expected) in [("counters", [1, 0, 0]), ("strong", [1, 1, 1])] {
+    for (bucket_type, expected) in [("counters", [1, 0, 1]), ("strong", [1, 1, 1])] {
         let (plan, planned) = site.plan(bucket_type, &format!("--type {bucket_type} --to {good}"));
         assert_eq!(planned, expected);
         site.run(&format!("backup apply {plan}")).ok();
     }
     assert_eq!(site.run("dt counter get hits page").ok().trim(), "5");
+    assert_eq!(site.run("kv list --type counters copy").ok(), "");
     assert_eq!(site.run("kv get --type strong b kept").ok().trim(), "1");
     assert_eq!(site.run("kv list --type strong b").ok(), "deleted\nkept\n");
 }
