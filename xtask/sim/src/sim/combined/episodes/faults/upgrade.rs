@@ -19,7 +19,7 @@ use rondel_core::{
         nemesis::{Draw, Fault, FaultKind},
     },
 };
-use std::{cell::RefCell, time::Duration};
+use std::{cell::RefCell, sync::Arc, time::Duration};
 
 const WINDOW: Duration = Duration::from_secs(50);
 /// The nodes restart within this time, which leaves the rest of the window for the commit.
@@ -105,7 +105,9 @@ fn draw_rollout(mut nodes: Vec<u32>, rng: &mut Rng) -> Vec<RolloutStep> {
 impl Site {
     fn install(&self, node: u32, release: Release) {
         let run = self.run.clone();
+        let recorder = Arc::new(run.attempts.repeated_forwards.clone());
         self.cluster.install(node, move |builder| {
+            let builder = builder.recorder(recorder.clone());
             release.add_to(Node::add_vnodes(builder, &run.scenario), &run.outbox)
         });
     }
