@@ -135,7 +135,7 @@ fn the_examples_for_backups_are_true() {
     let (setup, rest) = page.split_once("## Undoing a mistake").unwrap();
     run(&old, setup);
     let deployed = quiet_second();
-    let (deploy, rest) = rest.split_once("You stop it").unwrap();
+    let (deploy, rest) = rest.split_once("You roll the deploy back").unwrap();
     run(&old, deploy);
     let stopped = quiet_second();
 

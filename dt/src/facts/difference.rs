@@ -63,7 +63,7 @@ impl Difference<'_> {
                     || facts_at(&held, &place).all(|fact| self.from.vector.covers(fact.dot)));
             match (PlaceValue::count(&old, &new), target) {
                 (Some(_), None) if is_untouched => draft.remove(&place),
-                // Somebody else has removed the counter too.
+                // A client has removed the counter too.
                 (Some(_), None) if now.is_none() => {}
                 (Some(_), _) if !self.has_shares(&held, &place) => return None,
                 (Some(by), _) => compensate(&mut draft, place, by),
