@@ -152,6 +152,10 @@ fn a_node_whose_disk_turns_read_only_says_so_while_the_others_serve_and_has_ever
     volume.is_repaired(process).unwrap();
     dev.steer("start", "node2").ok();
     dev.settle();
+    // Until it is rebuilt, a store that has failed answers no read alone.
+    eventually("a rebuilt store", || {
+        (dev.status_of("node2")["node"]["store"]["lacking_ppm"] == 0).then_some(())
+    });
     dev.steer("kill", "node1").ok();
     dev.steer("kill", "node3").ok();
     // Not what was written while the disk failed: ext4 says of some syncs that they are done as it gives up its journal.
