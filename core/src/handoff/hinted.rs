@@ -164,6 +164,15 @@ struct Copy {
     digest: Digest,
 }
 
+/// Why no replica of a hinted item was found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NoCopy {
+    /// Every node that was asked has answered, and has no such item.
+    Absent,
+    /// A node could not be asked, or can't read its replica.
+    Unavailable,
+}
+
 impl HintWalk {
     async fn count(&self, left: &mut BTreeMap<SlotOf, u64>) -> Result<(), StoreError> {
         let mut rows = self.rows_of(hints_table(self.code()), Position(0), Position(u64::MAX));
@@ -191,7 +200,12 @@ impl HintWalk {
             return (slot_of, false);
         };
         // The hint was read before the item, so any later hinted write changes the hint row.
-        let Some(copy) = self.copy(&hint.item, hint.slot).await else { return (slot_of, false) };
+        let copy = match self.copy(&hint.item, hint.slot).await {
+            Ok(copy) => copy,
+            // Nothing is left to deliver, and the hint would keep its slot stale for ever.
+            Err(NoCopy::Absent) => return (slot_of, self.remove_hint(partition, hint).await),
+            Err(NoCopy::Unavailable) => return (slot_of, false),
+        };
         for target in targets {
             if self.push(partition, target, &hint.item, &copy).await.is_none() {
                 return (slot_of, false);
@@ -246,10 +260,12 @@ impl HintWalk {
         Some(Digest(u64::from_le_bytes(*digest)))
     }
 
-    async fn copy(&self, at: &RowKey, slot: u8) -> Option<Copy> {
+    async fn copy(&self, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+        let row = self.row(at).await.map_err(|_| NoCopy::Unavailable)?;
         // A hint that is newer than its item can survive the loss of the item's data file.
-        let Some(bytes) = self.row(at).await.ok()? else { return self.copy_of_an_owner(at, slot).await };
-        match self.decode(at, &bytes) {
+        let Some(bytes) = row else { return self.copy_of_an_owner(at, slot).await };
+
+        let copy = match self.decode(at, &bytes) {
             Some(copy) => Some(copy),
             // An intact row may hold a write that no other replica has, so its hint waits for a program that can read it.
             None if Row::decode(at, &bytes).is_ok_and(|row| matches!(row.body, Body::Item(_)))
@@ -258,7 +274,8 @@ impl HintWalk {
                 None
             }
             None => self.copy_of_others(at, &bytes).await,
-        }
+        };
+        copy.ok_or(NoCopy::Unavailable)
     }
 
     /// Reads a local row.
@@ -270,22 +287,45 @@ impl HintWalk {
     }
 
     /// Fetches an item that belongs in `slot`, with its n_val, from another owner.
-    async fn copy_of_an_owner(&self, at: &RowKey, slot: u8) -> Option<Copy> {
-        let (service, partition) = (self.service, self.topology.partition(at.position));
-        let wanted = SliceRange { service, partition, first: at.position, last: at.position, slot };
+    async fn copy_of_an_owner(&self, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+        let partition = self.topology.partition(at.position);
         let owners = self.topology.slots(partition).slots.iter().flat_map(|entry| entry.write_set());
-        for of in owners.filter(|of| *of != self.topology.me()) {
-            let of = Source::owner(&self.topology, partition, of);
-            let Ok(slice) = slice::ask(&self.shared, &self.topology, of, wanted, None).await else {
-                continue;
-            };
-            if let Some(found) = slice.copies.into_iter().find(|copy| copy.key == at.key) {
-                let (n, item) = (found.n, found.item);
-                let digest = (self.shared.master.services[service].digest)(&at.key, &item).ok()?;
-                return Some(Copy { n, item, digest });
+        let mut cause = NoCopy::Absent;
+        for owner in owners.filter(|owner| *owner != self.topology.me()) {
+            match self.copy_on(owner, at, slot).await {
+                Ok(copy) => return Ok(copy),
+                Err(NoCopy::Absent) => {}
+                Err(NoCopy::Unavailable) => cause = NoCopy::Unavailable,
             }
         }
-        None
+        Err(cause)
+    }
+
+    async fn copy_on(&self, owner: Occupant, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+        let service = self.service;
+        let partition = self.topology.partition(at.position);
+        let source = Source::owner(&self.topology, partition, owner);
+        let wanted = SliceRange { service, partition, first: at.position, last: at.position, slot };
+
+        // The keys of a group share a position, and may fill many slices.
+        let mut after = None;
+        loop {
+            let slice = slice::ask(&self.shared, &self.topology, source, wanted, after.as_ref()).await;
+            let slice = slice.map_err(|_| NoCopy::Unavailable)?;
+            if let Some(found) = slice.copies.into_iter().find(|copy| copy.key == at.key) {
+                let digest = (self.shared.master.services[service].digest)(&at.key, &found.item);
+                let digest = digest.map_err(|_| NoCopy::Unavailable)?;
+                return Ok(Copy { n: found.n, item: found.item, digest });
+            }
+            if slice.lost.iter().flatten().any(|keys| keys.contains(at)) {
+                return Err(NoCopy::Unavailable);
+            }
+
+            after = slice.next.filter(|(_, key)| *key < at.key);
+            if after.is_none() {
+                return Err(NoCopy::Absent);
+            }
+        }
     }
 
     /// Reads a locally corrupt item from the other replicas; otherwise its hint could never be delivered. If this node
@@ -295,7 +335,7 @@ impl HintWalk {
         // Too large an n_val would send the item to nodes that do not own it. The n_val in the corrupt row is better
         // than none.
         let said = || Row::decode_sound(unreadable).ok().map(|row| row.n_val);
-        let of_owner = self.copy_of_an_owner(at, 0).await.map(|copy| copy.n);
+        let of_owner = self.copy_of_an_owner(at, 0).await.ok().map(|copy| copy.n);
         let n = of_owner.or_else(said).filter(|n| (1..=replicas).contains(n)).unwrap_or(replicas);
         let spec = ReadSpec {
             service: self.service,

@@ -1,6 +1,7 @@
 use super::*;
 use crate::{
     ring::Bits,
+    store::Write,
     testing::{Shape, Sim, Spoil, TestCluster},
     vnode::{
         fence::Fence,
@@ -95,6 +96,28 @@ fn a_copy_that_can_not_be_read_is_replaced_by_one_for_as_many_slots() {
         let stand_in = StandIn::of(cluster.node(spare).await.shared());
         let found = stand_in.walk.copy_of_others(&stand_in.item, &Bytes::from_static(b"rotten")).await;
         assert_eq!(found.unwrap().n, N);
+    });
+}
+
+#[test]
+fn a_hint_whose_item_no_owner_has_is_removed_once_all_owners_have_said_so() {
+    let sim = Sim::new(4);
+    let cluster = cluster(&sim, Shape::of(3));
+    sim.run_until(async {
+        cluster.form().await;
+        let owners = cluster.owners_of(row_of_key(cluster.node(0).await.shared()).position);
+        let holder = cluster.node(owners[0]).await;
+        let stand_in = StandIn::of(holder.shared());
+        cluster.kill(owners[2]);
+        stand_in.take(7).await;
+        stand_in.walk.store().apply(vec![Write { at: stand_in.item.clone(), value: None }]).unwrap();
+
+        sim.sleep(IDLE_WALK_PERIOD).await;
+        assert!(!holder.shared().handoff.hints.is_empty(), "the owner that is down may have the item");
+
+        cluster.start(owners[2]);
+        cluster.settle().await.unwrap();
+        assert!(holder.shared().handoff.hints.is_empty());
     });
 }
 
