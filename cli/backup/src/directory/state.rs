@@ -140,7 +140,8 @@ mod tests {
     }
 
     fn merged(chain: &[&[Row]]) -> (Vec<Row>, usize) {
-        let (mut merge, mut rows) = (ChainMerge::default(), Vec::new());
+        let mut merge = ChainMerge::default();
+        let mut rows = Vec::new();
         for (index, backup) in chain.iter().enumerate() {
             merge.begin_backup(index, chain.len());
             rows.extend(backup.iter().filter_map(|row| merge.filter(row.clone())));

@@ -77,8 +77,10 @@ impl Operator<'_> {
     ///
     /// A scan in that period may have missed the writes that only such a node has.
     pub async fn down_within(self, time: Duration) -> Vec<NodeId> {
-        let (shared, state) = (&self.0.shared, self.0.consensus.driver.state().await);
-        let (peers, now) = (shared.peers(), shared.env.now());
+        let shared = &self.0.shared;
+        let state = self.0.consensus.driver.state().await;
+        let peers = shared.peers();
+        let now = shared.env.now();
         let was_here = |node: NodeId| {
             let peer = peers.get(&node).filter(|peer| matches!(peer.presence(), Presence::Up(_)));
             let since = peer.and_then(|peer| peer.up_since);

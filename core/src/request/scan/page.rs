@@ -52,7 +52,9 @@ pub(crate) async fn serve(
     if body.len() < 11 {
         return Err(Failure::new(FailureCode::BadRequest));
     }
-    let (has_after, position, message) = (body.get_u8() != 0, Position(body.get_u64_le()), body.get_u16_le());
+    let has_after = body.get_u8() != 0;
+    let position = Position(body.get_u64_le());
+    let message = body.get_u16_le();
     let of = &shared.master.services[service];
     let evaluation = match message {
         stored::MESSAGE => Evaluation::Stored(stored::StoredQuery::decode(body.clone())?),

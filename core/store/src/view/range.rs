@@ -76,7 +76,8 @@ impl View {
             .filter(|rows| rows.len() == rows_max)
             .filter_map(|rows| rows.last().map(|(key, _)| key.clone()))
             .min();
-        let (frozen, moving) = (state.frozen.clone(), state.moving.clone());
+        let frozen = state.frozen.clone();
+        let moving = state.moving.clone();
         Ok(Captured { active, frozen, folded, moving, tables, stop })
     }
 }
