@@ -63,8 +63,8 @@ impl TableStore {
         Ok(Box::pin(reads.buffered(REQUESTS_AT_ONCE)))
     }
 
-    /// Replaces the item `from` with `to`, as an ordinary write. `None` stands for no item. Returns whether the table has
-    /// `to` afterwards.
+    /// Replaces the item `from` with `to`, as an ordinary write. `None` stands for no item. Returns whether it did. Unless
+    /// the attempt `is_first`, finding `to` counts as the success of an earlier one.
     ///
     /// # Errors
     /// [`TableError`]. A retry is safe.
@@ -74,6 +74,7 @@ impl TableStore {
         name: &str,
         from: Option<&Item>,
         to: Option<&Item>,
+        is_first: bool,
     ) -> Result<bool, TableError> {
         let mut table = self.table(name).await?;
         let Some(item) = to.or(from) else { return Ok(true) };
@@ -83,7 +84,7 @@ impl TableStore {
             let row = self.rows::<ItemRow>()?.get(&key).await?;
             let held = row.as_ref().map(|row| row.value.item()).transpose()?.flatten();
             if held.as_ref() == to || held.as_ref() != from {
-                return Ok(held.as_ref() == to);
+                return Ok(held.as_ref() == to && !is_first);
             }
 
             let change =

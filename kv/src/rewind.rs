@@ -33,6 +33,8 @@ pub struct KeyRewind {
     pub at_ms: u64,
     /// The time of the rewind that this one reverses. The key then need only have the content of `from`, not its version.
     pub undoes_ms: Option<u64>,
+    /// No earlier attempt was sent. If the key has the content of `to`, a client has written that, and an undo must spare it.
+    pub is_first: bool,
 }
 
 impl Object {
@@ -57,7 +59,7 @@ impl Object {
 }
 
 impl Client {
-    /// Rewinds an object, and returns whether it now has the values of `to`. If not, a client has written it since. Commit
+    /// Rewinds an object, and returns whether this attempt or an earlier one did. If not, a client has written it since. Commit
     /// hooks do not run.
     ///
     /// # Errors
@@ -75,7 +77,8 @@ impl Client {
         };
         let mut target = values(to.as_ref());
         if have_same_content(&values(held), &target) {
-            return Ok(true);
+            // The planned values may have expired since.
+            return Ok(!rewind.is_first || have_same_content(&values(from.as_ref()), &target));
         }
 
         let is_planned = |dot: Dot| from.as_ref().is_some_and(|from| from.vector.covers(dot));

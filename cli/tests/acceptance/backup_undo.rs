@@ -109,6 +109,27 @@ fn a_rewind_undoes_a_bad_deploy_and_keeps_later_writes() {
 }
 
 #[test]
+fn an_undo_spares_what_a_client_has_repaired_itself() {
+    let site = Site::new(Dev::start(1));
+    site.run("bucket-type create strong consistent=true --activate").ok();
+    for bucket_type in ["default", "strong"] {
+        let set =
+            |key: &str, value: &str| site.run(&format!("kv set --type {bucket_type} b {key} {value}")).ok();
+        let get = |key: &str| site.run(&format!("kv get --type {bucket_type} b {key}")).ok();
+        let keys = ["repaired", "rewound"];
+        keys.iter().for_each(|key| drop(set(key, "good")));
+        let good = site.create();
+        keys.iter().for_each(|key| drop(set(key, "bad")));
+        let (plan, _) = site.plan(bucket_type, &format!("--type {bucket_type} --to {good}"));
+
+        set("repaired", "good");
+        site.run(&format!("backup apply {plan}")).fails(1, &["1 key"]);
+        site.run(&format!("backup apply {plan} --undo")).ok();
+        assert_eq!(keys.map(|key| get(key).trim().to_owned()), ["good", "bad"]);
+    }
+}
+
+#[test]
 fn a_backup_shows_no_value_that_has_lost() {
     let site = Site::new(Dev::start(1));
     for value in ["loser", "winner"] {

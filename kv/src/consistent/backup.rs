@@ -148,7 +148,7 @@ impl Client {
         Ok(Box::pin(reads.buffered(READS_AT_ONCE)))
     }
 
-    /// Rewinds a consistent key, and returns whether it now has the value of `to`. If not, a client has written it since.
+    /// Rewinds a consistent key, and returns whether this attempt or an earlier one did. If not, a client has written it since.
     ///
     /// # Errors
     /// [`PutError`], also if either value expires: it may be a lock, whose holder a rewind can't inform. Trying again is
@@ -174,7 +174,7 @@ impl Client {
         let token = held.as_ref().map(|held| held.token);
         let content = held.map(|held| held.value.sibling.content);
         if content == to || content != from || rewind.undoes_ms.is_none() && token != from_token {
-            return Ok(content == to);
+            return Ok(content == to && !rewind.is_first);
         }
 
         let request = nameless(self.service.new_request_id());

@@ -21,6 +21,9 @@ pub struct RewindOptions {
     /// without a trace, and is not created again.
     #[serde(default)]
     pub is_in_doubt: bool,
+    /// See [`KeyRewind::is_first`].
+    #[serde(default)]
+    pub is_first: bool,
 }
 
 impl Backups {
@@ -42,8 +45,9 @@ impl Backups {
         }
         self.check_consistency_of(to)?;
 
-        let RewindOptions { at_ms, undoes_ms, is_in_doubt } = options;
-        let mut rewind = KeyRewind { from: from.item.clone(), to: to.item.clone(), at_ms, undoes_ms };
+        let RewindOptions { at_ms, undoes_ms, is_in_doubt, is_first } = options;
+        let mut rewind =
+            KeyRewind { from: from.item.clone(), to: to.item.clone(), at_ms, undoes_ms, is_first };
         let (service, key) = to.service_and_key();
         if service == KvVnode::NAME.as_bytes() {
             return Ok(self.registry.kv().rewind(key, &rewind).await?);
@@ -67,7 +71,7 @@ impl Backups {
             Some(_) => Err(RestoreError::Bad("its item is malformed".into())),
         };
         match to.table_name() {
-            Some(table) => self.rewind_item(table, item(from)?, item(to)?).await,
+            Some(table) => self.rewind_item(table, item(from)?, item(to)?, is_first).await,
             None => {
                 Err(RestoreError::Bad(format!("the service `{}` can't be rewound", service.escape_ascii())))
             }

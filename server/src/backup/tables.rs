@@ -198,10 +198,11 @@ impl Backups {
         table: &str,
         from: Option<Item>,
         to: Option<Item>,
+        is_first: bool,
     ) -> Result<bool, RestoreError> {
         let store = self.registry.tables().filter(|store| store.is_enabled());
         let store = store.ok_or_else(|| RestoreError::Bad("the cluster has no tables".into()))?;
-        store.replace_item(table, from.as_ref(), to.as_ref()).await.map_err(restore_error)
+        store.replace_item(table, from.as_ref(), to.as_ref(), is_first).await.map_err(restore_error)
     }
 }
 

@@ -218,8 +218,9 @@ impl Run<'_> {
         // The first record of an undo fixes the time of all its dots.
         let elapsed = self.cluster.now().saturating_duration_since(self.clock.1).as_secs() * 1000;
         let now_ms = self.clock.0 + elapsed;
-        let mut record =
-            journal.get(number)?.unwrap_or(BatchRecord { batch: number, ..BatchRecord::default() });
+        let earlier = journal.get(number)?;
+        let is_new = earlier.is_none();
+        let mut record = earlier.unwrap_or(BatchRecord { batch: number, ..BatchRecord::default() });
         if record.in_doubt.is_empty() {
             record.began_ms = now_ms;
         }
@@ -229,6 +230,7 @@ impl Run<'_> {
         journal.put(&record)?;
 
         for attempt in 0.. {
+            let query = format!("{query}&is_first={}", is_new && attempt == 0);
             let mut failure = None;
             for (index, outcome) in self.attempt(attempt, batch, &record.in_doubt, &query).await? {
                 let outcomes = match outcome {

@@ -51,7 +51,7 @@ impl S3Backups {
         };
         let has_version = held.as_ref().map(|held| held.serial) == from.as_ref().map(|from| from.serial);
         if holds(to) {
-            return Ok(true);
+            return Ok(!options.is_first);
         }
         if !holds(from)
             || options.undoes_ms.is_none() && !has_version
