@@ -1,6 +1,9 @@
 //! Totals of what the nodes' processes ask of their runtime. The test's own tasks do not count.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 /// What all nodes have done since the simulation began.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -14,6 +17,8 @@ pub struct Activity {
     pub timers: u64,
     /// Reads of any clock through `Env`.
     pub clock_reads: u64,
+    /// TLS handshakes that were begun. Each end counts one.
+    pub handshakes: u64,
 }
 
 #[derive(Default)]
@@ -22,6 +27,7 @@ pub(super) struct ActivityCounters {
     pub(super) spawns: Counter,
     pub(super) timers: Counter,
     pub(super) clock_reads: Counter,
+    pub(super) handshakes: Arc<Counter>,
 }
 
 impl ActivityCounters {
@@ -31,6 +37,7 @@ impl ActivityCounters {
             spawns: self.spawns.read(),
             timers: self.timers.read(),
             clock_reads: self.clock_reads.read(),
+            handshakes: self.handshakes.read(),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Future events are kept in one timeline, ordered by time and then by insertion. Times are nanoseconds from one real
 //! instant, because an `Instant` cannot be constructed from a number.
 
-use super::{lock, net::Packet};
+use super::{cpu::Cpu, lock, net::Packet};
 use std::{
     collections::BTreeMap,
     fmt,
@@ -27,6 +27,8 @@ type Slot = (Nanos, u64);
 pub(super) enum Due {
     Wake(Waker),
     Deliver(Packet),
+    /// The next task that waits for this CPU may run.
+    Run(Arc<Cpu>),
 }
 
 /// The virtual clock and its scheduled events.

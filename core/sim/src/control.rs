@@ -168,6 +168,13 @@ impl Control {
         self.machine(node).is_paused()
     }
 
+    /// Makes computing take time on a node that has this many cores, such as 0.01 for a starved one. Polls, datagrams and
+    /// handshakes each have a cost. With `None`, the default, computing takes no time.
+    pub fn limit_cpu(&self, node: u32, cores: Option<f64>) {
+        self.machine(node).cpu.limit(cores);
+        self.note(&format!("node {node} has {cores:?} cores"));
+    }
+
     /// Stalls a node's threads for `duration`, each at its next preemption point (`Env::stand_still`).
     pub fn hold_threads(&self, node: u32, duration: Duration) {
         let until = self.0.clock.nanos().saturating_add(super::clock::nanos(duration));
@@ -243,7 +250,7 @@ impl Control {
         self.0.tasks.names(node)
     }
 
-    /// Returns the polls, spawns, timers and clock reads of all nodes so far.
+    /// Returns the polls, spawns, timers, clock reads and handshakes of all nodes so far.
     #[must_use]
     pub fn activity(&self) -> Activity {
         self.0.activity.read()

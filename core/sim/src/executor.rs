@@ -6,6 +6,7 @@
 use super::{
     World,
     clock::{Due, Nanos},
+    cpu::CpuTurn,
     lock,
     process::Process,
     trace::Event,
@@ -264,13 +265,26 @@ impl World {
                     if let Poll::Ready(value) = main.as_mut().poll(&mut Context::from_waker(&waker)) {
                         return value;
                     }
-                } else {
+                } else if self.gets_cpu(picked) {
                     self.poll(picked);
                 }
             }
             polls = 0;
             self.jump(until, &mut due);
         }
+    }
+
+    /// Returns whether a task may run now. Otherwise it waits for its machine's CPU.
+    fn gets_cpu(&self, id: TaskId) -> bool {
+        let mut slots = lock(&self.tasks.slots);
+        let Some(process) = slots.get(id).and_then(|task| task.process.as_ref()) else { return true };
+        let cpu = &process.machine.cpu;
+        match cpu.request(id, self.clock.nanos()) {
+            CpuTurn::Now => return true,
+            CpuTurn::At(at) => _ = self.clock.schedule(at, Due::Run(cpu.clone())),
+            CpuTurn::Later => {}
+        }
+        false
     }
 
     /// Polls a task once and handles the outcome.
@@ -293,6 +307,10 @@ impl World {
             Err(_) if process.as_ref().is_some_and(|process| process.machine.disk.is_cut()) => true,
             Err(panic) => resume_unwind(panic),
         };
+        if let Some(process) = &process {
+            process.machine.cpu.finish_poll(self.clock.nanos());
+        }
+
         let mut slots = lock(&self.tasks.slots);
         let over = if ended {
             slots.remove(id);
@@ -340,6 +358,12 @@ impl World {
             match due {
                 Due::Wake(waker) => waker.wake(),
                 Due::Deliver(packet) => self.deliver(packet),
+                Due::Run(cpu) => {
+                    cpu.next_task().into_iter().for_each(|task| self.poll(task));
+                    if let Some(at) = cpu.next_turn() {
+                        self.clock.schedule(at, Due::Run(cpu));
+                    }
+                }
             }
         }
     }

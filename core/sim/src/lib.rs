@@ -37,6 +37,7 @@
 mod activity;
 mod clock;
 mod control;
+mod cpu;
 mod disk;
 mod dns;
 mod executor;

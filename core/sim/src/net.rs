@@ -25,6 +25,9 @@ use std::{
 /// Length of a socket's receive queue. Further datagrams are dropped, as by a kernel.
 const INBOX_DATAGRAMS_MAX: usize = 4096;
 
+/// Stands for all other nodes in the direction of a node's interface.
+const ANY_NODE: u32 = u32::MAX;
+
 /// The first ephemeral port.
 const ANY_PORT_FIRST: u16 = 49_152;
 
@@ -172,6 +175,8 @@ pub(super) struct Network {
     /// When a fault last began or ended.
     changed_at: Nanos,
     flapping: BTreeMap<(u32, u32), Flapping>,
+    /// The bandwidth of a node's interface, in bytes per second.
+    interfaces: BTreeMap<u32, u64>,
     busy_until: BTreeMap<(u32, u32), Nanos>,
     /// The time of the latest delivery, by sender and receiver.
     arrived: BTreeMap<(u32, u32), Nanos>,
@@ -193,6 +198,7 @@ impl Network {
             flows: FlowTable::default(),
             changed_at: 0,
             flapping: BTreeMap::new(),
+            interfaces: BTreeMap::new(),
             busy_until: BTreeMap::new(),
             arrived: BTreeMap::new(),
             sent: BTreeMap::new(),
@@ -284,13 +290,29 @@ impl Network {
         if self.rng.chance(link.loss) {
             return (Fate::Lost, Vec::new());
         }
-        let Some(queued) = self.queue(&link, (from, to), bytes, now) else { return (Fate::Full, Vec::new()) };
+        let Some(queued) = self.pass_queues(&link, (from, to), bytes, now) else {
+            return (Fate::Full, Vec::new());
+        };
         let first = queued + self.latency(&link);
         if self.rng.chance(link.duplication) {
             let second = queued + self.latency(&link);
             return (Fate::Doubled, vec![first, second]);
         }
         (Fate::Delivered, vec![first])
+    }
+
+    /// When a datagram has passed the sender's interface, the link, and the receiver's interface.
+    fn pass_queues(&mut self, link: &Link, (from, to): (u32, u32), bytes: usize, now: Nanos) -> Option<Nanos> {
+        let [sender, receiver] = [from, to].map(|node| Link {
+            bandwidth: self.interfaces.get(&node).copied().filter(|_| from != to),
+            ..link.clone()
+        });
+
+        let sent = self.queue(&sender, (from, ANY_NODE), bytes, now)?;
+        let carried = self.queue(link, (from, to), bytes, sent)?;
+        // Datagrams of other senders may reach the receiver earlier, so this one must not reserve its interface ahead.
+        let received = self.queue(&receiver, (ANY_NODE, to), bytes, now)?;
+        Some(carried.max(received))
     }
 
     /// When a datagram has left a link of bounded bandwidth; `None` if its queue is too long.
@@ -401,6 +423,15 @@ impl Net {
     /// Sets the properties of the link from `from` to `to`, in that direction only.
     pub fn set_link(&self, from: u32, to: u32, link: Link) {
         lock(&self.0.world().network).links.insert((from, to), link);
+    }
+
+    /// Limits the bytes per second that a node sends to all others together, and likewise those that it receives.
+    pub fn limit_bandwidth(&self, node: u32, bytes_per_s: Option<u64>) {
+        let mut network = lock(&self.0.world().network);
+        match bytes_per_s {
+            Some(limit) => network.interfaces.insert(node, limit),
+            None => network.interfaces.remove(&node),
+        };
     }
 
     /// Undoes every [`Net::set_link`].

@@ -4,7 +4,7 @@
 //! sockets, open files and a source of entropy. Once it is dead, its tasks never run, its sockets are closed and its
 //! file operations fail.
 
-use super::{World, clock, disk::SimDisk, executor::TaskId, lock, quic, tls, trace::Event};
+use super::{World, clock, cpu::Cpu, disk::SimDisk, executor::TaskId, lock, quic, tls, trace::Event};
 use futures_util::future::{BoxFuture as ScopedFuture, Either, select};
 use quinn::AsyncUdpSocket;
 use rondel_env::{Backend, BoxFuture, Disk, Env, Listener, Rng, TaskHandle, WorkerKind};
@@ -39,6 +39,7 @@ const STILL: [(Duration, Duration); 2] = [
 pub(super) struct Machine {
     pub(super) node: u32,
     pub(super) disk: SimDisk,
+    pub(super) cpu: Arc<Cpu>,
     pub(super) state: Mutex<MachineState>,
     paused: AtomicBool,
     parked: Mutex<Vec<TaskId>>,
@@ -71,6 +72,7 @@ impl Machine {
         Self {
             node,
             disk,
+            cpu: Arc::default(),
             state,
             paused: AtomicBool::new(false),
             parked: Mutex::default(),
@@ -283,7 +285,13 @@ impl Backend for ProcessEnv {
     fn crypto_provider(&self) -> rustls::crypto::CryptoProvider {
         let mut seed = [0; 8];
         self.entropy(&mut seed);
-        tls::provider(Rng::from_seed(u64::from_le_bytes(seed)))
+
+        let cpu = self.process.machine.cpu.clone();
+        let handshakes = self.world.activity.handshakes.clone();
+        tls::provider(Rng::from_seed(u64::from_le_bytes(seed)), move || {
+            cpu.charge(super::cpu::HANDSHAKE_NANOS);
+            handshakes.increment();
+        })
     }
 
     fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {

@@ -3,6 +3,7 @@
 use super::{
     World,
     clock::Sleep,
+    cpu::datagram_nanos,
     lock,
     net::{self, Datagram, End},
     process::Process,
@@ -161,6 +162,7 @@ impl AsyncUdpSocket for Socket {
         let segment_bytes = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for segment in transmit.contents.chunks(segment_bytes) {
             let datagram = Datagram { from, bytes: segment.to_vec(), ecn: transmit.ecn };
+            self.process.machine.cpu.charge(datagram_nanos(segment.len()));
             self.world.send(self.end, transmit.destination, &datagram);
         }
         Ok(())
@@ -177,6 +179,7 @@ impl AsyncUdpSocket for Socket {
         for (buffer, meta) in buffers.iter_mut().zip(metas) {
             let Some(datagram) = network.take(self.end, self.number) else { break };
             let len = datagram.bytes.len().min(buffer.len());
+            self.process.machine.cpu.charge(datagram_nanos(len));
             buffer[..len].copy_from_slice(&datagram.bytes[..len]);
             let addr = self.seen(datagram.from);
             let dst_ip = Some(self.seen(SocketAddr::new(net::ip(self.end.0), 0)).ip());

@@ -16,17 +16,21 @@ use std::{fmt, sync::Mutex};
 use x25519_dalek::{PublicKey, StaticSecret};
 
 /// Returns the production provider with `rng` as its randomness. Leaks a few bytes, since rustls needs `'static`
-/// references.
-pub(super) fn provider(rng: Rng) -> CryptoProvider {
-    let seeded: &'static Seeded = Box::leak(Box::new(Seeded(Mutex::new(rng))));
+/// references. It calls `on_handshake` at each key exchange.
+pub(super) fn provider(rng: Rng, on_handshake: impl Fn() + Send + Sync + 'static) -> CryptoProvider {
+    let seeded = Seeded { rng: Mutex::new(rng), on_handshake: Box::new(on_handshake) };
+    let seeded: &'static Seeded = Box::leak(Box::new(seeded));
     CryptoProvider { kx_groups: vec![seeded], secure_random: seeded, ..tls_crypto() }
 }
 
-struct Seeded(Mutex<Rng>);
+struct Seeded {
+    rng: Mutex<Rng>,
+    on_handshake: Box<dyn Fn() + Send + Sync>,
+}
 
 impl Seeded {
     fn fill_from_seed(&self, out: &mut [u8]) {
-        let mut rng = lock(&self.0);
+        let mut rng = lock(&self.rng);
         for chunk in out.chunks_mut(8) {
             chunk.copy_from_slice(&rng.u64().to_le_bytes()[..chunk.len()]);
         }
@@ -48,6 +52,7 @@ impl SecureRandom for Seeded {
 
 impl SupportedKxGroup for Seeded {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
+        (self.on_handshake)();
         let mut secret = [0; 32];
         self.fill_from_seed(&mut secret);
         let secret = StaticSecret::from(secret);
@@ -87,7 +92,7 @@ mod tests {
 
     #[test]
     fn both_sides_come_to_one_secret_and_one_seed_to_one_key() {
-        let start = |seed| provider(Rng::from_seed(seed)).kx_groups[0].start().unwrap();
+        let start = |seed| provider(Rng::from_seed(seed), || ()).kx_groups[0].start().unwrap();
         let (one, two) = (start(1), start(2));
         assert_eq!(one.pub_key(), start(1).pub_key());
         let keys = (one.pub_key().to_vec(), two.pub_key().to_vec());
@@ -99,7 +104,7 @@ mod tests {
 
     #[test]
     fn the_exchange_is_the_one_of_production() {
-        let ours = provider(Rng::from_seed(1)).kx_groups[0].start().unwrap();
+        let ours = provider(Rng::from_seed(1), || ()).kx_groups[0].start().unwrap();
         let theirs = tls_crypto().kx_groups.into_iter().find(|group| group.name() == NamedGroup::X25519);
         let theirs = theirs.unwrap().start().unwrap();
         let keys = (ours.pub_key().to_vec(), theirs.pub_key().to_vec());
