@@ -169,6 +169,16 @@ impl Client {
         bucket: &Bucket,
         key: &[u8],
     ) -> Result<(crate::get::Read, bool), PutError> {
+        self.read_all_or(bucket, key, &GetOptions::default()).await
+    }
+
+    /// Reads a key from all its owners, or else with the options `otherwise`. Also returns whether all have answered.
+    pub(crate) async fn read_all_or(
+        &self,
+        bucket: &Bucket,
+        key: &[u8],
+        otherwise: &GetOptions,
+    ) -> Result<(crate::get::Read, bool), PutError> {
         let of_all = GetOptions {
             r: Some(Need::All),
             pr: Some(Need::All),
@@ -178,7 +188,7 @@ impl Client {
         if let Ok(read) = self.read(bucket, key, &of_all).await {
             return Ok((read, true));
         }
-        Ok((self.read(bucket, key, &GetOptions::default()).await.map_err(read_failed)?, false))
+        Ok((self.read(bucket, key, otherwise).await.map_err(read_failed)?, false))
     }
 
     async fn restore_as(

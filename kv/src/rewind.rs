@@ -4,6 +4,7 @@ use crate::{
     client::Client,
     content::Content,
     error::PutError,
+    get::GetOptions,
     losers::without_losers,
     object::{Object, Sibling, latest, nameless},
     restore::{Restore, bucket_of, superseding},
@@ -17,7 +18,7 @@ use rondel_core::{
         Msg, Wire as _,
         id::{Actor, Incarnation},
     },
-    request::{Options, RequestError},
+    request::{Need, Options, RequestError},
 };
 use std::collections::BTreeSet;
 
@@ -70,7 +71,10 @@ impl Client {
         let from = decode(&rewind.from)?;
         let to = decode(&rewind.to)?;
 
-        let (read, _) = self.read_for_restore(&bucket, key).await?;
+        // A fallback can't know of a client's later write, and a write that only fallbacks have is not in effect.
+        let owners = Some(Need::Quorum);
+        let of_majority = GetOptions { r: owners, pr: owners, ..GetOptions::default() };
+        let (read, _) = self.read_all_or(&bucket, key, &of_majority).await?;
         let held = read.object();
         let values = |object: Option<&Msg<Object>>| {
             object.map(|it| self.values_of(it, Some(&props))).unwrap_or_default()
@@ -101,7 +105,8 @@ impl Client {
         }
         // The coordinator refuses if it has a value that this read has not seen. One that it lacks too becomes a sibling.
         let restore = Restore { object: superseding(held, target, rewind.at_ms), replace: false };
-        let options = Options { retry_elsewhere: true, ..Writes::default().of_core(&props)? };
+        let options =
+            Options { retry_elsewhere: true, owners: Need::Quorum, ..Writes::default().of_core(&props)? };
         match self.service.update(self.buckets.row(&bucket, key)?, restore).options(options).await {
             Err(RequestError::Repeated) => Ok(true),
             written => Ok(written?),

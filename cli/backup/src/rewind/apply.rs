@@ -47,6 +47,8 @@ pub enum ApplyEvent<'a> {
     Conflict([&'a [u8]; 3]),
     /// The cluster has refused to write a key, for this reason.
     Refused([&'a [u8]; 3], &'a str),
+    /// Some keys are sent again after this error.
+    Retrying(&'a ClusterError),
 }
 
 /// The result of [`apply_rewind`], over all its runs.
@@ -119,7 +121,7 @@ pub async fn apply_rewind(
                 return Err(RewindError::Expired);
             }
             let times = format!("at_ms={}", manifest.began_ms);
-            reasons = run.send(&mut forward, number, &batch, due, &times).await?;
+            reasons = run.send(&mut forward, number, &batch, due, &times, &mut on_event).await?;
             record = forward.get(number)?;
         }
 
@@ -134,7 +136,7 @@ pub async fn apply_rewind(
                 clock: if backward.began_ms.is_none() { (undo_ms, cluster.now()) } else { run.clock },
                 ..run
             };
-            reasons = run.send(&mut backward, number, &reversed, due, &times).await?;
+            reasons = run.send(&mut backward, number, &reversed, due, &times, &mut on_event).await?;
             record = backward.get(number)?;
         }
         report.count(&batch, &record.unwrap_or_default(), &reasons, &mut on_event);
@@ -209,6 +211,7 @@ impl Run<'_> {
         batch: &[Step],
         due: BTreeSet<usize>,
         times: &str,
+        on_event: &mut impl FnMut(ApplyEvent<'_>),
     ) -> Result<BTreeMap<usize, String>, RewindError> {
         let mut reasons = BTreeMap::new();
         if due.is_empty() {
@@ -255,7 +258,10 @@ impl Run<'_> {
                 Some(error) if attempt + 1 >= ATTEMPTS_MAX || !error.is_transient() => {
                     return Err(error.into());
                 }
-                Some(_) => self.cluster.sleep(RETRY_DELAY).await,
+                Some(error) => {
+                    on_event(ApplyEvent::Retrying(&error));
+                    self.cluster.sleep(RETRY_DELAY).await;
+                }
             }
         }
         Ok(reasons)

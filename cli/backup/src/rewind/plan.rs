@@ -20,6 +20,8 @@ use std::{collections::BTreeSet, io::Read as _, time::Duration};
 const PAIRED_BYTES_MAX: usize = 256 << 20;
 /// The memory of a row beyond its item.
 const ROW_OVERHEAD_BYTES: usize = 200;
+/// A target that is this much older than the requested time gets a warning.
+const EARLY_TARGET_S: u64 = 60;
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// What to rewind.
@@ -148,7 +150,12 @@ pub async fn plan_rewind(
         "keys without a write time: {untimed}. The plan undoes all their changes in the {window_s} s between the two \
          backups, also those before --to and after --until"
     );
+    let early_s = since_ms.saturating_sub(target.chain[0].began_ms) / 1000;
+    let early = format!(
+        "the target began {early_s} s before --to: the keys in the plan also lose their changes of that time"
+    );
     let cautions = [
+        (early_s >= EARLY_TARGET_S, &*early),
         (untimed > 0, &*wider),
         (!away.is_empty(), "some nodes are down: writes that only they hold need another rewind"),
         (present.chain[0].synced_ms.is_some(), "a link lags: writes that arrive later need another rewind"),

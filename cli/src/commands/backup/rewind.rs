@@ -195,6 +195,7 @@ pub(super) async fn apply(flags: &Apply, output: Output) -> anyhow::Result<()> {
         ApplyEvent::Progress(count) => progress.set(count - count % 64 + 1, count),
         ApplyEvent::Conflict(names) => keys.add("conflicts", names, None),
         ApplyEvent::Refused(names, reason) => keys.add("refused", names, Some(reason)),
+        ApplyEvent::Retrying(error) => output.note(format!("retrying: {error}")),
         _ => {}
     };
 

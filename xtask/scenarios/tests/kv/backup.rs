@@ -4,8 +4,10 @@ use crate::kv::{
     harness::{FAR, Nodes, with_clusters, with_nodes},
     links::{COMPARED, link, put, set_up, shapes},
 };
+use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use rondel_core::request::{ChangeCursors, RequestError, ScanPlan};
+use rondel_kv::KeyRewind;
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex},
@@ -92,5 +94,28 @@ fn changes_come_in_pages_and_need_a_cursor_for_every_member_that_is_up() {
         assert!(
             matches!(changes(&nodes, 1, &since).await, Err(RequestError::Refused(why)) if why.contains("a node has joined"))
         );
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_rewinds_no_key() {
+    with_nodes(34, 3, |nodes| async move {
+        put(&nodes, 0, "junk", "bad").await;
+        nodes.come_to_rest().await;
+        let client = nodes.client(0).await;
+        let plan = ScanPlan::new([2].into(), |_| Some(2));
+        let rows = client.whole_objects_in(plan, 0).unwrap().try_concat().await.unwrap();
+        let [(row, from)] = &rows[..] else { panic!("{rows:?}") };
+        let delete =
+            KeyRewind { from: from.clone(), to: Bytes::new(), at_ms: 1, undoes_ms: None, is_first: true };
+
+        nodes.isolate(0);
+        nodes.control().sleep(Duration::from_secs(20)).await;
+        put(&nodes, 1, "junk", "later").await;
+        client.rewind(row, &delete).await.unwrap_err();
+
+        nodes.heal();
+        nodes.come_to_rest().await;
+        assert!(!client.rewind(row, &delete).await.unwrap(), "the later write is a conflict");
     });
 }
