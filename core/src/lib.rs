@@ -114,6 +114,7 @@ pub mod metrics;
 pub mod mutant;
 pub mod node;
 mod origin;
+mod overload;
 pub mod pipe;
 pub mod prelude;
 #[doc(hidden)]

@@ -5,6 +5,7 @@
 
 mod entities;
 mod feeds;
+mod overload;
 mod relay;
 mod retries;
 mod runs;
@@ -100,6 +101,7 @@ pub(crate) struct Metrics {
     pub(crate) transactions: TransactionMetrics,
     pub(crate) entities: entities::EntityMetrics,
     pub(crate) retries: retries::RetryMetrics,
+    pub(crate) overload: overload::OverloadMetrics,
     pub(crate) fast_reads: Counter,
     pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
@@ -199,6 +201,7 @@ impl Metrics {
                 transactions: TransactionMetrics::register(),
                 entities: entities::EntityMetrics::register(),
                 retries: retries::RetryMetrics::register(),
+                overload: overload::OverloadMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),

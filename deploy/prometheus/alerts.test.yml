@@ -337,6 +337,19 @@ tests:
           - { labels: '{alertname="RondelCopiesDiffer", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelCopiesNotCompared", instance="b"}', value: 1 }
 
+  - name: two nodes keep refusing requests, and another does so once
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_shed_requests_total{job="rondel", instance="a"}', values: 0+500x15 }
+      - { series: 'rondel_admission_shed_requests_total{job="rondel", instance="b"}', values: 0+500x15 }
+      - { series: 'rondel_core_shed_requests_total{job="rondel", instance="c"}', values: 0x8 900x7 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="RondelNodeOverloaded", instance="a"}', value: 1 }
+          - { labels: '{alertname="RondelNodeOverloaded", instance="b"}', value: 1 }
+
   - name: one node stalls every three minutes, and another once
     interval: 1m
     input_series:

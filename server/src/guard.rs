@@ -210,6 +210,11 @@ impl Guard {
         self.0.shares.turn(who).await
     }
 
+    /// Whether a client's requests wait so long for their turns that it should get no further ones.
+    pub(crate) fn has_standing_queue(&self, who: &Principal) -> bool {
+        self.0.shares.has_standing_queue(who)
+    }
+
     /// Returns the security mode.
     pub(crate) fn security(&self) -> Security {
         self.0.access.as_ref().map_or(Security::Off, Access::security)

@@ -19,7 +19,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// The lowest limit on requests in flight. Some of them wait for other nodes.
 const LIMIT_MIN: usize = 32;
@@ -40,6 +40,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 const LATE: Duration = Duration::from_millis(2);
 /// Overload ends once no request has been queued for this long.
 const CALM_AFTER: Duration = Duration::from_secs(1);
+/// A client's new requests are refused while its oldest has been queued for this long.
+const QUEUED_MAX: Duration = Duration::from_secs(1);
+/// The ticks stop after this many without a request, so that an idle node does not wake up.
+const IDLE_AFTER: usize = 200;
 
 /// The client that a queue belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -69,13 +73,23 @@ struct Inner {
     /// The number of ticks so far.
     looks: AtomicUsize,
     under_way: [AtomicUsize; LOOKS],
+    /// The tick in which the latest request began.
+    last_used: AtomicUsize,
+    /// Wakes the ticks if they have stopped.
+    used: Arc<Notify>,
     waiting: Mutex<RequestQueues>,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.used.notify_one();
+    }
 }
 
 /// The queued requests of each client, in order.
 #[derive(Default)]
 struct RequestQueues {
-    requests: FxHashMap<Asker, VecDeque<oneshot::Sender<Turn>>>,
+    requests: FxHashMap<Asker, VecDeque<(Instant, oneshot::Sender<Turn>)>>,
     /// The round-robin order. Each client with queued requests appears once.
     turns: VecDeque<Asker>,
     /// The client of the latest request under overload.
@@ -104,6 +118,8 @@ impl Shares {
             limit: AtomicUsize::new(LIMIT_INITIAL),
             looks: AtomicUsize::new(0),
             under_way: std::array::from_fn(|_| AtomicUsize::new(0)),
+            last_used: AtomicUsize::new(0),
+            used: Arc::default(),
             waiting: Mutex::default(),
         }));
         let context = (Arc::downgrade(&shares.0), env.clone());
@@ -126,6 +142,12 @@ impl Shares {
                 if is_calm {
                     shares.0.limit.store(LIMIT_INITIAL, Ordering::Relaxed);
                 }
+
+                if is_calm && shares.is_idle() {
+                    let used = shares.0.used.clone();
+                    drop(shares);
+                    used.notified().await;
+                }
             }
         });
         shares
@@ -144,10 +166,24 @@ impl Shares {
             if waiting.turns.is_empty() && self.has_room(&waiting) {
                 return self.begin();
             }
-            waiting.push(asker)
+            waiting.push(asker, self.0.env.now())
         };
         // The sender of a queued request is never dropped.
         RequestTrace::queued(&self.0.env, turn).await.unwrap_or_else(|_| self.begin())
+    }
+
+    /// Whether the client's oldest queued request has waited too long.
+    pub(crate) fn has_standing_queue(&self, who: &Principal) -> bool {
+        if !self.0.is_busy.load(Ordering::Relaxed) {
+            return false;
+        }
+        let oldest = self.lock().requests.get(&Asker::of(who)).and_then(|requests| Some(requests.front()?.0));
+        oldest.is_some_and(|since| self.0.env.now() >= since + QUEUED_MAX)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.0.looks.load(Ordering::Relaxed).wrapping_sub(self.0.last_used.load(Ordering::Relaxed))
+            > IDLE_AFTER
     }
 
     /// Adapts the limit, and starts the requests that then fit. Returns whether any were queued.
@@ -180,7 +216,13 @@ impl Shares {
     }
 
     fn begin(&self) -> Turn {
-        let place = self.0.looks.load(Ordering::Relaxed) % LOOKS;
+        let looks = self.0.looks.load(Ordering::Relaxed);
+        if self.0.last_used.load(Ordering::Relaxed) != looks {
+            self.0.last_used.store(looks, Ordering::Relaxed);
+            self.0.used.notify_one();
+        }
+
+        let place = looks % LOOKS;
         self.0.under_way[place].fetch_add(1, Ordering::SeqCst);
         Turn(self.clone(), place)
     }
@@ -210,13 +252,13 @@ impl Shares {
 }
 
 impl RequestQueues {
-    fn push(&mut self, asker: Asker) -> oneshot::Receiver<Turn> {
+    fn push(&mut self, asker: Asker, now: Instant) -> oneshot::Receiver<Turn> {
         let (request, turn) = oneshot::channel();
         let requests = self.requests.entry(asker.clone()).or_default();
         if requests.is_empty() {
             self.turns.push_back(asker);
         }
-        requests.push_back(request);
+        requests.push_back((now, request));
         turn
     }
 
@@ -224,7 +266,7 @@ impl RequestQueues {
     fn pop(&mut self) -> Option<oneshot::Sender<Turn>> {
         let asker = self.turns.pop_front()?;
         let requests = self.requests.get_mut(&asker)?;
-        let request = requests.pop_front();
+        let request = requests.pop_front().map(|(_, request)| request);
         if requests.is_empty() {
             self.requests.remove(&asker);
         } else {
@@ -310,6 +352,36 @@ mod tests {
         drop((waiting, under_way));
         assert!(shares.turn(&modest).now_or_never().is_some());
         assert_eq!(shares.under_way(), 0);
+    }
+
+    #[test]
+    fn only_the_client_whose_requests_have_waited_too_long_is_refused() {
+        let sim = Sim::new(1);
+        let shares = saturated(&sim);
+        // No tick runs, so no queued request starts.
+        sim.pause(0);
+        let heavy = guest(1);
+        let turns: Vec<Turn> = (0..1000).map_while(|_| shares.turn(&heavy).now_or_never()).collect();
+        assert!(!turns.is_empty() && !shares.has_standing_queue(&heavy));
+
+        sim.run_for(QUEUED_MAX);
+        assert!(shares.has_standing_queue(&heavy) && !shares.has_standing_queue(&guest(2)));
+    }
+
+    #[test]
+    fn the_ticks_stop_while_no_request_arrives() {
+        let sim = Sim::new(1);
+        let shares = Shares::new(&sim.node_env(0));
+        let ticks_in_a_minute = || {
+            let before = shares.0.looks.load(Ordering::Relaxed);
+            sim.run_for(Duration::from_secs(60));
+            shares.0.looks.load(Ordering::Relaxed) - before
+        };
+
+        ticks_in_a_minute();
+        assert_eq!(ticks_in_a_minute(), 0);
+        drop(shares.turn(&guest(1)).now_or_never());
+        assert!((IDLE_AFTER..2 * IDLE_AFTER).contains(&ticks_in_a_minute()));
     }
 
     #[test]

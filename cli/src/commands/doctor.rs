@@ -22,7 +22,8 @@ use std::{
     time::Duration,
 };
 
-/// How long the nodes need to ping their peers after a status request, and to report the results.
+const PROBE_PATH: &str = "/v1/status?probe=true";
+/// How long the nodes need to ping their peers, and to report the results.
 const PROBE_TIME: Duration = Duration::from_secs(4);
 /// How often `--network` waits for them. Only a path that has just failed needs more than one wait.
 const PROBE_WAITS_MAX: usize = 3;
@@ -88,7 +89,7 @@ async fn diagnose(options: &Options) -> anyhow::Result<Diagnosis> {
     Ok(Diagnosis { findings: status.findings, network })
 }
 
-/// Returns the status. With `--network` it waits for the pings that the first request has caused.
+/// Returns the status. With `--network` it first has the nodes ping their peers.
 async fn probed_status(options: &Options) -> anyhow::Result<Status> {
     let mut status = status::status_of(&options.hosts).await?;
     if !options.network {
@@ -96,6 +97,11 @@ async fn probed_status(options: &Options) -> anyhow::Result<Status> {
     }
 
     for _ in 0..PROBE_WAITS_MAX {
+        for host in options.hosts.resolve()? {
+            if crate::admin_client::get_within(&host, PROBE_PATH, status::STATUS_WITHIN).await.is_ok() {
+                break;
+            }
+        }
         rt::sleep(PROBE_TIME).await;
         status = status::status_of(&options.hosts).await?;
         if !MemberPaths::all(&status).iter().any(|paths| paths.has(PathState::Unknown)) {

@@ -10,6 +10,7 @@ mod callback;
 mod cluster_clock;
 mod courtesy;
 mod disk;
+mod lag;
 mod pace;
 mod production;
 mod rng;
@@ -27,6 +28,8 @@ pub use cluster_clock::{ClockOffsets, ClockReading};
 #[doc(hidden)]
 pub use courtesy::Courtesy;
 pub use disk::{Disk, File, is_shortage};
+#[doc(hidden)]
+pub use lag::SchedulerLag;
 pub use pace::Pace;
 pub use rng::Rng;
 #[doc(hidden)]
@@ -162,6 +165,7 @@ struct EnvParts {
     workers: Arc<WorkerRegistry>,
     callbacks: Arc<CallbackRegistry>,
     stalls: Arc<StallDetector>,
+    lag: Arc<SchedulerLag>,
 }
 
 impl fmt::Debug for Env {
@@ -182,6 +186,7 @@ impl Env {
             workers: Arc::default(),
             callbacks: Arc::default(),
             stalls,
+            lag: Arc::default(),
         }))
     }
 
@@ -224,6 +229,7 @@ impl Env {
                 workers: self.0.workers.clone(),
                 callbacks: self.0.callbacks.clone(),
                 stalls: self.0.stalls.clone(),
+                lag: self.0.lag.clone(),
             })),
             None => self.clone(),
         }
@@ -240,6 +246,13 @@ impl Env {
     #[must_use]
     pub fn stalls(&self) -> &Arc<StallDetector> {
         &self.0.stalls
+    }
+
+    /// Returns how late the node's tasks run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lag(&self) -> &SchedulerLag {
+        &self.0.lag
     }
 
     /// Reads this machine's wall clock, which may be wrong and may jump. It suits certificates and signatures, which

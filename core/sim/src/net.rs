@@ -180,7 +180,7 @@ pub(super) struct Network {
     busy_until: BTreeMap<(u32, u32), Nanos>,
     /// The time of the latest delivery, by sender and receiver.
     arrived: BTreeMap<(u32, u32), Nanos>,
-    sent: BTreeMap<u32, Sent>,
+    sent: BTreeMap<End, Sent>,
     inboxes: BTreeMap<End, Inbox>,
     ports: BTreeMap<u32, u16>,
     sockets: u64,
@@ -273,8 +273,8 @@ impl Network {
     }
 
     /// Decides a datagram's fate, and returns the arrival times of it and any duplicate.
-    fn fate(&mut self, from: u32, to: u32, bytes: usize, now: Nanos) -> (Fate, Vec<Nanos>) {
-        let sent = self.sent.entry(from).or_default();
+    fn fate(&mut self, (from, port): End, to: u32, bytes: usize, now: Nanos) -> (Fate, Vec<Nanos>) {
+        let sent = self.sent.entry((from, port)).or_default();
         sent.datagrams += 1;
         sent.bytes += bytes as u64;
         let link = match from == to {
@@ -302,7 +302,13 @@ impl Network {
     }
 
     /// When a datagram has passed the sender's interface, the link, and the receiver's interface.
-    fn pass_queues(&mut self, link: &Link, (from, to): (u32, u32), bytes: usize, now: Nanos) -> Option<Nanos> {
+    fn pass_queues(
+        &mut self,
+        link: &Link,
+        (from, to): (u32, u32),
+        bytes: usize,
+        now: Nanos,
+    ) -> Option<Nanos> {
         let [sender, receiver] = [from, to].map(|node| Link {
             bandwidth: self.interfaces.get(&node).copied().filter(|_| from != to),
             ..link.clone()
@@ -373,7 +379,7 @@ impl World {
         let node = if to.ip().to_canonical().is_loopback() { Some(from.0) } else { node_of(to.ip()) };
         let end = (node.unwrap_or(u32::MAX), to.port());
         let (fate, arrivals) = match node {
-            Some(node) => lock(&self.network).fate(from.0, node, bytes, now),
+            Some(node) => lock(&self.network).fate(from, node, bytes, now),
             None => (Fate::Nobody, Vec::new()),
         };
         self.record(&Event::Send { from, to: end, bytes, fate });
@@ -556,7 +562,17 @@ impl Net {
     /// Returns what a node has sent so far.
     #[must_use]
     pub fn sent(&self, node: u32) -> Sent {
-        lock(&self.0.world().network).sent.get(&node).copied().unwrap_or_default()
+        let network = lock(&self.0.world().network);
+        network.sent.range((node, 0)..=(node, u16::MAX)).fold(Sent::default(), |total, (_, sent)| Sent {
+            datagrams: total.datagrams + sent.datagrams,
+            bytes: total.bytes + sent.bytes,
+        })
+    }
+
+    /// Returns what a node has sent so far from one port.
+    #[must_use]
+    pub fn sent_from(&self, node: u32, port: u16) -> Sent {
+        lock(&self.0.world().network).sent.get(&(node, port)).copied().unwrap_or_default()
     }
 
     fn changed(&self, change: &str, from: u32, to: u32) {

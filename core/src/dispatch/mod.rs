@@ -20,6 +20,7 @@ mod large;
 mod late;
 mod live;
 mod migrated;
+mod overload;
 mod pacing;
 mod peers;
 mod reached;
@@ -75,6 +76,7 @@ use crate::{
 };
 use bytes::Bytes;
 use hint_holders::HintHolders;
+use overload::OverloadState;
 use request_trace::{CallTarget, PendingCall};
 use rondel_proto::{
     frame::{Head, flags},
@@ -118,6 +120,7 @@ pub(crate) struct Shared {
     pub(crate) handoff: HandoffState,
     pub(crate) replication: ReplicationState,
     pub(crate) requests: RequestState,
+    pub(crate) overload: OverloadState,
     pub(crate) peers: PeerState,
     pub(crate) lifecycle: LifecycleState,
     pub(crate) routing: RoutingState,
@@ -142,6 +145,7 @@ thread_safe!(Shared {
     handoff,
     replication,
     requests,
+    overload,
     peers,
     lifecycle,
     routing,
@@ -202,6 +206,7 @@ impl Shared {
             handoff,
             replication: ReplicationState::default(),
             requests,
+            overload: OverloadState::default(),
             peers: PeerState::default(),
             lifecycle: LifecycleState::default(),
             routing,

@@ -3,10 +3,7 @@
 //! fallback. Small and large requests have separate estimates.
 
 use rondel_proto::frame::FRAME_INLINE_BYTES_MAX;
-use std::{
-    sync::atomic::{AtomicI64, Ordering},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// Minimum hedge delay. Below it, hedging would only double the load.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(5);
@@ -26,7 +23,7 @@ const LARGE_HEDGE_DELAY_MIN: Duration = Duration::from_millis(500);
 const LARGE_HEDGE_DELAY_MAX: Duration = Duration::from_secs(4);
 
 /// Whether round trips or bytes determine a request's latency.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum SizeClass {
     Small,
     Large,
@@ -119,38 +116,6 @@ impl Score {
 
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight == 0
-    }
-}
-
-/// Hedging by delay alone is allowed for one write in fifty, and for a burst of this many.
-const WRITES_PER_HEDGE: i64 = 50;
-const HEDGE_BURST: i64 = 100;
-
-/// How many writes may still be hedged because a replica is slow.
-#[derive(Debug)]
-pub(crate) struct HedgeBudget(AtomicI64);
-
-impl Default for HedgeBudget {
-    fn default() -> Self {
-        Self(AtomicI64::new(HEDGE_BURST * WRITES_PER_HEDGE))
-    }
-}
-
-impl HedgeBudget {
-    /// Credits the budget for one new write.
-    pub(crate) fn earn(&self) {
-        let earned = self.0.fetch_add(1, Ordering::Relaxed) + 1;
-        if earned > HEDGE_BURST * WRITES_PER_HEDGE {
-            self.0.store(HEDGE_BURST * WRITES_PER_HEDGE, Ordering::Relaxed);
-        }
-    }
-
-    pub(crate) fn left(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= WRITES_PER_HEDGE
-    }
-
-    pub(crate) fn spend(&self) {
-        self.0.fetch_sub(WRITES_PER_HEDGE, Ordering::Relaxed);
     }
 }
 

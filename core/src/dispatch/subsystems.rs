@@ -4,11 +4,8 @@
 
 use super::{
     Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, Indexed, LateWrites, Live,
-    MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples,
-    coordination::Coordination,
-    pacing::Pacing,
-    score::{HedgeBudget, Score},
-    write_batches::WriteBatch,
+    MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples, coordination::Coordination,
+    pacing::Pacing, score::Score, write_batches::WriteBatch,
 };
 use crate::{
     consensus::Step,
@@ -26,7 +23,7 @@ use std::{
         Arc, Mutex, RwLock,
         atomic::{AtomicBool, AtomicU64},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -119,8 +116,6 @@ impl RoutingState {
 pub(crate) struct RequestState {
     /// The longest deadline that a request may have.
     pub(crate) deadline_max: Duration,
-    /// Limits how many writes are hedged to a fallback.
-    pub(crate) hedge_budget: HedgeBudget,
     /// Writes coordinated here that are acknowledged, or about to be, and that an owner still lacks.
     pub(crate) late_writes: LateWrites,
     /// Writes in flight that use a fallback because an owner was considered down.
@@ -133,19 +128,21 @@ pub(crate) struct RequestState {
     pub(crate) write_samples: WriteSamples,
     /// The bulk writes that wait to be replicated.
     pub(super) write_batch: Mutex<WriteBatch>,
+    /// When a batch of writes last timed out.
+    pub(super) batch_timed_out_at: Mutex<Option<Instant>>,
 }
 
 impl RequestState {
     pub(crate) fn new(deadline_max: Duration) -> Self {
         Self {
             deadline_max,
-            hedge_budget: HedgeBudget::default(),
             late_writes: LateWrites::default(),
             fallback_writes: FallbackWrites::default(),
             fresh_keys: Current::default(),
             watches: Watches::default(),
             write_samples: WriteSamples::default(),
             write_batch: Mutex::default(),
+            batch_timed_out_at: Mutex::default(),
         }
     }
 }

@@ -25,6 +25,8 @@ use std::{
 
 /// How long a batch waits for an owner. A node that has forwarded a write asks another coordinator after twice this time.
 pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
+/// The writes of a late batch are sent again one by one. For this long afterwards no write is batched, so none is sent twice.
+const PAUSE_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the first write of a batch waits for others.
 const LINGER: Duration = Duration::from_millis(2);
 /// A batch is sent at once when it has this many writes, or this many bytes of keys and items.
@@ -52,6 +54,11 @@ pub(crate) struct WriteBatch {
 }
 
 impl Shared {
+    /// Whether batches have lately been answered in time.
+    pub(crate) fn may_batch(&self, now: Instant) -> bool {
+        lock(&self.requests.batch_timed_out_at).is_none_or(|at| now >= at + PAUSE_AFTER_TIMEOUT)
+    }
+
     /// Sends an item to the other owners of its key with the next batch.
     pub(crate) fn replicate_in_batch(self: &Arc<Self>, write: BatchedWrite) {
         let mut batch = lock(&self.requests.write_batch);
@@ -84,8 +91,13 @@ impl WriteBatch {
             async move { (message.entries, reply.await.unwrap_or_default()) }
         });
 
+        let replies = join_all(requests).await;
+        if replies.iter().any(|(_, reply)| reply.is_empty()) && shared.env.now() >= deadline {
+            *lock(&shared.requests.batch_timed_out_at) = Some(deadline);
+        }
+
         let mut durable_slots = vec![0; self.writes.len()];
-        for (entries, reply) in join_all(requests).await {
+        for (entries, reply) in replies {
             for ((index, slots), _) in entries.into_iter().zip(reply).filter(|(_, stored)| *stored == 1) {
                 durable_slots[index] |= slots;
             }
@@ -185,6 +197,6 @@ fn take_entry(entries: &mut Bytes, template: Head) -> Option<(Head, Bytes, Bytes
     Some((Head { position, ver, slots, ..template }, key, entries.split_to(body_bytes)))
 }
 
-fn lock(batch: &Mutex<WriteBatch>) -> MutexGuard<'_, WriteBatch> {
-    batch.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

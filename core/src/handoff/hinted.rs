@@ -52,6 +52,13 @@ const DELIVERIES_MAX: usize = 32;
 /// Timeout for one delivery.
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
 
+/// The slowest delivery that is worth completing. A timeout would only send the same bytes again.
+const DELIVERY_BYTES_PER_S_MIN: u64 = 20 << 10;
+
+fn delivery_timeout(body: &[u8]) -> Duration {
+    DELIVERY_DEADLINE + Duration::from_secs(body.len() as u64 / DELIVERY_BYTES_PER_S_MIN)
+}
+
 /// Runs hinted handoff for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
@@ -253,7 +260,7 @@ impl HintWalk {
             position: at.position,
             ..self.shared.head(self.service, core_message::ABSORB)
         };
-        let deadline = self.shared.env.now() + DELIVERY_DEADLINE;
+        let deadline = self.shared.env.now() + delivery_timeout(&body);
         let outgoing = Outgoing { head, key: at.key.clone(), body, deadline };
         let answer = self.shared.ask_bulk(to.node, self.service, outgoing).await.ok()?;
         let digest = answer.first_chunk()?;

@@ -9,11 +9,13 @@ use std::time::Duration;
 pub(super) struct LocalHealth {
     score: u32,
     max: u32,
+    /// See [`Liveness::set_slowdown`](super::Liveness::set_slowdown).
+    pub(super) slowdown: u32,
 }
 
 impl LocalHealth {
     pub(super) fn new(max: u32) -> Self {
-        Self { score: 0, max }
+        Self { score: 0, max, slowdown: 1 }
     }
 
     pub(super) fn improve(&mut self) {
@@ -30,7 +32,7 @@ impl LocalHealth {
     }
 
     pub(super) fn stretch(&self, duration: Duration) -> Duration {
-        duration * (self.score + 1)
+        duration * self.slowdown.max(self.score + 1)
     }
 }
 

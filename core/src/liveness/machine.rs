@@ -14,7 +14,10 @@ use super::{
     slowness::Slowness,
     suspicion::Suspicion,
 };
-use crate::env::Rng;
+use crate::{
+    env::Rng,
+    overload::{BudgetLimits, Priority, RetryBudget},
+};
 use rondel_proto::id::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -42,9 +45,13 @@ pub struct Liveness {
     suspects: BTreeSet<NodeId>,
     /// See [`Liveness::allow_for_handshakes`].
     handshake_timeout: Duration,
+    /// How long the last two answers to probes took. If both were late, the delay is probably this node's own.
+    last_delays: [Duration; 2],
     /// The members still to probe in this round, in reverse order.
     turns: Vec<NodeId>,
     probes: BTreeMap<NodeId, Probe>,
+    /// Bounds the probes outside the schedule.
+    extra_probes: RetryBudget,
     relays: BTreeMap<u64, Relay>,
     rumours: Rumours,
     slowness: Slowness,
@@ -62,6 +69,8 @@ struct Member {
     extra: Option<Instant>,
     /// This node has not probed the member yet.
     is_unprobed: bool,
+    /// The least timeout of the member's probes. It is longer for a member that has proven to be alive but slow.
+    allowance: Duration,
 }
 
 /// This node's view of a member.
@@ -100,8 +109,10 @@ impl Liveness {
             members: BTreeMap::new(),
             suspects: BTreeSet::new(),
             handshake_timeout: Duration::ZERO,
+            last_delays: [Duration::ZERO; 2],
             turns: Vec::new(),
             probes: BTreeMap::new(),
+            extra_probes: RetryBudget::new(BudgetLimits::PROBES),
             relays: BTreeMap::new(),
             rumours: Rumours::default(),
             slowness: Slowness::default(),
@@ -123,6 +134,16 @@ impl Liveness {
         self.handshake_timeout = timeout;
     }
 
+    /// Sets the factor by which this node is slow itself. It then probes less often, and waits longer for answers.
+    pub(crate) fn set_slowdown(&mut self, slowdown: u32) {
+        self.health.slowdown = slowdown;
+    }
+
+    /// Returns how often the budget has postponed or prevented a probe.
+    pub(crate) fn denied_probes(&self) -> u64 {
+        self.extra_probes.denials()
+    }
+
     /// Sets the members from the committed membership. New members count as alive until they fail to respond. The state
     /// of removed members is dropped without an output.
     pub fn set_members(&mut self, members: impl IntoIterator<Item = NodeId>) {
@@ -136,6 +157,7 @@ impl Liveness {
                     belief: Belief::Alive,
                     extra: None,
                     is_unprobed: true,
+                    allowance: Duration::ZERO,
                 }
             });
             self.members.insert(node, member);
@@ -234,7 +256,7 @@ impl Liveness {
         self.notice_pause(now);
         let asking = matches!(self.probes.get(&node), Some(Probe { stage: Stage::Direct, .. }));
         let dead = self.status(node) == Some(Status::Dead);
-        if !dead && (asking || self.probe_out_of_turn(node, now)) {
+        if !dead && (asking || self.probe_out_of_turn(node, Priority::High, now)) {
             self.ask_helpers(node, now);
         }
     }
@@ -259,7 +281,7 @@ impl Liveness {
             self.judge_slowness(now);
         }
         if now >= self.next_dead_probe {
-            self.next_dead_probe = now + self.config.dead_probe_interval;
+            self.next_dead_probe = now + self.config.dead_probe_interval * self.health.slowdown;
             self.ask_a_dead_member(now);
         }
     }
@@ -306,7 +328,7 @@ impl Liveness {
         }
     }
 
-    /// Declares suspects dead whose timeout has expired, and keeps probing the others.
+    /// Declares suspects dead whose timeout has expired, and probes those that are due.
     fn attend_suspects(&mut self, now: Instant) {
         let is_due = |node: &NodeId| self.suspect_deadline(*node).is_some_and(|deadline| now >= deadline);
         let due = self.suspects.iter().copied().filter(is_due);
@@ -314,7 +336,10 @@ impl Liveness {
             if self.ripe(node, now) {
                 self.declare_dead(node);
             } else {
-                self.probe_out_of_turn(node, now);
+                // Only the first probe is needed for a verdict. The others give the suspect more chances to refute.
+                let is_repeated =
+                    self.members.get(&node).and_then(Member::suspicion).is_some_and(Suspicion::is_seen);
+                self.probe_out_of_turn(node, if is_repeated { Priority::Low } else { Priority::High }, now);
             }
         }
     }
@@ -333,22 +358,26 @@ impl Liveness {
     }
 
     fn ripens(&self, member: &Member) -> Option<Instant> {
+        let deadline =
+            member.suspicion()?.deadline(self.members.len() + 1, self.confirmers(), &self.config)?;
+        // A slow node reads the refutation late.
+        Some(deadline + self.config.suspicion_min * (self.health.slowdown - 1) / 2)
+    }
+
+    /// Returns the number of members that could confirm a suspicion. More than are needed do not change its timeout.
+    fn confirmers(&self) -> usize {
         let alive = self.members.values().filter(|member| member.status() == Status::Alive);
-        // More live members than can confirm do not change the timeout.
-        let alive = alive.take(self.config.confirmations).count();
-        member.suspicion()?.deadline(self.members.len() + 1, alive, &self.config)
+        alive.take(self.config.confirmations).count()
     }
 
     /// Returns when a suspect's timeout expires or its next probe is due, whichever is earlier.
     fn suspect_deadline(&self, node: NodeId) -> Option<Instant> {
         let member = self.members.get(&node)?;
-        let suspicion = member.suspicion()?;
-        let again = match (self.probes.contains_key(&node), member.extra) {
-            (true, _) => None,
-            (false, Some(at)) => Some(at + self.config.probe_timeout),
-            (false, None) => Some(suspicion.began()),
-        };
-        again.into_iter().chain(self.ripens(member)).min()
+        let first =
+            member.suspicion()?.probing_begins(self.members.len() + 1, self.confirmers(), &self.config);
+        let again = member.extra.map_or(first, |at| first.max(at + self.extra_probe_interval()));
+        let probe = (!self.probes.contains_key(&node)).then_some(again);
+        probe.into_iter().chain(self.ripens(member)).min()
     }
 
     fn judge_slowness(&mut self, now: Instant) {

@@ -5,11 +5,12 @@
 //! from consensus, through [`Liveness::set_members`]: the detector never adds or removes a member.
 //!
 //! A member that fails a direct probe and then indirect probes through helpers becomes suspect. That rumour is
-//! piggybacked on other messages. Each node that hears it probes the member too, and each confirmation shortens the
-//! suspicion timeout. A suspect refutes the rumour by raising its [`Generation`]. Invariant: a node declares a member
+//! piggybacked on other messages. About three of the nodes that hear it probe the member too, and each confirmation shortens the
+//! suspicion timeout. The others probe it only in the last second of that timeout.
+//! A suspect refutes the rumour by raising its [`Generation`]. Invariant: a node declares a member
 //! dead only after it has itself failed to reach it, directly and indirectly.
 //!
-//! A node that was paused or misses expected replies assumes that it is at fault: its timeouts grow, and those that
+//! A node that was paused, runs late or misses expected replies assumes that it is at fault: its timeouts grow, and those that
 //! expired during a pause are ignored. Dead members are probed periodically for recovery.
 //!
 //! # Detection times
@@ -24,8 +25,8 @@
 //! | 20 % message loss, 2 nodes, so no helpers or confirmations | one false positive per hour |
 //! | traffic | two messages per node and interval, regardless of cluster size |
 //!
-//! References: \[SWIM §3–4\], \[Lifeguard §IV\]. Differences: a rumour alone never makes a member dead; suspects are
-//! probed continuously, and every message to them carries the accusation; callers can add evidence
+//! References: \[SWIM §3–4\], \[Lifeguard §IV\]. Differences: a rumour alone never makes a member dead; an accuser keeps
+//! probing its suspect within a budget, and every message to it carries the accusation; a member that answers late gets longer timeouts; callers can add evidence
 //! ([`Liveness::report_contact`], [`Liveness::report_unreachable`]).
 
 mod config;

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, time::Instant};
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) sequence: u64,
+    pub(super) began: Instant,
     pub(super) stage: Stage,
     /// When the stage ends.
     pub(super) deadline: Instant,

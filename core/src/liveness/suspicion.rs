@@ -19,15 +19,26 @@ pub(super) struct Suspicion {
     seen: bool,
     /// Another member has already declared the suspect dead.
     condemned: bool,
+    /// This node is one of the few that probe the suspect at once, to confirm the suspicion for the others.
+    is_witness: bool,
 }
 
 impl Suspicion {
-    pub(super) fn new(by: NodeId, now: Instant) -> Self {
-        Self { began: now, by: BTreeSet::from([by]), seen: false, condemned: false }
+    pub(super) fn new(by: NodeId, is_witness: bool, now: Instant) -> Self {
+        Self { began: now, by: BTreeSet::from([by]), seen: false, condemned: false, is_witness }
     }
 
-    pub(super) fn began(&self) -> Instant {
-        self.began
+    /// Whether this node's own probe has failed.
+    pub(super) fn is_seen(&self) -> bool {
+        self.seen
+    }
+
+    /// Returns when this node begins to probe the suspect. Most suspicions are refuted before then.
+    pub(super) fn probing_begins(&self, members: usize, alive: usize, config: &Config) -> Instant {
+        if self.seen || self.condemned || self.is_witness {
+            return self.began;
+        }
+        self.began + timeout(self.by.len() - 1, members, alive, config).saturating_sub(config.suspicion_min)
     }
 
     /// Adds an accuser, and returns whether it was counted. Only as many are counted as can shorten the timeout.

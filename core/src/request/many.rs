@@ -3,6 +3,7 @@
 use super::{Plan, RequestError};
 use crate::{
     dispatch::{Outgoing, Shared},
+    overload::Priority,
     quorum::{AskId, Tally, Verdict},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{ActiveList, Use},
@@ -33,12 +34,20 @@ pub(super) async fn one(
         }
         let is_late = !writes && index < asking.list.entries().len();
         let Some(answer) = asking.next_unless_late(index - 1, is_late).await? else {
-            (index, open) = (asking.ask_next(index), open + 1);
+            if shared.affords(&shared.overload.read_hedges, 1, Priority::High) {
+                (index, open) = (asking.ask_next(index), open + 1);
+            }
             continue;
         };
         open -= 1;
         match answer {
-            (_, Ok(reply)) => return Ok(reply),
+            (answered, Ok(reply)) => {
+                // A hedge that overtakes an earlier request has helped.
+                if open > 0 && answered + 1 == index {
+                    shared.overload.read_hedges.refund(1);
+                }
+                return Ok(reply);
+            }
             (refused, Err(failure)) if newer_ver(&failure).is_some() => {
                 // The message did not run. Start over with the new owners.
                 asking.follow(refused, &failure).await?;

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     dispatch::{PeerStatus, Shared},
+    overload::{Priority, fan_out},
     reply::{Failure, FailureCode, Outcome},
     ring::{Arcs, Partition},
     topology::Topology,
@@ -25,8 +26,10 @@ use crate::vnode::MissedWrites;
 
 /// How long a member may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// The pause between rounds while some member still considers this node down.
+/// The pause before asking again a member that has not reported, and between attempts to afford a round.
 const AGAIN: Duration = Duration::from_millis(50);
+/// What a round costs the budget of hint discovery. Asking again those who have not reported costs 1.
+const ROUND_WEIGHT: u32 = 4;
 /// The pause between rounds while hinted handoff is in progress.
 const HANDED_OVER: Duration = Duration::from_secs(1);
 /// The maximum age of gossip about hints, which is the only source for releases that can't be asked.
@@ -172,19 +175,39 @@ fn kept_here(shared: &Shared, topology: &Topology) -> KeptForOthers {
 
 /// Runs hint discovery for the lifetime of the node.
 pub(crate) async fn run(shared: Arc<Shared>) {
+    // A round in which some members have not reported, with the reports of the others.
+    let mut unfinished: Option<(Round, BTreeMap<NodeId, Option<HintReport>>)> = None;
     loop {
         let Some((mut round, topology)) = shared.handoff.missed_writes.round().zip(shared.topology()) else {
             // Without a topology there are no members to ask. The node stays possibly stale until it has one.
             let _ = shared.env.timeout(HANDED_OVER, shared.handoff.missed_writes.doubted.notified()).await;
             continue;
         };
+        let is_resumed = unfinished.as_ref().is_some_and(|(earlier, _)| round.continues(*earlier));
+        let weight = if is_resumed || round.scope.is_empty() { 1 } else { ROUND_WEIGHT };
+        if !shared.affords(&shared.overload.hint_discovery, weight, Priority::High) {
+            shared.env.sleep(AGAIN).await;
+            continue;
+        }
+
         let peers = shared.peers();
-        round.is_partial = round.scope != Arcs::ALL && topology.fallback_count().is_some();
-        let Holders { nodes, versions } = holders_in(&shared, &topology, round);
-        let up = nodes.iter().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
-        let asked = up.map(async |(node, peer)| (node, keeps(&shared, node, peer, round, &versions).await));
-        let answers: BTreeMap<NodeId, Option<HintReport>> = join_all(asked).await.into_iter().collect();
+        round.is_partial =
+            round.scope.is_empty() || round.scope != Arcs::ALL && topology.fallback_count().is_some();
+        let Holders { mut nodes, versions } = holders_in(&shared, &topology, round);
+        nodes.retain(|node| peers.get(node).is_some_and(|peer| peer.up));
+        let mut answers =
+            unfinished.take().filter(|_| is_resumed).map(|(_, answers)| answers).unwrap_or_default();
+        answers.retain(|node, report| report.is_some() && nodes.contains(node));
+
+        // Each node begins with its successor, or all would ask the same members at once.
+        let in_turn = nodes.range(shared.me..).chain(nodes.range(..shared.me));
+        let unheard = in_turn.filter(|node| !answers.contains_key(node));
+        let asked =
+            unheard.map(async |node| (*node, keeps(&shared, *node, &peers[node], round, &versions).await));
+        let reports = fan_out(asked).await;
+        answers.extend(reports);
         let all_said = answers.values().all(Option::is_some);
+
         let was_in_doubt = shared.handoff.missed_writes.to_compare().is_none();
         let down = peers.iter().filter(|(_, peer)| !peer.up).map(|(node, peer)| DownMember {
             node: *node,
@@ -197,7 +220,10 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         }
         let pause = match shared.handoff.missed_writes.is_unsure() {
             true if all_said => continue,
-            true => AGAIN,
+            true => {
+                unfinished = Some((round, answers));
+                AGAIN
+            }
             false => HANDED_OVER,
         };
         if shared.handoff.missed_writes.round().is_some() {
@@ -212,6 +238,13 @@ fn holders_in(shared: &Shared, topology: &Topology, round: Round) -> Holders {
     if !round.is_partial {
         return Holders::all(topology);
     }
+    if round.scope.is_empty() {
+        return Holders {
+            nodes: shared.handoff.missed_writes.hint_holders().into_iter().collect(),
+            versions: Bytes::new(),
+        };
+    }
+
     let mine = topology.placement().written_by(topology.me()).map(|(partition, _)| partition);
     let doubted: Vec<Partition> =
         mine.filter(|partition| round.scope.overlaps(Arcs::of(*partition))).collect();
@@ -302,7 +335,7 @@ async fn ask_for(shared: &Arc<Shared>, node: NodeId, versions: &Bytes) -> Result
         // A node without services can't miss writes.
         return Ok(KeptForOthers::none());
     }
-    let until = shared.env.now() + ANSWER_MAX;
+    let until = shared.env.now() + ANSWER_MAX * shared.env.lag().slowdown();
     let answer = ask(shared, 0, node, core_message::KEPT, versions.clone(), until).await?;
     let answer = Msg::<KeptForOthers>::from_bytes(answer);
     answer.map(|answer| answer.to_owned()).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))

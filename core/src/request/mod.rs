@@ -37,6 +37,7 @@ pub(crate) mod routing;
 mod rows;
 pub(crate) mod scan;
 mod scatter;
+mod shedding;
 pub(crate) mod totals;
 pub(crate) mod watch;
 pub(crate) mod write;
@@ -608,7 +609,9 @@ impl<V: Vnode, K> Request<V, K> {
             arrival,
             received,
         };
+        let admitted = shedding::AdmittedRequest::write(shared, &spec, &body)?;
         let written = routing::update(shared, &plan.topology, spec, message, body, retry).await;
+        admitted.finish(&written);
         shared.metrics.services[index].update.finished(written.is_ok(), shared.env.now() - started);
         let reply = written?.reply;
         if reply.is_empty() && R::check(&reply).is_err() {
@@ -647,6 +650,8 @@ impl<V: Vnode, K> Request<V, K> {
             let target = register::Target::new(index, plan.at, plan.quorum.n, plan.deadline);
             return Box::pin(register::read_raw(shared, &target)).await;
         }
+        let is_owner = plan.topology.is_mine(plan.topology.partition(plan.at.position), plan.quorum.n);
+        let admitted = shedding::AdmittedRequest::read(shared, index, is_owner)?;
         let spec = read::ReadSpec {
             service: plan.service,
             at: plan.at,
@@ -655,6 +660,7 @@ impl<V: Vnode, K> Request<V, K> {
             deadline: plan.deadline,
         };
         let found = read::read(shared, &plan.topology, spec).await;
+        admitted.finish_read(shared, is_owner, &found);
         // A node that is out of service may have missed acknowledged writes.
         let found = match found {
             Ok(_) if shared.has_withdrawn() => Err(RequestError::NotServing("it is out of service".into())),

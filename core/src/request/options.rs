@@ -169,7 +169,7 @@ pub enum RequestError {
         /// Why the partition could not be read.
         failure: Failure,
     },
-    /// The write backlog has reached its limit. Nothing was done.
+    /// The node has more requests than it can serve in time, or its write backlog is full. Nothing was done.
     #[error("the node is overloaded: try again later, or with fewer requests at once")]
     Overloaded,
     /// The disk is full. Nothing was done.

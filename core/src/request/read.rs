@@ -8,6 +8,7 @@
 
 mod consult;
 mod fast;
+mod hedge;
 mod repair;
 
 use super::{
@@ -117,6 +118,7 @@ async fn read_then(
     may_repair: bool,
 ) -> Result<RawFound, RequestError> {
     spec.service = former::in_use(&shared.master.services, topology, spec.service);
+    shared.overload.read_hedges.earn(1);
     let repair = if may_repair { Repair::draw(shared) } else { Repair::Never };
     let reach = shared.reach(shared.master.services[spec.service].code);
     let fast =
@@ -201,6 +203,8 @@ struct ReplicaRequest {
     state: ReplicaState,
     /// The replica was slow, so another one was asked as well.
     hedged: bool,
+    /// It is a hedge whose cost the budget gets back if it is answered in time.
+    is_refundable: bool,
     /// The replica's item is included in the merged result.
     counted: bool,
     /// The response has been reported to the tally.
@@ -566,6 +570,7 @@ impl Reading {
     }
 
     fn take_answer(&mut self, index: usize, outcome: Outcome) {
+        self.note_response(index, outcome.is_ok());
         let node = self.asked[index].node;
         let said = self.understand(outcome).unwrap_or_else(|failure| {
             let newer = newer_ver(&failure).filter(|ver| *ver > self.list.ver());
@@ -616,28 +621,6 @@ impl Reading {
         self.merged = Some(merged);
         Ok(digest)
     }
-
-    fn next_hedge(&self) -> Option<Instant> {
-        let slow = self.asked.iter().filter(|asked| asked.is_awaited() && !asked.hedged);
-        slow.map(|asked| asked.at + self.shared.read_score(asked.node, self.spec.service).hedge_delay()).min()
-    }
-
-    /// Sends a hedged request for each replica that has exceeded its hedge delay.
-    fn hedge_late(&mut self) {
-        let now = self.shared.env.now();
-        for index in 0..self.asked.len() {
-            let asked = &self.asked[index];
-            let late = asked.at + self.shared.read_score(asked.node, self.spec.service).hedge_delay() <= now;
-            if !asked.is_awaited() || asked.hedged || !late {
-                continue;
-            }
-            self.asked[index].hedged = true;
-            let rank = Self::rank(&self.shared, &self.reach, self.spec.service);
-            if let Some(ask) = self.tally.choose_one(rank) {
-                self.ask(ask);
-            }
-        }
-    }
 }
 
 impl ReplicaResponse {
@@ -656,6 +639,7 @@ impl ReplicaRequest {
             item_due: false,
             state: ReplicaState::Waiting,
             hedged: false,
+            is_refundable: false,
             counted: false,
             told: false,
             trust: None,

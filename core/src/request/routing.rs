@@ -15,10 +15,11 @@ use super::{
 use crate::{
     arrival::{self, Arrival},
     dispatch::{
-        Outgoing, RECONNECT_PAUSE, SUBSTITUTES_MIN, Shared,
+        Outgoing, RECONNECT_PAUSE, SUBSTITUTES_MIN, Shared, SizeClass,
         forwarding::{self, STALL_RESENDS_MAX},
     },
     origin::Sender,
+    overload::{Priority, weight_of},
     quorum::{Achieved, Quorum, Tally},
     reply::{Failure, FailureCode, ReplyTo},
     ring::{Serving, Use},
@@ -30,9 +31,12 @@ use rondel_proto::{
     frame::{Head, flags},
     id::NodeId,
 };
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-/// How long a remote coordinator may be silent before another is asked as well.
+/// How long a remote coordinator may be silent before another is asked as well, if the hedge budget allows that.
 const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
 /// The size of the quorum header before the message in a forwarded request.
 const QUORUM_BYTES: usize = 6;
@@ -77,13 +81,15 @@ async fn ask_each(
     let mut last = RequestError::NotServing("no node that could coordinate the write is up".into());
     let mut unknown = false;
     let mut index = 0;
+    let weight = weight_of(body.len());
+    let mut passed_on_at: Option<Instant> = None;
     while let Some(&node) = nodes.get(index) {
         let outcome = if node == shared.me {
             run_here(shared, topology, spec.clone(), message, body.clone()).await
         } else {
-            // A slow coordinator is better than this node, if it would only refuse.
+            // A slow coordinator is better than none, and than this node if it would only refuse.
             let is_last_resort =
-                shared.has_stepped_aside() && nodes[index + 1..].iter().all(|next| *next == shared.me);
+                nodes[index + 1..].iter().all(|next| *next == shared.me && shared.has_stepped_aside());
             Box::pin(ask(shared, topology, node, &spec, message, &body, retry_elsewhere && !is_last_resort))
                 .await
         };
@@ -98,7 +104,13 @@ async fn ask_each(
         let error = match outcome {
             // This coordinator wrote nothing, but a lost one may have.
             Ok(written) if unknown && written.achieved == Achieved::default() => RequestError::Unknown,
-            Ok(written) => return Ok(written),
+            Ok(written) => {
+                // A prompt answer shows that only the earlier coordinator was slow.
+                if passed_on_at.is_some_and(|at| shared.env.now() < at + patience_with(shared, node, &body)) {
+                    shared.overload.write_hedges.refund(weight);
+                }
+                return Ok(written);
+            }
             Err(error) => error,
         };
         let now = shared.env.now();
@@ -110,7 +122,10 @@ async fn ask_each(
             && now < spec.deadline;
         unknown |= error == RequestError::Unknown;
         last = error;
-        if !go_on {
+        if !go_on || index + 1 == nodes.len() && is_busy {
+            break;
+        }
+        if is_busy && !shared.affords(&shared.overload.write_hedges, weight, Priority::High) {
             break;
         }
         if let Err(abandoned) = spec.sender.check(&shared.env, now) {
@@ -120,6 +135,7 @@ async fn ask_each(
         }
 
         index += 1;
+        passed_on_at = Some(now);
         if last == RequestError::Unknown && index < nodes.len() {
             shared.metrics.retries.repeated_forwards.increment(1);
             spec.arrival = spec.arrival.map(Arrival::after_silence);
@@ -248,8 +264,8 @@ async fn ask(
     let mut outgoing =
         Outgoing { head, key: spec.at.key.clone(), body: framed.freeze(), deadline: spec.deadline };
     let mut now = shared.env.now();
-    let until = match retry_elsewhere {
-        true => spec.deadline.min(now + COORDINATOR_PATIENCE),
+    let mut until = match retry_elsewhere {
+        true => spec.deadline.min(now + patience_with(shared, node, body)),
         false => spec.deadline,
     };
 
@@ -262,12 +278,17 @@ async fn ask(
         }
 
         outgoing.head.stand_in = shared.forwarding_bits(node, arrival.is_some());
-        let (reply, answer) = ReplyTo::channel();
+        let (reply, mut answer) = ReplyTo::channel();
         shared.send(node, spec.service, outgoing.clone(), reply);
-        let failure = match shared.env.timeout_at(until, answer).await {
-            Ok(Ok(body)) => return parse_written(body),
-            Ok(Err(failure)) => failure,
-            Err(_) => return Err(RequestError::Unknown),
+        let may_pass_on =
+            || shared.affords(&shared.overload.write_hedges, weight_of(body.len()), Priority::High);
+        let failure = loop {
+            match shared.env.timeout_at(until, &mut answer).await {
+                Ok(Ok(body)) => return parse_written(body),
+                Ok(Err(failure)) => break failure,
+                Err(_) if until >= spec.deadline || may_pass_on() => return Err(RequestError::Unknown),
+                Err(_) => until = spec.deadline.min(until + COORDINATOR_PATIENCE),
+            }
         };
         if let Some(held) = forwarding::later_write_of(&failure) {
             return Ok(Written::nothing(Bytes::new(), Some(held)));
@@ -289,6 +310,16 @@ async fn ask(
         }
         shared.env.sleep(RECONNECT_PAUSE).await;
         outgoing.head.flags |= flags::RETRY;
+    }
+}
+
+/// Returns how long a coordinator may be silent. A large update needs further time for its bytes.
+fn patience_with(shared: &Shared, node: NodeId, body: &[u8]) -> Duration {
+    match SizeClass::of(body) {
+        SizeClass::Small => COORDINATOR_PATIENCE,
+        SizeClass::Large => {
+            COORDINATOR_PATIENCE + shared.score_of(node, SizeClass::Large).large_hedge_delay(body.len())
+        }
     }
 }
 

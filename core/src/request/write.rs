@@ -9,6 +9,7 @@
 mod background;
 mod bulk;
 mod deltas;
+mod hedge;
 
 use super::{
     loss::{LOOK_EVERY, LOST_MAX, is_of_a_lost_node},
@@ -20,7 +21,8 @@ use crate::{
         Admitted, Inbox, Outgoing, Reach, Shared, SizeClass, Without, WriteTrace, request_trace::CallTarget,
     },
     origin::Sender,
-    quorum::{Achieved, Ask, AskId, AskState, Quorum, Tally, Unmet, Verdict},
+    overload::{OverdueCopy, weight_of},
+    quorum::{Achieved, Ask, AskId, Quorum, Tally, Unmet, Verdict},
     reply::{Accepted, Failure, Outcome, ReplyTo},
     ring::{ActiveList, Use},
     store::RowKey,
@@ -43,10 +45,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::oneshot;
-
-/// A fallback replaces a replica that is silent for this long, regardless of the hedge budget. A hung node must not
-/// leave a write with one replica too few.
-const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The delay of a client's write while the store's backlog is near its limit.
 const SLOW_DOWN: Duration = Duration::from_millis(5);
@@ -73,6 +71,13 @@ pub(crate) struct WriteSpec {
     pub(crate) arrival: Option<Arrival>,
     /// When this node has received such a write, if it is the first node.
     pub(crate) received: Option<Instant>,
+}
+
+impl WriteSpec {
+    pub(super) fn needs_more_than_majority(&self) -> bool {
+        let Quorum { n, need, durable, owners, nodes, .. } = self.quorum;
+        need.max(durable).max(owners).max(nodes) > n / 2 + 1
+    }
 }
 
 /// The result of a coordinated write.
@@ -115,7 +120,7 @@ pub(crate) async fn coordinate(
         Ok(Admitted::Later) => shared.env.sleep(SLOW_DOWN + shared.durable.write_delay()).await,
         Err(code) => return Err(RequestError::of(Failure::new(code))),
     }
-    shared.requests.hedge_budget.earn();
+    shared.overload.write_hedges.earn(weight_of(body.len()));
     let mut topology = topology.clone();
     loop {
         let ran = match spec.bulk {
@@ -145,6 +150,11 @@ async fn run(
 ) -> Result<Ran, RequestError> {
     // Boxed, like the rare steps of a write, because every future that holds it is copied several times.
     let mut replication = Box::new(Replication::new(shared, topology, spec)?);
+    if replication.would_add_to_backlogs(SizeClass::of(&body)) {
+        shared.metrics.overload.shed_requests.increment(1);
+        return Err(RequestError::Overloaded);
+    }
+
     let (early, executed) = oneshot::channel();
     let early = Box::new(move |executed| drop(early.send(executed)));
     let own_part = replication.take_own_part();
@@ -235,6 +245,8 @@ struct Replication {
     overtaken: Option<(Ver, NodeId)>,
     /// Indexes into `sent` of the requests that were refused for a stale partition version.
     refused: Vec<usize>,
+    /// The requests that count against their peers' backlogs, with their indexes into `sent`.
+    overdue: Vec<(usize, OverdueCopy)>,
     /// The owners that this write skips because they were down when it began or was rerouted.
     without: Without,
     /// Set if the write is sampled for staleness prediction.
@@ -251,6 +263,10 @@ struct Sent {
     answered: bool,
     /// Its slots have also been sent to fallbacks.
     hedged: bool,
+    /// When to look again at a request for which the budget has denied a hedge.
+    postponed_until: Option<Instant>,
+    /// It is a hedge whose cost the budget gets back if it is answered in time.
+    is_refundable: bool,
 }
 
 /// An index into `sent`, and the response. `None` is an in-memory acknowledgement.
@@ -281,6 +297,7 @@ impl Replication {
             failures: Vec::new(),
             overtaken: None,
             refused: Vec::new(),
+            overdue: Vec::new(),
             without,
             trace: trace.flatten(),
             answers: Inbox::default(),
@@ -299,7 +316,14 @@ impl Replication {
     fn reply_to(&mut self, ask: AskId) -> ReplyTo {
         self.tally.sent(ask);
         let index = self.sent.len();
-        self.sent.push(Sent { ask, at: self.shared.env.now(), answered: false, hedged: false });
+        self.sent.push(Sent {
+            ask,
+            at: self.shared.env.now(),
+            answered: false,
+            hedged: false,
+            postponed_until: None,
+            is_refundable: false,
+        });
         let accepted = self.spec.quorum.counts_memory().then(|| {
             let answers = self.answers.clone();
             Box::new(move || answers.push((index, None))) as Accepted
@@ -319,12 +343,15 @@ impl Replication {
         (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item));
         offer_to_links(&self.shared, &self.spec, item);
         let unsent: Vec<AskId> = self.tally.unsent().map(|(id, _)| id).collect();
-        for ask in unsent {
-            self.send(ask);
-        }
+        self.send_unless_backlogged(unsent);
     }
 
     fn send(&mut self, id: AskId) {
+        let reply = self.reply_to(id);
+        self.send_with(id, reply);
+    }
+
+    fn send_with(&self, id: AskId, reply: ReplyTo) {
         let Ask { node, owned, stand_in, .. } = *self.tally.ask(id);
         let head = Head {
             flags: flags_of(&self.spec) | if self.trace.is_some() { flags::ACCEPT | flags::TIMED } else { 0 },
@@ -337,7 +364,6 @@ impl Replication {
         };
         let (key, body) = (self.spec.at.key.clone(), self.body.clone());
         let message = Outgoing { head, key, body, deadline: self.spec.deadline };
-        let reply = self.reply_to(id);
         match self.deltas.clone() {
             Some(interval) => deltas::send(&self.shared, node, self.spec.service, interval, message, reply),
             None => self.shared.send(node, self.spec.service, message, reply),
@@ -465,7 +491,11 @@ impl Replication {
 
     fn take(&mut self, (index, outcome): Answer) {
         let ask = self.sent[index].ask;
-        self.sent[index].answered |= outcome.is_some();
+        if let Some(outcome) = &outcome {
+            self.sent[index].answered = true;
+            self.note_response(index, outcome.is_ok());
+        }
+
         match outcome {
             None => self.tally.accepted(ask),
             Some(Ok(body)) => {
@@ -483,81 +513,13 @@ impl Replication {
                 self.tally.failed(ask);
             }
             Some(Err(failure)) => {
-                self.failures.push((self.tally.ask(ask).node, failure));
                 self.tally.failed(ask);
                 if !self.sent[index].hedged {
-                    self.stand_in_for(index);
+                    self.replace_failed(index, failure.code);
                 }
+                self.failures.push((self.tally.ask(ask).node, failure));
             }
         }
-    }
-
-    /// Returns when the next pending request is due for a hedge.
-    fn next_hedge(&self, needed: bool) -> Option<Instant> {
-        if self.spec.quorum.strict {
-            return None;
-        }
-        let waiting = self.sent.iter().filter(|sent| !sent.answered && !sent.hedged);
-        waiting.map(|sent| sent.at + self.patience(sent.ask, needed)).min()
-    }
-
-    /// Returns the hedge delay of a request: the peer's measured delay while the client is waiting and the hedge budget
-    /// lasts, and at least `PATIENCE` otherwise.
-    fn patience(&self, ask: AskId, needed: bool) -> Duration {
-        let Ask { node, state, .. } = *self.tally.ask(ask);
-        // No hedge is needed if the in-memory acknowledgement is all that the client waits for.
-        let counts = || matches!(self.tally.shortfall(), Some(Unmet::Slots { .. }));
-        let needed = needed && !(state == AskState::Accepted && counts());
-        let is_urgent = needed && node != self.shared.me && self.shared.requests.hedge_budget.left();
-
-        match SizeClass::of(&self.body) {
-            SizeClass::Small if is_urgent => self.shared.score(node).hedge_delay(),
-            SizeClass::Small => PATIENCE,
-            SizeClass::Large => {
-                let delay = self.shared.score_of(node, SizeClass::Large).large_hedge_delay(self.body.len());
-                if is_urgent { delay } else { delay.max(PATIENCE) }
-            }
-        }
-    }
-
-    fn hedge_late(&mut self, needed: bool) {
-        let now = self.shared.env.now();
-        for index in 0..self.sent.len() {
-            let Sent { ask, at, answered, hedged } = self.sent[index];
-            if !answered && !hedged && at + self.patience(ask, needed) <= now {
-                self.shared.requests.hedge_budget.spend();
-                self.stand_in_for(index);
-            }
-        }
-    }
-
-    /// Gives the slots of a node that failed or is slow to their next fallbacks.
-    fn stand_in_for(&mut self, index: usize) {
-        self.sent[index].hedged = true;
-        if self.body.is_empty() {
-            return;
-        }
-        let ask = *self.tally.ask(self.sent[index].ask);
-        let slots = ask.owned | ask.stand_in;
-        for slot in (0..16u8).filter(|slot| slots >> slot & 1 == 1) {
-            let asks = self.tally.asks().filter(|(_, ask)| (ask.owned | ask.stand_in) >> slot & 1 == 1);
-            let excluding: Vec<NodeId> = asks.map(|(_, ask)| ask.node).collect();
-            let preferences = self.topology.preference_list(self.list.partition());
-            let next = preferences.next_fallback(&self.list, slot, &excluding, |node| self.reach.up(node));
-            let next = next.map(|next| self.hint_holder(next, &excluding));
-            let Some(ask) = next.and_then(|next| self.tally.hedge(slot, next)) else { continue };
-            self.shared.metrics.hedged_writes.increment(1);
-            self.send(ask);
-        }
-    }
-
-    /// Returns the node that stores a hint. A `fallback` that is a replica already adds no copy, so the coordinator keeps
-    /// the hint for a large item itself, and does not send the item again.
-    fn hint_holder(&self, fallback: NodeId, excluding: &[NodeId]) -> NodeId {
-        let me = self.shared.me;
-        let is_replica = |node| self.list.entry(node).is_some();
-        let is_redundant = SizeClass::of(&self.body) == SizeClass::Large && is_replica(fallback);
-        if is_redundant && is_replica(me) && !excluding.contains(&me) { me } else { fallback }
     }
 }
 

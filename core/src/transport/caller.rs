@@ -9,7 +9,7 @@ use super::{
     budget::{Budget, Reservation},
     close,
     greeting::{CommonMessages, GreetingError, receive_hello, send_hello},
-    lane::{FrameReader, Lane, Outgoing, write_lane},
+    lane::{FrameReader, Lane, Outgoing, ReadFailure, write_lane},
     link::{LARGE_FRAME_TIMEOUT, STREAM_LANE, STREAM_OWN, STREAM_TUNNEL},
     lock,
     peers::{Called, Refusal, Traffic},
@@ -139,7 +139,7 @@ pub(super) async fn accept(shared: Arc<Shared>, incoming: Incoming) {
     let addr = incoming.remote_address();
     let class = shared.config.class;
     shared.greeting.fetch_add(1, Ordering::Relaxed);
-    let greeted = shared.env.timeout(shared.config.connect_timeout, greet(&shared, incoming)).await;
+    let greeted = shared.env.timeout(shared.connect_timeout(), greet(&shared, incoming)).await;
     shared.greeting.fetch_sub(1, Ordering::Relaxed);
     match greeted {
         Ok(Ok((caller, control))) => caller.serve(control).await,
@@ -368,17 +368,18 @@ impl Caller {
         let env = &self.shared.env;
         let mut frames = FrameReader::new(env, receiver, FRAME_BYTES_MAX, self.traffic.clone());
         let arrive = async {
-            let len = frames.announced(env).await.map_err(|error| error.to_string())?;
+            let len = frames.announced(env).await?;
             let credit = self.take_credit(len, false).await;
-            match frames.next(env).await.map_err(|error| error.to_string())? {
-                Some(frame) => Ok((frame, frames.received(), credit)),
-                None => Err("a stream of its own without a request".to_owned()),
-            }
+            let frame = frames.next(env).await?.ok_or(ReadFailure::Cut)?;
+            Ok::<_, ReadFailure>((frame, frames.received(), credit))
         };
-        let Ok(arrived) = env.timeout(LARGE_FRAME_TIMEOUT, arrive).await else {
-            return Ok(()); // Dropping the stream tells the peer, whose deadline has long passed.
+        let (frame, received, credit) = match env.timeout(LARGE_FRAME_TIMEOUT, arrive).await {
+            Ok(Ok(arrived)) => arrived,
+            Ok(Err(error)) if error.is_violation() => return Err(error.to_string()),
+            // The peer resets the stream of a request that has expired. Its other requests go on.
+            Ok(Err(_)) | Err(_) => return Ok(()),
         };
-        let (frame, received, credit) = arrived?;
+
         let lane = Arc::new(Lane::new());
         self.spawn_writer(&lane, sender);
         self.dispatch(frame, received, credit, &lane, true).map_err(str::to_owned)
@@ -427,8 +428,9 @@ impl Caller {
         };
         let accepted = (head.flags & flags::ACCEPT != 0).then(|| accepted_on(lane, correlation));
         let lane = lane.clone();
+        let deadline = received + Duration::from_micros(head.deadline_us.into());
         let reply = ReplyTo::new(move |outcome| {
-            credit.caller.clone().answer(&lane, correlation, outcome, credit, alone)
+            credit.caller.clone().answer(&lane, (correlation, deadline), outcome, credit, alone)
         });
         let reply = reply.or_accepted(accepted);
         if let Err(failure) = self.judge(&head, &body) {
@@ -475,7 +477,7 @@ impl Caller {
     fn answer(
         self: Arc<Self>,
         lane: &Arc<Lane<Answer>>,
-        correlation: u64,
+        (correlation, deadline): (u64, Instant),
         mut outcome: Outcome,
         credit: Credit,
         alone: bool,
@@ -502,13 +504,21 @@ impl Caller {
             lane.push(answer);
         } else {
             let shared = self.shared.clone();
-            shared.env.spawn("transport large answer", async move { self.answer_alone(answer).await });
+            shared
+                .env
+                .spawn("transport large answer", async move { self.answer_alone(answer, deadline).await });
         }
     }
 
     /// Sends a large reply on a stream of its own. QUIC's limit on streams is the back-pressure.
-    async fn answer_alone(&self, answer: Answer) {
-        let Ok(mut sender) = self.connection.open_uni().await else { return };
+    async fn answer_alone(&self, answer: Answer, deadline: Instant) {
+        // After its deadline nobody waits for the reply, and it would only delay those behind it.
+        let env = &self.shared.env;
+        if env.now() >= deadline {
+            return;
+        }
+        let Ok(Ok(mut sender)) = env.timeout_at(deadline, self.connection.open_uni()).await else { return };
+
         let mut out = Outgoing::default();
         put_answer(&mut out, answer.correlation, &answer.said);
         // An error means that the connection has closed, so the requester is no longer waiting.

@@ -5,10 +5,20 @@
 //! acknowledgements. The minimum is a fixed window, like eRPC's session credits (Kalia, Kaminsky, Andersen: Datacenter
 //! RPCs can be general and fast, NSDI 2019). Data in flight stays bounded, and if nothing is acknowledged, only probes
 //! are sent, with backoff.
+//!
+//! The minimum does not apply while the path has a queue. Its losses then come from congestion, and several connections with
+//! the minimum window would fill a slow link with retransmissions.
 
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
-use std::{any::Any, sync::Arc, time::Instant};
+use std::{
+    any::Any,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// A path has a queue if its smoothed round-trip time exceeds its shortest by this much.
+const QUEUEING_DELAY: Duration = Duration::from_millis(25);
 
 /// A factory for CUBIC controllers with a minimum window in bytes.
 pub(super) struct FlooredCubic {
@@ -19,12 +29,13 @@ pub(super) struct FlooredCubic {
 impl ControllerFactory for FlooredCubic {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let cubic = Arc::clone(&self.cubic).build(now, current_mtu);
-        Box::new(Floored { floor_bytes: self.floor_bytes, cubic })
+        Box::new(Floored { floor_bytes: self.floor_bytes, has_queue: false, cubic })
     }
 }
 
 struct Floored {
     floor_bytes: u64,
+    has_queue: bool,
     cubic: Box<dyn Controller>,
 }
 
@@ -34,6 +45,7 @@ impl Controller for Floored {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        self.has_queue = rtt.get() >= rtt.min() + QUEUEING_DELAY;
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -56,7 +68,7 @@ impl Controller for Floored {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(self.floor_bytes)
+        self.cubic.window().max(if self.has_queue { 0 } else { self.floor_bytes })
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -66,7 +78,7 @@ impl Controller for Floored {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { floor_bytes: self.floor_bytes, cubic: self.cubic.clone_box() })
+        Box::new(Self { cubic: self.cubic.clone_box(), ..*self })
     }
 
     fn initial_window(&self) -> u64 {

@@ -2,32 +2,43 @@
 //!
 //! The listening socket goes first. A fresh source port follows, which escapes a stale NAT entry, and then tunnels through
 //! other members, which bypass a cut link. The attempts are staggered as in RFC 8305, so a healthy network sees only the first.
+//!
+//! A peer that is merely slow looks the same as a cut link. So detours have a budget, which those that connect refill.
 
 use super::{
     Route, TransportConfig, close,
     greeting::GreetingError,
     link::{Link, Target},
+    mtu_probe,
     peers::{Refusal, Remote},
     quic,
     shared::Shared,
     tls,
     tunnel::{self, Tunnel, TunnelClosed},
+    udp::UdpFlow,
     watchdog::allows_silence,
 };
-use crate::membership::certificate::CERTIFICATE_NAME;
+use crate::{membership::certificate::CERTIFICATE_NAME, overload::Priority};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use quinn::{AsyncUdpSocket, Connection, Endpoint};
 use rondel_proto::id::NodeId;
-use std::{future::pending, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    net::SocketAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
-/// The delay between the starts of two attempts.
+/// The delay between the starts of two attempts, on a node that has enough CPU time.
 const STAGGER: Duration = Duration::from_millis(250);
 /// The most relays that one dial tries. All must start well within the connect timeout.
 const RELAYS_MAX: usize = 4;
 /// How long the listening socket's second attempt may take, beyond the round-trip time of the detour.
 const SECOND_ATTEMPT: Duration = Duration::from_millis(100);
-/// The most dials that use detours at once. Each holds a socket and its buffers.
-pub(super) const DETOURED_DIALS_MAX: usize = 64;
 
 /// The routes that a dial may try after the listening socket. Each variant includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +102,7 @@ pub(super) async fn connect(
     detours: Detours,
 ) -> Result<Dialled, DialError> {
     let mut first = pin!(from_listener(shared, target));
+    let attempts = AtomicU32::new(0);
     let detour = tokio::select! {
         biased;
         dialled = &mut first => return match dialled {
@@ -101,8 +113,8 @@ pub(super) async fn connect(
             }
             dialled => dialled,
         },
-        detour = first_detour(shared, target, detours) => detour,
-        () = shared.env.sleep(shared.config.connect_timeout) => return Err(DialError::Slow(target.addr)),
+        detour = first_detour(shared, target, detours, &attempts) => detour,
+        () = shared.env.sleep(shared.connect_timeout()) => return Err(DialError::Slow(target.addr)),
     };
 
     // A peer that has just started answers whichever attempt resends next, so the race alone does not show a fault.
@@ -111,14 +123,29 @@ pub(super) async fn connect(
         biased;
         Ok(direct) = first => Ok(direct),
         Ok(direct) = from_listener(shared, target) => Ok(direct),
-        () = shared.env.sleep(patience) => Ok(detour),
+        () = shared.env.sleep(patience) => {
+            shared.detours.refund(attempts.load(Ordering::Relaxed));
+            Ok(detour)
+        }
     }
 }
 
-/// Returns the first detour that connects. It never completes if none does.
-async fn first_detour(shared: &Arc<Shared>, target: Target, detours: Detours) -> Dialled {
-    shared.env.sleep(STAGGER).await;
-    let _permit = shared.detoured_dials.acquire().await;
+/// Returns the first detour that connects. It never completes if none does. `paid` counts the attempts.
+async fn first_detour(shared: &Arc<Shared>, target: Target, detours: Detours, paid: &AtomicU32) -> Dialled {
+    let stagger = || STAGGER * shared.env.lag().slowdown();
+    shared.env.sleep(stagger()).await;
+
+    // The dials to dead members never end, and must leave tokens for a link that is cut later.
+    let is_hopeless = target
+        .node
+        .and_then(|node| shared.peers.get(node))
+        .is_none_or(|it| it.is_unreachable(shared.env.now()));
+    let priority = if is_hopeless { Priority::Low } else { Priority::High };
+    let pay = || {
+        let is_afforded = shared.detours.spend(1, priority, shared.env.now(), shared.env.lag().slowdown());
+        paid.fetch_add(is_afforded.into(), Ordering::Relaxed);
+        is_afforded
+    };
 
     let mut relays = match target.node {
         Some(node) if detours != Detours::FreshPort => relay_candidates(shared, node),
@@ -126,6 +153,10 @@ async fn first_detour(shared: &Arc<Shared>, target: Target, detours: Detours) ->
     };
     if detours == Detours::AnyRelay && !shared.closing() {
         for relay in &relays {
+            // A relay that needs a handshake first is a further attempt.
+            if !relay.has_link() && !pay() {
+                continue;
+            }
             if relay.link_with(shared, Detours::ConnectedRelays).is_ok_and(|link| link.is_relayed()) {
                 relay.needed_as_relay.notify_one();
             }
@@ -133,7 +164,16 @@ async fn first_detour(shared: &Arc<Shared>, target: Target, detours: Detours) ->
     }
 
     let mut attempts = FuturesUnordered::new();
-    attempts.push(from_fresh_port(shared, target).boxed());
+    let fresh = async {
+        // A peer that is slow or dead would only find one more handshake in its socket.
+        let flow = UdpFlow::open(shared, target.addr).ok()?;
+        mtu_probe::is_listening(&shared.env, &flow).await.then_some(())?;
+        while !pay() {
+            shared.env.sleep(stagger()).await;
+        }
+        from_fresh_port(shared, target).await
+    };
+    attempts.push(fresh.boxed());
     loop {
         let succeeded = async {
             loop {
@@ -144,12 +184,14 @@ async fn first_detour(shared: &Arc<Shared>, target: Target, detours: Detours) ->
                 }
             }
         };
-        if let Ok(dialled) = shared.env.timeout(STAGGER, succeeded).await {
+        if let Ok(dialled) = shared.env.timeout(stagger(), succeeded).await {
             return dialled;
         }
 
         let ready = relays.iter().enumerate().find_map(|(index, relay)| Some((index, carrier(relay)?)));
-        if let Some((index, link)) = ready {
+        if let Some((index, link)) = ready
+            && pay()
+        {
             attempts.push(through_relay(shared, target, relays.remove(index).node, link).boxed());
         }
     }
@@ -219,6 +261,7 @@ async fn handshake(
     config: &TransportConfig,
     target: Target,
 ) -> Result<Connection, DialError> {
+    shared.handshakes.fetch_add(1, Ordering::Relaxed);
     let tls = shared.tls().client(target.fingerprint)?;
     if target.node.is_some() {
         let client = quic::silent_client(&shared.env, config, tls.clone());

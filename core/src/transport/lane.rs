@@ -194,6 +194,13 @@ pub(super) enum ReadFailure {
     Cut,
 }
 
+impl ReadFailure {
+    /// Whether the peer has broken the protocol. Otherwise it has only given up on the stream.
+    pub(super) fn is_violation(&self) -> bool {
+        !matches!(self, Self::Ended(_))
+    }
+}
+
 /// Splits a stream into frames.
 pub(super) struct FrameReader {
     stream: RecvStream,

@@ -408,7 +408,7 @@ async fn open(
 
     // The hellos get a timeout of their own, because a slow tunnel may have used up most of the first.
     let streams =
-        shared.env.timeout(shared.config.connect_timeout, bring_up(shared, link, target, &dialled)).await;
+        shared.env.timeout(shared.connect_timeout(), bring_up(shared, link, target, &dialled)).await;
     Ok((dialled, streams.map_err(|_| DialError::Slow(target.addr))??))
 }
 
@@ -526,6 +526,9 @@ async fn send_large(link: Arc<Link>, connection: Connection) {
     let mut batch = Vec::new();
     while link.large.drain(&mut batch).await {
         for ask in batch.drain(..) {
+            if link.env.now() >= ask.deadline {
+                continue; // The sweep answers it.
+            }
             let Ok(stream) = connection.open_bi().await else { return };
             link.env.clone().spawn("transport large request", ask_alone(link.clone(), stream, ask));
         }
@@ -571,7 +574,8 @@ async fn receive_large(shared: &Arc<Shared>, link: &Arc<Link>, connection: &Conn
         link.env.clone().spawn("transport large reply", async move {
             let received =
                 shared.env.timeout(LARGE_FRAME_TIMEOUT, receive_alone(&shared, &link, stream)).await;
-            if let Err(why) = received.unwrap_or(Err("a large reply did not arrive in time".to_owned())) {
+            // A reply that is late fails only its own request, at its deadline.
+            if let Ok(Err(why)) = received {
                 connection.close(close::FRAME.into(), why.as_bytes());
             }
         });

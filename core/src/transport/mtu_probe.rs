@@ -1,7 +1,8 @@
 //! Tells a path whose MTU is below QUIC's minimum from one that is cut. A handshake fails on both.
 //!
 //! A node answers a packet for an unknown connection with a stateless reset (RFC 9000 §10.3), whatever the packet's size. So
-//! the probe needs no connection and works with every release. The answer is not authenticated, and serves only for diagnosis.
+//! the probe needs no connection and works with every release. The answer is not authenticated. It serves for diagnosis, and
+//! shows that a detour is worth a handshake.
 
 use super::{peers::Remote, quic::MTU_MIN, shared::Shared, udp::UdpFlow};
 use crate::env::Env;
@@ -44,13 +45,25 @@ pub(super) fn start(shared: &Arc<Shared>, remote: &Arc<Remote>) {
 
 async fn is_answered(env: &Env, flow: Option<UdpFlow>, bytes: u16) -> bool {
     let Some(flow) = flow else { return false };
+    ping(env, &flow, bytes).await
+}
+
+/// Returns whether a process reads the socket at the other end of a flow. That costs it far less than a handshake.
+pub(super) async fn is_listening(env: &Env, flow: &UdpFlow) -> bool {
+    ping(env, flow, SMALL_BYTES).await
+}
+
+async fn ping(env: &Env, flow: &UdpFlow, bytes: u16) -> bool {
     let mut packet = vec![0; bytes.into()];
     packet[0] = SHORT_HEADER;
     let mut reply = vec![0; MTU_MIN.into()];
 
+    let mut rng = env.rng();
     for _ in 0..ATTEMPTS {
+        // Earlier releases send one reset in 20 ms, so two probes in step would always silence one of them.
+        let timeout = rng.between(ATTEMPT_TIMEOUT / 2, ATTEMPT_TIMEOUT * 3 / 2);
         if flow.send(&packet).await.is_ok()
-            && let Ok(Ok(_)) = env.timeout(ATTEMPT_TIMEOUT, flow.receive(&mut reply)).await
+            && let Ok(Ok(_)) = env.timeout(timeout, flow.receive(&mut reply)).await
         {
             return true;
         }

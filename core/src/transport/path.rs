@@ -4,6 +4,7 @@ use super::{Transport, link::Link, peers::Remote, relay::RelayStats};
 use rondel_proto::id::NodeId;
 use std::{
     net::SocketAddr,
+    sync::atomic::Ordering,
     time::{Duration, Instant},
 };
 
@@ -111,6 +112,15 @@ impl Transport {
     pub(crate) fn relayed_links(&self) -> usize {
         let peers = self.0.shared.peers.all();
         peers.iter().filter_map(|remote| remote.connected_link()).filter(|link| link.is_relayed()).count()
+    }
+
+    /// Returns the number of handshakes that this transport has begun.
+    pub(crate) fn handshakes(&self) -> u64 {
+        self.0.shared.handshakes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn denied_detours(&self) -> u64 {
+        self.0.shared.detours.denials()
     }
 
     pub(crate) fn relay_stats(&self) -> RelayStats {

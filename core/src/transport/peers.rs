@@ -443,6 +443,11 @@ impl Remote {
         lock(&self.state).link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
     }
 
+    /// Whether a link is up or being dialled.
+    pub(super) fn has_link(&self) -> bool {
+        lock(&self.state).link.is_some()
+    }
+
     pub(super) fn connected_link(&self) -> Option<Arc<Link>> {
         lock(&self.state).link.clone().filter(|link| link.connected())
     }

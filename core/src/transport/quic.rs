@@ -41,6 +41,8 @@ const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// Pause between searches for a larger MTU. Each costs a connection dozens of probes, so quinn's ten minutes would
 /// dominate the idle traffic of a large cluster. A smaller MTU is detected at once.
 const MTU_DISCOVERY_INTERVAL: Duration = Duration::from_hours(24);
+/// The least time between two stateless resets. Several peers may test their detours at once, and each needs a reset.
+const RESET_INTERVAL: Duration = Duration::from_micros(100);
 /// Buffer for received datagrams. They are the watchdog's pings, and are never read.
 const PING_BUFFER_BYTES: usize = 128;
 
@@ -100,6 +102,7 @@ fn endpoint_config(env: &Env, config: &TransportConfig, key: &[u8]) -> quinn::En
     settings
         .max_udp_payload_size(mtu_max(config))
         .expect("at least what QUIC needs")
+        .min_reset_interval(RESET_INTERVAL)
         .reset_key(Arc::new(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret)))
         .cid_generator(move || Box::new(RandomIds(ids.clone())));
     settings

@@ -6,7 +6,7 @@
 
 use super::{
     budget::Budget,
-    lock,
+    lock, mtu_probe,
     shared::Shared,
     tunnel::{put_datagram, read_datagram},
     udp::{RECEIVE_BYTES_MAX, UdpFlow},
@@ -94,6 +94,12 @@ pub(super) async fn serve(
     let mut receiver = BufReader::new(receiver);
     let Ok(target) = receiver.read_u128_le().await else { return };
     let Some(flow) = flow_to(shared, NodeId(target)) else { return };
+
+    // A target that is slow or dead would only find one more handshake in its socket.
+    if !mtu_probe::is_listening(&shared.env, &flow).await {
+        return;
+    }
+
     let admit = |datagram: &[u8]| shared.relay.admit(datagram, shared.env.now());
 
     let to_target = async {

@@ -5,7 +5,6 @@ use super::{
     budget::Budget,
     caller::{self, Caller},
     close,
-    dial::DETOURED_DIALS_MAX,
     link::{Class, Link, Target},
     lock, mtu_probe,
     peers::{Peers, Refusal, not_a_member, same_lineage},
@@ -18,6 +17,7 @@ use super::{
 };
 use crate::{
     env::Env,
+    overload::{BudgetLimits, RetryBudget},
     reply::{Failure, FailureCode, ReplyTo},
 };
 use bytes::Bytes;
@@ -73,7 +73,9 @@ pub(super) struct Shared {
     pub(super) replies_queued: Arc<Budget>,
     pub(super) request_credit: Semaphore,
     pub(super) reply_credit: Semaphore,
-    pub(super) detoured_dials: Semaphore,
+    pub(super) detours: RetryBudget,
+    /// The handshakes that this transport has begun.
+    pub(super) handshakes: AtomicU64,
     pub(super) mtu_probes: Arc<Semaphore>,
     pub(super) relay: RelayLimits,
     ids: AtomicU64,
@@ -102,7 +104,8 @@ impl Shared {
             replies_queued: Budget::new(config.node_bytes_max),
             request_credit: Semaphore::new(credit_bytes),
             reply_credit: Semaphore::new(credit_bytes),
-            detoured_dials: Semaphore::new(DETOURED_DIALS_MAX),
+            detours: RetryBudget::new(BudgetLimits::DETOURS),
+            handshakes: AtomicU64::new(0),
             mtu_probes: Arc::new(Semaphore::new(mtu_probe::PROBES_MAX)),
             relay: RelayLimits::new(env.now()),
             hello: RwLock::default(),
@@ -141,6 +144,11 @@ impl Shared {
         let mut addr = self.config.bind;
         addr.set_port(0);
         self.env.bind(addr)
+    }
+
+    /// Returns the time for a handshake, and again for the hellos. A slow node that gave up sooner would only start again.
+    pub(super) fn connect_timeout(&self) -> Duration {
+        self.config.connect_timeout * self.env.lag().slowdown()
     }
 
     fn connections_max(&self) -> usize {

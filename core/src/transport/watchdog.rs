@@ -90,7 +90,8 @@ impl Watchdog {
             while lock(&self.in_use).is_empty() {
                 self.added.notified().await;
             }
-            self.env.sleep(self.interval()).await;
+            // A node that lacks CPU time reads its acknowledgements late.
+            self.env.sleep(self.interval() * self.env.lag().slowdown()).await;
             let mut sampled = mem::take(&mut *lock(&self.in_use));
             sampled.retain(|progress| progress.upgrade().is_some_and(|progress| progress.sample()));
             lock(&self.in_use).append(&mut sampled);

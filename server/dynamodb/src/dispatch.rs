@@ -68,7 +68,7 @@ impl Operation {
     }
 
     pub(crate) async fn run(&self, cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
-        let _turn = cx.request.turn().await;
+        let _turn = cx.request.first_turn().await.map_err(ApiError::unavailable)?;
         let work = (self.handler)(cx, body);
         if !self.is_write() {
             return cx.request.run(work).await.map_err(|error| match error {

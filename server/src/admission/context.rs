@@ -125,6 +125,18 @@ impl RequestContext {
         Turn { _held: self.guard.turn(&self.who).await }
     }
 
+    /// As [`Self::turn`], for the start of a request. It refuses to join a queue in which the client has waited too long.
+    ///
+    /// # Errors
+    /// [`AdmissionError::Overloaded`].
+    pub async fn first_turn(&self) -> Result<Turn, AdmissionError> {
+        if self.guard.has_standing_queue(&self.who) {
+            self.guard.metrics().shed.increment(1);
+            return Err(AdmissionError::Overloaded);
+        }
+        Ok(self.turn().await)
+    }
+
     /// Runs work that changes nothing, and drops it after a minute or when the client loses its rights.
     ///
     /// # Errors

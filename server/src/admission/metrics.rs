@@ -10,6 +10,7 @@ pub(crate) struct AdmissionMetrics {
     pub(crate) quota_exceeded: Counter,
     pub(crate) no_memory: Counter,
     pub(crate) timed_out: Counter,
+    pub(crate) shed: Counter,
     /// The requests to the admin listener's data routes.
     pub(crate) admin: ClientMetrics,
 }
@@ -19,6 +20,12 @@ impl AdmissionMetrics {
         metrics::with_local_recorder(recorder, || {
             let name = "rondel_admission_refusals_total";
             describe_counter!(name, Unit::Count, "Requests that admission has refused or ended, by reason");
+            let shed = "rondel_admission_shed_requests_total";
+            describe_counter!(
+                shed,
+                Unit::Count,
+                "Requests refused because their client's queue for the CPUs was too long"
+            );
 
             let of = |reason: &'static str| counter!(name, "reason" => reason);
             Self {
@@ -27,6 +34,7 @@ impl AdmissionMetrics {
                 quota_exceeded: of("quota_exceeded"),
                 no_memory: of("no_memory"),
                 timed_out: of("timeout"),
+                shed: counter!(shed),
                 admin: ClientMetrics::new(recorder, Api::Admin),
             }
         })

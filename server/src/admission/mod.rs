@@ -46,6 +46,9 @@ pub enum AdmissionError {
     /// The request has reached its deadline.
     #[error("the request timed out")]
     Timeout,
+    /// The client's earlier requests have long been waiting for the node's CPUs. Nothing was done.
+    #[error("the node is overloaded: try again later, or with fewer requests at once")]
+    Overloaded,
 }
 
 /// A response whose bytes are billed.

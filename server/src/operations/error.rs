@@ -107,6 +107,7 @@ impl From<AdmissionError> for Error {
             AdmissionError::Denied(denied) => Self::Denied(denied),
             AdmissionError::RateLimited(limit) => Self::Quota(limit.0),
             AdmissionError::Timeout => Self::Riak(RiakError::Timeout),
+            AdmissionError::Overloaded => Self::Riak(RiakError::Overload),
         }
     }
 }

@@ -229,7 +229,7 @@ impl Server {
             delay.await;
         }
 
-        let _turn = request.turn().await;
+        let _turn = request.first_turn().await?;
         if let Some(change) = asked.props_change() {
             let owned =
                 with_hook_owner(change, who, needs.on, self.services.kv.buckets(), self.guard.access());

@@ -4,7 +4,7 @@
 //! Each node is served independently, so a slow one delays no other. Two kinds of hints are delivered one by one
 //! instead: those for a moving slot, which two nodes must receive, and those whose item can't be read locally.
 
-use super::{AWAITED_WALK_PERIOD, DELIVERIES_MAX, DELIVERY_DEADLINE, Hint, HintWalk};
+use super::{AWAITED_WALK_PERIOD, DELIVERIES_MAX, Hint, HintWalk, delivery_timeout};
 use crate::{
     dispatch::{Outgoing, Shared},
     handoff::turn,
@@ -246,7 +246,7 @@ impl Delivery {
             position: partition.first(),
             ..self.shared.head(walk.service, core_message::HAND_OVER)
         };
-        let deadline = self.shared.env.now() + DELIVERY_DEADLINE;
+        let deadline = self.shared.env.now() + delivery_timeout(&body);
         let outgoing = Outgoing { head, key: Bytes::new(), body, deadline };
         self.shared.ask_bulk(to.node, walk.service, outgoing).await
     }

@@ -21,6 +21,10 @@ impl Liveness {
             Claim::Alive if rumour.generation > member.generation => {
                 member.generation = rumour.generation;
                 self.rumours.spread(rumour);
+                if member.status() != Status::Dead {
+                    // The member has refuted a suspicion: it was only late, and would soon be suspected again.
+                    self.allow_for_delay(rumour.node, 2 * self.config.probe_timeout);
+                }
                 self.revive(rumour.node);
             }
             Claim::Alive => {}
@@ -65,10 +69,16 @@ impl Liveness {
             Belief::Alive | Belief::Suspect(_) | Belief::Dead => {
                 member.generation = rumour.generation;
                 self.rumours.spread(rumour);
-                self.enter(rumour.node, Belief::Suspect(Suspicion::new(rumour.by, now)));
+                // If every member probed the suspect, its load would grow with the cluster.
+                let others = self.members.len();
+                let is_witness =
+                    others <= self.config.confirmations || self.rng.index(others) < self.config.confirmations;
+                self.enter(rumour.node, Belief::Suspect(Suspicion::new(rumour.by, is_witness, now)));
                 // A suspect gets no time for handshakes.
+                let timeout =
+                    self.health.stretch(self.config.probe_timeout).max(self.probe_timeout(rumour.node));
                 if let Some(probe) = self.probes.get_mut(&rumour.node) {
-                    probe.deadline = probe.deadline.min(now + self.health.stretch(self.config.probe_timeout));
+                    probe.deadline = probe.deadline.min(now + timeout);
                 }
                 self.attend_suspects(now);
             }

@@ -19,7 +19,10 @@ impl Liveness {
     pub(super) fn handle_ack(&mut self, from: NodeId, ack: &Ack, now: Instant) {
         if self.relays.get(&ack.sequence).is_some_and(|relay| relay.target == from) {
             self.end_relay(ack.sequence, Some(ack.generation));
-        } else if self.probes.get(&from).is_some_and(|probe| probe.sequence == ack.sequence) {
+        } else if let Some(probe) = self.probes.get(&from).filter(|probe| probe.sequence == ack.sequence) {
+            let delay = now.saturating_duration_since(probe.began);
+            self.last_delays = [delay, self.last_delays[0]];
+            self.allow_for_delay(from, delay);
             self.answered(from, now);
         }
     }

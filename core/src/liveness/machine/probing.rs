@@ -1,16 +1,22 @@
 //! Probing: selects the next member to probe, and handles probe timeouts.
 
 use super::{Belief, Liveness, Member, SMALL_CLUSTER};
-use crate::liveness::{
-    Status,
-    message::{Claim, Message, PingFor, Rumour},
-    probe::{Probe, Stage},
+use crate::{
+    liveness::{
+        Status,
+        message::{Claim, Message, PingFor, Rumour},
+        probe::{Probe, Stage},
+    },
+    overload::Priority,
 };
 use rondel_proto::id::NodeId;
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
 };
+
+/// A slow member gets at most this many probe timeouts to answer.
+const ALLOWANCE_MAX: u32 = 4;
 
 impl Liveness {
     pub(super) fn take_turn(&mut self, now: Instant) {
@@ -40,7 +46,7 @@ impl Liveness {
         if let Some(member) = self.members.get_mut(&node) {
             member.is_unprobed = false;
         }
-        self.probes.insert(node, Probe { sequence, stage: Stage::Direct, deadline });
+        self.probes.insert(node, Probe { sequence, began: now, stage: Stage::Direct, deadline });
         self.ping(node, sequence);
     }
 
@@ -48,7 +54,7 @@ impl Liveness {
     fn handshake_allowance(&self, node: NodeId) -> Duration {
         let is_new = |member: &Member| member.is_unprobed && member.status() == Status::Alive;
         let applies = self.members.len() >= SMALL_CLUSTER && self.members.get(&node).is_some_and(is_new);
-        if applies { self.handshake_timeout } else { Duration::ZERO }
+        if applies { self.handshake_timeout * self.health.slowdown } else { Duration::ZERO }
     }
 
     /// Starts the indirect stage of a probe: asks the helpers, and pings the member again.
@@ -67,13 +73,32 @@ impl Liveness {
         }
     }
 
-    /// Returns the probe timeout. Poor local health stretches it, except for suspects, which need frequent chances to
-    /// refute.
-    fn probe_timeout(&self, node: NodeId) -> Duration {
-        match self.status(node) {
-            Some(Status::Suspect) => self.config.probe_timeout,
+    /// Returns the probe timeout. Missed replies do not stretch that of a suspect, which needs frequent chances to refute.
+    pub(super) fn probe_timeout(&self, node: NodeId) -> Duration {
+        let timeout = match self.status(node) {
+            Some(Status::Suspect) => self.extra_probe_interval(),
             _ => self.health.stretch(self.config.probe_timeout),
+        };
+        let of_member = self.members.get(&node).map_or(Duration::ZERO, |member| member.allowance);
+        let of_all = self.allowance_for(self.last_delays[0].min(self.last_delays[1]));
+        timeout.max(of_member).max(of_all)
+    }
+
+    /// Returns the least time between two unscheduled probes of one member.
+    pub(super) fn extra_probe_interval(&self) -> Duration {
+        self.config.probe_timeout * self.health.slowdown
+    }
+
+    /// Adapts a member's probe timeout to an answer that has taken `delay`.
+    pub(super) fn allow_for_delay(&mut self, node: NodeId, delay: Duration) {
+        let allowance = self.allowance_for(delay);
+        if let Some(member) = self.members.get_mut(&node) {
+            member.allowance = allowance;
         }
+    }
+
+    fn allowance_for(&self, delay: Duration) -> Duration {
+        (2 * delay).min(ALLOWANCE_MAX * self.config.probe_timeout)
     }
 
     fn helpers(&mut self, target: NodeId) -> Vec<NodeId> {
@@ -100,19 +125,24 @@ impl Liveness {
     pub(super) fn ask_if_doubted(&mut self, node: NodeId, now: Instant) {
         let doubted = self.members.get(&node).is_some_and(|member| member.status() != Status::Alive);
         if doubted {
-            self.probe_out_of_turn(node, now);
+            self.probe_out_of_turn(node, Priority::High, now);
         }
     }
 
-    /// Starts an unscheduled probe, unless one is in flight or the last began less than a timeout ago. Returns whether
-    /// it did.
-    pub(super) fn probe_out_of_turn(&mut self, node: NodeId, now: Instant) -> bool {
+    /// Starts an unscheduled probe, unless one is in flight, the last was attempted less than a timeout ago, or the budget
+    /// is used up. Returns whether it did.
+    pub(super) fn probe_out_of_turn(&mut self, node: NodeId, priority: Priority, now: Instant) -> bool {
+        let interval = self.extra_probe_interval();
         let Some(member) = self.members.get_mut(&node) else { return false };
-        let too_soon = member.extra.is_some_and(|at| now < at + self.config.probe_timeout);
+        let too_soon = member.extra.is_some_and(|at| now < at + interval);
         if too_soon || self.probes.contains_key(&node) {
             return false;
         }
+
         member.extra = Some(now);
+        if !self.extra_probes.spend(1, priority, now, self.health.slowdown) {
+            return false;
+        }
         self.probe(node, now);
         true
     }
@@ -129,10 +159,17 @@ impl Liveness {
         if let Some(Member { belief: Belief::Suspect(suspicion), .. }) = self.members.get_mut(&node) {
             suspicion.see();
         }
+
+        // On a slow node, the helpers' replies are probably waiting to be read.
+        if self.health.slowdown > 1 {
+            return;
+        }
         // A helper that sent no reply at all has in effect failed a direct probe, unless it may still be connecting.
         for helper in probe.mute() {
             let has_failed = self.handshake_allowance(helper).is_zero();
-            if self.status(helper) == Some(Status::Alive) && self.probe_out_of_turn(helper, now) && has_failed
+            if self.status(helper) == Some(Status::Alive)
+                && self.probe_out_of_turn(helper, Priority::Low, now)
+                && has_failed
             {
                 self.ask_helpers(helper, now);
             }

@@ -303,6 +303,50 @@ fn traffic_per_node_does_not_grow_with_the_cluster() {
 }
 
 #[test]
+fn a_member_that_answers_late_stays_up_and_gets_little_more_work() {
+    for size in [3, 12, 64] {
+        for seed in 0..5 {
+            let mut network = Network::new(size, seed);
+            network.run(60 * SECOND);
+            let idle = network.sent_by[&B];
+
+            network.late = Some((B, 500 * MS));
+            network.run(60 * SECOND);
+            let slow = network.sent_by[&B] - idle;
+            assert!(slow <= 2 * idle, "size {size}, seed {seed}: {slow} messages after {idle}");
+            assert!(
+                network.changes.iter().all(|(.., status)| *status != Status::Dead),
+                "size {size}, seed {seed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_node_that_suspects_everybody_probes_within_its_budget() {
+    let probes = |slowdown| {
+        let start = epoch();
+        let mut node = Liveness::new(A, Config::default(), Rng::from_seed(1), start);
+        node.set_members((1..=500).map(NodeId));
+        node.set_slowdown(slowdown);
+        (2..=500).for_each(|member| node.report_unreachable(NodeId(member), start));
+        while node.deadline() <= start + 10 * SECOND {
+            node.tick(node.deadline());
+        }
+
+        let pings = std::iter::from_fn(|| node.poll()).filter_map(|output| match output {
+            Output::Send { message: Message::Ping(ping), .. } => Some(ping.sequence),
+            _ => None,
+        });
+        pings.collect::<std::collections::BTreeSet<_>>().len()
+    };
+
+    // The burst, the budget of ten seconds, and the scheduled probes of live and of dead members.
+    assert!(probes(1) <= 64 + 100 + 20 + 10, "{}", probes(1));
+    assert!(probes(5) <= 64 + 20 + 5 + 3, "{}", probes(5));
+}
+
+#[test]
 fn the_slowest_is_demoted_but_stays_alive() {
     let mut network = Network::new(4, 1);
     for _ in 0..200 {

@@ -26,11 +26,14 @@ pub(super) struct Network {
     pub(super) nodes: BTreeMap<NodeId, Liveness>,
     pub(super) loss: f64,
     pub(super) delay: (Duration, Duration),
+    /// A member, and the extra delay of all messages to it.
+    pub(super) late: Option<(NodeId, Duration)>,
     pub(super) now: Instant,
     /// Every status change: time since the start, observer, subject, and new status.
     pub(super) changes: Vec<(Duration, NodeId, NodeId, Status)>,
     pub(super) slow: Vec<(NodeId, NodeId, bool)>,
     pub(super) sent: u64,
+    pub(super) sent_by: BTreeMap<NodeId, u64>,
     start: Instant,
     flight: Flight,
     /// When each running node's next tick is due.
@@ -56,6 +59,8 @@ impl Network {
             nodes: ids.iter().map(|id| node(*id, &mut rng)).collect(),
             loss: 0.0,
             delay: (Duration::from_micros(100), Duration::from_millis(5)),
+            late: None,
+            sent_by: BTreeMap::new(),
             now,
             changes: Vec::new(),
             slow: Vec::new(),
@@ -208,9 +213,11 @@ impl Network {
 
     fn send(&mut self, from: NodeId, to: NodeId, message: Message) {
         self.sent += 1;
+        *self.sent_by.entry(from).or_default() += 1;
         let message = over_the_wire(message);
         let lost = self.rng.chance(self.loss);
-        let delay = self.rng.between(self.delay.0, self.delay.1);
+        let delay = self.rng.between(self.delay.0, self.delay.1)
+            + self.late.filter(|(node, _)| *node == to).map_or(Duration::ZERO, |(_, delay)| delay);
         if !lost && !self.cuts.contains(&(from, to)) {
             self.flight.insert((self.now + delay, self.sent), (from, to, message));
         }

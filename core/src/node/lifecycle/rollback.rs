@@ -14,13 +14,14 @@ use crate::{
     dispatch::{Reached, Shared},
     membership::{DataDir, gossip::BATCHES_UNKNOWN},
     node::{Node, peers::control::control_code},
+    overload::fan_out,
     reply::FailureCode,
     store::{Progress, RowKey, Store, StoreError, Write, until_durable},
     topology::Topology,
     vnode::service::facts_table,
 };
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use rondel_proto::{
     id::{NodeId, Position},
     message, wire,
@@ -65,13 +66,12 @@ impl Node {
     pub(crate) async fn look_back(self: &Arc<Self>, past: &mut LookBack, topology: &Topology) {
         if self.data.boot_number() > 1 {
             let members = self.health.gossip_with_all(self.shared.me);
+            let others = members.iter().map(|(member, _)| *member).collect();
             let asking = members.into_iter().map(|(member, digest)| {
                 let node = self.clone();
                 async move { node.gossip_with(member, digest).await }
             });
-            let others = topology.members.keys().copied().filter(|node| *node != self.shared.me);
-            let others: Vec<NodeId> = others.collect();
-            let heard = async { join(join_all(asking), self.ask_of_the_past(past, others)).await };
+            let heard = join(fan_out(asking), self.ask_of_the_past(past, others));
             // `look_back_again` handles members that answer too late.
             let _ = self.shared.env.timeout(LISTEN_MAX, heard).await;
             self.fill_what_is_missing(past, topology).await;
@@ -86,8 +86,9 @@ impl Node {
         let Some(topology) = self.shared.topology() else { return };
         let peers = self.shared.peers();
         let unheard = peers.iter().filter(|(node, peer)| peer.up && !past.heard.contains(node));
-        let unheard: Vec<NodeId> = unheard.map(|(node, _)| *node).collect();
+        let mut unheard: Vec<NodeId> = unheard.map(|(node, _)| *node).collect();
         if self.data.boot_number() > 1 && !unheard.is_empty() {
+            self.shared.env.rng().shuffle(&mut unheard);
             self.ask_of_the_past(past, unheard).await;
         }
         self.fill_what_is_missing(past, &topology).await;
@@ -95,8 +96,9 @@ impl Node {
     }
 
     async fn ask_of_the_past(&self, past: &mut LookBack, members: Vec<NodeId>) {
+        let timeout = LISTEN_MAX * self.shared.env.lag().slowdown();
         let asking = members.into_iter().map(|member| async move {
-            let said = self.ask_within(member, &AskPast {}, LISTEN_MAX).await;
+            let said = self.ask_within(member, &AskPast {}, timeout).await;
             match said {
                 Ok(said) => self.shared.gc.progress.reached().learn(&Reached::from_bytes(&said.reached)),
                 // The previous release does not support this request, and gossips its counts instead.
@@ -106,7 +108,7 @@ impl Node {
             self.consensus.eligibility.set_vouched_for();
             Some(member)
         });
-        past.heard.extend(join_all(asking).await.into_iter().flatten());
+        past.heard.extend(fan_out(asking).await.into_iter().flatten());
     }
 
     /// Marks the whole store as lost if it was opened with fewer batches than the peers have seen.

@@ -10,11 +10,12 @@ use crate::{
         tombstones,
     },
     node::{Cluster, Node, Operator},
+    overload::fan_out,
     register::SalvageOutcome,
     reply::{Failure, FailureCode, Outcome},
     topology::Topology,
 };
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select};
 use rondel_proto::{Wire, id::NodeId, message, wire};
 use std::{collections::BTreeMap, convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
@@ -160,7 +161,7 @@ impl Node {
                 let said = self.ask_within(node, &AskPast {}, ANSWERED_WITHIN).await;
                 said.is_ok_and(|said| said.is_at_gate).then_some(node)
             });
-            let at_gate = join_all(asking).await.into_iter().flatten().collect();
+            let at_gate = fan_out(asking).await.into_iter().flatten().collect();
             self.shared.gc.progress.set_others_at_gate(at_gate);
             self.shared.env.sleep(LOOK_ROUND_EVERY).await;
         }
@@ -188,7 +189,7 @@ impl Node {
     async fn ask_of_removals(&self, topology: &Topology) -> Option<Counts> {
         let others = topology.members.keys().filter(|node| **node != self.shared.me);
         let answers =
-            join_all(others.map(|node| self.ask_within(*node, &AskReaped {}, ANSWERED_WITHIN))).await;
+            fan_out(others.map(|node| self.ask_within(*node, &AskReaped {}, ANSWERED_WITHIN))).await;
         let said = |answer: Result<Reaped, Failure>| match answer {
             Ok(reaped) => Some(Counts::from_bytes(&reaped.counts)),
             // The previous release collects no tombstones.

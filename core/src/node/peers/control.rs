@@ -168,8 +168,11 @@ impl Node {
 
     /// Runs the failure detector until the node stops.
     pub(crate) async fn run_liveness(self: Arc<Self>) {
+        let mut due = self.shared.env.now();
         loop {
             let now = self.shared.env.now();
+            self.shared.env.lag().record(now.saturating_duration_since(due));
+            self.shared.overload.tick(now);
             self.shared.handoff.missed_writes.tick(now);
             let period = self.shared.env.stalls().tick(now);
             self.shared.metrics.retries.stalls.absolute(period.stalls());
@@ -177,8 +180,9 @@ impl Node {
             self.carry_out(self.health.tick(&self.shared));
             let until = self.health.deadline();
             // An incoming message may move the deadline forward, so the sleep is bounded.
-            let soon = self.shared.env.now() + LIVENESS_STEP;
-            self.shared.env.sleep_until(until.min(soon)).await;
+            let now = self.shared.env.now();
+            due = until.clamp(now, now + LIVENESS_STEP);
+            self.shared.env.sleep_until(due).await;
         }
     }
 
@@ -192,7 +196,8 @@ impl Node {
             }
             self.publish_metrics();
             let meeting = matches!(self.shared.state(), NodeState::Meeting { .. });
-            let period = if meeting { MEETING_STEP } else { GOSSIP_PERIOD };
+            let period =
+                if meeting { MEETING_STEP } else { GOSSIP_PERIOD } * self.shared.env.lag().slowdown();
             let _ = self.shared.env.timeout(period, self.shared.peers.gossip_due.notified()).await;
         }
     }

@@ -96,10 +96,15 @@ impl Health {
         self.lock().liveness.deadline()
     }
 
+    pub(crate) fn denied_probes(&self) -> u64 {
+        self.lock().liveness.denied_probes()
+    }
+
     pub(crate) fn tick(&self, shared: &Shared) -> HealthEffects {
         self.with(shared, |machines, now| {
             machines.time_peers(shared, now);
             machines.leave_passed(shared, now);
+            machines.liveness.set_slowdown(shared.env.lag().slowdown());
             machines.liveness.tick(now);
         })
     }
@@ -180,11 +185,12 @@ impl Health {
         (answer, machines.drain(shared, shared.env.now()))
     }
 
-    /// Begins a gossip round with every member.
+    /// Begins a gossip round with every member, in a random order.
     pub(crate) fn gossip_with_all(&self, me: NodeId) -> Vec<(NodeId, Digest)> {
-        let machines = self.lock();
-        let others = machines.members.iter().filter(|node| **node != me);
-        others.map(|node| (*node, machines.gossip.begin())).collect()
+        let mut machines = self.lock();
+        let mut others = Vec::from_iter(machines.members.iter().copied().filter(|node| *node != me));
+        machines.rng.shuffle(&mut others);
+        others.into_iter().map(|node| (node, machines.gossip.begin())).collect()
     }
 
     /// Sets listen-only mode, in which this node gossips nothing about itself.
@@ -279,6 +285,7 @@ impl Machines {
                 Output::Changed { node, status } => {
                     tracing::info!(name = self.names.get(&node), %node, ?status, "a peer's status has changed");
                     changed = true;
+                    shared.metrics.overload.suspicions.increment((status == Status::Suspect).into());
                     if status == Status::Dead {
                         // Fail the requests that wait for the peer. Spawned, since their callbacks may lock these
                         // machines.

@@ -292,6 +292,7 @@ impl Node {
             metrics.hints_kept.set(self.shared.handoff.hints.by_node(&topology).values().sum::<u64>() as f64);
         }
         metrics.relay.publish([&self.shared.transport, &self.shared.bulk]);
+        self.publish_overload_metrics();
         metrics.workers.publish(&self.shared.env);
         metrics.value_log.publish(self.shared.durable.value_log_stats());
         metrics.runs.publish(self.shared.durable.run_stats(), self.shared.durable.write_delay());

@@ -1,11 +1,12 @@
 //! Read repair: sends the merged item to the owners that a read found stale (docs/internals/replication.md).
 //!
 //! It runs in the background, after the client has its answer. It first waits for late replies and fetches any version
-//! that the read has not merged. Repair writes are not retried; anti-entropy catches those that are lost.
+//! that the read has not merged. Repair writes have a budget, and are not retried: anti-entropy catches the rest.
 
 use super::{Incoming, Reading, ReplicaRequest, ReplicaResponse, ReplicaState};
 use crate::{
-    dispatch::{Outgoing, Shared},
+    dispatch::{Outgoing, Shared, SizeClass},
+    overload::{Priority, weight_of},
     reply::{Outcome, ReplyTo},
     ring::Serving,
     vnode::master::{absorb_body, core_message},
@@ -103,7 +104,14 @@ impl Reading {
     fn repair(&self) {
         let Some((item, _)) = &self.merged else { return };
         let body = absorb_body(self.spec.quorum.n, item);
+        let weight = weight_of(body.len());
+        let overload = &self.shared.overload;
         for (node, slots) in self.stale_owners() {
+            let has_backlog = overload.backlogs.has_backlog(node, SizeClass::of(&body));
+            if has_backlog || !self.shared.affords(&overload.read_repairs, weight, Priority::High) {
+                continue;
+            }
+
             let head = Head {
                 flags: flags::REPAIR,
                 slots,
@@ -114,7 +122,15 @@ impl Reading {
             let deadline = self.shared.env.now() + REPAIR_WAIT;
             let message = Outgoing { head, key: self.spec.at.key.clone(), body: body.clone(), deadline };
             self.shared.metrics.read_repairs.increment(1);
-            self.shared.send(node, self.spec.service, message, ReplyTo::new(drop));
+
+            // Only the repairs that come to nothing use up the budget.
+            let shared = self.shared.clone();
+            let reply = ReplyTo::new(move |outcome: Outcome| {
+                if outcome.is_ok() {
+                    shared.overload.read_repairs.refund(weight);
+                }
+            });
+            self.shared.send(node, self.spec.service, message, reply);
         }
     }
 }

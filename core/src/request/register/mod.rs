@@ -152,12 +152,16 @@ pub(crate) async fn update(
 ) -> Result<Bytes, RegisterError> {
     let started = shared.env.now();
     target.count_arrival(shared);
+    let admitted = super::shedding::AdmittedRequest::update(shared, target.service, &operation.body)?;
     let mut reply = match &target.own_rounds {
         Some(rounds) => rounds.run(shared, target, operation.clone()).await,
         None => Err(RegisterError::Unavailable),
     };
     if reply == Err(RegisterError::Unavailable) {
         reply = route(shared, target, &operation).await;
+    }
+    if !matches!(reply, Err(RegisterError::Unavailable | RegisterError::Unknown)) {
+        admitted.answered();
     }
     if reply == Err(RegisterError::Locked) {
         reply = wait_for_lock(shared, target, &operation).await;

@@ -7,6 +7,7 @@ use super::{
 use crate::{
     caspaxos::{Action, Item, Quorums, Report},
     dispatch::Shared,
+    overload::Priority,
     topology::Topology,
 };
 use std::{sync::Arc, time::Duration};
@@ -34,14 +35,26 @@ pub(super) async fn read(shared: &Arc<Shared>, topology: &Topology, target: &Tar
     let mut phase = Phase::new(shared, topology, target);
     phase.send(&majority[..1], &read(true));
     phase.send(&majority[1..], &read(false));
+    shared.overload.read_hedges.earn(1);
+    let mut is_hedged = false;
     for (wait, more) in [(HEDGE_AFTER, others), (GIVE_UP_AFTER, &[])] {
         let until = shared.env.now() + wait;
         while phase.next(until).await {
             if let Some(index) = proven(quorums, &phase) {
+                if is_hedged && shared.env.now() + wait < until + HEDGE_AFTER {
+                    shared.overload.read_hedges.refund(1);
+                }
                 return Some(phase.reports.swap_remove(index).1.item);
             }
         }
-        if !more.is_empty() {
+        if more.is_empty() {
+            continue;
+        }
+
+        // If the majority has answered and disagrees, the other owners are no hedge.
+        let is_late = shared.env.now() >= until;
+        is_hedged = is_late && shared.affords(&shared.overload.read_hedges, 1, Priority::Low);
+        if is_hedged || !is_late {
             phase.send(more, &read(true));
         }
     }

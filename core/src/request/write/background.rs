@@ -1,7 +1,7 @@
 //! The part of a quorum write that follows the reply to the client: replication continues until every slot has the item
 //! or a hint on disk. Meanwhile the hint ledger counts the write as owed to the owners that lack it.
 
-use super::Replication;
+use super::{Answer, Replication};
 use crate::{
     dispatch::Late,
     quorum::{Ask, AskState},
@@ -12,7 +12,7 @@ use crate::{
 use rondel_proto::id::NodeId;
 use std::{sync::Arc, time::Duration};
 
-/// The minimum time for a slot to receive an acknowledged write or a hint. It exceeds `PATIENCE`, however short the
+/// The minimum time for a slot to receive an acknowledged write or a hint. It exceeds the hedge delays, however short the
 /// client's deadline was.
 const REST_MIN: Duration = Duration::from_secs(5);
 
@@ -48,7 +48,7 @@ impl Replication {
     pub(super) fn finish_in_background(mut self: Box<Self>) {
         // The last response often arrives together with the one that completes the quorum, and then needs no task.
         while let Some(answer) = self.answers.pop() {
-            self.take(answer);
+            self.take_late(answer);
         }
         if self.body.is_empty() || self.is_over() {
             return;
@@ -61,6 +61,14 @@ impl Replication {
                 env.sleep(HINT_UNKNOWN_MAX).await;
             }
         });
+    }
+
+    /// Records a response after the reply to the client. A copy that has expired must leave time for its hint.
+    fn take_late(&mut self, answer: Answer) {
+        if matches!(answer, (_, Some(Err(_)))) {
+            self.spec.deadline = self.spec.deadline.max(self.shared.env.now() + REST_MIN);
+        }
+        self.take(answer);
     }
 
     fn is_over(&self) -> bool {
@@ -87,7 +95,7 @@ impl Replication {
             let wake = self.next_hedge(false).unwrap_or(self.spec.deadline).min(look_again);
             match env.timeout_at(wake, self.answers.next()).await {
                 Ok(answer) => {
-                    self.take(answer);
+                    self.take_late(answer);
                     let not_there = self.not_there();
                     late.retain(|owner| not_there.contains(&owner));
                 }
@@ -124,11 +132,15 @@ impl Replication {
         let waiting = self.sent.iter().filter(|sent| !sent.answered && !sent.hedged);
         let asks: Vec<Ask> = waiting.map(|sent| *self.tally.ask(sent.ask)).collect();
         let stood_for = asks.iter().fold(0, |slots, ask| slots | ask.stand_in);
-        let asked_itself = |node| self.tally.asks().any(|(_, ask)| ask.node == node && ask.owned != 0);
+        let has_stored = |node| {
+            self.tally
+                .asks()
+                .any(|(_, ask)| ask.node == node && ask.owned != 0 && ask.state == AskState::Acked)
+        };
         let seats = self.list.seats().iter().map(|seat| (seat.slot, seat.member.node));
         let lack = seats.filter(|(slot, node)| {
             let waited_for = asks.iter().any(|ask| ask.node == *node && ask.owned >> slot & 1 == 1);
-            waited_for || (stood_for >> slot & 1 == 1 && !asked_itself(*node))
+            waited_for || (stood_for >> slot & 1 == 1 && !has_stored(*node))
         });
         lack.map(|(_, node)| node).collect()
     }

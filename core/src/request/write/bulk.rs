@@ -104,7 +104,8 @@ fn batch_item(
     let WriteSpec { service, at, quorum, deadline, .. } = spec;
     move |executed| {
         let item = executed.as_ref().ok().and_then(|executed| executed.item.clone());
-        let has_time = shared.env.now() + TIME_LEFT_MIN <= deadline;
+        let now = shared.env.now();
+        let has_time = now + TIME_LEFT_MIN <= deadline && shared.may_batch(now);
         let done: Box<dyn FnOnce(u16) + Send> = Box::new(move |slots| drop(done.send((executed, slots))));
         match item.filter(|item| has_time && at.key.len() + item.len() <= WRITE_BYTES_MAX) {
             Some(item) => {

@@ -149,6 +149,26 @@ fn a_peer_that_pauses_keeps_its_connection() {
 }
 
 #[test]
+fn a_peer_that_answers_nobody_gets_no_handshake_on_a_detour() {
+    let sim = Sim::new(1);
+    sim.net().set_links(Link::perfect());
+    let nodes = cluster(&sim, 6);
+    sim.run_until(async {
+        for relay in &nodes[1..5] {
+            echo(&nodes[0], relay).await.unwrap();
+        }
+        sim.pause(5);
+        assert_eq!(code(echo(&nodes[0], &nodes[5]).await), FailureCode::Unreachable);
+        sim.sleep(5 * SECOND).await;
+
+        let before = sim.activity().handshakes;
+        sim.resume(5);
+        sim.sleep(SECOND).await;
+        assert_eq!(sim.activity().handshakes - before, 1);
+    });
+}
+
+#[test]
 fn a_fresh_port_escapes_a_stale_nat_entry() {
     let sim = Sim::new(1);
     let nodes = cluster(&sim, 2);

@@ -84,6 +84,24 @@ fn every_request_has_one_outcome_through_loss_and_partition_and_the_same_in_ever
 }
 
 #[test]
+fn a_large_request_that_expires_on_its_way_harms_no_other() {
+    let sim = Sim::new(1);
+    sim.net().set_links(Link { bandwidth: Some(1 << 20), ..Link::perfect() });
+    let mut nodes = cluster(&sim, 2);
+    sim.run_until(async {
+        let patient = nodes[0].send(nodes[1].at.node, head(HOLD), "");
+        let held = nodes[1].held().await;
+
+        let hasty = Head { deadline_us: 500_000, ..head(ECHO) };
+        assert_eq!(code(nodes[0].ask(nodes[1].at.node, hasty, vec![0; 4 << 20]).await), FailureCode::Expired);
+        sim.sleep(Duration::from_secs(1)).await;
+
+        held.send(Ok(Bytes::new()));
+        patient.await.unwrap();
+    });
+}
+
+#[test]
 fn a_killed_peer_is_given_up_after_the_idle_timeout_and_not_at_the_deadline() {
     let sim = Sim::new(1);
     let nodes = cluster(&sim, 2);

@@ -134,6 +134,13 @@ pub(crate) struct Round {
     pub(crate) is_partial: bool,
 }
 
+impl Round {
+    /// Whether the node has had no new reason for doubt since `earlier` began, so that its reports still count.
+    pub(crate) fn continues(self, earlier: Self) -> bool {
+        self.generation == earlier.generation && self.scope == earlier.scope
+    }
+}
+
 /// A member's report in a round.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HintReport {

@@ -355,6 +355,15 @@ groups:
           description: "Anti-entropy on {{ $labels.instance }} has compared no partition for an hour."
           runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
+      - alert: RondelNodeOverloaded
+        expr: rate(rondel_core_shed_requests_total[2m]) > 0 or rate(rondel_admission_shed_requests_total[2m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A node gets more requests than it can serve, and refuses the excess.
+          description: "{{ $labels.instance }} refuses {{ $value | humanize }} requests a second."
+          runbook: docs/operating/operations.md#a-node-is-overloaded
+
       - alert: RondelNodeStalls
         expr: increase(rondel_core_stalls_total[15m]) >= 3
         labels: { severity: warning }

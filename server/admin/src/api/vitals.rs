@@ -142,6 +142,8 @@ pub struct RecentEvents {
     pub compares_nothing: bool,
     /// Client requests refused in the last five minutes because their key was hot.
     pub hot_key_refusals: u64,
+    /// Client requests refused in the last five minutes because the node had more than it could serve in time.
+    pub shed_requests: u64,
     /// MapReduce jobs that have ended in the last five minutes, without those that were cancelled.
     pub jobs: u64,
     /// MapReduce jobs that have failed, have timed out or were refused in the last five minutes.

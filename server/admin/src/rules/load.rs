@@ -40,7 +40,22 @@ pub(super) fn findings(status: &Status, speaking: &[&NodeStatus]) -> Vec<Finding
         let is_overloaded = load.lowest_per_s > (SHARE_MAX * share_per_s).max(BUSY_PER_S);
         is_overloaded.then(|| imbalance(node, load.mean_per_s / share_per_s))
     });
-    imbalanced.chain(speaking.iter().filter_map(|node| refusals(node))).collect()
+    imbalanced.chain(speaking.iter().flat_map(|node| [refusals(node), shedding(node)]).flatten()).collect()
+}
+
+fn shedding(node: &NodeStatus) -> Option<Finding> {
+    let refused = Some(node.vitals.as_ref()?.lately.shed_requests).filter(|refused| *refused > 0)?;
+    let finding = Finding::new(
+        (Warning, "overloaded"),
+        format!(
+            "{} refused {} requests as overloaded in the last five minutes",
+            node.name,
+            HumanCount(refused)
+        ),
+        "Its requests have piled up. Refusing the excess keeps the others fast.",
+        "send fewer requests at once, or add nodes; `rondel log slow` shows what the requests wait for",
+    );
+    Some(finding.about(&node.name))
 }
 
 fn imbalance(node: &NodeStatus, times: f64) -> Finding {
@@ -127,6 +142,14 @@ mod tests {
             };
             assert_eq!(found(10, (9_000.0, 7_000.0), vitals)[0].remedy, remedy);
         }
+    }
+
+    #[test]
+    fn a_node_that_sheds_load_is_reported() {
+        let mut vitals = Vitals::default();
+        vitals.lately.shed_requests = 1_200;
+        let [finding] = &found(10, (1_000.0, 1_000.0), vitals)[..] else { panic!() };
+        assert_eq!(finding.what, "a refused 1,200 requests as overloaded in the last five minutes");
     }
 
     #[test]

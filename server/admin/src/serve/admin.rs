@@ -33,6 +33,9 @@ pub(crate) trait AdminService: Send + Sync + 'static {
     /// Returns the cluster's status from this node or from all nodes. The error describes the progress of the start.
     fn status(&self, of_all: bool) -> impl Future<Output = Result<Status, String>> + Send;
 
+    /// Has every node ping all its peers.
+    fn probe_network(&self) -> impl Future<Output = ()> + Send;
+
     /// Returns the node's health.
     fn health(&self) -> Health;
 
@@ -162,18 +165,23 @@ async fn metrics<S: AdminService>(State(service): State<Arc<S>>) -> Response {
     ([(header::CONTENT_TYPE, METRICS_TYPE)], service.metrics()).into_response()
 }
 
-/// The query of `GET /v1/status`: which nodes to ask.
+/// The query of `GET /v1/status`: which nodes to ask, and whether all of them ping their peers.
 #[derive(Deserialize)]
 struct Of {
     of: Option<String>,
+    #[serde(default)]
+    probe: bool,
 }
 
 async fn status<S: AdminService>(
     State(service): State<Arc<S>>,
     Extension(authorizer): Extension<Authorizer>,
     Extension(who): Extension<Principal>,
-    Query(Of { of }): Query<Of>,
+    Query(Of { of, probe }): Query<Of>,
 ) -> Response {
+    if probe {
+        service.probe_network().await;
+    }
     match service.status(of.as_deref() == Some("all")).await {
         Ok(mut status) => {
             certificate_status::hide_users(&mut status, &authorizer, &who);
@@ -221,6 +229,8 @@ mod tests {
         async fn status(&self, _: bool) -> Result<Status, String> {
             if self.serving { Ok(sample()) } else { Err("it opens its store".into()) }
         }
+
+        async fn probe_network(&self) {}
 
         fn health(&self) -> Health {
             let reason = (!self.serving).then(|| "the store has failed".into());

@@ -1,4 +1,4 @@
-//! Adds a node's network paths to its status, and probes the idle ones while an operator is looking.
+//! Adds a node's network paths to its status, and probes the idle ones when an operator asks.
 
 use super::cluster::Names;
 use crate::api::{

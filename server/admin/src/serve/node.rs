@@ -427,6 +427,13 @@ impl AdminService for NodeAdmin {
         Ok(told)
     }
 
+    async fn probe_network(&self) {
+        if let Some(cluster) = self.cluster() {
+            self.network.probe(cluster);
+            status_rpc::of_others::<bool, _>(cluster, status_rpc::ProbePaths {}).await;
+        }
+    }
+
     fn health(&self) -> Health {
         match self.cluster() {
             Some(cluster) if cluster.operator().departure().is_some() => {

@@ -69,8 +69,8 @@ struct Texts {
     log_filter: NodeFilter,
     /// Whether a peer has sent [`RepeatSweep`] since the last refresh.
     repeats_sweep: bool,
-    /// Whether a peer has sent [`AskStatus`] since the last refresh.
-    was_asked: bool,
+    /// Whether a peer has sent [`ProbePaths`] since the last refresh.
+    probes_paths: bool,
 }
 
 /// The stateless service that answers peers' status requests from a [`StatusCache`].
@@ -130,6 +130,11 @@ pub(crate) struct ShareBackup {
 #[derive(Copy)]
 pub(crate) struct AskCertificates {}
 
+/// Asks a node to ping its peers. Earlier releases do that at each [`AskStatus`].
+#[message(id = 12, reply = String, released = none)]
+#[derive(Copy)]
+pub(crate) struct ProbePaths {}
+
 impl Stateless for StatusVnode {}
 
 impl Vnode for StatusVnode {
@@ -151,6 +156,7 @@ impl Vnode for StatusVnode {
             .on::<RepeatSweep>()
             .on::<AskHookFailures>()
             .on::<ShareBackup>()
+            .on::<ProbePaths>()
             .on::<AskCertificates>();
     }
 
@@ -162,9 +168,14 @@ impl Vnode for StatusVnode {
 
 impl Handle<AskStatus> for StatusVnode {
     fn handle(&mut self, _: &Msg<AskStatus>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
-        let mut texts = self.0.lock();
-        texts.was_asked = true;
-        Ok(texts.status.clone())
+        Ok(self.0.lock().status.clone())
+    }
+}
+
+impl Handle<ProbePaths> for StatusVnode {
+    fn handle(&mut self, _: &Msg<ProbePaths>, _: &mut Ctx<'_, ()>) -> Result<String, Refusal> {
+        self.0.lock().probes_paths = true;
+        Ok(true.to_string())
     }
 }
 
@@ -280,7 +291,7 @@ impl StatusCache {
             let status = serde_json::to_string(&for_peers(node.told(&cluster).node)).unwrap_or_default();
             let past = serde_json::to_string(&node.past()).unwrap_or_default();
             self.store(status, past);
-            if std::mem::take(&mut self.lock().was_asked) {
+            if std::mem::take(&mut self.lock().probes_paths) {
                 node.network.probe(&cluster);
             }
             let repeats_sweep = std::mem::take(&mut self.lock().repeats_sweep);

@@ -96,6 +96,7 @@ struct Point {
     compared: u64,
     replica_operations: u64,
     hot_key_refusals: u64,
+    shed_requests: u64,
     jobs_ok: u64,
     jobs_failed: u64,
     index_reads: u64,
@@ -275,6 +276,10 @@ impl WatchState {
             compared: counted(&["rondel_core_compared_partitions_total"]),
             replica_operations: counted(&["rondel_core_replica_operations_total"]),
             hot_key_refusals: counted(&["rondel_core_hot_key_refusals_total"]),
+            shed_requests: counted(&[
+                "rondel_core_shed_requests_total",
+                "rondel_admission_shed_requests_total",
+            ]),
             index_reads: counted(&["rondel_core_store_index_reads_total"]),
             filter_negatives: counted(&["rondel_core_store_denied_total"]),
             filter_false_positives: counted(&["rondel_core_store_vain_reads_total"]),
@@ -332,6 +337,7 @@ fn lately(points: &VecDeque<Point>) -> RecentEvents {
             && points.back().map(|point| point.compared) == points.front().map(|point| point.compared)
             && points.front().is_some_and(|point| point.compared > 0),
         hot_key_refusals: grown(|point| point.hot_key_refusals, 5),
+        shed_requests: grown(|point| point.shed_requests, 5),
         jobs: grown(|point| point.jobs_ok + point.jobs_failed, 5),
         jobs_failed: grown(|point| point.jobs_failed, 5),
         index_reads: grown(|point| point.index_reads, 5),

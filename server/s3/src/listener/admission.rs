@@ -99,7 +99,7 @@ impl Admission {
         state.is_rate_limited.store(context.is_err(), Ordering::Relaxed);
         let context = Arc::new(context.map_err(|limit| s3_error!(SlowDown, "{limit}"))?);
 
-        let turn = context.turn().await;
+        let turn = context.first_turn().await.map_err(|error| s3_error!(SlowDown, "{error}"))?;
         let operation = metrics::operation_index(route.name);
         Ok(state.admit(Admitted { operation, is_upload, caller, context }, turn))
     }

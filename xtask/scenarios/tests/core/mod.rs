@@ -22,6 +22,7 @@ mod layouts;
 mod leases;
 mod messages;
 mod moves;
+mod overload;
 mod pipes;
 mod planned_changes;
 mod properties;

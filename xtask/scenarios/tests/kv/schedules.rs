@@ -259,17 +259,23 @@ async fn reads_after_a_mend(nodes: Nodes, waited: &Cell<u32>) {
     let late = Duration::from_secs(3);
     net.set_link(reader, stand_in, Link { latency_min: late, latency_max: late, ..Link::perfect() });
     owners.iter().for_each(|owner| net.mend(stand_in, *owner));
+    // Once the reader has marked the only node with the write down, nobody who is up can know of it.
+    let has_given_up = Cell::new(false);
     let reads = (0..200).map(|read| {
-        let (client, nodes) = (&client, &nodes);
+        let (client, nodes, has_given_up) = (&client, &nodes, &has_given_up);
         async move {
             let control = nodes.control();
             control.sleep(Duration::from_millis(10 * read)).await;
             let asked = control.now();
             let read = client.get(&bucket(), b"k", GetOptions::default()).await;
-            (read, control.now() - asked)
+            let members = nodes.running(reader).unwrap().status().members;
+            let is_down =
+                members.iter().any(|member| member.node == name && member.state == MemberState::Down);
+            has_given_up.set(has_given_up.get() || is_down);
+            (!has_given_up.get()).then(|| (read, control.now() - asked))
         }
     });
-    for (read, took) in join_all(reads).await {
+    for (read, took) in join_all(reads).await.into_iter().flatten() {
         assert!(!matches!(read, Ok(None)), "it was acknowledged, and the owners have it by now");
         waited.set(waited.get() + u32::from(read.is_ok() && took >= late));
     }

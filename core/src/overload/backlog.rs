@@ -1,0 +1,63 @@
+//! The overdue copies of writes, by peer. A peer that has many gets hints instead of a longer queue.
+
+use crate::dispatch::SizeClass;
+use rondel_proto::id::NodeId;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+/// The weight of overdue copies at which a peer has a backlog: 256 small ones, or a mebibyte.
+const BACKLOG_WEIGHT: u64 = 256;
+
+/// Small and large copies use different connections.
+type Path = (NodeId, SizeClass);
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerBacklogs {
+    /// Spares the writes of a healthy cluster the lock.
+    has_any: AtomicBool,
+    weights: Mutex<BTreeMap<Path, u64>>,
+}
+
+/// A guard that counts a copy as overdue.
+#[derive(Debug)]
+pub(crate) struct OverdueCopy {
+    backlogs: Arc<PeerBacklogs>,
+    path: Path,
+    weight: u64,
+}
+
+impl PeerBacklogs {
+    pub(crate) fn add(self: &Arc<Self>, peer: NodeId, class: SizeClass, weight: u32) -> OverdueCopy {
+        let copy = OverdueCopy { backlogs: self.clone(), path: (peer, class), weight: weight.into() };
+        let mut weights = self.weights();
+        *weights.entry(copy.path).or_default() += copy.weight;
+        self.has_any.store(true, Relaxed);
+        copy
+    }
+
+    pub(crate) fn has_backlog(&self, peer: NodeId, class: SizeClass) -> bool {
+        self.has_any.load(Relaxed)
+            && self.weights().get(&(peer, class)).is_some_and(|weight| *weight >= BACKLOG_WEIGHT)
+    }
+
+    fn weights(&self) -> MutexGuard<'_, BTreeMap<Path, u64>> {
+        self.weights.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for OverdueCopy {
+    fn drop(&mut self) {
+        let mut weights = self.backlogs.weights();
+        let weight = weights.entry(self.path).or_default();
+        *weight -= self.weight;
+        if *weight == 0 {
+            weights.remove(&self.path);
+        }
+        self.backlogs.has_any.store(!weights.is_empty(), Relaxed);
+    }
+}

@@ -1,0 +1,29 @@
+//! The bounds on what a node does because something is slow (docs/internals/overload.md).
+//!
+//! Every extra request is paid from a [`RetryBudget`]. Beyond its capacity a node refuses new requests with a
+//! [`LoadShedder`], and leaves hints for the peers that have a [backlog](PeerBacklogs).
+
+mod backlog;
+mod budget;
+mod shedder;
+
+pub(crate) use backlog::{OverdueCopy, PeerBacklogs};
+pub(crate) use budget::{BudgetLimits, Priority, RetryBudget};
+pub(crate) use shedder::{LoadShedder, Ticket};
+
+use futures_util::{StreamExt as _, stream};
+
+/// The members that background work asks at once. Each may need a new connection.
+const FAN_OUT_MAX: usize = 16;
+/// The bytes that cost as much as the fixed part of a request.
+const BYTES_PER_WEIGHT: usize = 4 << 10;
+
+/// Returns the cost of a request with this many bytes, in units of a small request.
+pub(crate) fn weight_of(bytes: usize) -> u32 {
+    u32::try_from(bytes / BYTES_PER_WEIGHT).unwrap_or(u32::MAX).saturating_add(1)
+}
+
+/// Runs requests to many members, a few at a time, and returns their outputs in any order.
+pub(crate) fn fan_out<F: Future>(requests: impl Iterator<Item = F>) -> impl Future<Output = Vec<F::Output>> {
+    stream::iter(Vec::from_iter(requests)).buffer_unordered(FAN_OUT_MAX).collect()
+}

@@ -1,0 +1,49 @@
+//! Hedged reads: asks a further replica when one is late, while the hedge budget lasts (docs/internals/overload.md).
+
+use super::{Reading, ReplicaRequest};
+use crate::{overload::Priority, request::loss::LOOK_EVERY};
+use std::{mem, time::Instant};
+
+impl Reading {
+    pub(super) fn next_hedge(&self) -> Option<Instant> {
+        let slow = self.asked.iter().filter(|asked| asked.is_awaited() && !asked.hedged);
+        slow.map(|asked| self.hedge_time(asked)).min()
+    }
+
+    fn hedge_time(&self, asked: &ReplicaRequest) -> Instant {
+        asked.at + self.shared.read_score(asked.node, self.spec.service).hedge_delay()
+    }
+
+    /// Sends a hedged request for each replica that has exceeded its hedge delay.
+    pub(super) fn hedge_late(&mut self) {
+        let now = self.shared.env.now();
+        for index in 0..self.asked.len() {
+            let asked = &self.asked[index];
+            if !asked.is_awaited() || asked.hedged || now < self.hedge_time(asked) {
+                continue;
+            }
+            if !self.shared.affords(&self.shared.overload.read_hedges, 1, Priority::High) {
+                self.asked[index].at = now + LOOK_EVERY;
+                continue;
+            }
+
+            self.asked[index].hedged = true;
+            let rank = Self::rank(&self.shared, &self.reach, self.spec.service);
+            let Some(ask) = self.tally.choose_one(rank) else {
+                self.shared.overload.read_hedges.refund(1);
+                continue;
+            };
+            let hedge = self.asked.len();
+            self.ask(ask);
+            self.asked[hedge].is_refundable = true;
+        }
+    }
+
+    /// Records a response. A hedge that is answered in time shows that only the other replica is slow.
+    pub(super) fn note_response(&mut self, index: usize, is_success: bool) {
+        let is_refundable = mem::take(&mut self.asked[index].is_refundable);
+        if is_refundable && is_success && self.shared.env.now() < self.hedge_time(&self.asked[index]) {
+            self.shared.overload.read_hedges.refund(1);
+        }
+    }
+}
