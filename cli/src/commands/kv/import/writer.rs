@@ -16,6 +16,8 @@ use tokio::sync::{Mutex, Semaphore};
 
 /// The most records that continue alone at once, each on its own connection.
 pub(super) const CONNECTIONS_MAX: usize = 256;
+/// A record that is repeated counts as a further connection for each 4 KiB, since its batch may have overloaded a link.
+const BYTES_PER_CONNECTION: usize = 4 << 10;
 /// The most buckets whose properties are read. A file with more has too few records in each to gain from it.
 const BUCKETS_MAX: usize = 16;
 
@@ -78,7 +80,9 @@ impl Writer {
             Err(error) if self.may_retry(&error) => 1,
             Err(error) => return Err(error),
         };
-        let _connection = self.connections.acquire().await;
+        let extra = if failures > 0 { put.content.value.len() / BYTES_PER_CONNECTION } else { 0 };
+        let connections = u32::try_from((1 + extra).min(CONNECTIONS_MAX / 4)).unwrap_or(1);
+        let _connections = self.connections.acquire_many(connections).await;
         // Records that have waited for a connection must not prolong an import that has stopped.
         let client = if self.has_given_up.get() { &self.first } else { &self.later };
         let alone = client.converse(async |connection, attempt| {
