@@ -83,6 +83,9 @@ class Cluster:
         self.start(host)
         wait_until(f"node{host} is ready", lambda: self._is_ready(host))
 
+    def pids(self) -> list[int]:
+        return [process.pid for process in self._processes.values()]
+
     def shift_clock(self, host: int, offset_s: int) -> None:
         """Sets the error of a node's wall clock. The first call must precede the node's start."""
         library = Path("wrong_clock.so").absolute()

@@ -25,8 +25,8 @@ const SWEEPS: [(Kind, u64, u64); 5] = [
 const PREVIOUS_RELEASE: &str = "e5449c5";
 
 /// The tests in network namespaces that CI does not run, besides the rolling upgrade.
-const NETNS_TESTS: [&str; 6] =
-    ["one-direction", "one-port", "stale-nat", "bulk-network", "loss", "small-mtu"];
+const NETNS_TESTS: [&str; 7] =
+    ["one-direction", "one-port", "stale-nat", "bulk-network", "loss", "small-mtu", "starvation"];
 
 /// Seeds of the simulated rolling upgrade of an application's schema.
 const SCHEMA_UPGRADE_SEEDS: &str = "200";
@@ -50,6 +50,11 @@ pub(super) fn all(first_seed: u64) -> anyhow::Result<Vec<Step>> {
         Step::new("schema-upgrades", schema_upgrades).expecting(TestCount::AtLeastOne),
         Step::new("ageing", tests(&["--test=scenarios", "--", "--ignored", "--nocapture", "age::years::"])?)
             .expecting(TestCount::Exactly(1)),
+        Step::new(
+            "starved-nodes",
+            tests(&["--test=scenarios", "--", "--ignored", "--nocapture", "overload::"])?,
+        )
+        .expecting(TestCount::Exactly(1)),
         Step::new("minimum-rust", check_with_minimum_rust()?),
         Step::new("mutants", own_command("mutants")?),
     ];

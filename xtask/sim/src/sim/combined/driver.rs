@@ -130,6 +130,7 @@ impl Driver {
             let performed = Box::pin(earlier_site.with_table(Some(*episode), performed));
             earlier_site.with_entities(Some(*episode), performed).await.map_err(context("in"))?;
             Box::pin(self.restore_table(*episode)).await.map_err(context("in"))?;
+            Box::pin(self.site.check_recovery()).await.map_err(context("after"))?;
             self.checkpoint().await.map_err(context("after"))?;
 
             self.check_idle_counters().await.map_err(context("after"))?;
@@ -148,9 +149,16 @@ impl Driver {
             }
         }
 
+        // One seed in four floods the cluster instead, which is more costly to simulate.
+        let is_flooded = self.run.plan.seed.is_multiple_of(4);
+        if !is_flooded {
+            Box::pin(self.starve()).await?;
+        }
+
         let site = self.site.clone();
         let cuts = Box::pin(self.with_wrong_clock(Self::check_availability));
         site.with_entities(None, Box::pin(site.with_table(None, cuts))).await?;
+        Box::pin(site.check_recovery()).await.map_err(|violation| format!("after the cuts: {violation}"))?;
         site.with_deleted_entities(Box::pin(self.audit()))
             .await
             .map_err(|violation| format!("at the end: {violation}"))?;
@@ -161,7 +169,8 @@ impl Driver {
         }
         Box::pin(self.check_wrong_clocks()).await?;
         Box::pin(self.check_folding()).await?;
-        Box::pin(self.check_rewinds(&mut chains)).await
+        Box::pin(self.check_rewinds(&mut chains)).await?;
+        if is_flooded { Box::pin(self.flood()).await } else { Ok(()) }
     }
 
     async fn perform_with_consumers(

@@ -3,8 +3,8 @@
 //! A seed draws a cluster and a sequence of [`episodes`]. During them, [`client`]s use the [`workloads`] of all services,
 //! and check each response against one [`ledger`]. After each episode the cluster settles, and the [`driver`] checks
 //! every key. A [`bank`] does the same for transactions, an [`archive`] for S3 versions, and [`tables`] for DynamoDB. Consumers keep
-//! copies through [`feeds`] and a [`hook`]. Checks of [`availability`], [`failover`] and [`time`] follow the last episode.
-//! The first violation ends the run.
+//! copies through [`feeds`] and a [`hook`]. Checks of [`availability`], [`failover`], [`time`] and [`overload`] follow the
+//! last episode. After each fault, the cluster must [recover](recovery) in time. The first violation ends the run.
 //!
 //! A run with a narrower [`Focus`] plays one long episode, on nodes that have only the services that it needs.
 
@@ -27,6 +27,8 @@ mod hook;
 mod ledger;
 mod loss;
 mod node;
+mod overload;
+mod recovery;
 mod site;
 mod tables;
 mod tasks;
