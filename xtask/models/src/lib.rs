@@ -1,4 +1,4 @@
-//! Models of transactions and entities (see their pages in docs/internals), checked exhaustively with `stateright`.
+//! Models of transactions, entities and vnodes (see their pages in docs/internals), checked exhaustively with `stateright`.
 //!
 //! Registers are linearizable, so each access is one step. No step has to happen, which covers pauses and crashes.
 //! Each model has a `Rule` enum, and the checker must find a failure without any one of the rules.
@@ -11,6 +11,8 @@ mod generations;
 mod queues;
 mod sends;
 mod snapshots;
+mod vnode_moves;
+mod vnode_replicas;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use std::{fmt::Debug, hash::Hash};
