@@ -1,7 +1,60 @@
 //! A framework for distributed applications that keep their data, and keep working, while nodes fail.
 //!
-//! You write an *entity*: an object with a key, plain fields and methods. Core runs its calls one at a time, stores each
-//! change on a majority of its replicas, and moves it when a node dies. A deterministic simulator runs your tests.
+//! Core hashes each key to a position on a *ring*, and divides the ring into partitions, which its nodes own. You plug in a
+//! *vnode*: the code and state that serve one partition. Core routes commands to it, and moves its state when nodes join or
+//! leave. A deterministic simulator runs your tests.
+//!
+//! ```
+//! use rondel_core::prelude::*;
+//! use std::collections::BTreeMap;
+//!
+//! #[derive(Default)]
+//! struct Hits(BTreeMap<Vec<u8>, u64>);
+//!
+//! #[vnode("hits", state = Memory)]
+//! impl Hits {
+//!     #[ask(1)]
+//!     fn hit(&mut self, ctx: &Ctx) -> u64 {
+//!         let hits = self.0.entry(ctx.key().to_vec()).or_default();
+//!         *hits += 1;
+//!         *hits
+//!     }
+//! }
+//!
+//! impl Handoff for Hits {
+//!     type Value = u64;
+//!
+//!     fn export(&self, from: &[u8], page: &mut ExportPage<u64>) -> Result<(), BoxError> {
+//!         page.fill(self.0.range(from.to_vec()..));
+//!         Ok(())
+//!     }
+//!
+//!     fn import(&mut self, key: &[u8], hits: Option<u64>) -> Result<(), BoxError> {
+//!         match hits {
+//!             Some(hits) => self.0.insert(key.to_vec(), hits),
+//!             None => self.0.remove(key),
+//!         };
+//!         Ok(())
+//!     }
+//! }
+//!
+//! async fn visit(node: &Cluster) -> Result<u64, RequestError> {
+//!     node.service::<Hits>().hit("/index.html").await
+//! }
+//! ```
+//!
+//! # A vnode, a table or an entity
+//!
+//! Two kinds of vnode are ready made, and core stores their data for you:
+//!
+//! | choose | if |
+//! |---|---|
+//! | a [vnode](mod@vnode) | many keys share a structure, or you bring your own storage |
+//! | a [table](mod@table) | each key has a small value that must stay writable in a network partition |
+//! | an [entity](mod@entity) | each key needs linearizable calls, also when a node fails |
+//!
+//! An entity is an object with a key, plain fields and methods. Core runs its calls one at a time, and stores each change on a
+//! majority of its replicas:
 //!
 //! ```
 //! use rondel_core::prelude::*;
@@ -46,6 +99,7 @@
 //! |---|---|
 //! | [`prelude`] | the common imports |
 //! | [`#[wire]`](macro@wire) | gives states, arguments and replies an encoding |
+//! | [`#[vnode]`](macro@vnode), [`Handoff`](vnode::Handoff) | make a type's methods the commands of a vnode, and move its state |
 //! | [`#[entity]`](macro@entity) | makes a type's methods its calls, reads and timer |
 //! | [`Turn`](entity::Turn) | inside a call: sets the timer, sends to other entities, deletes |
 //! | [`Entities`](entity::Entities) | calls, reads and watches entities from any node |
@@ -63,7 +117,7 @@
 //! * **Background work:** [`task`] for long jobs, and [`feed`] to react to changes.
 //! * **Queries:** [`pipe`] runs functions where the data is, and [`local`] derives indexes from a node's rows.
 //! * **Operations:** [`backup`], and [`node`] for membership and status.
-//! * **Lower levels:** [`vnode`](mod@vnode) for custom formats and placement, [`request`] for quorums and deadlines, and
+//! * **Lower levels:** [`State`](vnode::State) for custom formats of rows, [`request`] for quorums and deadlines, and
 //!   [`causal`] for version vectors.
 //!
 //! # Testing in the simulator
@@ -96,6 +150,8 @@ pub mod feed;
 mod gc;
 mod handler;
 mod handoff;
+mod later;
+mod limits;
 // Hidden modules stay public because existing programs import them. The documented modules re-export what builders
 // need.
 #[doc(hidden)]

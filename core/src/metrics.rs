@@ -12,6 +12,7 @@ mod runs;
 mod time;
 mod transactions;
 mod value_log;
+mod vnodes;
 mod workers;
 
 use crate::store::StoreMeters;
@@ -41,6 +42,7 @@ pub(crate) struct LaneMetrics {
     pub(crate) unreadable_rows: Counter,
     pub(crate) foreign_dots: Counter,
     pub(crate) hints_written: Counter,
+    pub(crate) vnode_losses: Counter,
 }
 
 /// The latency histograms of one operation of one service.
@@ -102,6 +104,7 @@ pub(crate) struct Metrics {
     pub(crate) entities: entities::EntityMetrics,
     pub(crate) retries: retries::RetryMetrics,
     pub(crate) overload: overload::OverloadMetrics,
+    pub(crate) vnodes: vnodes::VnodeMetrics,
     pub(crate) fast_reads: Counter,
     pub(crate) full_reads: Counter,
     pub(crate) read_repairs: Counter,
@@ -190,6 +193,7 @@ impl Metrics {
                     unreadable_rows: counter!("rondel_core_unreadable_rows_total"),
                     foreign_dots: counter!("rondel_core_foreign_dots_total"),
                     hints_written: counter!("rondel_core_hints_written_total"),
+                    vnode_losses: vnodes::VnodeMetrics::losses(),
                 },
                 services: services.iter().map(|service| of_service(service)).collect(),
                 registers: of_registers(),
@@ -202,6 +206,7 @@ impl Metrics {
                 entities: entities::EntityMetrics::register(),
                 retries: retries::RetryMetrics::register(),
                 overload: overload::OverloadMetrics::register(),
+                vnodes: vnodes::VnodeMetrics::register(),
                 fast_reads: counter!("rondel_core_quorum_reads_total", "path" => "fast"),
                 full_reads: counter!("rondel_core_quorum_reads_total", "path" => "full"),
                 read_repairs: counter!("rondel_core_read_repairs_total"),

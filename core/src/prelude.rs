@@ -8,10 +8,12 @@ pub use crate::{
     message,
     node::{Founding, MemberEvent, NodeConfig, Origin},
     request::{Need, RequestError, Service, Table},
+    ring::Partition,
     table, vnode,
     vnode::{
-        BoxError, Ctx, Index, Layouts, Refusal,
+        BoxError, CloseReason, Ctx, ExportPage, Handoff, Index, Later, Layouts, Refusal, StateOrigin,
         Storage::{self, Durable, Memory},
+        VnodeEvent,
     },
     wire,
 };

@@ -50,6 +50,7 @@ mod cluster;
 mod damage;
 mod data_dir;
 mod earlier_releases;
+mod handoff;
 mod laws;
 pub mod nemesis;
 #[cfg(test)]
@@ -58,6 +59,7 @@ mod rows;
 mod schemas;
 
 pub use cluster::{DATA_DIR, Shape, StartRefusedError, TestCluster, Unsettled};
+pub use handoff::check_handoff;
 pub use laws::{check_entry_laws, check_state_laws, check_state_upgrade_laws, check_upgrade_laws};
 pub use rondel_sim::*;
 pub use rows::{RowKind, StoredRow};

@@ -28,6 +28,8 @@ pub(crate) const LINK_TERMS: &str = "rondel-link-terms";
 pub(crate) const LINK_HOSTS: &str = "rondel-link-hosts";
 /// The service whose property sets hold, by lineage, when the link to a cluster was removed.
 pub(crate) const ENDED_LINKS: &str = "rondel-ended-links";
+/// The service whose property sets list the services that own their state, each with its N and whether it is durable.
+pub(crate) const STATEFUL_SERVICES: &str = "rondel-vnodes";
 /// The service and name of the property set with the garbage collection horizon.
 pub(crate) const GC_HORIZON: (&str, &str) = ("rondel-gc", "horizon");
 
@@ -78,6 +80,7 @@ pub struct Topology {
     /// The committed replication links.
     links: Vec<PropertySet>,
     link_terms: Vec<PropertySet>,
+    stateful_services: Vec<PropertySet>,
     link_hosts: BTreeMap<String, IpAddr>,
     /// The committed schema version of each service that has had a rolling upgrade.
     layouts: BTreeMap<String, u64>,
@@ -141,6 +144,7 @@ impl Topology {
             formers,
             links: Vec::new(),
             link_terms: Vec::new(),
+            stateful_services: Vec::new(),
             link_hosts: BTreeMap::new(),
             layouts: BTreeMap::new(),
             gc_horizon_ms: None,
@@ -168,6 +172,7 @@ impl Topology {
         };
         self.links = sets_of(LINKS).cloned().collect();
         self.link_terms = sets_of(LINK_TERMS).cloned().collect();
+        self.stateful_services = sets_of(STATEFUL_SERVICES).cloned().collect();
         let host = |set: &PropertySet| {
             let host = str::from_utf8(&set.properties).ok()?.parse().ok()?;
             Some((set.name.split_once('/')?.1.to_owned(), host))
@@ -194,6 +199,17 @@ impl Topology {
     /// Whether the cluster may use the formats of this release. See [`Operator::finalize`](crate::node::Operator::finalize).
     pub(crate) fn is_finalized(&self) -> bool {
         self.format >= FORMAT_OF_FINALIZE
+    }
+
+    /// Returns the names and the settings of the services whose vnodes may have state of their own.
+    pub(crate) fn stateful_services(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.stateful_services
+            .iter()
+            .filter_map(|set| Some((set.name.split_once('/')?.1, &set.properties[..])))
+    }
+
+    pub(crate) fn lists_stateful(&self, service: &str) -> bool {
+        self.stateful_services().any(|(name, _)| name == service)
     }
 
     /// Returns the change feeds, sorted by name.
@@ -274,6 +290,16 @@ impl Topology {
     /// Whether this node's slots differ in a newer topology.
     pub(crate) fn has_other_slots(&self, newer: &Self) -> bool {
         self.my_slots != newer.my_slots
+    }
+
+    /// Whether this node serves reads for other slots in a newer topology.
+    pub(crate) fn reads_other_slots(&self, newer: &Self) -> bool {
+        let read_slots = |slots: &PartitionSlots| slots.read_slots(self.me, REPLICAS_MAX);
+        !self.placement.partitions.iter().map(read_slots).eq(newer
+            .placement
+            .partitions
+            .iter()
+            .map(read_slots))
     }
 
     /// Describes the slots whose handoff is pending or in progress.

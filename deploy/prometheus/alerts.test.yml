@@ -337,6 +337,19 @@ tests:
           - { labels: '{alertname="RondelCopiesDiffer", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelCopiesNotCompared", instance="b"}', value: 1 }
 
+  - name: vnodes lose their state in a crash, had lost it long ago, or stay unavailable
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_vnode_losses_total{job="rondel", instance="a"}', values: 0x80 _ _ 21x20 }
+      - { series: 'rondel_core_vnode_losses_total{job="rondel", instance="b"}', values: 21x100 }
+      - { series: 'rondel_core_vnodes_unavailable{job="rondel", instance="c"}', values: 0x70 2x30 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - { labels: '{alertname="RondelVnodesLostWrites", instance="a"}', value: 1 }
+          - { labels: '{alertname="RondelVnodesUnavailable", instance="c"}', value: 1 }
+
   - name: two nodes keep refusing requests, and another does so once
     interval: 1m
     input_series:

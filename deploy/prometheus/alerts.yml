@@ -355,6 +355,24 @@ groups:
           description: "Anti-entropy on {{ $labels.instance }} has compared no partition for an hour."
           runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
+      # A crash resets the counter, and the losses that it causes precede the first scrape.
+      - alert: RondelVnodesLostWrites
+        expr: rondel_core_vnode_losses_total > 0 unless rondel_core_vnode_losses_total == min_over_time(rondel_core_vnode_losses_total[1h]) and rondel_core_vnode_losses_total == rondel_core_vnode_losses_total offset 1h
+        labels: { severity: warning }
+        annotations:
+          summary: Vnodes of an application have lost acknowledged writes.
+          description: "{{ $value }} vnodes of {{ $labels.instance }} have started as lost or behind."
+          runbook: docs/building/vnodes.md#operating
+
+      - alert: RondelVnodesUnavailable
+        expr: rondel_core_vnodes_unavailable > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Vnodes of an application do not serve.
+          description: "{{ $value }} vnodes of {{ $labels.instance }} have failed, or are being refilled."
+          runbook: docs/building/vnodes.md#operating
+
       - alert: RondelNodeOverloaded
         expr: rate(rondel_core_shed_requests_total[2m]) > 0 or rate(rondel_admission_shed_requests_total[2m]) > 0
         for: 5m

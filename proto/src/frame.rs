@@ -54,6 +54,10 @@ pub mod flags {
     /// On a write: it frees more space than it takes, so a full disk does not refuse it. Shares its bit with
     /// [`PARTIAL`], which applies to scans.
     pub const FREES_ROOM: u8 = 64;
+    /// On an application's message: the field for fallback slots holds the request's N. Shares its bit with [`PARTIAL`].
+    pub const WITH_N: u8 = 64;
+    /// On a command to a vnode that owns its state: as [`FREES_ROOM`]. Shares its bit with [`HEEDFUL`].
+    pub const FREES_STATE: u8 = 128;
     /// The sender understands replies that report which writes the receiver may lack.
     pub const HEEDFUL: u8 = 128;
     /// On a replicated item: the receiver appends to its reply when the item became readable. Shares its bit with

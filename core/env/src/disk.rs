@@ -54,6 +54,15 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Any I/O error.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
+    /// Returns where a directory is in the real file system, for code that does its own I/O. Only a simulated disk returns
+    /// another path.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    fn real_directory(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned())
+    }
+
     /// Returns how many files the process may have open.
     fn open_files_max(&self) -> u64 {
         512

@@ -3,6 +3,7 @@
 use super::{
     BackupError, BackupSummary, SavedService, ServiceKind, default_n,
     format::{BackupWriter, Header, SavedRow, ServiceHeader},
+    vnodes::StateScan,
 };
 use crate::{
     Cluster,
@@ -148,10 +149,29 @@ impl Backup<'_> {
     /// No record lists a table's replication factors, and a scan is complete for only one. So each other factor that the
     /// first pass comes across gets a pass of its own, which fails if too many of those replicas are down.
     async fn save_table(&mut self, service: SavedService<'_>) -> Result<(), BackupError> {
+        if service.of.stateful.is_some() {
+            return self.save_vnodes(service).await;
+        }
         for n in self.save_items(service, None).await? {
             self.save_items(service, Some(n)).await?;
         }
         self.check_sole_replicas()
+    }
+
+    async fn save_vnodes(&mut self, service: SavedService<'_>) -> Result<(), BackupError> {
+        let incomplete = |failure| BackupError::Incomplete {
+            service: service.of.name,
+            source: RequestError::of(failure).into(),
+        };
+        let Some(mut scan) = StateScan::new(self.cluster, service) else { return Ok(()) };
+        self.writer.begin_pass(service.of.name).await?;
+
+        while let Some(rows) = scan.next().await.map_err(incomplete)? {
+            for row in rows {
+                self.writer.push(row).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a member that is down holds keys with one replica, which no scan can come across.

@@ -106,6 +106,16 @@ pub enum RestoreError {
         /// The cluster's slots per partition.
         replicas: u8,
     },
+    /// The ring is too small for the state that vnodes keep for their whole partition.
+    #[error(
+        "the vnodes of `{service}` have state for each of {partitions} partitions: found a cluster with at least as many"
+    )]
+    TooFewPartitions {
+        /// The service's name.
+        service: &'static str,
+        /// The size of the backup's ring.
+        partitions: u32,
+    },
     /// The cluster was not [founded for a restore](crate::node::NodeConfig::found_for_restore). Nothing was written.
     #[error(
         "this cluster already runs the program, whose data would mix with the backup's: found a new cluster for the restore"

@@ -3,7 +3,7 @@
 //! An item is merged into all its owners as it is, with its version vector: a coordinator's new dots would make a repeated
 //! restore count twice. A register is created unless it exists.
 
-use super::{RestoreError, SavedService, format::SavedRow, state::RestoreState};
+use super::{RestoreError, SavedService, format::SavedRow, state::RestoreState, vnodes};
 use crate::{
     Cluster,
     caspaxos::{Expectation, Payload, Swap, message},
@@ -84,6 +84,13 @@ impl Loader<'_> {
         rows: Vec<SavedRow>,
     ) -> Result<(), RestoreError> {
         self.catch_up().await?;
+        if let Some(kind) = &service.of.stateful {
+            self.check_current()?;
+            let entries = rows.into_iter().map(|row| vnodes::entry_of(self.cluster, service, kind, row));
+            let entries = entries.collect::<Result<Vec<_>, _>>()?;
+            return vnodes::load(self.cluster, service, &entries).await.map_err(RestoreError::Interrupted);
+        }
+
         stream::iter(rows)
             .map(Ok)
             .try_for_each_concurrent(WRITES_AT_ONCE, |row| self.load_row(service, row))

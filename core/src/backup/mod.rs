@@ -1,4 +1,4 @@
-//! Backup and restore of an application's durable tables and services, registers and tasks.
+//! Backup and restore of an application's durable tables, vnodes, registers and tasks.
 //!
 //! [`Cluster::back_up`] writes a running cluster's data to a stream, with each transaction whole. [`Cluster::restore`]
 //! loads it into a new cluster that was [founded for a restore](crate::node::NodeConfig::found_for_restore), and that
@@ -21,6 +21,7 @@ mod format;
 mod load;
 mod restore;
 mod state;
+mod vnodes;
 
 pub use error::{BackupError, FormatError, RestoreError};
 pub use format::{BackupSummary, ServiceKind, ServiceSummary, verify};

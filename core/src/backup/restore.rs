@@ -5,12 +5,13 @@ use super::{
     format::BackupReader,
     load::{ConvertedRow, Loader},
     state::RestoreState,
+    vnodes::{self, StateScan},
 };
 use crate::{
     Cluster,
     consensus::TRANSACTIONS,
     register::{RegisterError, scan::ItemScan},
-    request::scan::stored::StoredScan,
+    request::{RequestError, scan::stored::StoredScan},
 };
 use rondel_proto::boxed;
 use std::collections::BTreeSet;
@@ -137,7 +138,10 @@ impl<'a> Restore<'a> {
                     return Err(RestoreError::TooFewReplicas { n: row.n, replicas });
                 }
                 register_n_vals.extend(service.of.holds_registers().then_some(row.n));
-                ConvertedRow::new(self.cluster, service, row)?;
+                match &service.of.stateful {
+                    Some(kind) => drop(vnodes::entry_of(self.cluster, service, kind, row)?),
+                    None => drop(ConvertedRow::new(self.cluster, service, row)?),
+                }
             }
         }
 
@@ -163,6 +167,9 @@ impl<'a> Restore<'a> {
     async fn has_rows(&self, service: SavedService<'_>) -> Result<bool, RegisterError> {
         if service.of.holds_registers() {
             return Ok(ItemScan::new(self.cluster, service.index, None).next(&|_| true).await?.is_some());
+        }
+        if let Some(mut scan) = StateScan::new(self.cluster, service) {
+            return Ok(scan.next().await.map_err(RequestError::of)?.is_some());
         }
         let mut scan = StoredScan::start(self.cluster.shared(), service.index, default_n(self.cluster))?;
         Ok(scan.next().await?.is_some())

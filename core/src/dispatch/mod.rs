@@ -264,6 +264,7 @@ impl Shared {
 
     pub(crate) fn set_topology(&self, topology: Arc<Topology>) {
         let slots_changed = self.topology().is_some_and(|before| before.has_other_slots(&topology));
+        let reads_changed = self.topology().is_some_and(|before| before.reads_other_slots(&topology));
         let doubted =
             self.topology().map(|before| topology.ranges_with_new_holders(&before)).unwrap_or_default();
         // The first doubt covers requests at the new `ver`. The second voids a round that has used the old lists.
@@ -271,6 +272,7 @@ impl Shared {
         self.master.marks().follow(&topology);
         self.routing.topology.send_replace(Some(topology));
         self.handoff.missed_writes.doubt_in(doubted, self.env.now());
+        self.master.follow_topology(reads_changed);
         if slots_changed {
             // Rows of slots that this node has given up can be removed once their owners have them.
             self.handoff.hints_due.notify_one();
@@ -364,6 +366,11 @@ impl Shared {
         }
         if self.gc.progress.is_in_doubt() {
             return reply.fail(FailureCode::NotServing);
+        }
+        // A deferred reply may take as long as its handler likes, which says nothing about the peer.
+        if self.master.services[service].defers(message.head.message) {
+            let head = Head { deadline_us: micros_until(message.deadline, self.env.now()), ..message.head };
+            return self.transport.request(to, head, &message.key, message.body, reply);
         }
         let once_more = core_message::is_replica_write(message.head.message)
             || core_message::ALL.iter().any(|(harmless, _)| *harmless == message.head.message);

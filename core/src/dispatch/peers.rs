@@ -120,8 +120,10 @@ impl PeerStatus {
 impl Shared {
     /// Returns a snapshot of the nodes that can serve a request for a service.
     pub(crate) fn reach(&self, service: u32) -> Reach {
-        let (reluctant, lacking) =
-            (self.routing.is_reluctant.load(Ordering::Relaxed), self.durable.has_gaps());
+        let (reluctant, lacking) = (
+            self.routing.is_reluctant.load(Ordering::Relaxed),
+            self.durable.has_gaps() || self.memory.has_gaps(),
+        );
         let (alone, withdrawn) = (self.gc.progress.is_in_doubt(), self.has_withdrawn());
         let behind =
             self.handoff.has_hints_on_peers.load(Ordering::Relaxed) || self.handoff.missed_writes.is_behind();

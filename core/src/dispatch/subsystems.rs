@@ -169,6 +169,8 @@ pub(crate) struct HandoffState {
     pub(crate) lost_ranges: watch::Sender<Vec<RangeInclusive<Position>>>,
     /// At least one peer reports that it keeps hints for this node.
     pub(super) has_hints_on_peers: AtomicBool,
+    /// The node has restarted, and has yet to fetch the rows in memory from some owner.
+    pub(crate) lacks_memory_rows: AtomicBool,
 }
 
 impl HandoffState {
@@ -189,6 +191,7 @@ impl HandoffState {
             refill_limit,
             lost_ranges: watch::Sender::default(),
             has_hints_on_peers: AtomicBool::new(false),
+            lacks_memory_rows: AtomicBool::new(false),
         }
     }
 }

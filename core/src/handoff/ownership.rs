@@ -7,7 +7,7 @@
 
 use super::{
     order::MoveOrder,
-    registers,
+    registers, stateful,
     transfer::{Transfer, TransferKind},
 };
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
     ring::{Occupant, Partition, Phase, SlotEntry},
     store::Gap,
     topology::Topology,
+    vnode::stateful::SlotId,
     worker_names,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -193,7 +194,8 @@ impl Moving {
         match entry.phase {
             Phase::Stable => {
                 let owner_is_here = !self.away_since.contains_key(&entry.owner.node);
-                (target == Some(me.node) && entry.owner != me && owner_is_here).then_some(StepKind::Open)
+                let is_due = target == Some(me.node) && entry.owner != me && owner_is_here;
+                (is_due && self.has_all_services(topology)).then_some(StepKind::Open)
             }
             Phase::Dual | Phase::Back if mine => {
                 if self.is_gone(entry.owner) || target.is_some_and(|node| node != me.node) {
@@ -203,14 +205,24 @@ impl Moving {
                 self.is_whole(topology, at, ver).then_some(StepKind::Switch)
             }
             Phase::Dual | Phase::Back => {
-                let gone = entry.owner == me && entry.next.is_some_and(|next| self.is_gone(next));
-                gone.then_some(StepKind::Abort)
+                let id = SlotId { partition: Partition::at(at.0, topology.placement().bits)?, slot: at.1 };
+                let is_gone = entry.next.is_some_and(|next| self.is_gone(next));
+                let gives_up =
+                    entry.owner == me && (is_gone || stateful::should_abort(&self.shared, topology, id));
+                gives_up.then_some(StepKind::Abort)
             }
             // Knowing of the switch suffices: from now on this node serves no reads for the slot.
             Phase::Switch => (entry.owner == me).then_some(StepKind::Settle),
             // A settled slot reports a missing row as absent, so the rebuild must be complete.
             Phase::Fill => (mine && self.is_whole(topology, at, ver)).then_some(StepKind::Settle),
         }
+    }
+
+    fn has_all_services(&self, topology: &Topology) -> bool {
+        let lacking = stateful::lacking_service(&self.shared, topology);
+        lacking
+            .inspect(|why| self.shared.env.worker(worker_names::OWNERSHIP_HANDOFF).report_error(why))
+            .is_none()
     }
 
     /// Whether this node has fetched the whole slot, and has lost none of it since.
@@ -292,7 +304,10 @@ async fn fetch_slot(shared: &Arc<Shared>, topology: &Arc<Topology>, at: At) -> R
     registers::fetch_slot(shared, topology, partition, at.1).await?;
 
     // The old owner deletes its rows after the switch, so a power failure here must not lose them.
-    shared.master.pass(partition, deadline()).await
+    shared.master.pass(partition, deadline()).await?;
+
+    // This comes last, because commands wait from its end until the switch.
+    stateful::fetch_slot(shared, topology, partition, at.1).await
 }
 
 /// Returns the nodes from which a slot must be fetched, all of which are needed. Normally that is its old owner. If

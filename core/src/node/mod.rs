@@ -26,6 +26,7 @@ mod reports;
 mod resources;
 mod salvage;
 mod upgrades;
+mod vnodes;
 
 pub use crate::dispatch::LongHistory;
 pub use crate::{
@@ -69,6 +70,7 @@ pub use reports::{
     hot_keys::{HotKey, HotSpots},
     network::NetworkStatus,
     repairs::{MemberRepair, PartitionRepair, Repairs},
+    ring_events::RingEvents,
     ring_view::{RingView, ServedSlot, SlotView},
     routes::{RouteMember, Routes},
     staleness::{Observation, Probe},
@@ -77,6 +79,7 @@ pub use reports::{
 pub use resources::Resources;
 pub use salvage::{SalvageError, Salvaged};
 pub use upgrades::Upgrade;
+pub use vnodes::VnodeStatus;
 
 use crate::{
     causal::{Horizon, later_than},
@@ -433,7 +436,11 @@ impl Node {
         if known.is_some_and(|known| !known.members.values().all(|member| is_there(member.occupant))) {
             self.shared.handoff.missed_writes.lost_a_keeper();
         }
-        match topology_of(state, root, me) {
+        let topology = topology_of(state, root, me);
+        if let Some(why) = topology.as_ref().and_then(|topology| self.conflicting_vnodes(topology)) {
+            self.fail(&why);
+        }
+        match topology {
             Some(topology) => self.shared.set_topology(Arc::new(topology)),
             None => self.go_on_forming(state),
         }
@@ -478,7 +485,10 @@ impl Node {
             load: Load::default(),
             hints: hints.into_iter().collect(),
             reluctant: self.is_reluctant(),
-            lacking_ppm: u32::try_from(self.shared.durable.stats().gap_ppm).unwrap_or(u32::MAX),
+            lacking_ppm: match self.shared.memory.has_gaps() {
+                true => 1_000_000,
+                false => u32::try_from(self.shared.durable.stats().gap_ppm).unwrap_or(u32::MAX),
+            },
             withdrawn: self.shared.withdrawn().as_deref().map(cut).unwrap_or_default(),
         }
     }
@@ -580,6 +590,7 @@ impl Node {
         )
         .await;
         self.shared.bulk.close(Duration::from_millis(100)).await;
+        self.shared.master.close_vnodes().await;
         lifecycle::uptime::keep(self);
         if let Err(error) = self.shared.durable.close().await {
             tracing::error!(%error, "the store did not close cleanly; what was acknowledged is durable all the same");

@@ -1,7 +1,7 @@
 //! Requests generated from the methods of `#[table]` and `#[vnode]`. Their types hide the message, which is private to
 //! the macro: a caller sees only the key, the arguments and the reply.
 
-use super::{Request, Service, checked, decode, many};
+use super::{Request, Service};
 use crate::{
     env::BoxFuture,
     request::RequestError,
@@ -95,10 +95,7 @@ impl<V: Vnode, R: Wire> IntoFuture for Request<V, Sent<R>> {
             if self.kind.updates {
                 return self.updated(message, body).await;
             }
-            let plan = self.plan()?;
-            let (shared, index) = (&self.service.shared, self.service.index);
-            let asked = many::one(shared, &plan, index, (message, false), checked(body)?);
-            Ok(decode::<R>(self.timed(asked).await?)?.to_owned())
+            self.ask_one(message, body).await
         })
     }
 }

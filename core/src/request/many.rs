@@ -4,14 +4,18 @@ use super::{Plan, RequestError};
 use crate::{
     dispatch::{Outgoing, Shared},
     overload::Priority,
-    quorum::{AskId, Tally, Verdict},
+    quorum::{Tally, Verdict},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{ActiveList, Use},
     topology::Topology,
-    vnode::fence::newer_ver,
+    vnode::{fence::newer_ver, handle::MessageKind},
 };
 use bytes::Bytes;
-use rondel_proto::{boxed, frame::Head, id::NodeId};
+use rondel_proto::{
+    boxed,
+    frame::{Head, flags},
+    id::NodeId,
+};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
@@ -20,46 +24,54 @@ use tokio::sync::mpsc;
 pub(super) async fn one(
     shared: &Arc<Shared>,
     plan: &Plan,
-    service: usize,
-    (message, writes): (u16, bool),
+    (message, kind): (u16, MessageKind),
     body: Bytes,
 ) -> Result<Bytes, RequestError> {
-    let mut asking = Asking::new(shared, plan, service, message, body.clone());
+    let mut asking = Asking::new(shared, plan, (message, kind.is_write), body);
     let mut last = Failure::because(FailureCode::NotServing, "no replica is up");
-    // The number of replicas asked, and the number of pending responses.
-    let (mut index, mut open) = (0, 0);
-    while open > 0 || index < asking.list.entries().len() {
-        if open == 0 {
-            (index, open) = (asking.ask_next(index), 1);
+    // The entries of the list that were asked, and the pending responses.
+    let mut tried = 0;
+    let mut pending = 0;
+    while pending > 0 || tried < asking.list.entries().len() {
+        if pending == 0 {
+            asking.ask(tried);
+            tried += 1;
+            pending = 1;
         }
-        let is_late = !writes && index < asking.list.entries().len();
-        let Some(answer) = asking.next_unless_late(index - 1, is_late).await? else {
+
+        let may_hedge = !kind.is_write && !kind.is_deferred && tried < asking.list.entries().len();
+        let Some(answered) = asking.next_unless_late(may_hedge).await? else {
             if shared.affords(&shared.overload.read_hedges, 1, Priority::High) {
-                (index, open) = (asking.ask_next(index), open + 1);
+                asking.ask(tried);
+                tried += 1;
+                pending += 1;
             }
             continue;
         };
-        open -= 1;
-        match answer {
-            (answered, Ok(reply)) => {
+        pending -= 1;
+
+        match asking.asks[answered].outcome.clone().expect("it has answered") {
+            Ok(reply) => {
                 // A hedge that overtakes an earlier request has helped.
-                if open > 0 && answered + 1 == index {
+                if pending > 0 && answered + 1 == asking.asks.len() {
                     shared.overload.read_hedges.refund(1);
                 }
                 return Ok(reply);
             }
-            (refused, Err(failure)) if newer_ver(&failure).is_some() => {
+            Err(failure) if newer_ver(&failure).is_some() => {
                 // The message did not run. Start over with the new owners.
-                asking.follow(refused, &failure).await?;
-                (index, open) = (0, 0);
+                asking.follow(answered).await?;
+                asking.forget_all();
+                tried = 0;
+                pending = 0;
             }
-            (_, Err(failure)) if failure.code == FailureCode::Refused => {
+            Err(failure) if matches!(failure.code, FailureCode::Refused | FailureCode::Expired) => {
                 return Err(RequestError::of(failure));
             }
-            (_, Err(failure)) if writes && failure.code.leaves_unknown() => {
+            Err(failure) if kind.is_write && failure.code.leaves_unknown() => {
                 return Err(RequestError::Unknown);
             }
-            (_, Err(failure)) => last = failure,
+            Err(failure) => last = failure,
         }
     }
     Err(RequestError::of(last))
@@ -70,26 +82,17 @@ pub(super) async fn one(
 pub(super) async fn all(
     shared: &Arc<Shared>,
     plan: &Plan,
-    service: usize,
-    message: u16,
+    message: (u16, bool),
     body: Bytes,
 ) -> Result<Vec<(NodeId, Outcome)>, RequestError> {
-    let mut asking = Asking::new(shared, plan, service, message, body);
-    asking.ask_all();
-    let mut answers = Vec::with_capacity(asking.list.entries().len());
-    while answers.len() < asking.list.entries().len() {
-        let (index, outcome) = asking.next().await?;
-        if let Err(failure) = &outcome
-            && newer_ver(failure).is_some()
-        {
-            asking.follow(index, failure).await?;
-            asking.ask_all();
-            answers.clear();
-            continue;
-        }
-        answers.push((asking.list.entries()[index].node, outcome));
+    let mut asking = Asking::new(shared, plan, message, body);
+    asking.ask_remaining();
+    while asking.asks.iter().any(|ask| ask.outcome.is_none()) {
+        asking.next_of_all().await?;
     }
-    Ok(answers)
+
+    let counted = asking.asks.into_iter().filter(|ask| !ask.is_turned_away());
+    Ok(counted.filter_map(|ask| Some((ask.node, ask.outcome?))).collect())
 }
 
 /// Asks every replica that is up, and returns the replies once a quorum has responded.
@@ -97,50 +100,34 @@ pub(super) async fn all(
 pub(super) async fn quorum(
     shared: &Arc<Shared>,
     plan: &Plan,
-    service: usize,
-    message: u16,
+    message: (u16, bool),
     body: Bytes,
 ) -> Result<Vec<Bytes>, RequestError> {
-    let mut asking = Asking::new(shared, plan, service, message, body);
-    let mut tally =
-        Tally::new(plan.quorum, &asking.list).map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
-    asking.ask_all();
-    let mut asks: Vec<AskId> = tally.asks().map(|(id, _)| id).collect();
-    let (mut replies, mut failures) = (Vec::new(), Vec::new());
+    let mut asking = Asking::new(shared, plan, message, body);
+    asking.tally()?;
+    asking.ask_remaining();
     loop {
+        let tally = asking.tally()?;
         match tally.verdict() {
-            Verdict::Satisfied(_) => return Ok(replies),
-            Verdict::Impossible(unmet) => return Err(RequestError::unmet(unmet, failures)),
+            Verdict::Satisfied(_) => {
+                return Ok(asking.asks.into_iter().filter_map(|ask| ask.outcome?.ok()).collect());
+            }
+            Verdict::Impossible(unmet) => {
+                let failures =
+                    asking.asks.into_iter().filter_map(|ask| Some((ask.node, ask.outcome?.err()?)));
+                return Err(RequestError::unmet(unmet, failures.collect()));
+            }
             Verdict::Waiting => {}
         }
-        let Ok((index, outcome)) = asking.next().await else {
-            let (need, have) = (plan.quorum.need, tally.achieved().copies());
-            return Err(RequestError::Timeout { need, have });
-        };
-        match outcome {
-            Err(failure) if newer_ver(&failure).is_some() => {
-                asking.follow(index, &failure).await?;
-                tally = Tally::new(plan.quorum, &asking.list)
-                    .map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
-                asking.ask_all();
-                asks = tally.asks().map(|(id, _)| id).collect();
-                replies.clear();
-            }
-            Ok(reply) => {
-                replies.push(reply);
-                tally.acked(asks[index]);
-            }
-            Err(failure) => {
-                failures.push((asking.list.entries()[index].node, failure));
-                tally.failed(asks[index]);
-            }
+        if asking.next_of_all().await.is_err() {
+            return Err(RequestError::Timeout { need: plan.quorum.need, have: tally.achieved().copies() });
         }
     }
 }
 
 /// Returns the active preference list of a request.
-fn list_of(shared: &Shared, topology: &Topology, plan: &Plan, service: usize) -> ActiveList {
-    let reach = shared.reach(shared.master.services[service].code);
+fn list_of(shared: &Shared, topology: &Topology, plan: &Plan) -> ActiveList {
+    let reach = shared.reach(shared.master.services[plan.service].code);
     let preferences = topology.preference_list(topology.partition(plan.at.position));
     let (n, up) = (usize::from(plan.quorum.n), |node| reach.up(node));
     match plan.quorum.strict {
@@ -152,79 +139,127 @@ fn list_of(shared: &Shared, topology: &Topology, plan: &Plan, service: usize) ->
 struct Asking<'a> {
     shared: &'a Arc<Shared>,
     plan: &'a Plan,
-    service: usize,
     message: u16,
+    is_write: bool,
     body: Bytes,
     list: ActiveList,
+    /// The requests that were sent, also under earlier lists.
+    asks: Vec<SentAsk>,
     sender: mpsc::UnboundedSender<(usize, Outcome)>,
     answers: mpsc::UnboundedReceiver<(usize, Outcome)>,
 }
 
+struct SentAsk {
+    node: NodeId,
+    slots: u16,
+    outcome: Option<Outcome>,
+}
+
+impl SentAsk {
+    /// Whether the node has not run the message, because the partition has changed.
+    fn is_turned_away(&self) -> bool {
+        matches!(&self.outcome, Some(Err(failure)) if newer_ver(failure).is_some())
+    }
+}
+
 impl<'a> Asking<'a> {
-    fn new(shared: &'a Arc<Shared>, plan: &'a Plan, service: usize, message: u16, body: Bytes) -> Self {
-        let list = list_of(shared, &plan.topology, plan, service);
+    fn new(shared: &'a Arc<Shared>, plan: &'a Plan, (message, is_write): (u16, bool), body: Bytes) -> Self {
+        let list = list_of(shared, &plan.topology, plan);
         let (sender, answers) = mpsc::unbounded_channel();
-        Self { shared, plan, service, message, body, list, sender, answers }
+        Self { shared, plan, message, is_write, body, list, asks: Vec::new(), sender, answers }
     }
 
-    fn ask_all(&self) {
+    /// Returns the request that stands for an entry of the list: one that its node, or an earlier owner of its slots, may run.
+    fn ask_for(&self, node: NodeId, slots: u16) -> Option<&SentAsk> {
+        let mut running = self.asks.iter().filter(|ask| !ask.is_turned_away());
+        running.clone().find(|ask| ask.node == node).or_else(|| running.find(|ask| ask.slots & slots != 0))
+    }
+
+    fn ask_remaining(&mut self) {
         for index in 0..self.list.entries().len() {
-            self.ask(index);
+            let entry = self.list.entries()[index];
+            if self.ask_for(entry.node, entry.slots()).is_none() {
+                self.ask(index);
+            }
         }
     }
 
-    /// Asks the replica at `index`, and returns the next index.
-    fn ask_next(&self, index: usize) -> usize {
-        self.ask(index);
-        index + 1
-    }
-
-    /// Returns the next response, or `None` if `is_hedged` and the replica has exceeded its hedge delay.
-    async fn next_unless_late(
-        &mut self,
-        asked: usize,
-        is_hedged: bool,
-    ) -> Result<Option<(usize, Outcome)>, RequestError> {
-        if !is_hedged {
-            return self.next().await.map(Some);
+    fn tally(&self) -> Result<Tally, RequestError> {
+        let mut tally =
+            Tally::new(self.plan.quorum, &self.list).map_err(|it| RequestError::unmet(it, Vec::new()))?;
+        for (id, ask) in Vec::from_iter(tally.asks().map(|(id, ask)| (id, *ask))) {
+            match self.ask_for(ask.node, ask.owned | ask.stand_in).and_then(|ask| ask.outcome.as_ref()) {
+                Some(Ok(_)) => tally.acked(id),
+                Some(Err(_)) => tally.failed(id),
+                None => {}
+            }
         }
-        let patience = self.shared.score(self.list.entries()[asked].node).hedge_delay();
-        match self.shared.env.clone().timeout(patience, self.next()).await {
-            Ok(answer) => answer.map(Some),
-            Err(_) => Ok(None),
+        Ok(tally)
+    }
+
+    /// Takes the next response. If the partition has changed, repeats a read everywhere, and a write only where it has not run.
+    async fn next_of_all(&mut self) -> Result<(), RequestError> {
+        let answered = self.next().await?;
+        if self.asks[answered].is_turned_away() {
+            self.follow(answered).await?;
+            if !self.is_write {
+                self.forget_all();
+            }
+            self.ask_remaining();
         }
-    }
-
-    fn ask(&self, index: usize) {
-        let entry = self.list.entries()[index];
-        let head = Head {
-            slots: entry.owned,
-            stand_in: entry.stand_in,
-            ver: self.list.ver(),
-            position: self.plan.at.position,
-            request_id: self.plan.request_id,
-            ..self.shared.head(self.service, self.message)
-        };
-        let (key, body) = (self.plan.at.key.clone(), self.body.clone());
-        let outgoing = Outgoing { head, key, body, deadline: self.plan.deadline };
-        let sender = self.sender.clone();
-        let reply = ReplyTo::new(move |outcome| drop(sender.send((index, outcome))));
-        self.shared.send(entry.node, self.service, outgoing, reply);
-    }
-
-    /// Switches to the newer topology that a replica has reported, and discards pending responses.
-    async fn follow(&mut self, index: usize, failure: &Failure) -> Result<(), RequestError> {
-        let (partition, deadline) = (self.list.partition(), self.plan.deadline);
-        let (ver, ahead) = (newer_ver(failure).unwrap_or_default(), self.list.entries()[index].node);
-        let newer = self.shared.newer(partition, ver, ahead, deadline).await;
-        let topology = newer.ok_or(RequestError::Timeout { need: self.plan.quorum.need, have: 0 })?;
-        self.list = list_of(self.shared, &topology, self.plan, self.service);
-        (self.sender, self.answers) = mpsc::unbounded_channel();
         Ok(())
     }
 
-    async fn next(&mut self) -> Result<(usize, Outcome), RequestError> {
+    /// Returns the index of the next request to be answered, or `None` if the last has exceeded its hedge delay.
+    async fn next_unless_late(&mut self, may_hedge: bool) -> Result<Option<usize>, RequestError> {
+        let Some(last) = self.asks.last().filter(|_| may_hedge) else { return self.next().await.map(Some) };
+        let patience = self.shared.score(last.node).hedge_delay();
+        self.shared.env.clone().timeout(patience, self.next()).await.ok().transpose()
+    }
+
+    fn ask(&mut self, entry: usize) {
+        let Plan { service, at, request_id, deadline, quorum, .. } = self.plan;
+        let entry = self.list.entries()[entry];
+        let head = Head {
+            flags: flags::WITH_N,
+            slots: entry.owned,
+            stand_in: quorum.n.into(),
+            ver: self.list.ver(),
+            position: at.position,
+            request_id: *request_id,
+            ..self.shared.head(*service, self.message)
+        };
+        let outgoing = Outgoing { head, key: at.key.clone(), body: self.body.clone(), deadline: *deadline };
+
+        let index = self.asks.len();
+        self.asks.push(SentAsk { node: entry.node, slots: entry.slots(), outcome: None });
+        let sender = self.sender.clone();
+        let reply = ReplyTo::new(move |outcome| drop(sender.send((index, outcome))));
+        self.shared.send(entry.node, *service, outgoing, reply);
+    }
+
+    /// Switches to the newer topology that a replica has reported.
+    async fn follow(&mut self, answered: usize) -> Result<(), RequestError> {
+        let SentAsk { node, outcome, .. } = &self.asks[answered];
+        let ver = outcome.as_ref().and_then(|outcome| newer_ver(outcome.as_ref().err()?)).unwrap_or_default();
+        let newer = self.shared.newer(self.list.partition(), ver, *node, self.plan.deadline).await;
+        let topology = newer.ok_or(RequestError::Timeout { need: self.plan.quorum.need, have: 0 })?;
+        self.list = list_of(self.shared, &topology, self.plan);
+        Ok(())
+    }
+
+    /// Discards all responses, also the pending ones.
+    fn forget_all(&mut self) {
+        self.asks.clear();
+        (self.sender, self.answers) = mpsc::unbounded_channel();
+    }
+
+    /// Records the next response, and returns the index of its request.
+    async fn next(&mut self) -> Result<usize, RequestError> {
         let answer = self.shared.env.timeout_at(self.plan.deadline, self.answers.recv()).await;
-        answer.ok().flatten().ok_or(RequestError::Timeout { need: self.plan.quorum.need, have: 0 })
+        let late = RequestError::Timeout { need: self.plan.quorum.need, have: 0 };
+        let (index, outcome) = answer.ok().flatten().ok_or(late)?;
+        self.asks[index].outcome = Some(outcome);
+        Ok(index)
     }
 }

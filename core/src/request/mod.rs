@@ -9,6 +9,7 @@
 //! | [`quorum`](Service::quorum) | every replica | the merged replies of a quorum |
 //! | [`read`](Service::read) | R replicas | the merged item; read repair updates stale replicas |
 //! | [`update`](Service::update) | a coordinator, which replicates the item | its reply, once W replicas have the write, by default on disk |
+//! | [`partition_command`](Service::partition_command) | one vnode of a partition, or of each | its reply, or all replies |
 //! | [`scan`](Service::scan) | one replica of every partition | a stream of rows |
 //! | [`stage`](Service::stage) | one replica of each key in a stream | a stream of outputs; see [`pipe`](crate::pipe) |
 //! | [`coverage`](Service::coverage) | one replica of every partition | each node's reply; see [`local`](crate::local) |
@@ -21,6 +22,7 @@ pub(crate) mod coverage;
 pub(crate) mod feed;
 mod fewer;
 mod first;
+pub(crate) mod first_replica;
 mod holders;
 pub(crate) mod late;
 pub(crate) mod local;
@@ -28,6 +30,7 @@ mod loss;
 mod many;
 pub(crate) mod missed;
 mod options;
+mod partition;
 pub(crate) mod pipe;
 pub(crate) mod query;
 pub(crate) mod read;
@@ -38,7 +41,9 @@ mod rows;
 pub(crate) mod scan;
 mod scatter;
 mod shedding;
+pub(crate) mod stateful;
 pub(crate) mod totals;
+mod uncoordinated;
 pub(crate) mod watch;
 pub(crate) mod write;
 
@@ -49,6 +54,7 @@ pub use crate::{
 };
 pub use calls::{ReadCall, Sent};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
+pub use partition::{AtPartition, Cover, PartitionCommand};
 pub use query::{
     Candidate, CandidatePage, Direction, IndexEntry, IndexPage, IndexQuery, IndexRange, PAGE_ENTRIES_MAX,
     ValuePage,
@@ -88,10 +94,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The maximum size of a message or item, in bytes.
-pub const ITEM_BYTES_MAX: usize = 48 << 20;
-/// The default replication factor.
-pub(crate) const N_DEFAULT: u8 = 3;
+pub use crate::limits::ITEM_BYTES_MAX;
+pub(crate) use crate::limits::N_DEFAULT;
 
 /// A message whose replies from several replicas can be merged.
 #[diagnostic::on_unimplemented(
@@ -332,7 +336,7 @@ impl<V: Vnode, K> Request<V, K> {
         self
     }
 
-    /// Sets the replication factor N.
+    /// Sets the replication factor N. A service whose vnodes own their state ignores it.
     #[doc(alias = "n_val")]
     #[doc(alias = "replication factor")]
     pub fn n(mut self, n: u8) -> Self {
@@ -422,7 +426,10 @@ impl<V: Vnode, K> Request<V, K> {
         }
         let topology = self.service.topology()?;
         let (options, replicas) = (&self.options, topology.replicas());
-        let n = options.n.unwrap_or(N_DEFAULT.min(replicas));
+        let n = match &self.service.shared.master.services[self.service.index].stateful {
+            Some(state) => state.n.min(replicas),
+            None => options.n.unwrap_or(N_DEFAULT.min(replicas)),
+        };
         if n == 0 || n > replicas {
             return Err(RequestError::TooFewReplicas { n, replicas });
         }
@@ -453,6 +460,7 @@ impl<V: Vnode, K> Request<V, K> {
 }
 
 /// A request with validated options.
+#[derive(Clone)]
 struct Plan {
     topology: Arc<Topology>,
     /// The service for the schema version in use.
@@ -473,62 +481,6 @@ fn checked(body: Bytes) -> Result<Bytes, RequestError> {
 
 fn decode<T: Wire>(body: Bytes) -> Result<Msg<T>, RequestError> {
     Msg::from_bytes(body).map_err(|bad| RequestError::BadAnswer(bad.to_string()))
-}
-
-impl<V: Handle<M>, M: Message> IntoFuture for Request<V, One<M>> {
-    type Output = Result<M::Reply, RequestError>;
-    type IntoFuture = BoxFuture<Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            self.check_is_registered::<M>()?;
-            warn_of_a_lone_write::<M>();
-            let plan = self.plan()?;
-            let body = checked(self.kind.0.encode())?;
-            let asked = many::one(&self.service.shared, &plan, self.service.index, (M::ID, M::WRITE), body);
-            Ok(decode::<M::Reply>(self.timed(asked).await?)?.to_owned())
-        })
-    }
-}
-
-impl<V: Handle<M>, M: Message> IntoFuture for Request<V, All<M>> {
-    type Output = Result<Vec<Replica<M::Reply>>, RequestError>;
-    type IntoFuture = BoxFuture<Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            self.check_is_registered::<M>()?;
-            let plan = self.plan()?;
-            let body = checked(self.kind.0.encode())?;
-            let asked = many::all(&self.service.shared, &plan, self.service.index, M::ID, body);
-            let answers = self.timed(asked).await?;
-            let replica = |(node, outcome): (NodeId, Result<Bytes, Failure>)| Replica {
-                node,
-                reply: outcome.and_then(|body| {
-                    Msg::from_bytes(body)
-                        .map_err(|bad| Failure::because(crate::reply::FailureCode::BadRequest, bad))
-                }),
-            };
-            Ok(answers.into_iter().map(replica).collect())
-        })
-    }
-}
-
-impl<V: Handle<M>, M: Merge> IntoFuture for Request<V, OfQuorum<M>> {
-    type Output = Result<M::Reply, RequestError>;
-    type IntoFuture = BoxFuture<Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            self.check_is_registered::<M>()?;
-            let plan = self.plan()?;
-            let body = checked(self.kind.0.encode())?;
-            let asked = many::quorum(&self.service.shared, &plan, self.service.index, M::ID, body);
-            let replies: Result<Vec<_>, _> =
-                self.timed(asked).await?.into_iter().map(decode::<M::Reply>).collect();
-            Ok(M::merge(replies?))
-        })
-    }
 }
 
 impl<V: Handle<M>, M: Message> IntoFuture for Request<V, Update<M>> {
@@ -552,19 +504,6 @@ impl<V: Handle<M>, M: Message> IntoFuture for Request<V, UpdateArchived<M>> {
             self.check_is_registered::<M>()?;
             self.updated(M::ID, self.kind.0.bytes().clone()).await
         })
-    }
-}
-
-/// Warns once about a write sent to a single replica, which is not replicated and rarely intended.
-fn warn_of_a_lone_write<M: Message>() {
-    static TOLD: std::sync::Once = std::sync::Once::new();
-    if M::WRITE {
-        TOLD.call_once(|| {
-            tracing::warn!(
-                message = M::NAME,
-                "a message that writes was sent with `one`: only one replica has it; use `update`"
-            );
-        });
     }
 }
 

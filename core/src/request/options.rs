@@ -1,5 +1,6 @@
 //! Request options (N, R, W, PR, PW, DW and the deadline) and request errors.
 
+pub use crate::limits::DEADLINE_MAX;
 use crate::{
     quorum::Unmet,
     reply::{Failure, FailureCode},
@@ -10,8 +11,6 @@ use std::time::Duration;
 
 /// The default deadline of a request, the same as Riak's.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
-/// The maximum deadline of a request. A coordinator deduplicates requests for twice as long.
-pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
 /// A quorum size, relative to the replication factor N.
 #[doc(alias = "quorum")]

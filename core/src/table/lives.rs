@@ -204,8 +204,9 @@ impl<E: Entry> ErasedVnode for EndingVnode<E> {
             other => (other.clone(), Lives::default()),
         };
         // If no sibling is live, the entry's counters restart under a new actor.
-        let mut shown = RowCell { content, put: None, actor: None };
+        let mut shown = RowCell::of(content);
         let reply = self.typed.run(message, body, call.clone(), &mut shown, dots, coordinating)?;
+        cell.effects = shown.effects.take();
         let Some(put) = shown.put.take() else { return Ok(reply) };
         let entry = entry_of::<E>(&put).ok_or(Refusal::Unreadable)?;
         if entry.ends_ms() == Some(0) {

@@ -177,11 +177,6 @@ impl TestCluster {
             self.0.control.sleep(LOOK_EVERY).await;
         };
         *lock(&self.0.token) = token;
-        let has_service = !self.node(founder).await.shared().master.services.is_empty();
-        assert!(
-            has_service || self.0.shape.nodes == 1,
-            "members without a service consider each other down: add a table, a register or a task to the builder"
-        );
 
         self.nodes().into_iter().skip(1).for_each(|node| self.start(node));
         while !self.unrest(&self.nodes()).is_empty() {
@@ -323,7 +318,9 @@ impl TestCluster {
                 let Some(builder) = inner.upgrade().map(|inner| {
                     let config = inner.config(machine, node);
                     let release = lock(&inner.releases).get(&node).unwrap_or(&inner.application).clone();
-                    release(Cluster::builder(env, config))
+                    let mut builder = Cluster::builder(env, config);
+                    builder.audits_vnodes = true;
+                    release(builder)
                 }) else {
                     return;
                 };
@@ -584,6 +581,10 @@ impl TestCluster {
             let rebuilding = cluster.operator().register_status().rebuilding;
             if !rebuilding.is_empty() && all {
                 left.push(format!("node {node} must rebuild the registers of partitions {rebuilding:?}"));
+            }
+            for vnodes in cluster.operator().vnodes().iter().filter(|it| all && it.moving + it.refilling > 0)
+            {
+                left.push(format!("node {node} has vnodes that do not serve yet: {vnodes:?}"));
             }
             let lacking = status.store.stats.gap_ppm;
             if lacking > 0 && all {

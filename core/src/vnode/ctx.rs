@@ -1,6 +1,7 @@
 //! The handler context: the key, its row and, on a coordinator, a source of dots.
 
 use super::{
+    effects::Effects,
     handle::Refusal,
     service::ErasedService,
     state::{Merged, State, StoredItem},
@@ -52,6 +53,10 @@ impl DotSource {
         actor.incarnation == self.incarnation
     }
 
+    pub(crate) fn new_actor(&self) -> Actor {
+        self.actor(None)
+    }
+
     /// Returns the row's actor if this incarnation created it, and otherwise a new one.
     fn actor(&self, mine: Option<Actor>) -> Actor {
         // Each new row gets its own birth. Under a shared actor, its dots would cover writes that a removed row had held.
@@ -67,6 +72,13 @@ pub(crate) struct RowCell {
     /// The handler's new item, which is stored if it returns `Ok`.
     pub(crate) put: Option<Bytes>,
     pub(crate) actor: Option<Actor>,
+    pub(crate) effects: Option<Box<Effects>>,
+}
+
+impl RowCell {
+    pub(crate) fn of(content: Content) -> Self {
+        Self { content, put: None, actor: None, effects: None }
+    }
 }
 
 /// A row as it was read.
@@ -267,7 +279,8 @@ impl<I: Wire> Ctx<'_, I> {
         self.cell.put = Some(item);
     }
 
-    /// Returns this replica's actor in the key's version vectors. Only messages sent with `update` have one.
+    /// Returns this replica's actor in the key's version vectors. Only messages sent with `update`, and vnodes that own
+    /// their state, have one.
     ///
     /// # Errors
     /// [`Refusal::NotCoordinating`] for other messages. [`Refusal::Unreadable`] if the row can't be read: a replica

@@ -7,7 +7,9 @@
 use super::{
     ctx::Ctx,
     delta::{DeltaState, DeltasOf, ErasedDeltas},
+    lifecycle::{Lifecycle, VnodeEvent},
     state::State,
+    stateful::StateKind,
 };
 use crate::{reply::Failure, reply::FailureCode, ring::Partition, store::RowKey};
 use bytes::Bytes;
@@ -28,8 +30,11 @@ pub enum Storage {
     Memory,
 }
 
-/// A virtual node: the part of a service that serves one partition on one node. It is created on first use, and never
-/// called by two threads at once.
+/// A virtual node: the part of a service that serves one partition on one node. It is never called by two threads at
+/// once.
+///
+/// It opens at its first request, or when its partition arrives if it has [events](Lifecycle) or [state](super::Handoff). It
+/// closes when the partition moves or splits, and when the node stops.
 #[doc(alias = "virtual node")]
 pub trait Vnode: State + Sized {
     /// The service's name: `[a-z0-9-]`, at most 32 characters. It is used on the wire, so it must never change.
@@ -125,6 +130,7 @@ pub trait Scan<V: Vnode>: Message {
 }
 
 pub(crate) type HandleFn<V> = fn(&mut V, Bytes, &mut Ctx<'_, <V as State>::Item>) -> Result<Bytes, Failure>;
+pub(crate) type EventFn<V> = fn(&mut V, VnodeEvent, &mut Ctx<'_, <V as State>::Item>);
 /// Evaluates a [`Scan`] on an encoded query and item.
 pub(crate) type ScanFn = fn(&Bytes, &RowKey, &Bytes) -> Result<Option<Bytes>, Failure>;
 
@@ -137,6 +143,17 @@ pub struct Registry<V: State> {
     /// The message that a key's timer sends. See [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
     pub(crate) wake: Option<(u16, Bytes)>,
     pub(crate) deltas: Option<&'static dyn ErasedDeltas>,
+    pub(crate) event: Option<EventFn<V>>,
+    pub(crate) stateful: Option<StateKind>,
+}
+
+/// How core must treat a message.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct MessageKind {
+    /// It may change the vnode or its row, so it is neither repeated nor hedged.
+    pub(crate) is_write: bool,
+    pub(crate) is_for_partition: bool,
+    pub(crate) is_deferred: bool,
 }
 
 /// A message of a service, as advertised to other nodes.
@@ -151,7 +168,7 @@ pub(crate) struct Listed {
 }
 
 pub(crate) struct Handler<V: State> {
-    pub(crate) write: bool,
+    pub(crate) kind: MessageKind,
     pub(crate) run: HandleFn<V>,
 }
 
@@ -180,7 +197,15 @@ impl<V: State> fmt::Debug for Registry<V> {
 impl<V: Vnode> Registry<V> {
     pub(crate) fn of_service() -> Self {
         let (handlers, scans) = (FxHashMap::default(), FxHashMap::default());
-        let mut registry = Self { handlers, scans, table: Vec::new(), wake: None, deltas: None };
+        let mut registry = Self {
+            handlers,
+            scans,
+            table: Vec::new(),
+            wake: None,
+            deltas: None,
+            event: None,
+            stateful: None,
+        };
         V::messages(&mut registry);
         registry.table.sort_unstable();
         registry
@@ -195,9 +220,45 @@ impl<V: Vnode> Registry<V> {
         V: Handle<M>,
     {
         self.enter::<M>();
-        let handler = Handler { write: M::WRITE, run: run_handler::<V, M> };
-        self.handlers.insert(M::ID, handler);
+        let kind = MessageKind { is_write: M::WRITE, ..MessageKind::default() };
+        self.handlers.insert(M::ID, Handler { kind, run: run_handler::<V, M> });
         self
+    }
+
+    /// Registers a message for a partition, which has no key and no item. Send it with
+    /// [`Service::partition_command`](crate::request::Service::partition_command).
+    ///
+    /// # Panics
+    /// As [`Registry::on`].
+    pub fn partition<M: Message>(&mut self) -> &mut Self
+    where
+        V: Handle<M>,
+    {
+        self.on::<M>().kind_of::<M>().is_for_partition = true;
+        self
+    }
+
+    /// Lets the handler of a registered message [reply later](Ctx::reply_later).
+    ///
+    /// # Panics
+    /// At startup, if the message is not registered yet.
+    pub fn deferred<M: Message>(&mut self) -> &mut Self {
+        self.kind_of::<M>().is_deferred = true;
+        self
+    }
+
+    /// Registers the vnode's handler of events.
+    pub fn events(&mut self) -> &mut Self
+    where
+        V: Lifecycle,
+    {
+        self.event = Some(V::event);
+        self
+    }
+
+    fn kind_of<M: Message>(&mut self) -> &mut MessageKind {
+        let handler = self.handlers.get_mut(&M::ID);
+        &mut handler.unwrap_or_else(|| panic!("register `{}` with `on` or `partition` first", M::NAME)).kind
     }
 
     /// Registers a scan.

@@ -37,6 +37,8 @@ struct Counts {
     shared: BTreeSet<Partition>,
     /// By node, the acknowledged writes that have neither reached it nor become hints for it.
     owed: BTreeMap<NodeId, u64>,
+    /// By service and node, the hints for vnodes that own their state.
+    of_state: BTreeMap<usize, BTreeMap<NodeId, u64>>,
 }
 
 impl Counts {
@@ -132,6 +134,15 @@ impl HintLedger {
         }
     }
 
+    /// Replaces the counts of a service that owns its state. Returns whether the nodes that have hints have changed.
+    pub(crate) fn set_state_hints(&self, service: usize, by_node: BTreeMap<NodeId, u64>) -> bool {
+        let mut counts = self.lock();
+        let held = counts.of_state.entry(service).or_default();
+        let has_other_nodes = !held.keys().eq(by_node.keys());
+        *held = by_node;
+        has_other_nodes
+    }
+
     /// Starts a walk over the hints of these slots.
     pub(crate) fn walk_begins(&self, slots: impl IntoIterator<Item = SlotOf>) {
         let mut counts = self.lock();
@@ -208,6 +219,9 @@ impl HintLedger {
     pub(crate) fn by_node(&self, topology: &Topology) -> BTreeMap<NodeId, u64> {
         let counts = self.lock();
         let mut nodes = counts.owed.clone();
+        for (node, count) in counts.of_state.values().flatten() {
+            *nodes.entry(*node).or_default() += count;
+        }
         for_whom(&counts, topology, |node, _, count| *nodes.entry(node).or_default() += count);
         nodes
     }

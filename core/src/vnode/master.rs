@@ -2,6 +2,7 @@
 //! It never blocks and holds no rows.
 
 pub(crate) mod core_message;
+mod phases;
 
 use super::{
     acceptors::Acceptors,
@@ -26,6 +27,7 @@ use super::{
     schema::former,
     service::{ErasedService, items_table},
     state::Digest,
+    stateful::{LaneJob, LaneOp, SlotRequest, StatefulService},
     time::stamp::StampClock,
     work::register::{self, RegisterOp},
 };
@@ -33,7 +35,7 @@ use crate::{
     caspaxos::{self, Action},
     env::TaskHandle,
     reply::{Failure, FailureCode, ReplyTo},
-    ring::{Bits, Partition},
+    ring::Partition,
     store::{Peek, RowKey},
     topology::Topology,
 };
@@ -45,7 +47,8 @@ use rondel_proto::{
 };
 use rustc_hash::FxHashMap;
 use std::{
-    sync::{Arc, OnceLock},
+    path::Path,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -55,10 +58,8 @@ pub(crate) struct VnodeMaster {
     by_wire: FxHashMap<u32, usize>,
     /// The lanes on threads, then as many lanes in tasks if any service has short handlers.
     lanes: Vec<Mailbox>,
-    lanes_per_service: usize,
-    /// The ring size that assigns keys to lanes: the first that this process has seen. A split must not move a key to
-    /// another lane, or two threads could update its row at once.
-    lane_bits: OnceLock<Bits>,
+    /// The services whose vnodes own their state.
+    pub(crate) stateful: Vec<StatefulService>,
     threads: Vec<TaskHandle>,
     pub(crate) demand: Demand,
     pub(crate) traffic: TrafficCounter,
@@ -71,7 +72,7 @@ impl VnodeMaster {
     ///
     /// # Panics
     /// If two services of the application have the same name or code.
-    pub(crate) fn start(context: LaneContext, lanes: usize) -> Self {
+    pub(crate) fn start(context: LaneContext, data_dir: &Path) -> Self {
         let numbered = |number: fn(&ErasedService) -> u32, is_meant: fn(&ErasedService) -> bool| {
             let mut numbered = FxHashMap::default();
             for (index, service) in context.services.iter().enumerate().filter(|(_, of)| is_meant(of)) {
@@ -90,37 +91,33 @@ impl VnodeMaster {
         let by_code = numbered(|service| service.code, |service| !service.is_former());
         let by_wire = numbered(|service| service.wire, |_| true);
         let context = Arc::new(context);
-        let (lanes_per_service, has_tasks) =
-            (lanes.max(1), context.services.iter().any(|service| service.has_short_handlers));
-        let (lanes, threads) = std::iter::once(LaneHost::Thread)
+        let has_tasks = context.services.iter().any(|service| service.has_short_handlers);
+        let (lanes, mut threads): (_, Vec<_>) = std::iter::once(LaneHost::Thread)
             .chain(has_tasks.then_some(LaneHost::Task))
-            .flat_map(|host| (0..lanes_per_service).map(move |index| (host, index)))
-            .map(|(host, index)| {
+            .flat_map(|host| std::iter::repeat_n(host, context.lanes))
+            .enumerate()
+            .map(|(index, host)| {
                 let (mailbox, receiver) = Mailbox::new(&context.env, context.metrics.clone());
-                let lane = Lane::new(context.clone(), receiver, mailbox.waits.clone(), host);
+                let lane = Lane::new(context.clone(), receiver, mailbox.waits.clone(), (host, index));
                 (mailbox, host.spawn(&context.env, index, lane.run()))
             })
             .unzip();
+
+        let kinds =
+            context.services.iter().enumerate().filter_map(|(index, of)| Some((index, of.stateful.clone()?)));
+        let stateful =
+            kinds.map(|kind| StatefulService::start(&context, kind, data_dir, &mut threads)).collect();
         Self {
             services: context.services.clone(),
             by_code,
             by_wire,
             lanes,
-            lanes_per_service,
-            lane_bits: OnceLock::new(),
+            stateful,
             threads,
             demand: Demand::default(),
             traffic: TrafficCounter::default(),
             clock: StampClock::new(&context.env),
             context,
-        }
-    }
-
-    /// Stops the lanes at shutdown. A thread that outlived the runtime would panic in its timers.
-    pub(crate) async fn end(&self) {
-        self.threads.iter().for_each(TaskHandle::abort);
-        for lane in &self.lanes {
-            lane.closed().await;
         }
     }
 
@@ -150,6 +147,10 @@ impl VnodeMaster {
 
     pub(crate) fn register_services(&self) -> impl Iterator<Item = usize> {
         (0..self.services.len()).filter(|service| self.services[*service].holds_registers())
+    }
+
+    pub(crate) fn stateful_service(&self, service: usize) -> Option<&StatefulService> {
+        self.stateful.iter().find(|stateful| stateful.index == service)
     }
 
     pub(crate) fn marks(&self) -> &Marks {
@@ -185,15 +186,7 @@ impl VnodeMaster {
 
     /// Returns the mailbox of the lane that serves a position in `partition`.
     pub(crate) fn mailbox(&self, service: usize, partition: Partition, position: Position) -> &Mailbox {
-        let home = self.services[service].home;
-        let partition = Partition::of(position, self.lane_bits(partition));
-        let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes_per_service;
-        let first = if self.services[home].has_short_handlers { self.lanes_per_service } else { 0 };
-        &self.lanes[first + lane]
-    }
-
-    fn lane_bits(&self, seen: Partition) -> Bits {
-        *self.lane_bits.get_or_init(|| seen.bits())
+        &self.lanes[self.context.lane_of(service, partition, position)]
     }
 
     /// Handles another node's request for a row. Scans and forwarded updates are handled elsewhere.
@@ -202,7 +195,12 @@ impl VnodeMaster {
         if head.flags & (flags::REPAIR | flags::LAZY) == 0 {
             self.demand.note();
         }
-        if (self.services[service].position)(&key) != head.position {
+        let of = &self.services[service];
+        let is_keyless = || {
+            head.message == core_message::STATE
+                || of.messages.get(&head.message).is_some_and(|it| it.is_for_partition)
+        };
+        if (of.position)(&key) != head.position && !is_keyless() {
             reply.send(Err(Failure::because(
                 FailureCode::BadRequest,
                 "the key does not hash to the requested position",
@@ -218,6 +216,10 @@ impl VnodeMaster {
         if let Err(failure) = fence(topology, partition, &head) {
             reply.send(Err(failure));
             return;
+        }
+        if let Some(stateful) = self.stateful_service(service) {
+            let op = LaneOp::Request(SlotRequest { head, key, body, deadline });
+            return stateful.post(partition, LaneJob { op, reply });
         }
         let reply = match head.flags & flags::REPAIR {
             0 => {
@@ -256,7 +258,11 @@ impl VnodeMaster {
                 (Ok(n), Ok(digest)) if n > 0 => (Op::Lower { digest: Digest(digest) }, n),
                 _ => return reply.fail(FailureCode::BadRequest),
             },
-            message => (Op::Message { message, body }, topology.replicas()),
+            message => {
+                let stated =
+                    u8::try_from(head.stand_in).ok().filter(|n| *n > 0 && head.flags & flags::WITH_N != 0);
+                (Op::Message { message, body }, stated.unwrap_or(topology.replicas()))
+            }
         };
         let at = self.row(service, head.position, key);
         if let Op::Fetch(wanted) = op {
@@ -385,7 +391,7 @@ impl VnodeMaster {
     /// Completes once all jobs admitted earlier for `partition` are durable or refused.
     pub(crate) async fn pass(&self, partition: Partition, deadline: Instant) -> Result<(), Failure> {
         // A partition of an earlier ring may span several lanes.
-        let parts = || partition.overlapping(self.lane_bits(partition)).take(self.lanes_per_service);
+        let parts = || partition.overlapping(self.context.lane_bits(partition)).take(self.context.lanes);
         let passed: Vec<_> = (0..self.services.len())
             .filter(|service| !self.services[*service].is_former())
             .flat_map(|service| parts().map(move |part| (service, part)))

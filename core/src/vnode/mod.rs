@@ -1,8 +1,16 @@
 //! Virtual nodes (vnodes): the interface that applications implement, and the runtime behind it.
 //!
-//! A [`Vnode`] serves one partition of a service on one node. It defines how two items of a key merge ([`State`]) and
-//! handles messages ([`Handle`]). Core provides placement, routing, quorums, hinted handoff, repair and durability. The
-//! table layer ([`mod@crate::table`]) needs even less code.
+//! A [`Vnode`] serves one partition of a service on one node, and handles its messages ([`Handle`]). It keeps its data in one
+//! of three ways:
+//!
+//! | the vnode implements | its data is | core provides |
+//! |---|---|---|
+//! | [`Handoff`] | in its own fields, or in a [directory](DurableState) | handoff, splits, and optionally replicas with hinted handoff |
+//! | [`State`] | in core's rows, one item for each key | storage, quorums, handoff and repair; a [table](mod@crate::table) is the short form |
+//! | [`Stateless`] | nowhere, or a cache | routing |
+//!
+//! Any vnode can have [events](Lifecycle), [reply later](Later), and take [commands for its
+//! partition](crate::request::PartitionCommand). The [front page](crate) has an example with `#[vnode]`.
 //!
 //! The vnode master routes each request to the lane, a thread or task, that runs its vnode.
 
@@ -10,6 +18,7 @@ pub(crate) mod acceptors;
 pub(crate) mod boundary;
 pub(crate) mod ctx;
 pub(crate) mod delta;
+mod effects;
 pub(crate) mod entries;
 pub(crate) mod fence;
 pub(crate) mod fetch;
@@ -20,6 +29,7 @@ pub(crate) mod handle;
 pub(crate) mod index_upkeep;
 pub(crate) mod lane;
 mod ledger;
+mod lifecycle;
 pub(crate) mod load;
 pub(crate) mod marks;
 pub(crate) mod master;
@@ -28,9 +38,11 @@ pub(crate) mod notify;
 pub(crate) mod schema;
 pub(crate) mod service;
 mod state;
+pub(crate) mod stateful;
 pub(crate) mod time;
 mod work;
 
+pub use crate::later::Later;
 pub use ctx::Ctx;
 pub(crate) use ctx::{Absorbed, DotSource};
 pub use delta::DeltaState;
@@ -38,10 +50,12 @@ pub use entries::Index;
 pub use handle::{BoxError, Handle, Refusal, Registry, Scan, Storage, Vnode};
 pub(crate) use handle::{CONTROL, Listed, run_handler, service_code};
 pub(crate) use ledger::{HintLedger, SlotOf};
+pub use lifecycle::{CloseReason, Lifecycle, StateOrigin, VnodeEvent};
 pub(crate) use missed::{MissedWrites, StalenessReport};
 pub use schema::layouts::Layouts;
 pub(crate) use service::ErasedService;
 pub use state::{Digest, Merged, Settled, State, Stateless, StoredItem};
+pub use stateful::{DurableState, ExportPage, Handoff};
 pub(crate) use time::{clock::NodeClock, uptime::Uptime};
 pub(crate) use work::{
     marks::ReplicaReport,

@@ -5,14 +5,18 @@ use super::{
     delta::{ErasedDeltas, interval::Interval, tail::fold_row},
     entries::Index,
     garbage::histories::ErasedFolding,
-    handle::{BoxError, Handler, Listed, Registry, ScanFn, Storage, Vnode, service_code},
+    handle::{
+        BoxError, EventFn, Handler, Listed, MessageKind, Registry, ScanFn, Storage, Vnode, service_code,
+    },
     index_upkeep::IndexUpkeep,
+    lifecycle::VnodeEvent,
     master::core_message,
     schema::{
         layouts::{Convert, ItemLayouts, ItemSchema},
         values::ValueSchema,
     },
     state::{Digest, Settled, State},
+    stateful::{self, StateKind},
     time::wake::Wake,
 };
 use crate::{
@@ -80,6 +84,11 @@ pub(crate) fn marks_table(code: u32) -> TableId {
     TableId(code | 8)
 }
 
+/// The hints for vnodes that own their state. See [`super::stateful`].
+pub(crate) fn state_hints_table(code: u32) -> TableId {
+    TableId(code | 9)
+}
+
 /// Returns the key prefix functions of all services.
 pub(crate) fn families(services: &[ErasedService]) -> Families {
     let services = services.iter().filter(|service| !service.is_former());
@@ -134,6 +143,12 @@ pub(crate) struct ErasedService {
     pub(crate) values: Option<Arc<ValueSchema>>,
     /// The boundary around the handler of each message.
     pub(crate) handlers: FxHashMap<u16, Callback>,
+    pub(crate) messages: FxHashMap<u16, MessageKind>,
+    /// Whether the vnodes implement [`Lifecycle`](super::Lifecycle).
+    pub(crate) has_events: bool,
+    pub(crate) has_deferred_replies: bool,
+    /// Set if the vnodes own their state.
+    pub(crate) stateful: Option<Arc<StateKind>>,
     pub(crate) index: IndexUpkeep,
     /// Writes back a lost value. Set only in a service of registers.
     pub(crate) salvage: Option<SalvageFn>,
@@ -193,15 +208,24 @@ impl ErasedService {
         let registry = Registry::<V>::of_service();
         let messages = registry.table;
         let deltas = registry.deltas;
+        let stateful = registry.stateful.map(Arc::new);
+        let of_state = stateful.as_ref().map(|kind| {
+            let shape = stateful::message::shape(kind.shape);
+            Listed { id: core_message::STATE, name: "state", shape, released: shape }
+        });
         let list = move |ItemSchema { shape, released }| {
             let of_core = core_message::ALL.map(|(id, name)| Listed { id, name, shape, released });
             let of_deltas = deltas.map(|deltas| {
                 let shape = schema::mix(shape, schema::mix(Interval::SHAPE, deltas.shape()));
                 Listed { id: core_message::DELTAS, name: "deltas", shape, released: shape }
             });
-            messages.iter().copied().chain(of_core).chain(of_deltas).collect::<Vec<_>>()
+            messages.iter().copied().chain(of_core).chain(of_deltas).chain(of_state).collect::<Vec<_>>()
         };
+        let kinds = registry.handlers.iter().map(|(message, handler)| (*message, handler.kind));
+        let kinds = FxHashMap::from_iter(kinds);
         let handlers = Arc::new(registry.handlers);
+        let event = registry.event;
+        let is_stateful = stateful.is_some();
         let code = service_code(V::NAME);
         Self {
             name: V::NAME,
@@ -210,7 +234,7 @@ impl ErasedService {
             home: 0,
             former: None,
             written: None,
-            storage,
+            storage: stateful.as_ref().map_or(storage, |kind| kind.storage),
             config: Arc::new(config.clone()),
             has_short_handlers: V::SHORT_HANDLERS,
             has_large_items: V::LARGE_ITEMS,
@@ -218,6 +242,10 @@ impl ErasedService {
             registers: None,
             values: None,
             handlers: FxHashMap::default(),
+            has_deferred_replies: kinds.values().any(|kind| kind.is_deferred),
+            messages: kinds,
+            has_events: event.is_some(),
+            stateful,
             index: IndexUpkeep::default(),
             salvage: None,
             import: None,
@@ -258,8 +286,11 @@ impl ErasedService {
             view: None,
             up: None,
             open: Box::new(move |partition| {
+                if is_stateful {
+                    return Err("its vnodes own their state: send the message with `one`".into());
+                }
                 let vnode = V::open(&config, partition)?;
-                Ok(Box::new(WithHandlers { vnode, handlers: handlers.clone() }))
+                Ok(Box::new(WithHandlers { vnode, handlers: handlers.clone(), event }))
             }),
         }
         .woken_by::<V>(registry.wake.map(|wake| Arc::new(Wake::new(wake))))
@@ -315,6 +346,20 @@ impl ErasedService {
     /// Whether the service can't have rows yet, so that other members need not have it.
     pub(crate) fn is_dormant(&self, topology: &crate::topology::Topology) -> bool {
         self.is_listed_on_first_use() && !topology.register_services().contains(&self.code)
+    }
+
+    /// Whether the service has rows in the store that a restart empties.
+    pub(crate) fn has_rows_in_memory(&self) -> bool {
+        self.storage == Storage::Memory && !self.is_stateless
+    }
+
+    /// Whether a message's handler may reply later.
+    pub(crate) fn defers(&self, message: u16) -> bool {
+        self.has_deferred_replies && self.messages.get(&message).is_some_and(|kind| kind.is_deferred)
+    }
+
+    pub(crate) fn name_of(&self, message: u16) -> &'static str {
+        self.table.iter().find(|listed| listed.id == message).map_or("", |listed| listed.name)
     }
 
     /// Returns the index version.
@@ -416,11 +461,15 @@ pub(crate) trait ErasedVnode: Send {
         dots: &DotSource,
         coordinating: bool,
     ) -> Result<Bytes, Failure>;
+
+    /// Runs the event handler, if there is one.
+    fn event(&mut self, _: VnodeEvent, _: Call<'_>, _: &mut RowCell, _: &DotSource) {}
 }
 
-struct WithHandlers<V: Vnode> {
-    vnode: V,
-    handlers: Arc<FxHashMap<u16, Handler<V>>>,
+pub(super) struct WithHandlers<V: Vnode> {
+    pub(super) vnode: V,
+    pub(super) handlers: Arc<FxHashMap<u16, Handler<V>>>,
+    pub(super) event: Option<EventFn<V>>,
 }
 
 impl<V: Vnode> ErasedVnode for WithHandlers<V> {
@@ -439,8 +488,19 @@ impl<V: Vnode> ErasedVnode for WithHandlers<V> {
                 format_args!("{} has no message {message}", V::NAME),
             ));
         };
-        call.write = handler.write;
+        call.write = handler.kind.is_write && !handler.kind.is_for_partition;
         let mut ctx = Ctx { call: &call, cell, dots, coordinating, of: PhantomData };
         (handler.run)(&mut self.vnode, body, &mut ctx)
+    }
+
+    fn event(&mut self, event: VnodeEvent, call: Call<'_>, cell: &mut RowCell, dots: &DotSource) {
+        let coordinating = cell.actor.is_some();
+        if let Some(handler) = self.event {
+            handler(
+                &mut self.vnode,
+                event,
+                &mut Ctx { call: &call, cell, dots, coordinating, of: PhantomData },
+            );
+        }
     }
 }

@@ -40,6 +40,12 @@ pub struct Gap {
     losses: u32,
 }
 
+impl Gap {
+    /// The whole ring, for a store without files.
+    pub(crate) const ALL: Self =
+        Self { first: Position(0), last: Position(u64::MAX), file: 0, part: 0, losses: 0 };
+}
+
 /// What one data file has lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct FileLoss {

@@ -2,7 +2,8 @@
 //! when the process exits.
 
 use super::{
-    Admission, Lsn, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreError, StoreStats, TableId, Write,
+    Admission, Gap, Lsn, Peek, Progress, RangeQuery, RowKey, Slice, Store, StoreError, StoreStats, TableId,
+    Write,
     descending::RewindBudget,
     hash_tree::{CellSums, SumChange, Sums},
     key,
@@ -15,7 +16,10 @@ use std::{
     collections::BTreeMap,
     future::ready,
     ops::Bound,
-    sync::{PoisonError, RwLock, RwLockReadGuard},
+    sync::{
+        PoisonError, RwLock, RwLockReadGuard,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::sync::watch;
 
@@ -25,6 +29,8 @@ pub struct MemoryStore {
     bytes_max: u64,
     state: RwLock<MemoryState>,
     progress: watch::Sender<Progress>,
+    /// The whole ring is a lost range.
+    is_lost: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +47,12 @@ impl MemoryStore {
     /// Creates an empty store that refuses client writes once its rows total `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, state: RwLock::default(), progress: watch::Sender::default() }
+        Self {
+            bytes_max,
+            state: RwLock::default(),
+            progress: watch::Sender::default(),
+            is_lost: AtomicBool::new(false),
+        }
     }
 
     fn read_state(&self) -> Result<RwLockReadGuard<'_, MemoryState>, StoreError> {
@@ -156,6 +167,28 @@ impl Store for MemoryStore {
         // No background task frees space, so throttling would not help.
         let is_full = self.read_state().is_ok_and(|state| state.bytes >= self.bytes_max);
         if is_full { Admission::Full } else { Admission::Open }
+    }
+
+    fn lacks(&self, _: Position) -> bool {
+        self.has_gaps()
+    }
+
+    fn has_gaps(&self) -> bool {
+        self.is_lost.load(Ordering::Acquire)
+    }
+
+    fn gaps(&self) -> Vec<Gap> {
+        self.has_gaps().then_some(Gap::ALL).into_iter().collect()
+    }
+
+    fn fill(&self, gaps: Vec<Gap>) -> BoxFuture<Result<(), StoreError>> {
+        self.is_lost.fetch_and(gaps.is_empty(), Ordering::AcqRel);
+        Box::pin(ready(Ok(())))
+    }
+
+    fn lose_all(&self) -> BoxFuture<Result<(), StoreError>> {
+        self.is_lost.store(true, Ordering::Release);
+        Box::pin(ready(Ok(())))
     }
 
     fn stats(&self) -> StoreStats {

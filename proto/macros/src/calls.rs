@@ -12,7 +12,7 @@ use syn::{
 };
 
 /// The attributes that make a method a request, in a table or in a vnode.
-const KINDS: [&str; 4] = ["update", "read", "wake", "ask"];
+const KINDS: [&str; 5] = ["update", "read", "wake", "ask", "partition"];
 /// Message numbers from this one on belong to core.
 pub(crate) const FIRST_RESERVED_NUMBER: u16 = 0xFF00;
 
@@ -29,6 +29,14 @@ pub(crate) struct Call {
     pub(crate) refuses: bool,
     /// Whether core sends it when a key's timer expires.
     pub(crate) wakes: bool,
+    /// Whether it takes `&mut self`.
+    pub(crate) mutates: bool,
+    /// Whether it goes to a partition, and so has no key.
+    pub(crate) is_for_partition: bool,
+    /// Whether it returns `Later<_>`.
+    pub(crate) is_deferred: bool,
+    /// Whether its message has another name than the method, because a type of the application has that one.
+    has_suffix: bool,
     docs: Vec<Attribute>,
     vis: Visibility,
 }
@@ -128,6 +136,16 @@ impl Calls {
             }
             all.push(call);
         }
+        // In `fn stat(&self) -> Stat`, the message must not hide the application's type.
+        let types = all.iter().flat_map(|call| call.args.iter().map(|(_, ty)| ty).chain([&call.reply]));
+        let types = Vec::from_iter(types.cloned());
+        for call in &mut all {
+            let message = call.message();
+            let is_hidden =
+                |ty: &Type| recursion::find(ty, &message).is_some_and(|found| !is_named(found, "Self"));
+            call.has_suffix = types.iter().any(is_hidden);
+        }
+
         if all.is_empty() {
             let kinds = kinds.iter().map(|kind| format!("`#[{kind}]`")).collect::<Vec<_>>().join(" or ");
             return Err(Error::new_spanned(
@@ -152,11 +170,14 @@ impl Calls {
         let heads = self.all.iter().map(|call| {
             let (name, answer) = (&call.name, answer(call));
             let args = call.args.iter().map(|(arg, ty)| quote! { #arg: #ty });
-            quote! { fn #name(&self, key: impl ::core::convert::AsRef<[u8]>, #( #args ),*) -> #answer }
+            let key = (!call.is_for_partition).then(|| quote! { key: impl ::core::convert::AsRef<[u8]>, });
+            quote! { fn #name(&self, #key #( #args ),*) -> #answer }
         });
         let heads: Vec<_> = heads.collect();
         let docs = self.all.iter().map(|call| {
-            let (docs, plain) = (&call.docs, format!("Asks for `{}` of a key.", call.name.unraw()));
+            let docs = &call.docs;
+            let subject = if call.is_for_partition { "partition" } else { "key" };
+            let plain = format!("Asks for `{}` of a {subject}.", call.name.unraw());
             if docs.is_empty() {
                 quote! { #[doc = #plain] }
             } else {
@@ -225,7 +246,7 @@ impl Call {
             let Pat::Ident(name) = &*arg.pat else {
                 return Err(Error::new_spanned(&arg.pat, "expected a plain name"));
             };
-            if name.ident == "key" {
+            if name.ident == "key" && kind != "partition" {
                 return Err(Error::new_spanned(
                     name,
                     "the caller gives the key before everything else: call this one differently",
@@ -242,14 +263,26 @@ impl Call {
             return Err(Error::new_spanned(by, why));
         }
         let unrefused = if kind == "read" { None } else { result_of(&given, Some("Refusal")) };
+        let refuses = unrefused.is_some();
+        let reply = unrefused.unwrap_or(given);
+        let deferred = match arguments(&reply)[..] {
+            [value] if is_named(&reply, "Later") && matches!(&*kind, "ask" | "partition") => {
+                Some(value.clone())
+            }
+            _ => None,
+        };
         Ok(Self {
             name: sig.ident.clone(),
             number,
             args,
             takes_ctx,
-            refuses: unrefused.is_some(),
+            refuses,
+            mutates: sig.receiver().is_some_and(|me| me.mutability.is_some()),
+            is_for_partition: kind == "partition",
+            is_deferred: deferred.is_some(),
+            has_suffix: false,
             wakes: kind == "wake",
-            reply: unrefused.unwrap_or(given),
+            reply: deferred.unwrap_or(reply),
             docs: method.attrs.iter().filter(|it| it.path().is_ident("doc")).cloned().collect(),
             vis: method.vis.clone(),
         })
@@ -277,7 +310,7 @@ impl Call {
 
     /// The name of its message: `AddOne` for `add_one`.
     pub(crate) fn message(&self) -> Ident {
-        let name = self.name.unraw().to_string();
+        let name = self.name.unraw().to_string() + if self.has_suffix { "_request" } else { "" };
         let capital = |word: &str| word[..1].to_uppercase() + &word[1..];
         Ident::new(
             &name.split('_').filter(|word| !word.is_empty()).map(capital).collect::<String>(),
@@ -322,7 +355,8 @@ fn check_no_other_kind(method: &ImplItemFn, allowed: &[&str]) -> Result<()> {
             None => continue,
             Some(kind) if allowed.contains(&kind) => "a method is one request: keep one of its attributes",
             Some("ask") => "`#[ask]` is for a `#[vnode]`: in a table, use `#[read]` or `#[update(1)]`",
-            Some(_) => "a `#[vnode]` stores nothing: use `#[ask(1)]`, or make this a `#[table]`",
+            Some("partition") => "`#[partition]` is for a `#[vnode]`: a table's requests have keys",
+            Some(_) => "a `#[vnode]` stores no entries: use `#[ask(1)]`, or make this a `#[table]`",
         };
         return Err(Error::new_spanned(attribute, why));
     }

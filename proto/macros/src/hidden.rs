@@ -3,7 +3,7 @@
 //! Requests are trait methods, and Rust prefers a type's own. A macro has no stable way to warn, so the generated code
 //! uses a deprecated constant.
 
-use proc_macro2::TokenStream;
+use proc_macro2::{Span, TokenStream};
 use quote::quote;
 use syn::{Ident, ImplItemFn, ext::IdentExt as _};
 
@@ -19,17 +19,23 @@ pub(crate) fn warning(of: &Ident, method: &ImplItemFn, is_table: bool) -> Option
         "`Service::{name}` hides this request: rename the method, or call it as `{of}Calls::{name}(&service, key, ..)` \
          and put `#[allow(deprecated)]` on it"
     );
-    let constant = Ident::new("HIDDEN_REQUEST_NAME", method.sig.ident.span());
+    Some(deprecation(method, "HIDDEN_REQUEST_NAME", &note))
+}
+
+/// Generates a warning at the name of `method`, which `#[allow(deprecated)]` on the method silences.
+pub(crate) fn deprecation(method: &ImplItemFn, name: &str, note: &str) -> TokenStream {
+    let declared = Ident::new(name, Span::call_site());
+    let constant = Ident::new(name, method.sig.ident.span());
     let allowed = method.attrs.iter().filter(|attribute| attribute.path().is_ident("allow"));
 
-    Some(quote! {
+    quote! {
         #( #allowed )*
         const _: () = {
             #[deprecated(note = #note)]
-            const HIDDEN_REQUEST_NAME: () = ();
+            const #declared: () = ();
             #constant
         };
-    })
+    }
 }
 
 /// The public methods of every `Service`.
@@ -43,6 +49,7 @@ const SERVICE_METHODS: &[&str] = &[
     "member_without",
     "new_request_id",
     "one",
+    "partition_command",
     "query",
     "query_candidates",
     "query_inputs",

@@ -117,16 +117,26 @@ pub fn table(attribute: TokenStream, block: TokenStream) -> TokenStream {
     block.and_then(|block| table::expand(&args, block)).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
-/// Turns the methods of an `impl` block into the requests of a service without storage: `#[vnode("ping")]`.
+/// Turns the methods of an `impl` block into the commands of a vnode: `#[vnode("stats", state = Memory)]`.
 ///
-/// `#[ask(1)]` marks a method that one replica of a key answers. It follows the rules of `#[update]` in a table. A type
-/// with fields needs a constructor: `fn open(config: &Config, partition: Partition) -> Result<Self, BoxError>`.
+/// * `#[ask(1)]` marks a command for a key. It follows the rules of `#[update]` in a table, and may also return
+///   `Later<_>`. With `&mut self` it is a write, which core never repeats.
+/// * `#[partition(2)]` marks a command without a key. Send it with `.at(partition)` or `.cover()`.
+/// * `#[event]` marks `fn event(&mut self, event: VnodeEvent, ctx: &mut Ctx)`.
+/// * `fn open(config: &Config, partition: Partition) -> Result<Self, BoxError>` creates the vnode. Without it, the type
+///   must be a unit struct or, with `state`, implement `Default`.
+///
+/// | argument | the vnode's fields |
+/// |---|---|
+/// | `state = Memory` | move with the partition. The type implements `Handoff` |
+/// | `state = Durable` | too, and `open` also takes `directory: &Path`. The block has `fn flush(&mut self) -> Result<(), BoxError>` |
+/// | `n = 3` | have replicas. `Handoff::Value` is `Mergeable` |
+/// | `state = Cache`, or none | are dropped when the partition moves |
 #[proc_macro_attribute]
-pub fn vnode(name: TokenStream, block: TokenStream) -> TokenStream {
-    let parse_name = |input: ParseStream<'_>| calls::parse_name(input, "vnode");
-    let name = parse_macro_input!(name with parse_name);
+pub fn vnode(attribute: TokenStream, block: TokenStream) -> TokenStream {
+    let args = parse_macro_input!(attribute as vnode::VnodeArgs);
     let block = calls::impl_block(block.into(), "vnode");
-    block.and_then(|block| vnode::expand(&name, block)).unwrap_or_else(syn::Error::into_compile_error).into()
+    block.and_then(|block| vnode::expand(&args, block)).unwrap_or_else(syn::Error::into_compile_error).into()
 }
 
 /// Merges a struct field by field, each of which must be `Mergeable`: see `rondel_core::merge`.

@@ -78,6 +78,8 @@ struct Inner {
     state: Mutex<DiskState>,
     /// The power failed during an operation, and the machine must be stopped.
     cut: AtomicBool,
+    /// Holds the files that an application writes itself. No fault but a wipe affects them.
+    real: Mutex<Option<tempfile::TempDir>>,
 }
 
 impl SimDisk {
@@ -88,6 +90,7 @@ impl SimDisk {
             trace,
             state: Mutex::new(DiskState::new(rng)),
             cut: AtomicBool::new(false),
+            real: Mutex::default(),
         }))
     }
 
@@ -206,6 +209,7 @@ impl SimDisk {
     /// Removes everything. Files that a running process has open fail with `EIO` from then on.
     pub fn wipe(&self) {
         lock(&self.0.state).wipe();
+        *lock(&self.0.real) = None;
         self.fault("wipe", 0);
     }
 

@@ -121,6 +121,17 @@ impl Mount {
 }
 
 impl Disk for Mount {
+    fn real_directory(&self, path: &Path) -> io::Result<PathBuf> {
+        // A killed process must not touch the files of the next.
+        drop(self.state()?);
+        let mut real = lock(&self.disk.0.real);
+        let root = match real.take() {
+            Some(root) => root,
+            None => tempfile::tempdir()?,
+        };
+        Ok(real.insert(root).path().join(path.strip_prefix("/").unwrap_or(path)))
+    }
+
     fn open(&self, path: &Path, create: bool) -> io::Result<Arc<dyn File>> {
         let found = self.reading()?.open(path);
         let file = match found {

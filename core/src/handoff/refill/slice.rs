@@ -19,7 +19,6 @@ use crate::{
     },
     topology::Topology,
     vnode::{
-        Storage,
         master::{core_message, fence},
         service::items_table,
     },
@@ -109,7 +108,7 @@ pub(crate) async fn serve(
     let (first, last, slot) = (Position(body.get_u64_le()), Position(body.get_u64_le()), body.get_u8());
     let (of, partition) = (&shared.master.services[service], topology.partition(head.position));
     fence(topology, partition, head)?;
-    if of.storage != Storage::Durable || first < partition.first() || last > partition.last() {
+    if first < partition.first() || last > partition.last() {
         return Err(Failure::new(FailureCode::BadRequest));
     }
     let query = RangeQuery {
@@ -122,7 +121,7 @@ pub(crate) async fn serve(
     };
     let lost_keys = || match of.holds_registers() {
         true => shared.master.acceptors().unreliable_keys(topology, partition, items_table(of.code)),
-        false => shared.durable.lost_keys(items_table(of.code), first, last),
+        false => shared.store(of.storage).lost_keys(items_table(of.code), first, last),
     };
 
     // The store may lose or rebuild rows during the read.

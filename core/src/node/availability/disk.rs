@@ -155,6 +155,8 @@ impl Node {
             is_hung: shared.lifecycle.is_disk_hung.load(Relaxed),
             is_full: store.admission() == Admission::DiskFull,
             is_rebuilding: store.has_gaps()
+                || shared.memory.has_gaps()
+                || self.refills_vnodes()
                 || with_registers.is_some_and(|topology| !self.lost_partitions(&topology).is_empty()),
             has_sole_replicas: has_sole_replicas.unwrap_or(last.has_sole_replicas),
             // A failed store can't tell, but it accepts no more items, so the last sample holds.
@@ -166,7 +168,9 @@ impl Node {
     /// Returns whether any item has an `n_val` of 1, or `None` while the store's hashes are unknown.
     fn has_sole_replicas(&self) -> Option<bool> {
         for service in self.shared.master.services.iter().filter(|service| service.is_durable()) {
-            if self.shared.durable.n_vals(items_table(service.code))?.contains(&1) {
+            if service.stateful.as_ref().is_some_and(|state| state.n == 1)
+                || self.shared.durable.n_vals(items_table(service.code))?.contains(&1)
+            {
                 return Some(true);
             }
         }

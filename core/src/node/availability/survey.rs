@@ -14,7 +14,10 @@ use crate::{
 };
 use futures_util::future::join_all;
 use rondel_proto::{id::NodeId, message, wire};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 
 #[message(id = 150, reply = MemberCondition, crate = rondel_proto, released = none)]
 pub(crate) struct AskCondition {}
@@ -69,7 +72,8 @@ impl Node {
         let shared = &self.shared;
         let faults = shared.topology().map(|topology| self.member_faults(&topology)).unwrap_or_default();
         let with = |wanted| faults.iter().filter(move |(_, fault)| **fault == wanted).map(|(node, _)| *node);
-        let unsure = shared.handoff.missed_writes.is_unsure().then_some(shared.me);
+        let lacks_memory_rows = shared.handoff.lacks_memory_rows.load(Ordering::Relaxed);
+        let unsure = (shared.handoff.missed_writes.is_unsure() || lacks_memory_rows).then_some(shared.me);
 
         MemberCondition {
             is_ready: shared.state() == NodeState::Serving && !self.life.stops(),

@@ -8,7 +8,7 @@ use super::rollback::LookBack;
 use crate::{
     cause::Cause,
     consensus::DecidedState,
-    handoff::hinted,
+    handoff::{hinted, stateful},
     node::{Node, NodeState},
     topology::Topology,
 };
@@ -308,6 +308,7 @@ impl Node {
     /// Counts the local hints before the count is gossiped, and runs the rollback and stale replica checks.
     async fn prepare(self: &Arc<Self>, past: &mut LookBack, topology: &Arc<Topology>) {
         hinted::count(&self.shared, topology).await;
+        stateful::hints::count(&self.shared, topology).await;
         self.look_back(past, topology).await;
         self.pass_gate(topology).await;
     }
@@ -326,8 +327,9 @@ impl Node {
             };
             let present = topology.members.keys().filter(|node| serves(node)).count();
             are_enough = present >= needed;
-            if are_enough && self.time.has_heard_majority() && !self.shared.handoff.missed_writes.is_unsure()
-            {
+            let knows_its_data =
+                !self.shared.handoff.missed_writes.is_unsure() && !self.shared.memory.has_gaps();
+            if are_enough && self.time.has_heard_majority() && knows_its_data {
                 return;
             }
             self.enter(NodeState::Meeting { present, needed });

@@ -2,6 +2,8 @@
 
 pub(super) mod background;
 pub(super) mod life;
+mod no_service;
+mod open_store;
 pub(super) mod rollback;
 pub(super) mod schema_check;
 pub(super) mod stale_check;

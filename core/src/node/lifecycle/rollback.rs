@@ -171,6 +171,7 @@ impl Node {
     /// Marks the whole store as lost, so that it is rebuilt. Returns false if there are no other replicas, or the store
     /// fails.
     pub(crate) async fn take_for_a_gap(&self, topology: &Topology) -> bool {
+        self.shared.master.stateful.iter().for_each(|service| service.doubt());
         let can_be_filled = topology.replicas() > 1 && topology.members.len() > 1;
         if can_be_filled {
             tracing::error!(

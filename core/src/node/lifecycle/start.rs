@@ -1,6 +1,12 @@
 //! Node startup: opens the data directory and the store, bootstraps or joins a cluster, and starts the tasks.
 
-use super::{background::Background, life::Life, rollback, schema_check, uptime};
+use super::{
+    background::Background,
+    life::Life,
+    no_service::NoService,
+    open_store::{open_store, tie_store},
+    rollback, schema_check, uptime,
+};
 use crate::{
     consensus::{DecidedFile, DecidedState, PropertySet, Record, Replica},
     dispatch::{
@@ -11,7 +17,6 @@ use crate::{
     liveness::Liveness,
     membership::{
         DataDir, DataDirError,
-        data_dir::StoreCheck,
         forming::FORMAT_READ,
         gossip::{Facts, FactsTooLong, Gossip},
     },
@@ -39,14 +44,12 @@ use crate::{
             time::PeerTimes,
         },
         upgrades::UPGRADE_AFTER,
+        vnodes,
     },
     register::{self, Register},
     request::DEADLINE_MAX,
     ring::Occupant,
-    store::{
-        Backend, LogStore, MemoryStore, OpenError, RedbStore, Store, StoreConfig, StoreError, StoreOptions,
-        Write, until_durable,
-    },
+    store::{Backend, MemoryStore, OpenError, Store, StoreConfig, StoreError, StoreOptions},
     table::{self, Entry},
     transport::{self, Identity, Transport, TransportConfig},
     vnode::{
@@ -62,7 +65,10 @@ use rondel_proto::{
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, atomic::AtomicU64},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
     time::Duration,
 };
 use tokio::sync::{mpsc, watch};
@@ -81,6 +87,7 @@ pub struct Builder {
     upgrade_after: Duration,
     store_options: StoreOptions,
     audits_deltas: bool,
+    pub(crate) audits_vnodes: bool,
     seeds: Vec<HostPort>,
     peers: Option<Arc<dyn PeerDirectory>>,
     rebalances: bool,
@@ -170,6 +177,7 @@ impl Cluster {
             upgrade_after: UPGRADE_AFTER,
             store_options: StoreOptions::default(),
             audits_deltas: false,
+            audits_vnodes: false,
             seeds: Vec::new(),
             peers: None,
             rebalances: false,
@@ -317,11 +325,12 @@ impl Builder {
             env,
             mut config,
             recorder,
-            services,
+            mut services,
             formers,
             upgrade_after,
             store_options,
             audits_deltas,
+            audits_vnodes,
             seeds,
             peers,
             rebalances,
@@ -333,7 +342,7 @@ impl Builder {
         } = self;
         Background::validate(&background, &services);
         if services.is_empty() {
-            tracing::warn!("this node has no service, so the other members consider it down");
+            services.push(ErasedService::new::<NoService>((), Storage::Durable));
         }
         let mut services = former::together(services, formers);
         // A new cluster starts with the newest schema versions.
@@ -341,6 +350,7 @@ impl Builder {
         let new =
             new.filter(|of| of.has_way_back).map(|of| PropertySet::of_layouts(of.commit_name, &[of.shape]));
         config.founding_properties.extend(new);
+        config.founding_properties.extend(services.iter().filter_map(vnodes::listing));
         config.founding_properties.extend(founds_finalized.then(finalizing::marker));
         let data = open_data_dir(&env, &config.data_dir).await?;
         let has_handlers = !background.is_empty() || services.iter().any(ErasedService::runs_application);
@@ -363,6 +373,9 @@ impl Builder {
         let lead = rollback::lead_of(&*durable).await?;
         former::number(&mut services, |_| Vec::new());
         let memory: Arc<dyn Store> = Arc::new(MemoryStore::new(config.store.memory_bytes_max));
+        if data.boot_number() > 1 && services.iter().any(ErasedService::has_rows_in_memory) {
+            memory.lose_all().await?;
+        }
         let clock = Arc::new(NodeClock::new(data.clock_bound().max(data.alive_at_open()), env.unix_ms()));
         let (door, hello) = (Arc::new(Door::default()), hello_of(&data, &services, format_max));
         let transport = listen(&env, &config, &data, &hello, &door, false)?;
@@ -409,8 +422,14 @@ impl Builder {
                 followers: Arc::default(),
                 marks: Arc::new(Marks::new(durable.clone())),
                 acceptors,
+                audits_vnodes,
+                deferred: Arc::default(),
+                lanes: config.lanes.max(1),
+                lane_bits: OnceLock::new(),
+                has_started: AtomicBool::new(false),
+                is_stopping: AtomicBool::new(false),
             },
-            config.lanes,
+            data.path(),
         );
         let liveness = Liveness::new(me.node, config.liveness.clone(), env.rng(), env.now());
         let location = Location::advertised(&config);
@@ -499,60 +518,6 @@ impl Builder {
 async fn open_data_dir(env: &Env, path: &Path) -> Result<Arc<DataDir>, StartError> {
     let (inner, path) = (env.clone(), path.to_owned());
     Ok(Arc::new(env.block(move || DataDir::open(&inner, &path)).await??))
-}
-
-async fn open_store(
-    env: &Env,
-    config: &NodeConfig,
-    data: &DataDir,
-    settings: StoreConfig,
-    options: StoreOptions,
-) -> Result<Arc<dyn Store>, StartError> {
-    let backend = config.store.backend;
-    let path = config.data_dir.join(backend.name_in_directory());
-    let (disk, directory) = (env.disk(), config.data_dir.clone());
-    match env.block(move || Backend::found_in(&*disk, &directory)).await? {
-        // Checked before opening, which would create an empty store in its place.
-        None if data.holds_store() => {
-            return Err(DataDirError::StoreMissing { path: config.data_dir.clone() }.into());
-        }
-        Some(found) if found != backend => {
-            return Err(StartError::OtherBackend { path: config.data_dir.clone(), found });
-        }
-        _ => {}
-    }
-    match backend {
-        Backend::Redb => Ok(Arc::new(RedbStore::open(env, &path, settings).await?)),
-        Backend::Log => {
-            let store = LogStore::open_with(env, &path, settings, options).await?;
-            let batches = store.recovery().batches;
-            tracing::info!(batches, "opened the store and replayed its write-ahead log");
-            Ok(Arc::new(store))
-        }
-    }
-}
-
-/// Checks that the store belongs to the data directory, and marks a new store as belonging to it.
-async fn tie_store(env: &Env, data: &Arc<DataDir>, store: &Arc<dyn Store>) -> Result<(), StartError> {
-    // Every data file has a mark, since any of them can be lost.
-    let wanted = DataDir::store_mark_keys(store.files());
-    let found = store.read(wanted.clone()).await?;
-    let mut check = match found.iter().flatten().next() {
-        // The marks were lost with the log, before the first flush. Such a store claims no row, and is rebuilt.
-        None if wanted.iter().all(|mark| store.lacks(mark.position)) => StoreCheck::Unmarked,
-        mark => data.check_store(mark)?,
-    };
-    for mark in found.iter().flatten() {
-        check = data.check_store(Some(mark))?;
-    }
-    if check == StoreCheck::Ours && found.iter().all(Option::is_some) {
-        return Ok(());
-    }
-    let mark = |at| Write { at, value: Some(data.store_mark()) };
-    let lsn = store.apply(wanted.into_iter().map(mark).collect())?;
-    until_durable(&**store, lsn).await?;
-    let data = data.clone();
-    Ok(env.block(move || data.set_store_marked()).await??)
 }
 
 fn hello_of(data: &DataDir, services: &[ErasedService], format_max: u32) -> Hello {

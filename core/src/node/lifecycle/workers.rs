@@ -8,7 +8,7 @@ use crate::{
     anti_entropy::exchange,
     env::{TaskHandle, WorkerPanicError},
     gc::{self, tombstones},
-    handoff::{hinted, ownership, refill},
+    handoff::{hinted, memory, ownership, refill, stateful},
     maintenance::{expired, leases, reindex, timers},
     node::{Cluster, Node},
     request::missed,
@@ -16,7 +16,7 @@ use crate::{
     worker_names as names,
 };
 use std::{
-    sync::{Arc, PoisonError},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
@@ -44,6 +44,7 @@ impl Node {
     pub(super) fn start_data_workers(self: &Arc<Self>) {
         let corrupt_rows = refill::RepairQueue::default();
 
+        self.start_vnodes();
         self.start_hinted_handoff();
         self.start_worker(names::REBUILD, move |node| {
             refill::run(node.shared.clone(), node.catalog.subscribe(), corrupt_rows.clone())
@@ -70,6 +71,30 @@ impl Node {
             self.start_worker(names::REGISTER_EXPIRY, |node| leases::run(node.shared.clone()));
             self.start_worker(names::INTENT_SWEEPER, |node| sweeper::run(node.shared.clone()));
             self.start_worker(names::INTENT_SWEEPER, |node| Cluster(node).run_record_generations());
+        }
+    }
+
+    /// Lets the vnodes open, and starts the workers that only some services need.
+    fn start_vnodes(self: &Arc<Self>) {
+        let master = &self.shared.master;
+        let node = Arc::downgrade(self);
+        master.open_vnodes(move || node.upgrade().map(Cluster));
+
+        if self.shared.memory.has_gaps() {
+            self.shared.handoff.lacks_memory_rows.store(true, Ordering::Relaxed);
+            self.start_worker(names::MEMORY_REFILL, |node| memory::refill(node.shared.clone()));
+        }
+        if !master.stateful.is_empty() {
+            self.start_worker(names::VNODE_LISTING, Self::list_vnodes);
+        }
+        for service in master.stateful.iter().filter(|service| service.kind.is_replicated()) {
+            let index = service.index;
+            self.start_worker(names::VNODE_HINTS, move |node| {
+                stateful::hints::run(node.shared.clone(), index)
+            });
+            self.start_worker(names::VNODE_REFILL, move |node| {
+                stateful::refill::run(node.shared.clone(), index)
+            });
         }
     }
 

@@ -8,7 +8,7 @@ use crate::{
     },
     reply::FailureCode,
     store::{RangeQuery, StoreError, TableId},
-    vnode::service::{ErasedService, aside_table, hints_table, items_table},
+    vnode::service::{ErasedService, aside_table, hints_table, items_table, state_hints_table},
 };
 use rondel_proto::id::Position;
 use std::{
@@ -180,6 +180,11 @@ impl Node {
 
     /// Whether all rows and hints have been handed off to their owners.
     async fn keeps_nothing(&self) -> Result<bool, StoreError> {
+        for service in self.shared.master.services.iter().filter(|service| service.stateful.is_some()) {
+            if !self.is_empty(state_hints_table(service.code), crate::vnode::Storage::Durable).await? {
+                return Ok(false);
+            }
+        }
         self.has_no_rows(|_| true, &ROW_TABLES).await
     }
 

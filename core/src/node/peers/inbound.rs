@@ -9,6 +9,7 @@ use super::{
 use crate::{
     caspaxos,
     consensus::StatePull,
+    dispatch::forwarding,
     entity,
     node::{
         Cluster, Node,
@@ -221,7 +222,15 @@ impl Node {
             request.reply.send(Err(Failure::new(code)));
             return;
         }
-        if coordinate && self.shared.master.services[service].holds_registers() {
+        let of = &self.shared.master.services[service];
+        if of.stateful.is_some()
+            && of.messages.get(&head.message).is_some_and(|kind| kind.is_write)
+            && let Err(abandoned) =
+                self.shared.sender_of(&head).check(&self.shared.env, self.shared.env.now())
+        {
+            return request.reply.send(Err(forwarding::abandoned(abandoned)));
+        }
+        if coordinate && of.holds_registers() {
             register::serve(&self.shared, &topology, service, request);
         } else if coordinate {
             let update = routing::serve(self.shared.clone(), topology, service, request);

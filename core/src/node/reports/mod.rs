@@ -9,6 +9,7 @@ pub(super) mod network;
 pub(super) mod overload;
 mod polling;
 pub(super) mod repairs;
+pub(super) mod ring_events;
 pub(super) mod ring_view;
 pub(super) mod routes;
 pub(super) mod staleness;

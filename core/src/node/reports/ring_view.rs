@@ -3,7 +3,8 @@
 use crate::{
     node::{Cluster, Operator},
     ring::{Phase, Use},
-    vnode::Vnode,
+    topology::Topology,
+    vnode::{Vnode, service_code},
 };
 use rondel_proto::id::{Epoch, NodeId};
 
@@ -51,8 +52,9 @@ impl Cluster {
     pub fn serves_key<V: Vnode>(&self, key: &[u8], n: u8) -> Vec<ServedSlot> {
         let shared = &self.0.shared;
         let Some(topology) = shared.topology() else { return Vec::new() };
-        let (peers, me) = (shared.peers(), shared.me);
-        let up = |node: NodeId| node == me || peers.get(&node).is_some_and(|peer| peer.up);
+        let code = service_code(V::NAME);
+        let reach = shared.reach(code);
+        let up = |node| reach.up(node) && (node != shared.me || shared.master.service(code).is_some());
         let partition = topology.partition(V::position(key));
         let list = topology.preference_list(partition).active(n.into(), Use::Read, up);
         let slot = |slot: u8| {
@@ -78,7 +80,12 @@ impl Cluster {
     /// Returns the placement as this node knows it, or `None` until the cluster is formed.
     #[must_use]
     pub fn ring(&self) -> Option<RingView> {
-        let topology = self.0.shared.topology()?;
+        self.0.shared.topology().as_deref().map(RingView::of)
+    }
+}
+
+impl RingView {
+    pub(super) fn of(topology: &Topology) -> Self {
         let partitions = (0..).zip(&topology.placement().partitions).map(|(partition, entries)| {
             let slots = (0..).zip(&entries.slots).map(|(slot, entry)| SlotView {
                 owner: entry.owner.node,
@@ -90,7 +97,7 @@ impl Cluster {
             });
             slots.collect()
         });
-        Some(RingView { epoch: topology.epoch, partitions: partitions.collect() })
+        Self { epoch: topology.epoch, partitions: partitions.collect() }
     }
 }
 

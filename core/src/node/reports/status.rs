@@ -293,6 +293,7 @@ impl Node {
         }
         metrics.relay.publish([&self.shared.transport, &self.shared.bulk]);
         self.publish_overload_metrics();
+        self.publish_vnode_metrics();
         metrics.workers.publish(&self.shared.env);
         metrics.value_log.publish(self.shared.durable.value_log_stats());
         metrics.runs.publish(self.shared.durable.run_stats(), self.shared.durable.write_delay());

@@ -2,8 +2,9 @@
 
 use crate::{
     env::Env,
+    later::DeferredWork,
     reply::Outcome,
-    ring::Arcs,
+    ring::{Arcs, Bits, Partition},
     store::{RowKey, Store},
     topology::Topology,
     vnode::{
@@ -20,8 +21,11 @@ use crate::{
         time::uptime::Uptime,
     },
 };
-use rondel_proto::id::NodeId;
-use std::sync::Arc;
+use rondel_proto::id::{NodeId, Position};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering},
+};
 use tokio::sync::watch;
 
 /// The node, as its lanes see it.
@@ -45,9 +49,59 @@ pub(crate) struct LaneContext {
     pub(crate) followers: Arc<Followers>,
     pub(crate) marks: Arc<Marks>,
     pub(crate) acceptors: Acceptors,
+    /// Whether each write of a vnode's own state is checked against the keys that it names. Only tests enable this.
+    pub(crate) audits_vnodes: bool,
+    pub(crate) deferred: Arc<DeferredWork>,
+    /// The number of lanes that share a service's partitions.
+    pub(crate) lanes: usize,
+    /// The ring size that assigns keys to lanes: the first that this process has seen. A split must not move a key to
+    /// another lane, or two threads could update its row at once.
+    pub(crate) lane_bits: OnceLock<Bits>,
+    pub(crate) has_started: AtomicBool,
+    pub(crate) is_stopping: AtomicBool,
+}
+
+/// Whether a node's vnodes may open by themselves.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum NodePhase {
+    /// The node's data has yet to pass its startup checks.
+    #[default]
+    Starting,
+    Running,
+    Stopping,
 }
 
 impl LaneContext {
+    pub(crate) fn phase(&self) -> NodePhase {
+        match (self.has_started.load(Ordering::Acquire), self.is_stopping.load(Ordering::Acquire)) {
+            (_, true) => NodePhase::Stopping,
+            (true, false) => NodePhase::Running,
+            (false, false) => NodePhase::Starting,
+        }
+    }
+
+    pub(crate) fn lane_bits(&self, seen: Partition) -> Bits {
+        *self.lane_bits.get_or_init(|| seen.bits())
+    }
+
+    /// Returns the index of the lane that serves a position in `partition`. The lanes in tasks follow those on threads.
+    pub(crate) fn lane_of(&self, service: usize, partition: Partition, position: Position) -> usize {
+        let home = self.services[service].home;
+        let partition = Partition::of(position, self.lane_bits(partition));
+        let lane = usize::from(partition.index()).wrapping_add(home) % self.lanes;
+        if self.services[home].has_short_handlers { self.lanes + lane } else { lane }
+    }
+
+    /// Returns the number of lanes of a service that owns its state.
+    pub(crate) fn state_lanes(&self) -> usize {
+        self.lanes.min(Bits::SMALLEST.count())
+    }
+
+    /// Returns the lane of such a service. It depends on no ring size, because a split may continue after a restart.
+    pub(crate) fn state_lane_of(&self, partition: Partition) -> usize {
+        usize::from(Partition::of(partition.first(), Bits::SMALLEST).index()) % self.state_lanes()
+    }
+
     /// Returns whether `at` is in a lost range. All writes to a row go through its lane, so the lane can check after
     /// the lookup.
     pub(crate) fn is_gap(&self, service: &ErasedService, at: &RowKey) -> bool {

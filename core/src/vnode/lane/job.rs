@@ -97,6 +97,8 @@ pub(crate) enum Op {
     Index { stray: Option<Bytes> },
     /// Remove a hint row if it still has this value, and reply whether it was removed.
     RemoveHint { expected: Bytes },
+    /// Reply at once. The lane has then followed the topology and the node's phase.
+    Wake,
     /// A barrier: reply once all earlier jobs in the mailbox are durable or refused.
     Pass,
     /// Remove a stray replica if it still has this digest and the key has no hint. Reply whether it was removed.

@@ -16,6 +16,7 @@ pub(super) mod host;
 pub(crate) mod job;
 pub(super) mod key_rows;
 pub(super) mod mailbox;
+pub(super) mod open_vnodes;
 pub(super) mod parked;
 
 use super::{
@@ -27,8 +28,7 @@ use super::{
     load::waits::{WaitKind, Waits},
     marks::Mark,
     schema::former,
-    service::ErasedVnode,
-    work::{Incoming, copies, marks::KeyMarks},
+    work::{Handled, Incoming, copies, marks::KeyMarks},
 };
 use crate::{
     env::{BoxFuture, Courtesy},
@@ -38,15 +38,16 @@ use crate::{
 };
 use batch::{Loaded, Side};
 use bytes::Bytes;
-use context::LaneContext;
+use context::{LaneContext, NodePhase};
 use dedup::DedupCache;
 use futures_util::StreamExt;
 use host::LaneHost;
 use job::{Job, Op};
 use key_rows::{KeyRows, Reply, Target, When};
 use mailbox::Posted;
+use open_vnodes::OpenVnodes;
 use parked::Fetched;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::sync::mpsc;
 
 /// The maximum number of jobs in a batch.
@@ -56,9 +57,12 @@ const TIDY_EVERY: Duration = Duration::from_secs(30);
 
 pub(crate) struct Lane {
     pub(super) context: Arc<LaneContext>,
+    /// Dropped before the mailbox, for whose end a stop waits.
+    pub(super) vnodes: OpenVnodes,
     jobs: mpsc::Receiver<Posted>,
     waits: Arc<Waits>,
-    pub(super) vnodes: BTreeMap<(usize, u16), Box<dyn ErasedVnode>>,
+    index: usize,
+    phase: NodePhase,
     durable: Side,
     memory: Side,
     pub(super) window: DedupCache,
@@ -68,7 +72,7 @@ pub(crate) struct Lane {
     host: LaneHost,
     courtesy: Courtesy,
     /// The topology when the current jobs were dequeued, or their rows were loaded.
-    topology: Option<Arc<Topology>>,
+    pub(super) topology: Option<Arc<Topology>>,
 }
 
 enum Event {
@@ -76,6 +80,7 @@ enum Event {
     Progress(Storage),
     Loaded(Storage, Loaded),
     Tidy,
+    Tick,
     Closed,
 }
 
@@ -84,7 +89,7 @@ impl Lane {
         context: Arc<LaneContext>,
         jobs: mpsc::Receiver<Posted>,
         waits: Arc<Waits>,
-        host: LaneHost,
+        (host, index): (LaneHost, usize),
     ) -> Self {
         let [durable, memory] =
             [&context.durable, &context.memory].map(|store| Side::new(store, &context, &waits));
@@ -93,7 +98,9 @@ impl Lane {
             context,
             jobs,
             waits,
-            vnodes: BTreeMap::new(),
+            vnodes: OpenVnodes::default(),
+            index,
+            phase: NodePhase::Starting,
             durable,
             memory,
             window: DedupCache::default(),
@@ -120,6 +127,8 @@ impl Lane {
                     for (job, _) in batch.drain(..) {
                         self.take(job, None);
                     }
+                    // A lane that always has jobs would never see its timer.
+                    self.vnodes.tick(&self.context);
                 }
                 Event::Progress(storage) => self.side(storage).release(),
                 Event::Loaded(storage, loaded) => {
@@ -128,6 +137,10 @@ impl Lane {
                     self.resume(storage, loaded);
                 }
                 Event::Tidy => self.tidy_up(),
+                Event::Tick => {
+                    self.follow_topology();
+                    self.vnodes.tick(&self.context);
+                }
                 Event::Closed => return,
             }
             self.durable.submit();
@@ -140,6 +153,7 @@ impl Lane {
         let idle = durable.is_idle() && memory.is_idle();
         let room = !durable.parked.is_full() && !memory.parked.is_full();
         let open = room && (!self.jobs.is_closed() || !self.jobs.is_empty());
+        let has_ticks = !self.vnodes.ticks.is_empty();
         tokio::select! { biased;
             changed = durable.progress.changed(), if !durable.waiting.is_empty() => {
                 if changed.is_err() { durable.fail(&StoreError::Closed); }
@@ -159,17 +173,26 @@ impl Lane {
                 if count == 0 { Event::Closed } else { Event::Jobs }
             }
             () = &mut self.tidy => Event::Tidy,
+            () = self.vnodes.ticks.wait(&self.context.env), if has_ticks => Event::Tick,
         }
     }
 
-    /// Takes the node's current topology. After a ring split it closes all vnodes, and the children open on demand.
+    /// Takes the node's current topology, and opens or closes the vnodes that it affects.
     fn follow_topology(&mut self) {
         let current = self.context.topology.borrow().clone();
-        let bits = |topology: &Option<Arc<Topology>>| topology.as_ref().map(|it| it.placement().bits);
-        if bits(&self.topology).is_some_and(|known| Some(known) != bits(&current)) {
-            self.vnodes.clear();
+        let phase = self.context.phase();
+        if phase != self.phase || current.as_ref().map(Arc::as_ptr) != self.topology.as_ref().map(Arc::as_ptr)
+        {
+            self.topology = current;
+            self.phase = phase;
+            self.review_vnodes();
         }
-        self.topology = current;
+    }
+
+    pub(super) fn review_vnodes(&mut self) {
+        if let Some(topology) = &self.topology {
+            self.vnodes.follow(&self.context, topology, self.index);
+        }
     }
 
     fn tidy_up(&mut self) {
@@ -177,6 +200,8 @@ impl Lane {
         self.window.tidy_up(now);
         self.settled.tidy_up(now);
         self.journals.tidy_up(now);
+        self.vnodes.close_idle(&self.context);
+        self.review_vnodes();
         self.tidy = self.context.env.sleep(TIDY_EVERY);
     }
 
@@ -210,6 +235,10 @@ impl Lane {
             && let Err(abandoned) = run.sender.check(&context.env, now)
         {
             return job.fail(Failure::because(FailureCode::NotServing, abandoned));
+        }
+
+        if matches!(job.op, Op::Wake) {
+            return job.reply.send(Ok(Bytes::new()));
         }
 
         let storage = context.services[job.service].storage;
@@ -288,7 +317,7 @@ impl Lane {
             ));
         };
         family.is_retained = other.is_some() || (job.op.collects() && !context.marks.are_complete(&job.at));
-        let Job { service: index, partition, at, op, fence, request_id, n, mut reply, .. } = job;
+        let Job { service: index, partition, at, op, fence, request_id, n, deadline, mut reply } = job;
         let target = Target { service, index, partition, at: &at, n, topology: topology.as_deref() };
         let call = || Call {
             key: &at.key,
@@ -305,7 +334,14 @@ impl Lane {
         let done = match op {
             Op::Fetch(wanted) => return reply.send(self.fetch(&family, &target, wanted)),
             Op::Register { op, .. } => self.register(&mut family, &target, *op, &mut reply),
-            Op::Message { message, body } => self.message(&mut family, &target, call(), (message, body)),
+            Op::Message { message, body } => {
+                match self.message(&mut family, &target, call(), (message, body)) {
+                    Handled::Now(done) => done,
+                    Handled::Later(work) => {
+                        return context.defer((index, Some(message)), work, deadline, reply);
+                    }
+                }
+            }
             Op::Coordinate { run, early, lazy } => {
                 let stand_in = run.stand_in;
                 let executed = self.coordinate(&mut family, &target, call(), run);
@@ -335,7 +371,7 @@ impl Lane {
             Op::ReportMark { mark, with_item } => {
                 self.marks(&family, &target).report(mark, other.as_deref().map(Mark::decode), with_item)
             }
-            Op::RemoveHint { .. } | Op::ClearMark { .. } | Op::DeferMark { .. } | Op::Pass => {
+            Op::RemoveHint { .. } | Op::ClearMark { .. } | Op::DeferMark { .. } | Op::Wake | Op::Pass => {
                 unreachable!("answered before the row is decoded")
             }
         };

@@ -72,6 +72,9 @@ pub(crate) const FEED_DEFERRAL: u16 = 0xFF71;
 /// A replica write as deltas, with the reply of `ABSORB`. Only services with deltas have it. See `vnode::delta`.
 pub(crate) const DELTAS: u16 = 0xFF80;
 
+/// A request about a vnode's own state. Only services with such state have it. See `vnode::stateful`.
+pub(crate) const STATE: u16 = 0xFF90;
+
 /// An empty request with an empty reply. See `transaction::coordinator::crashes`.
 pub(crate) const PING: u16 = 0xFF2D;
 

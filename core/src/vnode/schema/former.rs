@@ -18,6 +18,7 @@ use crate::{
         ctx::{Absorbed, Call, DotSource, RowCell},
         entries::Index,
         handle::{Refusal, service_code},
+        lifecycle::VnodeEvent,
         service::{ErasedService, ErasedVnode, IndexFn},
         state::{Digest, Settled},
     },
@@ -59,6 +60,10 @@ impl ErasedService {
             registers: None,
             values: None,
             handlers: today.handlers.clone(),
+            messages: today.messages.clone(),
+            has_events: today.has_events,
+            has_deferred_replies: today.has_deferred_replies,
+            stateful: None,
             index: today.index.clone(),
             salvage: None,
             import: None,
@@ -196,14 +201,20 @@ impl ErasedVnode for FormerVnode {
             Some((item, _)) => cell.content.with_item((self.up)(item).ok_or(Refusal::Unreadable)?),
             None => cell.content.clone(),
         };
-        let mut shown = RowCell { content, put: None, actor: cell.actor };
+        let mut shown = RowCell { actor: cell.actor, ..RowCell::of(content) };
         let call = Call { all_upgraded: false, ..call };
-        let reply = self.today.run(message, body, call, &mut shown, dots, coordinating)?;
+        let reply = self.today.run(message, body, call, &mut shown, dots, coordinating);
+        cell.effects = shown.effects;
+        let reply = reply?;
         if let Some(put) = shown.put {
             cell.put = Some(self.downgrade(&put)?);
         }
         cell.actor = shown.actor;
         Ok(reply)
+    }
+
+    fn event(&mut self, event: VnodeEvent, call: Call<'_>, cell: &mut RowCell, dots: &DotSource) {
+        self.today.event(event, call, cell, dots);
     }
 }
 

@@ -2,5 +2,6 @@
 
 pub(super) mod clock;
 pub(crate) mod stamp;
+pub(super) mod timers;
 pub(super) mod uptime;
 pub(crate) mod wake;

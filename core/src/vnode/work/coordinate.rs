@@ -1,6 +1,7 @@
 //! Handler execution: running an application's message on a row.
 
 use crate::{
+    later::Deferred,
     origin::Sender,
     reply::{Failure, FailureCode},
     vnode::{
@@ -24,12 +25,22 @@ impl Lane {
         target: &Target<'_>,
         call: Call<'_>,
         (message, body): (u16, Bytes),
-    ) -> Result<Reply, Failure> {
-        let Ran { reply, put, .. } = self.call(family, target, call, (message, body), false)?;
-        let Some(item) = put else { return Ok(Reply { body: reply, when: When::Now }) };
-        let digest = target.digest(&item)?;
-        family.after = After::Item(Put { item, n_val: target.n, mine: family.mine, digest });
-        Ok(Reply::written(reply, false))
+    ) -> Handled {
+        if target.service.defers(message) && self.context.deferred.is_full((target.index, Some(message))) {
+            return Handled::Now(Err(Failure::new(FailureCode::Overloaded)));
+        }
+        let mut deferred = None;
+        let ran = self.call(family, target, call, (message, body), Some(&mut deferred));
+        if let Some(work) = deferred.filter(|_| target.service.defers(message)) {
+            return Handled::Later(work);
+        }
+
+        Handled::Now(ran.and_then(|Ran { reply, put, .. }| {
+            let Some(item) = put else { return Ok(Reply { body: reply, when: When::Now }) };
+            let digest = target.digest(&item)?;
+            family.after = After::Item(Put { item, n_val: target.n, mine: family.mine, digest });
+            Ok(Reply::written(reply, false))
+        }))
     }
 
     /// Runs a message as its coordinator, or finds that it has run before.
@@ -61,7 +72,7 @@ impl Lane {
 
         let stamping = arrival.map(|arrival| Stamping::new(arrival, !matches!(sender, Sender::Peer(_))));
         let ran =
-            self.call(family, target, Call { stamping: stamping.as_ref(), ..call }, (message, body), true);
+            self.call(family, target, Call { stamping: stamping.as_ref(), ..call }, (message, body), None);
         if let Some(held) = stamping.and_then(Stamping::into_later_write).filter(|_| ran.is_err()) {
             return Ok(Executed { reply: Bytes::new(), item: None, deltas: None, later_write: Some(held) });
         }
@@ -87,37 +98,49 @@ impl Lane {
         Ok(Executed { reply, item: Some(item), deltas, later_write: None })
     }
 
-    /// Calls a handler. A panic discards the vnode and the call's changes, but the lane survives.
+    /// Calls a handler, which coordinates unless it may leave a `deferred` reply. A panic discards the vnode and the call's
+    /// changes, but the lane survives.
     fn call(
         &mut self,
         family: &mut KeyRows,
         target: &Target<'_>,
         call: Call<'_>,
         (message, body): (u16, Bytes),
-        coordinating: bool,
+        deferred: Option<&mut Option<Deferred>>,
     ) -> Result<Ran, Failure> {
         let context = self.context.clone();
-        let (service, at) = (target.service, (target.index, target.partition.index()));
-        let mut vnode = match self.vnodes.remove(&at) {
-            Some(vnode) => vnode,
-            None => service
-                .open(target.partition)
-                .map_err(|error| Failure::because(FailureCode::NotServing, error))?,
-        };
-        let content = std::mem::replace(&mut family.held, Content::Absent);
-        let mut cell = RowCell { content, put: None, actor: None };
+        let service = target.service;
+        let id = (target.index, target.partition);
+        let vnode = self.vnodes.get(&context, target.topology, id)?;
+
+        let coordinating = deferred.is_none();
+        let mut cell = RowCell::of(std::mem::replace(&mut family.held, Content::Absent));
         let outcome =
             service.call(message, || vnode.run(message, body, call, &mut cell, &context.dots, coordinating));
         family.held = cell.content;
-        let outcome = outcome?;
-        self.vnodes.insert(at, vnode);
+        let outcome = outcome.inspect_err(|_| {
+            self.vnodes.discard(id);
+            self.review_vnodes();
+        })?;
 
+        if let Some(mut effects) = cell.effects {
+            self.vnodes.carry_out(&context, id, Some(message), &mut effects);
+            if let Some(deferred) = deferred {
+                *deferred = effects.reply;
+            }
+        }
         let reply = outcome?;
         if let Some(item) = &cell.put {
             service.check_index(&target.at.key, item)?;
         }
         Ok(Ran { reply, put: cell.put, actor: cell.actor })
     }
+}
+
+/// The result of an uncoordinated message.
+pub(in crate::vnode) enum Handled {
+    Now(Result<Reply, Failure>),
+    Later(Deferred),
 }
 
 /// The result of a handler.

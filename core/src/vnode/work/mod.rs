@@ -10,3 +10,4 @@ pub(super) mod marks;
 pub(super) mod register;
 
 pub(super) use absorb::Incoming;
+pub(super) use coordinate::Handled;

@@ -41,5 +41,6 @@ mod timers;
 mod transactions;
 mod traps;
 mod upgrades;
+mod vnodes;
 mod watching;
 mod workers;

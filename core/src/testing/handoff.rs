@@ -1,0 +1,154 @@
+//! Tests a vnode's [`Handoff`] in a simulated cluster.
+
+use super::{Link, Shape, Sim, TestCluster};
+use crate::{
+    request::{RequestError, Service},
+    vnode::Handoff,
+};
+use futures_util::future::join;
+use std::{cell::Cell, fmt::Debug, time::Duration};
+
+const KEYS: u32 = 64;
+const LEAVE_MAX: Duration = Duration::from_secs(300);
+const WRITE_PAUSE: Duration = Duration::from_millis(20);
+
+/// What the check does to the cluster.
+#[derive(Debug, Clone, Copy)]
+enum Change {
+    Join(u32),
+    Leave(u32),
+    Split(u32),
+    Kill(u32),
+    RollingRestart,
+}
+
+/// Checks that a vnode's state survives joins, leaves, splits and restarts.
+///
+/// `write` changes a key, and `read` returns all that the vnode knows of one. The check writes while it changes the cluster and
+/// kills nodes. In between it pauses the writes, and compares all reads before and after a change.
+///
+/// # Panics
+/// With the key, if a read changes because `export` or `import` has omitted something, or if a handler changes a key that it has
+/// not named with [`Ctx::touch`](crate::vnode::Ctx::touch). The seed reproduces the failure.
+pub fn check_handoff<V: Handoff, W, R: PartialEq + Debug>(
+    seed: u64,
+    config: V::Config,
+    write: impl AsyncFn(&Service<V>, &str) -> Result<W, RequestError>,
+    read: impl AsyncFn(&Service<V>, &str) -> Result<R, RequestError>,
+) {
+    let sim = Sim::new(seed);
+    sim.net().set_links(Link::perfect());
+    let cluster = TestCluster::new(&sim, Shape::of(3), move |node| node.service::<V>(config.clone()));
+    let keys = Vec::from_iter((0..KEYS).map(|key| format!("key-{key}")));
+
+    // Node 0 stays, and sends the writes.
+    let write_all = async |must_succeed: bool| {
+        let service = cluster.node(0).await.service::<V>();
+        for key in &keys {
+            let error = write(&service, key).await.err();
+            check_nodes(&cluster);
+            if let Some(error) = error.filter(|_| must_succeed) {
+                panic!("seed {seed}: the write of `{key}` has failed in a healthy cluster: {error}");
+            }
+            sim.sleep(WRITE_PAUSE).await;
+        }
+    };
+    let read_all = async || {
+        let service = cluster.node(0).await.service::<V>();
+        let mut replies = Vec::new();
+        for key in &keys {
+            let reply = read(&service, key).await;
+            replies.push(
+                reply.unwrap_or_else(|error| panic!("seed {seed}: the read of `{key}` has failed: {error}")),
+            );
+        }
+        replies
+    };
+
+    sim.run_until(Box::pin(async {
+        cluster.form().await;
+        let rounds = [
+            (Change::Join(3), Change::Leave(1)),
+            (Change::Split(32), Change::Split(64)),
+            (Change::Kill(2), Change::RollingRestart),
+        ];
+        for (under_load, at_rest) in rounds {
+            let is_done = Cell::new(false);
+            let load = async {
+                while !is_done.get() {
+                    write_all(false).await;
+                }
+            };
+            let change = async {
+                perform(&cluster, under_load).await;
+                is_done.set(true);
+            };
+            join(load, change).await;
+            write_all(true).await;
+            settle(&cluster).await;
+
+            let before = read_all().await;
+            perform(&cluster, at_rest).await;
+            for ((key, before), after) in keys.iter().zip(before).zip(read_all().await) {
+                assert!(
+                    before == after,
+                    "seed {seed}: `{key}` read {before:?} before the {at_rest:?}, and {after:?} after it: `export` or `import` \
+                     omits some of its state"
+                );
+            }
+        }
+    }));
+}
+
+/// Changes the cluster, and waits until it has settled.
+async fn perform(cluster: &TestCluster, change: Change) {
+    let planned = match change {
+        Change::Join(node) => {
+            cluster.join(node).await;
+            cluster.commit().await.map(drop)
+        }
+        Change::Leave(node) => cluster.leave(node).await.map(drop),
+        Change::Split(partitions) => cluster.split(partitions).await.map(drop),
+        Change::Kill(node) => {
+            cluster.restart(node);
+            Ok(())
+        }
+        Change::RollingRestart => {
+            for node in cluster.nodes() {
+                cluster.stop(node).await;
+                cluster.start(node);
+                settle(cluster).await;
+            }
+            Ok(())
+        }
+    };
+    planned.expect("the voters are up");
+
+    if let Change::Leave(node) = change {
+        tokio::select! { biased;
+            () = cluster.left(node) => {}
+            () = cluster.control().sleep(LEAVE_MAX) => panic!("node {node} can't hand off its vnodes: {}", troubles(cluster)),
+        }
+    }
+    settle(cluster).await;
+}
+
+async fn settle(cluster: &TestCluster) {
+    let settled = cluster.settle().await;
+    check_nodes(cluster);
+    settled.unwrap_or_else(|unsettled| panic!("{}; {unsettled}", troubles(cluster)));
+}
+
+/// Describes the errors of the nodes' workers, which include those of `export` and `import`.
+fn troubles(cluster: &TestCluster) -> String {
+    let nodes = cluster.nodes().into_iter().filter_map(|node| cluster.running(node));
+    let failures = nodes.flat_map(|node| node.env().workers()).filter_map(|worker| worker.failure);
+    Vec::from_iter(failures.map(|failure| failure.message)).join("; ")
+}
+
+/// A lane that finds an unannounced change takes its node out of service.
+fn check_nodes(cluster: &TestCluster) {
+    if let Some(why) = cluster.nodes().into_iter().find_map(|node| cluster.refusal(node)) {
+        panic!("{why}");
+    }
+}
