@@ -224,5 +224,9 @@ mod changing_types {}
 mod handlers {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../docs/building/vnodes.md")]
+mod vnodes {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/wire-types.md")]
 mod wire_types {}

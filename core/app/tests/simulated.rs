@@ -13,9 +13,14 @@ mod jobs;
 mod orders;
 #[path = "../examples/sessions.rs"]
 mod sessions;
+#[path = "../examples/stats/stats.rs"]
+mod stats;
+#[path = "../examples/store/store.rs"]
+mod store;
 mod task_listing;
 #[path = "../examples/tea-time/main.rs"]
 mod tea_time;
+mod vnodes;
 #[path = "../examples/words.rs"]
 mod words;
 

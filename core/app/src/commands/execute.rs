@@ -91,6 +91,12 @@ impl Executor<'_> {
                     .await?;
                 Ok(format!("the cluster no longer waits for the data of {node}\n"))
             }
+            ClusterCommand::ForgetVnodes { service } => {
+                cluster.operator().forget_vnodes(&service).await?;
+                Ok(format!(
+                    "the cluster has given up `{service}`: delete vnodes/{service} in every data directory\n"
+                ))
+            }
             ClusterCommand::Recover { is_confirmed: false } => {
                 Err("this is only for a cluster that has permanently lost most of its voters: their latest \
                  committed changes, and writes that only they had, are lost. If they can come back, start \
@@ -181,7 +187,7 @@ impl Executor<'_> {
     async fn plan(&self) -> Result<String> {
         let Self { cluster, program } = *self;
         let plan = cluster.operator().plan().await?;
-        let (moves, id) = (self.ring_changes().await + &report::plan(&plan), plan.id);
+        let (moves, id) = (self.ring_changes().await + &report::plan(self.cluster, &plan), plan.id);
         let (warning, flag) = match self.planned_loss().await {
             Some(loss) => (format!("warning: {loss}"), " --give-up-consistent"),
             None => (String::new(), ""),
@@ -271,7 +277,11 @@ impl Executor<'_> {
     }
 
     fn committed(&self, plan: &PlanView) -> String {
-        format!("{}committed: `{} cluster members` shows the progress\n", report::plan(plan), self.program)
+        format!(
+            "{}committed: `{} cluster members` shows the progress\n",
+            report::plan(self.cluster, plan),
+            self.program
+        )
     }
 
     /// Decommissions this node. Commits no other staged change, and tries to unstage its own if it is refused.

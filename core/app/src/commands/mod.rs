@@ -117,6 +117,11 @@ pub(crate) enum ClusterCommand {
         /// The removed member's name or id
         node: String,
     },
+    /// Give up the state of a service that no member's program has any more, so that slots can move
+    ForgetVnodes {
+        /// The service's name
+        service: String,
+    },
     /// Restore consensus after the permanent loss of most voters
     Recover {
         /// Confirm that the unreachable members are permanently lost

@@ -10,8 +10,9 @@ use rondel_core::{
     Cluster,
     consensus::Wish,
     env::{WorkerHealth, WorkerStatus},
-    node::{ForkResolution, MemberState, PlanView, Recovered},
+    node::{ForkResolution, MemberState, PlanView, Recovered, VnodeStatus},
     proto::id::NodeId,
+    vnode::Storage,
 };
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -59,7 +60,43 @@ pub(super) fn status(cluster: &Cluster, program: &Program) -> String {
     if cluster.awaits_restore() {
         let _ = writeln!(text, "{AWAITS_RESTORE}");
     }
-    text + &alerts(cluster, program) + &unhealthy_workers(cluster) + &callback_faults(cluster)
+    text + &vnodes(cluster)
+        + &alerts(cluster, program)
+        + &unhealthy_workers(cluster)
+        + &callback_faults(cluster)
+}
+
+/// The lines for each service whose vnodes own their state.
+fn vnodes(cluster: &Cluster) -> String {
+    let mut text = String::new();
+    for vnodes in cluster.operator().vnodes() {
+        let VnodeStatus { service, serving, moving, refilling, lost, failed, .. } = &vnodes;
+        let _ = write!(
+            text,
+            "vnodes of `{service}` on this node: {serving} serving, {moving} moving, {refilling} refilling"
+        );
+        let _ = match (vnodes.is_listed, vnodes.storage, vnodes.n) {
+            (false, ..) => writeln!(text, "; they start once all members are up and have the service"),
+            (true, Storage::Memory, 1) => {
+                writeln!(text, "; their only copy is in memory, so a crash loses it")
+            }
+            (true, ..) => writeln!(text),
+        };
+
+        if !lost.is_empty() {
+            let _ = writeln!(text, "`{service}` has lost acknowledged writes in the partitions {lost:?}");
+        }
+        if let Some((partition, why)) = failed.first() {
+            let why = escape_controls(why);
+            let _ = writeln!(
+                text,
+                "vnodes of `{service}` that have failed, and can't move: {}; partition {partition}: {why}. To give up \
+                 a vnode's files, delete them: a replica then copies the others",
+                failed.len()
+            );
+        }
+    }
+    text
 }
 
 /// A line for each function of the program that has panicked, blocked or crashed on this node.
@@ -146,7 +183,7 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
 }
 
 /// Describes the changes and data movement of a plan.
-pub(super) fn plan(plan: &PlanView) -> String {
+pub(super) fn plan(cluster: &Cluster, plan: &PlanView) -> String {
     let names = Names(plan.members.iter().map(|member| (member.node, member.name.clone())).collect());
     let mut text: String = plan.wishes.iter().map(|staged| wish(&names, staged) + "\n").collect();
     let rows = plan.members.iter().map(|member| {
@@ -166,6 +203,17 @@ pub(super) fn plan(plan: &PlanView) -> String {
     if plan.sharing_zones > 0 {
         let _ =
             writeln!(text, "warning: {} partitions will have two replicas in one zone", plan.sharing_zones);
+    }
+
+    let is_forced =
+        |wish: &Wish| matches!(wish, Wish::Leave { forced: true, .. } | Wish::Replace { forced: true, .. });
+    if plan.wishes.iter().any(is_forced) {
+        for VnodeStatus { service, .. } in cluster.operator().vnodes().iter().filter(|it| it.n == 1) {
+            let _ = writeln!(
+                text,
+                "warning: a removal by force gives up the only copy of that member's `{service}` vnodes"
+            );
+        }
     }
     text
 }
@@ -254,7 +302,13 @@ fn alerts(cluster: &Cluster, program: &Program) -> String {
     let unconfirmed =
         || registers::unconfirmed_voters(cluster, program).filter(|_| cluster.operator().is_unconfirmed());
     let blocked = lost_majority(cluster, program).or_else(unconfirmed).map(|advice| advice + "\n");
-    blocked.unwrap_or_default() + registers::alerts(cluster, program).as_str()
+    let absent = cluster.operator().absent_vnodes().into_iter().map(|name| {
+        format!(
+            "this node takes no slots, because its program lacks the vnodes of `{name}`: start one that has them, or give \
+             up their state with `{program} cluster forget-vnodes {name}`\n"
+        )
+    });
+    blocked.unwrap_or_default() + &absent.collect::<String>() + &registers::alerts(cluster, program)
 }
 
 /// Formats a time span in the largest unit of which it has at least two.

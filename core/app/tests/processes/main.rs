@@ -5,6 +5,7 @@
 mod harness;
 mod members;
 mod operating;
+mod vnodes;
 
 use harness::{LOOK_EVERY, Node, Start, Status, http, reserve_ports, within_deadline};
 use rondel_core::env::Env;
