@@ -1,4 +1,4 @@
-//! `rondel new`: scaffolds a project on `rondel-core`, with an entity, a `main` and simulator tests.
+//! `rondel new`: scaffolds a project on `rondel-core`, with an entity or a vnode, a `main` and simulator tests.
 
 use crate::{
     failure::{Advise as _, Kind, failure, failure_of},
@@ -13,11 +13,20 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const LIB: &str = include_str!("lib.rs.txt");
-const MAIN: &str = include_str!("main.rs.txt");
-const TEST: &str = include_str!("failures.rs.txt");
-const UPGRADE_TEST: &str = include_str!("upgrade.rs.txt");
-const README: &str = include_str!("readme.md.txt");
+/// The paths and templates of each kind of project.
+const ENTITY_FILES: &[(&str, &str)] = &[
+    ("README.md", include_str!("readme.md.txt")),
+    ("src/lib.rs", include_str!("lib.rs.txt")),
+    ("src/main.rs", include_str!("main.rs.txt")),
+    ("tests/failures.rs", include_str!("failures.rs.txt")),
+    ("tests/upgrade.rs", include_str!("upgrade.rs.txt")),
+];
+const VNODE_FILES: &[(&str, &str)] = &[
+    ("README.md", include_str!("vnode/readme.md.txt")),
+    ("src/lib.rs", include_str!("vnode/lib.rs.txt")),
+    ("src/main.rs", include_str!("vnode/main.rs.txt")),
+    ("tests/handoff.rs", include_str!("vnode/handoff.rs.txt")),
+];
 /// Template placeholders for the crate name and the package name.
 const CRATE: &str = "NAME_OF_CRATE";
 const PACKAGE: &str = "NAME-OF-PACKAGE";
@@ -38,17 +47,22 @@ pub(crate) struct Options {
     /// Take `rondel-core` from a git repository
     #[arg(long, value_name = "URL")]
     git: Option<String>,
+    /// Begin with a vnode that keeps its state in memory, in place of an entity
+    #[arg(long)]
+    vnode: bool,
 }
 
 #[derive(Serialize)]
 struct ProjectReport {
     dir: PathBuf,
+    #[serde(skip)]
+    subject: &'static str,
 }
 
 impl Report for ProjectReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         let dir = shell_word(&self.dir.display().to_string());
-        writeln!(out, "created {dir}: a counter for each word, replicated on several nodes. Next:\n")?;
+        writeln!(out, "created {dir}: {}. Next:\n", self.subject)?;
         writeln!(out, "    cd {dir}")?;
         writeln!(out, "    cargo test                        # three simulated nodes, of which each fails")?;
         writeln!(out, "    cargo run -- --data alone         # one real node; README.md has three")
@@ -63,21 +77,26 @@ pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     fs::create_dir(dir)
         .with_context(|| format!("cannot create {}", dir.display()))
         .advise(|| "choose a directory that does not exist, inside one that does".into())?;
-    for (file, text) in [
+
+    let templates = if options.vnode { VNODE_FILES } else { ENTITY_FILES };
+    let common = [
         ("Cargo.toml", manifest(&name, &source, is_in_workspace(dir))),
-        ("README.md", filled(README, &name)),
         (".gitignore", "/target\n/alone\n/a\n/b\n/c\n".to_owned()),
-        ("src/lib.rs", filled(LIB, &name)),
-        ("src/main.rs", filled(MAIN, &name)),
-        ("tests/failures.rs", filled(TEST, &name)),
-        ("tests/upgrade.rs", filled(UPGRADE_TEST, &name)),
-    ] {
+    ];
+    for (file, text) in
+        templates.iter().map(|(file, template)| (*file, filled(template, &name))).chain(common)
+    {
         let file = dir.join(file);
         let parent = file.parent().unwrap_or(dir);
         let written = fs::create_dir_all(parent).and_then(|()| fs::write(&file, text));
         written.with_context(|| format!("cannot write {}", file.display()))?;
     }
-    Ok(output.report(&ProjectReport { dir: dir.clone() })?)
+
+    let subject = match options.vnode {
+        true => "statistics that the vnodes of several nodes keep in memory",
+        false => "a counter for each word, replicated on several nodes",
+    };
+    Ok(output.report(&ProjectReport { dir: dir.clone(), subject })?)
 }
 
 /// Returns the directory's name, if it is a valid package and crate name.
@@ -175,7 +194,8 @@ mod tests {
     use crate::{failure::kind, output::Format};
 
     fn made(name: &Path, git: Option<&str>) -> anyhow::Result<()> {
-        let options = Options { name: name.to_owned(), path: None, git: git.map(str::to_owned) };
+        let options =
+            Options { name: name.to_owned(), path: None, git: git.map(str::to_owned), vnode: false };
         run(&options, Output::new(Format::Json))
     }
 
