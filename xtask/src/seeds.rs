@@ -29,10 +29,13 @@ pub(crate) enum Kind {
     Combined,
     /// Linearizability of registers under faults and membership changes.
     Strong,
+    /// Vnodes that own their state, under faults and membership changes.
+    Vnodes,
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [Self::Single, Self::Pairs, Self::Links, Self::Combined, Self::Strong];
+    const ALL: [Self; 6] =
+        [Self::Single, Self::Pairs, Self::Links, Self::Combined, Self::Strong, Self::Vnodes];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -41,6 +44,7 @@ impl Kind {
             Self::Links => "links",
             Self::Combined => "combined",
             Self::Strong => "strong",
+            Self::Vnodes => "vnodes",
         }
     }
 

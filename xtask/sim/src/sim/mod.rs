@@ -84,8 +84,11 @@ pub(crate) struct Options {
     /// Each run checks that registers are linearizable
     #[arg(long, conflicts_with_all = ["pairs", "links", "combined"])]
     strong: bool,
+    /// Each run moves, splits and restarts vnodes that own their state
+    #[arg(long, conflicts_with_all = ["pairs", "links", "combined", "strong"])]
+    vnodes: bool,
     /// Measure each node's traffic in clusters of several sizes, and fail unless it is flat
-    #[arg(long, conflicts_with_all = ["seed", "runs", "pairs", "links", "combined", "strong"])]
+    #[arg(long, conflicts_with_all = ["seed", "runs", "pairs", "links", "combined", "strong", "vnodes"])]
     scale: bool,
     #[command(flatten)]
     sizes: scale::Sizes,
@@ -111,6 +114,7 @@ impl Options {
             (_, true, _) => combined::draw_links(seed),
             (.., true) => combined::draw(seed, &self.episodes, self.archive),
             _ if self.strong => combined::draw_registers(seed),
+            _ if self.vnodes => combined::draw_vnodes(seed),
             _ => Plan::draw(seed),
         }
     }
@@ -122,6 +126,7 @@ impl Options {
             (_, true, _) => Some("links"),
             (.., true) => Some("combined"),
             _ if self.strong => Some("strong"),
+            _ if self.vnodes => Some("vnodes"),
             _ => None,
         }
     }

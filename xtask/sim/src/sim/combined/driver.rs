@@ -7,6 +7,7 @@ use super::{
     bank::Bank,
     chains::Chains,
     client::{Client, Contract},
+    episodes::vnodes::VnodeLedger,
     feeds::Mirror,
     node::Node,
     site::{CheckResult, Run, Site, eventually, failed, lock},
@@ -88,6 +89,7 @@ pub(in crate::sim) async fn play(
         Focus::Product => Box::pin(driver.play(scenario)).await,
         Focus::Replication(plan) => Box::pin(driver.replicate_under_faults(plan)).await,
         Focus::Registers(plan) => Box::pin(driver.race_on_registers(plan)).await,
+        Focus::Vnodes(rounds) => Box::pin(driver.move_vnodes(rounds)).await,
     };
 
     let mut course = lock(course);
@@ -192,7 +194,13 @@ impl Driver {
             chains.keep_backing_up(&site, &is_over).await;
             Ok(())
         };
-        try_join3(performed, consumers, Box::pin(backups)).await.map(drop)
+        let vnodes =
+            (site.run.scenario.has_vnodes && episode.keeps_vnodes()).then(|| VnodeLedger::new(&site));
+        let vnode_clients =
+            try_join_all(vnodes.iter().map(|ledger| ledger.keep_busy(PAUSE_MAX / 3, &is_over)));
+
+        try_join4(performed, consumers, Box::pin(backups), vnode_clients).await?;
+        try_join_all(vnodes.iter().map(VnodeLedger::audit)).await.map(drop)
     }
 
     async fn prepare(&mut self) -> CheckResult {

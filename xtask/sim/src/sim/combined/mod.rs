@@ -38,12 +38,12 @@ mod workloads;
 pub(super) use attempts::AttemptCounts;
 pub(super) use availability::JudgedCounts;
 pub(super) use driver::play;
-pub(super) use episodes::{Episode, draw_links, draw_registers};
+pub(super) use episodes::{Episode, draw_links, draw_registers, draw_vnodes};
 pub(super) use time::TimeCounts;
 
 use super::plan::Plan;
 use clap::ValueEnum as _;
-use episodes::{RegisterPlan, ReplicationPlan};
+use episodes::{RegisterPlan, ReplicationPlan, Round};
 use rondel_core::{
     env::Rng,
     ring::Bits,
@@ -57,6 +57,8 @@ const EPISODES: usize = 3;
 const ARCHIVE_EVERY: u64 = 6;
 /// As many other seeds have a failover.
 const FAILOVER_REMAINDER: u64 = 3;
+/// One seed in this many has vnodes that own their state, which keep real files.
+const VNODES_EVERY: u64 = 4;
 
 /// What a seed draws for a combined run.
 #[derive(Debug, Clone)]
@@ -72,6 +74,8 @@ pub(crate) struct Scenario {
     has_failover: bool,
     /// Whether the nodes push a feed to a copy. Its call logs need registers.
     has_hook: bool,
+    /// Whether the nodes have the examples whose vnodes own their state.
+    has_vnodes: bool,
     /// Whether the grace period is so short that tombstones are collected within the run.
     collects_tombstones: bool,
     episodes: Vec<Episode>,
@@ -86,6 +90,8 @@ enum Focus {
     Replication(ReplicationPlan),
     /// The register API of core.
     Registers(RegisterPlan),
+    /// Vnodes that own their state.
+    Vnodes(Vec<Round>),
 }
 
 /// Returns the combined run of a seed. Any `chosen` episodes replace those that the seed draws.
@@ -103,6 +109,7 @@ pub(super) fn draw(seed: u64, chosen: &[Episode], needs_archive: bool) -> Plan {
     scenario.has_failover =
         scenario.has_registers && !scenario.has_archive && seed % ARCHIVE_EVERY == FAILOVER_REMAINDER;
     scenario.has_hook = scenario.has_registers && !seed.is_multiple_of(2);
+    scenario.has_vnodes = seed % VNODES_EVERY == 2;
 
     scenario.episodes = chosen.to_vec();
     while chosen.is_empty() && scenario.episodes.len() < EPISODES {
@@ -135,6 +142,7 @@ impl Scenario {
             has_archive: false,
             has_failover: false,
             has_hook: false,
+            has_vnodes: false,
             collects_tombstones: false,
             episodes: Vec::new(),
         }
@@ -183,6 +191,11 @@ impl fmt::Display for Scenario {
             Focus::Product => {}
             Focus::Replication(plan) => return write!(out, ", {} replicas; {plan}", self.shape.replicas),
             Focus::Registers(plan) => return write!(out, ", {} replicas, {plan}", self.shape.replicas),
+            Focus::Vnodes(rounds) => {
+                let mut changes =
+                    rounds.iter().flat_map(|round| round.changes.iter().map(|it| round.in_schedule(*it)));
+                return changes.try_for_each(|change| write!(out, "; {change}"));
+            }
         }
 
         if !self.has_registers {
@@ -196,6 +209,9 @@ impl fmt::Display for Scenario {
         }
         if self.has_hook {
             write!(out, ", a hook")?;
+        }
+        if self.has_vnodes {
+            write!(out, ", vnodes with their own state")?;
         }
         if self.collects_tombstones {
             write!(out, ", tombstones are collected")?;

@@ -2,7 +2,7 @@
 
 use super::{
     Focus, Scenario,
-    episodes::Cell,
+    episodes::{Cell, vnodes},
     tasks::Probe,
     workloads::{Failure, entities::Journal},
 };
@@ -43,7 +43,9 @@ impl Node {
                 .audit_deltas(),
             Focus::Replication(_) => add_buckets(builder),
             Focus::Registers(_) => builder.register::<Cell>(),
+            Focus::Vnodes(_) => vnodes::add_services(builder),
         };
+        let builder = if scenario.has_vnodes { vnodes::add_services(builder) } else { builder };
         if scenario.has_registers { rondel_dynamodb::add_services(builder) } else { builder }
     }
 

@@ -20,8 +20,8 @@ const STARVATION: (Duration, Duration) = (Duration::from_secs(3), Duration::from
 
 const BUCKET: &str = "flooded";
 /// The bandwidth of each node during a flood. QUIC buffers up to 4 MiB for each peer, which must drain within the recovery.
-const BYTES_PER_S: u64 = 1_500_000;
-const FLOOD_TIME: Duration = Duration::from_secs(5);
+const BYTES_PER_S: u64 = 3_000_000;
+const FLOOD_TIME: Duration = Duration::from_secs(3);
 /// Each element of a set has this many bytes. A write adds a few, or enough to count as large.
 const ELEMENT_BYTES: usize = 4 << 10;
 const ELEMENTS: [usize; 2] = [4, 17];

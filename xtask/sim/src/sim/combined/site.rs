@@ -112,7 +112,7 @@ impl Run {
             workloads: match scenario.focus {
                 Focus::Product => workloads::all(scenario.has_registers),
                 Focus::Replication(_) => vec![Arc::new(Objects::new(PLAIN, Semantics::Siblings, 3))],
-                Focus::Registers(_) => Vec::new(),
+                Focus::Registers(_) | Focus::Vnodes(_) => Vec::new(),
             },
             accounts: scenario
                 .has_registers
@@ -168,7 +168,7 @@ impl Run {
                     config.zone = format!("rack-{}", node % 2);
                 }
             }
-            Focus::Replication(_) => {}
+            Focus::Replication(_) | Focus::Vnodes(_) => {}
             Focus::Registers(registers) => {
                 self.plan.configure_store(config);
                 if !registers.has_anti_entropy {
@@ -239,8 +239,8 @@ impl Site {
             panic: OnceLock::new(),
             nodes: Mutex::default(),
         });
-        // Registers are part of core, so their runs have no service to start.
-        if !matches!(run.scenario.focus, Focus::Registers(_)) {
+        // Registers and vnodes are part of core, so their runs have no service to start.
+        if !matches!(run.scenario.focus, Focus::Registers(_) | Focus::Vnodes(_)) {
             run.control.spawn("supervisor", supervise(run.control.clone(), Arc::downgrade(&site)));
         }
         site

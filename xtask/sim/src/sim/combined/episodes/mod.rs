@@ -14,11 +14,14 @@ mod majority_loss;
 mod racks;
 mod registers;
 mod replication;
+pub(super) mod vnodes;
 
+pub(super) use faults::rounds::Round;
 pub(in crate::sim) use registers::plan::draw as draw_registers;
 pub(super) use registers::{cell::Cell, plan::RegisterPlan};
 pub(super) use replication::plan::ReplicationPlan;
 pub(in crate::sim) use replication::plan::draw as draw_links;
+pub(in crate::sim) use vnodes::draw as draw_vnodes;
 
 use super::{client::Contract, driver::Driver, site::CheckResult};
 use clap::ValueEnum;
@@ -68,6 +71,15 @@ pub(in crate::sim) enum Episode {
     ReplaceMember,
     /// An application on core changes a register, an operation and a task under faults; must be the last episode
     UpgradeApplication,
+}
+
+impl Episode {
+    /// Whether the episode keeps its cluster, and a majority of the stores, so that a store on vnodes must lose nothing.
+    pub(super) fn keeps_vnodes(self) -> bool {
+        use Episode::*;
+        matches!(self, Faults | ChangeRing | ChangeAddresses | Rebuild | JoinWithNodeDown | RacksFailInTurn)
+            || matches!(self, Backup | RestoreInPlace | HangDisk | WitnessedRollback | UpgradeApplication)
+    }
 }
 
 impl Driver {

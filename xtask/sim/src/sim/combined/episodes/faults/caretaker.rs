@@ -105,8 +105,8 @@ impl Caretaker {
         if let Some(left) = restarts_left {
             *left = left.saturating_sub(1);
         }
-        // A join token that was issued for another node invalidates this node's.
-        if (needs_disk || why.contains("token"))
+        // A join token that was issued for another node invalidates this node's, and the member that it names may have left.
+        if (needs_disk || why.contains("token") || why.contains("no member answered"))
             && (cluster.operator().is_none() || cluster.admit(node).await.is_err())
         {
             return;
