@@ -293,7 +293,7 @@ impl Shared {
     pub(crate) fn set_peers(&self, peers: BTreeMap<NodeId, PeerStatus>) {
         let is_owed = peers.values().any(|peer| peer.keeps_for().any(|node| node == self.me));
         self.handoff.has_hints_on_peers.store(is_owed, Ordering::Relaxed);
-        let holders = Arc::new(HintHolders::new(&peers));
+        let holders = Arc::new(HintHolders::new(&peers, self.env.now()));
         *self.peers.hint_holders.write().unwrap_or_else(PoisonError::into_inner) = holders;
         let before = std::mem::replace(
             &mut *self.peers.statuses.write().unwrap_or_else(PoisonError::into_inner),

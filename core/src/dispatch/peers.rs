@@ -16,6 +16,9 @@ const HINTS_FIRST: Duration = Duration::from_secs(600);
 /// Time within which all members see that a node is up again.
 const SEEN_BY_ALL_WITHIN: Duration = Duration::from_secs(10);
 
+/// Time within which a member's gossip names a new hint.
+const HINTS_GOSSIPED_WITHIN: Duration = Duration::from_secs(2);
+
 /// A peer's status, from the failure detector and gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PeerStatus {
@@ -87,10 +90,15 @@ impl PeerStatus {
         self.came_back.is_some_and(|back| self.heard.is_none_or(|heard| heard < back))
     }
 
+    /// Whether the peer has come back, and its gossip may not name all hints that it stored while it was away.
+    pub(crate) fn may_have_unreported_hints(&self, now: Instant) -> bool {
+        self.is_unheard() || self.came_back.is_some_and(|back| now < back + HINTS_GOSSIPED_WITHIN)
+    }
+
     /// Whether this peer may hold hints for `owner`. The owner itself can't report them while it still sees this peer
     /// as down.
-    pub(crate) fn may_keep_for(&self, owner: NodeId) -> bool {
-        self.up && (self.is_unheard() || self.keeps_for().any(|node| node == owner))
+    pub(crate) fn may_keep_for(&self, owner: NodeId, now: Instant) -> bool {
+        self.up && (self.may_have_unreported_hints(now) || self.keeps_for().any(|node| node == owner))
     }
 
     /// Whether the peer came back so recently that other members may still consider it down.
@@ -252,15 +260,16 @@ mod tests {
         let at = |seconds| began + Duration::from_secs(seconds);
         let mut keeper = PeerStatus { up: true, services: Some(vec![7]), ..PeerStatus::default() };
         keeper.hear(at(1));
-        assert!(!keeper.may_keep_for(owner) && !keeper.is_just_back(at(1)));
+        assert!(!keeper.may_keep_for(owner, at(1)) && !keeper.is_just_back(at(1)));
         keeper.came_back = Some(at(60));
-        assert!(keeper.may_keep_for(owner) && keeper.is_just_back(at(61)));
+        assert!(keeper.may_keep_for(owner, at(65)) && keeper.is_just_back(at(65)));
         keeper.hear(at(61));
-        assert!(!keeper.may_keep_for(owner), "it has said that it keeps nothing");
+        assert!(keeper.may_keep_for(owner, at(61)), "its gossip may be older than its last hint");
+        assert!(!keeper.may_keep_for(owner, at(65)), "it has said that it keeps nothing");
         keeper.hints.insert(owner, 3);
-        assert!(keeper.may_keep_for(owner) && !keeper.may_keep_for(NodeId(2)));
+        assert!(keeper.may_keep_for(owner, at(65)) && !keeper.may_keep_for(NodeId(2), at(65)));
         assert!(!keeper.is_just_back(at(71)), "by now the owner has seen it, too");
         keeper.up = false;
-        assert!(!keeper.may_keep_for(owner));
+        assert!(!keeper.may_keep_for(owner, at(65)));
     }
 }

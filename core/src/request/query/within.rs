@@ -76,9 +76,12 @@ impl Asking<'_> {
         let owners: Vec<_> = list.entries().iter().map(|entry| (entry.node, entry.owned)).collect();
         // An owner does not know of the hints on a member that it still considers down.
         let (peers, holders) = (self.shared.peers(), self.shared.hint_holders());
+        let now = self.shared.env.now();
         let may_have_hints = |&(owner, slots): &(NodeId, u16)| {
             self.shared.handoff.hints.has_for(partition, slots)
-                || holders.of(owner).any(|node| peers.get(&node).is_some_and(|peer| peer.may_keep_for(owner)))
+                || holders
+                    .of(owner)
+                    .any(|node| peers.get(&node).is_some_and(|peer| peer.may_keep_for(owner, now)))
         };
         (owners.iter().all(|(owner, _)| reach.up(*owner)) && !owners.iter().all(may_have_hints))
             .then_some(owners)

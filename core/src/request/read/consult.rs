@@ -112,7 +112,8 @@ impl Reading {
     /// If the owner has the key, only members that have just returned count: it would know of any other.
     fn heard_of(&self, owner: NodeId, known: &[NodeId], is_absent: bool) -> Vec<NodeId> {
         let (peers, now) = (self.shared.peers(), self.shared.env.now());
-        let keeps = |peer: &PeerStatus| peer.may_keep_for(owner) && (is_absent || peer.is_just_back(now));
+        let keeps =
+            |peer: &PeerStatus| peer.may_keep_for(owner, now) && (is_absent || peer.is_just_back(now));
         let holders = self.shared.hint_holders();
         let holders = holders.of(owner).filter(|node| peers.get(node).is_some_and(keeps));
         let asked = self.consulted.0.keys().copied().filter(|node| is_absent && peers.contains_key(node));
@@ -120,11 +121,11 @@ impl Reading {
         keepers.into_iter().collect()
     }
 
-    /// Returns whether only the connection failed to a member that is up and has gossiped hints for `owner`. The read then
+    /// Returns whether only the connection failed to a member that is up and may hold hints for `owner`. The read then
     /// retries until the member responds or is marked down.
     fn is_reconnecting(&self, keeper: NodeId, owner: NodeId) -> bool {
         let Some(Some(Err(failure))) = self.consulted.0.get(&keeper) else { return false };
-        let has_hints = |peer: &PeerStatus| peer.up && peer.keeps_for().any(|node| node == owner);
+        let has_hints = |peer: &PeerStatus| peer.may_keep_for(owner, self.shared.env.now());
 
         matches!(failure.code, FailureCode::Disconnected | FailureCode::Unreachable)
             && self.reach.up(keeper)
