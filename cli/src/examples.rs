@@ -54,6 +54,9 @@ rondel cluster upgrade-transactions
 rondel cluster may-stop node2 --wait
 rondel cluster auto-replace --after 30m
 rondel cluster maintenance begin
+rondel cluster confirm-move
+rondel cluster confirm-copy
+rondel cluster confirm-time
 rondel transfers --wait
 rondel transfers --limit 16
 rondel repair status

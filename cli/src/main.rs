@@ -14,6 +14,7 @@ mod credentials;
 mod examples;
 mod failure;
 mod help;
+mod irreversible;
 mod logging;
 mod memory;
 mod output;

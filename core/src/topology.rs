@@ -6,7 +6,8 @@ mod holders;
 
 use crate::{
     consensus::{
-        DecidedState, FORMAT_OF_FINALIZE, FeedRecord, PropertySet, RegisterSettings, TransactionSettings,
+        DecidedState, FORMAT_OF_FINALIZE, FeedRecord, PropertySet, RegisterSettings, RemovedMember,
+        TransactionSettings,
     },
     ring::{
         Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
@@ -32,6 +33,16 @@ pub(crate) const ENDED_LINKS: &str = "rondel-ended-links";
 pub(crate) const STATEFUL_SERVICES: &str = "rondel-vnodes";
 /// The service and name of the property set with the garbage collection horizon.
 pub(crate) const GC_HORIZON: (&str, &str) = ("rondel-gc", "horizon");
+
+/// The service and name of the property set with the [`CopyMark`].
+pub(crate) const COPY_MARK: (&str, &str) = ("rondel-copy", "mark");
+
+/// What the cluster knows about being a copy of another. The discriminants are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopyMark {
+    Suspected = 0,
+    Confirmed = 1,
+}
 
 /// A member, as request routing sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +88,9 @@ pub struct Topology {
     target: BTreeMap<(u16, u8), NodeId>,
     /// The forcibly removed nodes that may still hand off their data.
     formers: BTreeSet<NodeId>,
+    removed_members: Vec<RemovedMember>,
+    copy_mark: Option<CopyMark>,
+    replicas_in_use: u8,
     /// The committed replication links.
     links: Vec<PropertySet>,
     link_terms: Vec<PropertySet>,
@@ -142,6 +156,9 @@ impl Topology {
             slots_owned,
             target,
             formers,
+            removed_members: Vec::new(),
+            copy_mark: None,
+            replicas_in_use: 0,
             links: Vec::new(),
             link_terms: Vec::new(),
             stateful_services: Vec::new(),
@@ -170,6 +187,13 @@ impl Topology {
             let sets = state.catalog.iter().filter(|set| !set.is_removed());
             sets.filter(move |set| set.name.split_once('/').is_some_and(|(of, _)| of == service))
         };
+        self.removed_members = state.removed_members().collect();
+        self.copy_mark =
+            sets_of(COPY_MARK.0).next().map(|set| match set.properties == [CopyMark::Confirmed as u8] {
+                true => CopyMark::Confirmed,
+                false => CopyMark::Suspected,
+            });
+        self.replicas_in_use = state.replicas_in_use();
         self.links = sets_of(LINKS).cloned().collect();
         self.link_terms = sets_of(LINK_TERMS).cloned().collect();
         self.stateful_services = sets_of(STATEFUL_SERVICES).cloned().collect();
@@ -280,6 +304,24 @@ impl Topology {
     /// Returns the forcibly removed nodes. They may only hand off their data.
     pub(crate) fn formers(&self) -> &BTreeSet<NodeId> {
         &self.formers
+    }
+
+    pub(crate) fn removed_members(&self) -> &[RemovedMember] {
+        &self.removed_members
+    }
+
+    /// Returns a removed member that may have had the only replica of items with replication factor `n` at a position.
+    pub(crate) fn lost_sole_owner(&self, n: usize, position: Position) -> Option<&RemovedMember> {
+        self.removed_members.iter().find(|removed| n == 1 && removed.had_sole_replicas_at(position))
+    }
+
+    pub(crate) fn copy_mark(&self) -> Option<CopyMark> {
+        self.copy_mark
+    }
+
+    /// See [`DecidedState::replicas_in_use`].
+    pub(crate) fn replicas_in_use(&self) -> u8 {
+        self.replicas_in_use
     }
 
     /// Returns the new owner of each slot whose committed move has not begun.

@@ -556,6 +556,20 @@ tests:
           - { labels: '{alertname="RondelDiskHung", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelSlotsUnfilled", instance="b"}', value: 1 }
 
+  - name: a node moves, and later a removed node is missed and the whole cluster moves
+    interval: 1m
+    input_series:
+      - { series: 'rondel_may_be_copy{job="rondel", instance="a"}', values: 1 0x4 1x8 }
+      - { series: 'rondel_nodes_with_missing_data{job="rondel", instance="a"}', values: 0x5 1x8 }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 4m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - { labels: '{alertname="RondelDataMissing"}', value: 1 }
+          - { labels: '{alertname="RondelMayBeCopy"}', value: 1 }
+
   - name: a member is replaced
     interval: 1m
     input_series:

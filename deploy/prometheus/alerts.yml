@@ -65,6 +65,24 @@ groups:
           description: "The disk of {{ $labels.instance }} does not finish its syncs."
           runbook: docs/operating/health.md#a-disk-hangs
 
+      - alert: RondelDataMissing
+        expr: max by (job) (rondel_nodes_with_missing_data) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Acknowledged writes may exist only on a node that was removed.
+          description: "{{ $labels.job }} lacks the data of {{ $value }} removed nodes. `rondel doctor` names them and the command."
+          runbook: docs/operating/members.md#when-a-removed-node-has-data-that-the-cluster-lacks
+
+      - alert: RondelMayBeCopy
+        expr: max by (job) (rondel_may_be_copy) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Linked clusters, S3 remotes and webhooks receive nothing.
+          description: "{{ $labels.job }} waits for `rondel cluster confirm-move` or `rondel cluster confirm-copy`."
+          runbook: docs/operating/copies.md#when-the-cluster-asks
+
       - alert: RondelMemberReplaced
         expr: sum by (job) (increase(rondel_core_members_replaced_total[6h])) > 0
         labels: { severity: warning }

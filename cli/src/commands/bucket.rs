@@ -6,6 +6,7 @@ use super::bucket_type;
 use crate::{
     admin_client,
     failure::{Kind, failure_of},
+    irreversible,
     output::{Output, Report, message, one_line},
     rt,
     targets::HttpHosts,
@@ -72,6 +73,13 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 if props.is_empty() {
                     let advice = "give NAME=VALUE, such as allow_mult=false";
                     return Err(failure_of(Kind::Usage, "no property is given", advice));
+                }
+
+                if let Some(n_val) = bucket_type::n_val_above_default(&props) {
+                    irreversible::confirm(
+                        &format!("a cluster with fewer replicas of each partition gets {n_val}"),
+                        output,
+                    )?;
                 }
 
                 let body = json!({ "props": props });

@@ -3,13 +3,17 @@
 use super::cluster::{change, get};
 use crate::{
     failure::{Kind, failure, failure_of},
+    irreversible,
     output::{Output, Report, shell_word},
     rt,
     targets::{AdminHosts, ByName},
 };
 use clap::{Args, Subcommand};
 use rondel_admin::{
-    api::bucket_types::{BucketType, BucketTypes, TypeChange, TypeName},
+    api::{
+        bucket_types::{BucketType, BucketTypes, TypeChange, TypeName},
+        status::Status,
+    },
     releases::downgrade_notice,
 };
 use rondel_core::consensus::FORMAT_OF_SCALE;
@@ -92,6 +96,8 @@ impl Report for Confirmation {
 }
 
 const CREATED: &str = "created";
+/// A cluster with fewer replicas than this keeps their number.
+const REPLICAS_DEFAULT: u64 = rondel_core::node::REPLICAS_DEFAULT as u64;
 
 /// Runs a `rondel bucket-type` subcommand.
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
@@ -105,6 +111,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                     return Ok(output
                         .report(&Confirmation { name, done: "is active already, with these properties" })?);
                 }
+                if activate {
+                    confirm_effects(&hosts, &props, output).await?;
+                }
                 set(&hosts, "create", TypeChange { name: name.clone(), props }, output).await?;
                 if !activate {
                     return Ok(output.report(&Confirmation { name, done: CREATED })?);
@@ -113,6 +122,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&Confirmation { name, done: "created and activated" })?)
             }
             Command::Activate(ByName { name, hosts }) => {
+                if let Ok(BucketType { active: false, props, .. }) = one(&hosts, &name).await {
+                    confirm_effects(&hosts, &props, output).await?;
+                }
                 send(&hosts, "activate", &TypeName { name: name.clone() }).await?;
                 Ok(output.report(&Confirmation { name, done: "activated" })?)
             }
@@ -123,6 +135,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                         "no property is given, so nothing changes; give NAME=VALUE, such as allow_mult=false",
                     );
                 }
+                confirm_effects(&hosts, &props, output).await?;
                 set(&hosts, "update", TypeChange { name: name.clone(), props }, output).await?;
                 Ok(output.report(&Confirmation { name, done: "updated" })?)
             }
@@ -160,6 +173,42 @@ async fn delete(options: DeleteOptions, output: Output) -> anyhow::Result<()> {
         rt::sleep(Duration::from_secs(1)).await;
     }
     Ok(output.report(&Confirmation { name, done: "deleted" })?)
+}
+
+/// Announces what an active type with these properties changes in the whole cluster.
+async fn confirm_effects(
+    hosts: &AdminHosts,
+    props: &Map<String, Value>,
+    output: Output,
+) -> anyhow::Result<()> {
+    let is_consistent = props.get("consistent").is_some_and(|value| *value == true || *value == "true");
+    if !is_consistent && n_val_above_default(props).is_none() {
+        return Ok(());
+    }
+    // A user may have the permission to change types, but not to view the cluster.
+    let Ok(Status { cluster, node, .. }) = get(hosts, "/v1/status").await else { return Ok(()) };
+
+    let mut effects = Vec::new();
+    if let Some(n_val) =
+        n_val_above_default(props).filter(|n_val| (REPLICAS_DEFAULT..*n_val).contains(&cluster.replicas))
+    {
+        effects.push(format!(
+            "the cluster goes from {} to {n_val} replicas of each partition",
+            cluster.replicas
+        ));
+    }
+    if is_consistent && node.registers.is_none() {
+        effects.push(
+            "with its first consistent type, the cluster begins to confirm restarted voters".to_owned(),
+        );
+    }
+    if effects.is_empty() { Ok(()) } else { irreversible::confirm(&effects.join("; "), output) }
+}
+
+/// Returns the `n_val` among these properties, if it can raise a cluster's number of replicas.
+pub(super) fn n_val_above_default(props: &Map<String, Value>) -> Option<u64> {
+    let n_val = props.get("n_val")?;
+    n_val.as_u64().or_else(|| n_val.as_str()?.parse().ok()).filter(|n_val| *n_val > REPLICAS_DEFAULT)
 }
 
 /// Sets properties, and warns about each one that the cluster accepts but does not act on.

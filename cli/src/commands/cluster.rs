@@ -3,6 +3,7 @@
 use crate::{
     admin_client,
     failure::{Kind, failure, failure_of, kind},
+    irreversible,
     output::{Output, Report, message},
     reports::cluster::write_plan,
     rt,
@@ -70,6 +71,8 @@ pub(crate) enum Command {
     UpgradeTransactions(Hosts),
     #[command(flatten)]
     Availability(super::availability::AvailabilityCommand),
+    #[command(flatten)]
+    Confirmation(super::confirmations::ConfirmationCommand),
 }
 
 #[derive(Args, Debug)]
@@ -267,8 +270,8 @@ impl Report for LossyCommitReport {
 
 /// The confirmation of a command without other output.
 #[derive(Serialize)]
-struct Confirmation {
-    done: &'static str,
+pub(super) struct Confirmation {
+    pub(super) done: &'static str,
 }
 
 impl Report for Confirmation {
@@ -291,6 +294,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&change::<Plan>(&hosts, "/v1/cluster/plan", &json!({})).await?)?)
             }
             Command::Availability(command) => command.run(output).await,
+            Command::Confirmation(command) => command.run(output).await,
             Command::Decommission(options) => options.run(output).await,
             Command::Commit(options) => commit(options, output).await,
             Command::Confirm(options) => confirm(options, output).await,
@@ -323,6 +327,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 stage(&hosts, Wish::Fallbacks { fallbacks }, output).await
             }
             Command::Forget(Forget { node, hosts }) => {
+                irreversible::confirm(&format!("the cluster gives up the data that only {node} has"), output)?;
                 let gone = api::Forget { node };
                 change::<serde_json::Value>(&hosts, "/v1/cluster/forget", &gone).await?;
                 Ok(output.report(&Confirmation { done: "the cluster no longer waits for its data" })?)
@@ -331,6 +336,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&change::<Recovered>(&hosts, "/v1/cluster/recover", &json!({})).await?)?)
             }
             Command::ResolveFork(ResolveFork { keep, dry_run, hosts }) => {
+                if !dry_run {
+                    irreversible::confirm(&format!("the cluster drops the changes that {keep} lacks"), output)?;
+                }
                 let request = forks::ResolveFork { keep, dry_run };
                 Ok(output.report(&change::<ForkResolution>(&hosts, "/v1/cluster/resolve-fork", &request).await?)?)
             }
@@ -346,6 +354,15 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
 
 async fn commit(options: CommitOptions, output: Output) -> anyhow::Result<()> {
     let CommitOptions { plan, give_up_consistent, hosts } = options;
+    // A user may have the permission to commit, but not to view.
+    let staged =
+        get::<Members>(&hosts, "/v1/cluster").await.map(|members| members.staged).unwrap_or_default();
+    let permanent: Vec<String> =
+        staged.iter().filter(|wish| is_permanent(wish)).map(Wish::to_string).collect();
+    if !permanent.is_empty() {
+        irreversible::confirm(&permanent.join("; "), output)?;
+    }
+
     let (request, done) = (Commit { plan }, "the plan is committed; `rondel transfers` shows the progress");
     if !give_up_consistent {
         change::<serde_json::Value>(&hosts, "/v1/cluster/commit", &request).await?;
@@ -354,6 +371,13 @@ async fn commit(options: CommitOptions, output: Output) -> anyhow::Result<()> {
     let acceptance = change(&hosts, "/v1/cluster/commit-accepting-loss", &request).await;
     let acceptance = acceptance.map_err(|error| unsupported(error, "--give-up-consistent"))?;
     Ok(output.report(&LossyCommitReport { done, acceptance })?)
+}
+
+fn is_permanent(wish: &Wish) -> bool {
+    match wish {
+        Wish::Leave { forced, .. } | Wish::Replace { forced, .. } => *forced,
+        _ => matches!(wish, Wish::Replicas { .. } | Wish::Partitions { .. }),
+    }
 }
 
 async fn confirm(Confirm { r#unsafe, hosts }: Confirm, output: Output) -> anyhow::Result<()> {
@@ -370,6 +394,13 @@ async fn confirm(Confirm { r#unsafe, hosts }: Confirm, output: Output) -> anyhow
 }
 
 async fn accept_loss(AcceptLoss { dry_run, hosts }: AcceptLoss, output: Output) -> anyhow::Result<()> {
+    if !dry_run {
+        irreversible::confirm(
+            "consistent keys that have lost most replicas continue with the values that are left",
+            output,
+        )?;
+    }
+
     let path = "/v1/cluster/accept-loss";
     let acceptance: anyhow::Result<LossAcceptance> =
         if dry_run { get(&hosts, path).await } else { change(&hosts, path, &json!({})).await };
@@ -377,16 +408,24 @@ async fn accept_loss(AcceptLoss { dry_run, hosts }: AcceptLoss, output: Output) 
 }
 
 async fn finalize(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
-    match change::<Finalized>(hosts, "/v1/cluster/finalize", &json!({})).await {
-        Err(error) if kind(&error) == Kind::NotFound => Err(failure(
-            "the node runs an earlier release, which lacks `cluster finalize`; nothing was changed",
-            "upgrade all members first; `rondel doctor` shows their releases",
-        )),
-        finalized => Ok(output.report(&finalized?)?),
+    irreversible::confirm("finalizing rules out a downgrade", output)?;
+    let finalized = change::<Finalized>(hosts, "/v1/cluster/finalize", &json!({})).await;
+    Ok(output.report(&finalized.map_err(|error| unsupported_release(error, "finalize"))?)?)
+}
+
+/// Explains a 404 from the route of a `cluster` subcommand, which only a release without that route returns.
+pub(super) fn unsupported_release(error: anyhow::Error, command: &str) -> anyhow::Error {
+    if kind(&error) != Kind::NotFound {
+        return error;
     }
+    failure(
+        format!("the node runs an earlier release, which lacks `cluster {command}`; nothing was changed"),
+        "upgrade all members first; `rondel doctor` shows their releases",
+    )
 }
 
 async fn upgrade_transactions(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
+    irreversible::confirm("transactions switch to a protocol that release 0.1.4 lacks", output)?;
     let upgraded = change::<serde_json::Value>(hosts, "/v1/cluster/upgrade-transactions", &json!({})).await;
     upgraded.map_err(|error| unsupported(error, "`cluster upgrade-transactions`"))?;
     Ok(output.report(&Confirmation { done: "transactions use the current protocol" })?)

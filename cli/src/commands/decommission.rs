@@ -9,13 +9,12 @@ use crate::{
 };
 use clap::Args;
 use rondel_admin::api::{
-    cluster::{Commit, Member, Members, Plan, PlannedMember, Wish},
+    cluster::{Commit, Member, Members, Plan, Wish},
     status::{DOWN, Status},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
-    collections::BTreeSet,
     io::{self, Write},
     time::Duration,
 };
@@ -109,18 +108,12 @@ impl DecommissionOptions {
         }
         let plan: Plan = change(&self.hosts, "/v1/cluster/plan", &json!({})).await?;
         refuse_other_changes(&plan.staged, wishes)?;
-        if let Some(name) = &plan.lacks_room {
-            return Err(failure_of(
-                Kind::Conflict,
-                format!("the disk of {name} has too little room for its new data; nothing was changed"),
-                "enlarge the remaining disks first",
-            ));
+        if let Some(obstacle) = plan.all_obstacles().first() {
+            let problem = format!("{obstacle}; nothing was changed");
+            return Err(failure_of(Kind::Conflict, problem, "remove the cause, and run the command again"));
         }
 
-        let zones_after = count_zones(&plan, |member| member.slots_after);
-        if zones_after < count_zones(&plan, |member| member.slots_before).min(plan.replicas.into()) {
-            output.warn("the remaining nodes are in fewer zones than a key has replicas");
-        }
+        plan.risks.iter().for_each(|risk| output.warn(risk));
         change::<Value>(&self.hosts, "/v1/cluster/commit", &Commit { plan: Some(plan.plan) }).await?;
         Ok(())
     }
@@ -189,9 +182,4 @@ fn refuse_other_changes(staged: &[Wish], own: &[Wish]) -> anyhow::Result<()> {
         )),
         None => Ok(()),
     }
-}
-
-fn count_zones(plan: &Plan, slots_of: fn(&PlannedMember) -> u64) -> usize {
-    let owners = plan.members.iter().filter(|member| slots_of(member) > 0);
-    owners.map(|member| &member.zone).collect::<BTreeSet<_>>().len()
 }

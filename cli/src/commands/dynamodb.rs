@@ -5,7 +5,7 @@ use super::{
     cluster::change,
     s3::{STATUS_TIMEOUT, get_within},
 };
-use crate::{output::Output, rt, targets::AdminHosts};
+use crate::{irreversible, output::Output, rt, targets::AdminHosts};
 use clap::Subcommand;
 use rondel_admin::{
     api::dynamodb::{TablesEnabled, TablesOverview},
@@ -30,6 +30,7 @@ pub(crate) enum Command {
 pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     match command {
         Command::Enable(hosts) => {
+            irreversible::confirm("DynamoDB's API stays enabled in this cluster", output)?;
             let enabled: TablesEnabled =
                 rt::single_threaded()?.block_on(change(&hosts, "/v1/dynamodb/enable", &json!({})))?;
             Ok(output.report(&enabled)?)

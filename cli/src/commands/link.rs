@@ -3,6 +3,7 @@
 use super::{cluster, kv::name};
 use crate::{
     failure::Advise,
+    irreversible,
     output::{Output, Report},
     rt,
     targets::AdminHosts,
@@ -219,9 +220,11 @@ pub(crate) fn run(options: Options, output: Output) -> anyhow::Result<()> {
                 };
                 Ok(output.report(&LinkChangeReport { link: name, what })?)
             }
-            Some(Change::Remove(Which { name, hosts })) => Ok(output.report(
-                &cluster::change::<Removed>(&hosts, "/v1/links/remove", &LinkName { name }).await?,
-            )?),
+            Some(Change::Remove(Which { name, hosts })) => {
+                irreversible::confirm("to link the two clusters again safely, you would have to empty one", output)?;
+                let removed: Removed = cluster::change(&hosts, "/v1/links/remove", &LinkName { name }).await?;
+                Ok(output.report(&removed)?)
+            }
         }
     })
 }

@@ -7,6 +7,7 @@ pub(crate) mod bucket;
 pub(crate) mod bucket_type;
 pub(crate) mod cluster;
 pub(crate) mod config;
+mod confirmations;
 mod decommission;
 pub(crate) mod dev;
 pub(crate) mod doctor;

@@ -3,6 +3,7 @@
 use super::{cluster, s3::post_long};
 use crate::{
     failure::{Kind, failure, failure_of},
+    irreversible,
     output::Output,
     rt,
     targets::AdminHosts,
@@ -85,6 +86,9 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             Command::Now(start) => now(&start, output).await,
             Command::Salvage(options) => salvage(&options, output).await,
             Command::SetAside(aside) => {
+                if aside.discard {
+                    irreversible::confirm("the quarantined items are deleted", output)?;
+                }
                 let items: SetAside = match (aside.restore, aside.discard) {
                     (false, false) => cluster::get(&aside.hosts, "/v1/repair/set-aside").await?,
                     (restore, _) => {

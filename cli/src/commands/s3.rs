@@ -7,6 +7,7 @@ use super::cluster::{change, first, get};
 use crate::{
     admin_client,
     failure::{Kind, failure, failure_of, kind},
+    irreversible,
     output::{Output, Report, counted, one_line},
     rt,
     targets::AdminHosts,
@@ -137,6 +138,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
         match command {
             Command::Enable(hosts) => {
+                irreversible::confirm("S3 stays enabled in this cluster", output)?;
                 Ok(output.report(&change::<Enabled>(&hosts, "/v1/s3/enable", &json!({})).await?)?)
             }
             Command::Status(hosts) => status(&hosts, output).await,

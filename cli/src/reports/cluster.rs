@@ -121,8 +121,8 @@ pub(crate) fn write_plan(plan: &Plan, out: &mut dyn Write) -> io::Result<()> {
     if plan.sharing_zones > 0 {
         writeln!(out, "{} partitions will have two replicas in one zone", plan.sharing_zones)?;
     }
-    if let Some(name) = &plan.lacks_room {
-        writeln!(out, "the disk of {name} has too little room for its new data")?;
+    for warning in plan.all_obstacles().iter().chain(&plan.risks) {
+        writeln!(out, "warning: {warning}")?;
     }
     plan.register_loss.iter().try_for_each(|loss| write_planned_loss(loss, out))
 }

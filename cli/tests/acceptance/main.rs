@@ -45,6 +45,7 @@ mod hostile;
 mod hot_keys;
 mod http;
 mod http_transactions;
+mod irreversible;
 mod links;
 mod locality;
 mod logins;

@@ -1,7 +1,8 @@
 //! Webhooks and durable hooks, and feeds in backups and `rondel doctor`.
 
 use crate::harness::{
-    Authority, Dev, Ended, Http, Post, RONDEL, Receiver, Running, eventually, finds, free_ports, json, rondel,
+    Authority, Dev, Ended, Http, Post, RONDEL, Receiver, Running, copy_dir, eventually, finds, free_ports,
+    json, rondel,
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ring::hmac;
@@ -52,6 +53,33 @@ fn a_failing_target_and_a_killed_node_lose_no_change() {
     assert_eq!(receiver.accepted()["key 2"]["values"][0]["value"], "value 2 of orders");
     receiver.posts().iter().for_each(check_signed);
     assert!(!dev.log("node1").contains(TOKEN));
+}
+
+#[test]
+fn a_cluster_on_copied_files_posts_nothing_until_its_operator_has_decided() {
+    let files = secrets();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let origin = format!("http://{}", listener.local_addr().unwrap());
+    let receiver = Receiver::start(listener, None, |_| Some(200));
+    let mut dev = start(1, &target(&files, "shop", &origin));
+    dev.load("orders", 1);
+    run(&dev, "feed create posts orders --webhook shop").ok();
+    eventually("the first key", || (receiver.accepted().len() == 1).then_some(()));
+
+    dev.interrupt();
+    let original = dev.scratch("original");
+    fs::rename(dev.data("node1"), &original).unwrap();
+    copy_dir(&original, &dev.data("node1"));
+    dev.start_again();
+    run(&dev, "kv put orders test 1").ok();
+    doctor_finds(&dev, "may-be-copy", "`rondel cluster confirm-copy`");
+
+    run(&dev, "cluster confirm-copy").warns(&["can't be undone"]);
+    doctor_finds(&dev, "copy-holds-deliveries", "confirm-copy --deliver");
+    assert!(!receiver.accepted().contains_key("test"));
+
+    run(&dev, "cluster confirm-copy --deliver").ok();
+    eventually("the held key", || receiver.accepted().contains_key("test").then_some(()));
 }
 
 #[test]

@@ -211,7 +211,12 @@ impl Types {
             let is_withheld = decided.active && decided.is_placed() && !may_place;
             awaits_format |= is_withheld;
             let decided = CommittedProps { active: decided.active && !is_withheld || is_default, ..decided };
-            types.insert(name, kind(&decided, base));
+            let mut of_type = kind(&decided, base);
+            // A draft shows the `n_val` to which its activation would raise the cluster.
+            if !of_type.active && replicas >= Some(replicas::RAISABLE_REPLICAS_MIN) {
+                of_type.props = Arc::new(decided.change.on(base));
+            }
+            types.insert(name, of_type);
         }
         for (name, decided) in decided() {
             let Some(Name::Bucket(bucket)) = name else { continue };
@@ -280,7 +285,7 @@ impl Buckets {
         default_type.others.remove(PLACEMENT);
         Self {
             cluster: cluster.clone(),
-            properties: cluster.properties_of(SERVICE),
+            properties: cluster.properties_of(SERVICE).with_drafts(replicas::is_inactive_type),
             default_type: Arc::new(default_type),
             check: Arc::new(check),
             types: Known::default(),
@@ -395,9 +400,8 @@ impl Buckets {
     /// Creates a bucket type with these properties over the defaults. Until it is [activated](Buckets::activate_type),
     /// it can't be used and can be recreated with other properties.
     ///
-    /// A [consistent](Props::is_consistent) type first [enables registers](Cluster::enable_registers), which can't be
-    /// undone and needs all members to be up. A type with a [placement](Props::placement) first
-    /// [excludes earlier releases](rondel_core::node::Operator::exclude_releases_without_scale), likewise.
+    /// A [consistent](Props::is_consistent) type, or one with a [placement](Props::placement), first excludes the releases
+    /// that would take it for an ordinary one.
     ///
     /// # Errors
     /// [`PropsError`]. Nothing has changed, unless the error says that the outcome is unknown.
@@ -425,6 +429,9 @@ impl Buckets {
     }
 
     /// Activates a bucket type, or cancels its deletion. It does nothing for the default type.
+    ///
+    /// This raises the cluster's replica count to the type's `n_val`, and a consistent type
+    /// [enables registers](Cluster::enable_registers). Neither can be undone.
     ///
     /// # Errors
     /// [`PropsError`].

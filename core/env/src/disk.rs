@@ -63,6 +63,12 @@ pub trait Disk: Send + Sync + Debug + 'static {
         Ok(path.to_owned())
     }
 
+    /// Returns when a file was created, in Unix milliseconds, if the file system records that. A copy has a later time.
+    fn created_ms(&self, path: &Path) -> Option<u64> {
+        let _ = path;
+        None
+    }
+
     /// Returns how many files the process may have open.
     fn open_files_max(&self) -> u64 {
         512

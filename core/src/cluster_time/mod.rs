@@ -139,6 +139,18 @@ impl Timekeeper {
         Some(range)
     }
 
+    /// Raises steady time to agreed time without the confirmation period. Returns false if the voters have not agreed on a time.
+    pub(crate) fn confirm(&mut self) -> bool {
+        match &mut self.steady {
+            SteadyTime::Known { offset, period } if self.has_heard_agreement => {
+                *offset = self.agreed.max(*offset);
+                period.seen = period.seen.covering(OffsetRange { low: *offset, high: *offset });
+                true
+            }
+            _ => false,
+        }
+    }
+
     /// Chooses among wall clocks that disagree: the earliest one that has not fallen behind the highest floor. Its error
     /// is at most the downtime of the nodes, whereas a later clock may be ahead by any amount.
     fn earliest_plausible(&self, samples: &[ClockSample]) -> Option<i64> {

@@ -17,6 +17,8 @@ pub const CATALOG_BYTES_MAX: usize = 1 << 20;
 const RESERVE_BYTES: usize = 128 << 10;
 /// The most bytes in one set, including its name.
 pub const PROPERTY_SET_BYTES_MAX: usize = 64 << 10;
+/// Requests may ask for this many replicas without any property set.
+const REPLICAS_IN_USE_MIN: u8 = 3;
 /// The approximate overhead of a set, beyond its name and properties.
 const SET_BYTES: usize = 32;
 
@@ -65,6 +67,14 @@ pub(crate) fn catalog_is_full(bytes: usize) -> String {
 }
 
 impl DecidedState {
+    /// Returns the highest replication factor that a property set or a register declares, and at least the default.
+    /// The cluster may have more slots, since their number never falls.
+    pub(crate) fn replicas_in_use(&self) -> u8 {
+        let declared =
+            self.catalog.iter().map(|set| set.n_val).chain(self.registers().unwrap_or_default().n_vals());
+        declared.fold(REPLICAS_IN_USE_MIN, u8::max).min(self.topology.replicas)
+    }
+
     fn catalog_bytes(&self) -> usize {
         self.catalog.iter().map(PropertySet::bytes).sum()
     }

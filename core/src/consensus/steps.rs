@@ -10,7 +10,7 @@
 //! checks the other preconditions.
 
 use super::{
-    change::{PlannedMove, Step, StepKind, refuse},
+    change::{FORMAT_OF_FINALIZE, PlannedMove, Step, StepKind, refuse},
     entry::Refusal,
     state::{DecidedState, Member, MemberStatus},
 };
@@ -122,6 +122,10 @@ impl DecidedState {
         self.set_target(target.collect());
         self.bury(before.occupant(), |_, _| Some(member.occupant()));
         self.choose_fallbacks(self.fallback_count());
+        // The old node may only be cut off, with writes that no other has.
+        if self.format >= FORMAT_OF_FINALIZE {
+            self.add_former(&before);
+        }
         // Revoke the token: it stays in the node's configuration, and must not replace the member again.
         self.topology.join_secret = None;
         Ok(())

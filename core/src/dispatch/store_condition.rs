@@ -25,7 +25,7 @@ pub(crate) struct StoreCondition {
     pub(crate) is_rebuilding: bool,
     /// The store is known to have an item with an `n_val` of 1.
     pub(crate) has_sole_replicas: bool,
-    /// Automatic replacement is on, and the store has no item with an `n_val` of 1.
+    /// The store is known to have no such item. Release 0.1.5 says so only while automatic replacement is on.
     pub(crate) is_replaceable: bool,
 }
 
@@ -41,6 +41,11 @@ impl StoreCondition {
     pub(crate) fn to_gossip(mut self) -> Vec<Address> {
         let holding = self.flags().into_iter().filter(|(_, holds)| **holds);
         holding.map(|(name, _)| Address { listener: LISTENER.into(), addr: name.into() }).collect()
+    }
+
+    /// Returns whether the store has an item with an `n_val` of 1, if that is known.
+    pub(crate) fn sole_replicas(self) -> Option<bool> {
+        (self.has_sole_replicas || self.is_replaceable).then_some(self.has_sole_replicas)
     }
 
     pub(crate) fn accepts_writes(self) -> bool {

@@ -37,6 +37,8 @@ pub(crate) struct LifecycleState {
     pub(crate) is_closed: AtomicBool,
     /// The node was removed by force, and is handing its data to the remaining members.
     pub(crate) is_handing_over: AtomicBool,
+    /// The node runs elsewhere than before, and does not know yet whether its cluster is a copy.
+    pub(crate) is_away_from_home: AtomicBool,
     /// The node has taken itself out of service.
     pub(super) has_withdrawn: AtomicBool,
     /// The condition of this node's store, as of the last second.
@@ -53,6 +55,7 @@ impl Default for LifecycleState {
             state: watch::Sender::new(NodeState::Starting),
             is_closed: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
+            is_away_from_home: AtomicBool::new(false),
             store: watch::Sender::default(),
             is_disk_hung: AtomicBool::new(false),
             has_withdrawn: AtomicBool::new(false),

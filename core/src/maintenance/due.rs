@@ -10,6 +10,7 @@ use crate::{
         time::wake::PARTS,
     },
 };
+use futures_util::{Stream, StreamExt as _, stream};
 use rondel_proto::id::NodeId;
 use std::{ops::ControlFlow, time::Duration};
 
@@ -52,6 +53,26 @@ pub(crate) async fn scan(
         }
     }
     Ok(next_ms)
+}
+
+/// Returns the timers of the whole ring that are due by `until_ms`, a page at a time. It skips a shard that can't be read.
+pub(crate) fn all(shared: &Shared, service: usize, until_ms: u64) -> impl Stream<Item = DueRow> {
+    let code = shared.master.services[service].code;
+    let shards = shared.maintenance.indexed.shards(service);
+
+    stream::iter(0..shards.count()).flat_map(move |shard| {
+        let first = shards.range(shard).0;
+        let pages = stream::unfold(Some(wakes_until(until_ms).0), move |after| async move {
+            let slice = shared.durable.range(behind(code, (first, after?), ENTRIES_AT_ONCE)).await.ok()?;
+            let (_, upto) = wakes_until(until_ms);
+            let last = slice.rows.last().filter(|(at, _)| at.key < upto && !slice.end);
+
+            let due = slice.rows.iter().take_while(|(at, _)| at.key < upto);
+            let due: Vec<DueRow> = due.filter_map(|(at, value)| DueRow::read(&at.key, value)).collect();
+            Some((stream::iter(due), last.map(|(at, _)| at.key.clone())))
+        });
+        pages.flatten()
+    })
 }
 
 /// Returns the register of a timer.

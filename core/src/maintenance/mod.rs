@@ -8,6 +8,7 @@
 pub(crate) mod due;
 pub(crate) mod expired;
 pub(crate) mod feeds;
+mod late_expiry;
 pub(crate) mod leases;
 pub(crate) mod migrate;
 pub(crate) mod migrate_values;

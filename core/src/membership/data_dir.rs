@@ -175,6 +175,11 @@ impl DataDir {
         self.path.join(SAFEGUARDS)
     }
 
+    /// Returns when the file with the identity was created, if the file system tells. Blocks on the disk.
+    pub(crate) fn created_ms(&self) -> Option<u64> {
+        self.disk.created_ms(&self.path.join(IDENTITY))
+    }
+
     /// Writes the identity and the boot record anew if their files are lost, and returns whether any was. Blocks on the disk.
     pub(crate) fn restore_files(&self) -> Result<bool, DurableError> {
         let lost =

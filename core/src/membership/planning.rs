@@ -108,7 +108,9 @@ fn placement_after(state: &DecidedState, destined: &Placement) -> Result<Placeme
             && !leavers.contains(&member.node)
     };
     let staying: Vec<&Member> = members.iter().filter(|member| stays(member)).collect();
-    check_members(state, &wishes, &staying, replicas)?;
+    // Slots that nothing uses need no owners of their own, unless an operator asks for them with this plan.
+    let needed = if replicas == state.topology.replicas { state.replicas_in_use() } else { replicas };
+    check_members(state, &wishes, &staying, needed)?;
     let mut previous = destined.clone();
     for wish in &wishes {
         if let Wish::Replace { old, new, .. } = wish
@@ -251,10 +253,9 @@ pub(crate) fn zones_after(state: &DecidedState, wishes: &[Wish]) -> BTreeMap<Nod
     zones
 }
 
-/// Counts the partitions with fewer distinct owners than slots.
-pub(crate) fn under_replicated(placement: &Placement) -> usize {
-    let replicas = placement.replicas();
-    placement.partitions.iter().filter(|slots| slots.distinct_owners(replicas) < replicas).count()
+/// Counts the partitions whose first `n` slots do not have distinct owners.
+pub(crate) fn under_replicated(placement: &Placement, n: usize) -> usize {
+    placement.partitions.iter().filter(|slots| slots.distinct_owners(n) < n).count()
 }
 
 /// Counts the partitions that span fewer zones than they could.
@@ -265,4 +266,27 @@ pub(crate) fn sharing_zones(placement: &Placement, zones: &BTreeMap<NodeId, Stri
     let all: BTreeSet<String> = placement.partitions.iter().flat_map(zones_of).collect();
     let possible = placement.replicas().min(all.len());
     placement.partitions.iter().filter(|partition| zones_of(partition).len() < possible).count()
+}
+
+/// Estimates the bytes that each node receives between two placements. A node stores a partition once, however many of
+/// its slots it owns. Members without a size are assumed to store as much per partition as the others.
+pub(crate) fn bytes_to_receive(
+    stored_bytes: &BTreeMap<NodeId, u64>,
+    before: &Placement,
+    after: &Placement,
+) -> BTreeMap<NodeId, u64> {
+    let replicas = |placement: &Placement| -> BTreeSet<_> {
+        let partitions = placement.partitions.iter().enumerate();
+        partitions.flat_map(|(index, of)| of.slots.iter().map(move |slot| (index, slot.owner))).collect()
+    };
+    let held = replicas(before);
+
+    let reported = held.iter().filter(|(_, owner)| stored_bytes.contains_key(&owner.node));
+    let replica_bytes = stored_bytes.values().sum::<u64>() / reported.count().max(1) as u64;
+
+    let mut bytes = BTreeMap::new();
+    for (_, owner) in replicas(after).difference(&held) {
+        *bytes.entry(owner.node).or_default() += replica_bytes;
+    }
+    bytes
 }

@@ -75,22 +75,23 @@ impl Cluster {
 
     /// Expires the feeds whenever a partition loses half of its stores, since its keys may go back.
     pub(super) async fn watch_majorities(self) {
+        let had_feeds = !self.feeds().list().is_empty();
         self.until_feeds_are_used().await;
 
         let mut feeds = self.feeds();
         let is_lost = || self.shared().topology().is_some_and(|topology| has_lost_majority(&topology));
+        // All nodes may have stopped between a loss and the expiry of the feeds.
+        let mut was_lost = !had_feeds && is_lost();
         loop {
-            let was_lost = is_lost();
-            feeds.changed().await;
-            if was_lost || !is_lost() {
-                continue;
-            }
-
-            for feed in feeds.list() {
+            let is_lost = is_lost();
+            for feed in feeds.list().into_iter().filter(|_| is_lost && !was_lost) {
                 while feed.expire("half of the replicas of some keys were lost at once").await.is_err() {
                     self.env().sleep(TICK).await;
                 }
             }
+
+            was_lost = is_lost;
+            feeds.changed().await;
         }
     }
 

@@ -20,6 +20,7 @@ mod links;
 mod membership;
 mod operator;
 pub(crate) mod peers;
+mod planner;
 mod properties;
 mod registers;
 mod reports;
@@ -30,15 +31,14 @@ mod vnodes;
 
 pub use crate::dispatch::LongHistory;
 pub use crate::{
-    dispatch::{NodeState, request_trace::RequestTrace},
+    dispatch::{NodeState, OutboundHeldError, request_trace::RequestTrace},
     replication::{Carries, Travels},
     vnode::load::hot_keys::Traffic,
 };
 pub use availability::{
+    policy::ReplacementPolicy,
     readiness::UnreadyError,
-    replacement::ReplacementPolicy,
     replicas::{ImpairedMember, ReplicaFault, ReplicaHealth},
-    safe_stop::UnsafeStopError,
 };
 pub use catalog::CatalogUse;
 pub use config::{Founding, NodeConfig, Origin, REPLICAS_DEFAULT};
@@ -57,10 +57,12 @@ pub use membership::{
     joining::JoinError,
     leaving::Departure,
     members::{Members, PlanView, PlannedMember, Transfer, Transfers},
+    removed::MissingData,
     ring_changes::FallbackBound,
 };
 pub use operator::Operator;
 pub use peers::time::ClusterTime;
+pub use planner::{PlanObstacle, UnsafeStopError};
 pub use properties::{Properties, PropertySets};
 pub use registers::RegisterStatus;
 pub use reports::{
@@ -112,7 +114,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -166,6 +168,9 @@ pub(crate) struct Node {
     enabling_registers: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<TaskHandle>>,
     departure: membership::leaving::DepartureState,
+    member_history: Mutex<availability::history::MemberHistory>,
+    /// Whether this node is committing that a removed member has returned.
+    is_recording_return: AtomicBool,
     /// See [`Builder::rebalance_automatically`].
     rebalances: bool,
     /// Whether [`Cluster::readiness`] has found the node complete since its start.
@@ -196,6 +201,8 @@ thread_safe!(Node {
     enabling_registers,
     tasks,
     departure,
+    member_history,
+    is_recording_return,
     rebalances,
     was_ready,
     contexts
@@ -476,7 +483,7 @@ impl Node {
             boot: self.hello.boot,
             nonce: self.hello.nonce,
             store: self.data.store(),
-            addrs: [self.advertised(), self.store_condition().to_gossip()].concat(),
+            addrs: [self.advertised(), self.store_condition().to_gossip(), self.home_gossip()].concat(),
             services: if serving { codes.collect() } else { Vec::new() },
             lineage,
             epoch,

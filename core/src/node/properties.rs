@@ -39,6 +39,7 @@ pub struct Properties {
     service: &'static str,
     catalog: watch::Receiver<Arc<Vec<PropertySet>>>,
     may_use_reserve: bool,
+    is_draft: fn(&str, &PropertySet) -> bool,
 }
 
 /// A snapshot of the property sets of one service. Cheap to clone.
@@ -79,6 +80,7 @@ impl Cluster {
             service,
             catalog: self.0.catalog.subscribe(),
             may_use_reserve: service.starts_with(CORE_PREFIX),
+            is_draft: |_, _| false,
         }
     }
 }
@@ -127,6 +129,27 @@ impl Properties {
         Self { may_use_reserve: true, ..self.clone() }
     }
 
+    /// Returns a handle whose changes raise no replicas for the sets that `is_draft` selects by name and content.
+    #[must_use]
+    pub fn with_drafts(self, is_draft: fn(&str, &PropertySet) -> bool) -> Self {
+        Self { is_draft, ..self }
+    }
+
+    /// Raises the cluster's slots per partition as storing a set with this `n_val` would, which can't be undone.
+    ///
+    /// # Errors
+    /// [`ChangeError`].
+    pub async fn raise_replicas(&self, n_val: u8) -> Result<(), ChangeError> {
+        let state = self.node.consensus.driver.state().await;
+        if !has_too_few_slots(&state, n_val) {
+            return Ok(());
+        }
+
+        let id = ChangeId(self.node.shared.env.random_u128());
+        let deltas = planning::with_replicas(&state, n_val, id).map_err(ChangeError::Refused)?;
+        self.node.propose(id, deltas).await
+    }
+
     /// Returns a handle on one of core's services for additions that users ask for.
     pub(crate) fn without_reserve(self) -> Self {
         Self { may_use_reserve: false, ..self }
@@ -156,6 +179,7 @@ impl Properties {
         name: &str,
         to: impl Fn(Option<&PropertySet>) -> Result<Option<PropertySet>, E>,
     ) -> Result<(), E> {
+        let is_in_use = |set: &&PropertySet| !(self.is_draft)(name, set);
         let name = full_name(self.service, name);
         for _ in 0..TRIES_MAX {
             let state = self.node.consensus.driver.state().await;
@@ -170,8 +194,11 @@ impl Properties {
             let seen = Seen { name: name.clone(), hash: held.map(PropertySet::hash) };
             let id = ChangeId(self.node.shared.env.random_u128());
             let mut deltas = vec![AnyDelta::Seen(seen)];
-            if let Some(n_val) =
-                wanted.as_ref().map(|set| set.n_val).filter(|n_val| has_too_few_slots(&state, *n_val))
+            if let Some(n_val) = wanted
+                .as_ref()
+                .filter(is_in_use)
+                .map(|set| set.n_val)
+                .filter(|n_val| has_too_few_slots(&state, *n_val))
             {
                 deltas.extend(planning::with_replicas(&state, n_val, id).map_err(ChangeError::Refused)?);
             }

@@ -39,6 +39,11 @@ pub trait Register: Wire {
     #[doc(hidden)]
     const IS_OPTIONAL: bool = false;
 
+    /// Reads the cluster time at which a value's [time to live](Register::ttl) ends, for a type that stores it. Such a value
+    /// also ends on time after an outage, once the cluster has confirmed the time.
+    #[doc(hidden)]
+    const EXPIRES_AT_MS: Option<fn(&Msg<Self>) -> Option<u64>> = None;
+
     /// Registers the type's [`Alter`] operations.
     fn operations(on: &mut Operations<Self>) {
         let _ = on;

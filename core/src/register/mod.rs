@@ -49,6 +49,7 @@ pub(crate) use import::ImportFn;
 pub(crate) use salvage::SalvageFn;
 pub use salvage::{LostWrite, SalvageOutcome};
 pub use scan::RegisterScan;
+pub(crate) use service::ExpiryFn;
 #[doc(hidden)]
 pub use service::RegisterVnode;
 pub(crate) use service::{erased, service_of};

@@ -14,6 +14,9 @@ use crate::{
 use rondel_proto::{Msg, id::Position};
 use std::{marker::PhantomData, sync::Arc};
 
+/// [`Register::EXPIRES_AT_MS`] for a row.
+pub(crate) type ExpiryFn = fn(&Msg<Item>) -> Option<u64>;
+
 /// The service of a register type, for [data that nodes derive from their rows](crate::local). It can't write.
 pub struct RegisterVnode<R>(PhantomData<fn() -> R>);
 
@@ -23,6 +26,10 @@ impl<R: Register> RegisterVnode<R> {
     #[must_use]
     pub fn value(row: &Msg<Item>) -> Option<Msg<R>> {
         Item::read_value(row, definition::decode::<R>)?.ok()
+    }
+
+    fn expires_at_ms(row: &Msg<Item>) -> Option<u64> {
+        R::EXPIRES_AT_MS?(&Self::value(row)?)
     }
 
     fn index(key: &[u8], schema: u64, bytes: &[u8], out: &mut Index) {
@@ -72,6 +79,7 @@ pub(crate) fn erased<R: Register>() -> ErasedService {
     service.registers = Some(Operations::<R>::of_type().functions);
     service.is_optional = R::IS_OPTIONAL;
     service.salvage = Some(salvage::erased::<R>);
+    service.register_expiry = R::EXPIRES_AT_MS.map(|_| RegisterVnode::<R>::expires_at_ms as ExpiryFn);
     service.import = Some(super::import::value::<R>);
     service
 }

@@ -129,6 +129,7 @@ impl Other {
         deadline: Duration,
         body: impl FnOnce(Lineage, [u8; 32]) -> Bytes,
     ) -> Outcome {
+        self.shared.check_links().map_err(|held| Failure::because(FailureCode::NotReady, held))?;
         let topology = self.shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
         let addr = door.addr.parse().map_err(|bad| Failure::because(FailureCode::Unreachable, bad))?;
         check_family(self.shared.bulk.local_addr(), addr)?;

@@ -51,6 +51,7 @@ pub(super) struct Covers<'a> {
     unfit: &'a Unfit,
     topology: &'a Topology,
     n: usize,
+    is_durable: bool,
 }
 
 impl<'a> Covers<'a> {
@@ -69,7 +70,9 @@ impl<'a> Covers<'a> {
             true => late::ask_all(shared, topology, service, &holders).await,
             false => None,
         };
-        let mut covers = Self { reach: look(), lacking, kept: None, unfit, topology, n: usize::from(n) };
+        let is_durable = shared.master.services[service].is_durable();
+        let mut covers =
+            Self { reach: look(), lacking, kept: None, unfit, topology, n: usize::from(n), is_durable };
         if !partitions.iter().all(|partition| covers.one_is_enough(&covers.owners(*partition), *partition)) {
             covers.kept = Some(missed::ask_about(shared, topology, partitions).await);
         }
@@ -84,6 +87,9 @@ impl<'a> Covers<'a> {
     /// # Errors
     /// `NotServing` if too few owners can answer; `NotReady` if a retry may soon succeed.
     pub(super) fn of(&self, partition: Partition) -> Result<Cover, Failure> {
+        if let Some(loss) = self.loss_of_sole_replicas(partition) {
+            return Err(Failure::because(FailureCode::NotServing, loss));
+        }
         let owners = self.owners(partition);
         if self.one_is_enough(&owners, partition) {
             return Ok(Cover { owners, one_is_enough: true });
@@ -139,7 +145,13 @@ impl<'a> Covers<'a> {
         let owners = self.owners(partition);
         // Even right after a restart, the only member has nobody to miss writes from.
         let is_only_member = self.topology.members.len() == 1;
-        owners.first().copied().filter(|_| is_only_member || self.one_is_enough(&owners, partition))
+        let is_enough = is_only_member || self.one_is_enough(&owners, partition);
+        owners.first().copied().filter(|_| is_enough && self.loss_of_sole_replicas(partition).is_none())
+    }
+
+    fn loss_of_sole_replicas(&self, partition: Partition) -> Option<String> {
+        let removed = self.topology.lost_sole_owner(self.n, partition.first());
+        removed.filter(|_| self.is_durable).map(|removed| removed.loss())
     }
 
     /// Returns the number of slots that intersects every majority write quorum.

@@ -305,7 +305,9 @@ impl Reading {
                 }
                 // "Not found" would be wrong while a replica's item may still arrive.
                 ReadVerdict::NotFound if self.uncounted().next().is_none() => {
-                    return Ok(self.found(self.tally.tally().achieved()));
+                    return self
+                        .loss_of_sole_replica()
+                        .map_or_else(|| Ok(self.found(self.tally.tally().achieved())), Err);
                 }
                 ReadVerdict::Unmet(unmet) => return Err(self.loss().unwrap_or_else(|| self.unmet(unmet))),
                 ReadVerdict::Found(_) | ReadVerdict::NotFound | ReadVerdict::Waiting => {}
@@ -394,6 +396,19 @@ impl Reading {
         let partition = self.shared.topology()?.partition(self.spec.at.position).index();
         let why = "its owners have lost data in this range: see `rondel doctor`";
         Some(RequestError::Uncovered { partition, failure: Failure::because(FailureCode::NotReady, why) })
+    }
+
+    /// Returns the error for an absent key whose only replica may have been on a removed member.
+    fn loss_of_sole_replica(&self) -> Option<RequestError> {
+        let is_sole = self.spec.quorum.n == 1 && self.shared.master.services[self.spec.service].is_durable();
+        let topology = is_sole.then(|| self.shared.topology())??;
+        let removed = topology.lost_sole_owner(1, self.spec.at.position).filter(|_| self.merged.is_none())?;
+
+        let partition = topology.partition(self.spec.at.position).index();
+        Some(RequestError::Uncovered {
+            partition,
+            failure: Failure::because(FailureCode::NotReady, removed.loss()),
+        })
     }
 
     /// Builds the error for a failed quorum. It names the owners if all of them are down.

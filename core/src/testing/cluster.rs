@@ -4,18 +4,18 @@
 //! faults through it, so that it never returns the handle of a dead process. Dropping its last clone drops the handles,
 //! so no node outlives the simulation.
 
+mod convergence;
 mod releases;
 
+pub use convergence::Unsettled;
 pub use releases::StartRefusedError;
 
-use super::{Control, CrashMode, ip, rows::RowKind};
+use super::{Control, CrashMode, ip};
 use crate::{
     Cluster,
     consensus::Wish,
     membership::JoinToken,
-    node::{
-        Builder, ChangeError, Founding, MemberState, NodeConfig, NodeState, Origin, PlanView, StartError,
-    },
+    node::{Builder, ChangeError, Founding, NodeConfig, NodeState, Origin, PlanView, StartError},
     ring::{Bits, Position},
     store::StoreError,
 };
@@ -35,12 +35,6 @@ const PORT: u16 = 7000;
 const BULK_PORT: u16 = 7001;
 /// The polling interval of waits.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// The polling interval of [`TestCluster::settle`].
-const SETTLE_EVERY: Duration = Duration::from_millis(500);
-/// How long the cluster must stay converged. An acknowledged write stores its last hint within a second or two.
-const QUIET: Duration = Duration::from_secs(3);
-/// The timeout for convergence: several times the longest retry interval.
-const SETTLE_MAX: Duration = Duration::from_secs(300);
 /// The timeout for bootstrap.
 const FORM_MAX: Duration = Duration::from_secs(120);
 
@@ -92,14 +86,6 @@ type Configure = Box<dyn Fn(u32, &mut NodeConfig) + Send + Sync>;
 enum Started {
     Here(Cluster),
     Refused(String),
-}
-
-/// The error of a cluster that did not converge in time.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the cluster has not come to rest within {SETTLE_MAX:?}: {}", left.join("; "))]
-pub struct Unsettled {
-    /// The outstanding work, by node.
-    pub left: Vec<String>,
 }
 
 impl TestCluster {
@@ -403,11 +389,32 @@ impl TestCluster {
     /// # Panics
     /// If the token does not parse.
     pub async fn admit(&self, node: u32) -> Result<(), ChangeError> {
+        self.issue_token().await?;
+        self.add(node);
+        Ok(())
+    }
+
+    /// As [`TestCluster::admit`], for an empty node on `machine` that has the name of node `of`, and takes its place.
+    ///
+    /// # Errors
+    /// [`ChangeError`] if the cluster can't issue a join token now.
+    pub async fn admit_namesake(&self, machine: u32, of: u32) -> Result<(), ChangeError> {
+        self.issue_token().await?;
+        lock(&self.0.members).insert(machine);
+        self.start_copy(machine, of);
+        Ok(())
+    }
+
+    async fn issue_token(&self) -> Result<(), ChangeError> {
         let token = self.ready_member().operator().new_join_token().await?;
         *lock(&self.0.token) = Some(token.parse().expect("a member gives a token that can be read"));
+        Ok(())
+    }
+
+    /// Starts a new node without a join token of its own, for one that finds its cluster by [discovery](Builder::discover).
+    pub fn add(&self, node: u32) {
         lock(&self.0.members).insert(node);
         self.start(node);
-        Ok(())
     }
 
     /// Returns a node's name.
@@ -470,8 +477,7 @@ impl TestCluster {
     /// If the cluster issues no join token.
     pub async fn rejoin(&self, node: u32) {
         self.wipe(node);
-        let token = self.ready_member().operator().new_join_token().await.expect("the cluster decides");
-        *lock(&self.0.token) = Some(token.parse().expect("a member gives a token that can be read"));
+        self.issue_token().await.expect("the cluster decides");
         self.start(node);
     }
 
@@ -512,110 +518,6 @@ impl TestCluster {
         // Drop the handle outside the lock, since it is often the node's last.
         let last = lock(&self.0.started).remove(&node);
         drop(last);
-    }
-
-    // Convergence.
-
-    /// Waits for convergence: all nodes are ready and see each other, all hints are delivered, no stray replica
-    /// remains, and all lost ranges are rebuilt.
-    ///
-    /// # Errors
-    /// [`Unsettled`] with the outstanding work, after a timeout that allows several retries of everything.
-    #[doc(alias = "converge")]
-    pub async fn settle(&self) -> Result<(), Unsettled> {
-        self.settle_without(&[]).await
-    }
-
-    /// As [`TestCluster::settle`], without the `lost` nodes. Hints and rows held for them may remain.
-    ///
-    /// # Errors
-    /// As [`TestCluster::settle`].
-    pub async fn settle_without(&self, lost: &[u32]) -> Result<(), Unsettled> {
-        let control = &self.0.control;
-        let nodes: Vec<u32> = self.nodes().into_iter().filter(|node| !lost.contains(node)).collect();
-        let until = control.elapsed() + SETTLE_MAX;
-        let mut at_rest_since = None;
-        loop {
-            let left = match self.unrest(&nodes) {
-                left if left.is_empty() => self.strays(&nodes, lost.is_empty()).await,
-                left => left,
-            };
-            if left.is_empty() {
-                let since = *at_rest_since.get_or_insert_with(|| control.elapsed());
-                if control.elapsed() - since >= QUIET {
-                    return Ok(());
-                }
-            } else {
-                at_rest_since = None;
-            }
-            if control.elapsed() >= until {
-                return Err(Unsettled { left });
-            }
-            control.sleep(SETTLE_EVERY).await;
-        }
-    }
-
-    /// Describes everything in these nodes' status that has not converged.
-    fn unrest(&self, nodes: &[u32]) -> Vec<String> {
-        // Lost ranges can't be fully rebuilt while an owner is missing.
-        let all = nodes.len() == self.nodes().len();
-        let clusters: Vec<_> = nodes.iter().map(|node| (*node, self.running(*node))).collect();
-        let ids: Vec<_> = clusters.iter().flat_map(|(_, cluster)| cluster).map(Cluster::node).collect();
-        let mut left = Vec::new();
-        for (node, cluster) in clusters {
-            let Some(cluster) = cluster.filter(|_| self.is_serving(node)) else {
-                let why = self.refusal(node).unwrap_or_else(|| "it has not started yet".into());
-                left.push(format!("node {node} does not serve: {why}"));
-                continue;
-            };
-            let status = cluster.status();
-            for member in status.members.iter().filter(|member| ids.contains(&member.node)) {
-                if member.state != MemberState::Up {
-                    left.push(format!("node {node} takes {} for {:?}", member.name, member.state));
-                }
-            }
-            let moving = cluster.shared().topology().map(|topology| topology.moving()).unwrap_or_default();
-            if let Some(first) = moving.first() {
-                left.push(format!("node {node} knows of {} slots that are to move: {first}", moving.len()));
-            }
-            let rebuilding = cluster.operator().register_status().rebuilding;
-            if !rebuilding.is_empty() && all {
-                left.push(format!("node {node} must rebuild the registers of partitions {rebuilding:?}"));
-            }
-            for vnodes in cluster.operator().vnodes().iter().filter(|it| all && it.moving + it.refilling > 0)
-            {
-                left.push(format!("node {node} has vnodes that do not serve yet: {vnodes:?}"));
-            }
-            let lacking = status.store.stats.gap_ppm;
-            if lacking > 0 && all {
-                left.push(format!("node {node} lacks rows at {lacking} millionths of all positions"));
-            }
-            for (of, hints) in status.hints.iter().filter(|(of, hints)| *hints > 0 && ids.contains(of)) {
-                left.push(format!("node {node} keeps {hints} hints for {of}"));
-            }
-        }
-        left
-    }
-
-    /// Describes the stray replicas. They are ignored unless `all` nodes are present, since they may then remain.
-    async fn strays(&self, nodes: &[u32], all: bool) -> Vec<String> {
-        let mut left = Vec::new();
-        for node in nodes {
-            match self.rows(*node).await {
-                Err(error) => left.push(format!("the rows of node {node} can't be read: {error}")),
-                Ok(rows) => {
-                    let foreign = |kind: &RowKind| matches!(kind, RowKind::Item { owned: false, .. }) && all;
-                    let strays: Vec<_> = rows.iter().filter(|row| foreign(&row.kind)).collect();
-                    if let Some(first) = strays.first() {
-                        let strays = strays.len();
-                        left.push(format!(
-                            "node {node} keeps {strays} rows that it owns no slot of: {first:?}"
-                        ));
-                    }
-                }
-            }
-        }
-        left
     }
 
     /// Returns every row of every service on a node.

@@ -448,6 +448,7 @@ impl Caller {
         }
         if !self.member() && !self.shared.config.strangers_may.contains(&(head.service, head.message)) {
             self.dismiss();
+            self.shared.inbound.stranger(&self.info.fingerprint);
             // A removed node that still considers itself a member learns of its removal from this.
             let hello = self.shared.hello();
             let mut detail = BytesMut::with_capacity(24);

@@ -126,6 +126,11 @@ pub trait Inbound: Send + Sync + 'static {
         tracing::warn!(%lineage, %epoch, "a member follows another lineage");
     }
 
+    /// Called after a request has been refused because no member has its sender's certificate.
+    fn stranger(&self, fingerprint: &Fingerprint) {
+        let _ = fingerprint;
+    }
+
     /// Called after a process that claims this node's id has been refused.
     fn clash(&self, clash: Clash) {
         tracing::error!(addr = %clash.addr, store = %clash.store, "another process claims to be this node");

@@ -152,6 +152,7 @@ pub(crate) struct ErasedService {
     pub(crate) index: IndexUpkeep,
     /// Writes back a lost value. Set only in a service of registers.
     pub(crate) salvage: Option<SalvageFn>,
+    pub(crate) register_expiry: Option<crate::register::ExpiryFn>,
     /// Converts a value of a backup. Set only in a service of registers.
     pub(crate) import: Option<crate::register::ImportFn>,
     /// See [`Vnode::REFERENCED_BY_REGISTERS`].
@@ -248,6 +249,7 @@ impl ErasedService {
             stateful,
             index: IndexUpkeep::default(),
             salvage: None,
+            register_expiry: None,
             import: None,
             is_referenced_by_registers: V::REFERENCED_BY_REGISTERS,
             n_vals_declared_by: V::N_VALS_DECLARED_BY,

@@ -79,6 +79,8 @@ impl Register for ConsistentObject {
     const NAME: &'static str = "kv-strong";
     const IS_BUILT_IN: bool = true;
     const INDEX_VERSION: u32 = 1;
+    const EXPIRES_AT_MS: Option<fn(&Msg<Self>) -> Option<u64>> =
+        Some(|value| value.sibling.content.expires_at_ms.as_ref().map(|at_ms| at_ms.to_native()));
 
     fn operations(on: &mut Operations<Self>) {
         on.add::<ConsistentWrite>()

@@ -34,6 +34,7 @@ pub type JoinLogin = fn() -> Result<AdminClient, BoxError>;
 
 pub(crate) struct AdminPeers {
     env: Env,
+    name: String,
     peers: Vec<HostPort>,
     own_ip: IpAddr,
     may_found: bool,
@@ -45,6 +46,7 @@ impl AdminPeers {
     pub(crate) fn new(env: &Env, config: &Config, state: watch::Sender<PeerState>, login: JoinLogin) -> Self {
         Self {
             env: env.clone(),
+            name: config.name.clone(),
             peers: config.peers.clone(),
             own_ip: config.advertise.ip().unwrap_or(config.cluster.ip()),
             may_found: config.founders_said,
@@ -98,7 +100,7 @@ impl PeerDirectory for AdminPeers {
         Box::pin(async move {
             let client = (self.login)()?;
             let answer = client
-                .post(address, TOKEN_PATH, &serde_json::json!({}))
+                .post(address, TOKEN_PATH, &serde_json::json!({ "name": self.name }))
                 .await
                 .map_err(|error| causes(&error))?;
             if answer.status.is_success() {

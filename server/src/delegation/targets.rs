@@ -24,6 +24,12 @@ impl DeliveryTargets {
         Self { webhooks: webhooks.into(), s3_remotes: s3_remotes.into() }
     }
 
+    /// Whether the node has neither a webhook nor a remote.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.webhooks.is_empty() && self.s3_remotes.is_empty()
+    }
+
     /// Returns a webhook for the feeds or event notifications of a user.
     ///
     /// # Errors

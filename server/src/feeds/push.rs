@@ -160,6 +160,7 @@ impl ChangeConsumer for PushConsumer<'_> {
     fn prepare(&self, poll: &mut Poll) -> Result<(), BoxError> {
         self.authorize()?;
         if let Sink::Webhook(name) = &self.sink {
+            self.node.cluster.check_outbound()?;
             let webhook = self.node.targets.webhook(name)?;
             webhook.check_paused(self.node.cluster.env()).map_err(|source| PushError::Webhook {
                 subject: String::new(),
@@ -232,6 +233,10 @@ impl PushConsumer<'_> {
     }
 
     async fn post(&self, name: &str, changes: Vec<Change>) -> Result<(), DeliveryError> {
+        self.node
+            .cluster
+            .check_outbound()
+            .map_err(|held| DeliveryError::new(DeliveryCause::Unavailable, held))?;
         let webhook = self.node.targets.webhook(name).map_err(DeliveryError::unknown)?;
         let subject = match &changes[..] {
             [change] => about(&change.key),

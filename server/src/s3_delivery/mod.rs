@@ -20,7 +20,7 @@ use crate::{
 };
 use futures_util::future::BoxFuture;
 use remote::{SendError, Shipment};
-use rondel_core::{env::Env, vnode::BoxError};
+use rondel_core::{Cluster, env::Env, node::OutboundHeldError, vnode::BoxError};
 use rondel_s3::{Bucket, CurrentRecord, EventBatch, OutboxTransport, Replication, Store, Version};
 use std::sync::Arc;
 use time::OffsetDateTime;
@@ -28,6 +28,8 @@ use time::OffsetDateTime;
 /// Delivers to the [webhooks and remotes](DeliveryTargets) of a node.
 pub struct HttpTransport {
     env: Env,
+    /// Only the deprecated constructor leaves it out.
+    cluster: Option<Cluster>,
     guard: Guard,
     targets: DeliveryTargets,
     rules: RuleAuthorizer,
@@ -41,6 +43,7 @@ impl HttpTransport {
     pub fn from_services(node: &NodeServices, rules: RuleAuthorizer, store: &Store, region: &str) -> Self {
         Self {
             env: node.cluster.env().clone(),
+            cluster: Some(node.cluster.clone()),
             guard: node.guard.clone(),
             targets: node.targets.clone(),
             rules,
@@ -49,12 +52,14 @@ impl HttpTransport {
         }
     }
 
-    /// Returns a transport to the targets that are attached to `guard`. It ignores bucket policies.
+    /// Returns a transport to the targets that are attached to `guard`. It ignores bucket policies, and also
+    /// delivers from a copy of the cluster.
     #[deprecated(since = "0.1.5", note = "use `HttpTransport::from_services`")]
     #[must_use]
     pub fn new(env: &Env, guard: &Guard, store: &Store, region: &str) -> Self {
         Self {
             env: env.clone(),
+            cluster: None,
             guard: guard.clone(),
             targets: guard.attached().targets.clone(),
             rules: RuleAuthorizer::of_guard(guard),
@@ -64,6 +69,7 @@ impl HttpTransport {
     }
 
     async fn post_events(&self, bucket: Option<&Bucket>, batch: &EventBatch) -> Result<(), TransportError> {
+        self.cluster.iter().try_for_each(Cluster::check_outbound)?;
         let name = &batch.target;
         let user = match bucket {
             Some(bucket) => self.rules.check_key(RuleKind::Events, bucket, &batch.key, None).await?,
@@ -86,6 +92,7 @@ impl HttpTransport {
         version: Option<&Version>,
         current: Option<CurrentRecord>,
     ) -> Result<(), TransportError> {
+        self.cluster.iter().try_for_each(Cluster::check_outbound)?;
         let name = &to.target;
         let tags = version.and_then(|version| Some(&version.object.as_ref()?.attributes.tags[..]));
         let user = self.rules.check_key(RuleKind::Replication, bucket, key, tags).await?;
@@ -205,6 +212,8 @@ impl rondel_s3::Transport for HttpTransport {
 enum TransportError {
     #[error("the rule is paused: {0}")]
     Paused(#[from] PauseCause),
+    #[error(transparent)]
+    Held(#[from] OutboundHeldError),
     #[error(transparent)]
     Read(#[from] rondel_s3::Error),
     #[error("the webhook `{name}` {source}")]

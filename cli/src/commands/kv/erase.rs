@@ -14,6 +14,7 @@ use crate::{
     commands::times::seconds,
     failure::{Kind, advice, failure_of, kind},
     help::ENCODING_OPTIONS,
+    irreversible,
     output::{Output, Report, counted, message},
     rt,
 };
@@ -79,6 +80,11 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     options.connection.wait_for_rate_limits(output);
 
     let prefix = options.prefix(output)?;
+    // Scheduled scripts erase too, and their standard error should stay quiet.
+    if !options.dry_run && irreversible::is_typed() {
+        irreversible::confirm("the selected objects are deleted", output)?;
+    }
+
     let client = options.connection.busy_client(ATTEMPTS, CONCURRENCY)?;
     let erased = Cell::new(EraseReport { dry_run: options.dry_run, ..EraseReport::default() });
     let work = options.erase_pages(&client, &prefix, &erased, output);

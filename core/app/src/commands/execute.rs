@@ -87,7 +87,7 @@ impl Executor<'_> {
             ClusterCommand::Forget { node } => {
                 cluster
                     .operator()
-                    .forget_removed(find(&cluster.operator().removed().await, &node, "removed member")?)
+                    .forget_removed(find(&cluster.operator().forgettable().await, &node, "removed member")?)
                     .await?;
                 Ok(format!("the cluster no longer waits for the data of {node}\n"))
             }
@@ -188,6 +188,8 @@ impl Executor<'_> {
         let Self { cluster, program } = *self;
         let plan = cluster.operator().plan().await?;
         let (moves, id) = (self.ring_changes().await + &report::plan(self.cluster, &plan), plan.id);
+        let obstacles = cluster.operator().planned_obstacles().await;
+        let moves = obstacles.iter().fold(moves, |text, obstacle| format!("{text}warning: {obstacle}\n"));
         let (warning, flag) = match self.planned_loss().await {
             Some(loss) => (format!("warning: {loss}"), " --give-up-consistent"),
             None => (String::new(), ""),

@@ -308,7 +308,17 @@ fn alerts(cluster: &Cluster, program: &Program) -> String {
              up their state with `{program} cluster forget-vnodes {name}`\n"
         )
     });
-    blocked.unwrap_or_default() + &absent.collect::<String>() + &registers::alerts(cluster, program)
+    let missing = cluster.operator().missing_data().into_iter().map(|missing| {
+        let name = missing.member.name;
+        let remedy = if missing.is_awaited { "start it" } else { "salvage its data directory" };
+        format!(
+            "the removed node {name} may have data that the cluster lacks: {remedy}, or give that data up with \
+             `{program} cluster forget {name}`\n"
+        )
+    });
+    blocked.unwrap_or_default()
+        + &absent.chain(missing).collect::<String>()
+        + &registers::alerts(cluster, program)
 }
 
 /// Formats a time span in the largest unit of which it has at least two.

@@ -8,7 +8,7 @@ use crate::{
     error::PropsError,
     props::{CONSISTENT, Props, PropsChange},
 };
-use rondel_core::consensus::PropertySet;
+use rondel_core::consensus::{FORMAT_OF_REGISTERS, PropertySet};
 use serde_json::json;
 
 /// Whether a bucket type's property set makes it strongly consistent. The set's `n_val` is then that of its registers.
@@ -30,19 +30,21 @@ impl Buckets {
         change.and(&PropsChange::kept(&json!({ N_VAL: props.n_val.min(limit.unwrap_or(u8::MAX)) })))
     }
 
-    /// Enables registers before a consistent type is committed. That excludes earlier releases, which would take the
-    /// type for an ordinary one. Its `n_val` can change until it is activated, and is recorded only then.
+    /// Excludes the releases that would take a consistent type for an ordinary one.
     pub(super) async fn prepare_consistent_type(&self, kind: &[u8]) -> Result<(), PropsError> {
         if self.properties.current().get(&type_name(kind)).is_some_and(is_active) {
             return Err(PropsError::Active(lossy(kind)));
         }
-        Ok(self.cluster.prepare_registers().await?)
+        Ok(self.cluster.operator().require_format(FORMAT_OF_REGISTERS).await?)
     }
 
     /// Enables registers with the `n_val` of a type, if it is consistent.
     pub(super) async fn prepare_activation(&self, kind: &[u8]) -> Result<(), PropsError> {
         let sets = self.properties.current();
         if let Some(set) = sets.get(&type_name(kind)).filter(|set| is_consistent(set)) {
+            // This needs all members, so it goes before the raise, which can't be undone.
+            self.cluster.prepare_registers().await?;
+            self.properties.raise_replicas(set.n_val).await?;
             self.cluster.enable_registers(set.n_val).await?;
         }
         Ok(())

@@ -1,14 +1,20 @@
 //! Replica count checks: whether a property change would raise the cluster's replica count, which can't be lowered
 //! again.
 
-use super::{Buckets, CommittedProps, bucket_name, type_name};
+use super::{Buckets, CommittedProps, Name, bucket_name, is_active, type_name};
 use crate::{
     bucket::{Bucket, DEFAULT_TYPE},
     props::{Props, PropsChange},
 };
+use rondel_core::consensus::PropertySet;
 
 /// A cluster bootstrapped with fewer replicas than this keeps its count, whatever the `n_val` of a bucket.
 pub(super) const RAISABLE_REPLICAS_MIN: u8 = 3;
+
+/// Whether a property set is that of a type which no key can use.
+pub(super) fn is_inactive_type(name: &str, set: &PropertySet) -> bool {
+    matches!(Name::read(name), Some(Name::Type(kind)) if kind != DEFAULT_TYPE) && !is_active(set)
+}
 
 impl Buckets {
     /// The replica count to which [`Buckets::set_bucket_props`] would raise the cluster, or `None` if the count would stay.

@@ -74,6 +74,11 @@ impl Disk for FileSystem {
         fs4::available_space(path)
     }
 
+    fn created_ms(&self, path: &Path) -> Option<u64> {
+        let created = std::fs::metadata(path).ok()?.created().ok()?;
+        created.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+    }
+
     fn open_files_max(&self) -> u64 {
         rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
     }

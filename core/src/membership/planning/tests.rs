@@ -202,6 +202,6 @@ fn a_slot_that_is_added_for_a_higher_n_val_goes_to_another_node() {
         let id = schedule.new_id();
         schedule.apply(&with_replicas(&schedule.state, 4, id).unwrap());
         schedule.finish();
-        assert_eq!(under_replicated(&schedule.state.destined().unwrap()), 0, "seed {seed}");
+        assert_eq!(under_replicated(&schedule.state.destined().unwrap(), 4), 0, "seed {seed}");
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     dispatch::StoreCondition,
-    node::{Cluster, Node, Operator},
+    node::{Node, Operator},
     store::Admission,
     vnode::{schema::layout_book::LayoutBook, service::items_table},
 };
@@ -160,8 +160,7 @@ impl Node {
                 || with_registers.is_some_and(|topology| !self.lost_partitions(&topology).is_empty()),
             has_sole_replicas: has_sole_replicas.unwrap_or(last.has_sole_replicas),
             // A failed store can't tell, but it accepts no more items, so the last sample holds.
-            is_replaceable: Cluster(self.clone()).operator().replacement_policy().after.is_some()
-                && if has_failed { last.is_replaceable } else { has_sole_replicas == Some(false) },
+            is_replaceable: if has_failed { last.is_replaceable } else { has_sole_replicas == Some(false) },
         }
     }
 

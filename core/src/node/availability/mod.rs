@@ -1,9 +1,11 @@
 //! The health of each partition's replicas, and the decisions that rest on it (docs/internals/health.md).
 
+pub(super) mod automation;
 pub(super) mod disk;
+mod downtime;
+pub(super) mod history;
+pub(super) mod policy;
 pub(super) mod readiness;
-pub(super) mod replacement;
 pub(super) mod replicas;
-pub(super) mod safe_stop;
 mod state_files;
 pub(super) mod survey;

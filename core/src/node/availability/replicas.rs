@@ -86,7 +86,7 @@ impl ReplicaFault {
         faults.into_iter().find_map(|(holds, fault)| holds.then_some(fault))
     }
 
-    pub(super) fn describe(self, name: &str) -> String {
+    pub(in crate::node) fn describe(self, name: &str) -> String {
         match self {
             Self::Down => format!("{name} is down"),
             Self::DiskHung => format!("the disk of {name} hangs"),

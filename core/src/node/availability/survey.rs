@@ -5,15 +5,16 @@ use crate::{
     consensus::DecidedState,
     dispatch::StoreCondition,
     node::{
-        Node, NodeState,
-        reports::transfers::{AskReport, bytes_to_receive},
+        Node, NodeState, Operator, UnsafeStopError,
+        planner::{ClusterDescription, MemberDescription},
+        reports::transfers::AskReport,
     },
     reply::{Failure, FailureCode},
-    ring::Placement,
     topology::Topology,
+    transport::Route,
 };
-use futures_util::future::join_all;
-use rondel_proto::{id::NodeId, message, wire};
+use futures_util::future::{join, join_all};
+use rondel_proto::{boxed, id::NodeId, message, wire};
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
@@ -26,21 +27,40 @@ pub(crate) struct AskCondition {}
 #[message(id = 151, reply = u64, crate = rondel_proto, released = none)]
 pub(crate) struct AskSpace {}
 
+#[message(id = 152, reply = Surroundings, crate = rondel_proto, released = none)]
+pub(crate) struct AskSurroundings {}
+
+/// What a member knows of its peers, beyond its [`MemberCondition`].
+#[wire(crate = rondel_proto, released = none)]
+pub(crate) struct Surroundings {
+    /// The peers that it reaches only through a relay.
+    relayed: Vec<NodeId>,
+    /// The last that it has heard of whether each member has items with an `n_val` of 1.
+    sole_replicas: BTreeMap<NodeId, bool>,
+}
+
+/// The sizes that members have reported.
+#[derive(Default)]
+pub(in crate::node) struct RoomSurvey {
+    stored_bytes: BTreeMap<NodeId, u64>,
+    spare_bytes: BTreeMap<NodeId, u64>,
+}
+
 /// A member's report on itself and on its peers.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct MemberCondition {
     /// The member is ready, and has not begun to stop.
     is_ready: bool,
-    pub(super) is_out_of_service: bool,
-    pub(super) is_unconfirmed: bool,
-    pub(super) store: StoreCondition,
-    pub(super) down: Vec<NodeId>,
+    is_out_of_service: bool,
+    is_unconfirmed: bool,
+    store: StoreCondition,
+    down: Vec<NodeId>,
     catching_up: Vec<NodeId>,
-    pub(super) keeps_hints_for: Vec<NodeId>,
+    keeps_hints_for: Vec<NodeId>,
 }
 
 pub(super) struct ConditionSurvey {
-    pub(super) conditions: BTreeMap<NodeId, MemberCondition>,
+    conditions: BTreeMap<NodeId, MemberCondition>,
     /// The worst that any ready member knows of each member.
     pub(super) faults: MemberFaults,
 }
@@ -64,6 +84,26 @@ impl ConditionSurvey {
             self.blame(node, ReplicaFault::Down);
         }
         self.conditions.insert(node, condition);
+    }
+}
+
+impl Operator<'_> {
+    /// Asks all members whether every partition, and the voters, would keep a healthy majority without `node`, and whether the
+    /// others would still reach each other.
+    ///
+    /// The answer reserves nothing, so stop one node at a time. Keys with an `n_val` below 3 are not considered.
+    ///
+    /// # Errors
+    /// [`UnsafeStopError`] names the members and the causes.
+    #[boxed]
+    pub async fn may_stop(self, node: NodeId) -> Result<(), UnsafeStopError> {
+        let is_current = self.cluster().catch_up().await;
+        let state = self.0.consensus.driver.state().await;
+        if !state.is_formed() {
+            return Err(UnsafeStopError::NotYet(vec!["the cluster has not formed yet".to_owned()]));
+        }
+
+        self.0.describe(state, RoomSurvey::default()).await.may_stop(node, is_current)
     }
 }
 
@@ -91,32 +131,61 @@ impl Node {
         }
     }
 
-    /// Returns a member that lacks the room for `factor` times the data that it would receive, or that does not answer.
-    pub(in crate::node) async fn receiver_without_room(
-        self: &Arc<Self>,
-        state: &DecidedState,
-        before: &Placement,
-        after: &Placement,
-        factor: u64,
-    ) -> Option<NodeId> {
-        let room = self.room_of_receivers(state, before, after, factor).await;
-        room.into_iter().find(|(_, has_room)| *has_room != Some(true)).map(|(node, _)| node)
+    pub(in crate::node) fn surroundings(&self) -> Surroundings {
+        let mut paths = self.shared.transport.paths();
+        paths.retain(|path| matches!(path.route, Some(Route::Relayed(_))));
+        Surroundings {
+            relayed: paths.into_iter().map(|path| path.node).collect(),
+            sole_replicas: self.known_sole_replicas(),
+        }
     }
 
-    /// Returns whether each receiving member has room for `factor` times its new data, or `None` if it does not say.
-    pub(in crate::node) async fn room_of_receivers(
-        self: &Arc<Self>,
-        state: &DecidedState,
-        before: &Placement,
-        after: &Placement,
-        factor: u64,
-    ) -> Vec<(NodeId, Option<bool>)> {
+    /// Asks the members for their sizes. This waits for their disks, so it precedes a description, which must be fresh.
+    #[boxed]
+    pub(in crate::node) async fn survey_room(self: &Arc<Self>) -> RoomSurvey {
+        let me = self.shared.me;
         let (spare, _) = self.poll_others(&AskSpace {}).await;
-        let mut spare = BTreeMap::from_iter(spare);
-        spare.insert(self.shared.me, self.spare_bytes().await);
+        let own_spare = self.spare_bytes().await;
+        let (reports, _) = self.poll_others(&AskReport {}).await;
 
-        let receivers = bytes_to_receive(&self.reports(state).await, before, after).into_iter();
-        receivers.map(|(node, bytes)| (node, spare.get(&node).map(|spare| spare / factor > bytes))).collect()
+        let reports = reports.into_iter().chain([(me, self.report())]);
+        RoomSurvey {
+            stored_bytes: reports.map(|(node, report)| (node, report.stored_bytes)).collect(),
+            spare_bytes: spare.into_iter().chain([(me, own_spare)]).collect(),
+        }
+    }
+
+    /// Asks all members, and describes the cluster for the planner.
+    #[boxed]
+    pub(in crate::node) async fn describe(
+        self: &Arc<Self>,
+        state: Arc<DecidedState>,
+        room: RoomSurvey,
+    ) -> ClusterDescription {
+        let topology = self.shared.topology();
+        let conditions = async { Some(self.survey_conditions(topology.as_deref()?).await) };
+        let (survey, (others, _)) = join(conditions, self.poll_others(&AskSurroundings {})).await;
+        let mut surroundings = BTreeMap::from_iter(others);
+        surroundings.insert(self.shared.me, self.surroundings());
+
+        let describe = |node: NodeId| {
+            let condition = survey.as_ref().and_then(|survey| survey.conditions.get(&node));
+            let heard = surroundings.values().filter_map(|it| it.sole_replicas.get(&node).copied());
+            MemberDescription {
+                fault: survey.as_ref().and_then(|survey| survey.faults.get(&node).copied()),
+                is_out_of_service: condition.is_some_and(|it| it.is_out_of_service),
+                is_unconfirmed: condition.is_some_and(|it| it.is_unconfirmed),
+                sees_down: condition.map(|it| it.down.clone()),
+                keeps_hints_for: condition.map(|it| it.keeps_hints_for.clone()).unwrap_or_default(),
+                relayed: surroundings.get(&node).map(|it| it.relayed.clone()).unwrap_or_default(),
+                has_sole_replicas: condition.and_then(|it| it.store.sole_replicas()).or_else(|| heard.max()),
+                stored_bytes: room.stored_bytes.get(&node).copied(),
+                spare_bytes: room.spare_bytes.get(&node).copied(),
+            }
+        };
+        let members =
+            state.topology.members.iter().map(|member| (member.node, describe(member.node))).collect();
+        ClusterDescription { state, members }
     }
 
     pub(super) async fn survey_conditions(self: &Arc<Self>, topology: &Topology) -> ConditionSurvey {

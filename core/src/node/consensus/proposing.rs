@@ -208,6 +208,7 @@ impl Node {
         {
             deltas.insert(0, AnyDelta::Delta(Delta::RaiseFormat(FORMAT_OF_FORMERS)));
         }
+        deltas.extend(self.removal_records(&state, id, &deltas));
         self.consensus.driver.change_any(self, id, deltas).await
     }
 
@@ -267,7 +268,10 @@ impl Node {
         let reads = |member: &&Member| match facts.get(&member.node) {
             _ if member.node == self.shared.me => self.hello.format >= to,
             Some(facts) => facts.format >= to,
-            None => removes_by_force && is_lost(member),
+            None => {
+                removes_by_force && is_lost(member)
+                    || self.member_history().format_of(member.node) >= Some(to)
+            }
         };
         let old: Vec<&str> = state
             .topology
@@ -333,7 +337,6 @@ impl Node {
     /// Maintains the voter set, until the node stops.
     pub(crate) async fn run_voters(self: Arc<Self>) {
         let mut away_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
-        let mut formers_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         loop {
             self.shared.env.sleep(VOTERS_EVERY).await;
             let state = self.consensus.driver.state().await;
@@ -344,10 +347,15 @@ impl Node {
             for member in state.topology.members.iter().filter(|member| !here(&member.node)) {
                 away_since.entry(member.node).or_insert(now);
             }
+            // An earlier write could mask a rollback of the store.
+            if self.life.works() {
+                let replaces_members = Cluster(self.clone()).stored_policy().after_s.is_some();
+                self.update_member_history(&state, &facts, replaces_members);
+            }
             if !state.is_formed() || !self.answers_members() || !self.looks_after_voters(&state, here) {
                 continue;
             }
-            self.strike_off_the_late(&state, &mut formers_since).await;
+            self.strike_off_the_late(&state).await;
             let presence = |member: &Member| presence_of(member, &facts, &away_since, self.shared.me, now);
             let deltas = state.better_voters(presence);
             let Some(Delta::SetVoters(better)) = deltas.last() else { continue };
@@ -364,27 +372,6 @@ impl Node {
             {
                 Ok(()) => tracing::info!(voters = names.join(", "), "the set of voters has changed"),
                 Err(error) => tracing::warn!(%error, "the set of voters should be changed"),
-            }
-        }
-    }
-
-    /// Forgets removed nodes after the tombstone grace period, since their data is stale by then.
-    async fn strike_off_the_late(
-        self: &Arc<Self>,
-        state: &DecidedState,
-        since: &mut BTreeMap<NodeId, Instant>,
-    ) {
-        let now = self.shared.env.now();
-        let formers: Vec<NodeId> = state.formers().map(|former| former.node).collect();
-        since.retain(|node, _| formers.contains(node));
-        for node in formers {
-            let waited = now.saturating_duration_since(*since.entry(node).or_insert(now));
-            if waited < self.shared.gc.grace_period {
-                continue;
-            }
-            let id = ChangeId(self.shared.env.random_u128());
-            if let Err(error) = self.propose(id, vec![Change::StrikeOff(node).into()]).await {
-                tracing::debug!(%node, %error, "a former member can't be forgotten yet");
             }
         }
     }

@@ -23,12 +23,14 @@ use crate::{
     metrics::{Metrics, SharedRecorder},
     node::{
         Cluster, HostPort, Node, NodeConfig, Origin, StartPhase,
+        availability::history::MemberHistory,
         consensus::{
             Consensus, catch_up::LastCatchUp, driver::ConsensusDriver, finalizing, forks::Forks,
             safeguards::SafeguardsFile, voting::VotingEligibility,
         },
         context::Contexts,
         links::Links,
+        membership::home::Home,
         membership::{
             addresses::{self, Location},
             discovery::PeerDirectory,
@@ -67,7 +69,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -395,6 +397,7 @@ impl Builder {
         let layouts = schema_check::enter(&env, &data, &durable, &mut services, replica.state()).await?;
         let (hello, services) = (hello_of(&data, &services, format_max), Arc::new(services));
         let token = joining::token_of(&env, &data, replica.state()).await?;
+        let home = Arc::new(Home::find(&env, &config, &seeds, &data, &*durable, replica.state()).await?);
         let hints = Arc::new(HintLedger::default());
         let missed = Arc::new(MissedWrites::new(env.now(), data.boot_number() == 1));
         let (topology, _) = watch::channel(None);
@@ -492,12 +495,17 @@ impl Builder {
             enabling_registers: tokio::sync::Mutex::default(),
             tasks: Mutex::default(),
             departure: DepartureState::new(peers.is_some()),
+            member_history: Mutex::default(),
+            is_recording_return: AtomicBool::new(false),
             rebalances,
             was_ready: tokio::sync::Mutex::default(),
             contexts,
         });
         uptime::take_up_reaping(&node.shared, me.store).await?;
         rollback::take_up_reached(&node.shared).await?;
+        let history = MemberHistory::load(&node.shared).await?;
+        *node.member_history() = history;
+        node.shared.lifecycle.is_away_from_home.store(home.is_away, Ordering::Relaxed);
         door.open_for(&node);
         node.learnt(&state, root);
         node.withdraw_if_forked(state.lineage);
@@ -505,10 +513,11 @@ impl Builder {
         node.spawn_proposing(wanted_steps, those_ahead);
         node.start_membership_workers(upgrade_after);
         node.spawn_address_tasks(location, seeds);
+        node.start_worker("address-change", move |node| node.run_homing(home.clone()));
 
         let cluster = Cluster(node);
         if rebalances {
-            cluster.start_rebalancing(&config.zone);
+            cluster.announce_rebalancing(&config.zone);
         }
         background.into_iter().for_each(|work| work.spawn(&cluster));
         Ok(cluster)

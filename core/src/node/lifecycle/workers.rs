@@ -54,7 +54,7 @@ impl Node {
         self.start_worker(names::TOMBSTONE_GC, |node| {
             tombstones::run(node.shared.clone(), node.links.neighbours.clone())
         });
-        self.start_worker(names::AUTO_REPLACE, |node| Cluster(node).run_replacement());
+        self.start_worker(names::AUTO_REPLACE, |node| Cluster(node).run_automation());
         self.start_worker(names::DRAINING, Self::run_draining);
         self.start_worker(names::GC_HORIZON, Self::run_gc_horizon);
         self.start_worker(names::FEED_MARKS, |node| Cluster(node).run_feeds());

@@ -8,11 +8,12 @@ use crate::{
     consensus::PropertySet,
     node::{ChangeError, Cluster, Node},
     replication::{
-        message::{LinkAddresses, LinkDoor},
+        message::{LinkAddresses, LinkAnswer, LinkDoor, LinkQuestion},
         record::{LinkRecord, LinkedCluster, doors_of},
         sink::Other,
     },
     reply::{Failure, FailureCode, Outcome},
+    topology::{CopyMark, Topology},
     transport::PeerInfo,
 };
 use rondel_proto::{Message as _, Wire as _, id::Lineage};
@@ -25,6 +26,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Unchanged addresses are sent again, in case an older announcement has overtaken the last one.
 const REPEAT_EVERY: Duration = Duration::from_secs(60);
 const DEADLINE: Duration = Duration::from_secs(5);
+/// The refusal by which a cluster learns that it is a copy.
+const ORIGINAL_ANSWERS: &str = "this node still answers at its old address";
 
 impl Node {
     /// Announces the addresses over the link `name` whenever they change. Never returns.
@@ -32,10 +35,10 @@ impl Node {
         let mut announced: Option<((Lineage, Vec<LinkDoor>), Instant)> = None;
         loop {
             self.shared.env.sleep(LOOK_EVERY).await;
-            let Some(topology) = self.shared.topology().filter(|topology| self.speaks_for_links(topology))
-            else {
-                continue;
+            let speaks = |topology: &Arc<Topology>| {
+                self.speaks_for_links(topology) && self.has_committed_address(topology)
             };
+            let Some(topology) = self.shared.topology().filter(speaks) else { continue };
             let (current, now) = ((topology.lineage, doors_of(&topology)), self.shared.env.now());
             if announced.as_ref().is_some_and(|(known, at)| *known == current && now < *at + REPEAT_EVERY) {
                 continue;
@@ -44,8 +47,18 @@ impl Node {
             for door in theirs.iter().flatten() {
                 let body =
                     |lineage, proof| LinkAddresses { lineage, proof, doors: current.1.clone() }.encode();
-                let code =
-                    other.request(door, LinkAddresses::ID, DEADLINE, body).await.err().map(|it| it.code);
+                let failure = other.request(door, LinkAddresses::ID, DEADLINE, body).await.err();
+                if failure.as_ref().is_some_and(|failure| failure.detail == ORIGINAL_ANSWERS) {
+                    tracing::error!(
+                        link = name,
+                        "this cluster is a copy of one that still runs; run `rondel doctor`"
+                    );
+                    // The next announcement repeats a failed change.
+                    _ = self.set_copy_mark(Some(CopyMark::Suspected)).await;
+                    break;
+                }
+
+                let code = failure.map(|failure| failure.code);
                 if matches!(code, None | Some(FailureCode::Unsupported | FailureCode::Refused)) {
                     announced = Some((current, now));
                     break;
@@ -54,19 +67,38 @@ impl Node {
         }
     }
 
+    /// The receiver checks only the sender's own address, so a node that has moved must not announce its old one.
+    fn has_committed_address(&self, topology: &Topology) -> bool {
+        let advertised = self.health.location_of(self.shared.me).for_requests();
+        advertised.zip(topology.members.get(&self.shared.me)).is_none_or(|(addr, me)| addr == me.addr)
+    }
+
+    /// Whether the sender has announced a new address for itself, while its certificate still serves at the old one.
+    async fn is_copy(&self, from: &PeerInfo, link: &LinkRecord, told: &LinkAddresses) -> bool {
+        let known =
+            link.with.iter().flat_map(|with| &with.doors).find(|door| door.fingerprint == from.fingerprint);
+        let Some(old) = known.filter(|door| !told.doors.contains(door)) else { return false };
+
+        // A process with two addresses gives the new one in its map.
+        let answer = Other::new(&self.shared, &link.secret).ask(old, LinkQuestion::Map { known: 0 }).await;
+        matches!(answer, Ok(LinkAnswer::Map(map)) if map.doors.contains(old))
+    }
+
     /// Records the addresses of a linked cluster, and its lineage, which changes when that cluster is recovered.
     pub(in crate::node) async fn on_link_addresses(
         self: &Arc<Self>,
         from: &PeerInfo,
         told: LinkAddresses,
     ) -> Outcome {
-        if !self.answers_members() {
-            return Err(Failure::new(FailureCode::NotServing));
-        }
+        self.check_answers_links()?;
         let is_proved =
             |link: &LinkRecord| link.with.is_some() && link.secret.is_proved(&told.proof, &from.fingerprint);
         let link = self.links().into_iter().find(|(_, link)| is_proved(link));
         let (name, link) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
+        if self.is_copy(from, &link, &told).await {
+            return Err(refused(ORIGINAL_ANSWERS));
+        }
+
         let undecided = |error: ChangeError| Failure::because(FailureCode::NotReady, error);
         if let Some(earlier) = link.with.map(|with| with.lineage).filter(|known| *known != told.lineage) {
             let lineages = Cluster(self.clone()).properties_of(EARLIER_LINEAGES);

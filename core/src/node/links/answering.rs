@@ -25,9 +25,7 @@ impl Node {
         let ask = Msg::<LinkAsk>::from_bytes(body);
         let LinkAsk { lineage, proof, question } =
             ask.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
-        if !self.answers_members() {
-            return Err(Failure::new(FailureCode::NotServing));
-        }
+        self.check_answers_links()?;
         let proves = |link: &LinkRecord| link.secret.is_proved(&proof, &from.fingerprint);
         let links = self.links();
         if let LinkQuestion::Accept { secret, cluster, doors } = question {
@@ -50,8 +48,8 @@ impl Node {
     pub(in crate::node) async fn on_agree(self: &Arc<Self>, from: &PeerInfo, body: Bytes) -> Outcome {
         let ask = Msg::<LinkAgree>::from_bytes(body);
         let ask = ask.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned();
-        let topology = self.shared.topology().filter(|_| self.answers_members());
-        let topology = topology.filter(|_| !self.shared.gc.progress.is_in_doubt());
+        self.check_answers_links()?;
+        let topology = self.shared.topology().filter(|_| !self.shared.gc.progress.is_in_doubt());
         let topology = topology.ok_or_else(|| Failure::new(FailureCode::NotServing))?;
         let knows = |link: &LinkRecord| {
             link.is_with(ask.lineage) && link.secret.is_proved(&ask.proof, &from.fingerprint)
@@ -65,6 +63,14 @@ impl Node {
         }
         let yes = agreeing::serve(&self.shared, &topology, &self.links.neighbours, name, ask).await?;
         Ok(LinkAgreed { yes }.encode())
+    }
+
+    pub(super) fn check_answers_links(&self) -> Result<(), Failure> {
+        if !self.answers_members() {
+            return Err(Failure::new(FailureCode::NotServing));
+        }
+        let held = "the other cluster may be a copy, and waits for its operator: run `rondel doctor` there";
+        self.shared.check_links().map_err(|_| Failure::because(FailureCode::NotReady, held))
     }
 
     pub(super) fn check_age(&self, offer: &LinkRecord) -> Result<(), Failure> {

@@ -313,6 +313,7 @@ impl Operator<'_> {
     pub async fn offer_link_of(self, name: &str, offer: &LinkOffer) -> Result<String, LinkError> {
         let node = self.0;
         let topology = node.topology_for_links()?;
+        node.shared.check_links().map_err(|held| ChangeError::Refused(held.to_string()))?;
         check_name(name)?;
         check_parts(&offer.only)?;
         if node.links().get(name).is_some_and(|link| link.with.is_some()) {
@@ -510,6 +511,14 @@ impl Node {
             ended.change(&set_of(with.lineage), note).await?;
         }
         self.drop_link(name).await
+    }
+
+    /// Drops all links and offers, and tells no remote cluster.
+    pub(super) async fn end_all_links(self: &Arc<Self>) -> Result<(), ChangeError> {
+        for name in self.links().into_keys() {
+            self.end_link(&name).await?;
+        }
+        Ok(())
     }
 
     /// Checks that all members support links with these settings. An earlier release would collect tombstones without

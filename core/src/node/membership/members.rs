@@ -8,13 +8,18 @@ use crate::{
         token::{DOORS_MAX, Door},
     },
     node::{
-        ChangeError, Cluster, Node, Operator,
-        reports::transfers::{AskReport, Report, bytes_to_receive},
+        ChangeError, Cluster, Node, Operator, PlanObstacle,
+        availability::survey::RoomSurvey,
+        planner::MemberChange,
+        reports::transfers::{AskReport, Report},
     },
     ring::{Occupant, Placement},
 };
 use futures_util::future::join_all;
-use rondel_proto::id::{Epoch, NodeId};
+use rondel_proto::{
+    boxed,
+    id::{Epoch, NodeId},
+};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -143,6 +148,28 @@ impl Operator<'_> {
         token.map(|token| token.to_text()).map_err(|error| ChangeError::Refused(error.to_string()))
     }
 
+    /// Like [`Operator::new_join_token`], for a node that asks by itself and is called `name`. If a member has that name, the
+    /// node would take its place, which only an operator may allow where it could give up data.
+    ///
+    /// # Errors
+    /// [`ChangeError`]; `Refused` names what the old member may have.
+    #[boxed]
+    pub async fn new_join_token_for(self, name: &str) -> Result<String, ChangeError> {
+        let state = self.0.consensus.driver.state().await;
+        let namesake = state.topology.members.iter().find(|member| member.name == name && state.is_formed());
+
+        if let Some(old) = namesake.map(|member| member.node) {
+            let description = self.0.describe(state, RoomSurvey::default()).await;
+            if let Some(obstacle) = description.obstacle_to_namesake(old) {
+                return Err(ChangeError::Refused(format!(
+                    "an empty node does not take the place of {name} by itself, because {obstacle}. Start {name} with its data, \
+                     or give that up with `rondel cluster leave {name} --force`"
+                )));
+            }
+        }
+        self.new_join_token().await
+    }
+
     /// Stages a membership change. It has no effect until it is planned and committed. To unstage a change, stage the
     /// current value.
     ///
@@ -207,16 +234,25 @@ impl Operator<'_> {
         Some(self.0.view_of(&state, &plan).await)
     }
 
+    /// Asks all members what speaks against the current plan. None of it prevents a commit.
+    #[boxed]
+    pub async fn planned_obstacles(self) -> Vec<PlanObstacle> {
+        let state = self.0.consensus.driver.state().await;
+        let Some(plan) = state.plan().filter(|plan| plan.basis == state.basis()) else { return Vec::new() };
+        let basis = state.clone();
+        let change = self.0.shared.env.block(move || MemberChange::of_plan(&basis, plan)).await;
+        let Ok(Ok(change)) = change else { return Vec::new() };
+
+        let room = self.0.survey_room().await;
+        self.0.describe(state, room).await.obstacles(&change)
+    }
+
     /// Returns a member that reports too little room for the data that the current plan would give it.
     pub async fn planned_lack_of_room(self) -> Option<NodeId> {
-        let state = self.0.consensus.driver.state().await;
-        let plan =
-            state.plan().filter(|plan| plan.basis == state.basis() && state.ring_changes().is_empty())?;
-        let before = state.destined()?;
-
-        let after = planning::after(&state, &before, &plan);
-        let room = self.0.room_of_receivers(&state, &before, &after, 1).await;
-        room.into_iter().find(|(_, has_room)| *has_room == Some(false)).map(|(node, _)| node)
+        let obstacles = self.planned_obstacles().await;
+        let members = self.0.members.borrow();
+        let lacks_room = |member: &&Member| obstacles.contains(&PlanObstacle::NoRoom(member.name.clone()));
+        members.members.iter().find(lacks_room).map(|member| member.node)
     }
 
     /// Commits the plan with this id, or the latest plan if `plan` is `None`. The plan applies in full or not at all.
@@ -256,24 +292,6 @@ impl Operator<'_> {
         };
         let id = ChangeId(self.0.shared.env.random_u128());
         self.0.propose(id, vec![Change::Commit(plan).into()]).await
-    }
-
-    /// Returns the forcibly removed nodes that may still hand off writes that only they have. Tombstone garbage
-    /// collection waits until each of them has done so or is forgotten.
-    pub async fn removed(self) -> Vec<Member> {
-        self.0.consensus.driver.state().await.formers().collect()
-    }
-
-    /// Stops waiting for the data of a forcibly removed node that will never return.
-    ///
-    /// # Errors
-    /// [`ChangeError`]; `Refused` if the cluster is not waiting for this node.
-    pub async fn forget_removed(self, node: NodeId) -> Result<(), ChangeError> {
-        if !self.removed().await.iter().any(|removed| removed.node == node) {
-            return Err(ChangeError::Refused("no member is waiting for this node's data".into()));
-        }
-        let id = ChangeId(self.0.shared.env.random_u128());
-        self.0.propose(id, vec![Change::StrikeOff(node).into()]).await
     }
 
     /// Returns the progress of ownership handoff in the whole cluster.
@@ -326,7 +344,8 @@ impl Node {
             split.split_as_staged().ok().and_then(|()| split.destined()).unwrap_or_else(|| empty(state));
         let after = planning::after(state, &before, plan);
         let reports = self.reports(state).await;
-        let arriving = bytes_to_receive(&reports, &before, &after);
+        let stored = reports.iter().filter_map(|(node, report)| Some((*node, report.as_ref()?.stored_bytes)));
+        let arriving = planning::bytes_to_receive(&stored.collect(), &before, &after);
         let most = arriving.values().max().copied().unwrap_or(0);
         let rate = reports.values().flatten().map(|report| report.bytes_per_s).min().unwrap_or(1).max(1);
         let zones = planning::zones_after(state, &wishes);
@@ -347,7 +366,7 @@ impl Node {
             // The node that receives the most finishes last.
             seconds: most.div_ceil(rate),
             replicas: u8::try_from(after.replicas()).unwrap_or(u8::MAX),
-            under_replicated: planning::under_replicated(&after),
+            under_replicated: planning::under_replicated(&after, after.replicas()),
             sharing_zones: planning::sharing_zones(&after, &zones),
             wishes,
         }

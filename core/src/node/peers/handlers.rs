@@ -7,7 +7,10 @@ mod table;
 
 pub(crate) use table::{Port, ServiceRequest};
 
-use super::{control::owned, time_polls::AskTime};
+use super::{
+    control::owned,
+    time_polls::{AskTime, ConfirmTime},
+};
 use crate::{
     anti_entropy::{compare, exchange, roots::CompareRoots, split},
     consensus::{Accept, Decided, Prepare, StatePull},
@@ -20,7 +23,7 @@ use crate::{
         gossip::{Delta, Digest, PartialDigest, Summary},
     },
     node::{
-        availability::survey::{AskCondition, AskSpace},
+        availability::survey::{AskCondition, AskSpace, AskSurroundings},
         consensus::{
             forks::AskState,
             proposing::Propose,
@@ -136,6 +139,7 @@ fn consensus_message<M: Message>(table: &mut ControlTable) {
 fn reports(table: &mut ControlTable) {
     table.inline::<AskReport>(|node, _, _| Ok(node.report().encode()));
     table.inline::<AskCondition>(|node, _, _| Ok(node.condition().encode()));
+    table.inline::<AskSurroundings>(|node, _, _| Ok(node.surroundings().encode()));
     table.spawned::<AskSpace, _>(
         "space-serve",
         |node, _, _| async move { Ok(node.spare_bytes().await.encode()) },
@@ -151,6 +155,7 @@ fn reports(table: &mut ControlTable) {
         Ok(node.find_garbage(&owned(body)?).await?.encode())
     });
     table.inline::<AskTime>(|node, _, _| Ok(node.time.report().encode()));
+    table.inline::<ConfirmTime>(|node, _, body| Ok(node.confirm_time(&owned(body)?).encode()));
     table.inline::<AskPast>(|node, _, _| Ok(node.past().encode()));
     table.spawned::<AskStaleness, _>("staleness-serve", |node, _, body| async move {
         Ok(node.replay_writes(&owned(body)?).map_err(RequestError::into_failure)?.encode())

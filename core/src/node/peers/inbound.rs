@@ -22,7 +22,7 @@ use crate::{
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     request::{register, routing},
     ring::Partition,
-    transport::{Clash, Inbound, PeerInfo, Standing},
+    transport::{Clash, Fingerprint, Inbound, PeerInfo, Standing},
     vnode::master::{RowRequest, core_message},
 };
 use bytes::{BufMut, Bytes, BytesMut};
@@ -80,6 +80,12 @@ impl Inbound for Door {
     fn other_lineage(&self, lineage: Lineage, epoch: Epoch) {
         if let Some(node) = self.0.get().and_then(Weak::upgrade) {
             node.on_other_lineage(lineage, epoch);
+        }
+    }
+
+    fn stranger(&self, fingerprint: &Fingerprint) {
+        if let Some(node) = self.0.get().and_then(Weak::upgrade) {
+            node.on_stranger(fingerprint);
         }
     }
 

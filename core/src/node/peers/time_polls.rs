@@ -7,7 +7,7 @@ use crate::{
     consensus::VOTERS_MAX,
     env::{Backoff, ClockOffsets, Env},
     node::{
-        Node, NodeState,
+        ChangeError, Node, NodeState, Operator,
         lifecycle::{life::MEETING_STEP, uptime},
     },
     reply::FailureCode,
@@ -32,6 +32,14 @@ const TICK_MS: u64 = 250;
 const SUSPENSION_MIN_MS: u64 = 60_000;
 /// Fewer voters can't outvote a wrong clock, so other members are polled too.
 const VOTERS_MIN: usize = 3;
+/// An operator's clock must be this close to the cluster's to confirm it.
+const WITNESS_ERROR_MAX_MS: u64 = 60_000;
+
+/// Has a member believe its agreed time, if that is close to `unix_ms`. The reply says whether it did.
+#[message(id = 131, reply = bool, crate = rondel_proto, released = none)]
+pub(crate) struct ConfirmTime {
+    unix_ms: u64,
+}
 
 /// Asks a member for its clocks.
 #[message(id = 130, reply = TimeReport, crate = rondel_proto, released = none)]
@@ -139,7 +147,45 @@ impl NodeTime {
     }
 }
 
+impl Operator<'_> {
+    /// Declares that the time is `unix_ms`, so that the cluster believes its clocks at once after an outage or a jump ahead. It
+    /// then deletes all data that has expired by them.
+    ///
+    /// # Errors
+    /// [`ChangeError::Refused`] if the cluster's time differs by over a minute; `Undecided` if most voters do not confirm it.
+    pub async fn confirm_time(self, unix_ms: u64) -> Result<(), ChangeError> {
+        let node = self.0;
+        let request = ConfirmTime { unix_ms };
+        if !node.confirm_time(&request) {
+            let why = "the members' clocks disagree with each other, or by over a minute with yours: correct them first";
+            return Err(ChangeError::Refused(why.into()));
+        }
+
+        // The other members catch up with a majority of these.
+        let sources = node.time_sources();
+        let (answers, _) = node.poll_others(&request).await;
+        let has_confirmed =
+            |source: &&NodeId| **source == node.shared.me || answers.contains(&(**source, true));
+        match sources.iter().filter(has_confirmed).count() * 2 > sources.len() {
+            true => Ok(()),
+            false => Err(ChangeError::Undecided("most voters are down, or run an earlier release".into())),
+        }
+    }
+}
+
 impl Node {
+    pub(in crate::node) fn confirm_time(&self, request: &ConfirmTime) -> bool {
+        let told = offset_of(request.unix_ms, self.shared.env.boot_ms());
+        let is_confirmed = self
+            .time
+            .update(|keeper| keeper.agreed().abs_diff(told) <= WITNESS_ERROR_MAX_MS && keeper.confirm());
+
+        if is_confirmed && self.life.works() {
+            uptime::keep(self);
+        }
+        is_confirmed
+    }
+
     /// Polls the voters' clocks until the node stops.
     pub(crate) async fn run_time_polls(self: Arc<Self>) {
         // Until the cluster is formed, its founder's clock would be a majority.

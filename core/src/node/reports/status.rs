@@ -5,9 +5,11 @@ use crate::{
     dispatch::{NodeState, PeerStatus},
     liveness::Status,
     membership::gossip::Facts,
+    membership::planning,
     node::{Node, RegisterStatus},
     store::{Admission, StoreStats},
     transport::PeerStats,
+    vnode::service::items_table,
 };
 use rondel_proto::id::{Epoch, Lineage, NodeId, Position};
 use std::{
@@ -166,8 +168,15 @@ impl Node {
         // too, so a concurrent state change would deadlock.
         let (state, failed) = (self.shared.state(), store.progress().borrow().failed.is_some());
         let under = |topology: &crate::topology::Topology| {
-            let n = usize::from(topology.replicas());
-            topology.placement().iter().filter(|(_, slots)| slots.distinct_owners(n) < n).count()
+            // An application may write with more replicas than any property set declares.
+            let services = self.shared.master.services.iter();
+            let stored =
+                services.flat_map(|service| store.n_vals(items_table(service.code)).unwrap_or_default());
+            let n = match topology.replicas_in_use() {
+                n if n == replicas => n,
+                n => stored.fold(n, u8::max).min(replicas),
+            };
+            planning::under_replicated(topology.placement(), n.into())
         };
         NodeStatus {
             node: self.shared.me,

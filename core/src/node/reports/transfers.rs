@@ -1,8 +1,7 @@
 //! Transfer reports: a member's data size and the progress of its incoming ownership handoffs.
 
-use crate::{node::Node, ring::Placement};
+use crate::node::Node;
 use rondel_proto::{id::NodeId, message, wire};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Asks a member for its [`Report`].
 #[message(id = 38, reply = Report, crate = rondel_proto, released = none)]
@@ -57,28 +56,4 @@ impl Node {
             arriving: arriving.collect(),
         }
     }
-}
-
-/// Estimates the bytes that each node receives between two placements. A node stores a partition once, however many of
-/// its slots it owns. Members without a report are assumed to store as much per partition as the others.
-pub(crate) fn bytes_to_receive(
-    reports: &BTreeMap<NodeId, Option<Report>>,
-    before: &Placement,
-    after: &Placement,
-) -> BTreeMap<NodeId, u64> {
-    let replicas = |placement: &Placement| -> BTreeSet<_> {
-        let partitions = placement.partitions.iter().enumerate();
-        partitions.flat_map(|(index, of)| of.slots.iter().map(move |slot| (index, slot.owner))).collect()
-    };
-    let held = replicas(before);
-
-    let stored_bytes: u64 = reports.values().flatten().map(|report| report.stored_bytes).sum();
-    let reported = held.iter().filter(|(_, owner)| reports.get(&owner.node).is_some_and(Option::is_some));
-    let replica_bytes = stored_bytes / reported.count().max(1) as u64;
-
-    let mut bytes = BTreeMap::new();
-    for (_, owner) in replicas(after).difference(&held) {
-        *bytes.entry(owner.node).or_default() += replica_bytes;
-    }
-    bytes
 }

@@ -21,6 +21,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
+use rondel_proto::id::NodeId;
 use std::{fmt::Display, path::Path};
 
 /// A removed node's data directory, locked and with its store open.
@@ -32,6 +33,10 @@ pub(super) struct RemovedDirectory {
 }
 
 impl RemovedDirectory {
+    pub(super) fn node(&self) -> NodeId {
+        self.data.node()
+    }
+
     /// Opens the directory at `path`, if it belongs to a former member of the cluster of `node`.
     pub(super) async fn open(node: &Node, path: &Path) -> Result<Self, BoxError> {
         let env = &node.shared.env;

@@ -140,6 +140,10 @@ impl Salvage {
                 self.copy_table(directory, service, aside_table(code)).await?;
             }
         }
+
+        for directory in self.directories.iter().filter(|_| self.report.unreadable == 0) {
+            node.drop_removal_record(directory.node()).await.map_err(unavailable)?;
+        }
         Ok(self.report)
     }
 

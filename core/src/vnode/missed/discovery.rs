@@ -86,6 +86,10 @@ impl HintDiscovery {
         was_down
     }
 
+    pub(super) fn recall(&mut self, node: NodeId, hints: HintRanges) {
+        self.hints.entry(node).or_insert(hints);
+    }
+
     pub(super) fn retain_members(&mut self, members: &[NodeId]) {
         self.hints.retain(|node, _| members.contains(node));
     }

@@ -281,6 +281,25 @@ impl MissedWrites {
         self.publish(&mut known);
     }
 
+    /// Returns the last reports of the selected members: the ranges of their hints, and those that other owners share.
+    pub(crate) fn reported_hints(
+        &self,
+        is_selected: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<NodeId, (Arcs, Arcs)> {
+        let known = self.lock();
+        let selected = known.discovery.hints().iter().filter(|(node, _)| is_selected(**node));
+        selected.map(|(node, hints)| (*node, (hints.arcs, hints.shared))).collect()
+    }
+
+    /// Restores what [`Self::reported_hints`] has returned in an earlier run.
+    pub(crate) fn recall_hints(&self, hints: &BTreeMap<NodeId, (Arcs, Arcs)>) {
+        let mut known = self.lock();
+        for (node, (arcs, shared)) in hints {
+            known.discovery.recall(*node, HintRanges { arcs: *arcs, shared: *shared });
+        }
+        self.publish(&mut known);
+    }
+
     /// Discards the reports of former members.
     pub(crate) fn set_members(&self, members: &[NodeId]) {
         let mut known = self.lock();

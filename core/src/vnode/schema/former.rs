@@ -66,6 +66,7 @@ impl ErasedService {
             stateful: None,
             index: today.index.clone(),
             salvage: None,
+            register_expiry: None,
             import: None,
             is_referenced_by_registers: today.is_referenced_by_registers,
             n_vals_declared_by: today.n_vals_declared_by,

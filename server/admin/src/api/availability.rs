@@ -55,3 +55,29 @@ pub struct StopVerdict {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_redundancy: bool,
 }
+
+/// A removed node that may have data which the cluster lacks: `cluster.missing_data` in `GET /v1/status`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MissingData {
+    /// The node's name.
+    pub node: String,
+    /// The number of partitions in which it may have had the only replica of keys.
+    pub sole_partitions: u64,
+    /// Whether it would still hand off its data if it were started.
+    pub awaited: bool,
+    /// Whether it has connected again, too late for a handoff.
+    pub returned: bool,
+}
+
+/// Why a node sends nothing to other systems.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum OutboundHold {
+    /// An operator has confirmed that the cluster is a copy. It holds only its deliveries.
+    Copy,
+    /// The cluster may be a copy of another. It holds its links too.
+    #[serde(other)]
+    Undecided,
+}

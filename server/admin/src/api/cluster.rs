@@ -159,6 +159,12 @@ pub struct Plan {
     /// A member whose disk has too little room for the data that it would receive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lacks_room: Option<String>,
+    /// Why the handoff would stall, or cause an outage. One sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<String>,
+    /// Why the plan could lose data, or lower the redundancy. One sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub risks: Vec<String>,
 }
 
 /// The effect of a plan on one member.
@@ -278,6 +284,19 @@ pub struct Slot {
 pub struct Limit {
     /// The rate limit on a node's incoming transfers.
     pub bytes_per_s: u64,
+}
+
+impl Plan {
+    /// Returns the [`obstacles`](Self::obstacles), or the only one that an earlier release reports.
+    #[must_use]
+    pub fn all_obstacles(&self) -> Vec<String> {
+        match &self.lacks_room {
+            Some(name) if self.obstacles.is_empty() => {
+                vec![format!("the disk of {name} has too little room")]
+            }
+            _ => self.obstacles.clone(),
+        }
+    }
 }
 
 impl fmt::Display for Wish {

@@ -92,7 +92,7 @@ pub struct NodeStatus {
     /// Whether the spool for slow transfers was full or has failed within the last ten minutes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spool_fails: bool,
-    /// The node's background workers. A report that another member passes on lists only the unhealthy ones.
+    /// The node's background workers. A report that another member passes on lists only those with a finding.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<WorkerReport>,
     /// The configuration keys of the listeners that serve other hosts without a login.
@@ -116,6 +116,12 @@ pub struct NodeStatus {
     /// Bucket types that differ from a linked cluster's, one sentence each. Only one node of a cluster compares them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_remarks: Vec<String>,
+    /// Why the node sends nothing over links, to S3 remotes or to webhooks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outbound_hold: Option<super::availability::OutboundHold>,
+    /// Whether the node has a link, an S3 remote or a webhook.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_outbound: bool,
     /// Load and resources. Absent just after a start, and from older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<Vitals>,
@@ -234,6 +240,9 @@ pub struct ClusterStatus {
     /// decision.
     #[serde(default)]
     pub set_aside_items: u64,
+    /// The removed nodes that may have data which the cluster lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_data: Vec<super::availability::MissingData>,
     /// The bucket types that have oversized buckets. Only `GET /v1/status?of=all` looks for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub large_groups: Vec<LargeGroups>,

@@ -8,6 +8,11 @@ pub(crate) const RESTARTED: &str = "restarted";
 pub(crate) const FAILING: &str = "failing";
 pub(crate) const STOPPED: &str = "stopped";
 
+/// The errors of these workers say why the cluster does not act, which an operator must know before acting in its place.
+const AUTOMATIC_CHANGES: [&str; 2] = ["auto-replace", "auto-rebalance"];
+/// They try again within this time, so an older error is over.
+const RETRY_WITHIN_S: u64 = 35;
+
 /// The health and history of one worker since its node started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -39,6 +44,13 @@ impl WorkerReport {
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         self.state == HEALTHY
+    }
+
+    /// Whether the worker has found an automatic change due, and waits for the reason in `failure`.
+    pub(crate) fn waits(&self) -> bool {
+        let is_current =
+            |age_s: u64| age_s < RETRY_WITHIN_S && self.success_age_s.is_none_or(|since| since >= age_s);
+        AUTOMATIC_CHANGES.contains(&self.name.as_str()) && self.failure_age_s.is_some_and(is_current)
     }
 }
 

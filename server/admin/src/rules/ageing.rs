@@ -58,7 +58,8 @@ fn blocked_collection(vitals: &[&Vitals]) -> Option<Finding> {
             (Note, "collection-blocked"),
             format!("garbage collection waits for {}", names.join(", ")),
             "Tombstones and expired values keep their space, and counters are not folded.",
-            "start the node, or remove it permanently; `rondel repair status` shows what waits",
+            "start the node, or remove it permanently; `rondel cluster members` lists the removed ones, and `rondel repair status` \
+             what waits",
         )
     })
 }

@@ -92,10 +92,10 @@ fn unconfirmed(lag_ms: i64) -> Finding {
     Finding::new(
         if is_likely { (Note, "time-unconfirmed") } else { (Warning, "time-unconfirmed") },
         format!("the clocks advanced by {} while most nodes were down", length(lag_ms)),
-        "Garbage collection, lifecycle rules and the end of retentions are late by that much, until the cluster has run \
+        "Garbage collection, lifecycle rules, the expiry of consistent keys and the end of retentions are late by that much, until the cluster has run \
          for up to twice `store.reap_after_s` (a day by default). Values already read as expired by the new time, and \
          are then deleted by it.",
-        "if the outage was not that long, correct the clocks now; otherwise wait",
+        "if the outage was not that long, correct the clocks now; otherwise wait, or run `rondel cluster confirm-time`",
     )
 }
 

@@ -8,6 +8,7 @@ mod cluster;
 mod credentials;
 mod data_files;
 mod delegations;
+mod displaced;
 mod dynamodb;
 pub(crate) mod exposure;
 mod feeds;
@@ -134,6 +135,8 @@ pub(crate) fn findings(status: &Status) -> Vec<Finding> {
     let mut found = network::findings(status);
     found.extend(speaking.iter().flat_map(|node| workers::findings(node)));
     found.extend(cluster::findings(status, &speaking));
+    found.extend(status.cluster.missing_data.iter().map(displaced::missing_data));
+    found.extend(displaced::outbound_hold(&speaking));
     found.extend(services::findings(status));
     let of_member = |member| member::findings(member, of(&member.name), &speaking, &status.members);
     found.extend(status.members.iter().flat_map(of_member));

@@ -10,11 +10,6 @@ use crate::api::{
     workers::{FAILING, RESTARTED, STOPPED, WorkerReport},
 };
 
-/// The errors of these workers say why the cluster does not act, which an operator must know before acting in its place.
-const AUTOMATIC_CHANGES: [&str; 2] = ["auto-replace", "auto-rebalance"];
-/// They try again within this time, so an older error is over.
-const RETRY_WITHIN_S: u64 = 35;
-
 pub(super) fn findings(node: &NodeStatus) -> impl Iterator<Item = Finding> {
     // On a node that is out of service, errors are only a consequence.
     let workers = node.workers.iter().filter(|worker| node.serving || worker.state != FAILING);
@@ -54,7 +49,7 @@ fn finding(node: &str, worker: &WorkerReport) -> Option<Finding> {
             panic,
             "restart the node, and report the bug with the node's log",
         ),
-        _ if AUTOMATIC_CHANGES.contains(&name.as_str()) && age_s < RETRY_WITHIN_S => Finding::new(
+        _ if worker.waits() => Finding::new(
             (Note, "automation-waits"),
             failure,
             format!("The worker {name} of {node} has found this {age_s} s ago."),

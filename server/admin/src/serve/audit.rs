@@ -30,7 +30,7 @@ const SHOWN_FIELDS: &[&str] = &[
     "from", "kind", "on",
     // Membership and repair
     "bytes_per_s", "capacity", "change", "directories", "fallbacks", "keep", "new", "old", "partition", "partitions",
-    "after_s", "plan", "replicas", "seconds", "zone",
+    "after_s", "plan", "replicas", "seconds", "unix_ms", "zone",
     // Buckets and links
     "days", "direction", "only", "prefix", "props", "schema", "since_ms",
     // Backups

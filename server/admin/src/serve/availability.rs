@@ -1,21 +1,27 @@
-//! The routes for safe stops and automatic replacement, and the health of replicas as the status reports it.
+//! The routes for safe stops, automatic replacement and an operator's confirmations, and the health of replicas as the status reports it.
 
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, Names, running},
     node::NodeAdmin,
 };
-use crate::api::availability::{Replacement, ReplicaCause, Replication, StopVerdict};
+use crate::api::availability::{
+    MissingData, OutboundHold, Replacement, ReplicaCause, Replication, StopVerdict,
+};
 use axum::{
     Json,
     extract::{Query, State, rejection::JsonRejection},
     http::StatusCode,
     routing::{get, post},
 };
-use rondel_access::Permission::{Operate, View};
-use rondel_core::{Cluster, node::UnsafeStopError};
+use rondel_access::Permission::{Administer, Operate, View};
+use rondel_core::{
+    Cluster,
+    node::{OutboundHeldError, UnsafeStopError},
+};
 use rondel_proto::id::NodeId;
 use serde::Deserialize;
+use serde_json::{Value, json};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -47,6 +53,18 @@ struct MaintenanceChange {
     maintenance: bool,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CopyConfirmation {
+    #[serde(default)]
+    deliver: bool,
+}
+
+#[derive(Deserialize)]
+struct TimeConfirmation {
+    unix_ms: u64,
+}
+
 pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
     Resources::new(authorizer)
         .route_for_everybody("/may-stop", get(probe))
@@ -54,6 +72,11 @@ pub(super) fn router(authorizer: &Authorizer) -> Resources<Arc<NodeAdmin>> {
         .route(View, "/v1/cluster/auto-replace", get(policy))
         .route(Operate, "/v1/cluster/auto-replace", post(set_delay))
         .route(Operate, "/v1/cluster/maintenance", post(set_maintenance))
+        // Like a link, these decide where all data goes.
+        .route(Administer, "/v1/cluster/confirm-move", post(confirm_move))
+        .route(Administer, "/v1/cluster/confirm-copy", post(confirm_copy))
+        // A wrong time can end retentions.
+        .route(Administer, "/v1/cluster/confirm-time", post(confirm_time))
 }
 
 /// Returns the health of the replicas, once the cluster has formed.
@@ -72,6 +95,50 @@ pub(super) fn replication(cluster: &Cluster) -> Option<Replication> {
         causes: causes.collect(),
         replacement: replacement(cluster),
     })
+}
+
+pub(super) fn missing_data(cluster: &Cluster) -> Vec<MissingData> {
+    let describe = |missing: rondel_core::node::MissingData| MissingData {
+        node: missing.member.name,
+        sole_partitions: missing.sole_partitions as u64,
+        awaited: missing.is_awaited,
+        returned: missing.has_returned,
+    };
+    cluster.operator().missing_data().into_iter().map(describe).collect()
+}
+
+pub(super) fn outbound_hold(cluster: &Cluster) -> Option<OutboundHold> {
+    cluster.check_outbound().err().map(|held| match held {
+        OutboundHeldError::Copy => OutboundHold::Copy,
+        _ => OutboundHold::Undecided,
+    })
+}
+
+pub(super) fn has_outbound(node: &NodeAdmin, cluster: &Cluster) -> bool {
+    cluster.operator().has_links() || node.services().is_some_and(|services| !services.targets.is_empty())
+}
+
+async fn confirm_move(State(node): State<Arc<NodeAdmin>>) -> Answer<Value> {
+    running(&node)?.operator().confirm_move().await?;
+    Ok(Json(json!({})))
+}
+
+async fn confirm_copy(
+    State(node): State<Arc<NodeAdmin>>,
+    request: Result<Json<CopyConfirmation>, JsonRejection>,
+) -> Answer<Value> {
+    running(&node)?.operator().confirm_copy(request?.deliver).await?;
+    Ok(Json(json!({})))
+}
+
+async fn confirm_time(
+    State(node): State<Arc<NodeAdmin>>,
+    request: Result<Json<TimeConfirmation>, JsonRejection>,
+) -> Answer<Value> {
+    let confirmed = running(&node)?.operator().confirm_time(request?.unix_ms).await;
+    confirmed
+        .map_err(|error| ErrorResponse { advice: "`rondel doctor` shows what is wrong", ..error.into() })?;
+    Ok(Json(json!({})))
 }
 
 async fn probe(State(node): State<Arc<NodeAdmin>>) -> Result<(StatusCode, Json<StopVerdict>), ErrorResponse> {

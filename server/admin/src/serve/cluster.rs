@@ -14,6 +14,7 @@ use crate::{
 };
 use axum::{
     Json, Router,
+    body::Bytes,
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
     response::{IntoResponse, Response},
@@ -23,7 +24,7 @@ use rondel_access::Permission::{Administer, Operate, View};
 use rondel_core::{
     cause::Cause,
     consensus::{self, ChangeId, MemberStatus, RingChange},
-    node::{ChangeError, Cluster, PlanView, SlotView},
+    node::{ChangeError, Cluster, PlanObstacle, PlanView, SlotView},
     ring::Phase,
 };
 use rondel_proto::id::NodeId;
@@ -209,8 +210,14 @@ async fn plan(State(node): State<Arc<NodeAdmin>>) -> Answer<Plan> {
     let plan = refused(&node, cluster, cluster.operator().plan().await).await?;
     let register_loss = registers::loss(&node, cluster, cluster.operator().planned_register_loss().await);
     let names = Names::of_members(cluster);
-    let lacks_room = cluster.operator().planned_lack_of_room().await.map(|node| names.of(node));
-    let mut plan = Plan { register_loss, lacks_room, ..names.plan(&plan) };
+    let mut plan = Plan { register_loss, ..names.plan(&plan) };
+    for obstacle in cluster.operator().planned_obstacles().await {
+        if let PlanObstacle::NoRoom(name) = &obstacle {
+            plan.lacks_room.get_or_insert_with(|| name.clone());
+        }
+        let list = if obstacle.stalls() { &mut plan.obstacles } else { &mut plan.risks };
+        list.push(obstacle.to_string());
+    }
     plan.staged.extend(ring_wishes(cluster).await);
     Ok(Json(plan))
 }
@@ -272,9 +279,16 @@ async fn peer_state(State(node): State<Arc<NodeAdmin>>) -> Json<crate::api::peer
     Json(node.peer_state.borrow().clone())
 }
 
-async fn token(State(node): State<Arc<NodeAdmin>>) -> Answer<Token> {
+/// A node that asks by itself gives its `name`. An operator's request needs no body.
+async fn token(State(node): State<Arc<NodeAdmin>>, body: Bytes) -> Answer<Token> {
     let cluster = running(&node)?;
-    Ok(Json(Token { token: explained(&node, cluster, cluster.operator().new_join_token().await).await? }))
+    let request: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+
+    let token = match request["name"].as_str() {
+        Some(name) => cluster.operator().new_join_token_for(name).await,
+        None => cluster.operator().new_join_token().await,
+    };
+    Ok(Json(Token { token: explained(&node, cluster, token).await? }))
 }
 
 async fn finalize(State(node): State<Arc<NodeAdmin>>) -> Answer<Finalized> {
@@ -290,14 +304,18 @@ async fn forget(
     forget: Result<Json<Forget>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(Forget { node })) = (running(&admin)?, forget?);
-    let removed = cluster.operator().removed().await;
-    let is_meant = |member: &&consensus::Member| member.name == node || member.node.to_string() == node;
-    let gone = removed.iter().find(is_meant).ok_or_else(|| ErrorResponse {
+    let mut removed = cluster.operator().forgettable().await;
+    removed.retain(|member| member.name == node || member.node.to_string() == node);
+    removed.first().ok_or_else(|| ErrorResponse {
         status: StatusCode::NOT_FOUND,
         message: format!("the cluster is not waiting for a removed node `{node}`"),
         advice: "`rondel cluster members` lists the removed nodes that may still hand off data",
     })?;
-    explained(&admin, cluster, cluster.operator().forget_removed(gone.node).await).await?;
+
+    // A name stands for several nodes once its disk has been replaced twice.
+    for gone in removed {
+        explained(&admin, cluster, cluster.operator().forget_removed(gone.node).await).await?;
+    }
     Ok(Json(json!({})))
 }
 
@@ -489,6 +507,8 @@ impl Names {
             sharing_zones: plan.sharing_zones as u64,
             register_loss: None,
             lacks_room: None,
+            obstacles: Vec::new(),
+            risks: Vec::new(),
         }
     }
 }

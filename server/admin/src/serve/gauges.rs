@@ -1,7 +1,7 @@
 //! Gauges for capabilities, disk space, quotas, search indexes and backups. A node updates them at each scrape.
 
-use super::{capabilities, node::NodeAdmin};
-use crate::api::{capabilities::CapabilityState, vitals::Vitals};
+use super::{availability, capabilities, node::NodeAdmin};
+use crate::api::{availability::OutboundHold, capabilities::CapabilityState, vitals::Vitals};
 use metrics::{describe_gauge, gauge};
 use rondel_core::{Cluster, node::ReplicaFault};
 use std::{
@@ -31,6 +31,11 @@ impl Gauges {
             FINALIZED,
             "1 once the cluster uses the formats of this release, 0 until it is finalized"
         );
+        describe_gauge!(MISSING_DATA, "Removed nodes that may have data which the cluster lacks");
+        describe_gauge!(
+            MAY_BE_COPY,
+            "1 while links and deliveries wait until an operator says whether the cluster is a copy"
+        );
         describe_gauge!(DISK_HUNG, "1 while this node's disk does not finish its syncs");
         describe_gauge!(UNFILLED, "Slots of a lost store that this node has yet to fill");
         describe_gauge!(DISK_FREE, "Free space on the file system with the data directory");
@@ -54,6 +59,9 @@ impl Gauges {
         self.publish_capabilities(node, cluster);
         publish_replicas(cluster);
         publish_ageing(cluster);
+        gauge!(MISSING_DATA).set(cluster.operator().missing_data().len() as f64);
+        let is_undecided = availability::outbound_hold(cluster) == Some(OutboundHold::Undecided);
+        gauge!(MAY_BE_COPY).set(u8::from(is_undecided && availability::has_outbound(node, cluster)));
         gauge!(FINALIZED).set(u8::from(cluster.is_finalized()));
 
         // The size is 0 until the first sample, and if the file system does not report it.
@@ -122,6 +130,8 @@ fn publish_replicas(cluster: &Cluster) {
 const HEALTHY_REPLICAS: &str = "rondel_healthy_replicas_min";
 const DEGRADED: &str = "rondel_degraded_partitions";
 const FINALIZED: &str = "rondel_cluster_finalized";
+const MISSING_DATA: &str = "rondel_nodes_with_missing_data";
+const MAY_BE_COPY: &str = "rondel_may_be_copy";
 const DISK_HUNG: &str = "rondel_disk_hung";
 const UNFILLED: &str = "rondel_unfilled_slots";
 const CAPABILITY: &str = "rondel_capability_state";

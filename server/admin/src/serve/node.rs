@@ -292,6 +292,9 @@ impl NodeAdmin {
         told.cluster.trouble = warnings::majority_lost(cluster);
         told.node.vitals = Some(self.vitals()).filter(|vitals| vitals.processors > 0);
         told.replication = super::availability::replication(cluster);
+        told.cluster.missing_data = super::availability::missing_data(cluster);
+        told.node.outbound_hold = super::availability::outbound_hold(cluster);
+        told.node.has_outbound = super::availability::has_outbound(self, cluster);
         told.capabilities = capabilities::of(self, cluster);
         let joining: Vec<String> = members
             .members
@@ -564,6 +567,8 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             checks_revocations: false,
             certificates: None,
             link_remarks: Vec::new(),
+            outbound_hold: None,
+            has_outbound: false,
             vitals: None,
         },
         cluster: ClusterStatus {
@@ -581,6 +586,7 @@ fn status(status: &node::NodeStatus, estranged: &[NodeId], rates: &Rates) -> Sta
             trouble: None,
             staged: 0,
             set_aside_items: 0,
+            missing_data: Vec::new(),
             large_groups: Vec::new(),
             feed_problems: BTreeMap::new(),
             s3_backlogs: Vec::new(),

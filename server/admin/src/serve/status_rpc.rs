@@ -312,10 +312,10 @@ impl StatusCache {
     }
 }
 
-/// Drops the healthy workers from a report, and the connections beyond [`CONNECTIONS_MAX`], healthy ones first.
+/// Drops the workers without a finding from a report, and the connections beyond [`CONNECTIONS_MAX`], healthy ones first.
 fn for_peers(mut report: NodeStatus) -> NodeStatus {
     keep_notable(&mut report.connections);
-    report.workers.retain(|worker| !worker.is_healthy());
+    report.workers.retain(|worker| !worker.is_healthy() || worker.waits());
     report
 }
 

@@ -89,10 +89,12 @@ impl PeerDirectory for SimulatedPeers {
 
             // The request must end with the member's process.
             let (sender, token) = tokio::sync::oneshot::channel();
-            member
-                .env()
-                .clone()
-                .spawn("token", async move { _ = sender.send(member.operator().new_join_token().await) });
+            let name = self.name.clone();
+            let env = member.env().clone();
+            env.spawn(
+                "token",
+                async move { _ = sender.send(member.operator().new_join_token_for(&name).await) },
+            );
             Ok(token.await??.parse()?)
         })
     }

@@ -370,3 +370,49 @@ fn a_node_whose_release_lacks_a_service_gets_the_hints_of_the_others() {
         assert_eq!(node.operator().may_stop(node.node()).await, Ok(()));
     });
 }
+
+#[test]
+fn a_dead_member_is_replaced_by_a_node_that_has_joined_meanwhile() {
+    run(3, async |cluster, node| {
+        enable_replacement(cluster).await;
+        cluster.give_up(2);
+        cluster.join(3).await;
+
+        wait(cluster, 70).await;
+        assert_eq!(members(&node), 3);
+        assert_whole(&node, 1).await;
+    });
+}
+
+#[test]
+fn a_member_that_died_before_a_restart_of_all_others_is_replaced() {
+    run(4, async |cluster, _| {
+        enable_replacement(cluster).await;
+        wait(cluster, 10).await;
+        cluster.give_up(3);
+        (0..3).for_each(|number| cluster.restart(number));
+        wait(cluster, 15).await;
+        let node = cluster.node(0).await;
+        node.operator().confirm_voters().await.unwrap();
+
+        wait(cluster, 70).await;
+        assert_eq!(members(&node), 3);
+        assert_whole(&node, 1).await;
+    });
+}
+
+#[test]
+fn the_only_relay_between_two_members_may_not_stop() {
+    run(4, async |cluster, node| {
+        for (from, to) in [(0, 1), (1, 0), (1, 3), (3, 1)] {
+            cluster.control().net().cut(from, to);
+        }
+        wait(cluster, 30).await;
+
+        let relay = cluster.node(2).await.node();
+        assert_says(
+            &node.operator().may_stop(relay).await.unwrap_err(),
+            "reach each other only through node-2",
+        );
+    });
+}

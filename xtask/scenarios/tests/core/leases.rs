@@ -7,7 +7,7 @@ use rondel_core::{
     Cluster,
     lease::LeaseError,
     node::Builder,
-    testing::{Shape, Sim, TestCluster},
+    testing::{CrashMode, Shape, Sim, TestCluster},
 };
 use std::{
     future::pending,
@@ -119,6 +119,23 @@ fn an_abandoned_lease_expires_but_not_early_whatever_the_wall_clocks() {
         assert!(sim.now() >= sent_at + 2 * TTL);
         assert!(second.token() > first.token());
         assert_eq!(first.hold(async |_| ()).await, Err(LeaseError::Lost));
+    });
+}
+
+#[test]
+fn a_lease_ends_one_ttl_after_a_power_cut() {
+    run(Builder::leases, async |sim, cluster| {
+        // A crash sets the uptime clock back by most of this time.
+        sim.sleep(Duration::from_secs(50)).await;
+        let _held = cluster.node(0).await.lease("shard").ttl(TTL).acquire().await.unwrap();
+        (0..3).for_each(|node| cluster.crash(node, CrashMode::LoseAll));
+        (0..3).for_each(|node| cluster.start(node));
+
+        let started_at = sim.now();
+        let successor = cluster.node(1).await;
+        successor.serving().await.unwrap();
+        let _taken = successor.lease("shard").acquire().await.unwrap();
+        assert!((TTL..2 * TTL).contains(&(sim.now() - started_at)), "{:?}", sim.now() - started_at);
     });
 }
 

@@ -6,7 +6,7 @@ use rondel_core::{
     consensus::Wish,
     node::{Builder, NodeConfig},
     proto::id::RequestId,
-    testing::{Shape, Sim, TestCluster},
+    testing::{CrashMode, Shape, Sim, TestCluster},
 };
 use rondel_kv::{
     Bucket, Client, Condition, Config, ConsistentObject, Content, Context, DeleteOptions, Deleted, Fetched,
@@ -174,6 +174,30 @@ fn a_value_expires_by_elapsed_time_whatever_the_wall_clocks_say() {
             }
         }
         put(&clients[1], "next", None).await.unwrap();
+    });
+}
+
+#[test]
+fn a_value_that_has_expired_during_an_outage_ends_once_an_operator_confirms_the_time() {
+    with_consistent_type(14, async |cluster, [a, _, _]| {
+        let control = cluster.control();
+        let options = PutOptions { ttl: Some(Duration::from_hours(1)), ..PutOptions::default() };
+        a.put(&bucket(), Some(b"k"), Content::text("token"), options).await.unwrap();
+        control.sleep(Duration::from_secs(5)).await;
+
+        (0..3).for_each(|node| cluster.crash(node, CrashMode::LoseAll));
+        control.skip_time(Duration::from_hours(72));
+        (0..3).for_each(|node| cluster.start(node));
+        control.sleep(Duration::from_secs(30)).await;
+        let node = cluster.node(0).await;
+        let client = Client::new(&node, Config::default());
+        assert!(get(&client).await.is_some(), "the clocks alone prove no outage of three days");
+
+        let now_ms = u64::try_from(control.true_time().as_millis()).unwrap();
+        node.operator().confirm_time(now_ms - 3_600_000).await.unwrap_err();
+        node.operator().confirm_time(now_ms).await.unwrap();
+        control.sleep(Duration::from_secs(30)).await;
+        assert!(get(&client).await.is_none());
     });
 }
 

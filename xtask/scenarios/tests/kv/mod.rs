@@ -7,6 +7,8 @@ mod bulk;
 mod causality;
 mod clocks;
 mod consistent;
+mod copies;
+mod displaced;
 mod fallbacks;
 mod families;
 mod forgetting;

@@ -2,6 +2,7 @@
 
 use crate::kv::harness::{Nodes, all, texts, with_nodes};
 use rondel_core::{
+    consensus::Wish,
     node::NodeConfig,
     testing::{RowKind, Shape, Sim, TestCluster},
 };
@@ -339,4 +340,38 @@ async fn copies(nodes: &Nodes) -> usize {
         copies += rows.iter().filter(|row| matches!(row.kind, RowKind::Item { .. })).count();
     }
     copies
+}
+
+#[test]
+fn a_type_raises_the_replicas_only_when_it_is_activated() {
+    with_nodes(31, 5, |nodes| async move {
+        let client = nodes.client(0).await;
+        let node = nodes.node(0).await;
+        let replicas = || node.ring().unwrap().partitions[0].len();
+
+        client.create_type(b"t", &change(json!({ "n_val": 5 }))).await.unwrap();
+        assert_eq!(replicas(), 3);
+        make_type(&client, json!({ "n_val": 4 })).await;
+        assert_eq!(replicas(), 4);
+    });
+}
+
+#[test]
+fn replicas_that_no_bucket_uses_are_no_obstacle_to_a_leave() {
+    with_nodes(32, 4, |nodes| async move {
+        let client = nodes.client(0).await;
+        let node = nodes.node(0).await;
+        let bucket = Bucket::new("wide").unwrap();
+        client.buckets().set_bucket_props(&bucket, &change(json!({ "n_val": 4 }))).await.unwrap();
+        nodes.settle().await.unwrap();
+
+        nodes.stage(Wish::Leave { node: nodes.node(3).await.node(), forced: false }).await.unwrap();
+        node.operator().plan().await.unwrap_err();
+
+        client.buckets().reset_bucket_props(&bucket).await.unwrap();
+        node.operator().plan().await.unwrap();
+        assert_eq!(node.operator().planned_obstacles().await, []);
+        nodes.commit().await.unwrap();
+        nodes.left(3).await;
+    });
 }

@@ -25,27 +25,27 @@ pub struct ReplacementPolicy {
 
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Copy, Default, PartialEq, Eq)]
-pub(super) struct StoredPolicy {
-    pub(super) after_s: Option<u64>,
-    pub(super) is_maintenance: bool,
+pub(in crate::node) struct StoredPolicy {
+    pub(in crate::node) after_s: Option<u64>,
+    pub(in crate::node) is_maintenance: bool,
     /// Differs after each change, so that a removal from before a maintenance can't be committed after it.
-    pub(super) nonce: u64,
+    pub(in crate::node) nonce: u64,
 }
 
 impl StoredPolicy {
-    pub(super) fn of(state: &DecidedState) -> Self {
+    pub(in crate::node) fn of(state: &DecidedState) -> Self {
         Self::decode(state.properties(&full_name()))
     }
 
-    pub(super) fn seen_in(state: &DecidedState) -> Seen {
+    pub(in crate::node) fn seen_in(state: &DecidedState) -> Seen {
         Seen { name: full_name(), hash: state.properties(&full_name()).map(PropertySet::hash) }
     }
 
-    pub(super) fn active_delay(self) -> Option<Duration> {
+    pub(in crate::node) fn active_delay(self) -> Option<Duration> {
         self.after_s.filter(|_| !self.is_maintenance).map(Duration::from_secs)
     }
 
-    pub(super) fn to_set(self) -> PropertySet {
+    pub(in crate::node) fn to_set(self) -> PropertySet {
         PropertySet { name: full_name(), ..PropertySet::new(1, self.encode().into()) }
     }
 
@@ -113,7 +113,7 @@ impl Operator<'_> {
 }
 
 impl Cluster {
-    pub(super) fn stored_policy(&self) -> StoredPolicy {
+    pub(in crate::node) fn stored_policy(&self) -> StoredPolicy {
         StoredPolicy::decode(self.properties_of(SERVICE).current().get(NAME))
     }
 }

@@ -1,13 +1,12 @@
 //! Decides whether a member may be stopped now without an outage.
 
-use super::{replicas::ReplicaFault, survey::ConditionSurvey};
+use super::ClusterDescription;
 use crate::{
     caspaxos::Quorums,
-    node::{Operator, REPLICAS_DEFAULT},
+    node::{REPLICAS_DEFAULT, ReplicaFault},
     ring::{PartitionSlots, Phase, SlotEntry},
-    topology::Topology,
 };
-use rondel_proto::{boxed, id::NodeId};
+use rondel_proto::id::NodeId;
 use std::collections::BTreeSet;
 
 /// Why a member should not be stopped now.
@@ -22,41 +21,26 @@ pub enum UnsafeStopError {
     NoRedundancy,
 }
 
-impl Operator<'_> {
-    /// Asks all members whether every partition, and the voters, would keep a healthy majority without `node`.
-    ///
-    /// The answer reserves nothing, so stop one node at a time. Keys with an `n_val` below 3 are not considered.
-    ///
-    /// # Errors
-    /// [`UnsafeStopError`] names the members and the causes.
-    #[boxed]
-    pub async fn may_stop(self, node: NodeId) -> Result<(), UnsafeStopError> {
-        let not_yet = |cause: &str| UnsafeStopError::NotYet(vec![cause.to_owned()]);
-        let is_current = self.cluster().catch_up().await;
-        let topology = self.0.shared.topology().ok_or_else(|| not_yet("the cluster has not formed yet"))?;
-        let survey = self.0.survey_conditions(&topology).await;
-
+impl ClusterDescription {
+    /// `is_current` says whether a majority of the voters has confirmed the state.
+    pub(in crate::node) fn may_stop(&self, node: NodeId, is_current: bool) -> Result<(), UnsafeStopError> {
         // Such a node is part of no quorum, and a restart is often its remedy.
-        if survey.conditions.get(&node).is_some_and(|own| own.is_out_of_service) {
+        if self.members.get(&node).is_some_and(|own| own.is_out_of_service) {
             return Ok(());
         }
 
-        let mut check = StopCheck {
-            node,
-            topology: &topology,
-            survey: &survey,
-            causes: BTreeSet::new(),
-            lacks_redundancy: false,
-        };
-        topology.placement().partitions.iter().for_each(|partition| check.partition(partition));
-        check.voters(&self.0.members.borrow().voters);
+        let mut check = StopCheck { node, cluster: self, causes: BTreeSet::new(), lacks_redundancy: false };
+        let partitions = self.state.topology.placement.iter().flat_map(|placement| &placement.partitions);
+        partitions.for_each(|partition| check.partition(partition));
+        check.voters();
         check.hints();
+        check.causes.extend(self.needed_relay(&[node]).map(|obstacle| obstacle.to_string()));
 
         match check {
             StopCheck { causes, .. } if !causes.is_empty() => {
                 Err(UnsafeStopError::NotYet(causes.into_iter().collect()))
             }
-            _ if !is_current => Err(not_yet("most voters do not answer")),
+            _ if !is_current => Err(UnsafeStopError::NotYet(vec!["most voters do not answer".to_owned()])),
             StopCheck { lacks_redundancy: true, .. } => Err(UnsafeStopError::NoRedundancy),
             _ => Ok(()),
         }
@@ -65,16 +49,18 @@ impl Operator<'_> {
 
 struct StopCheck<'a> {
     node: NodeId,
-    topology: &'a Topology,
-    survey: &'a ConditionSurvey,
+    cluster: &'a ClusterDescription,
     causes: BTreeSet<String>,
     lacks_redundancy: bool,
 }
 
 impl StopCheck<'_> {
     fn partition(&mut self, partition: &PartitionSlots) {
-        let default_n = REPLICAS_DEFAULT.min(self.topology.replicas());
-        for n in self.topology.register_n_vals().filter(|n| *n > default_n).chain([default_n]) {
+        let state = &self.cluster.state;
+        let default_n = REPLICAS_DEFAULT.min(state.topology.replicas);
+        let register_n_vals = state.registers().unwrap_or_default().n_vals();
+
+        for n in register_n_vals.filter(|n| *n > default_n).chain([default_n]) {
             let slots = &partition.slots[..partition.slots.len().min(n.into())];
             let holders = || slots.iter().flat_map(SlotEntry::write_set).map(|holder| holder.node);
             if !holders().any(|holder| holder == self.node)
@@ -86,7 +72,7 @@ impl StopCheck<'_> {
             self.lacks_redundancy = true;
             holders().for_each(|holder| self.blame(holder));
             for slot in slots.iter().filter(|slot| !slot.is_stable()) {
-                let receiver = self.topology.name_of(slot.destined().node);
+                let receiver = self.cluster.name_of(slot.destined().node);
                 self.causes.insert(match slot.phase {
                     Phase::Fill => ReplicaFault::Unfilled.describe(&receiver),
                     _ => format!("{receiver} is receiving slots"),
@@ -95,37 +81,37 @@ impl StopCheck<'_> {
         }
     }
 
-    fn voters(&mut self, voters: &[NodeId]) {
-        let survey = self.survey;
-        let abstains =
-            |voter: NodeId| survey.conditions.get(&voter).is_some_and(|condition| condition.is_unconfirmed);
-        let remaining = voters.iter().filter(|voter| self.remains(**voter) && !abstains(**voter)).count();
-        if !voters.contains(&self.node) || remaining * 2 > voters.len() {
+    fn voters(&mut self) {
+        let cluster = self.cluster;
+        let voters = || cluster.state.voters.iter().map(|voter| voter.node);
+        let abstains = |voter: NodeId| cluster.members.get(&voter).is_some_and(|it| it.is_unconfirmed);
+        let remaining = voters().filter(|voter| self.remains(*voter) && !abstains(*voter)).count();
+        if !voters().any(|voter| voter == self.node) || cluster.state.is_majority(remaining) {
             return;
         }
 
         self.lacks_redundancy = true;
-        for voter in voters.iter().copied() {
+        for voter in voters() {
             self.blame(voter);
             if self.remains(voter) && abstains(voter) {
-                self.causes.insert(format!("{} does not vote yet", self.topology.name_of(voter)));
+                self.causes.insert(format!("{} does not vote yet", cluster.name_of(voter)));
             }
         }
     }
 
     /// A stopping node delivers its hints only to healthy owners. Any others would be out of reach until it returns.
     fn hints(&mut self) {
-        let own = self.survey.conditions.get(&self.node);
+        let own = self.cluster.members.get(&self.node);
         own.into_iter().flat_map(|own| &own.keeps_hints_for).for_each(|owner| self.blame(*owner));
     }
 
     fn remains(&self, member: NodeId) -> bool {
-        member != self.node && !self.survey.faults.contains_key(&member)
+        member != self.node && self.cluster.fault_of(member).is_none()
     }
 
     fn blame(&mut self, member: NodeId) {
-        if let Some(fault) = self.survey.faults.get(&member).filter(|_| member != self.node) {
-            self.causes.insert(fault.describe(&self.topology.name_of(member)));
+        if let Some(fault) = self.cluster.fault_of(member).filter(|_| member != self.node) {
+            self.causes.insert(fault.describe(&self.cluster.name_of(member)));
         }
     }
 }
