@@ -14,13 +14,14 @@ use std::{ops::Range, process::Command, time::Duration};
 use xtask::cargo::{cargo, root};
 
 /// The seeds of each kind for every change, and with `--full`. The single seeds follow those of [`test::SEEDS`].
-const SEEDS: [(Kind, u64, u64); 6] = [
+const SEEDS: [(Kind, u64, u64); 7] = [
     (Kind::Single, 0, 20),
     (Kind::Pairs, 1, 6),
     (Kind::Links, 1, 6),
     (Kind::Combined, 1, 6),
     (Kind::Strong, 2, 10),
     (Kind::Vnodes, 2, 10),
+    (Kind::Automation, 1, 10),
 ];
 
 /// Far longer than any step takes on two busy cores with a cold cache. A step that exceeds it hangs.

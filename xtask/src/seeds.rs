@@ -31,11 +31,20 @@ pub(crate) enum Kind {
     Strong,
     /// Vnodes that own their state, under faults and membership changes.
     Vnodes,
+    /// Discovery, rebalancing and replacement together, under deaths, namesakes and power cuts.
+    Automation,
 }
 
 impl Kind {
-    const ALL: [Self; 6] =
-        [Self::Single, Self::Pairs, Self::Links, Self::Combined, Self::Strong, Self::Vnodes];
+    const ALL: [Self; 7] = [
+        Self::Single,
+        Self::Pairs,
+        Self::Links,
+        Self::Combined,
+        Self::Strong,
+        Self::Vnodes,
+        Self::Automation,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -45,6 +54,7 @@ impl Kind {
             Self::Combined => "combined",
             Self::Strong => "strong",
             Self::Vnodes => "vnodes",
+            Self::Automation => "automation",
         }
     }
 

@@ -13,13 +13,14 @@ use xtask::cargo::{cargo, root, target_dir};
 pub(super) const SINGLE_SEEDS: u64 = 1_000;
 
 /// The sweeps, each as its kind, its number of seeds, and the seeds of one step. A step takes a few minutes.
-const SWEEPS: [(Kind, u64, u64); 6] = [
+const SWEEPS: [(Kind, u64, u64); 7] = [
     (Kind::Single, SINGLE_SEEDS, 100),
     (Kind::Pairs, 408, 68),
     (Kind::Links, 100, 20),
     (Kind::Combined, 300, 50),
     (Kind::Strong, 500, 100),
     (Kind::Vnodes, 300, 100),
+    (Kind::Automation, 300, 100),
 ];
 
 /// The release from which a cluster is upgraded.

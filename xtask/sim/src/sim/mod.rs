@@ -87,8 +87,11 @@ pub(crate) struct Options {
     /// Each run moves, splits and restarts vnodes that own their state
     #[arg(long, conflicts_with_all = ["pairs", "links", "combined", "strong"])]
     vnodes: bool,
+    /// Each run leaves a cluster to discovery, rebalancing and replacement, under deaths, namesakes and power cuts
+    #[arg(long, conflicts_with_all = ["pairs", "links", "combined", "strong", "vnodes"])]
+    automation: bool,
     /// Measure each node's traffic in clusters of several sizes, and fail unless it is flat
-    #[arg(long, conflicts_with_all = ["seed", "runs", "pairs", "links", "combined", "strong", "vnodes"])]
+    #[arg(long, conflicts_with_all = ["seed", "runs", "pairs", "links", "combined", "strong", "vnodes", "automation"])]
     scale: bool,
     #[command(flatten)]
     sizes: scale::Sizes,
@@ -115,6 +118,7 @@ impl Options {
             (.., true) => combined::draw(seed, &self.episodes, self.archive),
             _ if self.strong => combined::draw_registers(seed),
             _ if self.vnodes => combined::draw_vnodes(seed),
+            _ if self.automation => combined::draw_automation(seed),
             _ => Plan::draw(seed),
         }
     }
@@ -127,6 +131,7 @@ impl Options {
             (.., true) => Some("combined"),
             _ if self.strong => Some("strong"),
             _ if self.vnodes => Some("vnodes"),
+            _ if self.automation => Some("automation"),
             _ => None,
         }
     }

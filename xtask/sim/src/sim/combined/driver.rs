@@ -89,6 +89,7 @@ pub(in crate::sim) async fn play(
         Focus::Product => Box::pin(driver.play(scenario)).await,
         Focus::Replication(plan) => Box::pin(driver.replicate_under_faults(plan)).await,
         Focus::Registers(plan) => Box::pin(driver.race_on_registers(plan)).await,
+        Focus::Automation(plan) => Box::pin(driver.leave_to_automation(plan)).await,
         Focus::Vnodes(rounds) => Box::pin(driver.move_vnodes(rounds)).await,
     };
 

@@ -38,12 +38,12 @@ mod workloads;
 pub(super) use attempts::AttemptCounts;
 pub(super) use availability::JudgedCounts;
 pub(super) use driver::play;
-pub(super) use episodes::{Episode, draw_links, draw_registers, draw_vnodes};
+pub(super) use episodes::{Episode, draw_automation, draw_links, draw_registers, draw_vnodes};
 pub(super) use time::TimeCounts;
 
 use super::plan::Plan;
 use clap::ValueEnum as _;
-use episodes::{RegisterPlan, ReplicationPlan, Round};
+use episodes::{AutomationPlan, RegisterPlan, ReplicationPlan, Round};
 use rondel_core::{
     env::Rng,
     ring::Bits,
@@ -92,6 +92,8 @@ enum Focus {
     Registers(RegisterPlan),
     /// Vnodes that own their state.
     Vnodes(Vec<Round>),
+    /// Objects in a cluster that changes its members by itself.
+    Automation(AutomationPlan),
 }
 
 /// Returns the combined run of a seed. Any `chosen` episodes replace those that the seed draws.
@@ -191,6 +193,7 @@ impl fmt::Display for Scenario {
             Focus::Product => {}
             Focus::Replication(plan) => return write!(out, ", {} replicas; {plan}", self.shape.replicas),
             Focus::Registers(plan) => return write!(out, ", {} replicas, {plan}", self.shape.replicas),
+            Focus::Automation(plan) => return write!(out, ", {plan}"),
             Focus::Vnodes(rounds) => {
                 let mut changes =
                     rounds.iter().flat_map(|round| round.changes.iter().map(|it| round.in_schedule(*it)));

@@ -42,6 +42,7 @@ impl Node {
                 .call_logs()
                 .audit_deltas(),
             Focus::Replication(_) => add_buckets(builder),
+            Focus::Automation(_) => add_buckets(builder).rebalance_automatically(true),
             Focus::Registers(_) => builder.register::<Cell>(),
             Focus::Vnodes(_) => vnodes::add_services(builder),
         };

@@ -21,7 +21,7 @@ use crate::sim::{
 use bytes::Bytes;
 use rondel_core::{
     env::{CallbackFaults, Rng},
-    node::NodeConfig,
+    node::{Founding, NodeConfig, Origin},
     store::StoreOptions,
     testing::{Control, Shape, TestCluster, ip},
 };
@@ -81,6 +81,10 @@ pub(super) struct Overrides {
     pub(super) port_offset: u16,
     pub(super) refill_bytes_per_s: Option<u64>,
     pub(super) has_short_grace: bool,
+    /// The node whose name and zone this one has.
+    pub(super) name: Option<u32>,
+    /// The node gets no join token, and must find its cluster.
+    pub(super) discovers: bool,
 }
 
 /// A cluster and its expected contents.
@@ -112,7 +116,7 @@ impl Run {
             workloads: match scenario.focus {
                 Focus::Product => workloads::all(scenario.has_registers),
                 Focus::Replication(_) => vec![Arc::new(Objects::new(PLAIN, Semantics::Siblings, 3))],
-                Focus::Registers(_) | Focus::Vnodes(_) => Vec::new(),
+                Focus::Registers(_) | Focus::Vnodes(_) | Focus::Automation(_) => Vec::new(),
             },
             accounts: scenario
                 .has_registers
@@ -150,6 +154,11 @@ impl Run {
         lock(&self.disturbances).occurred(kind, period)
     }
 
+    /// Returns the number in a node's name.
+    pub(super) fn name_number(&self, node: u32) -> u32 {
+        lock(&self.overrides).get(&node).and_then(|overrides| overrides.name).unwrap_or(node)
+    }
+
     /// Configures a node of a cluster that was formed with `shape`.
     fn configure(&self, shape: Shape, node: u32, config: &mut NodeConfig) {
         config.exchange_every = ANTI_ENTROPY_INTERVAL;
@@ -169,6 +178,7 @@ impl Run {
                 }
             }
             Focus::Replication(_) | Focus::Vnodes(_) => {}
+            Focus::Automation(plan) => config.zone = format!("zone-{}", self.name_number(node) % plan.zones),
             Focus::Registers(registers) => {
                 self.plan.configure_store(config);
                 if !registers.has_anti_entropy {
@@ -178,6 +188,11 @@ impl Run {
         }
 
         let overrides = lock(&self.overrides).get(&node).copied().unwrap_or_default();
+        config.name = TestCluster::name_of(self.name_number(node));
+        if overrides.discovers {
+            config.origin = Origin::Found(Founding::default());
+        }
+
         let [request_port, bulk_port] = overrides.ports();
         config.listen = (ip(node), request_port).into();
         config.bulk_listen = (ip(node), bulk_port).into();
@@ -202,6 +217,17 @@ impl Overrides {
 impl Site {
     /// Forms an empty cluster whose nodes are numbered from `first`.
     pub(super) async fn form(run: &Arc<Run>, shape: Shape, first: u32) -> Arc<Self> {
+        let cluster = Self::machines(run, shape, first);
+        cluster.form().await;
+        Self::on(run, cluster)
+    }
+
+    /// As [`Site::form`], but starts no node.
+    pub(super) fn assemble(run: &Arc<Run>, shape: Shape, first: u32) -> Arc<Self> {
+        Self::on(run, Self::machines(run, shape, first))
+    }
+
+    fn machines(run: &Arc<Run>, shape: Shape, first: u32) -> TestCluster {
         let scenario = run.scenario.clone();
         let shared = run.clone();
         let outbox = run.scenario.episodes.contains(&Episode::UpgradeApplication).then(|| run.outbox.clone());
@@ -209,7 +235,7 @@ impl Site {
         let btree_starts = if run.plan.seed % 4 == 1 { shape.nodes } else { 0 };
         let starts = AtomicU32::new(0);
         let recorder = Arc::new(run.attempts.repeated_forwards.clone());
-        let cluster = TestCluster::with_config(
+        TestCluster::with_config(
             &run.control,
             shape,
             move |builder| {
@@ -224,9 +250,10 @@ impl Site {
             },
             move |node, config| shared.configure(shape, node, config),
         )
-        .numbered_from(first);
-        cluster.form().await;
+        .numbered_from(first)
+    }
 
+    fn on(run: &Arc<Run>, cluster: TestCluster) -> Arc<Self> {
         let site = Arc::new(Self {
             run: run.clone(),
             cluster,

@@ -44,7 +44,9 @@ impl Driver {
         self.site.settle().await?;
 
         let mut nodes = self.shuffled_nodes();
-        let lost = nodes.remove(0);
+        // The cluster keeps the last member of a rack.
+        let has_partner = |node: &u32| nodes.iter().any(|other| other != node && other % 2 == node % 2);
+        let lost = nodes.remove(nodes.iter().position(has_partner).unwrap_or(0));
         self.with_clients(Contract::OWNERS, async |driver| {
             driver.site.cluster.give_up(lost);
             driver.control.sleep(DETECTION).await;

@@ -1,7 +1,8 @@
 //! The episodes of a run: faults, and the operator's procedures for them.
 //!
-//! [`registers`] and [`replication`] need clusters of other shapes, so each fills a run of its own.
+//! [`automation`], [`registers`] and [`replication`] need clusters of other shapes, so each fills a run of its own.
 
+mod automation;
 mod backups;
 mod consensus;
 mod damage;
@@ -16,6 +17,8 @@ mod registers;
 mod replication;
 pub(super) mod vnodes;
 
+pub(super) use automation::AutomationPlan;
+pub(in crate::sim) use automation::draw as draw_automation;
 pub(super) use faults::rounds::Round;
 pub(in crate::sim) use registers::plan::draw as draw_registers;
 pub(super) use registers::{cell::Cell, plan::RegisterPlan};
