@@ -21,13 +21,10 @@ use super::{
 use bytes::Bytes;
 use conversion::ConvertedRows;
 use rondel_env::Disk;
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{ops::Bound, sync::Arc};
 
 /// Rows occupy at most twice their size: leaves are at least half full, and page sizes are powers of two.
 const PAGES_PER_BYTE_MAX: u64 = 2;
-
-/// The default size below which values move from the log into sorted runs.
-const INLINE_BYTES: u64 = 1024;
 
 /// A compaction of one data file, in progress.
 pub(super) struct Compaction {
@@ -40,9 +37,12 @@ pub(super) struct Compaction {
     converted: ConvertedRows,
 }
 
-/// Why a compaction was abandoned.
+/// Why a compaction has not begun, or was abandoned.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CompactionError {
+    /// The disk lacks the space for the new file. Nothing was written.
+    #[error("{lacking_bytes} more bytes must be free")]
+    NoRoom { lacking_bytes: u64 },
     /// The new file could not be created.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -52,31 +52,43 @@ pub(super) enum CompactionError {
 }
 
 impl Compaction {
-    /// Creates the new file, or returns `None` if the disk lacks the space. Blocks.
+    /// Creates the new file, if it fits beside the reserve and the flush of the memtables. Blocks.
     pub(super) fn begin(
         disk: &dyn Disk,
         files: &StoreFiles,
         number: usize,
         reserve_bytes: u64,
-    ) -> Result<Option<Self>, CompactionError> {
+        memtable_bytes: u64,
+    ) -> Result<Self, CompactionError> {
         let old = Arc::clone(&files.all()[number]);
-        // redb grows a file by doubling it.
-        let mut pages = old.live_bytes().map_or(old.file_bytes(), |live| 2 * PAGES_PER_BYTE_MAX * live);
-        if files.layout() == Layout::Runs {
-            let mut values = BTreeMap::new();
-            old.add_live_values(&mut values);
-            let inlined = values.values().sum::<u64>().min(old.row_count()?.saturating_mul(INLINE_BYTES));
-            pages = old.live_bytes().unwrap_or(old.file_bytes()) + inlined;
-        }
+        let converts = files.layout() == Layout::Runs;
+        let new_bytes = match old.live_bytes() {
+            None => old.file_bytes(),
+            Some(live_bytes) if converts => live_bytes,
+            // redb grows a file by doubling it.
+            Some(live_bytes) => 2 * PAGES_PER_BYTE_MAX * live_bytes,
+        };
+
         let free = files.free_bytes(disk)?;
         // On a full disk, deletes free space only through compaction, so a nearly empty file may use the reserve.
-        let frees_full_disk = free < reserve_bytes && pages <= old.file_bytes() / 4;
-        if free < pages.saturating_add(if frees_full_disk { reserve_bytes / 4 } else { reserve_bytes }) {
-            return Ok(None);
+        let frees_full_disk = free < reserve_bytes && new_bytes <= old.file_bytes() / 4;
+        let kept_bytes =
+            if frees_full_disk { reserve_bytes / 4 } else { reserve_bytes.saturating_add(memtable_bytes) };
+        let lacking_bytes = new_bytes.saturating_add(kept_bytes).saturating_sub(free);
+        if lacking_bytes > 0 {
+            return Err(CompactionError::NoRoom { lacking_bytes });
         }
+
+        let headroom_bytes = free.saturating_sub(reserve_bytes).saturating_sub(memtable_bytes);
+        let converted = ConvertedRows::new(converts && conversion::can_move_values(files, headroom_bytes)?);
         files.remove_unfinished(disk, number)?;
         let new = files.successor(disk, number)?;
-        Ok(Some(Self { number, old, new, copied: None, converted: ConvertedRows::default() }))
+        Ok(Self { number, old, new, copied: None, converted })
+    }
+
+    /// Returns whether a conversion has kept the pointers of values that belong in the runs.
+    pub(super) fn leaves_small_values(&self) -> bool {
+        self.converted.leaves_small_values
     }
 
     /// Copies one slice of rows, and returns whether more may remain. Blocks.
@@ -96,7 +108,7 @@ impl Compaction {
                     .noted(Err(StoreError::Damaged("it has a key that was never written".to_owned())));
             }
             bytes += (key.len() + value.len()) as u64;
-            if converts {
+            if converts && self.converted.moves_values {
                 bytes += value
                     .with(|stored| InFile::decode(&key, stored).place())
                     .map_or(0, |place| u64::from(place.bytes));

@@ -56,7 +56,7 @@ pub use hash_tree::{CellSums, SumChange, cell_of, range_of_cell};
 pub use log::{LogConfig, Loss, Recovery};
 pub use log_store::LogStore;
 pub use memory::MemoryStore;
-pub use meters::{RunStats, StoreMeters, ValueLogStats};
+pub use meters::{FullMergeStats, RunStats, StoreMeters, ValueLogStats};
 #[doc(hidden)]
 #[expect(deprecated, reason = "the name is released")]
 pub use mutant::Mutant;
@@ -676,6 +676,14 @@ pub trait Store: Send + Sync + 'static {
     /// Returns statistics of the sorted runs. They are all 0 for a store without a log.
     fn run_stats(&self) -> RunStats {
         RunStats::default()
+    }
+
+    /// Starts to remove from the disk all values that were deleted or overwritten before the call.
+    fn start_full_merge(&self) {}
+
+    /// Returns the progress of full merges, or `None` if the store has none.
+    fn full_merge_stats(&self) -> Option<FullMergeStats> {
+        None
     }
 
     /// Makes all applied batches durable and closes the files. Later calls return [`StoreError::Closed`].

@@ -9,13 +9,14 @@
 //!   requests for CPU, so they are paced by how full the memtables are.
 //! * Merge tasks keep the number of sorted runs low (`merging`).
 //! * The log garbage collector frees segments that hold few live values.
+//! * A full merge makes those two remove all dead values (`full_merge`).
 //!
 //! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
-    Admission, ChangedKeys, Compression, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, RunStats,
-    ScanSlice, SequenceCursor, Slice, Store, StoreConfig, StoreError, StoreOptions, StoreStats, TableId,
-    UntrackedError, ValueFilter, ValueLogStats, Write,
+    Admission, ChangedKeys, Compression, FullMergeStats, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey,
+    RunStats, ScanSlice, SequenceCursor, Slice, Store, StoreConfig, StoreError, StoreOptions, StoreStats,
+    TableId, UntrackedError, ValueFilter, ValueLogStats, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     hash_tree::{CellSums, SumChange},
@@ -41,6 +42,7 @@ use super::{
 };
 use bytes::Bytes;
 use collector::Collector;
+use full_merge::{FullMerges, Initiator};
 use queue::Queue;
 use rondel_env::{BoxFuture, Env, TaskHandle};
 use rondel_proto::{boxed, id::Position};
@@ -89,6 +91,9 @@ struct Log {
     /// Serializes folds.
     folding: tokio::sync::Mutex<()>,
     collector: Collector,
+    full_merges: FullMerges,
+    /// The layout of each data file.
+    layouts: Mutex<Vec<Layout>>,
     run_folder: Arc<RunFolder>,
     run_stats: Mutex<RunStats>,
     /// A copy of [`RunStats::runs_max`], which every write checks.
@@ -176,13 +181,17 @@ impl LogStore {
             }
 
             loop {
-                let opened = recover(Arc::clone(&disk), &at.join("log"), &files, &with, new_log)
-                    .and_then(|recovered| Ok((files.snapshots()?, Gaps::new(files.gaps()?), recovered)));
+                let opened = recover(Arc::clone(&disk), &at.join("log"), &files, &with, new_log).and_then(
+                    |recovered| {
+                        let schedule = full_merge::read_schedule(&files)?;
+                        Ok((files.snapshots()?, Gaps::new(files.gaps()?), schedule, recovered))
+                    },
+                );
                 match (opened, files.first_corrupt()) {
-                    (Ok((snapshots, gaps, recovered)), _) => {
+                    (Ok((snapshots, gaps, schedule, recovered)), _) => {
                         // Recovery has committed to every data file, so a power cut can't bring an older list of runs back.
                         files.clear_unlisted_runs(&*disk)?;
-                        return Ok((Arc::new(files), snapshots, gaps, recovered, with));
+                        return Ok((Arc::new(files), snapshots, gaps, schedule, recovered, with));
                     }
                     (Err(error @ StoreError::Damaged(_)), Some(lost)) => {
                         let replaced = files.replace_corrupt(&*disk, lost, &error)?;
@@ -192,7 +201,7 @@ impl LogStore {
                 }
             }
         });
-        let (files, snapshots, gaps, recovered, config) =
+        let (files, snapshots, gaps, schedule, recovered, config) =
             opened.await.map_err(|lost| OpenError::lost(directory, lost))??;
         let Recovered { recovery, last, rows, segments, log, tail, sequence_number } = recovered;
 
@@ -224,6 +233,8 @@ impl LogStore {
             writing: tokio::sync::Mutex::default(),
             folding: tokio::sync::Mutex::default(),
             collector: Collector::new(files.live_values()),
+            full_merges: FullMerges::new(schedule.unwrap_or_else(|| env.wall_ms())),
+            layouts: Mutex::default(),
             run_folder: Arc::clone(files.run_folder()),
             run_stats: Mutex::default(),
             runs_max: AtomicU64::new(0),
@@ -283,6 +294,10 @@ impl Log {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn layouts(&self) -> MutexGuard<'_, Vec<Layout>> {
+        self.layouts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn segments(&self) -> MutexGuard<'_, Segments> {
         self.segments.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -325,6 +340,7 @@ impl LogStore {
     ) -> Result<Lsn, StoreError> {
         let (log, bytes, mut look) = (&self.log, bytes_of(&batch), false);
         let has_rows = batch.iter().any(|write| write.at.table.holds_rows());
+        let may_leave_garbage = has_rows || batch.iter().any(|write| write.value.is_none());
         let replaced = log.serving.findings.replaced_by(&batch);
         let lsn = log.serving.view.apply(batch, counts, |lsn, changes| {
             look = queue(&mut log.queue(), log.batch(lsn, changes));
@@ -333,6 +349,9 @@ impl LogStore {
         log.serving.space.took(bytes);
         if has_rows {
             log.has_unflushed_rows.store(true, Relaxed);
+        }
+        if may_leave_garbage {
+            log.full_merges.has_new_writes.store(true, Relaxed);
         }
         if look {
             log.write.notify_one();
@@ -513,8 +532,18 @@ impl Store for LogStore {
             index_cache_bytes: folder.cache_capacity(),
             index_reads: folder.index_reads.load(Relaxed),
             skipped_entries: self.log.serving.view.skipped_entries(),
+            write_lacking_bytes: self.log.serving.space.lacking_bytes(),
             ..*self.log.run_stats()
         }
+    }
+
+    fn start_full_merge(&self) {
+        self.log.request_full_merge(Initiator::Operator);
+    }
+
+    fn full_merge_stats(&self) -> Option<FullMergeStats> {
+        let lacking_bytes = self.log.run_stats().merge_lacking_bytes;
+        Some(FullMergeStats { lacking_bytes, ..self.log.full_merges.stats() })
     }
 
     fn writes_patches(&self) -> bool {
@@ -636,6 +665,7 @@ mod commit;
 mod cursors;
 mod flush;
 mod fold;
+mod full_merge;
 mod idle;
 mod mending;
 mod merging;

@@ -33,6 +33,10 @@ pub struct RunStats {
     pub merged_bytes: u64,
     /// Whether a merge or a conversion is due, but lacks disk space or file descriptors.
     pub is_blocked: bool,
+    /// The further free disk space that a blocked merge or conversion needs, or 0.
+    pub merge_lacking_bytes: u64,
+    /// The further free disk space that client writes need, or 0 unless the disk is full.
+    pub write_lacking_bytes: u64,
     /// Data files that keep their rows in a B-tree instead of runs.
     pub btree_files: u64,
     /// Whether the store is converting its B-trees to runs.
@@ -52,6 +56,22 @@ impl RunStats {
     pub const SLOW_RUNS: u64 = 32;
     /// Client writes are refused while a data file has this many runs.
     pub const FULL_RUNS: u64 = 96;
+}
+
+/// The progress of full merges, which remove all deleted and overwritten values from the disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FullMergeStats {
+    /// Whether one is requested or under way.
+    pub is_running: bool,
+    /// The size of the files that the running one has yet to rewrite.
+    pub left_bytes: u64,
+    /// The further free disk space that merges wait for, or 0.
+    pub lacking_bytes: u64,
+    /// Full merges that have ended since the store was opened.
+    pub completed: u64,
+    /// The files that the last one could not rewrite, for example because they are corrupt. They may hold deleted values.
+    pub retained_files: u64,
 }
 
 /// Histograms that record each group commit. The default discards the samples.

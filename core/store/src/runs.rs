@@ -9,7 +9,7 @@
 mod block;
 mod columns;
 mod cursor;
-mod encoding;
+pub(crate) mod encoding;
 mod file;
 mod folder;
 mod handle;

@@ -19,6 +19,7 @@ const LOOK_AFTER_BYTES: u64 = 8 << 20;
 /// Monitors free disk space until dropped.
 pub(super) struct Space {
     room: Arc<Room>,
+    look: Arc<Look>,
     task: TaskHandle,
 }
 
@@ -30,11 +31,37 @@ struct Room {
     full_at: AtomicU64,
     /// The value of `taken` that triggers the next check.
     look_at: AtomicU64,
-    /// Whether more than half of the reserve is free.
+    /// Whether more than half of the reserve is free, beyond `merge_bytes`.
     last: AtomicBool,
     look: Notify,
     /// The free space that merges need beyond the configured reserve.
     merge_bytes: AtomicU64,
+    free_bytes: AtomicU64,
+    /// The further free space that client writes need, or 0 if the disk is not full.
+    lacking_bytes: AtomicU64,
+    /// The garbage from which freeing it is urgent, whatever the cost.
+    urgent_garbage_bytes: AtomicU64,
+}
+
+/// The free space for work that frees more. It includes most of the reserve.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WorkRoom {
+    pub(super) free_bytes: u64,
+    /// The part of the reserve that is left to the log and the manifests, unless it exceeds half of the free space.
+    spared_bytes: u64,
+    memtable_bytes: u64,
+}
+
+impl WorkRoom {
+    pub(super) fn bytes(self) -> u64 {
+        self.free_bytes.saturating_sub(self.spared_bytes.min(self.free_bytes / 2) + self.memtable_bytes)
+    }
+
+    /// Returns the further free space with which work of `needed_bytes` fits.
+    pub(super) fn lacking_bytes(self, needed_bytes: u64) -> u64 {
+        let used_bytes = needed_bytes + self.memtable_bytes;
+        (used_bytes + self.spared_bytes.min(used_bytes)).saturating_sub(self.free_bytes)
+    }
 }
 
 impl Space {
@@ -50,25 +77,56 @@ impl Space {
             last,
             look: Notify::new(),
             merge_bytes: AtomicU64::new(0),
+            free_bytes: open(),
+            lacking_bytes: AtomicU64::new(0),
+            urgent_garbage_bytes: open(),
         });
         let directory = path.parent().unwrap_or(Path::new(".")).to_owned();
-        let look = Look {
+        let look = Arc::new(Look {
             env: env.clone(),
             directory,
             reserve: config.disk_reserve_bytes,
             view: Arc::clone(view),
             room: Arc::clone(&room),
             is_failing: AtomicBool::new(false),
-        };
-        let mut full = look.once(false).await;
+        });
+        look.once().await;
+
         let every = config.disk_check_every;
+        let watching = Arc::clone(&look);
         let task = env.worker("disk-space").spawn_essential(async move {
             loop {
-                let _ = look.env.timeout(every, look.room.look.notified()).await;
-                full = look.once(full).await;
+                let _ = watching.env.timeout(every, watching.room.look.notified()).await;
+                watching.once().await;
             }
         });
-        Self { room, task }
+        Self { room, look, task }
+    }
+
+    /// Checks the free space now.
+    pub(super) async fn refresh(&self) {
+        self.look.once().await;
+    }
+
+    /// Returns the room for merges and garbage collection, as of the last check.
+    pub(super) fn work_room(&self) -> WorkRoom {
+        WorkRoom {
+            free_bytes: self.room.free_bytes.load(Relaxed),
+            spared_bytes: self.look.reserve / 8,
+            memtable_bytes: self.look.view.memtable_bytes(),
+        }
+    }
+
+    /// Returns the further free space that client writes need.
+    pub(super) fn lacking_bytes(&self) -> u64 {
+        self.room.lacking_bytes.load(Relaxed)
+    }
+
+    /// Returns whether the disk is full, and this much garbage would end that or exceeds the room left for deletes.
+    ///
+    /// That room does not grow with the store, so deletes would stop long before their garbage is a given share of it.
+    pub(super) fn needs_garbage_freed(&self, garbage_bytes: u64) -> bool {
+        garbage_bytes >= self.room.urgent_garbage_bytes.load(Relaxed).max(1)
     }
 
     pub(super) fn reserve_for_merges(&self, bytes: u64) {
@@ -156,15 +214,15 @@ struct Look {
 }
 
 impl Look {
-    /// Checks free space, and returns whether the disk is full. `was_full` is the previous result.
-    async fn once(&self, was_full: bool) -> bool {
+    /// Checks free space.
+    async fn once(&self) {
         let (disk, directory): (Arc<dyn Disk>, _) = (self.env.disk(), self.directory.clone());
         // Read this first, so that concurrent writes are counted twice rather than missed.
         let taken = self.room.taken.load(Relaxed);
         match self.env.block(move || disk.free_bytes(&directory)).await {
             Ok(Ok(free)) => {
                 self.is_failing.store(false, Relaxed);
-                self.allow(taken, free, was_full)
+                self.allow(taken, free);
             }
             // Keep the previous state. A disk fault surfaces in the next commit.
             Ok(Err(error)) => {
@@ -173,19 +231,25 @@ impl Look {
                 if !self.is_failing.swap(true, Relaxed) {
                     tracing::warn!(%error, "cannot determine the free space on the store's disk");
                 }
-                was_full
             }
-            Err(_) => was_full,
+            Err(_) => {}
         }
     }
 
-    fn allow(&self, taken: u64, free: u64, was_full: bool) -> bool {
+    fn allow(&self, taken: u64, free: u64) {
         // Memtables still have to be flushed. New writes count twice: once in the log and once in the data files.
-        let left = free
-            .saturating_sub(self.reserve)
-            .saturating_sub(self.view.memtable_bytes() + self.room.merge_bytes.load(Relaxed));
+        let merge_bytes = self.room.merge_bytes.load(Relaxed);
+        let kept = self.reserve.saturating_add(self.view.memtable_bytes() + merge_bytes);
+        let left = free.saturating_sub(kept);
         let full = left == 0;
-        self.room.last.store(free > self.reserve / 2, Relaxed);
+        let lacking_bytes = if full { (kept - free).saturating_add(1) } else { 0 };
+        let delete_bytes = free.saturating_sub(self.reserve / 2 + merge_bytes);
+        let urgent_garbage_bytes = if full { lacking_bytes.min(delete_bytes) } else { u64::MAX };
+
+        let was_full = self.room.lacking_bytes.swap(lacking_bytes, Relaxed) > 0;
+        self.room.free_bytes.store(free, Relaxed);
+        self.room.urgent_garbage_bytes.store(urgent_garbage_bytes, Relaxed);
+        self.room.last.store(delete_bytes > 0, Relaxed);
         self.room.full_at.store(if full { 0 } else { taken + left / 2 }, Relaxed);
         self.room.look_at.store(taken + LOOK_AFTER_BYTES.min(left / 4 + 1), Relaxed);
         if full != was_full {
@@ -193,9 +257,9 @@ impl Look {
                 full,
                 free,
                 self.reserve,
+                lacking_bytes,
                 "free space on the store's disk has crossed the reserve"
             );
         }
-        full
     }
 }

@@ -16,6 +16,7 @@ mod manifest;
 mod pages;
 mod salvage;
 mod snapshot;
+mod total_deltas;
 mod totals;
 
 use super::{
@@ -680,6 +681,9 @@ impl Transaction {
             true => self.live_values().keep_of_part(&self.redb),
         }))?;
         self.flaw.noted(guarded(|| lock(&self.sums).keep(&self.redb)))?;
+        if self.layout == Layout::Runs && self.counts_totals() {
+            self.mark_totals()?;
+        }
         let Self { redb, flaw, .. } = self;
         flaw.noted(guarded(|| Ok(redb.into_inner().commit()?)))
     }

@@ -1,10 +1,12 @@
 //! The part of a compaction that is particular to converting a B-tree to sorted runs.
 //!
-//! The copied rows form the oldest run, and each flush during the copy adds a newer one. Every value is read once from
-//! the log, and a small one moves into the run.
+//! The copied rows form the oldest run, and each flush during the copy adds a newer one. With enough room, every value is
+//! read once from the log, and a small one moves into the run. That frees nothing until the last data file is converted,
+//! because each segment has values of all. So with less room the run gets only the value pointers.
 
 use crate::{
     StoreConfig, StoreError,
+    files::StoreFiles,
     patch::base_of,
     runs::{
         MergeStep,
@@ -12,19 +14,45 @@ use crate::{
     },
     stamp::Stamp,
     stored::{InFile, Stored},
-    tables::Tables,
+    tables::{Layout, Tables},
     view::View,
 };
 use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The default size below which values move from the log into sorted runs.
+const INLINE_BYTES: u64 = 1024;
+/// Moved values may take `1 / HEADROOM_SHARE` of the free space. The rest is for client writes.
+const HEADROOM_SHARE: u64 = 2;
+
+/// Returns whether the small values of all remaining B-trees fit in sorted runs. Blocks.
+pub(super) fn can_move_values(files: &StoreFiles, headroom_bytes: u64) -> Result<bool, StoreError> {
+    let mut needed_bytes = 0;
+    for file in files.all().iter().filter(|file| file.layout() != Layout::Runs) {
+        let mut values = BTreeMap::new();
+        file.add_live_values(&mut values);
+        needed_bytes += values.values().sum::<u64>().min(file.row_count()?.saturating_mul(INLINE_BYTES));
+        needed_bytes += file.live_bytes().unwrap_or(file.file_bytes());
+    }
+    Ok(needed_bytes <= headroom_bytes / HEADROOM_SHARE)
+}
 
 /// The copied rows that are not yet in a run file.
 #[derive(Default)]
 pub(super) struct ConvertedRows {
     rows: Vec<(Bytes, Option<Stored>)>,
     pub(super) bytes: u64,
+    /// Whether small values move from the log into the run.
+    pub(super) moves_values: bool,
+    /// Whether any small value has stayed in the log for lack of room.
+    pub(super) leaves_small_values: bool,
 }
 
 impl ConvertedRows {
+    pub(super) fn new(moves_values: bool) -> Self {
+        Self { moves_values, ..Self::default() }
+    }
+
     /// Adds entries of a B-tree. Blocks.
     pub(super) fn extend(
         &mut self,
@@ -36,7 +64,13 @@ impl ConvertedRows {
             InFile::There(place, _) => Some((key.clone(), place)),
             InFile::Here(_) | InFile::Patched(..) => None,
         };
-        let pointers: Vec<_> = entries.iter().filter_map(pointer).collect();
+        let mut pointers: Vec<_> = entries.iter().filter_map(pointer).collect();
+        if !self.moves_values {
+            let small_bytes = config.log.value_bytes_min as u64;
+            self.leaves_small_values |=
+                pointers.iter().any(|(key, place)| place.value_bytes(key) < small_bytes);
+            pointers.clear();
+        }
         let mut values = view.values_at(&pointers)?.into_iter();
 
         for (key, stored) in entries {
@@ -59,7 +93,8 @@ impl ConvertedRows {
 
     /// Moves the rows to the oldest run of `new`. Blocks.
     pub(super) fn write(&mut self, new: &Tables) -> Result<(), StoreError> {
-        let Self { rows, .. } = std::mem::take(self);
+        let rows = std::mem::take(&mut self.rows);
+        self.bytes = 0;
         if rows.is_empty() {
             return Ok(());
         }

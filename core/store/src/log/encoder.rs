@@ -31,6 +31,11 @@ impl Encoder {
         Dictionary::new(&self.recent)
     }
 
+    /// Keeps the changes so far out of later dictionaries.
+    pub(super) fn forget_sample(&mut self) {
+        self.recent.clear();
+    }
+
     /// Appends the record of a change of batch `number`.
     pub(super) fn write(
         &mut self,

@@ -27,6 +27,7 @@ pub(super) mod verification;
 mod walk;
 pub(super) mod writer;
 
+use crate::tables::Layout;
 pub(super) use inspect::{InspectedSegment, segments_of};
 pub(super) use needed::{Needed, skips_unused};
 pub(super) use record::record_bytes;
@@ -65,6 +66,15 @@ const VALUE_BYTES_MIN: usize = 1024;
 const BTREE_VALUE_BYTES_MIN: usize = 64;
 
 impl LogConfig {
+    /// Returns the configuration for the values of a data file. During a conversion, it differs between files.
+    pub(crate) fn for_layout(&self, layout: Layout) -> Self {
+        let mut config = self.clone();
+        if layout != Layout::Runs {
+            config.adapt_to_btrees();
+        }
+        config
+    }
+
     /// Adapts the defaults to a store whose rows are in B-trees.
     pub(crate) fn adapt_to_btrees(&mut self) {
         if self.value_bytes_min == VALUE_BYTES_MIN {

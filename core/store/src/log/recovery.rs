@@ -468,7 +468,8 @@ impl<'a> LogReplay<'a> {
                 Body::Change { key, value } => {
                     let stored = value.map(|value| {
                         let place = values::place(header, at, &record);
-                        match place.filter(|_| self.config.log.keeps_in_log(key, value)) {
+                        let layout = self.files.all()[self.files.of(key)].layout();
+                        match place.filter(|_| self.config.log.for_layout(layout).keeps_in_log(key, value)) {
                             Some(place) => Stored::There(place, Share::of(value)),
                             None => Stored::Here(Bytes::copy_from_slice(value)),
                         }

@@ -278,6 +278,9 @@ pub(crate) struct Segments {
     needed: Needed,
     /// A leaky bucket: each group adds its size, and drains [`LARGE_GROUP_BYTES`].
     excess_bytes: u64,
+    /// The files of older segments are deleted instead of reused.
+    first_reused: u64,
+    wants_clean_segment: bool,
 }
 
 impl Segments {
@@ -333,6 +336,8 @@ impl Segments {
             begun: None,
             needed,
             excess_bytes: 0,
+            first_reused: 0,
+            wants_clean_segment: false,
         })
     }
 
@@ -535,21 +540,24 @@ impl Segments {
     /// Frees the segments before `first_needed`, except those with live values. Returns the free files beyond
     /// `free_max`, to be deleted with [`remove`].
     pub(crate) fn trim(&mut self, first_needed: u64, live: &LiveValues, free_max: usize) -> Vec<PathBuf> {
+        let mut too_many = Vec::new();
         while let Some(oldest) = self.live.front()
             && oldest.number < first_needed
             && let Some(oldest) = self.live.pop_front()
         {
             if live.contains_key(&oldest.number) {
                 self.kept.insert(oldest.number, KeptSegment { path: oldest.file.path, bytes: oldest.bytes });
+            } else if oldest.number < self.first_reused {
+                too_many.push(oldest.file.path);
             } else {
                 self.free.push(oldest.file);
             }
         }
         let dead: Vec<u64> = self.kept.keys().filter(|number| !live.contains_key(number)).copied().collect();
-        let mut too_many = self.take_surplus(free_max);
+        too_many.extend(self.take_surplus(free_max));
         for number in dead {
             let Some(KeptSegment { path, .. }) = self.kept.remove(&number) else { continue };
-            let is_room = self.free.len() < free_max;
+            let is_room = self.free.len() < free_max && number >= self.first_reused;
             match is_room.then(|| SegmentFile::open(&*self.disk, &path)) {
                 Some(Ok(file)) => self.free.push(file),
                 // Delete a file that can't be opened; the log will create another.
@@ -557,6 +565,30 @@ impl Segments {
             }
         }
         too_many
+    }
+
+    /// Has the files of the segments before `first` deleted once they are free, with the old values in them.
+    pub(crate) fn reuse_only_from(&mut self, first: u64) {
+        self.first_reused = first;
+    }
+
+    /// Makes the next group start a segment whose dictionary has no sample of earlier records.
+    pub(crate) fn request_clean_segment(&mut self) {
+        self.wants_clean_segment = true;
+    }
+
+    pub(super) fn take_clean_request(&mut self) -> bool {
+        std::mem::take(&mut self.wants_clean_segment)
+    }
+
+    /// Returns the number of the oldest segment that recovery needs.
+    pub(crate) fn oldest_needed(&self) -> u64 {
+        self.live.front().map_or(self.next_number, |segment| segment.number)
+    }
+
+    /// Returns the number of the newest segment with a synced header.
+    pub(crate) fn newest_durable(&self) -> u64 {
+        self.first_needed(u64::MAX - 1)
     }
 
     /// Takes the free files beyond `free_max`, to be deleted with [`remove`].

@@ -47,6 +47,8 @@ pub(crate) struct Writer {
     durable: u64,
     /// Whether the tail may end in a torn write. If so, nothing more is appended to this segment.
     torn: bool,
+    /// Whether a full merge wants the tail's segment to end.
+    is_outdated: bool,
     encoder: Encoder,
     /// `None` if the log writes no patches.
     bases: Option<Bases>,
@@ -93,6 +95,7 @@ impl Writer {
             growing,
             durable,
             torn: false,
+            is_outdated: false,
             encoder: Encoder::new(compresses),
             bases: None,
             buffer: Vec::new(),
@@ -119,7 +122,11 @@ impl Writer {
         // A group larger than a segment gets one to itself, whose file grows.
         let is_full =
             self.tail.at > RECORDS_AT && self.tail.at + bytes_max + trailer_bytes > self.config.segment_bytes;
-        let rolled = is_full || self.torn || self.can_leave_growing();
+        if self.lock().take_clean_request() {
+            self.encoder.forget_sample();
+            self.is_outdated = true;
+        }
+        let rolled = is_full || self.torn || self.is_outdated || self.can_leave_growing();
         let copied_bytes = if rolled && trailer_bytes > 0 { self.copy_tail()? } else { 0 };
         if rolled {
             let dictionary = self.encoder.begin_segment(self.config.segment_bytes);
@@ -129,6 +136,7 @@ impl Writer {
             self.tail = tail;
             self.growing = is_growing(&self.segments, &self.tail);
             self.torn = false;
+            self.is_outdated = false;
         }
 
         let seed = self.tail.header.seed();

@@ -9,6 +9,8 @@
 //! idle, it waits for neither. Keys are hashed, so handoff and deletes leave about the same share of garbage in every
 //! segment: a threshold frees either most of the garbage or almost none.
 
+mod outlook;
+
 use super::{Log, Taking, flush::FREE_MAX_WHEN_FULL, idle::QuietPeriod};
 use crate::{
     Lsn, StoreError,
@@ -17,8 +19,9 @@ use crate::{
     space::bytes_of_rows,
     view::LiveRows,
 };
+use outlook::Outlook;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -33,15 +36,6 @@ const QUEUED_BYTES_MIN: u64 = 64 << 10;
 const PASSES_MAX: usize = 8;
 /// Polling interval while the memtables are full.
 const FULL_PAUSE: Duration = Duration::from_millis(2);
-/// When space is short, a segment is collected if this percentage of it is garbage.
-const DEAD_PERCENT_WHEN_SHORT: u64 = 10;
-/// On an idle store, a segment is collected if this percentage of it is garbage.
-const DEAD_PERCENT_WHEN_IDLE: u64 = 20;
-/// An idle store with less than one segment of garbage collects only nearly dead segments. Every restart leaves a partly
-/// filled one, which is not worth a flush and the compaction that follows it.
-const DEAD_PERCENT_WHEN_TIDY: u64 = 93;
-/// With less than half of the reserve left, rewrites may not fit, so this percentage of a segment must be garbage.
-const DEAD_PERCENT_WITHOUT_ROOM: u64 = 50;
 /// The pause between the flushes on a full disk. Only a flush shows which values later writes have replaced.
 const FLUSH_WHEN_FULL_EVERY: Duration = Duration::from_secs(5);
 /// The pause between the flushes that look for replaced values on an idle store.
@@ -58,46 +52,49 @@ struct CollectorState {
     flushed: Lsn,
     /// For each collected segment, the last batch that rewrote its rows and the number of attempts.
     collected: BTreeMap<u64, (Lsn, u32)>,
+    /// The segments whose live bytes have fallen, or may have before the store was opened.
+    shrunk: BTreeSet<u64>,
+    /// The further free space that the collector waits for.
+    lacking_bytes: u64,
 }
 
-/// The collector's pending work.
-struct Outlook {
-    victim: Option<Victim>,
-    /// Bytes of collected segments that the next flush will free.
-    waiting_bytes: u64,
-    /// Whether the disk is full, or has less free space than garbage.
-    is_short: bool,
-}
-
-/// A segment to collect.
-struct Victim {
-    number: u64,
-    live_bytes: u64,
-    bytes: u64,
-}
-
-impl Victim {
-    fn has_less_left(&self, other: &Self) -> bool {
-        let share = |one: &Self, other: &Self| u128::from(one.live_bytes) * u128::from(other.bytes);
-        share(self, other) < share(other, self)
+impl CollectorState {
+    fn set_live(&mut self, live: LiveValues) {
+        let has_shrunk = |(segment, bytes): &(&u64, &u64)| self.live.get(segment) > Some(bytes);
+        self.shrunk.extend(live.iter().filter(has_shrunk).map(|(segment, _)| *segment));
+        self.shrunk.retain(|segment| live.contains_key(segment));
+        self.live = live;
     }
 }
 
 impl Collector {
     pub(super) fn new(live: LiveValues) -> Self {
-        Self(Mutex::new(CollectorState { live, flushed: Lsn(0), collected: BTreeMap::new() }))
+        let shrunk = live.keys().copied().collect();
+        let collected = BTreeMap::new();
+        Self(Mutex::new(CollectorState { live, flushed: Lsn(0), collected, shrunk, lacking_bytes: 0 }))
     }
 
     /// Records a flush of all batches up to `last`, and the resulting live value bytes.
     pub(super) fn flushed(&self, last: Lsn, live: LiveValues) {
         let mut state = self.lock();
         state.collected.retain(|segment, _| live.contains_key(segment));
-        (state.live, state.flushed) = (live, last);
+        state.set_live(live);
+        state.flushed = last;
     }
 
     /// Records the live value bytes after values have moved into sorted runs.
     pub(super) fn converted(&self, live: LiveValues) {
-        self.lock().live = live;
+        self.lock().set_live(live);
+    }
+
+    /// Gives the abandoned segments further attempts.
+    pub(super) fn retry_all(&self) {
+        self.lock().collected.values_mut().for_each(|(_, tries)| *tries = 0);
+    }
+
+    /// Returns the further free space that the collector waits for.
+    pub(super) fn lacking_bytes(&self) -> u64 {
+        self.lock().lacking_bytes
     }
 
     /// Returns the bytes of live values in the log, as of the last flush.
@@ -116,18 +113,20 @@ impl Log {
         let mut quiet = QuietPeriod::new(0, self.serving.env.now());
         let mut flush_requested_at = self.serving.env.now();
         while self.serving.view.taking() == Taking::Yes {
-            let is_full = self.serving.space.is_full();
-            if is_full && let Err(error) = self.remove_surplus(FREE_MAX_WHEN_FULL).await {
-                return self.serving.fail(error);
+            match self.prepare_round().await {
+                Ok(()) => {}
+                Err(StoreError::Closed | StoreError::Stopped) => return,
+                Err(error) => return self.serving.fail(error),
             }
 
             let now = self.serving.env.now();
             let is_idle = quiet.update(self.serving.space.taken_bytes(), now);
-            let Outlook { victim, waiting_bytes, is_short } = self.outlook(is_idle);
+            let Outlook { victim, waiting_bytes, is_short, is_paced, lacking_bytes } = self.outlook(is_idle);
+            self.collector.lock().lacking_bytes = lacking_bytes;
             // Rewriting uses space before the next flush frees any. A full disk thus collects one segment at a time.
             let has_room = waiting_bytes <= self.serving.space.headroom_bytes() / 4;
             let Some(victim) = victim.filter(|_| has_room) else {
-                let is_eager = is_short || is_idle || !has_room;
+                let is_eager = is_short || is_idle || !has_room || self.full_merges.log_goal().is_some();
                 let worth = if is_eager { 1 } else { self.serving.config.log.garbage_bytes_min };
                 if waiting_bytes >= worth || self.may_flush_reveal_garbage(is_idle, now - flush_requested_at)
                 {
@@ -144,8 +143,7 @@ impl Log {
                 continue;
             };
 
-            // An idle store may be serving reads, and its garbage is not urgent.
-            if is_idle && !is_short {
+            if is_paced {
                 self.serving.config.background.take(&self.serving.env, victim.bytes).await;
             }
             let number = victim.number;
@@ -176,66 +174,36 @@ impl Log {
         }
     }
 
+    /// Begins a full merge if one is due, and frees what a full disk can spare.
+    async fn prepare_round(&self) -> Result<(), StoreError> {
+        self.begin_full_merge().await?;
+
+        let is_full = self.serving.space.is_full();
+        if is_full {
+            self.remove_surplus(FREE_MAX_WHEN_FULL).await?;
+        }
+        // The last flush may have freed the room for the next segment.
+        if is_full || self.full_merges.log_goal().is_some() {
+            self.serving.space.refresh().await;
+        }
+        Ok(())
+    }
+
     /// Returns whether to flush in order to learn which values the unflushed writes have replaced. The tombstones of a
     /// gigabyte of large values are far too small to make a flush due.
     fn may_flush_reveal_garbage(&self, is_idle: bool, since_last: Duration) -> bool {
         if self.serving.space.is_full() {
-            return since_last >= FLUSH_WHEN_FULL_EVERY
-                && self.serving.space.has_last_room()
-                && self.serving.view.memtable_bytes() > 0;
+            let memtable_bytes = self.serving.view.memtable_bytes();
+            // The last deletes that were admitted may free the room for further ones.
+            let fits = self.serving.space.has_last_room()
+                || self.has_unflushed_rows.load(Relaxed)
+                    && self.serving.space.work_room().bytes() > memtable_bytes;
+            return since_last >= FLUSH_WHEN_FULL_EVERY && fits && memtable_bytes > 0;
         }
         is_idle
             && since_last >= FLUSH_WHEN_IDLE_EVERY
             && self.has_unflushed_rows.load(Relaxed)
             && self.segments().has_completed()
-    }
-
-    /// Picks the segment with the lowest live share, if collecting it is worth the work.
-    fn outlook(&self, is_idle: bool) -> Outlook {
-        let state = self.collector.lock();
-        // Copy the sizes, because each group commit needs the lock of the segments.
-        let sizes: Vec<(u64, u64)> =
-            self.segments().kept().iter().map(|(number, kept)| (*number, kept.bytes.max(1))).collect();
-
-        let (mut live_bytes, mut garbage_bytes, mut waiting_bytes) = (0, 0, 0);
-        let mut best = None::<Victim>;
-        // An unreadable segment has no rows to rewrite, so there may be nothing to flush.
-        let flush_comes = self.serving.view.memtable_bytes() > 0;
-        for (number, bytes) in sizes {
-            // A segment without live values needs no collection.
-            let Some(&live) = state.live.get(&number) else { continue };
-            live_bytes += live;
-            match state.collected.get(&number) {
-                Some((last, _)) if flush_comes && *last > state.flushed => {
-                    waiting_bytes += bytes;
-                    continue;
-                }
-                Some((_, tries)) if *tries >= TRIES_MAX => continue,
-                _ => {}
-            }
-            garbage_bytes += bytes.saturating_sub(live);
-            let victim = Victim { number, live_bytes: live, bytes };
-            if best.as_ref().is_none_or(|best| victim.has_less_left(best)) {
-                best = Some(victim);
-            }
-        }
-
-        let is_much = garbage_bytes > live_bytes.max(self.serving.config.log.garbage_bytes_min);
-        let is_short = self.serving.space.headroom_bytes() <= garbage_bytes;
-        let dead_percent = if !self.serving.space.has_last_room() {
-            Some(DEAD_PERCENT_WITHOUT_ROOM)
-        } else if is_short {
-            Some(DEAD_PERCENT_WHEN_SHORT)
-        } else if garbage_bytes > self.serving.config.log.segment_bytes {
-            is_idle.then_some(DEAD_PERCENT_WHEN_IDLE)
-        } else {
-            is_idle.then_some(DEAD_PERCENT_WHEN_TIDY)
-        };
-        let is_worth = |victim: &Victim| {
-            let dead_bytes = victim.bytes.saturating_sub(victim.live_bytes);
-            is_much || dead_percent.is_some_and(|percent| dead_bytes * 100 >= victim.bytes * percent)
-        };
-        Outlook { victim: best.filter(is_worth), waiting_bytes, is_short }
     }
 
     /// Rewrites the live rows of a segment, and returns their size.

@@ -1,6 +1,6 @@
 //! Memtable flush: writes folded memtables to the data files.
 
-use super::{Log, SHORTAGE_PAUSE, Taking, upkeep::Upkeep};
+use super::{Log, SHORTAGE_PAUSE, Taking, full_merge::FULL_MERGE_MARK, upkeep::Upkeep};
 use crate::{
     StoreError,
     files::StoreFiles,
@@ -69,13 +69,13 @@ impl Log {
                 continue;
             }
             if taking == Taking::Yes
-                && let Err(error) = self.tend_merges(&files, &mut upkeep.merges).await
+                && let Err(error) = self.tend(&files, &mut upkeep).await
                 && let Err(error) = self.mend(&mut files, &mut upkeep, error).await
             {
                 self.serving.fail(error);
                 break;
             }
-            self.run_stats().is_blocked = upkeep.merges.is_blocked || upkeep.is_conversion_blocked;
+            self.report_blocked(&upkeep);
 
             if taking == Taking::Yes && left.is_none() && !self.is_flush_due() {
                 match self.keep_up(&mut files, &mut upkeep).await {
@@ -109,6 +109,28 @@ impl Log {
             }
         }
         self.shut_down(files, upkeep).await;
+    }
+
+    async fn tend(self: &Arc<Self>, files: &Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<(), StoreError> {
+        self.commit_steps(files, &mut upkeep.merges).await?;
+        self.tend_full_merge(files, upkeep).await?;
+        self.start_steps(files, &mut upkeep.merges).await
+    }
+
+    /// Publishes whether background work is blocked, and the free space that it lacks.
+    fn report_blocked(&self, upkeep: &Upkeep) {
+        let lacking_bytes = upkeep
+            .merges
+            .lacking_bytes
+            .max(upkeep.compaction_lacking_bytes)
+            .max(self.collector.lacking_bytes());
+
+        let mut stats = self.run_stats();
+        if lacking_bytes > 0 && stats.merge_lacking_bytes == 0 {
+            tracing::warn!(lacking_bytes, "a merge or conversion waits for more free disk space");
+        }
+        stats.merge_lacking_bytes = lacking_bytes;
+        stats.is_blocked = lacking_bytes > 0 || upkeep.merges.is_blocked || upkeep.has_conversion_failed;
     }
 
     async fn shut_down(self: &Arc<Self>, files: Arc<StoreFiles>, mut upkeep: Upkeep) {
@@ -261,6 +283,7 @@ impl Log {
         needed: u128,
     ) -> Result<(), StoreError> {
         let sequence_number = self.serving.view.sequence_number();
+        let scheduled_from_ms = self.full_merges.scheduled_from_ms();
         let begin = move |file: &Tables| {
             let transaction = file.begin()?;
             if sequence_number > 0 {
@@ -269,6 +292,7 @@ impl Log {
             // Record the last batch with the Bloom filter's additions, or a restart would not find the flushed rows.
             transaction.mark_applied(u128::from(applied))?;
             transaction.mark(FIRST_MARK, needed)?;
+            transaction.mark(FULL_MERGE_MARK, scheduled_from_ms.into())?;
             Ok(transaction)
         };
         if files.all()[number].layout() == Layout::Runs {

@@ -2,7 +2,9 @@
 //! log.
 
 use super::{Log, Taking};
-use crate::{Lsn, StoreError, log::record_bytes, memtable::Folded, row::Share, stored::Stored};
+use crate::{
+    Lsn, StoreError, files::file_of, log::record_bytes, memtable::Folded, row::Share, stored::Stored,
+};
 use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
 
 /// The active memtable is folded at `1 / FRESH_SHARE` of the memory limit. Two such memtables and two folded ones fit
@@ -54,7 +56,9 @@ impl Log {
         let Some(frozen) = self.serving.view.freeze() else { return Ok(()) };
         self.hurry();
         self.until_durable(frozen.last).await?;
-        let (view, config) = (Arc::clone(&self.serving.view), self.serving.config.log.clone());
+        let view = Arc::clone(&self.serving.view);
+        let configs: Vec<_> =
+            self.layouts().iter().map(|layout| self.serving.config.log.for_layout(*layout)).collect();
         let locations = Arc::clone(&self.locations);
         let fold = move || {
             let last =
@@ -67,6 +71,7 @@ impl Log {
 
                 let value = whole.value.as_ref()?;
                 let place = || locations.place(whole.queued, record_bytes(key.len(), value.len()));
+                let config = &configs[file_of(key, configs.len())];
                 Some(match config.keeps_in_log(key, value).then(place).flatten() {
                     Some(place) => Stored::There(place, Share::of(value)),
                     None => Stored::Here(value.clone()),

@@ -12,7 +12,7 @@ use crate::{
         MergeOutput, MergeStep, RunSet,
         policy::{self, MergeGoal},
     },
-    space::slow_at,
+    space::{WorkRoom, slow_at},
     tables::{Layout, Tables},
 };
 use std::{
@@ -42,6 +42,8 @@ pub(super) struct Merges {
     /// No step starts before this time, after one has lacked disk space or file descriptors.
     paused_until: Option<Instant>,
     pub(super) is_blocked: bool,
+    /// The further free space with which a blocked merge would start.
+    pub(super) lacking_bytes: u64,
 }
 
 struct RunningStep {
@@ -61,9 +63,9 @@ impl Merges {
 }
 
 impl Log {
-    /// Commits the merge steps that have finished, and starts those that are due.
-    pub(super) async fn tend_merges(
-        self: &Arc<Self>,
+    /// Commits the merge steps that have finished.
+    pub(super) async fn commit_steps(
+        &self,
         files: &Arc<StoreFiles>,
         merges: &mut Merges,
     ) -> Result<(), StoreError> {
@@ -94,10 +96,6 @@ impl Log {
                 Err(error) => return Err(error),
             }
         }
-
-        if merges.paused_until.is_none_or(|until| until <= self.serving.env.now()) {
-            self.start_steps(files, merges).await?;
-        }
         Ok(())
     }
 
@@ -108,6 +106,7 @@ impl Log {
         output: MergeOutput,
     ) -> Result<(), StoreError> {
         let is_last = output.is_last();
+        let has_oldest = output.has_oldest;
         let written_bytes: u64 = output.files.iter().map(|file| file.bytes()).sum();
         let before = files.run_bytes();
 
@@ -127,14 +126,25 @@ impl Log {
         self.run_stats().merges += u64::from(is_last);
         self.run_stats().merged_bytes += written_bytes;
         self.count_data(files);
+        if is_last && has_oldest {
+            self.full_merges.note_rewrite_done(number);
+        }
+        if self.serving.space.is_full() {
+            self.serving.space.refresh().await;
+        }
         Ok(())
     }
 
-    async fn start_steps(
+    /// Starts the merge steps that are due.
+    pub(super) async fn start_steps(
         self: &Arc<Self>,
         files: &Arc<StoreFiles>,
         merges: &mut Merges,
     ) -> Result<(), StoreError> {
+        if merges.paused_until.is_some_and(|until| until > self.serving.env.now()) {
+            return Ok(());
+        }
+
         // Steps start only between flushes, so a store that flushes without a break needs many at once.
         let is_pressed = self.are_merges_urgent() || self.is_flush_due();
         let steps_max = if is_pressed { URGENT_STEPS_AT_ONCE } else { STEPS_AT_ONCE };
@@ -143,35 +153,71 @@ impl Log {
         }
 
         let goal = self.merge_goal();
+        let focus = self.file_to_merge_whole(files);
         let idle_files =
             files.all().iter().enumerate().filter(|(number, _)| !merges.running.contains_key(number));
         let mut due: Vec<_> = idle_files
             .filter_map(|(number, file)| {
                 let runs = file.runs()?;
+                let goal = if focus == Some(number) { MergeGoal::Everything } else { goal };
                 Some((number, policy::next_merge(&runs, goal)?, runs))
             })
             .collect();
-        due.sort_by_key(|(_, _, runs)| Reverse(runs.count()));
+        due.sort_by_key(|(number, _, runs)| Reverse((focus == Some(*number), runs.count())));
         merges.is_blocked = false;
+        merges.lacking_bytes = 0;
         if due.is_empty() {
             return Ok(());
         }
 
-        let room_bytes = self.room_for_merges(files).await?;
+        let room = self.room_for_merges(files).await?;
+        let mut lacking_bytes = u64::MAX;
         for (number, inputs, runs) in due {
             let taken_bytes = merges.running.values().map(|step| step.needed_bytes).sum();
             let file_bytes_max = files.run_folder().file_bytes_max(runs.bytes());
+            let wanted_bytes = policy::needed_bytes(&runs, inputs.clone(), file_bytes_max);
+            lacking_bytes = lacking_bytes.min(room.lacking_bytes(wanted_bytes));
+
             if merges.running.len() < steps_max
                 && let Some((inputs, needed_bytes)) =
-                    policy::fit(&runs, inputs, file_bytes_max, room_bytes.saturating_sub(taken_bytes))
+                    policy::fit(&runs, inputs, file_bytes_max, room.bytes().saturating_sub(taken_bytes))
             {
+                if inputs.start == 0 {
+                    self.full_merges.note_rewrite_begun(number);
+                }
                 let file = Arc::clone(&files.all()[number]);
                 let outcome = self.spawn_step(Arc::clone(&file), runs, inputs);
                 merges.running.insert(number, RunningStep { file, needed_bytes, outcome });
             }
         }
-        merges.is_blocked = merges.running.is_empty();
+        if merges.running.is_empty() {
+            merges.is_blocked = true;
+            merges.lacking_bytes = lacking_bytes;
+        }
         Ok(())
+    }
+
+    /// Returns the data file whose runs a full disk or a full merge needs merged, whatever their share of garbage.
+    ///
+    /// It is one at a time, because each unfinished merge takes space.
+    fn file_to_merge_whole(&self, files: &StoreFiles) -> Option<usize> {
+        let garbage_bytes = self.run_stats().garbage_bytes;
+        let needs_space = self.serving.space.needs_garbage_freed(garbage_bytes);
+        if !needs_space && self.full_merges.log_goal().is_none() {
+            return None;
+        }
+
+        let sets =
+            || files.all().iter().enumerate().filter_map(|(number, file)| Some((number, file.runs()?)));
+        let chosen = if let Some(unfinished) = sets().find(|(_, runs)| runs.is_merging_oldest()) {
+            Some(unfinished)
+        } else if needs_space {
+            sets().max_by_key(|(_, runs)| runs.garbage_bytes())
+        } else {
+            let awaited = sets().filter(|(number, _)| self.full_merges.awaits(*number));
+            awaited.min_by_key(|(_, runs)| runs.oldest_file_id())
+        };
+        chosen.map(|(number, _)| number)
     }
 
     fn merge_goal(&self) -> MergeGoal {
@@ -183,16 +229,15 @@ impl Log {
         }
     }
 
-    /// Returns the free space that merges may use. That includes most of the reserve, since only they free the space of
-    /// removed rows.
-    async fn room_for_merges(&self, files: &Arc<StoreFiles>) -> Result<u64, StoreError> {
+    async fn room_for_merges(&self, files: &Arc<StoreFiles>) -> Result<WorkRoom, StoreError> {
         let disk = self.serving.env.disk();
         let files = Arc::clone(files);
         // If the free space is unknown, a step finds out by writing.
         let free_bytes = self.serving.block(move || Ok(files.free_bytes(&*disk).unwrap_or(u64::MAX))).await?;
 
-        let spared_bytes = (self.serving.config.disk_reserve_bytes / 8).min(free_bytes / 2);
-        Ok(free_bytes.saturating_sub(spared_bytes + self.serving.view.memtable_bytes()))
+        let mut room = self.serving.space.work_room();
+        room.free_bytes = free_bytes;
+        Ok(room)
     }
 
     fn spawn_step(
@@ -266,6 +311,8 @@ impl Log {
         stats.btree_files = (files.all().len() - sets.len()) as u64;
         stats.is_converting = stats.btree_files > 0 && files.layout() == Layout::Runs;
         self.runs_max.store(stats.runs_max, Relaxed);
+        drop(stats);
+        *self.layouts() = files.all().iter().map(|file| file.layout()).collect();
 
         // The configured reserve covers the merges of files of the smallest size.
         let folder = files.run_folder();

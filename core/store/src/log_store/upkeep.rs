@@ -1,7 +1,7 @@
 //! Background maintenance between flushes: persists lost ranges, rebuilds Bloom filters, recounts leaf hashes and
 //! compacts data files.
 
-use super::{Log, merging::Merges};
+use super::{Log, full_merge::Initiator, merging::Merges};
 use crate::{
     StoreError,
     compaction::{
@@ -30,11 +30,21 @@ pub(super) struct Upkeep {
     /// The compaction policy of each file.
     policies: Vec<Policy>,
     pub(super) merges: Merges,
-    /// Whether a conversion to sorted runs lacks disk space, or has failed.
-    pub(super) is_conversion_blocked: bool,
+    pub(super) has_conversion_failed: bool,
+    /// The further free space that a conversion, or the compaction of a full merge, waits for.
+    pub(super) compaction_lacking_bytes: u64,
+    /// Whether a conversion has left small values in the log.
+    has_small_values_in_log: bool,
 }
 
 impl Upkeep {
+    /// Allows compactions again after one has failed.
+    pub(super) fn retry_compactions(&mut self) {
+        if self.policies.iter().any(Policy::is_disabled) {
+            self.policies.clear();
+        }
+    }
+
     /// Abandons maintenance of a lost file, and returns the state for the caller to drop. Any partial compaction output
     /// is deleted before the next compaction starts.
     pub(super) fn forget(&mut self, number: usize) -> impl Send + use<> {
@@ -142,24 +152,37 @@ impl Log {
 
     /// Starts compacting the first eligible file. Returns whether a compaction started.
     async fn begin(&self, files: &Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
+        upkeep.compaction_lacking_bytes = 0;
         let load = self.load();
-        let is_due = |(policy, file): (&mut Policy, &Arc<Tables>)| {
+        let is_due = |(number, (policy, file)): (usize, (&mut Policy, &Arc<Tables>))| {
             let size = |live_bytes| FileSize { file_bytes: file.file_bytes(), live_bytes };
-            let converts = file.layout() != files.layout() && !policy.is_disabled();
-            converts
-                || file.layout() != Layout::Runs
-                    && file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load))
+            let is_needed = file.layout() != files.layout() || self.full_merges.awaits(number);
+            file.layout() != Layout::Runs
+                && (is_needed && !policy.is_disabled()
+                    || file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load)))
         };
-        let Some(number) = upkeep.policies.iter_mut().zip(files.all()).position(is_due) else {
+        let Some(number) = upkeep.policies.iter_mut().zip(files.all()).enumerate().position(is_due) else {
             return Ok(false);
         };
-        let (disk, of) = (self.serving.env.disk(), Arc::clone(files));
+
+        let disk = self.serving.env.disk();
+        let of = Arc::clone(files);
         let reserve = self.serving.config.disk_reserve_bytes;
-        match self.serving.block(move || Ok(Compaction::begin(&*disk, &of, number, reserve))).await? {
-            Ok(compaction) => upkeep.compaction = compaction,
+        let memtable_bytes = self.serving.view.memtable_bytes();
+        let begin = move || Ok(Compaction::begin(&*disk, &of, number, reserve, memtable_bytes));
+        match self.serving.block(begin).await? {
+            Ok(compaction) => {
+                upkeep.compaction = Some(compaction);
+                upkeep.has_conversion_failed = false;
+                self.full_merges.note_rewrite_begun(number);
+            }
+            Err(CompactionError::NoRoom { lacking_bytes }) => {
+                if files.layout() == Layout::Runs || self.full_merges.awaits(number) {
+                    upkeep.compaction_lacking_bytes = lacking_bytes;
+                }
+            }
             Err(error) => self.give_up(files, upkeep, number, &error).await?,
         }
-        upkeep.is_conversion_blocked = files.layout() == Layout::Runs && upkeep.compaction.is_none();
         Ok(upkeep.compaction.is_some())
     }
 
@@ -171,6 +194,7 @@ impl Log {
         compaction: Compaction,
     ) -> Result<(), StoreError> {
         let number = compaction.number;
+        upkeep.has_small_values_in_log |= compaction.leaves_small_values();
         let (disk, of) = (self.serving.env.disk(), Arc::clone(files));
         let finished = self.serving.block(move || Ok(compaction.finish(&*disk, &of))).await?;
         let new = match finished {
@@ -193,6 +217,7 @@ impl Log {
         counts.compactions.fetch_add(1, Relaxed);
         counts.compacted_bytes.fetch_add(before.saturating_sub(after), Relaxed);
         counts.file_bytes.store(files.bytes(), Relaxed);
+        self.full_merges.note_rewrite_done(number);
         tracing::info!(number, before, after, "compacted a data file");
         if converts && files.all().iter().all(|file| file.layout() == Layout::Blocks) {
             tracing::info!("all data files are compressed");
@@ -205,6 +230,10 @@ impl Log {
             self.count_data(files);
             if self.run_stats().btree_files == 0 {
                 tracing::info!("all data files have sorted runs");
+                // Collection now moves small values into the runs, and frees each segment as it goes.
+                if upkeep.has_small_values_in_log {
+                    self.request_full_merge(Initiator::Store);
+                }
             }
         }
         Ok(())
@@ -236,7 +265,8 @@ impl Log {
         error: &CompactionError,
     ) -> Result<(), StoreError> {
         tracing::warn!(number, %error, "cannot compact a data file; the next start tries again");
-        upkeep.is_conversion_blocked = files.layout() == Layout::Runs;
+        upkeep.has_conversion_failed = files.layout() == Layout::Runs;
+        self.full_merges.note_rewrite_failed(number);
         // The policies are reset when another file is lost, which can happen during a compaction.
         if let Some(policy) = upkeep.policies.get_mut(number) {
             policy.disable();

@@ -6,7 +6,7 @@ use twox_hash::xxhash3_64;
 /// The bytes that a frame adds to its payload.
 pub(super) const CHECKSUM_BYTES: usize = 8;
 
-pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
+pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
@@ -14,16 +14,16 @@ pub(super) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number.to_le_bytes()[0]);
 }
 
-pub(super) fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
 /// The unread part of a buffer. Its methods return `None` for malformed input.
-pub(super) struct Decoder<'a>(pub(super) &'a [u8]);
+pub(crate) struct Decoder<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Decoder<'a> {
-    pub(super) fn number<N: TryFrom<u64>>(&mut self) -> Option<N> {
+    pub(crate) fn number<N: TryFrom<u64>>(&mut self) -> Option<N> {
         let mut number = 0;
         let mut shift = 0;
         loop {
@@ -43,20 +43,20 @@ impl<'a> Decoder<'a> {
         Some(taken)
     }
 
-    pub(super) fn string(&mut self) -> Option<&'a [u8]> {
+    pub(crate) fn string(&mut self) -> Option<&'a [u8]> {
         let len = self.number()?;
         self.take(len)
     }
 }
 
 /// Appends a frame. Its checksum depends on the file's id and the offset, so a misdirected read or write is detected.
-pub(super) fn put_frame(out: &mut Vec<u8>, file_id: u64, offset: u64, payload: &[u8]) {
+pub(crate) fn put_frame(out: &mut Vec<u8>, file_id: u64, offset: u64, payload: &[u8]) {
     out.extend_from_slice(&checksum(file_id, offset, payload));
     out.extend_from_slice(payload);
 }
 
 /// Returns the payload of an intact frame.
-pub(super) fn open_frame(file_id: u64, offset: u64, frame: &[u8]) -> Option<&[u8]> {
+pub(crate) fn open_frame(file_id: u64, offset: u64, frame: &[u8]) -> Option<&[u8]> {
     let (sum, payload) = frame.split_first_chunk()?;
     (*sum == checksum(file_id, offset, payload)).then_some(payload)
 }

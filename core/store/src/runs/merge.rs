@@ -34,6 +34,7 @@ pub(crate) struct MergeStep {
     writer: RunWriter,
     read_bytes_max: u64,
     dropped_marker_bytes: u64,
+    has_oldest: bool,
 }
 
 impl MergeStep {
@@ -44,6 +45,7 @@ impl MergeStep {
         let rows = MergedRows::new(&merged, Bound::Unbounded, Bound::Unbounded, ScanMode::Copy)?;
         Ok(Self {
             older: RunSet(runs.0[..inputs.start].to_vec()),
+            has_oldest: inputs.start == usize::from(merged.0[0].is_merging()),
             inputs,
             writer: RunWriter::new(shelf, file_bytes_max),
             read_bytes_max: rows.read_bytes() + file_bytes_max * READ_FILES_MAX,
@@ -87,6 +89,7 @@ impl MergeStep {
     pub(crate) fn finish(self) -> Result<MergeOutput, StoreError> {
         Ok(MergeOutput {
             inputs: self.inputs,
+            has_oldest: self.has_oldest,
             files: self.writer.finish()?,
             floor: self.rows.next_key().map(Bytes::copy_from_slice),
             dropped_bytes: self.dropped_marker_bytes + self.rows.hidden_bytes,
@@ -97,6 +100,8 @@ impl MergeStep {
 /// The result of a step, which no list names yet.
 pub(crate) struct MergeOutput {
     inputs: Range<usize>,
+    /// Whether the merge includes the oldest run.
+    pub(crate) has_oldest: bool,
     pub(crate) files: Vec<Arc<RunFile>>,
     /// The first key that is not merged yet, or `None` after the last step.
     floor: Option<Bytes>,

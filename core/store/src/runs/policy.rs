@@ -1,7 +1,8 @@
 //! Merge policy: which runs of a data file to merge next.
 //!
 //! Size-tiered merging rewrites a row once each time its run grows fourfold, and leaves up to three runs per tier.
-//! Garbage is counted exactly, so only overwrites and removals cause merges of all runs.
+//! Flushes measure the rows that they replace or remove, so only those cause merges of all runs. That estimate uses
+//! uncompressed sizes, and omits overwritten index entries.
 
 use super::set::{Run, RunSet};
 use std::{ops::Range, sync::atomic::Ordering::Relaxed};
@@ -22,6 +23,8 @@ pub(crate) enum MergeGoal {
     Tidiness,
     /// The disk is nearly full: leave little garbage.
     Space,
+    /// All runs are to be merged, whatever that frees.
+    Everything,
 }
 
 /// Returns the inputs of the next merge step, if one is due.
@@ -37,6 +40,7 @@ pub(crate) fn next_merge(set: &RunSet, goal: MergeGoal) -> Option<Range<usize>> 
         MergeGoal::Throughput => 33,
         MergeGoal::Tidiness => 10,
         MergeGoal::Space => 5,
+        MergeGoal::Everything => return (!runs.is_empty()).then_some(0..runs.len()),
     };
     if set.garbage_bytes() * 100 > set.bytes() * garbage_percent {
         return Some(0..runs.len());
@@ -71,18 +75,20 @@ pub(crate) fn fit(
     room_bytes: u64,
 ) -> Option<(Range<usize>, u64)> {
     let continues = set.0[inputs.start].is_merging();
-    let needed_bytes = |first: usize| {
-        let runs = &set.0[first..inputs.end];
-        let is_all = runs.len() == set.0.len();
-        let output_bytes =
-            runs.iter().map(Run::bytes).sum::<u64>() - if is_all { set.garbage_bytes() } else { 0 };
-        // Each input keeps a partly merged file.
-        let largest = runs.iter().filter_map(|run| run.files.iter().map(|file| file.bytes()).max());
-        output_bytes.min(file_bytes_max + if continues { 0 } else { largest.sum() })
-    };
-
     let narrower = (inputs.start + 1..inputs.end - 1).filter(|_| !continues);
-    let mut choices =
-        [inputs.start].into_iter().chain(narrower).map(|first| (first..inputs.end, needed_bytes(first)));
-    choices.find(|(_, bytes)| *bytes <= room_bytes)
+    let choices = [inputs.start].into_iter().chain(narrower).map(|first| first..inputs.end);
+    let mut sized = choices.map(|inputs| (inputs.clone(), needed_bytes(set, inputs, file_bytes_max)));
+    sized.find(|(_, bytes)| *bytes <= room_bytes)
+}
+
+/// Returns the free space that a merge of `inputs` needs.
+pub(crate) fn needed_bytes(set: &RunSet, inputs: Range<usize>, file_bytes_max: u64) -> u64 {
+    let runs = &set.0[inputs];
+    let is_all = runs.len() == set.0.len();
+    let output_bytes =
+        runs.iter().map(Run::bytes).sum::<u64>() - if is_all { set.garbage_bytes() } else { 0 };
+
+    // Each input keeps a partly merged file.
+    let largest = runs.iter().filter_map(|run| run.files.iter().map(|file| file.bytes()).max());
+    output_bytes.min(file_bytes_max + if runs[0].is_merging() { 0 } else { largest.sum() })
 }

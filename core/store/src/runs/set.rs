@@ -145,6 +145,16 @@ impl RunSet {
         self.0.len() as u64
     }
 
+    /// Returns whether an unfinished merge includes the oldest run.
+    pub(crate) fn is_merging_oldest(&self) -> bool {
+        self.0.get(1).is_some_and(Run::is_merging)
+    }
+
+    /// Returns the lowest id of a file. Ids ascend with time.
+    pub(crate) fn oldest_file_id(&self) -> Option<u64> {
+        self.files().map(|file| file.layout.id).min()
+    }
+
     pub(crate) fn files(&self) -> impl Iterator<Item = &Arc<RunFile>> {
         self.0.iter().flat_map(|run| run.files.iter())
     }

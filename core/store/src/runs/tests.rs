@@ -241,3 +241,39 @@ fn decoders_survive_arbitrary_changes() {
     }
     assert!(accepted > 500, "{accepted}");
 }
+
+/// A delete replaces an object's index entry by one in another field. That must not enlarge the entries around it.
+#[test]
+fn a_few_index_entries_with_shorter_keys_add_little_to_a_run() {
+    const SHARDS: u64 = 16;
+    let run_bytes = |has_short_keys: bool| {
+        let sim = Sim::new(1);
+        let runs = ModelledRuns::new(&sim);
+        let mut rng = sim.rng("names");
+        let mut keys = std::collections::BTreeSet::new();
+        for shard in 0..SHARDS {
+            let mut names: Vec<_> = (0..400).map(|_| format!("{:016x}", rng.u64())).collect();
+            names.iter_mut().for_each(|name| *name = format!("$key/{name}/default/bucket/{name}"));
+            names.extend(has_short_keys.then(|| format!("~deleted/{shard:016x}")));
+            let at =
+                |name: String| RowKey { table: TableId(19), position: Position(shard), key: name.into() };
+            keys.extend(names.into_iter().map(|name| key::encode(&at(name))));
+        }
+
+        let mut writer = RunWriter::new(&runs.shelf, 1 << 20);
+        let mut row = PackedRow::default();
+        for key in &keys {
+            let entry = row::entry_checksum(&key[key::PREFIX_BYTES..], &[]).to_le_bytes();
+            row.pack(key, Some((&entry, Stamp(1))));
+            writer.push(&mut row).unwrap();
+        }
+        let mut set = RunSet::default();
+        set.push(writer.finish().unwrap(), 0);
+
+        assert!(keys.iter().all(|key| set.get::<StoreError>(key).unwrap().is_some()));
+        set.bytes()
+    };
+
+    let added_bytes = run_bytes(true) - run_bytes(false);
+    assert!(added_bytes < SHARDS * 500, "{added_bytes}");
+}

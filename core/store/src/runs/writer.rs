@@ -22,6 +22,8 @@ use std::{
 const BLOCK_BYTES: u64 = 7 << 10;
 /// Bounds the expanded size of a block whose rows compress well.
 const BLOCK_ROW_BYTES_MAX: u64 = 24 << 10;
+/// This many adjacent index entries with keys of one length are worth a block of their own.
+const ALIKE_ENTRIES_MIN: usize = 32;
 /// A section ends at this size of its index, or of its blocks.
 const INDEX_BYTES_MAX: usize = 3_800;
 const SECTION_BYTES_MAX: u64 = 1 << 20;
@@ -114,7 +116,10 @@ impl RunWriter {
                 DraftFile::create(&self.shelf, id)?
             }
         };
-        let bytes = draft.push_block(&self.rows[..self.row_count])?;
+        let mut bytes = 0;
+        for rows in split_unlike_entries(&self.rows[..self.row_count]) {
+            bytes += draft.push_block(rows)?;
+        }
 
         self.draft = Some(draft);
         self.row_bytes_max = (self.row_bytes * BLOCK_BYTES / bytes).clamp(BLOCK_BYTES, BLOCK_ROW_BYTES_MAX);
@@ -135,6 +140,31 @@ impl Drop for RunWriter {
     fn drop(&mut self) {
         self.created.iter().for_each(|path| self.shelf.folder.remove(path));
     }
+}
+
+/// Separates long stretches of index entries with keys of one length from their neighbors.
+///
+/// One entry of another index, such as a tombstone's, would spoil the columns of a whole block. A delete would then take
+/// more space than it frees.
+fn split_unlike_entries(rows: &[PackedRow]) -> Vec<&[PackedRow]> {
+    if !table_and_position(&rows[0].key).is_some_and(|(table, _)| table.holds_entries()) {
+        return vec![rows];
+    }
+
+    let mut blocks = Vec::new();
+    let mut mixed = 0..0;
+    for alike in rows.chunk_by(|one, next| one.key.len() == next.key.len()) {
+        let end = mixed.end + alike.len();
+        if alike.len() >= ALIKE_ENTRIES_MIN {
+            blocks.extend([&rows[mixed], alike]);
+            mixed = end..end;
+        } else {
+            mixed.end = end;
+        }
+    }
+    blocks.push(&rows[mixed]);
+    blocks.retain(|block| !block.is_empty());
+    blocks
 }
 
 /// A run file that is being written.

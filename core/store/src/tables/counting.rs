@@ -104,7 +104,11 @@ impl Transaction {
     pub(super) fn apply(&self, RowDeltas { sums, totals, values }: RowDeltas<'_>) -> Result<(), StoreError> {
         values.into_iter().for_each(|(segment, growth)| self.live_values().change(segment, growth));
         lock(&self.sums).add(&sums);
-        if self.counts_totals() { self.flaw.noted(guarded(|| totals.keep(&self.redb))) } else { Ok(()) }
+        if self.counts_totals() {
+            self.flaw.noted(guarded(|| totals.keep(&self.redb, self.layout)))
+        } else {
+            Ok(())
+        }
     }
 
     /// Computes the leaf hashes of a file that has none yet.

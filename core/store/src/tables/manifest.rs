@@ -27,7 +27,7 @@ use std::{
 /// Two tables, and so two pages, hold the list of runs under [`LIST_KEY`]. Without the list, all rows would be lost.
 pub(super) const LISTS: [TableDefinition<'static, &[u8], &[u8]>; 2] =
     [Layout::Runs.table(), TableDefinition::new("runs, spare")];
-const LIST_KEY: &[u8] = b"list";
+pub(super) const LIST_KEY: &[u8] = b"list";
 
 /// The runs of an open data file. Only the flush task changes them.
 pub(super) struct CurrentRuns {

@@ -1,16 +1,30 @@
 //! Key prefix totals of a data file, persisted in the same transactions as its rows.
+//!
+//! They are in a B-tree, which a manifest replaces by [runs of deltas](total_deltas) once it has many prefixes. Release
+//! 0.1.5 ignores those, so [`TOTALS_MARK`] then has a value for which that release recounts the rows.
 
-use super::{APPLIED_MARK, Tables, Transaction, guarded};
+use super::{
+    APPLIED_MARK, Layout, META, Tables, Transaction, guarded,
+    manifest::{LIST_KEY, LISTS},
+    total_deltas::{self, KeptDeltas},
+};
 use crate::{
     StoreError, TableId,
     totals::{ByClass, Families, Total, key_of_total, weigh_stored},
 };
-use redb::{ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use redb::{
+    ReadOnlyTable, ReadableDatabase as _, ReadableTable, ReadableTableMetadata as _, TableDefinition,
+};
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use twox_hash::xxhash3_64;
 
 const TOTALS: TableDefinition<'static, &[u8], (u64, u64)> = TableDefinition::new("totals");
 /// The metadata entry for the last batch that the totals cover. An earlier release writes rows without updating them.
 pub(super) const TOTALS_MARK: &str = "totals";
+/// A manifest updates up to this many totals in place. They fill a few dozen pages.
+const IN_PLACE_MAX: u64 = 1_024;
+/// The totals that one commit moves from the B-tree to the deltas.
+const MOVED_MAX: usize = 4_096;
 
 /// An accumulator for totals, or for deltas to them.
 pub(super) struct Counted<'a> {
@@ -38,11 +52,26 @@ impl<'a> Counted<'a> {
         }
     }
 
-    pub(super) fn keep(self, transaction: &redb::WriteTransaction) -> Result<(), redb::Error> {
+    pub(super) fn keep(
+        mut self,
+        transaction: &redb::WriteTransaction,
+        layout: Layout,
+    ) -> Result<(), redb::Error> {
         if self.by.is_empty() {
             return Ok(());
         }
         let mut kept = transaction.open_table(TOTALS)?;
+        let are_many = kept.len()?.max(self.by.len() as u64) > IN_PLACE_MAX;
+        if layout == Layout::Runs && (are_many || total_deltas::exist(transaction)?) {
+            for _ in 0..MOVED_MAX {
+                let Some((key, total)) = kept.pop_first()? else { break };
+                let (items, bytes) = total.value();
+                let delta = self.by.entry(key.value().to_vec()).or_default();
+                *delta = delta.plus(Total { items, bytes });
+            }
+            return total_deltas::add(transaction, &self.by);
+        }
+
         for (key, by) in self.by.into_iter().filter(|(_, by)| !by.is_nothing()) {
             let before = kept.get(key.as_slice())?.map(|total| total.value()).unwrap_or_default();
             let after = by.plus(Total { items: before.0, bytes: before.1 });
@@ -57,7 +86,10 @@ impl<'a> Counted<'a> {
 }
 
 /// The totals as of one commit.
-pub(crate) struct KeptTotals(Option<ReadOnlyTable<&'static [u8], (u64, u64)>>);
+pub(crate) struct KeptTotals {
+    in_place: Option<ReadOnlyTable<&'static [u8], (u64, u64)>>,
+    deltas: Option<KeptDeltas>,
+}
 
 impl KeptTotals {
     /// Adds the totals of the key prefixes in `table` that start with `beginning`. Blocks.
@@ -67,29 +99,42 @@ impl KeptTotals {
         table: TableId,
         beginning: &[u8],
     ) -> Result<(), StoreError> {
-        let Some(kept) = &self.0 else { return Ok(()) };
         let from = [&table.0.to_be_bytes(), beginning].concat();
-        guarded(|| {
-            for row in kept.range(from.as_slice()..)? {
-                let (key, total) = row?;
-                let (Some(n), true) = (key.value().last(), key.value().starts_with(&from)) else { break };
-                let (items, bytes) = total.value();
+        self.visit(&from, |key, total| {
+            if let Some(n) = key.last() {
                 let sum = all.entry(*n).or_default();
-                *sum = sum.plus(Total { items, bytes });
+                *sum = sum.plus(total);
             }
-            Ok(())
         })
     }
 
     fn all(&self) -> Result<BTreeMap<Vec<u8>, Total>, StoreError> {
-        let Some(kept) = &self.0 else { return Ok(BTreeMap::new()) };
+        let mut all = BTreeMap::<_, Total>::new();
+        self.visit(&[], |key, total| {
+            let sum = all.entry(key.to_vec()).or_default();
+            *sum = sum.plus(total);
+        })?;
+        all.retain(|_, total| !total.is_nothing());
+        Ok(all)
+    }
+
+    /// Visits the summands of the totals whose keys start with `from`.
+    fn visit(&self, from: &[u8], mut visit: impl FnMut(&[u8], Total)) -> Result<(), StoreError> {
         guarded(|| {
-            let rows = kept.range::<&[u8]>(..)?.map(|row| {
+            if let Some(deltas) = &self.deltas {
+                deltas.visit(from, &mut visit)?;
+            }
+
+            let Some(in_place) = &self.in_place else { return Ok(()) };
+            for row in in_place.range(from..)? {
                 let (key, total) = row?;
+                if !key.value().starts_with(from) {
+                    break;
+                }
                 let (items, bytes) = total.value();
-                Ok((key.value().to_vec(), Total { items, bytes }))
-            });
-            rows.collect()
+                visit(key.value(), Total { items, bytes });
+            }
+            Ok(())
         })
     }
 }
@@ -98,7 +143,14 @@ impl Tables {
     /// Returns whether the totals found on open match the rows.
     pub(super) fn has_totals(&self, is_empty: bool) -> Result<bool, redb::Error> {
         let counted = self.meta(TOTALS_MARK)?;
-        Ok(is_empty || (counted.is_some() && counted == self.meta(APPLIED_MARK)?))
+        let applied = self.meta(APPLIED_MARK)?;
+        let transaction = self.database.begin_read()?;
+        if KeptDeltas::open(&transaction)?.is_none() {
+            return Ok(is_empty || (counted.is_some() && counted == applied));
+        }
+
+        let Some(applied) = applied else { return Ok(false) };
+        Ok(counted == Some(mark_of_deltas(applied, &transaction.open_table(LISTS[0])?)?))
     }
 
     /// Returns the file's totals, or `None` if they have not been counted.
@@ -106,11 +158,15 @@ impl Tables {
         if !self.knows_totals.load(Relaxed) {
             return Ok(None);
         }
-        let kept = guarded(|| match self.database.begin_read()?.open_table(TOTALS) {
-            Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
-            kept => Ok(Some(kept?)),
+        let kept = guarded(|| {
+            let transaction = self.database.begin_read()?;
+            let in_place = match transaction.open_table(TOTALS) {
+                Err(redb::TableError::TableDoesNotExist(_)) => None,
+                table => Some(table?),
+            };
+            Ok(KeptTotals { in_place, deltas: KeptDeltas::open(&transaction)? })
         });
-        Ok(Some(KeptTotals(self.noted(kept)?)))
+        self.noted(kept).map(Some)
     }
 
     /// Persists recounted totals unless they match the stored ones. Returns whether totals were known before, and
@@ -129,9 +185,7 @@ impl Tables {
         }
         let transaction = self.begin()?;
         transaction.replace_totals(counted)?;
-        if let Some(applied) = self.mark(APPLIED_MARK)? {
-            transaction.mark(TOTALS_MARK, applied)?;
-        }
+        transaction.mark_totals()?;
         transaction.commit()?;
         self.knows_totals.store(true, Relaxed);
         Ok((was_known, was_known))
@@ -142,7 +196,35 @@ impl Transaction {
     fn replace_totals(&self, by: Counted<'_>) -> Result<(), StoreError> {
         self.flaw.noted(guarded(|| {
             self.redb.delete_table(TOTALS)?;
-            by.keep(&self.redb)
+            total_deltas::clear(&self.redb)?;
+            by.keep(&self.redb, self.layout)
         }))
     }
+
+    /// Records that the totals match the rows. It must follow the transaction's other changes.
+    pub(super) fn mark_totals(&self) -> Result<(), StoreError> {
+        self.flaw.noted(guarded(|| {
+            let mut meta = self.redb.open_table(META)?;
+            let Some(applied) = meta.get(APPLIED_MARK)?.map(|mark| mark.value()) else { return Ok(()) };
+            let mark = match total_deltas::exist(&self.redb)? {
+                true => mark_of_deltas(applied, &self.redb.open_table(LISTS[0])?)?,
+                false => applied,
+            };
+
+            if meta.get(TOTALS_MARK)?.map(|known| known.value()) != Some(mark) {
+                meta.insert(TOTALS_MARK, mark)?;
+            }
+            Ok(())
+        }))
+    }
+}
+
+/// Returns [`TOTALS_MARK`] for a manifest with deltas. Its upper half is a hash of the list of runs, because the recovery
+/// of a release that ignores the deltas may add rows before it records their batch.
+fn mark_of_deltas(
+    applied: u128,
+    lists: &impl ReadableTable<&'static [u8], &'static [u8]>,
+) -> Result<u128, redb::Error> {
+    let hash = lists.get(LIST_KEY)?.map_or(0, |list| xxhash3_64::Hasher::oneshot(list.value()));
+    Ok(u128::from(hash | 1) << 64 | applied)
 }

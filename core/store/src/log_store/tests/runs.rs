@@ -6,7 +6,7 @@ use crate::{RedbStore, conformance::dump, inspect::locate_block};
 const ROWS: u64 = 400;
 const RING: (Position, Position) = (Position(0), Position(u64::MAX));
 
-fn config() -> StoreConfig {
+pub(super) fn config() -> StoreConfig {
     let families = Families::of([(TableId(0), (|_| 3) as FamilyOf)]);
     let log = LogConfig {
         store_files: 1,
@@ -49,7 +49,7 @@ pub(super) fn everything() -> RangeQuery {
     }
 }
 
-async fn restart_with(sim: &Sim, config: StoreConfig, runs: Option<bool>) -> LogStore {
+pub(super) async fn restart_with(sim: &Sim, config: StoreConfig, runs: Option<bool>) -> LogStore {
     sim.kill(0);
     LogStore::open_with(
         &sim.node_env(0),
