@@ -112,7 +112,7 @@ pub(crate) enum Command {
     Quota(quota::Command),
     /// Show the number of objects and bytes in each bucket
     Usage(usage::Options),
-    /// Inspect the data directory of a stopped node
+    /// Inspect a stopped node's data directory, or merge the files of running nodes
     #[command(subcommand)]
     Store(store::Command),
     /// Benchmark a cluster: throughput, latency and errors of gets and puts

@@ -237,6 +237,7 @@ rondel usage --month 2026-12 --csv > december.csv
 rondel store log /var/lib/rondel
 rondel store verify /var/lib/rondel
 rondel store accept-loss /var/lib/rondel
+rondel store merge --admin db1:8093,db2:8093,db3:8093
 rondel bench --seconds 10
 rondel new tea-time
 rondel config check --config rondel.toml

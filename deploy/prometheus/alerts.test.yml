@@ -891,6 +891,20 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: a conversion waits for disk space, and gets it
+    interval: 1m
+    input_series:
+      - { series: 'rondel_core_store_merges_blocked{job="rondel", instance="a"}', values: 1x14 0x10 }
+      - { series: 'rondel_core_store_merge_lacking_bytes{job="rondel", instance="a"}', values: 3145728x14 0x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="RondelMergeLacksSpace"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
   - name: a key file disappears, its node restarts, and the file is restored
     interval: 1m
     input_series:

@@ -70,6 +70,8 @@ fn a_stranger_and_a_wrong_grant_are_refused_on_every_interface() {
     assert_eq!((as_viewer("/v1/log/slow", &[]), as_viewer("/v1/log/level", &[])), (403, 200));
     assert_eq!((as_viewer("/v1/top", &[]), as_viewer("/v1/staleness", &[])), (403, 200));
     assert_eq!(as_viewer("/v1/staleness/probe", &["-H", "content-type: application/json", "-d", "{}"]), 403);
+    assert_eq!(as_viewer("/v1/store/merge", &[]), 200);
+    assert_eq!(as_viewer("/v1/store/merge", &["-H", "content-type: application/json", "-d", "{}"]), 403);
     let look_up = format!("https://{}/v1/object?bucket=carts&key=k", node.admin());
     let seen_by_bob = || curl.ask(&["--cacert", "ca.pem", "-u", "bob:kane", &look_up]);
     let (status, told) = seen_by_bob();

@@ -1,4 +1,4 @@
-//! Offline inspection of a node's files.
+//! Offline inspection of a node's files, and their full merge.
 
 use crate::{
     alerts::Prometheus,
@@ -148,6 +148,41 @@ fn what_no_other_member_has_can_be_given_up() {
     dev.kv(&["get", "rot", "key 1"]).fails(4, &["not found"]);
     dev.kv(&["put", "rot", "key 1", "new"]).ok();
     assert_eq!(dev.kv(&["get", "rot", "key 0"]).ok(), "value 0 of rot");
+}
+
+#[test]
+fn a_full_merge_removes_a_deleted_value_from_the_nodes_that_it_names() {
+    // Without repetition, so that compression leaves it recognizable.
+    const SECRET: &str = "q7Zx1Lw9Vb3Nk5Ty8Hd2Rm6Gc4Jp0Fs";
+    let dev = Dev::start(2);
+    dev.kv(&["put", "b", "secret", SECRET]).ok();
+    dev.load("b", RECORDS);
+    dev.kv(&["delete", "b", "secret"]).ok();
+    let holds_secret = |name| has_text(&dev.data(name).join("store"), SECRET);
+    assert!(holds_secret("node1") && holds_secret("node2"));
+
+    let of_one = rondel(["store", "merge", "--admin", &dev.address("node1", "admin")]);
+    assert_eq!(of_one.warns(&["deleted values stay on node2"]), "node1: merged\n");
+    assert!(!holds_secret("node1") && holds_secret("node2"));
+
+    let of_all = rondel(["store", "merge", "--admin", &dev.admins().join(",")]);
+    assert_eq!(of_all.ok(), "node1: merged\nnode2: merged\n");
+    assert!(!holds_secret("node2"));
+    assert_eq!(dev.kv(&["get", "b", "key 0"]).ok(), "value 0 of b");
+
+    let admins = dev.admins().join(",");
+    dev.steer("kill", "node2").ok();
+    let of_survivor = rondel(["store", "merge", "--admin", &admins]);
+    assert_eq!(of_survivor.out, "node1: merged\n");
+    of_survivor.fails(5, &["deleted values stay on node2"]);
+}
+
+fn has_text(path: &Path, text: &str) -> bool {
+    if path.is_dir() {
+        return fs::read_dir(path).unwrap().any(|entry| has_text(&entry.unwrap().path(), text));
+    }
+    // A running node may have deleted the file since it was listed.
+    fs::read(path).is_ok_and(|bytes| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
 }
 
 /// Imports records and kills the node. The import may fit into one group commit, whose corruption looks like a torn

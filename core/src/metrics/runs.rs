@@ -1,6 +1,6 @@
 //! Metrics of the store's sorted runs, their merges, and the delay of writes.
 
-use crate::store::RunStats;
+use crate::store::{FullMergeStats, RunStats};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 use std::time::Duration;
 
@@ -13,6 +13,10 @@ pub(crate) struct RunMetrics {
     merges: Counter,
     merged_bytes: Counter,
     is_blocked: Gauge,
+    merge_lacking_bytes: Gauge,
+    write_lacking_bytes: Gauge,
+    full_merges: Counter,
+    full_merge_left_bytes: Gauge,
     btree_files: Gauge,
     is_converting: Gauge,
     index_bytes: Gauge,
@@ -52,6 +56,22 @@ impl RunMetrics {
                 "rondel_core_store_merges_blocked",
                 Unit::Count,
                 "1 while a merge or conversion lacks disk space or file descriptors",
+            ),
+            merge_lacking_bytes: gauge(
+                "rondel_core_store_merge_lacking_bytes",
+                Unit::Bytes,
+                "further free disk space that a merge or conversion waits for",
+            ),
+            write_lacking_bytes: gauge(
+                "rondel_core_store_write_lacking_bytes",
+                Unit::Bytes,
+                "further free disk space that a full disk needs to accept writes",
+            ),
+            full_merges: counter("rondel_core_store_full_merges_total", Unit::Count, "full merges completed"),
+            full_merge_left_bytes: gauge(
+                "rondel_core_store_full_merge_left_bytes",
+                Unit::Bytes,
+                "size of the files that a running full merge has yet to rewrite",
             ),
             btree_files: gauge(
                 "rondel_core_store_btree_files",
@@ -99,11 +119,18 @@ impl RunMetrics {
         self.merges.absolute(stats.merges);
         self.merged_bytes.absolute(stats.merged_bytes);
         self.is_blocked.set(f64::from(u8::from(stats.is_blocked)));
+        self.merge_lacking_bytes.set(stats.merge_lacking_bytes as f64);
+        self.write_lacking_bytes.set(stats.write_lacking_bytes as f64);
         self.btree_files.set(stats.btree_files as f64);
         self.is_converting.set(f64::from(u8::from(stats.is_converting)));
         self.index_bytes.set(stats.index_bytes as f64);
         self.index_cache_bytes.set(stats.index_cache_bytes as f64);
         self.index_reads.absolute(stats.index_reads);
         self.write_delay.set(write_delay.as_secs_f64());
+    }
+
+    pub(crate) fn publish_full_merges(&self, stats: FullMergeStats) {
+        self.full_merges.absolute(stats.completed);
+        self.full_merge_left_bytes.set(stats.left_bytes as f64);
     }
 }

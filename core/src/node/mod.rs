@@ -14,6 +14,7 @@ mod consensus;
 mod context;
 mod deprecated;
 mod feeds;
+mod full_merge;
 mod gc_horizon;
 mod lifecycle;
 mod links;

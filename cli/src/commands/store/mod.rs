@@ -1,7 +1,8 @@
-//! `rondel store`: offline inspection and repair of a stopped node's files.
+//! `rondel store`: offline inspection and repair of a stopped node's files, and full merges on running nodes.
 
 mod accept_loss;
 mod log;
+mod merge;
 mod verify;
 
 use crate::{failure::Advise, output::Output, rt};
@@ -22,6 +23,8 @@ pub(crate) enum Command {
     Verify(verify::Options),
     /// Accept the loss of data that no other member has: treat it as never written
     AcceptLoss(accept_loss::Options),
+    /// Remove deleted and overwritten values from the disks of running nodes now
+    Merge(merge::Options),
 }
 
 /// Which store.
@@ -37,6 +40,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
         Command::Log(options) => log::run(&options, output),
         Command::Verify(options) => verify::run(&options, output),
         Command::AcceptLoss(options) => accept_loss::run(&options, output),
+        Command::Merge(options) => merge::run(&options, output),
     }
 }
 

@@ -306,6 +306,7 @@ impl Node {
         metrics.workers.publish(&self.shared.env);
         metrics.value_log.publish(self.shared.durable.value_log_stats());
         metrics.runs.publish(self.shared.durable.run_stats(), self.shared.durable.write_delay());
+        metrics.runs.publish_full_merges(self.shared.durable.full_merge_stats().unwrap_or_default());
         metrics.store_backlog_bytes.set(stats.backlog_bytes as f64);
         metrics.store_frozen_bytes.set(stats.frozen_bytes as f64);
         metrics.store_log_bytes.set(stats.log_bytes as f64);

@@ -277,10 +277,20 @@ groups:
           description: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free."
           runbook: docs/operating/monitoring.md#a-disk-is-nearly-full
 
+      - alert: RondelMergeLacksSpace
+        expr: rondel_core_store_merge_lacking_bytes > 0 unless on (job, instance) rondel_disk_full == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Deleted data stays on the disk of one node, and its writes may be delayed and then refused.
+          description: "A merge or conversion on {{ $labels.instance }} waits for {{ $value | humanize1024 }}B more of free disk space."
+          runbook: docs/operating/operations.md#merges-are-behind
+
       - alert: RondelMergesBehind
         expr: |
           (rondel_core_store_runs > 32 or rondel_core_store_merges_blocked == 1)
             unless on (job, instance) rondel_disk_full == 1
+            unless on (job, instance) ALERTS{alertname="RondelMergeLacksSpace", alertstate="firing"}
         for: 10m
         labels: { severity: warning }
         annotations:

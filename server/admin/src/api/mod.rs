@@ -30,5 +30,6 @@ pub mod search;
 pub mod security;
 pub mod staleness;
 pub mod status;
+pub mod store;
 pub mod vitals;
 pub mod workers;

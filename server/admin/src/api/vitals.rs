@@ -109,6 +109,10 @@ pub struct DataFiles {
     pub runs_max: u64,
     /// Whether a merge or a conversion lacks disk space or file descriptors.
     pub is_blocked: bool,
+    /// The further free disk space that a merge or a conversion waits for, or 0.
+    pub merge_lacking_bytes: u64,
+    /// The further free disk space that writes need, or 0 unless the disk is full.
+    pub write_lacking_bytes: u64,
     /// Whether they are B-trees, and no conversion to sorted runs is under way.
     pub is_unconverted: bool,
     /// The memory that all block indexes and filters would take.

@@ -24,11 +24,21 @@ pub(super) fn findings(node: &NodeStatus) -> Vec<Finding> {
 fn merges(name: &str, vitals: &Vitals) -> Option<Finding> {
     let files = &vitals.data_files;
     if files.is_blocked {
+        let (lacking, remedy) = match files.merge_lacking_bytes {
+            0 => (
+                "disk space or file descriptors".to_owned(),
+                "free disk space, or raise the open file limit (`ulimit -n`, LimitNOFILE) and restart the node",
+            ),
+            bytes => (
+                format!("{} of disk space", HumanBytes(bytes)),
+                "free that much, or enlarge the disk: the node continues by itself",
+            ),
+        };
         return Some(Finding::new(
             (Warning, "merges-blocked"),
-            format!("{name} lacks disk space or file descriptors to merge or convert its data files"),
+            format!("{name} lacks {lacking} to merge or convert its data files"),
             "Deleted data keeps its space. As sorted runs pile up, writes are delayed and then refused.",
-            "free disk space, or raise the open file limit (`ulimit -n`, LimitNOFILE) and restart the node",
+            remedy,
         ));
     }
 
@@ -97,6 +107,14 @@ mod tests {
         assert_eq!(rules(&json!({ "runs_max": 32 }), &idle), "");
         assert_eq!(rules(&json!({ "runs_max": 33 }), &idle), "merges-behind");
         assert_eq!(rules(&json!({ "runs_max": 33, "is_blocked": true }), &idle), "merges-blocked");
+    }
+
+    #[test]
+    fn a_merge_that_waits_for_disk_space_names_the_amount() {
+        let mut node = sample().node;
+        let files = json!({ "is_blocked": true, "merge_lacking_bytes": 3 << 20 });
+        node.vitals = serde_json::from_value(json!({ "data_files": files })).unwrap();
+        assert!(findings(&node)[0].what.contains("lacks 3.00 MiB of disk space"));
     }
 
     #[test]

@@ -212,6 +212,15 @@ mod tests {
     }
 
     #[test]
+    fn a_full_disk_names_the_space_that_writes_need() {
+        let mut status = sample();
+        status.node.store.state = "disk-full".into();
+        status.node.vitals.get_or_insert_default().data_files.write_lacking_bytes = 5 << 20;
+
+        assert!(findings(&status)[0].remedy.starts_with("free some space, more than 5.00 MiB:"));
+    }
+
+    #[test]
     fn the_worst_comes_first_and_each_has_a_remedy() {
         let mut status = sample();
         status.members[0].behind = true;

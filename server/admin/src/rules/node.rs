@@ -55,6 +55,7 @@ pub(super) fn findings(
             "start the voters that are down; if they are permanently lost: `rondel cluster recover --unsafe`",
         ));
     }
+    found.extend(is_full(node).then(|| disk_full(node)));
     found.extend(of_store(name, &node.store));
     found.extend(node.vitals.iter().filter(|_| !is_full(node)).flat_map(|vitals| of_disk(name, vitals)));
     found.extend(of_hints(node, members, speaking));
@@ -77,14 +78,24 @@ fn is_full(node: &NodeStatus) -> bool {
     node.store.state == "disk-full"
 }
 
+fn disk_full(node: &NodeStatus) -> Finding {
+    let amount = match node.vitals.as_ref().map(|vitals| vitals.data_files.write_lacking_bytes) {
+        None | Some(0) => String::new(),
+        Some(bytes) => format!(", more than {}", HumanBytes(bytes)),
+    };
+    Finding::new(
+        (Critical, "disk-full"),
+        format!("{}: the disk is full", node.name),
+        "The node refuses writes, but still serves reads.",
+        format!(
+            "free some space{amount}: writes resume within seconds. You can delete objects while half of \
+             `store.disk_reserve_bytes` is free"
+        ),
+    )
+}
+
 fn of_store(name: &str, store: &StoreStatus) -> Vec<Finding> {
     let state = match store.state.as_str() {
-        "disk-full" => Some((
-            (Critical, "disk-full"),
-            "the disk is full",
-            "The node refuses writes, but still serves reads.",
-            "free some space: writes resume within seconds",
-        )),
         "full" => Some((
             (Critical, "disk-overloaded"),
             "too many writes wait for the disk",

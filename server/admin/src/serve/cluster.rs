@@ -60,6 +60,7 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .merge(super::hot_keys::router(authorizer))
         .merge(super::staleness::router(authorizer))
         .merge(super::repair::router(authorizer))
+        .merge(super::store::router(authorizer))
         .merge(super::availability::router(authorizer))
         .merge(registers::router(authorizer))
         .with_state(node)

@@ -52,6 +52,7 @@ mod server;
 mod settings;
 mod staleness;
 mod status_rpc;
+mod store;
 mod vitals;
 mod warnings;
 

@@ -297,6 +297,8 @@ fn data_files(metrics: &MetricsSnapshot<'_>) -> DataFiles {
         bytes: gauge("rondel_core_store_file_bytes"),
         runs_max: gauge("rondel_core_store_runs"),
         is_blocked: gauge("rondel_core_store_merges_blocked") > 0,
+        merge_lacking_bytes: gauge("rondel_core_store_merge_lacking_bytes"),
+        write_lacking_bytes: gauge("rondel_core_store_write_lacking_bytes"),
         is_unconverted: gauge("rondel_core_store_btree_files") > 0
             && gauge("rondel_core_store_converting") == 0,
         index_bytes: gauge("rondel_core_store_index_bytes"),
