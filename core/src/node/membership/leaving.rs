@@ -2,6 +2,7 @@
 
 use crate::{
     consensus::{Change, ChangeId, DecidedState, MemberStatus},
+    handoff::hinted,
     node::{
         Node, Operator,
         consensus::proposing::{Propose, Proposed},
@@ -83,7 +84,7 @@ impl Node {
                         self.shared.handoff.hints_due.notify_one();
                         self.shared.env.sleep(LOOK_EVERY).await;
                     }
-                    while !self.is_removed(&state).await {
+                    while !self.ask_to_go(&state, Change::RemoveMember(self.shared.me)).await {
                         self.shared.env.sleep(LOOK_EVERY).await;
                     }
                     let is_empty = self.report_remaining_data("left the cluster").await;
@@ -104,6 +105,10 @@ impl Node {
     pub(crate) async fn hand_over(self: &Arc<Self>) {
         let me = self.shared.me;
         if !self.life.works() {
+            // A node that starts as a former member has skipped this, and hinted handoff sends only counted hints.
+            if let Some(topology) = self.shared.topology() {
+                hinted::count(&self.shared, &topology).await;
+            }
             self.start_hinted_handoff();
         }
         loop {
@@ -125,15 +130,13 @@ impl Node {
                 }
                 self.shared.lifecycle.is_handing_over.store(true, Ordering::Relaxed);
                 self.shared.handoff.hints_due.notify_one();
-                if self.has_no_rows(|service| !service.holds_registers(), &ROW_TABLES).await.unwrap_or(false)
-                {
+                let is_empty = self.has_no_rows(|service| !service.holds_registers(), &ROW_TABLES).await;
+                if is_empty.unwrap_or(false) && self.ask_to_go(&state, Change::StrikeOff(me)).await {
                     break;
                 }
             }
             self.shared.env.sleep(HAND_OVER_EVERY).await;
         }
-        let id = ChangeId(self.shared.env.random_u128());
-        self.try_to(id, Change::StrikeOff(me)).await;
         self.report_remaining_data("this node has handed off its data").await;
     }
 
@@ -163,11 +166,11 @@ impl Node {
         }
     }
 
-    /// Asks the voters to remove this member. A voter that has done so refuses its requests, which also counts as
-    /// success.
-    async fn is_removed(&self, state: &DecidedState) -> bool {
+    /// Asks the voters for a change that drops this node, and returns whether it is made. A voter that has made it refuses
+    /// this node's requests, which also counts as success.
+    async fn ask_to_go(&self, state: &DecidedState, change: Change) -> bool {
         let id = ChangeId(self.shared.env.random_u128());
-        let deltas = vec![Change::RemoveMember(self.shared.me).record()];
+        let deltas = vec![change.record()];
         for voter in &state.voters {
             match self.ask_within(voter.node, &Propose { id, deltas: deltas.clone() }, REMOVED_WITHIN).await {
                 Ok(Proposed::Done) => return true,

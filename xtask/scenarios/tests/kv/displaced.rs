@@ -55,6 +55,16 @@ fn the_writes_of_a_node_whose_namesake_has_taken_its_place_come_home() {
         nodes.node(NAMESAKE).await.serving().await.unwrap();
         assert_eq!(member.operator().removed().await.len(), 1);
 
+        // It learns of its removal, but restarts before it can send anything.
+        nodes.heal();
+        for member in [0, 1, NAMESAKE] {
+            nodes.control().net().cut_port(2, member, 7001);
+            nodes.control().net().cut_port(member, 2, 7001);
+        }
+        nodes.control().sleep(NOTICED).await;
+        assert!(nodes.refusal(2).is_some());
+        nodes.restart(2);
+
         nodes.heal();
         nodes.control().sleep(2 * NOTICED).await;
         assert_eq!(texts(&nodes, 0, "alone").await, ["kept"]);
