@@ -17,7 +17,10 @@ use crate::{
     },
     quorum::{Quorum, ReadRule},
     reply::{Failure, FailureCode, ReplyTo},
-    request::read::{self, ReadSpec},
+    request::{
+        RequestError,
+        read::{self, ReadSpec},
+    },
     ring::{Occupant, Partition},
     store::{
         RangeQuery, RowKey, StoreError, TableId, Write,
@@ -275,11 +278,17 @@ pub(crate) async fn is_folded_since(
         rule: ReadRule { notfound_ok: true, basic_quorum: false },
         deadline: shared.env.now() + ROW_DEADLINE,
     };
-    let current = read::read(shared, topology, spec)
-        .await
-        .map_err(|error| Failure::because(FailureCode::NotReady, error))?;
+    // The old replica may be the very one for whose sake an absent key is an error.
+    let loss = topology.lost_sole_owner(n.into(), old.position).map(|removed| removed.loss());
+    let current = match read::read(shared, topology, spec).await {
+        Ok(found) => found.item,
+        Err(RequestError::Uncovered { failure, .. }) if loss.is_some_and(|loss| failure.detail == loss) => {
+            None
+        }
+        Err(error) => return Err(Failure::because(FailureCode::NotReady, error)),
+    };
 
-    let is_folded = current.item.is_some_and(|current| (folding.is_folded_since)(&current, &old.item));
+    let is_folded = current.is_some_and(|current| (folding.is_folded_since)(&current, &old.item));
     if is_folded {
         tracing::warn!(key = ?old.key, "an old replica is skipped: its counters were folded since, and would count twice");
     }

@@ -4,7 +4,7 @@
 
 use super::releases::{assert_says, upgrade, wait};
 use rondel_core::{
-    consensus::RingChange,
+    consensus::{RingChange, Wish},
     node::{Builder, ReplicaFault, UnsafeStopError},
     prelude::*,
     register::Register,
@@ -414,5 +414,28 @@ fn the_only_relay_between_two_members_may_not_stop() {
             &node.operator().may_stop(relay).await.unwrap_err(),
             "reach each other only through node-2",
         );
+    });
+}
+
+#[test]
+fn a_salvage_brings_back_a_counter_whose_only_replica_was_removed() {
+    run(4, async |cluster, node| {
+        let owner_of = |key: &u8| cluster.owners_of(rondel_core::ring::position_of(&[&[*key, 1]]))[0];
+        let key = [(0..KEYS).find(|key| owner_of(key) != 0).unwrap(), 1];
+        let owner = owner_of(&key[0]);
+        node.table::<Tally>().add(key).n(1).await.unwrap();
+        wait(cluster, 10).await;
+
+        let lost = cluster.node(owner).await.node();
+        cluster.give_up(owner);
+        wait(cluster, 15).await;
+        cluster.stage(Wish::Leave { node: lost, forced: true }).await.unwrap();
+        cluster.commit().await.unwrap();
+        cluster.settle().await.unwrap();
+        assert_says(&node.table::<Tally>().count(key).n(1).await.unwrap_err(), "the only replica");
+
+        node.operator().salvage(vec![cluster.copy_data_dir(owner, 0)]).await.unwrap();
+        assert_eq!(node.table::<Tally>().count(key).n(1).await, Ok(1));
+        assert_eq!(node.operator().missing_data(), []);
     });
 }
