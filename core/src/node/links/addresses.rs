@@ -67,6 +67,21 @@ impl Node {
         }
     }
 
+    /// Waits briefly for members that have moved, since a new link names their committed addresses.
+    pub(super) async fn until_addresses_are_committed(&self) {
+        let is_committed = |topology: Arc<Topology>| {
+            let mut members = topology.members.iter();
+            members.all(|(node, member)| {
+                self.health.location_of(*node).for_requests().is_none_or(|addr| addr == member.addr)
+            })
+        };
+
+        let until = self.shared.env.now() + DEADLINE;
+        while !self.shared.topology().is_none_or(is_committed) && self.shared.env.now() < until {
+            self.shared.env.sleep(LOOK_EVERY / 10).await;
+        }
+    }
+
     /// The receiver checks only the sender's own address, so a node that has moved must not announce its old one.
     fn has_committed_address(&self, topology: &Topology) -> bool {
         let advertised = self.health.location_of(self.shared.me).for_requests();

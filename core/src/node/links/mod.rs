@@ -312,6 +312,7 @@ impl Operator<'_> {
     /// [`LinkError`]; nothing has changed.
     pub async fn offer_link_of(self, name: &str, offer: &LinkOffer) -> Result<String, LinkError> {
         let node = self.0;
+        node.until_addresses_are_committed().await;
         let topology = node.topology_for_links()?;
         node.shared.check_links().map_err(|held| ChangeError::Refused(held.to_string()))?;
         check_name(name)?;
@@ -341,6 +342,7 @@ impl Operator<'_> {
     /// [`LinkError`]; no link is created. [`LinkError::Before`] if the two clusters were linked before;
     /// [`ChangeError::Refused`] if [`Carries::check_provenance`] finds the link unsafe.
     pub async fn accept_link(self, name: &str, token: &str) -> Result<(), LinkError> {
+        self.0.until_addresses_are_committed().await;
         let (_, offered) = LinkOffer::read(token)?;
         match self.cluster().properties_of(ENDED_LINKS).current().get(&set_of(offered.lineage())) {
             Some(_) => Err(LinkError::Before),
@@ -412,6 +414,9 @@ impl Operator<'_> {
     /// [`LinkError`]; the link remains.
     pub async fn remove_link(self, name: &str) -> Result<bool, LinkError> {
         let node = self.0;
+        // The operator would be told to remove the link in the other cluster, where it belongs to the original.
+        node.shared.check_links().map_err(|held| ChangeError::Refused(held.to_string()))?;
+
         let link = node.links().remove(name).ok_or_else(|| LinkError::Unknown(name.to_owned()))?;
         let has_heard = match &link.with {
             None => true,

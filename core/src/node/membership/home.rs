@@ -35,8 +35,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 struct Place {
     /// The advertised IP address. It is empty in the record of a node that has never had a home.
     ip: String,
-    /// The first host name among the seeds, which identifies the deployment while a scheduler changes addresses.
-    seed: Option<String>,
+    /// The host names among the seeds, which identify the deployment while a scheduler changes addresses.
+    seeds: Vec<String>,
     /// When the file with the node's identity was created. A copy of the files changes that, and a snapshot does not.
     created_ms: Option<u64>,
 }
@@ -51,7 +51,7 @@ pub(in crate::node) struct Home {
 impl Place {
     fn is_same_as(&self, home: &Self) -> bool {
         let has_same_files = self.created_ms.zip(home.created_ms).is_none_or(|(now, then)| now == then);
-        has_same_files && (self.ip == home.ip || self.seed.is_some() && self.seed == home.seed)
+        has_same_files && (self.ip == home.ip || self.seeds.iter().any(|seed| home.seeds.contains(seed)))
     }
 }
 
@@ -66,12 +66,12 @@ impl Home {
     ) -> Result<Self, StartError> {
         let files = data.clone();
         let created_ms = env.block(move || files.created_ms()).await?;
-        let seed = seeds.iter().find_map(|seed| match seed.host() {
+        let names = seeds.iter().filter_map(|seed| match seed.host() {
             Host::Name(name) => Some(name.trim_end_matches('.').to_ascii_lowercase()),
             Host::Ip(_) => None,
         });
         let ip = config.advertise.unwrap_or(config.listen).ip();
-        let place = Place { ip: ip.to_string(), seed, created_ms };
+        let place = Place { ip: ip.to_string(), seeds: names.collect(), created_ms };
 
         let row = store.read(vec![row_key()]).await?.pop().flatten();
         let recorded = row.and_then(|row| Msg::<Place>::from_bytes(row).ok()).map(|home| home.to_owned());
@@ -83,7 +83,7 @@ impl Home {
             None if data.boot_number() == 1 => state.topology.members.len() <= 1 || !state.is_formed(),
             // Earlier releases recorded no home.
             None => {
-                place.seed.is_some() || ip.is_unspecified() || committed.is_none_or(|addr| addr.ip() == ip)
+                !place.seeds.is_empty() || ip.is_unspecified() || committed.is_none_or(|addr| addr.ip() == ip)
             }
         };
         Ok(Self { place, recorded, is_away: !is_at_home })
@@ -105,8 +105,11 @@ impl Operator<'_> {
     /// Declares that the cluster has moved, and no longer runs anywhere else. Its links and deliveries resume.
     ///
     /// # Errors
-    /// [`ChangeError`].
+    /// [`ChangeError`]; `Refused` if the cluster is a confirmed copy.
     pub async fn confirm_move(self) -> Result<(), ChangeError> {
+        if self.cluster().check_outbound() == Err(OutboundHeldError::Copy) {
+            return Err(ChangeError::Refused(OutboundHeldError::Copy.to_string()));
+        }
         self.0.confirm_home(None).await
     }
 
@@ -114,10 +117,16 @@ impl Operator<'_> {
     /// original. Its deliveries stay held unless `delivers` is true.
     ///
     /// # Errors
-    /// [`ChangeError`]. The call can be repeated.
+    /// [`ChangeError`]; `Refused` unless the cluster holds its deliveries. A call that has failed can be repeated.
     pub async fn confirm_copy(self, delivers: bool) -> Result<(), ChangeError> {
+        // An operator who has named the wrong cluster must not cost the original its links.
+        let Err(held) = self.cluster().check_outbound() else {
+            let why = "this cluster holds nothing back: it runs where it always has, or an operator has already decided";
+            return Err(ChangeError::Refused(why.into()));
+        };
+
         // A confirmed copy has only links of its own.
-        if self.cluster().check_outbound() != Err(OutboundHeldError::Copy) {
+        if held != OutboundHeldError::Copy {
             self.0.set_copy_mark(Some(CopyMark::Suspected)).await?;
             self.0.end_all_links().await?;
         }
@@ -217,13 +226,16 @@ mod tests {
     fn only_a_name_excuses_a_new_address_and_nothing_excuses_new_files() {
         let place = |ip: &str, seed: Option<&str>, created_ms| Place {
             ip: ip.into(),
-            seed: seed.map(Into::into),
+            seeds: seed.into_iter().map(Into::into).collect(),
             created_ms,
         };
         let home = place("10.0.0.1", Some("db-0.prod"), Some(7));
 
         assert!(place("10.0.0.1", None, None).is_same_as(&home));
         assert!(place("10.0.0.2", Some("db-0.prod"), Some(7)).is_same_as(&home));
+        let reordered =
+            Place { seeds: vec!["db-1.prod".into(), "db-0.prod".into()], ..place("10.0.0.2", None, Some(7)) };
+        assert!(reordered.is_same_as(&home));
         assert!(!place("10.0.0.2", Some("db-0.staging"), Some(7)).is_same_as(&home));
         assert!(!place("10.0.0.1", Some("db-0.prod"), Some(8)).is_same_as(&home));
         assert!(!place("10.0.0.2", None, None).is_same_as(&place("10.0.0.1", None, None)));

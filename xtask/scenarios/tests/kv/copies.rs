@@ -62,6 +62,8 @@ fn a_copy_sends_nothing_and_drops_its_links_without_ending_those_of_the_original
         assert_eq!(copy.check_outbound(), Err(OutboundHeldError::Undecided));
         assert_copy_is_harmless(east, west).await;
 
+        east.node(0).await.operator().confirm_copy(false).await.unwrap_err();
+        copy.operator().remove_link("west").await.unwrap_err();
         copy.operator().confirm_copy(false).await.unwrap();
         assert!(!copy.operator().has_links());
         east.control().sleep(Duration::from_secs(5)).await;
@@ -70,6 +72,7 @@ fn a_copy_sends_nothing_and_drops_its_links_without_ending_those_of_the_original
         let copy = east.node(ELSEWHERE).await;
         assert_eq!(copy.check_outbound(), Err(OutboundHeldError::Copy));
 
+        copy.operator().confirm_move().await.unwrap_err();
         copy.operator().confirm_copy(true).await.unwrap();
         assert_eq!(copy.check_outbound(), Ok(()));
         put(east, 0, "later", "text").await;
