@@ -333,6 +333,7 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
                 Ok(output.report(&Confirmation { done: "the cluster no longer waits for its data" })?)
             }
             Command::Recover(Recover { r#unsafe: true, hosts }) => {
+                irreversible::confirm("the cluster drops the changes that only the lost voters have", output)?;
                 Ok(output.report(&change::<Recovered>(&hosts, "/v1/cluster/recover", &json!({})).await?)?)
             }
             Command::ResolveFork(ResolveFork { keep, dry_run, hosts }) => {

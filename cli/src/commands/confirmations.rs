@@ -32,7 +32,7 @@ impl ConfirmationCommand {
         let (name, hosts, body, done) = match self {
             Self::Move(hosts) => {
                 irreversible::confirm(
-                    "linked clusters and S3 remotes will receive this cluster's writes and deletes",
+                    "linked clusters, S3 remotes and webhooks will receive this cluster's writes and deletes",
                     output,
                 )?;
                 (
@@ -43,9 +43,16 @@ impl ConfirmationCommand {
                 )
             }
             Self::Copy(CopyOptions { deliver, hosts }) => {
-                irreversible::confirm("this cluster drops the links that it has from its original", output)?;
+                let step = match deliver {
+                    true => {
+                        "this cluster keeps no link of its original, and sends its writes and deletes to the webhooks and S3 \
+                             remotes that its nodes' configuration now names"
+                    }
+                    false => "this cluster drops the links that it has from its original",
+                };
+                irreversible::confirm(step, output)?;
                 let done = match deliver {
-                    true => "the cluster is a copy, and delivers to its own targets",
+                    true => "the cluster is a copy, and delivers to its configured targets",
                     false => "the cluster is a copy, and holds its deliveries until you add --deliver",
                 };
                 ("confirm-copy", hosts, json!({ "deliver": deliver }), done)

@@ -81,7 +81,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 
     let prefix = options.prefix(output)?;
     // Scheduled scripts erase too, and their standard error should stay quiet.
-    if !options.dry_run && irreversible::is_typed() {
+    if !options.dry_run && std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         irreversible::confirm("the selected objects are deleted", output)?;
     }
 

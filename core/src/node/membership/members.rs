@@ -349,6 +349,8 @@ impl Node {
         let most = arriving.values().max().copied().unwrap_or(0);
         let rate = reports.values().flatten().map(|report| report.bytes_per_s).min().unwrap_or(1).max(1);
         let zones = planning::zones_after(state, &wishes);
+        let raises_replicas = after.replicas() > usize::from(state.topology.replicas);
+        let replicas_needed = if raises_replicas { after.replicas() } else { state.replicas_in_use().into() };
         let member = |member: &Member| PlannedMember {
             node: member.node,
             name: member.name.clone(),
@@ -366,7 +368,7 @@ impl Node {
             // The node that receives the most finishes last.
             seconds: most.div_ceil(rate),
             replicas: u8::try_from(after.replicas()).unwrap_or(u8::MAX),
-            under_replicated: planning::under_replicated(&after, after.replicas()),
+            under_replicated: planning::under_replicated(&after, replicas_needed),
             sharing_zones: planning::sharing_zones(&after, &zones),
             wishes,
         }

@@ -12,7 +12,11 @@ use crate::api::{
 pub(super) fn missing_data(missing: &MissingData) -> Finding {
     let MissingData { node, sole_partitions, awaited, returned } = missing;
     let salvage = "stop it, and run `rondel repair salvage DIRECTORY` on its data directory";
-    let recover = if *awaited { "start it, and it hands off its data" } else { salvage };
+    let recover = if *awaited {
+        "start it, at another address if a new node has its old one, and it hands off its data"
+    } else {
+        salvage
+    };
     let remedy = format!("{recover}. To give up its data: `rondel cluster forget {node}`");
 
     let finding = match returned {

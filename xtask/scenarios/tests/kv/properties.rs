@@ -369,7 +369,7 @@ fn replicas_that_no_bucket_uses_are_no_obstacle_to_a_leave() {
         node.operator().plan().await.unwrap_err();
 
         client.buckets().reset_bucket_props(&bucket).await.unwrap();
-        node.operator().plan().await.unwrap();
+        assert_eq!(node.operator().plan().await.unwrap().under_replicated, 0);
         assert_eq!(node.operator().planned_obstacles().await, []);
         nodes.commit().await.unwrap();
         nodes.left(3).await;
