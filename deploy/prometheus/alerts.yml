@@ -385,7 +385,7 @@ groups:
 
       # A crash resets the counter, and the losses that it causes precede the first scrape.
       - alert: RondelVnodesLostWrites
-        expr: rondel_core_vnode_losses_total > 0 unless rondel_core_vnode_losses_total == min_over_time(rondel_core_vnode_losses_total[1h]) and rondel_core_vnode_losses_total == rondel_core_vnode_losses_total offset 1h
+        expr: rondel_core_vnode_losses_total > 0 unless (rondel_core_vnode_losses_total == min_over_time(rondel_core_vnode_losses_total[1h]) and rondel_core_vnode_losses_total == rondel_core_vnode_losses_total offset 1h)
         labels: { severity: warning }
         annotations:
           summary: Vnodes of an application have lost acknowledged writes.
