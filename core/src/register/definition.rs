@@ -42,6 +42,7 @@ pub trait Register: Wire {
     /// Reads the cluster time at which a value's [time to live](Register::ttl) ends, for a type that stores it. Such a value
     /// also ends on time after an outage, once the cluster has confirmed the time.
     #[doc(hidden)]
+    #[expect(clippy::type_complexity, reason = "an alias would have to be public")]
     const EXPIRES_AT_MS: Option<fn(&Msg<Self>) -> Option<u64>> = None;
 
     /// Registers the type's [`Alter`] operations.

@@ -16,7 +16,7 @@ use crate::{
         time::timers::Timers,
     },
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map::Entry};
 
 /// A service's index and a partition.
 pub(crate) type VnodeId = (usize, Partition);
@@ -42,12 +42,12 @@ impl OpenVnodes {
         topology: Option<&Topology>,
         id: VnodeId,
     ) -> Result<&mut dyn ErasedVnode, Failure> {
-        if !self.open.contains_key(&id) {
+        if let Entry::Vacant(closed) = self.open.entry(id) {
             let opened = context.services[id.0].open(id.1);
             let vnode = opened.map_err(|error| Failure::because(FailureCode::NotServing, error))?;
             let is_owner = topology.is_none_or(|topology| is_owner(topology, id.1));
 
-            self.open.insert(id, OpenVnode { vnode, is_owner, is_used: true });
+            closed.insert(OpenVnode { vnode, is_owner, is_used: true });
             self.tell(context, id, VnodeEvent::Started(StateOrigin::New));
         }
 

@@ -217,7 +217,8 @@ mod tests {
         status.node.store.state = "disk-full".into();
         status.node.vitals.get_or_insert_default().data_files.write_lacking_bytes = 5 << 20;
 
-        assert!(findings(&status)[0].remedy.starts_with("free some space, more than 5.00 MiB:"));
+        let found = findings(&status).into_iter().find(|finding| finding.rule == "disk-full").unwrap();
+        assert!(found.remedy.starts_with("free some space, more than 5.00 MiB:"), "{found:?}");
     }
 
     #[test]

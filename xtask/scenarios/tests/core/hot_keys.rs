@@ -106,6 +106,8 @@ fn hot_keys_of_all_nodes_are_reported_with_reads_from_memory_and_across_a_split(
     let cluster = cluster(&sim, Shape::of(3));
     sim.run_until(async {
         cluster.form().await;
+        // Reads also ask the members that have just come up.
+        cluster.control().sleep(Duration::from_secs(10)).await;
         let [reader, observer] = [cluster.node(0).await, cluster.node(2).await];
         let counts = reader.table::<Count>();
         counts.update("read", Add { amount: 1 }).need(Need::All).await.unwrap();

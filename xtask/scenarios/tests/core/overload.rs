@@ -1,5 +1,6 @@
 //! Clusters that lack CPU time or bandwidth: slowness makes no more work, and they recover by themselves.
 
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 #![expect(clippy::print_stdout, reason = "`--nocapture` shows the counts")]
 
 use futures_util::future::join_all;
@@ -158,7 +159,7 @@ impl Rig {
             deadline: 60 * SECOND,
             ..Options::default()
         };
-        service.update(key.to_owned(), Put(vec![7; bytes])).options(options).await
+        service.update(key, Put(vec![7; bytes])).options(options).await
     }
 
     /// Sends `per_s` writes a second through `entries`, however late the earlier ones are.

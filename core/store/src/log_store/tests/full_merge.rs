@@ -172,16 +172,6 @@ fn a_full_merge_without_room_names_the_space_that_it_needs() {
 
         // The flush makes the log's segments collectable, so their need is named after that of the runs.
         for _ in 0..2 {
-            eprintln!(
-                "DEBUG {:?} {:?} {:?}",
-                store.run_stats().merge_lacking_bytes,
-                store.full_merge_stats(),
-                sim.disk(0)
-                    .read_files(|_| true)
-                    .iter()
-                    .map(|(p, b)| (p.extension().map(|e| e.to_owned()), b.len()))
-                    .collect::<Vec<_>>()
-            );
             add_free(&sim, store.run_stats().merge_lacking_bytes).await;
             sim.sleep(Duration::from_secs(6)).await;
         }

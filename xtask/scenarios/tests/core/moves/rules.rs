@@ -40,10 +40,13 @@ fn missing<F: Future<Output = usize>>(nodes: u32, schedule: impl Fn(TestCluster)
     );
     let missing = sim.run_until(async {
         cluster.form().await;
-        // The others may have seen the founder come up late. A stall makes it find out now, while all can compare.
-        cluster.pause(0);
-        cluster.control().sleep(Duration::from_millis(1100)).await;
-        cluster.resume(0);
+        // The others may have seen a node come up late. A stall makes it find out now, while all can compare.
+        for node in cluster.nodes() {
+            cluster.pause(node);
+            cluster.control().sleep(Duration::from_millis(1100)).await;
+            cluster.resume(node);
+            cluster.control().sleep(Duration::from_secs(2)).await;
+        }
 
         // The voters follow the membership.
         cluster.control().sleep(Duration::from_secs(10)).await;

@@ -1,5 +1,7 @@
 //! Vnodes as riak_core has them: their lifecycle, their commands, and the handoff of their own state.
 
+#![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
+
 mod commands;
 mod lifecycle;
 mod replicas;

@@ -380,7 +380,7 @@ fn durable_state_survives_kills_during_moves_and_splits_and_leaves_no_files() {
                 for _ in 0..3 {
                     let pause = rng.borrow_mut().between(SECOND / 200, SECOND / 5);
                     cluster.control().sleep(pause).await;
-                    cluster.restart(1 + rng.borrow_mut().below(3) as u32);
+                    cluster.restart(1 + u32::try_from(rng.borrow_mut().below(3)).unwrap());
                 }
                 cluster.settle().await.unwrap();
             };

@@ -50,7 +50,7 @@ pub(in crate::sim::combined) fn add_services(builder: Builder) -> Builder {
 
 /// Returns the run of a seed. In every second one no process dies, so that the state in memory must stay exact.
 pub(crate) fn draw(seed: u64) -> Plan {
-    let mut rng = Rng::from_seed(seed ^ 0x76_6E_6F_64);
+    let mut rng = Rng::from_seed(seed ^ 0x766E_6F64);
     let nodes = [3, 3, 4, 4, 5][rng.index(5)];
     let (mut schedule, mut rounds) = rounds::draw(nodes, 3, &mut rng);
     if seed.is_multiple_of(2) {

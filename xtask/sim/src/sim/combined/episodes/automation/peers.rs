@@ -44,11 +44,7 @@ impl PeerDirectory for SitePeers {
             Some(_) => (peer.to_string(), PeerAnswer::Occupied),
             None => (peer.to_string(), PeerAnswer::Silent("connection refused".into())),
         };
-        let survey = PeerSurvey {
-            hosts: peers.len(),
-            answers: peers.iter().map(answer).collect(),
-            ..PeerSurvey::default()
-        };
+        let survey = PeerSurvey { hosts: peers.len(), answers: peers.iter().map(answer).collect() };
         Box::pin(async { survey })
     }
 
