@@ -409,7 +409,11 @@ async fn accept_loss(AcceptLoss { dry_run, hosts }: AcceptLoss, output: Output) 
 }
 
 async fn finalize(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
-    irreversible::confirm("finalizing rules out a downgrade", output)?;
+    let status = get::<rondel_admin::api::status::Status>(hosts, "/v1/status").await;
+    if !status.is_ok_and(|status| status.cluster.finalized == Some(true)) {
+        irreversible::confirm("finalizing rules out a downgrade", output)?;
+    }
+
     let finalized = change::<Finalized>(hosts, "/v1/cluster/finalize", &json!({})).await;
     Ok(output.report(&finalized.map_err(|error| unsupported_release(error, "finalize"))?)?)
 }
