@@ -25,7 +25,9 @@ Job = Callable[[Path], None]
 def main() -> int:
     tests = {_name(test): test for test in scenarios.IN_CI + scenarios.IN_SOAK}
     parser = argparse.ArgumentParser(prog="xtask/netns/check", description=__doc__)
-    parser.add_argument("tests", nargs="*", help=f"{', '.join(tests)}, upgrade or starvation; by default those of CI")
+    parser.add_argument(
+        "tests", nargs="*", help=f"{', '.join(tests)}, upgrade or starvation; by default those of CI"
+    )
     parser.add_argument("--release", action="store_true", help="build and test the release binary")
     earlier = parser.add_mutually_exclusive_group()
     earlier.add_argument("--from-program", type=_program, metavar="FILE", help="the binary to upgrade from")

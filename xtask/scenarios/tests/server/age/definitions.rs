@@ -98,9 +98,13 @@ fn a_marker_stays_while_a_linked_cluster_has_the_properties() {
         assert_eq!(east.kv.buckets().reset_markers().len(), 1);
 
         west.kv.buckets().reset_bucket_props(&bucket("b")).await.unwrap();
+        // If the link copied the schema before its deletion, its marker would rightly stay.
+        cluster.nodes.partition(&[&[0], &[10]]);
         east.churn_search("books").await;
+        cluster.nodes.heal();
         sim.skip_time(MONTH);
         cluster.wait(100).await;
+        assert_eq!(west.set_names("search"), [""; 0]);
         assert_eq!([east.set_names("kv"), west.set_names("kv"), east.set_names("search")].concat(), [""; 0]);
     });
 }
