@@ -21,6 +21,8 @@ const INSPECT_EVERY: Duration = Duration::from_secs(2);
 const COMMAND_MAX: Duration = Duration::from_secs(30);
 /// How often a node with a destroyed store is restarted before it gets an empty disk.
 const RESTARTS_MAX: u32 = 2;
+/// How long the operator watches a node try to join. The node itself gives up only after five minutes.
+const JOIN_MAX: Duration = Duration::from_secs(60);
 
 /// Applies the changes in order, and retries each until it is committed. The caller bounds the wait.
 pub(super) async fn change_members(cluster: &TestCluster, changes: &[Change]) {
@@ -45,6 +47,8 @@ pub(super) struct Caretaker {
     leavers: BTreeSet<u32>,
     /// Whether a voter may be lost and no disk is rolled back. In other rounds voters must confirm themselves.
     confirms_voters: bool,
+    /// When each node that is still starting was first seen so.
+    starting_since: BTreeMap<u32, Duration>,
 }
 
 impl Caretaker {
@@ -65,6 +69,7 @@ impl Caretaker {
             confirms_voters: !has_rollback && (has_death || !destroyed.is_empty()),
             restarts_left: destroyed.into_iter().map(restarts).collect(),
             leavers: leavers.collect(),
+            starting_since: BTreeMap::new(),
         }
     }
 
@@ -93,9 +98,25 @@ impl Caretaker {
         }
     }
 
+    fn is_stuck_joining(&mut self, node: u32) -> bool {
+        let control = self.cluster.control();
+        let since = self.starting_since.remove(&node).unwrap_or_else(|| control.elapsed());
+        let is_starting = control.is_running(node) && self.cluster.running(node).is_none();
+
+        let is_stuck = is_starting && control.elapsed() - since >= JOIN_MAX;
+        if is_starting && !is_stuck {
+            self.starting_since.insert(node, since);
+        }
+        is_stuck
+    }
+
     async fn repair(&mut self, node: u32) {
+        let is_stuck = self.is_stuck_joining(node);
         let cluster = &self.cluster;
-        let Some(why) = cluster.refusal(node) else { return };
+        let Some(why) = cluster.refusal(node).or_else(|| is_stuck.then(|| "no member answered".to_owned()))
+        else {
+            return;
+        };
         if self.leavers.contains(&node) && !is_member(cluster, node) {
             return;
         }
