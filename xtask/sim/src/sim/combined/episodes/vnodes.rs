@@ -130,8 +130,14 @@ impl Driver {
             checked.and(played).map_err(after)?;
 
             // A leave that was committed in the round's last moment may have been unknown to the member that was asked.
-            site.settle().await.map_err(after)?;
+            let nodes = site.cluster.nodes();
+            let settled = site.settle().await;
             operator::finish(&site.cluster, &round.changes).await.map_err(after)?;
+            match settled {
+                // The node that has left meanwhile no longer serves.
+                Err(_) if site.cluster.nodes() != nodes => site.settle().await.map_err(after)?,
+                settled => settled.map_err(after)?,
+            }
             ledger.audit().await.map_err(after)?;
             caretaker.abort();
         }
