@@ -175,6 +175,7 @@ fn a_full_merge_removes_a_deleted_value_from_the_nodes_that_it_names() {
     let of_survivor = rondel(["store", "merge", "--admin", &admins]);
     assert_eq!(of_survivor.out, "node1: merged\n");
     of_survivor.fails(5, &["deleted values stay on node2"]);
+    rondel(["store", "merge", "--dir", dev.dir().to_str().unwrap()]).fails(5, &["node2"]);
 }
 
 fn has_text(path: &Path, text: &str) -> bool {

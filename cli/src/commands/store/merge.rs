@@ -43,7 +43,16 @@ pub(crate) struct Options {
 /// Starts the merges, and reports their outcome.
 pub(crate) fn run(options: &Options, output: Output) -> anyhow::Result<()> {
     rt::single_threaded()?.block_on(async {
-        let mut errors = Vec::new();
+        // The addresses of a local cluster leave out its stopped nodes, which keep their deleted values.
+        let not_running = |name| {
+            failure_of(
+                Kind::Unavailable,
+                format!("{name} does not run"),
+                "start it, and run the command again",
+            )
+        };
+        let mut errors: Vec<_> = options.hosts.stopped()?.into_iter().map(not_running).collect();
+
         // By name, because two addresses may lead to one node.
         let mut started = BTreeMap::new();
         for host in options.hosts.resolve()? {
