@@ -106,7 +106,7 @@ impl DecommissionOptions {
         for wish in wishes.iter().filter(|wish| !staged.contains(wish)) {
             change::<Value>(&self.hosts, "/v1/cluster/stage", wish).await?;
         }
-        let plan: Plan = change(&self.hosts, "/v1/cluster/plan", &json!({})).await?;
+        let plan = self.settled_plan().await?;
         refuse_other_changes(&plan.staged, wishes)?;
         if let Some(obstacle) = plan.all_obstacles().first() {
             let problem = format!("{obstacle}; nothing was changed");
@@ -116,6 +116,18 @@ impl DecommissionOptions {
         plan.risks.iter().for_each(|risk| output.warn(risk));
         change::<Value>(&self.hosts, "/v1/cluster/commit", &Commit { plan: Some(plan.plan) }).await?;
         Ok(())
+    }
+
+    /// A plan reports the worst that any member knows, and some member may not have probed a newcomer yet.
+    async fn settled_plan(&self) -> anyhow::Result<Plan> {
+        let deadline = rt::now() + FIRST_PROBE_MAX;
+        loop {
+            let plan: Plan = change(&self.hosts, "/v1/cluster/plan", &json!({})).await?;
+            if plan.all_obstacles().is_empty() || rt::now() >= deadline {
+                return Ok(plan);
+            }
+            rt::sleep(POLL_EVERY).await;
+        }
     }
 
     async fn unstage(&self, wishes: &[Wish]) -> anyhow::Result<()> {
