@@ -32,13 +32,10 @@ macro_rules! handles {
                     self.client.fetch(&self.key, Kind::$kind, self.options.clone()).await
                 }
 
-                async fn change(&self, change: Change, context: Option<&Context>) -> Result<Fetched, UpdateError> {
-                    let options = self.options.clone();
-                    let asked = UpdateOptions {
-                        context: context.cloned(), return_value: true, options, ..UpdateOptions::default()
-                    };
+                async fn change(&self, change: Change, asked: UpdateOptions) -> Result<Fetched, UpdateError> {
+                    let asked = UpdateOptions { options: self.options.clone(), ..asked };
                     let changed = self.client.update(&self.key, &change, asked).await?;
-                    // The value is missing only if it was deleted before it could be read back.
+                    // The value is missing if it was not asked for, or was deleted before it could be read back.
                     Ok(changed.unwrap_or_else(|| Fetched {
                         value: Value::empty(Kind::$kind), context: Context::default()
                     }))
@@ -77,7 +74,8 @@ impl CounterKey {
     /// # Errors
     /// [`UpdateError`]. Unless [nothing was done](UpdateError::nothing_was_done), a retry may count twice.
     pub async fn add(&self, by: i64) -> Result<i128, UpdateError> {
-        self.change(Change::Counter(by), None).await.map(|changed| changed.value.count())
+        let asked = UpdateOptions { return_value: true, ..UpdateOptions::default() };
+        self.change(Change::Counter(by), asked).await.map(|changed| changed.value.count())
     }
 
     /// Returns the counter's value, or 0 if it does not exist.
@@ -96,7 +94,7 @@ impl SetKey {
     /// [`UpdateError`]. A retry is safe.
     pub async fn add(&self, elements: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<(), UpdateError> {
         let add = elements.into_iter().map(Into::into).collect();
-        self.change(Change::Set { add, remove: Vec::new() }, None).await.map(drop)
+        self.change(Change::Set { add, remove: Vec::new() }, UpdateOptions::default()).await.map(drop)
     }
 
     /// Removes elements as observed in the context `seen`. Concurrent additions survive.
@@ -109,7 +107,8 @@ impl SetKey {
         seen: &Context,
     ) -> Result<(), UpdateError> {
         let remove = elements.into_iter().map(Into::into).collect();
-        self.change(Change::Set { add: Vec::new(), remove }, Some(seen)).await.map(drop)
+        let asked = UpdateOptions { context: Some(seen.clone()), ..UpdateOptions::default() };
+        self.change(Change::Set { add: Vec::new(), remove }, asked).await.map(drop)
     }
 
     /// Returns the elements, and the causal context for removing them.
@@ -127,7 +126,9 @@ impl GsetKey {
     /// # Errors
     /// [`UpdateError`]. A retry is safe.
     pub async fn add(&self, elements: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<(), UpdateError> {
-        self.change(Change::Gset(elements.into_iter().map(Into::into).collect()), None).await.map(drop)
+        self.change(Change::Gset(elements.into_iter().map(Into::into).collect()), UpdateOptions::default())
+            .await
+            .map(drop)
     }
 
     /// Returns the elements.
@@ -150,7 +151,8 @@ impl MapKey {
         change: MapChange,
         seen: Option<&Context>,
     ) -> Result<BTreeMap<Field, Value>, UpdateError> {
-        self.change(Change::Map(change), seen).await.map(|changed| changed.value.fields())
+        let asked = UpdateOptions { context: seen.cloned(), return_value: true, ..UpdateOptions::default() };
+        self.change(Change::Map(change), asked).await.map(|changed| changed.value.fields())
     }
 
     /// Returns the fields, and the causal context for removing them.
@@ -168,7 +170,9 @@ impl HllKey {
     /// # Errors
     /// [`UpdateError`]. A retry is safe.
     pub async fn add(&self, things: impl IntoIterator<Item = impl Into<Bytes>>) -> Result<(), UpdateError> {
-        self.change(Change::Hll(things.into_iter().map(Into::into).collect()), None).await.map(drop)
+        self.change(Change::Hll(things.into_iter().map(Into::into).collect()), UpdateOptions::default())
+            .await
+            .map(drop)
     }
 
     /// Returns the estimated number of distinct elements.
