@@ -15,6 +15,8 @@ const COHORT_TIME: Duration = Duration::from_millis(250);
 /// The ages, in cohorts, at which requests are late and very late: half a second and three seconds.
 const LATE_AGE: usize = 2;
 const VERY_LATE_AGE: usize = 12;
+/// A queue is too long once it would take this many cohorts to drain: two seconds.
+const DRAIN_COHORTS_MAX: u64 = 8;
 /// The current cohort, and those of the second before it.
 const RECENT: usize = 5;
 /// For this many cohorts after requests were very late, the lowest floor applies: 30 s.
@@ -87,7 +89,7 @@ impl LoadShedder {
 
         let is_behind = |cohort: Cohort| 2 * cohort.answered < cohort.admitted;
         let is_very_late = is_behind(load.cohorts[VERY_LATE_AGE]);
-        let is_late = is_very_late || is_behind(load.cohorts[LATE_AGE]);
+        let is_late = is_very_late || is_behind(load.cohorts[LATE_AGE]) || load.is_swamped();
         let is_fast = 2 * load.cohorts[0].answered > load.cohorts[0].admitted;
         // Shedding keeps requests from being late, so it goes on for as long as it has to refuse.
         let has_refused = load.cohorts.range(..RECENT).any(|cohort| cohort.has_refused);
@@ -110,17 +112,30 @@ impl LoadShedder {
 }
 
 impl Load {
+    /// Whether requests are bound to be late. A flood would queue many seconds of work before the first ones are.
+    fn is_swamped(&self) -> bool {
+        // Only a period that was busy throughout shows the node's capacity.
+        let was_busy = self.cohorts[1].answered < self.cohorts[1].admitted;
+        was_busy && self.weight_in_flight > DRAIN_COHORTS_MAX * self.served_in(1) && self.will_be_very_late()
+    }
+
+    fn will_be_very_late(&self) -> bool {
+        self.weight_in_flight >= self.served_in(VERY_LATE_AGE + 1)
+    }
+
+    fn served_in(&self, cohorts: usize) -> u64 {
+        self.cohorts.range(..cohorts).map(|cohort| cohort.served).sum()
+    }
+
     fn is_full(&self) -> bool {
-        let served_in = |cohorts| self.cohorts.range(..cohorts).map(|cohort| cohort.served).sum::<u64>();
-        let will_be_very_late = self.weight_in_flight >= served_in(VERY_LATE_AGE + 1);
         let has = |requests, weight| self.requests_in_flight >= requests && self.weight_in_flight >= weight;
 
         // Slow requests below these floors are no queue. A weight of 256 is a mebibyte.
         let is_above_floor = has(512, 0)
             || has(64, 4_096)
-            || will_be_very_late && has(32, 1_024)
+            || self.will_be_very_late() && has(32, 1_024)
             || self.very_late_for > 0 && has(8, 256);
-        is_above_floor && self.weight_in_flight >= served_in(RECENT) / 2
+        is_above_floor && self.weight_in_flight >= self.served_in(RECENT) / 2
     }
 }
 
@@ -204,6 +219,13 @@ mod tests {
             }
             assert!(seconds[28..].iter().all(|second| second.refused + second.queued == 0), "{seconds:?}");
         }
+    }
+
+    #[test]
+    fn a_sudden_flood_queues_less_than_five_seconds_of_work() {
+        let seconds = model(usize::MAX, |second| (if second == 5 { 500 } else { 0 }, 50));
+        let admitted = seconds[5].served + seconds[5].queued;
+        assert!(admitted <= 5 * 5_000, "{:?}", seconds[5]);
     }
 
     #[test]

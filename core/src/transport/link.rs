@@ -58,6 +58,8 @@ const CONTROL_IN_FLIGHT_MAX: usize = 1024;
 const CONTROL_QUEUE_BYTES_MAX: usize = 8 << 20;
 /// QUIC sends what is ready on streams of a higher priority first.
 const CONTROL_PRIORITY: i32 = 1;
+/// A large request lets one later request pass for each this many of its bytes.
+const BYTES_PER_TURN: usize = 64 << 10;
 
 /// The node to dial.
 #[derive(Debug, Clone, Copy)]
@@ -522,14 +524,20 @@ async fn read_replies(link: &Link, mut frames: FrameReader) -> String {
 }
 
 /// Sends each large request on a stream of its own. QUIC's limit on streams is the back-pressure.
+///
+/// The streams get falling priorities. With equal ones they would share a slow link, and all expire half sent.
 async fn send_large(link: Arc<Link>, connection: Connection) {
     let mut batch = Vec::new();
+    let mut turn = 0_i32;
     while link.large.drain(&mut batch).await {
         for ask in batch.drain(..) {
             if link.env.now() >= ask.deadline {
                 continue; // The sweep answers it.
             }
             let Ok(stream) = connection.open_bi().await else { return };
+            turn = turn.saturating_add(1);
+            let delay = i32::try_from(ask.body.len() / BYTES_PER_TURN).unwrap_or(i32::MAX);
+            let _ = stream.0.set_priority(-turn.saturating_add(delay));
             link.env.clone().spawn("transport large request", ask_alone(link.clone(), stream, ask));
         }
     }
