@@ -6,7 +6,7 @@
 use super::{Replication, Sent};
 use crate::{
     dispatch::SizeClass,
-    overload::{Priority, weight_of},
+    overload::{Priority, prompt_answer_time, weight_of},
     quorum::{AskId, AskState, Quorum, Unmet},
     reply::FailureCode,
 };
@@ -125,9 +125,9 @@ impl Replication {
     pub(super) fn note_response(&mut self, index: usize, is_stored: bool) {
         self.overdue.retain(|(counted, _)| *counted != index);
 
-        // A fallback that answers in time shows that only the owner is slow.
-        let Sent { ask, at, is_refundable, .. } = self.sent[index];
-        if is_refundable && is_stored && self.shared.env.now() < at + self.patience(ask, false) {
+        // A fallback that answers promptly shows that only the owner is slow.
+        let Sent { at, is_refundable, .. } = self.sent[index];
+        if is_refundable && is_stored && self.shared.env.now() < at + prompt_answer_time(self.body.len()) {
             self.shared.overload.write_hedges.refund(self.weight());
         }
     }
