@@ -22,6 +22,8 @@ pub(crate) const STALL_RESENDS_MAX: u32 = 2;
 /// A write to coordinate has no fallback slots, so [`Head::stand_in`] holds these flags and a [`StallCount`].
 const HAS_STALL_COUNT: u16 = StallCount::MASK + 1;
 const HAS_ARRIVAL: u16 = HAS_STALL_COUNT << 1;
+/// An operation on a register has no arrival. There the bit asks for the row's size in the reply.
+pub(crate) const WANTS_ROW_SIZE: u16 = HAS_ARRIVAL;
 
 /// Earlier releases name no count. Their writes are refused for this long after a stall, which covers retransmissions.
 const UNCOUNTED_DOUBT: Duration = Duration::from_secs(1);
@@ -60,6 +62,11 @@ impl Shared {
 /// Whether the message of a forwarded write follows its [`Arrival`](crate::arrival::Arrival).
 pub(crate) fn has_arrival(head: &Head) -> bool {
     head.stand_in & HAS_ARRIVAL != 0
+}
+
+/// Whether the sender of a forwarded write understands a reply with the size of the row. Earlier releases do not.
+pub(crate) fn reads_row_size(head: &Head) -> bool {
+    head.stand_in & HAS_STALL_COUNT != 0
 }
 
 /// Encodes the refusal of a write that may have been abandoned. Earlier releases go on to the next coordinator.

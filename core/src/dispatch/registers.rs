@@ -48,6 +48,8 @@ pub(crate) struct Caller {
 
 /// An operation that waits for a round.
 pub(crate) struct QueuedOperation {
+    /// Whether a successful reply [has the size of the row](crate::request::meter::with_row_size).
+    pub(crate) wants_row_size: bool,
     pub(crate) operation: Operation,
     pub(crate) caller: Caller,
     pub(crate) n: u8,

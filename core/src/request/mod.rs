@@ -28,6 +28,7 @@ pub(crate) mod late;
 pub(crate) mod local;
 mod loss;
 mod many;
+pub(crate) mod meter;
 pub(crate) mod missed;
 mod options;
 mod partition;
@@ -53,6 +54,7 @@ pub use crate::{
     store::Total,
 };
 pub use calls::{ReadCall, Sent};
+pub use meter::measure_rows;
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
 pub use partition::{AtPartition, Cover, PartitionCommand};
 pub use query::{
@@ -552,7 +554,8 @@ impl<V: Vnode, K> Request<V, K> {
         let written = routing::update(shared, &plan.topology, spec, message, body, retry).await;
         admitted.finish(&written);
         shared.metrics.services[index].update.finished(written.is_ok(), shared.env.now() - started);
-        let reply = written?.reply;
+        let write::Written { reply, row_bytes, .. } = written?;
+        meter::count_row(row_bytes);
         if reply.is_empty() && R::check(&reply).is_err() {
             return Err(RequestError::Repeated);
         }
@@ -600,6 +603,7 @@ impl<V: Vnode, K> Request<V, K> {
         };
         let found = read::read(shared, &plan.topology, spec).await;
         admitted.finish_read(shared, is_owner, &found);
+        meter::count_row(found.as_ref().ok().and_then(|found| found.item.as_ref()).map_or(0, Bytes::len));
         // A node that is out of service may have missed acknowledged writes.
         let found = match found {
             Ok(_) if shared.has_withdrawn() => Err(RequestError::NotServing("it is out of service".into())),

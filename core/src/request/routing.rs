@@ -8,7 +8,7 @@
 //! An update goes to no further node once its sender may have given up on it.
 
 use super::{
-    first,
+    first, meter,
     options::RequestError,
     write::{self, WriteSpec, Written},
 };
@@ -19,7 +19,7 @@ use crate::{
         forwarding::{self, STALL_RESENDS_MAX},
     },
     origin::Sender,
-    overload::{Priority, weight_of},
+    overload::{Priority, prompt_answer_time, weight_of},
     quorum::{Achieved, Quorum, Tally},
     reply::{Failure, FailureCode, ReplyTo},
     ring::{Serving, Use},
@@ -42,6 +42,10 @@ const COORDINATOR_PATIENCE: Duration = Duration::from_secs(1);
 const QUORUM_BYTES: usize = 6;
 /// The size of the header before the reply in a coordinator's response.
 const ACHIEVED_BYTES: usize = 4;
+/// Set in the first byte of that header if the size of the row follows it.
+const HAS_ROW_SIZE: u8 = 0x80;
+/// The size of a smaller row is not worth its bytes.
+const REPORTED_ROW_BYTES_MIN: usize = 4 << 10;
 
 /// Runs an update on the best coordinator.
 #[boxed]
@@ -106,7 +110,7 @@ async fn ask_each(
             Ok(written) if unknown && written.achieved == Achieved::default() => RequestError::Unknown,
             Ok(written) => {
                 // A prompt answer shows that only the earlier coordinator was slow.
-                if passed_on_at.is_some_and(|at| shared.env.now() < at + patience_with(shared, node, &body)) {
+                if passed_on_at.is_some_and(|at| shared.env.now() < at + prompt_answer_time(body.len())) {
                     shared.overload.write_hedges.refund(weight);
                 }
                 return Ok(written);
@@ -328,7 +332,10 @@ fn parse_written(mut body: Bytes) -> Result<Written, RequestError> {
         return Err(RequestError::BadAnswer("a coordinator's answer is too short".into()));
     };
     body.advance(ACHIEVED_BYTES);
-    Ok(Written { reply: body, achieved: Achieved { slots, nodes, owners }, durable, later_write: None })
+    let row_bytes = if slots & HAS_ROW_SIZE == 0 { None } else { meter::take_row_size(&mut body) };
+
+    let achieved = Achieved { slots: slots & !HAS_ROW_SIZE, nodes, owners };
+    Ok(Written { reply: body, achieved, durable, later_write: None, row_bytes: row_bytes.unwrap_or(0) })
 }
 
 /// Whether a node is asked to run an update as the first owner of its key.
@@ -388,7 +395,7 @@ pub(crate) async fn serve(
 
     reply.send(match outcome {
         Ok(Written { later_write: Some(held), .. }) => Err(forwarding::later_write(held)),
-        Ok(written) => Ok(encode_written(&written)),
+        Ok(written) => Ok(encode_written(&written, forwarding::reads_row_size(&head))),
         Err(error) => match sender.check(&shared.env, shared.env.now()) {
             Err(abandoned) if error.nothing_was_done() => Err(forwarding::abandoned(abandoned)),
             _ => Err(error.into_failure()),
@@ -396,8 +403,13 @@ pub(crate) async fn serve(
     });
 }
 
-fn encode_written(written: &Written) -> Bytes {
+fn encode_written(written: &Written, may_add_size: bool) -> Bytes {
     let Achieved { slots, nodes, owners } = written.achieved;
+    if may_add_size && written.row_bytes >= REPORTED_ROW_BYTES_MIN {
+        let header = [slots | HAS_ROW_SIZE, nodes, owners, written.durable];
+        return [&header[..], &meter::with_row_size(&written.reply, written.row_bytes)].concat().into();
+    }
+
     let mut out = BytesMut::with_capacity(ACHIEVED_BYTES + written.reply.len());
     out.put_slice(&[slots, nodes, owners, written.durable]);
     out.put_slice(&written.reply);

@@ -91,12 +91,14 @@ pub(crate) struct Written {
     pub(crate) durable: u8,
     /// See [`Executed::later_write`].
     pub(crate) later_write: Option<Hlc>,
+    /// The size of the item. A remote coordinator reports only a large one.
+    pub(crate) row_bytes: usize,
 }
 
 impl Written {
     /// Returns the result of a message that has put no item.
     pub(super) fn nothing(reply: Bytes, later_write: Option<Hlc>) -> Self {
-        Self { reply, achieved: Achieved::default(), durable: 0, later_write }
+        Self { reply, achieved: Achieved::default(), durable: 0, later_write, row_bytes: 0 }
     }
 }
 
@@ -378,6 +380,7 @@ impl Replication {
             achieved,
             durable: self.durable_copies(achieved),
             later_write: None,
+            row_bytes: self.item.len(),
         });
         self.finish_in_background();
         met.map(Ran::Written)

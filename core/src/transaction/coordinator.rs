@@ -22,7 +22,10 @@ use crate::{
     node::ChangeError,
     origin::Sender,
     register::RegisterError,
-    request::register::{LOCK_WAIT, Target},
+    request::{
+        meter,
+        register::{LOCK_WAIT, Target},
+    },
 };
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -50,15 +53,24 @@ pub(super) async fn run(transaction: Transaction) -> TransactionResult {
     let shared = transaction.cluster.shared().clone();
     let (sender, receiver) = oneshot::channel();
 
+    let is_measured = meter::is_measured();
     let node = shared.clone();
     let work = async move {
         let started = shared.env.now();
-        let outcome = async { Coordinator::new(transaction).await?.run().await }.await;
+        let mut touched = 0;
+        let run = std::pin::pin!(async { Coordinator::new(transaction).await?.run().await });
+        let outcome = match is_measured {
+            true => meter::measure_rows(run, |bytes| touched += bytes).await,
+            false => run.await,
+        };
         count(&shared, &outcome, started);
-        _ = sender.send(outcome);
+        _ = sender.send((outcome, touched));
     };
     node.env.spawn("transaction", node.lifecycle.coordination.track(work));
-    receiver.await.unwrap_or(Err(TransactionError::Unknown))
+
+    let (outcome, touched) = receiver.await.unwrap_or((Err(TransactionError::Unknown), 0));
+    meter::count_bytes(touched);
+    outcome
 }
 
 fn count(shared: &Shared, outcome: &TransactionResult, started: Instant) {

@@ -46,6 +46,8 @@ pub(super) struct Batch<'a> {
 pub(super) struct EvaluatedBatch {
     pub(super) verdicts: Vec<Verdict>,
     pub(super) locks: LockState,
+    /// The size of the value before or after the batch, whichever is larger.
+    pub(super) row_bytes: usize,
 }
 
 /// Where a batch finds the previous write, whose ballot saves it phase 1. A ballot is in at most one cache, so that no
@@ -298,11 +300,14 @@ impl<'a> Batch<'a> {
                 turn,
                 awaited_sharer: None,
             };
+            let size_of = |proposal: &Proposal| proposal.payload().map_or(0, |payload| payload.bytes.len());
+            let bytes_before = size_of(&proposal);
             let verdicts =
                 operations.iter().map(|operation| evaluator.evaluate(operation, &mut proposal)).collect();
             proposal.drop_expired_fences(evaluator.time.passed_ms);
             let locks = LockState { holders: proposal.holders().collect(), turn: evaluator.turn };
-            (proposal, EvaluatedBatch { verdicts, locks })
+            let row_bytes = bytes_before.max(size_of(&proposal));
+            (proposal, EvaluatedBatch { verdicts, locks, row_bytes })
         };
 
         // An application's operation that blocks then delays only its own key.

@@ -8,8 +8,11 @@ use super::{
 };
 use crate::{
     caspaxos::{CallAttempt, message},
-    dispatch::{Caller, Operation, QueuedOperation, Shared, request_trace::CallTarget},
-    reply::FailureCode,
+    dispatch::{
+        Caller, Operation, QueuedOperation, Shared, forwarding::WANTS_ROW_SIZE, request_trace::CallTarget,
+    },
+    reply::{FailureCode, Outcome},
+    request::meter,
     store::RowKey,
     topology::Topology,
     vnode::master::RowRequest,
@@ -41,11 +44,12 @@ pub(crate) fn serve(shared: &Arc<Shared>, topology: &Topology, service: usize, r
         }
         false => Caller::default(),
     };
+    let wants_row_size = head.stand_in & WANTS_ROW_SIZE != 0;
     submit(
         shared,
         service,
         at,
-        QueuedOperation { operation, caller, n, deadline, parked_until: None, reply },
+        QueuedOperation { wants_row_size, operation, caller, n, deadline, parked_until: None, reply },
     );
 }
 
@@ -104,15 +108,23 @@ async fn run_rounds(shared: Arc<Shared>, service: usize, at: RowKey) {
             Ok(evaluated) => {
                 let mut blocked = Vec::new();
                 for (queued, verdict) in queued.into_iter().zip(evaluated.verdicts) {
+                    let row_bytes = queued.wants_row_size.then_some(evaluated.row_bytes);
                     match verdict {
-                        Verdict::Done(outcome) => queued.reply.send(outcome),
-                        Verdict::Blocked(outcome) => blocked.push((queued, outcome)),
+                        Verdict::Done(outcome) => queued.reply.send(sized(outcome, row_bytes)),
+                        Verdict::Blocked(outcome) => blocked.push((queued, sized(outcome, row_bytes))),
                     }
                 }
                 lock_queue::park(&shared, &target, evaluated.locks, blocked);
             }
             Err(failure) => queued.into_iter().for_each(|queued| queued.reply.send(Err(failure.clone()))),
         }
+    }
+}
+
+fn sized(outcome: Outcome, row_bytes: Option<usize>) -> Outcome {
+    match row_bytes {
+        Some(row_bytes) => outcome.map(|reply| meter::with_row_size(&reply, row_bytes)),
+        None => outcome,
     }
 }
 

@@ -237,6 +237,7 @@ async fn evict(shared: Arc<Shared>, key: Target, watched: WatchedHolder) {
 /// Runs a release on this node. On another coordinator it would not wake this node's waiters.
 fn release_here(shared: &Arc<Shared>, key: &Target, release: Release) {
     let queued = QueuedOperation {
+        wants_row_size: false,
         operation: resolution::release_operation(release),
         caller: Caller::default(),
         n: key.n,

@@ -20,10 +20,13 @@ pub(crate) use large_prepares::LargePrepares;
 pub(crate) use lock_queue::LockQueues;
 pub(crate) use own_rounds::OwnRounds;
 
-use super::{RequestError, RequestOrigin, read::RawFound};
+use super::{RequestError, RequestOrigin, meter, read::RawFound};
 use crate::{
     caspaxos::{CallAttempt, Item, Quorums, message},
-    dispatch::{Caller, Outgoing, QueuedOperation, Shared, forwarding::STALL_RESENDS_MAX},
+    dispatch::{
+        Caller, Outgoing, QueuedOperation, Shared,
+        forwarding::{STALL_RESENDS_MAX, WANTS_ROW_SIZE},
+    },
     quorum::Achieved,
     reply::{Outcome, PendingReply, ReplyTo},
     store::RowKey,
@@ -131,6 +134,8 @@ pub(crate) async fn read_stored(
         Ok(found.map_err(|bad| RequestError::BadAnswer(bad.to_string()))?.to_owned())
     };
     let found = found.await;
+    let payload = found.as_ref().ok().and_then(|found| found.as_ref()?.payload.as_ref());
+    meter::count_row(payload.map_or(0, |payload| payload.bytes.len()));
     shared.metrics.services[target.service].read.finished(found.is_ok(), shared.env.now() - started);
     count(shared, found)
 }
@@ -288,10 +293,22 @@ async fn ask(
 ) -> Result<Bytes, RegisterError> {
     let Target { service, at, n, deadline, .. } = target;
     let caller = target.caller_of(operation);
+    // A read is measured by its result, and a release ends a write that was measured. Earlier releases report no size.
+    let wants_row_size = meter::is_measured()
+        && !matches!(operation.message, message::GET | message::RELEASE)
+        && (node == shared.me || shared.topology().is_some_and(|topology| topology.is_finalized()));
+    let measure = |mut reply: Bytes| {
+        if wants_row_size {
+            meter::count_row(meter::take_row_size(&mut reply).unwrap_or(0));
+        }
+        reply
+    };
+
     if node == shared.me {
         check_waits(shared, &caller)?;
         let (reply, answer) = ReplyTo::channel();
         let queued = QueuedOperation {
+            wants_row_size,
             operation: operation.clone(),
             caller,
             n: *n,
@@ -300,16 +317,16 @@ async fn ask(
             reply,
         };
         coordinator::submit(shared, *service, at.clone(), queued);
-        return answer.until(&shared.env, *deadline).await.map_err(RegisterError::of);
+        return answer.until(&shared.env, *deadline).await.map(measure).map_err(RegisterError::of);
     }
 
     for _ in 0..=STALL_RESENDS_MAX {
         check_waits(shared, &caller)?;
-        let answer = forward(shared, node, target, operation);
+        let answer = forward(shared, node, target, operation, wants_row_size);
         let outcome = wait_for(shared, node, target, answer, operation.message == message::GET).await;
         match outcome.ok_or(RegisterError::Unknown)? {
             Err(failure) if shared.learn_stall(node, &failure) => {}
-            outcome => return outcome.map_err(RegisterError::of),
+            outcome => return outcome.map(measure).map_err(RegisterError::of),
         }
     }
     Err(RegisterError::Unavailable)
@@ -322,13 +339,19 @@ fn check_waits(shared: &Shared, caller: &Caller) -> Result<(), RegisterError> {
         .map_err(RegisterError::abandoned)
 }
 
-fn forward(shared: &Arc<Shared>, node: NodeId, target: &Target, operation: &Operation) -> PendingReply {
+fn forward(
+    shared: &Arc<Shared>,
+    node: NodeId,
+    target: &Target,
+    operation: &Operation,
+    wants_row_size: bool,
+) -> PendingReply {
     let Target { service, at, n, deadline, .. } = target;
     let (reply, answer) = ReplyTo::channel();
     let flags = flags::COORDINATE | if operation.frees_room { flags::FREES_ROOM } else { 0 };
     let head = Head {
         flags,
-        stand_in: shared.forwarding_bits(node, false),
+        stand_in: shared.forwarding_bits(node, false) | if wants_row_size { WANTS_ROW_SIZE } else { 0 },
         position: at.position,
         request_id: target.caller_of(operation).attempt.map_or(RequestId(0), CallAttempt::to_request_id),
         ..shared.head(*service, operation.message)
@@ -382,5 +405,5 @@ async fn wait_for(
 fn probe_lock_queue(shared: &Arc<Shared>, node: NodeId, target: &Target) -> Option<PendingReply> {
     let probe =
         Operation { message: message::GET, body: Bytes::from_static(message::QUEUE_PROBE), frees_room: true };
-    lock_queue::is_upgraded(shared).then(|| forward(shared, node, target, &probe))
+    lock_queue::is_upgraded(shared).then(|| forward(shared, node, target, &probe, false))
 }

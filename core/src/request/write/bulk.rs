@@ -74,7 +74,8 @@ pub(super) async fn run(
     }
     shared.metrics.batched_bulk_writes.increment(1);
     offer_to_links(shared, spec, &item);
-    Ok(Ran::Written(Written { reply, achieved, durable: achieved.copies(), later_write: None }))
+    let durable = achieved.copies();
+    Ok(Ran::Written(Written { reply, achieved, durable, later_write: None, row_bytes: item.len() }))
 }
 
 /// Returns what a write achieves once all its owners have it. `None` if it should not wait for them, or needs others.

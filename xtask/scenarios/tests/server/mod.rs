@@ -17,6 +17,7 @@ mod ranges;
 mod readers;
 mod registry;
 mod slow_requests;
+mod touched_rows;
 mod transactions;
 
 use bytes::{Buf, BytesMut};
