@@ -1,17 +1,19 @@
 //! The memory budget of one listener or service.
 
-use crate::{Spool, SpoolError, SpoolFile, Turnstiles};
+use crate::{
+    Spool, SpoolError, SpoolFile,
+    shares::{Share, SharedMemory},
+};
 use bytes::Bytes;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Buffer memory and working memory, in equal halves. A reservation that exceeds its half takes all of it.
+/// Buffer memory and working memory, in equal halves. A reservation that exceeds its half takes all that one client may have.
 ///
 /// A request may wait for working memory while it has buffer memory, but never the reverse, so requests can't deadlock.
 pub struct Budget {
     buffers: Arc<Semaphore>,
-    working: Arc<Semaphore>,
-    turnstiles: Turnstiles,
+    working: Arc<SharedMemory>,
     half_bytes: usize,
     spool: Option<Spool>,
 }
@@ -19,7 +21,12 @@ pub struct Budget {
 /// A part of a [`Budget`], which is released when its last clone is dropped.
 #[derive(Clone)]
 pub struct Reservation {
-    _permit: Arc<OwnedSemaphorePermit>,
+    _held: Arc<Held>,
+}
+
+enum Held {
+    Buffer { _permit: OwnedSemaphorePermit },
+    Working { _share: Share },
 }
 
 /// The place where data waits for its client.
@@ -36,15 +43,18 @@ impl Budget {
     #[must_use]
     pub fn new(bytes: usize, spool: Option<Spool>) -> Self {
         let half_bytes = bytes / 2;
-        let half = || Arc::new(Semaphore::new(kib(half_bytes) as usize));
-        Self { buffers: half(), working: half(), turnstiles: Turnstiles::default(), half_bytes, spool }
+        let buffers = Arc::new(Semaphore::new(kib(half_bytes) as usize));
+        Self { buffers, working: SharedMemory::new(half_bytes), half_bytes, spool }
     }
 
     /// Returns a place for `bytes` of a client's data. Waits for other clients only if the spool has no room either.
     pub async fn buffer(&self, client: &str, bytes: usize) -> Buffer {
         match self.try_buffer(client, bytes).await {
             Ok(buffer) => buffer,
-            Err(_) => Buffer::Memory(self.acquire(&self.buffers, bytes).await),
+            Err(_) => {
+                let permit = Arc::clone(&self.buffers).acquire_many_owned(self.permits(bytes)).await;
+                Buffer::Memory(Reservation::of_buffer(permit.expect("the semaphore is never closed")))
+            }
         }
     }
 
@@ -63,33 +73,45 @@ impl Budget {
     /// Reserves buffer memory if it is free now.
     #[must_use]
     pub fn try_buffer_memory(&self, bytes: usize) -> Option<Reservation> {
-        self.try_acquire(&self.buffers, bytes)
+        Arc::clone(&self.buffers).try_acquire_many_owned(self.permits(bytes)).ok().map(Reservation::of_buffer)
     }
 
-    /// Waits for working memory, which clients get in turn. The caller must have none, and must release it before it
-    /// waits for a client.
+    /// Waits for working memory, of which a client gets at most three quarters. The caller must have none, and must release
+    /// it before it waits for a client.
     pub async fn working_memory(&self, client: &str, bytes: usize) -> Reservation {
-        self.turnstiles.pass(client, self.acquire(&self.working, bytes)).await
+        Reservation::of_working(self.working.take(client, bytes).await)
+    }
+
+    /// Reserves working memory if the client's share has room now.
+    #[must_use]
+    pub fn try_working_memory_for(&self, client: &str, bytes: usize) -> Option<Reservation> {
+        self.working.try_take(client, bytes).map(Reservation::of_working)
     }
 
     /// Reserves working memory if it is free now.
     #[must_use]
+    #[deprecated(
+        since = "0.1.6",
+        note = "all its callers have one share together; use `try_working_memory_for`"
+    )]
     pub fn try_working_memory(&self, bytes: usize) -> Option<Reservation> {
-        self.try_acquire(&self.working, bytes)
+        self.try_working_memory_for("", bytes)
     }
 
-    async fn acquire(&self, half: &Arc<Semaphore>, bytes: usize) -> Reservation {
-        let permit = Arc::clone(half).acquire_many_owned(kib(bytes.min(self.half_bytes))).await;
-        Reservation { _permit: Arc::new(permit.expect("the semaphore is never closed")) }
-    }
-
-    fn try_acquire(&self, half: &Arc<Semaphore>, bytes: usize) -> Option<Reservation> {
-        let permit = Arc::clone(half).try_acquire_many_owned(kib(bytes.min(self.half_bytes))).ok()?;
-        Some(Reservation { _permit: Arc::new(permit) })
+    fn permits(&self, bytes: usize) -> u32 {
+        kib(bytes.min(self.half_bytes))
     }
 }
 
 impl Reservation {
+    fn of_buffer(permit: OwnedSemaphorePermit) -> Self {
+        Self { _held: Arc::new(Held::Buffer { _permit: permit }) }
+    }
+
+    fn of_working(share: Share) -> Self {
+        Self { _held: Arc::new(Held::Working { _share: share }) }
+    }
+
     /// Keeps the reservation until the last slice of `bytes` is dropped.
     #[must_use]
     pub fn attach(self, bytes: Bytes) -> Bytes {

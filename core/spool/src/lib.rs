@@ -3,9 +3,11 @@
 //! A client decides how fast its data moves, so no request may depend on memory that waits for another client. A
 //! [`Budget`] therefore has two halves. *Buffer memory* may wait for a client; a request that finds none uses the
 //! [`Spool`] instead. *Working memory* is held only while the node itself is at work, so requests can queue for it.
+//! Each client gets only a share of that.
 
 mod budget;
 mod file;
+mod shares;
 mod spool;
 mod turnstiles;
 

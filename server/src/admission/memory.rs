@@ -89,7 +89,8 @@ impl RequestMemory {
 
         self.release();
         let mut held = self.held();
-        *held = self.budget.try_working_memory(bytes).map(|memory| (memory, bytes));
+        *held =
+            self.budget.try_working_memory_for(&client_name(&self.who), bytes).map(|memory| (memory, bytes));
         held.is_some()
     }
 
