@@ -94,7 +94,13 @@ impl TableStore {
                 WriteReply::Stale => table = self.reload(&table).await?,
                 // The delivery of the outbox changes the token too.
                 WriteReply::ConditionFailed { .. } => {}
-                reply => return Ok(self.finish_write(&table, &key, reply).await?.map(|_| true)?),
+                reply => {
+                    return Ok(self
+                        .finish_write(&table, &key, reply)
+                        .await?
+                        .map(|_| true)
+                        .map_err(|refused| refused.reason)?);
+                }
             }
         }
         Err(RegisterError::Unavailable.into())

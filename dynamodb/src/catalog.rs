@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 /// How often a request is attempted while other changes of its table win.
 pub(crate) const ATTEMPTS_MAX: usize = 16;
+const TABLES_AT_ONCE: usize = 100;
 
 impl TableStore {
     /// Creates a table, which is active at once. The caller validates the names and keys.
@@ -99,6 +100,37 @@ impl TableStore {
     /// [`TableError::Register`] if a partition has no majority.
     pub async fn list_tables(&self, after: Option<&str>, limit: usize) -> Result<Vec<Table>, TableError> {
         self.tables_in(IndexRange::new(LIVE).gt(after.unwrap_or_default()), limit).await
+    }
+
+    /// Whether the user with this id owns at least `count` tables.
+    ///
+    /// # Errors
+    /// As [`TableStore::list_tables`].
+    #[boxed]
+    pub async fn owns_at_least(&self, user: u64, count: usize) -> Result<bool, TableError> {
+        // Few clusters have that many tables in all, and the index tells without a read of any.
+        let rows = self.rows::<Table>()?;
+        let mut range = IndexRange::new(LIVE);
+        let mut listed = 0;
+        while listed < count {
+            let page = rows.range(&range).await?;
+            listed += page.entries.len();
+            match page.cursor() {
+                Some(cursor) => range = range.after(cursor),
+                None if listed < count => return Ok(false),
+                None => {}
+            }
+        }
+
+        let mut owned = 0;
+        let mut after = None;
+        while owned < count {
+            let page = self.list_tables(after.as_deref(), TABLES_AT_ONCE).await?;
+            owned += page.iter().filter(|table| table.definition.owner.id == user).count();
+            let Some(last) = page.get(TABLES_AT_ONCE - 1) else { break };
+            after = Some(last.name().to_owned());
+        }
+        Ok(owned >= count)
     }
 
     /// Returns up to `limit` deleted tables whose streams can still be read, with one name or any.

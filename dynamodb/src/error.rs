@@ -2,7 +2,7 @@
 
 use crate::{
     KeyError,
-    model::{DecodeError, Item},
+    model::{DecodeError, EncodedItem, Item},
 };
 use rondel_core::{register::RegisterError, request::RequestError, transaction::TransactionError};
 
@@ -93,5 +93,40 @@ impl From<CancellationReason> for TableError {
             CancellationReason::Invalid(why) => Self::Invalid(why),
             CancellationReason::Throttled(why) => Self::Throttled(why),
         }
+    }
+}
+
+/// The error of a write, with the items of its failed conditions in their stored form.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{error}")]
+#[non_exhaustive]
+pub struct WriteError {
+    /// The error, which holds no item.
+    pub error: TableError,
+    /// The item of a failed condition, or one entry for each write of a cancelled transaction.
+    pub items: Vec<Option<EncodedItem>>,
+}
+
+impl From<TableError> for WriteError {
+    fn from(error: TableError) -> Self {
+        Self { error, items: Vec::new() }
+    }
+}
+
+impl From<WriteError> for TableError {
+    fn from(WriteError { mut error, items }: WriteError) -> Self {
+        let mut items = items.iter().map(|item| item.as_ref().map(EncodedItem::decode));
+        match &mut error {
+            Self::ConditionFailed(item) => *item = items.next().flatten(),
+            Self::Cancelled(reasons) => {
+                for (reason, stored) in reasons.iter_mut().zip(items) {
+                    if let Some(CancellationReason::ConditionFailed(item)) = reason {
+                        *item = stored;
+                    }
+                }
+            }
+            _ => {}
+        }
+        error
     }
 }

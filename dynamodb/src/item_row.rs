@@ -3,7 +3,7 @@
 use crate::{
     TableError,
     keys::{self, BY_KEY, ID_BYTES},
-    model::{self, Item},
+    model::{self, EncodedItem, Item},
     streams::StoredChange,
     write::WriteItem,
 };
@@ -74,6 +74,10 @@ pub(crate) struct TrimOutbox {
 impl ItemRow {
     pub(crate) fn item(&self) -> Result<Option<Item>, TableError> {
         Ok(self.attributes.as_deref().map(model::decode_item).transpose()?)
+    }
+
+    pub(crate) fn into_item(self) -> Result<Option<EncodedItem>, TableError> {
+        Ok(self.attributes.map(EncodedItem::new).transpose()?)
     }
 
     /// Gives the latest record its own new image, before the attributes change or the record leaves the row.

@@ -1,11 +1,11 @@
 //! Reads and writes of single items.
 
 use crate::{
-    CancellationReason, ChangeKind, ITEM_BYTES_MAX, Table, TableError, TableStore,
+    CancellationReason, ChangeKind, ITEM_BYTES_MAX, Table, TableError, TableStore, WriteError,
     catalog::ATTEMPTS_MAX,
     item_row::ItemRow,
     keys,
-    model::{self, Condition, Item, Update},
+    model::{self, Condition, EncodedItem, Item, Update},
     write::{ItemChange, WriteItem, WriteReply},
 };
 use rondel_core::{
@@ -60,6 +60,39 @@ pub enum WriteOutcome {
     /// An earlier attempt has applied an update that [returns its items](ItemWrite::returns_items). The old item is gone. This
     /// is the new one, unless it has changed again.
     Repeated(Option<Item>),
+}
+
+/// As [`WriteOutcome`], with the items in their stored form.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct EncodedWrite {
+    /// The item before the write.
+    pub old: Option<EncodedItem>,
+    /// The item after the write.
+    pub new: Option<EncodedItem>,
+    /// See [`WriteOutcome::Repeated`].
+    pub is_repeated: bool,
+}
+
+/// Why a write had no effect, and the item if its condition has failed.
+pub(crate) struct RefusedWrite {
+    pub(crate) reason: CancellationReason,
+    pub(crate) item: Option<EncodedItem>,
+}
+
+impl EncodedWrite {
+    pub(crate) fn decode(&self) -> WrittenItem {
+        WrittenItem {
+            old: self.old.as_ref().map(EncodedItem::decode),
+            new: self.new.as_ref().map(EncodedItem::decode),
+        }
+    }
+}
+
+impl From<RefusedWrite> for WriteError {
+    fn from(refused: RefusedWrite) -> Self {
+        Self { error: refused.reason.into(), items: vec![refused.item] }
+    }
 }
 
 impl From<WriteAction> for ItemWrite {
@@ -135,6 +168,14 @@ impl TableStore {
     /// [`TableError`]. A retry is always safe.
     #[boxed]
     pub async fn get_item(&self, table: &Table, key: &Item) -> Result<Option<Item>, TableError> {
+        Ok(self.get_encoded(table, key).await?.map(|item| item.decode()))
+    }
+
+    /// As [`TableStore::get_item`], without decoding.
+    ///
+    /// # Errors
+    /// [`TableError`]. A retry is always safe.
+    pub async fn get_encoded(&self, table: &Table, key: &Item) -> Result<Option<EncodedItem>, TableError> {
         self.read_item(table, &table.item_key(key)?).await
     }
 
@@ -157,29 +198,51 @@ impl TableStore {
     /// As [`TableStore::write_item`].
     #[boxed]
     pub async fn attempt_write(&self, table: &Table, write: &ItemWrite) -> Result<WriteOutcome, TableError> {
+        let written = self.attempt_encoded(table, write).await?;
+        Ok(match written.is_repeated {
+            true => WriteOutcome::Repeated(written.decode().new),
+            false => WriteOutcome::Written(written.decode()),
+        })
+    }
+
+    /// As [`TableStore::attempt_write`], without decoding.
+    ///
+    /// # Errors
+    /// As [`TableStore::write_item`].
+    #[boxed]
+    pub async fn attempt_encoded(
+        &self,
+        table: &Table,
+        write: &ItemWrite,
+    ) -> Result<EncodedWrite, WriteError> {
         let returns_update = write.returns_items && matches!(write.action, WriteAction::Update(..));
         let mut reloaded;
         let mut table = table;
         for _ in 0..ATTEMPTS_MAX {
             let key = write.validate(table)?;
             let message = write.to_message(table);
-            match self.rows_for(&message)?.alter(&key, &message).await? {
+            match self.rows_for(&message)?.alter(&key, &message).await.map_err(TableError::from)? {
                 WriteReply::Stale => reloaded = self.reload(table).await?,
-                reply @ WriteReply::Done { old: None, kind: None, .. } if returns_update => {
-                    return Ok(WriteOutcome::Repeated(self.finish_write(table, &key, reply).await??.new));
+                reply => {
+                    let is_repeated =
+                        returns_update && matches!(reply, WriteReply::Done { old: None, kind: None, .. });
+                    return Ok(EncodedWrite { is_repeated, ..self.finish_write(table, &key, reply).await?? });
                 }
-                reply => return Ok(WriteOutcome::Written(self.finish_write(table, &key, reply).await??)),
             }
             table = &reloaded;
         }
-        Err(TableError::DEFINITION_CHANGING)
+        Err(TableError::DEFINITION_CHANGING.into())
     }
 
     #[boxed]
-    pub(crate) async fn read_item(&self, table: &Table, key: &[u8]) -> Result<Option<Item>, TableError> {
+    pub(crate) async fn read_item(
+        &self,
+        table: &Table,
+        key: &[u8],
+    ) -> Result<Option<EncodedItem>, TableError> {
         let Some(row) = self.rows::<ItemRow>()?.get(key).await? else { return Ok(None) };
         self.ensure_indexed(table, key, row.value.version).await?;
-        row.value.item()
+        row.value.into_item()
     }
 
     pub(crate) fn rows_for(&self, message: &WriteItem) -> Result<Registers<ItemRow>, TableError> {
@@ -191,15 +254,15 @@ impl TableStore {
         }
     }
 
-    /// Does what must precede the response to a write, and decodes its reply.
+    /// Does what must precede the response to a write, and validates its reply.
     #[boxed]
     pub(crate) async fn finish_write(
         &self,
         table: &Table,
         key: &[u8],
         reply: WriteReply,
-    ) -> Result<Result<WrittenItem, CancellationReason>, TableError> {
-        let decode = |item: Option<Vec<u8>>| item.as_deref().map(model::decode_item).transpose();
+    ) -> Result<Result<EncodedWrite, RefusedWrite>, TableError> {
+        let checked = |item: Option<Vec<u8>>| item.map(EncodedItem::new).transpose();
         Ok(match reply {
             WriteReply::Done { old, new, kind, has_outbox, version } => {
                 if has_outbox {
@@ -210,18 +273,20 @@ impl TableStore {
                 }
                 // The write has happened, so no error may say that nothing was done.
                 self.ensure_indexed(table, key, version).await.map_err(|_| RegisterError::Unknown)?;
-                Ok(WrittenItem { old: decode(old)?, new: decode(new)? })
+                Ok(EncodedWrite { old: checked(old)?, new: checked(new)?, is_repeated: false })
             }
             WriteReply::ConditionFailed { old, version } => {
                 self.ensure_indexed(table, key, version).await?;
-                Err(CancellationReason::ConditionFailed(decode(old)?))
+                Err(RefusedWrite { reason: CancellationReason::ConditionFailed(None), item: checked(old)? })
             }
-            WriteReply::Invalid(why) => Err(CancellationReason::Invalid(why)),
+            WriteReply::Invalid(why) => {
+                Err(RefusedWrite { reason: CancellationReason::Invalid(why), item: None })
+            }
             WriteReply::Stale => return Err(TableError::DEFINITION_CHANGING),
             WriteReply::OutboxFull => {
                 self.0.metrics.outbox_full.increment(1);
                 self.hint(key);
-                Err(CancellationReason::Throttled(OUTBOX_FULL))
+                Err(RefusedWrite { reason: CancellationReason::Throttled(OUTBOX_FULL), item: None })
             }
         })
     }

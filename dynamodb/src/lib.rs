@@ -25,9 +25,9 @@ mod upkeep;
 mod write;
 
 pub use backup::ChangedItem;
-pub use error::{CancellationReason, TableError};
-pub use items::{ItemWrite, WriteAction, WriteOutcome, WrittenItem};
-pub use query::{ItemPage, ItemQuery, ItemSelection, SnapshotPage, SortCondition};
+pub use error::{CancellationReason, TableError, WriteError};
+pub use items::{EncodedWrite, ItemWrite, WriteAction, WriteOutcome, WrittenItem};
+pub use query::{EncodedPage, ItemPage, ItemQuery, ItemSelection, SnapshotPage, SortCondition};
 pub use rondel_dynamodb_model as model;
 pub use schema::{
     IndexProjection, IndexScope, KeyAttribute, KeyError, KeySchema, KeyType, SecondaryIndex, StreamView,

@@ -4,7 +4,7 @@ use crate::{
     KeyError, KeySchema, REQUESTS_AT_ONCE, SecondaryIndex, Table, TableError, TableStore,
     item_row::{ItemRow, LOCAL},
     keys::{self, BY_KEY},
-    model::{self, AttributeValue, Item},
+    model::{AttributeValue, EncodedItem, Item},
     outbox::PointerRow,
 };
 use bytes::Bytes;
@@ -95,6 +95,16 @@ pub struct ItemPage {
     pub last_key: Option<Item>,
 }
 
+/// As [`ItemPage`], with the items in their stored form.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct EncodedPage {
+    /// The items, in order.
+    pub items: Vec<EncodedItem>,
+    /// See [`ItemPage::last_key`].
+    pub last_key: Option<Item>,
+}
+
 /// The table itself, or one of its indexes.
 #[derive(Clone, Copy)]
 struct AccessPath<'a> {
@@ -118,6 +128,16 @@ impl TableStore {
     /// [`TableError::Invalid`] if the index can't be read, or a value or the start key does not fit. A retry is always safe.
     #[boxed]
     pub async fn query(&self, table: &Table, query: &ItemQuery) -> Result<ItemPage, TableError> {
+        let EncodedPage { items, last_key } = self.query_encoded(table, query).await?;
+        Ok(ItemPage { items: items.iter().map(EncodedItem::decode).collect(), last_key })
+    }
+
+    /// As [`TableStore::query`], without decoding.
+    ///
+    /// # Errors
+    /// As [`TableStore::query`].
+    #[boxed]
+    pub async fn query_encoded(&self, table: &Table, query: &ItemQuery) -> Result<EncodedPage, TableError> {
         // Another node may already have reported the index as active.
         let is_backfilling = query
             .index
@@ -129,7 +149,7 @@ impl TableStore {
         let range = path.range(query)?;
         let limit = query.limit.max(1);
 
-        let mut found = BTreeMap::<Bytes, (IndexEntry, Item)>::new();
+        let mut found = BTreeMap::<Bytes, (IndexEntry, EncodedItem)>::new();
         let mut bytes = 0;
         let mut cursor = range.query.after.clone();
         let mut wanted = limit.min(ENTRIES_AT_ONCE);
@@ -145,7 +165,7 @@ impl TableStore {
                     candidates.iter().map(|candidate| self.resolve(path, &candidate.entry)).collect();
                 for (entry, item) in try_join_all(reads).await?.into_iter().flatten() {
                     if covers(&range, &entry) {
-                        bytes += model::item_size(&item);
+                        bytes += item.size();
                         found.insert(Bytes::copy_from_slice(path.item_key(&entry)), (entry, item));
                     }
                 }
@@ -218,9 +238,9 @@ impl TableStore {
         &self,
         path: AccessPath<'_>,
         listed: &IndexEntry,
-    ) -> Result<Option<(IndexEntry, Item)>, TableError> {
+    ) -> Result<Option<(IndexEntry, EncodedItem)>, TableError> {
         let item = self.read_item(path.table, path.item_key(listed)).await?;
-        let found = item.and_then(|item| Some((path.entry_of(&item)?, item)));
+        let found = item.and_then(|item| Some((path.entry_of(&path.keys_of(&item))?, item)));
 
         if path.is_global() && found.as_ref().is_none_or(|(entry, _)| entry != listed) {
             self.clean_up_pointer(listed.key.clone());
@@ -263,6 +283,11 @@ impl<'a> AccessPath<'a> {
         } else {
             IndexEntry { term: term.into(), key: key.into() }
         })
+    }
+
+    /// Decodes an item's key attributes, in the table and in the index.
+    fn keys_of(self, item: &EncodedItem) -> Item {
+        item.decode_only(|name| self.table.schema().keys.has(name) || self.keys().has(name))
     }
 
     fn cursor_of(self, item: &Item) -> Item {
@@ -355,24 +380,24 @@ impl<'a> AccessPath<'a> {
     /// Sorts the items by their current entries, and cuts them to a page.
     fn page(
         self,
-        mut found: Vec<(IndexEntry, Item)>,
+        mut found: Vec<(IndexEntry, EncodedItem)>,
         range: &IndexRange,
         limit: usize,
         mut has_more: bool,
-    ) -> ItemPage {
+    ) -> EncodedPage {
         found.sort_by(|a, b| range.direction.compare(&a.0, &b.0));
 
         let mut items = Vec::new();
         let mut bytes = 0;
         for (_, item) in found {
-            bytes += model::item_size(&item);
+            bytes += item.size();
             items.push(item);
             if items.len() == limit || bytes >= PAGE_BYTES {
                 has_more = true;
                 break;
             }
         }
-        ItemPage { last_key: items.last().filter(|_| has_more).map(|last| self.cursor_of(last)), items }
+        EncodedPage { last_key: items.last().filter(|_| has_more).map(|last| self.keys_of(last)), items }
     }
 }
 

@@ -173,9 +173,22 @@ impl TableSchema {
         }
         Ok(())
     }
+
+    /// Whether the key of the table or of an index has this attribute, or it is the time of expiry.
+    pub(crate) fn is_indexed(&self, name: &str) -> bool {
+        self.keys.has(name)
+            || self.indexes.iter().any(|index| index.keys.has(name))
+            || self.ttl_attribute.as_deref() == Some(name)
+    }
 }
 
 impl KeySchema {
+    /// Whether the key has an attribute of this name.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.attributes().any(|key| key.name == name)
+    }
+
     /// Returns the attributes of the partition key, and then those of the sort key.
     pub fn attributes(&self) -> impl Iterator<Item = &KeyAttribute> {
         self.partition.iter().chain(&self.sort)

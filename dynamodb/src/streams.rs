@@ -2,7 +2,7 @@
 
 use crate::{
     Table, TableError, TableStore, TableStream,
-    model::{self, Item},
+    model::{self, EncodedItem, Item},
     outbox::{ShardAddress, ShardRow},
 };
 use rondel_core::{proto::boxed, wire};
@@ -39,7 +39,7 @@ pub enum ChangeKind {
 
 /// A change in a stream.
 #[derive(Debug, Clone)]
-pub struct StreamRecord {
+pub struct StreamRecord<I = Item> {
     /// Its place in the shard.
     pub position: StreamPosition,
     /// What has happened.
@@ -49,16 +49,16 @@ pub struct StreamRecord {
     /// The item's key.
     pub key: Item,
     /// The item before the change, if the stream's view includes it.
-    pub old: Option<Item>,
+    pub old: Option<I>,
     /// The item after the change, if the stream's view includes it.
-    pub new: Option<Item>,
+    pub new: Option<I>,
 }
 
 /// Consecutive records of a shard.
 #[derive(Debug, Clone)]
-pub struct StreamPage {
+pub struct StreamPage<I = Item> {
     /// The records.
-    pub records: Vec<StreamRecord>,
+    pub records: Vec<StreamRecord<I>>,
     /// Where to continue, or `None` at the end of a closed shard.
     pub next: Option<StreamPosition>,
 }
@@ -98,16 +98,16 @@ impl StoredChange {
         self.key.len() + self.old.iter().chain(&self.new).map(Vec::len).sum::<usize>()
     }
 
-    fn to_record(&self, position: StreamPosition) -> Result<StreamRecord, TableError> {
-        let decode = |image: &Option<Vec<u8>>| image.as_deref().map(model::decode_item).transpose();
+    fn to_record(&self, position: StreamPosition) -> Result<StreamRecord<EncodedItem>, TableError> {
+        let checked = |image: &Option<Vec<u8>>| image.clone().map(EncodedItem::new).transpose();
         let key = model::decode_item(&self.key)?;
         Ok(StreamRecord {
             position,
             kind: self.kind,
             at_ms: self.at_ms,
             key,
-            old: decode(&self.old)?,
-            new: decode(&self.new)?,
+            old: checked(&self.old)?,
+            new: checked(&self.new)?,
         })
     }
 }
@@ -148,6 +148,28 @@ impl TableStore {
         from: StreamPosition,
         limit: usize,
     ) -> Result<StreamPage, TableError> {
+        let StreamPage { records, next } =
+            self.read_stream_encoded(table, stream, shard, from, limit).await?;
+        let decode = |StreamRecord { position, kind, at_ms, key, old, new }| {
+            let [old, new] = [old, new].map(|image: Option<EncodedItem>| image.map(|image| image.decode()));
+            StreamRecord { position, kind, at_ms, key, old, new }
+        };
+        Ok(StreamPage { records: records.into_iter().map(decode).collect(), next })
+    }
+
+    /// As [`TableStore::read_stream`], without decoding the images.
+    ///
+    /// # Errors
+    /// As [`TableStore::read_stream`].
+    #[boxed]
+    pub async fn read_stream_encoded(
+        &self,
+        table: &Table,
+        stream: &TableStream,
+        shard: u8,
+        from: StreamPosition,
+        limit: usize,
+    ) -> Result<StreamPage<EncodedItem>, TableError> {
         let address = ShardAddress { table: table.id, stream: stream.id, shard };
         self.publish_own_writes(address).await;
         let (_, mut head) = self.read_head(address).await?;

@@ -29,7 +29,7 @@ const REMAINS_MAX: usize = 200;
 pub struct TableDefinition {
     /// The table's name, which has no `/`. It can't change.
     pub name: String,
-    /// The user who has created the table.
+    /// The user who has created the table, or to whom an operator has given it.
     pub owner: TableOwner,
     /// Its keys, indexes, expiry and stream.
     pub schema: TableSchema,

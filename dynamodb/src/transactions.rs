@@ -1,8 +1,12 @@
 //! Transactions over the items of any tables. They run the same operation as a single write does.
 
 use crate::{
-    ItemWrite, Table, TableError, TableStore, WrittenItem, catalog::ATTEMPTS_MAX, item_row::ItemRow,
-    model::Item, store::REQUEST_TIMEOUT, write::WriteReply,
+    EncodedWrite, ItemWrite, Table, TableError, TableStore, WriteError, WrittenItem,
+    catalog::ATTEMPTS_MAX,
+    item_row::ItemRow,
+    model::{EncodedItem, Item},
+    store::REQUEST_TIMEOUT,
+    write::WriteReply,
 };
 use rondel_core::{
     proto::boxed,
@@ -30,6 +34,20 @@ impl TableStore {
         writes: &[(Arc<Table>, ItemWrite)],
         idempotency: Option<(&[u8], &[u8])>,
     ) -> Result<Option<Vec<WrittenItem>>, TableError> {
+        let written = self.transact_write_encoded(writes, idempotency).await?;
+        Ok(written.map(|written| written.iter().map(EncodedWrite::decode).collect()))
+    }
+
+    /// As [`TableStore::transact_write`], without decoding.
+    ///
+    /// # Errors
+    /// As [`TableStore::transact_write`].
+    #[boxed]
+    pub async fn transact_write_encoded(
+        &self,
+        writes: &[(Arc<Table>, ItemWrite)],
+        idempotency: Option<(&[u8], &[u8])>,
+    ) -> Result<Option<Vec<EncodedWrite>>, WriteError> {
         for _ in 0..ATTEMPTS_MAX {
             let mut transaction = self.cluster().transaction().timeout(REQUEST_TIMEOUT);
             if let Some((token, fingerprint)) = idempotency {
@@ -50,13 +68,14 @@ impl TableStore {
                     return self
                         .finish_commit(&steps, &committed)
                         .await
-                        .map_err(|_| TransactionError::Unknown.into());
+                        .map_err(|_| TableError::from(TransactionError::Unknown).into());
                 }
                 Err(TransactionError::Cancelled(cancellation)) => cancellation,
                 Err(error) => {
                     return Err(self
                         .explain(error, steps.into_iter().map(|write| write.key).collect())
-                        .await);
+                        .await
+                        .into());
                 }
             };
             match steps.iter().find(|write| matches!(cancellation.reply(write.step), Some(WriteReply::Stale)))
@@ -65,7 +84,7 @@ impl TableStore {
                 None => return Err(self.cancelled(&steps, &cancellation).await?),
             }
         }
-        Err(TableError::DEFINITION_CHANGING)
+        Err(TableError::DEFINITION_CHANGING.into())
     }
 
     /// Reads items as of one moment.
@@ -74,6 +93,19 @@ impl TableStore {
     /// [`TableError`]. A retry is always safe.
     #[boxed]
     pub async fn transact_get(&self, reads: &[(Arc<Table>, Item)]) -> Result<Vec<Option<Item>>, TableError> {
+        let items = self.transact_get_encoded(reads).await?;
+        Ok(items.iter().map(|item| item.as_ref().map(EncodedItem::decode)).collect())
+    }
+
+    /// As [`TableStore::transact_get`], without decoding.
+    ///
+    /// # Errors
+    /// [`TableError`]. A retry is always safe.
+    #[boxed]
+    pub async fn transact_get_encoded(
+        &self,
+        reads: &[(Arc<Table>, Item)],
+    ) -> Result<Vec<Option<EncodedItem>>, TableError> {
         let rows = self.rows::<ItemRow>()?;
         let keys = reads.iter().map(|(table, key)| table.item_key(key)).collect::<Result<Vec<_>, _>>()?;
         let mut read = self.cluster().read_together().timeout(REQUEST_TIMEOUT);
@@ -87,7 +119,7 @@ impl TableStore {
         for (index, step) in steps.into_iter().enumerate() {
             let Some(row) = values.get(step)? else { continue };
             self.ensure_indexed(&reads[index].0, &keys[index], row.value.version).await?;
-            items[index] = row.value.item()?;
+            items[index] = row.value.into_item()?;
         }
         Ok(items)
     }
@@ -96,7 +128,7 @@ impl TableStore {
         &self,
         steps: &[WriteStep],
         committed: &Committed,
-    ) -> Result<Option<Vec<WrittenItem>>, TableError> {
+    ) -> Result<Option<Vec<EncodedWrite>>, WriteError> {
         let mut written = Vec::new();
         for WriteStep { table, key, step } in steps {
             match committed.reply(*step) {
@@ -112,18 +144,22 @@ impl TableStore {
         &self,
         steps: &[WriteStep],
         cancellation: &Cancellation,
-    ) -> Result<TableError, TableError> {
+    ) -> Result<WriteError, TableError> {
         let mut reasons = Vec::new();
+        let mut items = Vec::new();
         for WriteStep { table, key, step } in steps {
             if let Some(why) = cancellation.refusal(step.index()) {
                 return Err(RegisterError::Refused(why.into()).into());
             }
-            reasons.push(match cancellation.reply(*step) {
+            let refused = match cancellation.reply(*step) {
                 Some(reply) => self.finish_write(table, key, reply).await?.err(),
                 None => None,
-            });
+            };
+            let (reason, item) = refused.map(|refused| (refused.reason, refused.item)).unzip();
+            reasons.push(reason);
+            items.push(item.flatten());
         }
-        Ok(TableError::Cancelled(reasons))
+        Ok(WriteError { error: TableError::Cancelled(reasons), items })
     }
 
     /// Outboxes count towards the bytes that a transaction may lock. If the items have any, a later retry can succeed.

@@ -5,7 +5,7 @@ use crate::{
     ChangeKind, ITEM_BYTES_MAX, IndexProjection, StreamView, Table, TableError, TableSchema,
     item_row::{ItemRow, PendingRecord, PointerNote},
     keys,
-    model::{self, AttributeValue, Condition, Item, Update},
+    model::{self, AttributeValue, Condition, EncodedItem, Item, Update},
     streams::StoredChange,
 };
 use rondel_core::{
@@ -119,7 +119,7 @@ impl WriteItem {
             draft.leave_receipt();
         }
 
-        let old = row.item()?;
+        let old = row.attributes.clone().map(EncodedItem::new).transpose()?;
         let old_bytes = row.attributes.as_ref().filter(|_| self.returns_items).cloned();
         if !self.holds(old.as_ref(), draft)? {
             return Ok(WriteReply::ConditionFailed { old: old_bytes, version: row.version });
@@ -133,17 +133,19 @@ impl WriteItem {
             (_, None) => Some(ChangeKind::Remove),
             _ => Some(ChangeKind::Modify),
         };
+        let old_terms = old.map(|old| self.indexed_part(&old));
+        let new_terms = new.as_ref().map(|new| self.indexed_part(new));
         if let Some(kind) = kind {
             if row.is_outbox_full() {
                 return Ok(WriteReply::OutboxFull);
             }
             row.changed_token = draft.next_token();
             row.unshare_new_image();
-            let before = std::mem::replace(&mut row.attributes, new.as_ref().map(model::encode_item));
-            self.record(&mut row, kind, before, new.as_ref().or(old.as_ref()), draft);
+            let before = std::mem::replace(&mut row.attributes, new.map(EncodedItem::into_bytes));
+            self.record(&mut row, kind, before, new_terms.as_ref().or(old_terms.as_ref()), draft);
         }
         if kind.is_some() || matches!(self.change, ItemChange::Upgrade) && row.version < self.version {
-            self.set_terms(&mut row, new.as_ref(), draft);
+            self.set_terms(&mut row, new_terms.as_ref(), draft);
             row.store(draft);
         }
 
@@ -157,37 +159,50 @@ impl WriteItem {
         })
     }
 
-    fn holds(&self, old: Option<&Item>, draft: &Draft<'_, ItemRow>) -> Result<bool, TableError> {
+    /// Decodes the attributes from which an item's keys, terms and expiry follow.
+    fn indexed_part(&self, item: &EncodedItem) -> Item {
+        item.decode_only(|name| self.schema.is_indexed(name))
+    }
+
+    fn holds(&self, old: Option<&EncodedItem>, draft: &Draft<'_, ItemRow>) -> Result<bool, TableError> {
         Ok(match (&self.change, &self.condition) {
             (ItemChange::Expire, _) => {
-                self.expires_s(old).is_some_and(|at_s| due_seconds(draft.passed_ms()).contains(&at_s))
+                let old = old.map(|old| self.indexed_part(old));
+                self.expires_s(old.as_ref())
+                    .is_some_and(|at_s| due_seconds(draft.passed_ms()).contains(&at_s))
             }
             (ItemChange::Salvage { token, .. }, _) => *token == draft.token(),
-            (_, Some(condition)) => Condition::decode(condition)?.holds(old.unwrap_or(&Item::new())),
+            (_, Some(condition)) => {
+                Condition::decode(condition)?.holds_in(old.unwrap_or(&EncodedItem::default()))
+            }
             (_, None) => true,
         })
     }
 
-    fn changed(&self, old: Option<&Item>) -> Result<Option<Item>, TableError> {
+    fn changed(&self, old: Option<&EncodedItem>) -> Result<Option<EncodedItem>, TableError> {
         let (key, update) = match &self.change {
             ItemChange::Put(item) | ItemChange::Salvage { item: Some(item), .. } => {
-                return Ok(Some(model::decode_item(item)?));
+                return Ok(Some(EncodedItem::new(item.clone())?));
             }
             ItemChange::Delete | ItemChange::Expire | ItemChange::Salvage { item: None, .. } => {
                 return Ok(None);
             }
             ItemChange::Check | ItemChange::Upgrade => return Ok(old.cloned()),
-            ItemChange::Update { key, update } => (model::decode_item(key)?, Update::decode(update)?),
+            ItemChange::Update { key, update } => (EncodedItem::new(key.clone())?, Update::decode(update)?),
         };
 
-        let new =
-            update.apply(old.unwrap_or(&key)).map_err(|error| TableError::Invalid(error.to_string()))?;
-        if model::item_size(&new) > ITEM_BYTES_MAX {
+        let base = old.unwrap_or(&key);
+        let is_needed = |name: &str| update.mentions(name) || self.schema.is_indexed(name);
+        let old_part = base.decode_only(is_needed);
+        let new_part = update.apply(&old_part).map_err(|error| TableError::Invalid(error.to_string()))?;
+
+        let new = base.with(&new_part, is_needed);
+        if new.size() > ITEM_BYTES_MAX {
             return Err(TableError::Invalid(
                 "Item size to update has exceeded the maximum allowed size".into(),
             ));
         }
-        self.schema.check_index_keys(old, &new)?;
+        self.schema.check_index_keys(old.and(Some(&old_part)), &new_part)?;
         Ok(Some(new))
     }
 

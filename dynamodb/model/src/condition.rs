@@ -1,6 +1,6 @@
 //! Conditions and filters. Evaluation never fails: with a missing attribute or another type, only `<>` holds.
 
-use crate::{AttributePath, AttributeValue, Item};
+use crate::{AttributePath, AttributeValue, EncodedItem, Item, encode::Encoder, encoded::EncodedValue};
 use std::{borrow::Cow, cmp::Ordering, sync::Arc};
 
 /// A predicate on an item.
@@ -64,18 +64,27 @@ pub enum Comparator {
 impl Condition {
     /// Whether `item` satisfies the condition. A missing item is one without attributes.
     pub fn holds(&self, item: &Item) -> bool {
-        let test =
-            |left: &Operand, right: &Operand, test: &dyn Fn(&AttributeValue, &AttributeValue) -> bool| {
-                left.evaluate(item).zip(right.evaluate(item)).is_some_and(|(left, right)| test(&left, &right))
-            };
+        self.holds_in(&item.into())
+    }
+
+    /// As [`Self::holds`]. It decodes no list, map or set.
+    pub fn holds_in(&self, item: &EncodedItem) -> bool {
+        let test = |left: &Operand, right: &Operand, test: &dyn Fn(&Tested<'_>, &Tested<'_>) -> bool| {
+            left.evaluate(item).zip(right.evaluate(item)).is_some_and(|(left, right)| test(&left, &right))
+        };
         let ordered = |left, right, accepts: fn(Ordering) -> bool| {
-            test(left, right, &|left, right| left.compare(right).is_some_and(accepts))
+            test(left, right, &|left, right| {
+                left.decoded()
+                    .zip(right.decoded())
+                    .and_then(|(left, right)| left.compare(right))
+                    .is_some_and(accepts)
+            })
         };
 
         match self {
             Self::Compare(left, comparator, right) => match comparator {
-                Comparator::Equal => test(left, right, &AttributeValue::eq),
-                Comparator::NotEqual => !test(left, right, &AttributeValue::eq),
+                Comparator::Equal => test(left, right, &equals),
+                Comparator::NotEqual => !test(left, right, &equals),
                 Comparator::Less => ordered(left, right, Ordering::is_lt),
                 Comparator::LessOrEqual => ordered(left, right, Ordering::is_le),
                 Comparator::Greater => ordered(left, right, Ordering::is_gt),
@@ -84,15 +93,27 @@ impl Condition {
             Self::Between(value, low, high) => {
                 ordered(value, low, Ordering::is_ge) && ordered(value, high, Ordering::is_le)
             }
-            Self::In(value, choices) => choices.iter().any(|choice| test(value, choice, &AttributeValue::eq)),
-            Self::Exists(path) => path.get(item).is_some(),
-            Self::NotExists(path) => path.get(item).is_none(),
+            Self::In(value, choices) => choices.iter().any(|choice| test(value, choice, &equals)),
+            Self::Exists(path) => item.get(path).is_some(),
+            Self::NotExists(path) => item.get(path).is_none(),
             Self::HasType(value, code) => test(value, code, &has_type),
-            Self::BeginsWith(value, prefix) => test(value, prefix, &begins_with),
-            Self::Contains(value, part) => test(value, part, &contains),
-            Self::Not(inner) => !inner.holds(item),
-            Self::And(all) => all.iter().all(|inner| inner.holds(item)),
-            Self::Or(any) => any.iter().any(|inner| inner.holds(item)),
+            Self::BeginsWith(value, prefix) => test(value, prefix, &|value, prefix| {
+                value
+                    .decoded()
+                    .zip(prefix.decoded())
+                    .is_some_and(|(value, prefix)| begins_with(value, prefix))
+            }),
+            Self::Contains(value, part) => test(value, part, &|value, part| match value {
+                Tested::Collection(collection) => collection.has_member(&part.encoding()),
+                Tested::Decoded(value) => match part {
+                    Tested::Decoded(part) => contains(value, part),
+                    Tested::Collection(_) => matches!(&**value, AttributeValue::List(list)
+                        if list.iter().any(|element| equals(&Tested::Decoded(Cow::Borrowed(element)), part))),
+                },
+            }),
+            Self::Not(inner) => !inner.holds_in(item),
+            Self::And(all) => all.iter().all(|inner| inner.holds_in(item)),
+            Self::Or(any) => any.iter().any(|inner| inner.holds_in(item)),
         }
     }
 
@@ -113,13 +134,70 @@ impl Condition {
     }
 }
 
+/// The value of an operand.
+enum Tested<'a> {
+    Decoded(Cow<'a, AttributeValue>),
+    /// A list, map or set of the item.
+    Collection(EncodedValue<'a>),
+}
+
 impl Operand {
-    fn evaluate<'a>(&'a self, item: &'a Item) -> Option<Cow<'a, AttributeValue>> {
-        Some(match self {
-            Self::Path(path) => Cow::Borrowed(path.get(item)?),
-            Self::Value(value) => Cow::Borrowed(value),
-            Self::Size(path) => Cow::Owned(AttributeValue::Number(length(path.get(item)?)?.into())),
-        })
+    fn evaluate<'a>(&'a self, item: &'a EncodedItem) -> Option<Tested<'a>> {
+        let of_item = |path| {
+            let value = item.get(path)?;
+            Some(match value.members() {
+                Some(_) => Tested::Collection(value),
+                None => Tested::Decoded(Cow::Owned(value.decode())),
+            })
+        };
+        match self {
+            Self::Path(path) => of_item(path),
+            Self::Value(value) => Some(Tested::Decoded(Cow::Borrowed(value))),
+            Self::Size(path) => {
+                Some(Tested::Decoded(Cow::Owned(AttributeValue::Number(of_item(path)?.length()?.into()))))
+            }
+        }
+    }
+}
+
+impl Tested<'_> {
+    fn decoded(&self) -> Option<&AttributeValue> {
+        match self {
+            Self::Decoded(value) => Some(value),
+            Self::Collection(_) => None,
+        }
+    }
+
+    fn encoding(&self) -> Cow<'_, [u8]> {
+        match self {
+            Self::Decoded(value) => Encoder::default().value(value).finish().into(),
+            Self::Collection(collection) => collection.as_bytes().into(),
+        }
+    }
+
+    fn type_code(&self) -> &'static str {
+        match self {
+            Self::Decoded(value) => value.type_code(),
+            Self::Collection(collection) => collection.type_code(),
+        }
+    }
+
+    fn length(&self) -> Option<i64> {
+        match self {
+            Self::Decoded(value) => length(value),
+            Self::Collection(collection) => collection.members()?.try_into().ok(),
+        }
+    }
+}
+
+fn equals(left: &Tested<'_>, right: &Tested<'_>) -> bool {
+    match left.decoded().zip(right.decoded()) {
+        Some((left, right)) => left == right,
+        None => {
+            left.type_code() == right.type_code()
+                && left.length() == right.length()
+                && left.encoding() == right.encoding()
+        }
     }
 }
 
@@ -138,8 +216,8 @@ fn length(value: &AttributeValue) -> Option<i64> {
     length.try_into().ok()
 }
 
-fn has_type(value: &AttributeValue, code: &AttributeValue) -> bool {
-    matches!(code, AttributeValue::String(code) if code == value.type_code())
+fn has_type(value: &Tested<'_>, code: &Tested<'_>) -> bool {
+    matches!(code.decoded(), Some(AttributeValue::String(code)) if code == value.type_code())
 }
 
 fn begins_with(value: &AttributeValue, prefix: &AttributeValue) -> bool {

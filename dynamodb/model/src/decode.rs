@@ -28,16 +28,20 @@ impl Update {
 }
 
 /// Its methods return `None` for invalid input. Their parameter `levels` is the depth that the result may have.
-struct Decoder<'a> {
-    rest: &'a [u8],
+pub(crate) struct Decoder<'a> {
+    pub(crate) rest: &'a [u8],
     names: Vec<Arc<str>>,
     values: Vec<Arc<AttributeValue>>,
 }
 
 impl<'a> Decoder<'a> {
+    pub(crate) fn new(rest: &'a [u8]) -> Self {
+        Self { rest, names: Vec::new(), values: Vec::new() }
+    }
+
     fn read<T>(bytes: &'a [u8], read: fn(&mut Self) -> Option<T>) -> Result<T, DecodeError> {
         let rest = bytes.strip_prefix(&[FORMAT]).ok_or(DecodeError)?;
-        let mut input = Self { rest, names: Vec::new(), values: Vec::new() };
+        let mut input = Self::new(rest);
         read(&mut input).filter(|_| input.rest.is_empty()).ok_or(DecodeError)
     }
 
@@ -45,7 +49,7 @@ impl<'a> Decoder<'a> {
         self.each(|input| Some((input.text()?.into(), input.value(levels)?))).map(Item::from_iter)
     }
 
-    fn value(&mut self, levels: usize) -> Option<AttributeValue> {
+    pub(crate) fn value(&mut self, levels: usize) -> Option<AttributeValue> {
         let below = levels.checked_sub(1)?;
         Some(match self.tag()? {
             0 => AttributeValue::String(self.text()?.into()),
@@ -165,20 +169,20 @@ impl<'a> Decoder<'a> {
         Some(members)
     }
 
-    fn number(&mut self) -> Option<Number> {
+    pub(crate) fn number(&mut self) -> Option<Number> {
         Number::new(self.signed()?, self.signed()?).ok()
     }
 
-    fn text(&mut self) -> Option<&'a str> {
+    pub(crate) fn text(&mut self) -> Option<&'a str> {
         str::from_utf8(self.bytes()?).ok()
     }
 
-    fn bytes(&mut self) -> Option<&'a [u8]> {
+    pub(crate) fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = self.count()?;
         self.rest.split_off(..length)
     }
 
-    fn count(&mut self) -> Option<usize> {
+    pub(crate) fn count(&mut self) -> Option<usize> {
         self.unsigned()?.try_into().ok()
     }
 
@@ -198,7 +202,7 @@ impl<'a> Decoder<'a> {
         None
     }
 
-    fn tag(&mut self) -> Option<u8> {
+    pub(crate) fn tag(&mut self) -> Option<u8> {
         self.rest.split_off_first().copied()
     }
 }

@@ -33,7 +33,7 @@ impl Update {
 }
 
 #[derive(Default)]
-struct Encoder {
+pub(crate) struct Encoder {
     output: Vec<u8>,
     /// The numbers of the names written so far, by address.
     names: BTreeMap<usize, usize>,
@@ -46,7 +46,7 @@ impl Encoder {
         self.each(item.iter(), |out, (name, value)| out.bytes(name.as_bytes()).value(value))
     }
 
-    fn value(&mut self, value: &AttributeValue) -> &mut Self {
+    pub(crate) fn value(&mut self, value: &AttributeValue) -> &mut Self {
         match value {
             AttributeValue::String(text) => self.tag(0).bytes(text.as_bytes()),
             AttributeValue::Number(number) => self.tag(1).number(number),
@@ -129,7 +129,7 @@ impl Encoder {
         }
     }
 
-    fn each<T>(
+    pub(crate) fn each<T>(
         &mut self,
         members: impl ExactSizeIterator<Item = T>,
         write: fn(&mut Self, T) -> &mut Self,
@@ -142,8 +142,12 @@ impl Encoder {
         self.signed(number.coefficient).signed(number.exponent.into())
     }
 
-    fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
-        self.unsigned(bytes.len() as u128).output.extend_from_slice(bytes);
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+        self.unsigned(bytes.len() as u128).raw(bytes)
+    }
+
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.output.extend_from_slice(bytes);
         self
     }
 
@@ -151,7 +155,7 @@ impl Encoder {
         self.unsigned(((integer << 1) ^ (integer >> 127)).cast_unsigned())
     }
 
-    fn unsigned(&mut self, mut integer: u128) -> &mut Self {
+    pub(crate) fn unsigned(&mut self, mut integer: u128) -> &mut Self {
         while integer >= 0x80 {
             self.output.push((integer & 0x7f) as u8 | 0x80);
             integer >>= 7;
@@ -159,12 +163,12 @@ impl Encoder {
         self.tag((integer & 0x7f) as u8)
     }
 
-    fn tag(&mut self, tag: u8) -> &mut Self {
+    pub(crate) fn tag(&mut self, tag: u8) -> &mut Self {
         self.output.push(tag);
         self
     }
 
-    fn finish(&mut self) -> Vec<u8> {
+    pub(crate) fn finish(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.output)
     }
 }

@@ -23,6 +23,7 @@
 mod condition;
 mod decode;
 mod encode;
+mod encoded;
 mod error;
 mod json;
 mod key_condition;
@@ -37,6 +38,7 @@ mod value;
 pub use condition::{Comparator, Condition, Operand};
 pub use decode::decode_item;
 pub use encode::encode_item;
+pub use encoded::EncodedItem;
 pub use error::{DecodeError, ExpressionError, UpdateError, ValueError};
 pub use json::{item_from_json, item_to_json};
 pub use key_condition::{KeyCondition, KeyTest};

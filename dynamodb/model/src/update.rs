@@ -68,6 +68,22 @@ impl Update {
         self.actions.iter().any(|(path, _)| *path.name == *name)
     }
 
+    /// Whether the update changes or reads the top-level attribute `name`. It needs no other attribute of the item.
+    pub fn mentions(&self, name: &str) -> bool {
+        let reads = |action: &UpdateAction| matches!(action, UpdateAction::Set(operand) if operand.reads(&|path| *path.name == *name));
+        self.touches(name) || self.actions.iter().any(|(_, action)| reads(action))
+    }
+
+    /// Whether the stored values decide its result or its errors. Setting and removing whole attributes is blind.
+    pub fn depends_on_item(&self) -> bool {
+        self.actions.iter().any(|(path, action)| match action {
+            _ if !path.steps.is_empty() => true,
+            UpdateAction::Set(operand) => operand.reads(&|_| true),
+            UpdateAction::Remove => false,
+            UpdateAction::Add(_) | UpdateAction::Delete(_) => true,
+        })
+    }
+
     /// `UPDATED_OLD`: the values that the update replaces or removes in `old`.
     pub fn updated_old(&self, old: &Item) -> Item {
         Projection::new(self.actions.iter().map(|(path, _)| path.clone()).collect()).apply(old)
@@ -116,6 +132,19 @@ impl Update {
 
         changes.sort_by_key(|(path, _)| *path);
         Ok(changes)
+    }
+}
+
+impl UpdateOperand {
+    fn reads(&self, is_wanted: &dyn Fn(&AttributePath) -> bool) -> bool {
+        match self {
+            Self::Path(path) => is_wanted(path),
+            Self::Value(_) => false,
+            Self::IfNotExists(path, default) => is_wanted(path) || default.reads(is_wanted),
+            Self::ListAppend(left, right) | Self::Plus(left, right) | Self::Minus(left, right) => {
+                left.reads(is_wanted) || right.reads(is_wanted)
+            }
+        }
     }
 }
 

@@ -142,3 +142,35 @@ fn holds(condition: &SortCondition, value: &AttributeValue) -> bool {
         },
     }
 }
+
+#[test]
+fn a_deletion_is_measured_by_its_old_item_on_the_coordinator_and_on_other_nodes() {
+    simulate(TableSchema::new(streamed().keys), async |mut it| {
+        let mut item = key(1);
+        item.insert("padding".into(), AttributeValue::Binary(vec![1; 50_000]));
+        for node in 0..3 {
+            it.use_node(node).await;
+            it.write(WriteAction::Put(item.clone())).await.unwrap();
+
+            let mut touched = 0;
+            rondel_core::request::measure_rows(std::pin::pin!(it.delete(1)), |bytes| touched += bytes).await;
+            assert!((50_000..54_000).contains(&touched), "node {node}: {touched}");
+        }
+    });
+}
+
+#[test]
+fn only_a_users_own_tables_count_towards_its_limit() {
+    simulate(TableSchema::new(streamed().keys), async |it| {
+        for name in ["a", "b"] {
+            let owner = crate::TableOwner { id: 7, name: "ann".into() };
+            it.store
+                .create_table(TableDefinition::new(name.into(), owner, it.table.schema().clone()))
+                .await
+                .unwrap();
+        }
+        for (user, count, expected) in [(7, 2, true), (7, 3, false), (7, 4, false), (8, 1, false)] {
+            assert_eq!(it.store.owns_at_least(user, count).await.unwrap(), expected, "{user}, {count}");
+        }
+    });
+}

@@ -1,7 +1,7 @@
 //! Golden bytes, and fuzzing by mutation of inputs that have every kind of node.
 
 use super::{parser, sample};
-use crate::{Condition, Update, decode_item, encode_item};
+use crate::{Condition, EncodedItem, Update, decode_item, encode_item, item_size, item_to_json};
 use fastrand::Rng;
 
 #[test]
@@ -17,6 +17,7 @@ fn mutated_expressions_are_refused_or_survive_encoding() {
         .map(|text| Vec::from_iter(text.split(' ')));
     let tokens = [seeds.concat(), vec!["é", "#", ":", "\0", "<EOF>", "99999999999999999999"]].concat();
     let item = sample();
+    let encoded = EncodedItem::from(&item);
     let mut parser = parser();
 
     let mut accepted = [0; 4];
@@ -29,7 +30,15 @@ fn mutated_expressions_are_refused_or_survive_encoding() {
         }
         if let Ok(update) = parser.update(&text) {
             accepted[1] += usize::from(update.apply(&item).is_ok());
+            let is_mentioned = |name: &str| update.mentions(name);
+            let in_place = update
+                .apply(&encoded.decode_only(is_mentioned))
+                .map(|part| encoded.with(&part, is_mentioned));
+            assert_eq!(in_place, update.apply(&item).map(|new| EncodedItem::from(&new)), "{text}");
             assert_eq!(Update::decode(&update.encode()), Ok(update), "{text}");
+        }
+        if let Ok(paths) = parser.projection(&text) {
+            assert_eq!(paths.apply_in(&encoded), EncodedItem::from(&paths.apply(&item)), "{text}");
         }
         accepted[2] +=
             usize::from(parser.projection(&text).is_ok_and(|paths| !paths.apply(&item).is_empty()));
@@ -50,7 +59,16 @@ fn damaged_encodings_are_refused_or_usable() {
             condition.holds(&item);
         }
         let updated = Update::decode(&bytes).ok().and_then(|update| update.apply(&item).ok());
+        assert_eq!(
+            EncodedItem::new(bytes.clone()).map(|item| item.decode()),
+            decode_item(&bytes),
+            "{bytes:?}"
+        );
         for item in decode_item(&bytes).into_iter().chain(updated) {
+            let encoded = EncodedItem::from(&item);
+            let mut json = Vec::new();
+            encoded.write_json(&mut json);
+            assert_eq!((encoded.size(), json), (item_size(&item), item_to_json(&item).to_string().into()));
             assert_eq!(decode_item(&encode_item(&item)), Ok(item), "{bytes:?}");
         }
     }
