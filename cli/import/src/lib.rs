@@ -39,5 +39,5 @@ pub use encoding_rs::Encoding;
 pub use error::{FieldNames, QuoteError, ReadError, RecordError};
 pub use file::ForeignFormat;
 pub use record::{Item, Pairs, Record, Text, text_or_base64};
-pub use rows::{ReadOptions, Row, read, read_lines};
+pub use rows::{ReadOptions, Row, open_text, read, read_lines};
 pub use types::{ColumnType, InferredType, TypeInference, convert_row};

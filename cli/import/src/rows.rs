@@ -106,6 +106,14 @@ pub fn read_lines(
     lines(file::text(file, None)?, bytes_max, |number, _, text| take(number, text))
 }
 
+/// Returns the text of a file that may be compressed or in UTF-16, for a caller with its own parser. UTF-8 is not validated.
+///
+/// # Errors
+/// A [`ReadError`] if the file cannot be read, or is no text.
+pub fn open_text<'a>(file: impl Read + 'a) -> Result<impl BufRead, ReadError> {
+    file::text(file, None)
+}
+
 /// The consumer of records. It stops the reading by returning a break.
 pub(crate) trait RowConsumer: FnMut(Row) -> ControlFlow<()> {}
 

@@ -1,4 +1,8 @@
-//! `rondel dynamodb import`: loads DynamoDB's JSON export into a table, one batch at a time, as a restore writes its items.
+//! `rondel dynamodb import`: loads items in DynamoDB's JSON into a table, one batch at a time, as a restore writes its items.
+
+mod files;
+mod item;
+mod records;
 
 use super::{cluster, errors::cluster_failure};
 use crate::{
@@ -8,32 +12,28 @@ use crate::{
     rt,
     targets::AdminHosts,
 };
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use clap::Args;
-use rondel_dynamodb_model::item_from_json;
+use files::{ExportFile, MANIFEST};
+use records::{JsonRecord, JsonRecords};
 use rondel_server::backup::Row;
 use serde::Serialize;
-use serde_json::Value;
 use std::{
     fs::File,
-    io::{self, BufReader, Write},
+    io::{self, Write},
     mem,
-    ops::ControlFlow,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
-/// More than the JSON of the largest item takes.
-const LINE_BYTES_MAX: u64 = 8 << 20;
 /// The text in one batch.
 const BATCH_BYTES: usize = 512 << 10;
-const MANIFEST: &str = "manifest-files.json";
 const RETRY_ADVICE: &str = "see `rondel status`, and run the command again";
 
 #[derive(Args, Debug)]
 pub(crate) struct TableImport {
     /// The table, which must exist
     table: String,
-    /// The directory of an export, or files with one {"Item": …} in each line, which may be compressed
+    /// The directory of an export, or files with items in DynamoDB's JSON, which may be compressed
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
     /// Overwrite the items that the table has, which are otherwise kept
@@ -50,17 +50,11 @@ struct ImportedItems {
     failed: u64,
 }
 
-/// A data file, with the number of its items if a manifest gives that.
-struct ExportFile {
-    path: PathBuf,
-    items: Option<u64>,
-}
-
 #[derive(Default)]
 struct ItemBatch {
     /// The items, labelled with their line numbers.
     rows: Vec<Row>,
-    /// The invalid lines, as `NUMBER: reason`.
+    /// The invalid items, as `LINE: reason`.
     errors: Vec<String>,
     text_bytes: usize,
 }
@@ -86,7 +80,7 @@ impl TableImport {
         let row_prefix = format!("dynamodb/{}/", self.table);
         let mut report = ImportedItems::default();
         let outcome = files.iter().flatten().try_for_each(|file| {
-            file.read(&self.table, &mut |batch| {
+            let is_partial_scan = file.read(&self.table, &mut |batch| {
                 let taken =
                     runtime.block_on(cluster.import_items(batch.rows, self.replace)).map_err(failed)?;
                 report.imported += taken.tally.restored;
@@ -99,14 +93,20 @@ impl TableImport {
                 }
                 progress.show(report.imported + report.kept, 0);
                 Ok(())
-            })
+            })?;
+
+            if is_partial_scan {
+                let path = file.path.display();
+                progress.suspend(|| output.warn(format!("{path} ends with a scan that has further pages")));
+            }
+            anyhow::Ok(())
         });
 
         progress.finish();
         output.report_outcome(&report)?;
         outcome?;
         if report.failed > 0 {
-            let message = format!("{} could not be imported", counted(report.failed, "line"));
+            let message = format!("{} could not be imported", counted(report.failed, "item"));
             return Err(failure(message, "fix the causes listed above, and run the command again"));
         }
         Ok(())
@@ -124,83 +124,46 @@ impl Report for ImportedItems {
 }
 
 impl ExportFile {
-    /// Returns the file at `path`, or those of the export there. Its manifest reveals an incomplete download.
-    fn list(path: &Path) -> anyhow::Result<Vec<Self>> {
-        if !path.is_dir() {
-            return Ok(vec![Self::new(path.into(), None)?]);
-        }
-
-        let manifest = path.join(MANIFEST);
-        let unreadable = format!("cannot read {}", manifest.display());
-        let text = File::open(&manifest).map_err(|error| {
-            failure(
-                format!("{unreadable}: {error}"),
-                "name the export's directory, AWSDynamoDB/ID, or its data files",
-            )
-        })?;
-
-        let file = |entry: serde_json::Result<Value>| {
-            let entry = entry.with_context(|| unreadable.clone())?;
-            let name = entry["dataFileS3Key"].as_str().and_then(|key| Path::new(key).file_name());
-            let name = name.with_context(|| format!("{unreadable}: an entry has no dataFileS3Key"))?;
-            Self::new(path.join("data").join(name), entry["itemCount"].as_u64())
-        };
-        serde_json::Deserializer::from_reader(BufReader::new(text)).into_iter().map(file).collect()
-    }
-
-    fn new(path: PathBuf, items: Option<u64>) -> anyhow::Result<Self> {
-        path.metadata().with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(Self { path, items })
-    }
-
-    /// Passes the file's lines to `send`, including those before a read error.
-    fn read(&self, table: &str, send: &mut dyn FnMut(ItemBatch) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    /// Passes the file's items to `send`, including those before a read error. Returns whether it ends with a part of a scan.
+    fn read(
+        &self,
+        table: &str,
+        send: &mut dyn FnMut(ItemBatch) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
         let path = self.path.display();
         let file = File::open(&self.path).with_context(|| format!("cannot read {path}"))?;
+        let mut records =
+            JsonRecords::new(rondel_import::open_text(file).with_context(|| format!("cannot read {path}"))?);
         let mut batch = ItemBatch::default();
-        let mut outcome = Ok(());
         let mut items = 0;
-        let mut last_line = 0;
 
-        let read = rondel_import::read_lines(file, LINE_BYTES_MAX, |line, text| {
-            match unwrap_item(text).map(|item| item_from_json(&item)) {
-                Ok(Ok(item)) => batch.rows.push(Row::of_table_item(table, &line.to_string(), &item)),
-                Ok(Err(error)) => batch.errors.push(format!("{line}: {error}")),
+        let read = loop {
+            let JsonRecord { line, text } = match records.next() {
+                Ok(Some(record)) => record,
+                end => break end,
+            };
+            match item::read_item(&text) {
+                Ok(item) => batch.rows.push(Row::of_table_item(table, &line.to_string(), &item)),
                 // A file of another format would fail in every line.
-                Err(error) if items == 0 => {
-                    let advice =
-                        "give a full export in the format DYNAMODB_JSON, not Ion or an incremental export";
-                    outcome = Err(failure(format!("{path}:{line}: {error}"), advice));
-                }
-                Err(error) => batch.errors.push(format!("{line}: {error}")),
+                Err(error) => match error.advice_for_file().filter(|_| items == 0) {
+                    Some(advice) => return Err(failure(format!("{path}:{line}: {error}"), advice)),
+                    None => batch.errors.push(format!("{line}: {error}")),
+                },
             }
 
             items += 1;
-            last_line = line;
             batch.text_bytes += text.len();
-            if outcome.is_ok() && batch.text_bytes >= BATCH_BYTES {
-                outcome = send(mem::take(&mut batch));
+            if batch.text_bytes >= BATCH_BYTES {
+                send(mem::take(&mut batch))?;
             }
-            if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
+        };
 
-        outcome?;
         send(batch)?;
-        read.with_context(|| format!("{path}:{}: cannot read the file from here on", last_line + 1))?;
+        read.with_context(|| format!("{path}:{}: cannot read the file from here on", records.line))?;
         let expected = self.items.unwrap_or(items);
         ensure!(items == expected, "{path} has {}, but {MANIFEST} lists {expected}", counted(items, "item"));
-        Ok(())
+        Ok(records.is_partial_scan)
     }
-}
-
-fn unwrap_item(line: &[u8]) -> anyhow::Result<Value> {
-    let json =
-        serde_json::from_slice(line).map_err(|error| anyhow!("invalid JSON at column {}", error.column()))?;
-    let item = match json {
-        Value::Object(mut fields) if fields.len() == 1 => fields.remove("Item"),
-        _ => None,
-    };
-    item.context("expected an object with only the field `Item`")
 }
 
 #[cfg(test)]
@@ -236,7 +199,7 @@ mod tests {
 
     #[test]
     fn an_export_is_read_in_batches_and_past_invalid_lines() {
-        let large = ITEM.replacen(':', &format!(":{}", " ".repeat(BATCH_BYTES)), 1);
+        let large = ITEM.replace(r#""N":"1""#, &format!(r#""S":"{}""#, "x".repeat(BATCH_BYTES)));
         let text = [&large, "\n{\n", &ITEM.replace('1', "x"), ITEM].concat();
         let batches = read_export(Some(&gzip(&text)), 4).unwrap();
 
@@ -253,11 +216,87 @@ mod tests {
             (None, "cannot read"),
             (Some(&b""[..]), "has 0 items, but manifest-files.json lists 100"),
             (Some(&whole[..whole.len() - 4]), "cannot read the file from here on"),
-            (Some(b"$ion_1_0 {Item:{id:1.}}"), ":1: invalid JSON"),
-            (Some(br#"{"Keys":{},"NewImage":{}}"#), ":1: expected an object"),
+            (Some(b"$ion_1_0 {Item:{id:1.}}"), ":1: this is Amazon Ion"),
+            (Some(br#"{"Keys":{},"NewImage":{}}"#), ":1: this is a record of an incremental export"),
+            (Some(b"id,total\na,1\n"), ":1: invalid JSON"),
+            (Some(b"{\"id\": {\"S\": \"zo\xeb\"}}"), ":1: the text is not UTF-8"),
+            (Some(br#"[{"id": "a", "total": 1}]"#), ":1: the attributes have no types"),
+            (Some(br#"{"Items": [{"id": {"N": "1"}}"#), "cannot read the file from here on"),
         ] {
             let error = read_export(data, 100).map(drop).unwrap_err().to_string();
             assert!(error.contains("a.json.gz") && error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn scans_arrays_and_indented_or_concatenated_files_have_the_same_items() {
+        let item = serde_json::json!({ "id": { "S": "a}\"]" }, "Items": { "L": [{ "N": "1" }] } });
+        let scan = serde_json::json!({ "Count": 2, "Items": [item, item], "ConsumedCapacity": null });
+        let wrapped = serde_json::json!({ "Item": item });
+        let page = serde_json::json!({ "Items": [item], "LastEvaluatedKey": { "id": item["id"] } });
+
+        let expected =
+            Row::of_table_item("t", "1", &rondel_dynamodb_model::item_from_json(&item).unwrap()).item;
+        for text in [
+            format!("{scan:#}"),
+            format!("{scan}"),
+            format!("{page:#}\n{page}"),
+            format!("{:#}", scan["Items"]),
+            format!("[{wrapped}, {{\"PutRequest\": {wrapped}}}]"),
+            format!("{item}\r\n{item}"),
+            format!("{wrapped:#}\n{wrapped:#}\n"),
+            format!("\u{feff}{wrapped}\n\u{feff}{wrapped}\n"),
+        ] {
+            let batch = read_export(Some(text.as_bytes()), 2).unwrap().remove(0);
+            assert_eq!(Vec::from_iter(batch.rows.iter().map(|row| &row.item)), [&expected; 2], "{text}");
+        }
+
+        for (text, is_partial) in [(format!("{page:#}"), true), (format!("{page}{scan}"), false)] {
+            let mut records = JsonRecords::new(text.as_bytes());
+            while records.next().unwrap().is_some() {}
+            assert_eq!(records.is_partial_scan, is_partial, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_item_is_reported_with_its_attribute() {
+        let error = |text: &str| item::read_item(text.as_bytes()).unwrap_err().to_string();
+        assert!(error(r#"{"id": {"S": "a"}, "total": {"N": 12.5}}"#).starts_with("the attribute `total`"));
+        assert!(error(r#"{"$serde_json::private::RawValue": {"S": "a"}}"#).ends_with("is reserved"));
+        assert!(item::read_item(br#"{"Item": {"S": "a key"}}"#).unwrap().contains_key("Item"));
+    }
+
+    #[test]
+    fn an_unpacked_export_is_found_and_a_manifest_that_lacks_files_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+        let listed =
+            || ExportFile::list(dir.path()).map(|files| files.len()).map_err(|error| error.to_string());
+        fs::create_dir(dir.path().join("data")).unwrap();
+        write("data/a.json", ITEM);
+
+        write(MANIFEST, "");
+        assert!(listed().unwrap_err().contains("lists no file"));
+        write(MANIFEST, "\u{feff}{\"itemCount\": 1, \"dataFileS3Key\": \"data/a.json.gz\"}");
+        assert_eq!(listed(), Ok(1));
+        write("manifest-summary.json", r#"{"itemCount": 2}"#);
+        assert!(listed().unwrap_err().contains("counts 2"));
+    }
+
+    #[test]
+    fn damaged_text_is_split_without_a_panic() {
+        let seed = br#"{"Items": [{"a": {"S": "x\\"}}, 1], "NextToken": "t"} [{"Item": {}}]"#;
+        let mut rng = fastrand::Rng::with_seed(1);
+        for _ in 0..5_000 {
+            let mut text = seed.to_vec();
+            for _ in 0..3 {
+                text[rng.usize(..seed.len())] = *rng.choice(b"{}[]\",:\\\n x\xff").unwrap();
+            }
+
+            let mut records = JsonRecords::new(&text[..]);
+            let read =
+                std::iter::from_fn(|| records.next().ok()?).map(|record| item::read_item(&record.text));
+            assert!(read.count() <= text.len());
         }
     }
 }
