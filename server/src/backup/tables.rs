@@ -165,7 +165,8 @@ impl Backups {
         }
 
         if let Some(table) = find_table(store, &record.name).await.map_err(undecided)? {
-            let allows_other_owner = options.replace && has_named;
+            // An operator may have given the table away since the backup.
+            let allows_other_owner = options.replace && has_named || table.id == record.id;
             return Ok(compare(&portable_definition(&table), &definition, allows_other_owner));
         }
         if !options.dry_run {

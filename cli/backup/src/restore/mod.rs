@@ -7,6 +7,7 @@ mod consistent;
 mod credentials;
 mod delegations;
 mod later;
+mod namesakes;
 mod owners;
 mod receipts;
 mod rows;
@@ -236,7 +237,7 @@ pub async fn restore(
     } else {
         restore.check_tables(&tables).await?;
         has_raised_tokens = restore.raise_tokens(&mut report).await?;
-        let added = restore.restore_settings(&mut report).await?;
+        let added = restore.restore_settings(&tables, &mut report).await?;
         let tables = restore.restore_tables(&tables, &added, &mut report, &mut on_event).await?;
         on_event(RestoreEvent::UploadStarted);
         restore.restore_rows(&added, &tables, &mut report, &mut on_event).await?;

@@ -121,6 +121,16 @@ pub(super) async fn enable(cluster: &Cluster<'_>, needs: Needs, dry_run: bool) -
     }
 }
 
+/// Returns the cluster's bucket of this name.
+pub(super) async fn present_bucket(
+    restore: &Restore<'_>,
+    name: &str,
+) -> Result<Option<BucketRecord>, RestoreError> {
+    let Restore { cluster, options, .. } = *restore;
+    let mut requests = Requests { cluster, options, backup_id: 0, bucket: name.into(), listener: 0 };
+    requests.look_up("present-bucket", &()).await
+}
+
 /// Restores the selected buckets and versions, and adds their outcomes to `report`.
 pub(super) async fn restore(
     restore: &Restore<'_>,

@@ -5,7 +5,7 @@ use super::{Restore, RestoreError, RestoreOptions, RestoreReport, credentials};
 use crate::{ClusterError, cluster::SETTINGS_PATH};
 use bytes::Bytes;
 use rondel_admin::api::backup::Adopted;
-use rondel_server::backup::{Setting, Settings};
+use rondel_server::backup::{Setting, Settings, TableRecord};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -19,6 +19,7 @@ impl Restore<'_> {
     /// Sends the selected settings that the cluster lacks. Returns those that it has added, or would add in a dry run.
     pub(super) async fn restore_settings(
         &self,
+        tables: &[TableRecord],
         report: &mut RestoreReport,
     ) -> Result<Vec<Setting>, RestoreError> {
         let review = self.review_credentials();
@@ -27,6 +28,7 @@ impl Restore<'_> {
             None => plan(self.options, &review.sets, &self.current.sets),
         };
         self.review_hooks(&mut missing, report);
+        self.review_namesakes(&mut missing, tables, report).await?;
         self.report_keys_of_namesakes(&review.sets, report);
         report.differing_settings = [differing, review.superseded].concat();
         report.revoked = review.revoked.iter().map(full_name).collect();

@@ -2,9 +2,11 @@
 
 use super::{
     Restore, RestoreError, RestoreEvent, RestoreOptions, RestoreReport,
-    owners::OwnedResource,
+    credentials::CredentialHistory,
+    namesakes::permissions_on,
+    owners::{OwnedResource, OwnerReview},
     receipts::RestoreReceipts,
-    settings::{full_name, json},
+    settings::full_name,
 };
 use crate::{ClusterError, cluster::TABLES_PATH};
 use hyper::StatusCode;
@@ -67,12 +69,9 @@ impl Restore<'_> {
             if let Some(name) = &self.options.into {
                 table = table.copy_named(&String::from_utf8_lossy(name)).ok_or(RestoreError::InvalidCopy)?;
             }
-            let owner = Owner { name: table.owner.clone(), id: table.owner_id };
+            let held_back = self.follow_later_owner(&mut table);
             let name = format!("{DYNAMODB_TYPE}/{}", table.name);
-            let remedy = "`rondel security grant` gives a user access";
-            let resource = OwnedResource { name: &name, owner, is_orphaned: table.is_orphaned, remedy };
-            let review = resource.review(self.options, &credentials, &mut receipts);
-            table.owner_id = review.stand_in.unwrap_or(table.owner_id);
+            let review = self.review_owner(&mut table, &credentials, &mut receipts);
 
             match self.send_table(&table, self.options.dry_run).await? {
                 BucketOutcome::Created => {
@@ -80,7 +79,7 @@ impl Restore<'_> {
                     report.settings.push(name.clone());
                     self.restore_quota(&name, added, report).await?;
                     self.report_grants(&name, added, report);
-                    report.held_back.extend(review.held_back);
+                    report.held_back.extend(held_back.into_iter().chain(review.held_back));
                     report.warnings.extend(review.warning);
                 }
                 BucketOutcome::Equal => {}
@@ -103,6 +102,40 @@ impl Restore<'_> {
         Ok(accepted)
     }
 
+    /// Keeps a table from an owner from whom it was taken after the backup, and returns the message for the operator.
+    pub(super) fn follow_later_owner(&self, table: &mut TableRecord) -> Option<String> {
+        let mut later = self.later.iter().flat_map(|backup| &backup.tables);
+        let newest = later.find(|later| later.id == table.id && table.id != 0)?;
+        if newest.owner_id == table.owner_id {
+            return None;
+        }
+
+        (table.owner_id, table.is_orphaned) = (newest.owner_id, newest.is_orphaned);
+        table.owner.clone_from(&newest.owner);
+        Some(format!(
+            "the owner of {DYNAMODB_TYPE}/{}, because a later backup has `{}` instead; `rondel dynamodb set-owner` changes it",
+            table.name, newest.owner
+        ))
+    }
+
+    /// Gives a table to the user who stands for its owner, if there is one.
+    pub(super) fn review_owner(
+        &self,
+        table: &mut TableRecord,
+        credentials: &CredentialHistory,
+        receipts: &mut RestoreReceipts,
+    ) -> OwnerReview {
+        let resource = OwnedResource {
+            name: &format!("{DYNAMODB_TYPE}/{}", table.name),
+            owner: Owner { name: table.owner.clone(), id: table.owner_id },
+            is_orphaned: table.is_orphaned,
+            remedy: &format!("`rondel dynamodb set-owner {} USER` gives it to a user", table.name),
+        };
+        let review = resource.review(self.options, credentials, receipts);
+        table.owner_id = review.stand_in.unwrap_or(table.owner_id);
+        review
+    }
+
     /// Gives a new table its quota back. Deleting the table has removed that.
     async fn restore_quota(
         &self,
@@ -123,9 +156,7 @@ impl Restore<'_> {
 
     /// Names the grants on a new table that its users no longer have. Nothing shows whether they were revoked on purpose.
     fn report_grants(&self, table: &str, added: &[Setting], report: &mut RestoreReport) {
-        let granted = |role: &Setting| -> BTreeSet<String> {
-            serde_json::from_value(json(role)["grants"][table].take()).unwrap_or_default()
-        };
+        let granted = |role: &Setting| permissions_on(role, table);
         for role in self.sets.iter().filter(|set| set.is_of_users()) {
             let Some(name) = role.name.strip_prefix("role/") else { continue };
             let present =
@@ -140,7 +171,11 @@ impl Restore<'_> {
         }
     }
 
-    async fn send_table(&self, table: &TableRecord, dry_run: bool) -> Result<BucketOutcome, RestoreError> {
+    pub(super) async fn send_table(
+        &self,
+        table: &TableRecord,
+        dry_run: bool,
+    ) -> Result<BucketOutcome, RestoreError> {
         let unnamed = self.options.bucket.is_none();
         let path =
             format!("{TABLES_PATH}?replace={}&dry_run={dry_run}&unnamed={unnamed}", self.options.replace);

@@ -56,8 +56,15 @@ pub(crate) async fn send(
     mut rows: Vec<Row>,
 ) -> Result<Taken, ClusterError> {
     let resource = if keep_history { "history" } else { "rows" };
-    let path =
+    let mut path =
         format!("/v1/backup/{resource}?replace={replace}&dry_run={dry_run}&keep_history={keep_history}");
+
+    // Only the audit log reads these parameters.
+    let first_table = rows.first().and_then(Row::table_name);
+    if let Some(table) = first_table.filter(|_| rows.iter().all(|row| row.table_name() == first_table)) {
+        path += &format!("&type=dynamodb&bucket={}", crate::cluster::query_value(table));
+    }
+
     let (mut total, mut attempts, batch_rows) = (Taken::default(), 0, rows.len());
     loop {
         let (client, address) = cluster.endpoint(attempts)?;
