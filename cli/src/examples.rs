@@ -136,6 +136,7 @@ rondel s3 key status
 rondel s3 key rotate
 rondel dynamodb enable
 rondel dynamodb status
+rondel dynamodb set-owner orders ann
 rondel dynamodb import orders export/
 rondel mapreduce orders --field total --reduce reduce_sum
 rondel mapreduce orders --map @map.js --reduce Riak.reduceMax

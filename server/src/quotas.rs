@@ -216,6 +216,15 @@ impl Quotas {
         self.with_quotas(|quotas| self.pace(quotas, who))
     }
 
+    /// Fails if a request would exceed its user's rate limits now. It counts nothing.
+    pub(crate) fn check_rate(&self, who: &Principal) -> Result<(), QuotaError> {
+        if !self.is_rate_limited(who) {
+            return Ok(());
+        }
+        let user = who.user().unwrap_or(GUEST);
+        self.0.rates.check(user, self.rate_limits(who)).map_err(|beyond| exceeded(user, beyond))
+    }
+
     /// Whether a client's user has a limit on its request rate or its bandwidth.
     pub(crate) fn is_rate_limited(&self, who: &Principal) -> bool {
         let limits = self.rate_limits(who);
@@ -270,10 +279,7 @@ impl Quotas {
         let user = who.user().unwrap_or(GUEST);
         let Some(quota) = quotas.get(&Limited::User(user.to_owned())) else { return Ok(None) };
         let limits = Limits { requests: quota.requests, bytes: quota.bandwidth };
-        self.0.rates.admit(user, limits).map_err(|beyond| match beyond {
-            Beyond::Requests(limit) => QuotaError::TooOften { user: user.to_owned(), limit },
-            Beyond::Bytes(limit) => QuotaError::TooMuch { user: user.to_owned(), limit },
-        })?;
+        self.0.rates.admit(user, limits).map_err(|beyond| exceeded(user, beyond))?;
         Ok(quota.bandwidth)
     }
 
@@ -327,6 +333,13 @@ impl Quotas {
 
     fn kept(&self) -> MutexGuard<'_, BTreeMap<Limited, CachedUsage>> {
         self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn exceeded(user: &str, beyond: Beyond) -> QuotaError {
+    match beyond {
+        Beyond::Requests(limit) => QuotaError::TooOften { user: user.to_owned(), limit },
+        Beyond::Bytes(limit) => QuotaError::TooMuch { user: user.to_owned(), limit },
     }
 }
 

@@ -155,20 +155,18 @@ impl Rates {
         let mut users = self.users();
         let pace = self.pace_of(&mut users, user, now);
         pace.sent += 1;
-        if let Some(limit) = limits.requests
-            && !pace.requests.has_room(now, 1, limit)
-        {
-            return Err(Beyond::Requests(limit));
-        }
-        // The size is known only afterwards.
-        if let Some(limit) = limits.bytes
-            && !pace.bytes.has_room(now, 0, limit)
-        {
-            return Err(Beyond::Bytes(limit));
-        }
+        pace.check(now, limits)?;
         limits.requests.inspect(|limit| pace.requests.take(now, 1, *limit));
         pace.served += 1;
         Ok(())
+    }
+
+    /// As [`Self::admit`], but takes nothing from the limits.
+    pub(crate) fn check(&self, user: &str, limits: Limits) -> Result<(), Beyond> {
+        let now = self.0.env.now();
+        let mut users = self.users();
+        let pace = self.pace_of(&mut users, user, now);
+        pace.check(now, limits).inspect_err(|_| pace.sent += 1)
     }
 
     /// Counts the bytes of a request and its response.
@@ -236,6 +234,21 @@ impl Rates {
 impl Pace {
     fn new(now: Instant) -> Self {
         Self { requests: Flow::new(now), bytes: Flow::new(now), sent: 0, served: 0, bytes_served: 0 }
+    }
+
+    fn check(&self, now: Instant, limits: Limits) -> Result<(), Beyond> {
+        if let Some(limit) = limits.requests
+            && !self.requests.has_room(now, 1, limit)
+        {
+            return Err(Beyond::Requests(limit));
+        }
+        // The size is known only afterwards.
+        if let Some(limit) = limits.bytes
+            && !self.bytes.has_room(now, 0, limit)
+        {
+            return Err(Beyond::Bytes(limit));
+        }
+        Ok(())
     }
 
     fn tell(&mut self) -> Demand {

@@ -8,7 +8,7 @@ use super::{
 use crate::{irreversible, output::Output, rt, targets::AdminHosts};
 use clap::Subcommand;
 use rondel_admin::{
-    api::dynamodb::{TablesEnabled, TablesOverview},
+    api::dynamodb::{SetTableOwner, TablesEnabled, TablesOverview},
     releases::downgrade_notice,
 };
 use rondel_core::consensus::FORMAT_OF_DELIVERY;
@@ -20,9 +20,18 @@ pub(crate) enum Command {
     /// Enable DynamoDB's API in the cluster. All members must be up. This can't be undone
     #[command(after_help = downgrade_notice("Enabling DynamoDB's API", FORMAT_OF_DELIVERY))]
     Enable(AdminHosts),
-    /// Show the tables, their sizes, and the lag of their streams and global indexes
+    /// Show the tables, their owners and sizes, and the lag of their streams and global indexes
     Status(AdminHosts),
-    /// Import DynamoDB's JSON export into a table
+    /// Give a table, with all of its items, to another user
+    SetOwner {
+        /// The table
+        table: String,
+        /// The new owner
+        user: String,
+        #[command(flatten)]
+        hosts: AdminHosts,
+    },
+    /// Import DynamoDB's JSON export, or the output of a scan, into a table
     Import(TableImport),
 }
 
@@ -39,6 +48,12 @@ pub(crate) fn run(command: Command, output: Output) -> anyhow::Result<()> {
             let overview: TablesOverview =
                 rt::single_threaded()?.block_on(get_within(&hosts, "/v1/dynamodb", STATUS_TIMEOUT))?;
             Ok(output.report(&overview)?)
+        }
+        Command::SetOwner { table, user, hosts } => {
+            let request = SetTableOwner::new(table, user);
+            let done: SetTableOwner =
+                rt::single_threaded()?.block_on(change(&hosts, "/v1/dynamodb/set-owner", &request))?;
+            Ok(output.report(&done)?)
         }
         Command::Import(import) => import.run(output),
     }

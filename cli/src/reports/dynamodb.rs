@@ -3,7 +3,7 @@
 use super::s3::write_access;
 use crate::output::{Report, Table, counted, one_line};
 use indicatif::{HumanBytes, HumanCount};
-use rondel_admin::api::dynamodb::{TableSummary, TablesEnabled, TablesOverview};
+use rondel_admin::api::dynamodb::{SetTableOwner, TableSummary, TablesEnabled, TablesOverview};
 use std::io::{self, Write};
 
 impl Report for TablesEnabled {
@@ -19,6 +19,12 @@ impl Report for TablesEnabled {
             )?;
         }
         Ok(())
+    }
+}
+
+impl Report for SetTableOwner {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{} now owns {}", one_line(&self.user), one_line(&self.table))
     }
 }
 

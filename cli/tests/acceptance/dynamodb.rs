@@ -1,8 +1,9 @@
 //! The DynamoDB listener of a real node. The tests of its crates cover what the operations do.
 
 use crate::{
-    harness::{Answer, Dev, Http, eventually, json},
+    harness::{Answer, Dev, Http, eventually, json, rondel},
     s3::admin,
+    s3_client::S3,
 };
 use rondel_server::sigv4::{self, ALGORITHM, RequestSignature};
 use serde_json::{Value, json};
@@ -35,6 +36,92 @@ fn tables_are_served_within_signatures_grants_and_quotas() {
     for event in ["dynamodb:DeleteTable", "dynamodb:Scan", "DynamoDB access key invented"] {
         eventually(event, || dev.log("node1").contains(event).then_some(()));
     }
+}
+
+#[test]
+fn responses_show_only_what_their_user_may_read_and_a_table_can_be_given_away() {
+    let dev = Dev::with_flags(1, &["--dynamodb"], &["tls.plain_from=10.0.0.0/8"], Vec::new());
+    let [owner, writer, stranger] = ["ann", "ingest", "cy"].map(|name| TableClient::of_new_user(&dev, name));
+    admin(&dev, "security grant riak_core.set_bucket on dynamodb to ann");
+    let absent = stranger.send("GetItem", KEY).text();
+    owner.fails("GetItem", KEY, "ResourceNotFoundException");
+    owner.ok("CreateTable", DEFINITION);
+    assert_eq!(stranger.send("GetItem", KEY).text(), absent);
+
+    admin(&dev, "security grant riak_kv.put,riak_core.set_bucket on dynamodb carts to ingest");
+    let update = |expression: &str| {
+        let values = json!({ ":v": { "N": "1" } });
+        with(
+            KEY,
+            json!({ "UpdateExpression": expression, "ExpressionAttributeValues": values, "ReturnConsumedCapacity": "TOTAL" }),
+        )
+    };
+    let on_absent_item = writer.ok("UpdateItem", update("SET a = :v"));
+    owner.ok(
+        "PutItem",
+        with(TABLE, json!({ "Item": { "id": { "S": "a" }, "text": { "S": "x".repeat(9_000) } } })),
+    );
+    assert_eq!(writer.ok("UpdateItem", update("SET a = :v")), on_absent_item);
+    for expression in ["SET a = salary + :v", "ADD salary :v", "SET a.b = :v"] {
+        writer.fails("UpdateItem", update(expression), "riak_kv.get");
+    }
+    let changed = writer.ok("UpdateTable", with(TABLE, json!({ "DeletionProtectionEnabled": false })));
+    assert_eq!(changed["TableDescription"]["KeySchema"], Value::Null);
+
+    assert!(
+        admin(&dev, "security revoke riak_kv.get on dynamodb carts from ann")
+            .to_string()
+            .contains("set-owner")
+    );
+    admin(&dev, "dynamodb set-owner carts cy");
+    owner.fails("Scan", TABLE, DENIED);
+    assert_eq!(stranger.ok("Scan", TABLE)["Count"], 1);
+
+    admin(&dev, "security enable --closed");
+    stranger.fails("Scan", TABLE, "tls.plain_from");
+}
+
+#[test]
+fn a_restore_gives_no_grant_or_quota_to_another_table_or_bucket_of_the_name() {
+    let dev = Dev::with_flags(1, &["--s3", "--dynamodb"], &[], Vec::new());
+    let [ann, bob, cy] = ["ann", "bob", "cy"].map(|name| TableClient::of_new_user(&dev, name));
+    let bucket = |dev: &Dev, user: &TableClient, method| {
+        S3::new(&dev.address("node1", "s3"), (user.key_id.clone(), user.secret.clone()))
+            .send(method, "/docs", &[], b"")
+            .status
+    };
+    let backups = dev.scratch("backups").display().to_string();
+    for kind in ["dynamodb", "s3"] {
+        admin(&dev, &format!("security grant riak_core.set_bucket on {kind} to ann,bob"));
+    }
+
+    ann.ok("CreateTable", DEFINITION);
+    assert_eq!(bucket(&dev, &ann, "PUT"), 200);
+    admin(&dev, "quota set --bucket dynamodb/carts objects=2");
+    admin(&dev, "quota set --bucket s3/docs objects=2");
+    let first = admin(&dev, &format!("backup create {backups}"))["name"].as_str().unwrap().to_owned();
+
+    ann.ok("DeleteTable", TABLE);
+    bob.ok("CreateTable", DEFINITION);
+    assert_eq!([bucket(&dev, &ann, "DELETE"), bucket(&dev, &bob, "PUT")], [204, 200]);
+    for target in ["dynamodb carts", "s3 docs"] {
+        admin(&dev, &format!("security grant riak_kv.get,riak_kv.list_keys on {target} to cy"));
+    }
+    admin(&dev, &format!("backup create {backups}"));
+
+    let restore = |dev: &Dev| {
+        rondel(["backup", "restore", &backups, "--at", &first, "--dir", dev.dir().to_str().unwrap()])
+    };
+    assert_eq!(restore(&dev).code, Some(1));
+    assert_eq!(admin(&dev, "quota list")["quotas"], json!([]));
+
+    let other = Dev::with_flags(1, &["--s3", "--dynamodb"], &[], Vec::new());
+    assert_eq!(restore(&other).code, Some(0));
+    let address = other.address("node1", "dynamodb");
+    TableClient { address: address.clone(), ..ann.clone() }.ok("Scan", TABLE);
+    TableClient { address, ..cy.clone() }.fails("Scan", TABLE, DENIED);
+    assert_eq!([bucket(&other, &ann, "GET"), bucket(&other, &cy, "GET")], [200, 403]);
+    assert_eq!(admin(&other, "quota list")["quotas"].as_array().unwrap().len(), 2);
 }
 
 fn refused_requests_change_nothing(owner: &TableClient) {
@@ -145,12 +232,7 @@ fn quotas_apply_and_requests_are_billed(dev: &Dev, owner: &TableClient) {
 }
 
 fn grants_and_ownership_are_not_inherited(dev: &Dev, owner: &TableClient, poll: &Value) {
-    let add_user = |name: &str| {
-        admin(dev, &format!("security add-user {name}"));
-        let key = admin(dev, &format!("security add-key {name}"));
-        let [key_id, secret] = ["id", "secret"].map(|field| key[field].as_str().unwrap().to_owned());
-        TableClient { key_id, secret, ..owner.clone() }
-    };
+    let add_user = |name| TableClient::of_new_user(dev, name);
     let bob = add_user("bob");
     bob.fails("CreateTable", DEFINITION, DENIED);
     admin(dev, "security grant riak_core.set_bucket on dynamodb to bob");
@@ -193,6 +275,13 @@ pub(crate) struct TableClient {
 }
 
 impl TableClient {
+    fn of_new_user(dev: &Dev, name: &str) -> Self {
+        admin(dev, &format!("security add-user {name}"));
+        let key = admin(dev, &format!("security add-key {name}"));
+        let [key_id, secret] = ["id", "secret"].map(|field| key[field].as_str().unwrap().to_owned());
+        Self { address: dev.address("node1", "dynamodb"), key_id, secret }
+    }
+
     #[track_caller]
     pub(crate) fn ok(&self, operation: &str, body: impl ToString) -> Value {
         let answer = self.send(operation, &body.to_string());
@@ -211,7 +300,7 @@ impl TableClient {
         eventually(expected, || self.send(operation, body).text().contains(expected).then_some(()));
     }
 
-    fn send(&self, operation: &str, body: &str) -> Answer {
+    pub(crate) fn send(&self, operation: &str, body: &str) -> Answer {
         let time = timestamp();
         let date = format!("x-amz-date:{time}");
         let target = format!("x-amz-target:DynamoDB_20120810.{operation}");

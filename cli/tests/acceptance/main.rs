@@ -17,6 +17,7 @@ mod bad_start;
 mod batches;
 mod builds;
 mod certificates;
+mod charges;
 mod clocks;
 mod cluster;
 mod command_line;

@@ -69,6 +69,9 @@ pub trait Requester: Send + Sync + 'static {
     /// [`Denied`], which ends the job.
     fn may(&self, needs: &[Permission], bucket: &Bucket) -> Result<(), Denied>;
 
+    /// Charges the client for a page of input keys. The default charges nothing.
+    fn count_keys(&self, _keys: u64) {}
+
     /// Waits until the node has capacity for the client's next page.
     fn turn(&self) -> BoxFuture;
 }

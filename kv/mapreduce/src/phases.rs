@@ -108,6 +108,7 @@ impl Execution {
     pub(crate) fn admit(&self, keys: u64) -> BoxFuture {
         self.progress.keys.fetch_add(keys, Relaxed);
         self.node.scripts.metrics().keys.increment(keys);
+        self.requester.count_keys(keys);
         self.requester.turn()
     }
 

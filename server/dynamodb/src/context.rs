@@ -13,10 +13,15 @@ use rondel_server::{
     gateway::Gateway,
 };
 use serde_json::Value;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 pub(crate) const ACCESS_DENIED: &str = "AccessDeniedException";
 const TABLE_NAME_BYTES_MAX: usize = 255;
+/// Amazon's default quota.
+const TABLES_PER_USER_MAX: usize = 2_500;
 
 /// An admitted request.
 pub(crate) struct ApiContext {
@@ -24,6 +29,8 @@ pub(crate) struct ApiContext {
     pub(crate) account: u64,
     pub(crate) caller: Arc<Caller>,
     pub(crate) request: RequestContext,
+    /// Whether the request was allowed on a table. No other may add a name to the usage report.
+    pub(crate) is_authorized: AtomicBool,
 }
 
 /// The authenticated client of one request.
@@ -85,10 +92,9 @@ impl ApiContext {
 
         match split_arn(name_or_arn).filter(|(_, name)| !name.contains('/')) {
             Some((account, name)) if account.parse() == Ok(self.account) => Ok(name),
-            Some(_) => Err(ApiError::new(
-                ACCESS_DENIED,
-                format!("The ARN is not of this cluster's account, {}", self.account),
-            )),
+            Some(_) => {
+                Err(self.refuse(None, format!("The ARN is not of this cluster's account, {}", self.account)))
+            }
             None => Err(ApiError::validation(
                 "Invalid TableArn: the form is arn:aws:dynamodb:REGION:ACCOUNT:table/NAME",
             )),
@@ -101,43 +107,73 @@ impl ApiContext {
         name_or_arn: &str,
         needs: &[TableAccess],
     ) -> Result<Arc<Table>, ApiError> {
-        let table = self.store.table(self.table_name(name_or_arn)?).await?;
+        let name = self.table_name(name_or_arn)?;
+        let table = self.store.table(name).await.map_err(|error| self.unless_hidden(error, name, needs))?;
         self.authorize(&table, needs)?;
         Ok(table)
     }
 
     pub(crate) fn authorize(&self, table: &Table, needs: &[TableAccess]) -> Result<(), ApiError> {
-        if self.owns(table) {
+        if !self.owns(table) {
+            // The refusal must be the same as for a table that does not exist.
+            if table.deleted_ms.is_some() && !self.may_see(table) {
+                self.check_may_know(table.name(), needs)?;
+            }
+            needs.iter().try_for_each(|access| self.use_grant(access.permission(), grant_target(table)))?;
+        }
+        self.is_authorized.store(true, Relaxed);
+        Ok(())
+    }
+
+    /// Whether the user has an access that the request can do without. The lack of it is no refusal.
+    pub(crate) fn may(&self, table: &Table, access: TableAccess) -> bool {
+        self.owns(table) || self.caller.has_grant(access.permission(), grant_target(table).as_ref())
+    }
+
+    /// Converts the error of a table's lookup. Only a user who could learn it otherwise is told that the table does not exist.
+    pub(crate) fn unless_hidden(&self, error: TableError, name: &str, needs: &[TableAccess]) -> ApiError {
+        let refusal =
+            matches!(error, TableError::NoSuchTable(_)).then(|| self.check_may_know(name, needs).err());
+        refusal.flatten().unwrap_or_else(|| error.into())
+    }
+
+    /// Fails as for another user's table, unless the user would see a table of this name or may create one.
+    pub(crate) fn check_may_know(&self, name: &str, needs: &[TableAccess]) -> Result<(), ApiError> {
+        let target = target_named(name);
+        if self.caller.has_grant(Permission::SetBucket, None) || self.has_any_grant(target.as_ref()) {
             return Ok(());
         }
-        needs.iter().try_for_each(|access| self.use_grant(access.permission(), grant_target(table)))
+        needs.iter().try_for_each(|access| self.use_grant(access.permission(), target.clone()))
     }
 
     /// Whether the user may do anything with a table, and so sees it in listings.
     pub(crate) fn may_see(&self, table: &Table) -> bool {
-        let target = grant_target(table);
-        // On all tables, `SetBucket` only lets a user create one.
-        let mut permissions =
-            S3_PERMISSIONS.iter().filter(|it| target.is_some() || **it != Permission::SetBucket);
-        self.owns(table) || permissions.any(|permission| self.caller.has_grant(*permission, target.as_ref()))
+        self.owns(table) || self.has_any_grant(grant_target(table).as_ref())
+    }
+
+    /// Fails if the user owns as many tables as one may.
+    pub(crate) async fn check_table_count(&self) -> Result<(), ApiError> {
+        match self.store.owns_at_least(self.user().id, TABLES_PER_USER_MAX).await? {
+            true => Err(TableError::LimitExceeded("a user can own at most 2,500 tables").into()),
+            false => Ok(()),
+        }
     }
 
     pub(crate) fn authorize_create(&self, name: &str) -> Result<(), ApiError> {
-        if self.caller.has_grant(Permission::SetBucket, None) {
-            return Ok(());
+        if !self.caller.has_grant(Permission::SetBucket, None) {
+            self.use_grant(Permission::SetBucket, target_named(name))?;
         }
-        self.use_grant(Permission::SetBucket, target_named(name))
+        self.is_authorized.store(true, Relaxed);
+        Ok(())
     }
 
     /// Fails if a storage quota of the table or its owner is full.
     pub(crate) fn check_room(&self, table: &Table) -> Result<(), ApiError> {
-        self.caller
-            .gateway
-            .check_table_room(table)
-            .map_err(|full| ApiError::new(ACCESS_DENIED, full.to_string()))
+        let room = self.caller.gateway.check_table_room(table);
+        room.map_err(|full| self.refuse(grant_target(table).as_ref(), full.to_string()))
     }
 
-    /// Counts each item of a batch or transaction as a request. The user's next requests pay for any excess.
+    /// Counts each item of a batch, transaction or page as a request. The user's next requests pay for any excess.
     pub(crate) fn charge_items(&self, count: usize) {
         self.request.count_items(count.saturating_sub(1) as u64);
     }
@@ -157,6 +193,19 @@ impl ApiContext {
                 .map_err(|_| ApiError::unavailable("The table's grants and quota can't be removed now"))?;
         }
         Ok(self.store.delete_table(table).await?)
+    }
+
+    /// Audits a refusal that is not for lack of a grant, and returns its error.
+    fn refuse(&self, target: Option<&Bucket>, message: String) -> ApiError {
+        self.caller.audit(target, "denied", Some(message.clone().into()));
+        ApiError::new(ACCESS_DENIED, message)
+    }
+
+    fn has_any_grant(&self, target: Option<&Bucket>) -> bool {
+        // On all tables, `SetBucket` only lets a user create one.
+        let mut permissions =
+            S3_PERMISSIONS.iter().filter(|it| target.is_some() || **it != Permission::SetBucket);
+        permissions.any(|permission| self.caller.has_grant(*permission, target))
     }
 
     fn owns(&self, table: &Table) -> bool {

@@ -2,19 +2,23 @@
 
 use crate::{
     context::{ACCESS_DENIED, ApiContext, Caller, resource, target_named},
+    document::Document,
     error::ApiError,
     operations,
 };
-use futures_util::future::BoxFuture;
+use futures_util::{TryFutureExt as _, future::BoxFuture};
 use rondel_buckets::Bucket;
 use rondel_dynamodb::TableStore;
 use rondel_server::{
-    admission::{AdmissionError, RequestKind},
+    admission::{AdmissionError, ReadWindows, RequestKind},
     gateway::Gateway,
     interfaces::ListenerContext,
 };
 use serde_json::{Value, json};
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 pub(crate) const THROTTLING: &str = "ThrottlingException";
 /// A longer request is cut in the audit log, which bounds the log's queue.
@@ -24,36 +28,64 @@ const AUDITED_BYTES_MAX: usize = 32 << 10;
 pub(crate) struct TableApi {
     pub(crate) gateway: Gateway,
     store: TableStore,
+    /// Bounds the items that a user's requests hold at once.
+    windows: ReadWindows,
 }
 
 impl TableApi {
     /// Returns the API of a node. Its operations fail until tables are enabled.
     pub(crate) fn new(context: &ListenerContext<'_>, store: TableStore) -> Self {
-        Self { gateway: Gateway::from_context(context), store }
+        let windows = ReadWindows::new(context.node.cluster.env());
+        Self { gateway: Gateway::from_context(context), store, windows }
     }
 
     /// Counts a request against its user's rate limits. It is billed when the context is dropped.
-    pub(crate) fn admit(&self, caller: Caller, body: &Value) -> Result<ApiContext, ApiError> {
+    pub(crate) fn admit(&self, caller: Caller) -> Result<ApiContext, ApiError> {
         let account = self.store.account()?;
         let caller = Arc::new(caller);
 
-        let request =
-            self.gateway.admit_request(&caller.who, resource(sole_table(body).as_ref()), caller.clone());
+        let request = self.gateway.admit_request(&caller.who, resource(None), caller.clone());
         let request = request.map_err(|limit| ApiError::new(THROTTLING, limit.to_string()))?;
-        Ok(ApiContext { store: self.store.clone(), account, caller, request })
+        Ok(ApiContext {
+            store: self.store.clone(),
+            account,
+            caller,
+            request,
+            is_authorized: AtomicBool::new(false),
+        })
+    }
+
+    /// Runs an operation once the user's window has room for as much as its recent requests of that kind have taken.
+    pub(crate) async fn run(
+        &self,
+        operation: &Operation,
+        cx: &mut ApiContext,
+        body: &Value,
+    ) -> Result<Document, ApiError> {
+        let slot = match operation.class {
+            OperationClass::Describe | OperationClass::Administer => None,
+            _ => Some(self.windows.enter(&cx.caller.who, operation.name.as_bytes(), b"").await),
+        };
+        let response = operation.run(cx, body).await;
+
+        let touched = usize::try_from(cx.request.touched_bytes()).unwrap_or(usize::MAX);
+        slot.inspect(|slot| slot.observe(touched.saturating_add(response.as_ref().map_or(0, Document::len))));
+        if cx.is_authorized.load(Relaxed) {
+            cx.request.bill_under(resource(sole_table(body).as_ref()));
+        }
+        response
     }
 }
 
 pub(crate) struct Operation {
     pub(crate) name: &'static str,
     class: OperationClass,
-    handler: for<'a> fn(&'a ApiContext, &'a Value) -> BoxFuture<'a, Result<Value, ApiError>>,
+    handler: for<'a> fn(&'a ApiContext, &'a Value) -> BoxFuture<'a, Result<Document, ApiError>>,
 }
 
 #[derive(PartialEq)]
 enum OperationClass {
     Get,
-    BatchGet,
     TransactGet,
     Page,
     Describe,
@@ -67,7 +99,7 @@ impl Operation {
         OPERATIONS.iter().find(|operation| operation.name == name)
     }
 
-    pub(crate) async fn run(&self, cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+    async fn run(&self, cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
         let _turn = cx.request.first_turn().await.map_err(ApiError::unavailable)?;
         let work = (self.handler)(cx, body);
         if !self.is_write() {
@@ -79,7 +111,7 @@ impl Operation {
 
         // A write never stops midway, so this is the last moment to notice that its key was deleted while it waited.
         cx.request.reauthorize().await.map_err(|denied| ApiError::new(ACCESS_DENIED, denied.to_string()))?;
-        let response = work.await;
+        let response = cx.request.charge_rows(work).await;
         if self.class == OperationClass::Administer {
             audit_change(cx, body, response.as_ref().err());
         }
@@ -95,20 +127,11 @@ impl Operation {
 
     pub(crate) fn kind(&self) -> RequestKind {
         match self.class {
-            OperationClass::Get | OperationClass::BatchGet => RequestKind::Read,
+            OperationClass::Get => RequestKind::Read,
             OperationClass::Write => RequestKind::Write,
             OperationClass::Page => RequestKind::List,
             OperationClass::TransactGet | OperationClass::TransactWrite => RequestKind::Transaction,
             OperationClass::Describe | OperationClass::Administer => RequestKind::Other,
-        }
-    }
-
-    /// Returns the memory to reserve for the result. Its size is unknown, so this only limits the concurrent large reads.
-    pub(crate) fn result_bytes(&self) -> usize {
-        match self.class {
-            OperationClass::BatchGet | OperationClass::TransactGet => 4 << 20,
-            OperationClass::Page => 1 << 20,
-            _ => 0,
         }
     }
 }
@@ -153,7 +176,7 @@ macro_rules! operation {
         Operation {
             name: $name,
             class: OperationClass::$class,
-            handler: |cx, body| Box::pin(operations::$handler(cx, body)),
+            handler: |cx, body| Box::pin(operations::$handler(cx, body).map_ok(Into::into)),
         }
     };
 }
@@ -164,7 +187,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     operation!("UpdateItem", update_item, Write),
     operation!("DeleteItem", delete_item, Write),
     operation!("BatchWriteItem", batch_write_item, Write),
-    operation!("BatchGetItem", batch_get_item, BatchGet),
+    operation!("BatchGetItem", batch_get_item, Get),
     operation!("Query", query, Page),
     operation!("Scan", scan, Page),
     operation!("GetRecords", get_records, Page),

@@ -2,12 +2,13 @@
 //!
 //! Status 500 means that a write may have taken effect. After 503 or a `ThrottlingException`, nothing was changed.
 
+use crate::document::Document;
 use rondel_core::{register::RegisterError, request::RequestError, transaction::TransactionError};
 use rondel_dynamodb::{
-    CancellationReason, KeyError, TableError,
-    model::{self, ExpressionError, ValueError},
+    CancellationReason, KeyError, TableError, WriteError,
+    model::{EncodedItem, ExpressionError, ValueError},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 const CONDITION_FAILED: &str = "The conditional request failed";
 const CONFLICT: &str = "Transaction is ongoing for the item";
@@ -22,7 +23,7 @@ pub(crate) struct ApiError {
     /// Whether an item or a table changes too fast, which is no failure of the cluster.
     pub(crate) is_rate_limit: bool,
     /// A further member of the response.
-    detail: Option<Box<(&'static str, Value)>>,
+    detail: Option<Box<(&'static str, Document)>>,
 }
 
 impl ApiError {
@@ -41,14 +42,14 @@ impl ApiError {
     }
 
     /// Converts the error of a transaction with this many actions.
-    pub(crate) fn of_transaction(error: TableError, actions: usize) -> Self {
-        match error {
+    pub(crate) fn of_transaction(error: WriteError, actions: usize) -> Self {
+        match &error.error {
             // Core does not say which key was held.
             TableError::Transaction(
                 TransactionError::Conflict | TransactionError::Register(RegisterError::Locked),
             )
             | TableError::Register(RegisterError::Locked) => {
-                Self::cancelled(vec![json!({ "Code": "TransactionConflict", "Message": CONFLICT }); actions])
+                Self::cancelled(vec![reason("TransactionConflict", CONFLICT); actions])
             }
             // SDKs do not retry a cancellation, although a pause is all that this one needs.
             TableError::Cancelled(reasons)
@@ -59,7 +60,7 @@ impl ApiError {
             {
                 TableError::Throttled("the transaction's items change too fast; nothing was changed").into()
             }
-            other => other.into(),
+            _ => error.into(),
         }
     }
 
@@ -67,7 +68,7 @@ impl ApiError {
         Self { status, ..self }
     }
 
-    pub(crate) fn to_json(&self) -> Value {
+    pub(crate) fn to_document(&self) -> Document {
         let namespace = match self.kind {
             "ValidationException" => "com.amazon.coral.validate",
             "ThrottlingException" => "com.amazon.coral.availability",
@@ -88,21 +89,22 @@ impl ApiError {
             _ => "message",
         };
 
-        let mut body = json!({ "__type": format!("{namespace}#{}", self.kind), message: self.message });
-        if let Some((name, value)) = self.detail.as_deref() {
-            body[name] = value.clone();
+        let body =
+            Document::from(json!({ "__type": format!("{namespace}#{}", self.kind), message: self.message }));
+        match self.detail.as_deref() {
+            Some((name, member)) => body.with(name, member.clone()),
+            None => body,
         }
-        body
     }
 
-    fn cancelled(reasons: Vec<Value>) -> Self {
-        let codes: Vec<_> = reasons.iter().filter_map(|reason| reason["Code"].as_str()).collect();
+    fn cancelled(reasons: Vec<(&'static str, Document)>) -> Self {
+        let (codes, reasons): (Vec<_>, Vec<_>) = reasons.into_iter().unzip();
         let message = format!(
             "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
             codes.join(", ")
         );
         Self {
-            detail: Some(Box::new(("CancellationReasons", reasons.into()))),
+            detail: Some(Box::new(("CancellationReasons", Document::from_iter(reasons)))),
             ..Self::new("TransactionCanceledException", message)
         }
     }
@@ -118,6 +120,13 @@ impl ApiError {
 
 impl From<TableError> for ApiError {
     fn from(error: TableError) -> Self {
+        WriteError::from(error).into()
+    }
+}
+
+impl From<WriteError> for ApiError {
+    fn from(WriteError { error, items, .. }: WriteError) -> Self {
+        let item = |index: usize| items.get(index).and_then(Option::as_ref);
         let message = error.to_string();
         match error {
             TableError::NotEnabled => Self::new("AccessDeniedException", message),
@@ -132,15 +141,16 @@ impl From<TableError> for ApiError {
             ),
             TableError::Key(_) | TableError::Invalid(_) => Self::validation(message),
             TableError::LimitExceeded(_) => Self::new("LimitExceededException", message),
-            TableError::ConditionFailed(item) => Self {
-                detail: item.map(|item| Box::new(("Item", model::item_to_json(&item)))),
+            TableError::ConditionFailed(_) => Self {
+                detail: item(0).map(|item| Box::new(("Item", item.into()))),
                 ..Self::new("ConditionalCheckFailedException", CONDITION_FAILED)
             },
             TableError::Throttled(_) => {
                 Self { is_rate_limit: true, ..Self::new("ThrottlingException", message) }
             }
             TableError::Cancelled(reasons) => {
-                Self::cancelled(reasons.into_iter().map(reason_to_json).collect())
+                let reasons = reasons.into_iter().enumerate();
+                Self::cancelled(reasons.map(|(index, reason)| cancellation(reason, item(index))).collect())
             }
             TableError::Trimmed => Self::new("TrimmedDataAccessException", message),
             TableError::Register(error) => error.into(),
@@ -206,19 +216,21 @@ impl From<ExpressionError> for ApiError {
     }
 }
 
-fn reason_to_json(reason: Option<CancellationReason>) -> Value {
-    match reason {
-        None => json!({ "Code": "None" }),
-        Some(CancellationReason::Invalid(why)) => json!({ "Code": "ValidationError", "Message": why }),
-        Some(CancellationReason::Throttled(why)) => json!({ "Code": "ThrottlingError", "Message": why }),
-        Some(CancellationReason::ConditionFailed(item)) => {
-            let mut reason = json!({ "Code": "ConditionalCheckFailed", "Message": CONDITION_FAILED });
-            if let Some(item) = item {
-                reason["Item"] = model::item_to_json(&item);
-            }
-            reason
+/// Returns the code and the entry of one action of a cancelled transaction.
+fn cancellation(cause: Option<CancellationReason>, item: Option<&EncodedItem>) -> (&'static str, Document) {
+    match cause {
+        None => ("None", json!({ "Code": "None" }).into()),
+        Some(CancellationReason::Invalid(why)) => reason("ValidationError", &why),
+        Some(CancellationReason::Throttled(why)) => reason("ThrottlingError", why),
+        Some(CancellationReason::ConditionFailed(_)) => {
+            let (code, entry) = reason("ConditionalCheckFailed", CONDITION_FAILED);
+            (code, entry.with_some("Item", item))
         }
     }
+}
+
+fn reason(code: &'static str, message: &str) -> (&'static str, Document) {
+    (code, json!({ "Code": code, "Message": message }).into())
 }
 
 #[cfg(test)]
@@ -239,7 +251,7 @@ mod tests {
             (TableError::Cancelled(vec![throttled.clone(), None]), (400, "ThrottlingException")),
             (TableError::Cancelled(vec![throttled, failed]), (400, "TransactionCanceledException")),
         ] {
-            let error = ApiError::of_transaction(error, 2);
+            let error = ApiError::of_transaction(TableError::into(error), 2);
             assert_eq!((error.status, error.kind), expected, "{}", error.message);
         }
     }

@@ -6,6 +6,7 @@
 mod body;
 mod context;
 mod dispatch;
+mod document;
 mod error;
 mod listener;
 mod metrics;

@@ -4,6 +4,7 @@ use crate::{
     body,
     context::{ACCESS_DENIED, ApiContext, Caller, log_in},
     dispatch::{Operation, THROTTLING, TableApi, unknown_operation},
+    document::Document,
     error::ApiError,
     metrics::ListenerMetrics,
     signature::ClaimedSignature,
@@ -13,7 +14,7 @@ use futures_util::TryStreamExt as _;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header, request::Parts};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
-use rondel_access::Principal;
+use rondel_access::{Principal, Security};
 use rondel_core::env::Env;
 use rondel_dynamodb::TableStore;
 use rondel_server::{
@@ -35,7 +36,7 @@ use std::{
 };
 
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// The memory for bodies in transit, and again for parsed requests and their results.
+/// The memory for bodies in transit, and again for parsed requests.
 const MEMORY_BYTES: usize = 128 << 20;
 /// The longest wait for memory, and for a small body.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -121,7 +122,7 @@ impl TableListener {
         }
 
         let (mut response, error) = answered.unwrap_or_else(|error| {
-            (self.response(error.status, &error.to_json()).map(full_body), Some(error))
+            (self.response(error.status, error.to_document()).map(full_body), Some(error))
         });
         if !progress.is_received {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -168,18 +169,18 @@ impl TableListener {
             used_grants: Mutex::default(),
         };
 
-        let parsed_memory = self.memory(&caller.who, &self.parsed);
-        let parsed = parse(text, operation, &parsed_memory).await;
-        drop(body_memory);
-
-        // A request that does not parse counts towards the rate limits too.
-        let cx = self.api.admit(caller, parsed.as_ref().unwrap_or(&Value::Null))?;
+        // A throttled request is not parsed, and one that does not parse counts towards the rate limits too.
+        let mut cx = self.api.admit(caller)?;
         progress.is_admitted = true;
         cx.request.count_received(received);
 
-        let (response, error) = match operation.run(&cx, &parsed?).await {
-            Ok(result) => (self.response(200, &result), None),
-            Err(error) => (self.response(error.status, &error.to_json()), Some(error)),
+        let parsed_memory = self.memory(&cx.caller.who, &self.parsed);
+        let parsed = parse(text, &parsed_memory).await?;
+        drop(body_memory);
+
+        let (response, error) = match self.api.run(operation, &mut cx, &parsed).await {
+            Ok(result) => (self.response(200, result), None),
+            Err(error) => (self.response(error.status, error.to_document()), Some(error)),
         };
         Ok((self.park(&cx, operation, response).await?, error))
     }
@@ -192,6 +193,14 @@ impl TableListener {
     ) -> Result<ClaimedSignature<'a>, ApiError> {
         if self.api.gateway.has_wrong_clock() {
             return Err(ApiError::unavailable("This node's clock is wrong, so it can't check signatures"));
+        }
+
+        // A signature protects the key, but not the items.
+        if !guest.is_private
+            && self.api.gateway.access().is_some_and(|access| access.security() == Security::Closed)
+        {
+            let advice = "Security is enforced, so use an https endpoint, or list the proxy's network in tls.plain_from";
+            return Err(ApiError::new(ACCESS_DENIED, advice));
         }
 
         let signature = ClaimedSignature::parse(headers)?;
@@ -236,8 +245,8 @@ impl TableListener {
         self.api.gateway.audit(&Event { who, what: "login", on: None, result, more: Some(more.into()) });
     }
 
-    fn response(&self, status: u16, document: &Value) -> Response<Bytes> {
-        let text = serde_json::to_vec(document).expect("a JSON value can be encoded");
+    fn response(&self, status: u16, document: Document) -> Response<Bytes> {
+        let text = document.into_text();
         self.metrics.sent.increment(text.len() as u64);
 
         Response::builder()
@@ -319,8 +328,8 @@ fn route(head: &Parts) -> Result<&'static Operation, ApiError> {
     name.and_then(Operation::named).ok_or_else(|| unknown_operation(name.unwrap_or(target)))
 }
 
-async fn parse(text: Vec<u8>, operation: &Operation, memory: &RequestMemory) -> Result<Value, ApiError> {
-    let bytes = body::parsed_bytes(&text)? + operation.result_bytes();
+async fn parse(text: Vec<u8>, memory: &RequestMemory) -> Result<Value, ApiError> {
+    let bytes = body::parsed_bytes(&text)?;
     memory.reserve(bytes).await.map_err(ApiError::unavailable)?;
     serde_json::from_slice(&text).map_err(|error| ApiError::new("SerializationException", error.to_string()))
 }

@@ -43,6 +43,7 @@ use metrics::{Metrics, request_kind};
 use query::Query;
 use response::StreamedBody;
 use rondel_access::Principal;
+use rondel_core::request::measure_rows;
 use rondel_core::{
     Cluster,
     env::{Env, Listener},
@@ -195,6 +196,7 @@ impl Service {
             slow_log.observe(Api::S3, request_kind(None, is_read), started, Some(request.headers()));
         let outcome = {
             let routed = pin!(self.route(&state, request));
+            let routed = measure_rows(routed, |bytes| state.count_touched(bytes));
             tokio::select! {
                 biased;
                 outcome = observed.run(routed) => outcome,

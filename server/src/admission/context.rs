@@ -7,9 +7,14 @@ use crate::{
 };
 use futures_util::future::{BoxFuture, pending};
 use rondel_access::{Access, Denied, On, Permission, Principal, Target, Traffic};
+use rondel_core::request::measure_rows;
 use std::{
     mem,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -22,6 +27,10 @@ pub struct RequestContext {
     /// The user's bandwidth limit in bytes per second, if any.
     bandwidth: Option<u64>,
     unbilled: Mutex<Traffic>,
+    /// The stored bytes that the request has read or written, and how many of them its traffic covers.
+    touched: AtomicU64,
+    covered: AtomicU64,
+    copied: AtomicU64,
     /// Whether the response is sent without its body.
     pub(crate) is_for_head: bool,
 }
@@ -47,6 +56,9 @@ impl RequestContext {
             scope: OnceLock::new(),
             bandwidth: None,
             unbilled: Mutex::default(),
+            touched: AtomicU64::new(0),
+            copied: AtomicU64::new(0),
+            covered: AtomicU64::new(ROW_BYTES_PER_REQUEST),
             is_for_head: false,
         }
     }
@@ -74,6 +86,40 @@ impl RequestContext {
             item.count_items(1);
         }
         Ok(())
+    }
+
+    /// Bills the request under a narrower resource than it was admitted for, once it is known to be authorized for that.
+    pub fn bill_under(&mut self, on: On<'_>) {
+        if let Some(scope) = self.scope.get_mut() {
+            scope.target = on.into();
+        }
+    }
+
+    /// Runs work, and charges the stored bytes that it reads and writes. [`Self::run`] and [`Self::while_permitted`] do so too.
+    pub fn charge_rows<F: Future + Unpin>(&self, work: F) -> impl Future<Output = F::Output> {
+        measure_rows(work, |bytes| self.count_touched(bytes))
+    }
+
+    /// As [`Self::charge_rows`], for the items of a transaction. The first pays for what their traffic does not cover.
+    pub(crate) fn charge_rows_together<F: Future + Unpin>(
+        items: &[Self],
+        work: F,
+    ) -> impl Future<Output = F::Output> {
+        if let Some((first, others)) = items.split_first() {
+            first.covered.fetch_add(others.iter().map(Self::covered_bytes).sum(), Relaxed);
+        }
+        measure_rows(work, |bytes| items.iter().take(1).for_each(|first| first.count_touched(bytes)))
+    }
+
+    /// Counts stored bytes that the request has read or written. Those beyond its traffic are charged when it ends.
+    pub fn count_touched(&self, bytes: u64) {
+        self.touched.fetch_add(bytes, Relaxed);
+    }
+
+    /// Returns the stored bytes that the request has read and written so far.
+    #[must_use]
+    pub fn touched_bytes(&self) -> u64 {
+        self.touched.load(Relaxed)
     }
 
     /// Returns the client.
@@ -152,10 +198,11 @@ impl RequestContext {
     /// # Errors
     /// [`Denied`].
     pub async fn while_permitted<T>(&self, work: impl Future<Output = T>) -> Result<T, Denied> {
+        let work = pin!(work);
         tokio::select! {
             biased;
             denied = self.revocation() => Err(denied),
-            outcome = work => Ok(outcome),
+            outcome = self.charge_rows(work) => Ok(outcome),
         }
     }
 
@@ -184,8 +231,11 @@ impl RequestContext {
         drop(self.turn().await);
     }
 
-    /// Counts bytes that the cluster copies for the request against the bandwidth limit. They are not billed as traffic.
+    /// Counts bytes that the cluster copies for the request against the rate limits. They are billed as requests, and not as traffic.
     pub fn count_copied(&self, bytes: u64) {
+        // A copy reads and writes them.
+        self.covered.fetch_add(2 * bytes, Relaxed);
+        self.copied.fetch_add(bytes, Relaxed);
         if let Some(limit) = self.bandwidth {
             self.guard.quotas().count(self.who.user(), limit, bytes);
         }
@@ -197,10 +247,21 @@ impl RequestContext {
         self.bandwidth
     }
 
+    /// Returns how many items a page may have, so that it takes its user's request limit for only a few seconds.
+    #[must_use]
+    pub fn page_items_max(&self) -> usize {
+        let limit = self.guard.quotas().rate_limits(&self.who).requests;
+        limit
+            .and_then(|limit| usize::try_from(limit.saturating_mul(PAGE_SECONDS)).ok())
+            .unwrap_or(usize::MAX)
+            .max(1)
+    }
+
     /// Counts further items of a batch as requests. The user's next requests pay for any excess over the rate limit.
     pub fn count_items(&self, items: u64) {
         self.guard.quotas().count_requests(&self.who, items);
         self.unbilled().requests += items;
+        self.covered.fetch_add(items * ROW_BYTES_PER_ITEM, Relaxed);
     }
 
     /// Counts bytes of the request.
@@ -223,6 +284,7 @@ impl RequestContext {
             return;
         }
 
+        self.covered.fetch_add(traffic.bytes_in + traffic.bytes_out, Relaxed);
         if let Some(limit) = self.bandwidth {
             self.guard.quotas().count(self.who.user(), limit, traffic.bytes_in + traffic.bytes_out);
         }
@@ -232,6 +294,28 @@ impl RequestContext {
     /// Discards the traffic, because the request is refused or will be repeated.
     pub(crate) fn forget(self) {
         *self.unbilled() = Traffic::default();
+        self.touched.store(0, Relaxed);
+    }
+
+    /// Charges a small request on large values for the stored bytes that its traffic does not cover.
+    fn charge_excess(&self) {
+        let copied = self.copied.load(Relaxed);
+        if self.touched_bytes() + copied <= ROW_BYTES_PER_REQUEST {
+            return;
+        }
+
+        let excess = self.touched_bytes().saturating_sub(self.covered_bytes());
+        if let Some(limit) = self.bandwidth.filter(|_| excess > 0) {
+            self.guard.quotas().count(self.who.user(), limit, excess);
+        }
+        if excess + copied >= EXCESS_BYTES_PER_REQUEST {
+            self.count_items((excess + copied) / EXCESS_BYTES_PER_REQUEST);
+        }
+    }
+
+    fn covered_bytes(&self) -> u64 {
+        let traffic = *self.unbilled();
+        self.covered.load(Relaxed) + traffic.bytes_in + traffic.bytes_out
     }
 
     fn charge(&self) -> Result<Option<u64>, LimitError> {
@@ -248,9 +332,16 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
+        self.charge_excess();
         self.settle();
     }
 }
 
 /// The deadline of work that has none of its own. It exceeds the timeouts of the services, whose errors say more.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The stored bytes that a request covers, for metadata and bookkeeping rows, and those that each further item covers.
+const ROW_BYTES_PER_REQUEST: u64 = 4 << 10;
+const ROW_BYTES_PER_ITEM: u64 = 200;
+/// This many stored bytes that a request does not cover count as a further request.
+const EXCESS_BYTES_PER_REQUEST: u64 = 64 << 10;
+const PAGE_SECONDS: u64 = 5;

@@ -3,7 +3,7 @@
 //! 1. The listener authenticates the client, and checks the request's declared size.
 //! 2. A large body is kept in [`RequestMemory`], which a client without any rights does not get.
 //! 3. [`Guard::admit`] checks permissions and rate limits, audits and counts a refusal, and returns a [`RequestContext`].
-//! 4. The context gives the request its turn, bills it, and ends its work at a revocation or at the deadline.
+//! 4. The context gives the request its turn, bills its traffic and the rows that it touches, and ends its work at a revocation or at the deadline.
 //! 5. A large response waits for its client in the request's memory.
 //! 6. The listener records the request's [`Outcome`] and latency in its [`ClientMetrics`], and in the [`SlowLog`].
 //!
@@ -23,7 +23,7 @@ pub use context::{Permit, RequestContext};
 pub use memory::{BodyBuffer, RequestMemory};
 pub(crate) use metrics::AdmissionMetrics;
 pub use outcome::Outcome;
-pub(crate) use read_window::{ReadSlot, ReadWindows};
+pub use read_window::{ReadSlot, ReadWindows};
 pub use slow_log::{ObservedRequest, SlowLog, SlowReplica, SlowRequest};
 
 use crate::{Guard, gateway::LimitError};
@@ -121,6 +121,12 @@ impl Guard {
             }
             self.env().sleep(RATE_LIMIT_PAUSE).await;
         }
+    }
+
+    /// Refuses a client that is beyond its rate limits, before a large body is parsed.
+    pub(crate) fn check_rate(&self, who: &Principal) -> Result<(), AdmissionError> {
+        let checked = self.quotas().check_rate(who).map_err(LimitError);
+        Ok(checked.inspect_err(|_| self.metrics().rate_limited.increment(1))?)
     }
 
     /// Refuses a client that every operation would refuse: a guest, in a cluster where guests may do nothing.

@@ -16,7 +16,7 @@ use std::{
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The windows of a listener. Clients and buckets with the same hash share one.
-pub(crate) struct ReadWindows {
+pub struct ReadWindows {
     env: Env,
     windows: Box<[Window]>,
     /// Keeps many reads of one key from delaying those of the bucket's other keys.
@@ -36,13 +36,15 @@ struct Estimate {
 }
 
 /// A read's part of its window, which is freed on drop.
-pub(crate) struct ReadSlot<'a> {
+pub struct ReadSlot<'a> {
     window: &'a Window,
     _bytes: Option<SemaphorePermit<'a>>,
 }
 
 impl ReadWindows {
-    pub(crate) fn new(env: &Env) -> Self {
+    /// Returns idle windows.
+    #[must_use]
+    pub fn new(env: &Env) -> Self {
         let window = |_| Window {
             estimate: Mutex::new(Estimate { bytes: INITIAL_ESTIMATE, used_at: env.now() }),
             queue: tokio::sync::Mutex::new(()),
@@ -52,7 +54,7 @@ impl ReadWindows {
     }
 
     /// Waits until a client may read a key.
-    pub(crate) async fn enter(&self, who: &Principal, bucket: &[u8], key: &[u8]) -> ReadSlot<'_> {
+    pub async fn enter(&self, who: &Principal, bucket: &[u8], key: &[u8]) -> ReadSlot<'_> {
         let client = who.user().ok_or(who.from.map(|from| from.ip()));
         let hash = FxBuildHasher.hash_one((client, bucket));
         let window = &self.windows[usize::try_from(hash % WINDOWS).unwrap_or_default()];
@@ -92,7 +94,7 @@ impl Window {
 
 impl ReadSlot<'_> {
     /// Records the memory that the read has taken.
-    pub(crate) fn observe(&self, bytes: usize) {
+    pub fn observe(&self, bytes: usize) {
         let mut estimate = self.window.estimate();
         estimate.bytes = bytes.max(estimate.bytes / 8 * 7);
     }

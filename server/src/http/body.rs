@@ -77,7 +77,13 @@ impl Upload {
         http.guard.screen(&asked.who).map_err(Error::from)?;
 
         let max = max.min(http.limits.body_bytes_max);
-        Ok(self.receive_into(&http.env, &asked.memory, max, http.limits.transfer).await?)
+        let body = self.receive_into(&http.env, &asked.memory, max, http.limits.transfer).await?;
+
+        // A batch is admitted item by item, which would have a throttled client's body parsed first.
+        if body.len() > RequestMemory::SMALL_BYTES {
+            http.guard.check_rate(&asked.who).map_err(Error::from)?;
+        }
+        Ok(body)
     }
 
     /// Receives a body of up to `max` bytes. The timeout is `transfer`, and longer for a large body.

@@ -3,7 +3,7 @@
 use super::{On, Parts, Permission, Principal, Server, error::Error};
 use crate::{
     NodeServices,
-    admission::{Metered as _, client_name},
+    admission::{Metered as _, RequestContext, client_name},
     guard::Guard,
 };
 use bytes::Bytes;
@@ -25,6 +25,8 @@ pub(crate) struct RunningJob {
 struct JobClient {
     guard: Guard,
     who: Principal,
+    /// Bills the input keys, whether or not the job returns anything.
+    inputs: RequestContext,
 }
 
 /// Returns a node's MapReduce engine, or Riak's error for a node on which it is disabled.
@@ -44,7 +46,8 @@ impl Server {
         request.authorize(&[Permission::MapReduce], On::Bucket(job.bucket()))?;
 
         let kept_phases = job.kept_phases();
-        let client = JobClient { guard: self.guard.clone(), who: who.clone() };
+        let inputs = self.guard.admit_step(who, &[], On::Bucket(job.bucket()))?;
+        let client = JobClient { guard: self.guard.clone(), who: who.clone(), inputs };
         let events = engine.start(job, Arc::new(client))?;
         let events: Parts<Event> = Box::pin(events.map(|event| event.map_err(Error::from)));
         Ok(RunningJob { kept_phases, events: events.metered(request) })
@@ -62,6 +65,11 @@ impl Requester for JobClient {
 
     fn may(&self, needs: &[Permission], bucket: &Bucket) -> Result<(), Denied> {
         self.guard.may_on(&self.who, needs, On::Bucket(bucket))
+    }
+
+    fn count_keys(&self, keys: u64) {
+        self.inputs.count_items(keys);
+        self.inputs.settle();
     }
 
     fn turn(&self) -> BoxFuture {

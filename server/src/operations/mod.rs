@@ -54,7 +54,11 @@ use futures_util::{Stream, StreamExt as _, stream};
 use rondel_access::Denied;
 use rondel_kv::{Bucket, PropsChange};
 use rondel_mapreduce::is_script_bucket;
-use std::{future::Future, pin::Pin, sync::Arc};
+use std::{
+    future::Future,
+    pin::{Pin, pin},
+    sync::Arc,
+};
 
 /// The permissions that an operation needs, all of them, and the resource that it needs them on.
 #[derive(Debug, Clone, Copy)]
@@ -238,7 +242,7 @@ impl Server {
         let answer = match O::IS_INTERRUPTIBLE {
             // Boxed, so that this does not enlarge the future of every operation.
             true => Box::pin(request.run(Box::pin(asked.run(&self.services)))).await?,
-            false => asked.run(&self.services).await,
+            false => request.charge_rows(pin!(asked.run(&self.services))).await,
         };
 
         if let Some((what, on, props, was_audited)) = changes {

@@ -18,7 +18,7 @@ use rondel_kv::{
     TransactError, Transacted, TransactionItem, TransactionOptions,
 };
 use rondel_proto::riak::transaction::{IDEMPOTENCY_KEY_BYTES_MAX, ITEMS_MAX, TransactionFailureReason};
-use std::{collections::BTreeSet, ops::Range, time::Duration};
+use std::{collections::BTreeSet, ops::Range, pin::pin, time::Duration};
 
 const _: () = assert!(ITEMS_MAX == rondel_core::transaction::KEYS_MAX);
 
@@ -145,7 +145,11 @@ impl Server {
 
                 options.ticket = asked.ticket;
 
-                TransactOutcome::of_commit(kv.transact(items, options).await, &keys)
+                let commit = pin!(kv.transact(items, options));
+                TransactOutcome::of_commit(
+                    RequestContext::charge_rows_together(&requests, commit).await,
+                    &keys,
+                )
             }
         }
     }

@@ -71,3 +71,20 @@ pub struct TablesEnabled {
     /// The users whose grants on `any` cover all tables.
     pub access: Vec<UserAccess>,
 }
+
+/// The body and the response of `POST /v1/dynamodb/set-owner`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SetTableOwner {
+    /// The table's name.
+    pub table: String,
+    /// The name of the new owner.
+    pub user: String,
+}
+
+impl SetTableOwner {
+    /// Returns the request to give a table to a user.
+    pub fn new(table: impl Into<String>, user: impl Into<String>) -> Self {
+        Self { table: table.into(), user: user.into() }
+    }
+}

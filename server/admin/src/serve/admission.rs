@@ -59,7 +59,7 @@ impl DataAdmission {
         let _turn = context.turn().await;
         let response = match request.method().is_safe() {
             true => context.run(next.run(request)).await?,
-            false => next.run(request).await,
+            false => context.charge_rows(Box::pin(next.run(request))).await,
         };
         if !response.status().is_success() {
             return Ok(response);

@@ -7,10 +7,10 @@ use super::{
     node::NodeAdmin,
     quotas::unable,
     s3::access_by_any,
-    security::{Node, bad},
+    security::{JsonBody, Node, bad},
 };
 use crate::api::{
-    dynamodb::{TableSummary, TablesEnabled, TablesOverview, TablesReport},
+    dynamodb::{SetTableOwner, TableSummary, TablesEnabled, TablesOverview, TablesReport},
     quotas::Totals,
 };
 use axum::{
@@ -20,11 +20,12 @@ use axum::{
     routing::{get, post},
 };
 use rondel_access::{
-    Access, DYNAMODB_TYPE, On,
+    Access, AccessError, DYNAMODB_TYPE, On,
     Permission::{Administer, View},
     Principal,
 };
-use rondel_dynamodb::{OutboxBacklog, Table, TableError, TableStore, TableUsage};
+use rondel_dynamodb::{OutboxBacklog, Table, TableError, TableOwner, TableStore, TableUsage};
+use serde_json::json;
 use std::sync::Arc;
 
 /// The pause after a query for the lag is this multiple of its duration.
@@ -34,6 +35,7 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
     Resources::new(authorizer)
         .route(View, "/v1/dynamodb", get(overview))
         .route(Administer, "/v1/dynamodb/enable", post(enable))
+        .route(Administer, "/v1/dynamodb/set-owner", post(set_owner))
         .with_state(Node { authorizer: authorizer.clone(), node })
 }
 
@@ -136,6 +138,29 @@ async fn enable(State(node): State<Node>) -> Answer<TablesEnabled> {
 
     store.enable().await?;
     Ok(Json(TablesEnabled { was_enabled, replicas: store.replicas()?, access: access_by_any(access) }))
+}
+
+async fn set_owner(
+    State(node): State<Node>,
+    Extension(who): Extension<Principal>,
+    request: JsonBody<SetTableOwner>,
+) -> Answer<SetTableOwner> {
+    let Json(request) = request?;
+    let id = node.access()?.user_id(&request.user);
+    let id = id.ok_or_else(|| AccessError::Unknown("user", request.user.clone()))?;
+    let store = node.node.tables().ok_or(TableError::NotEnabled)?;
+    let table = store.table(&request.table).await?;
+
+    let owner = TableOwner { id, name: request.user.clone() };
+    let changed = store.update_table(&table, |definition| {
+        definition.owner = owner.clone();
+        Ok::<_, TableError>(())
+    });
+    changed.await?;
+
+    let details = json!({ "from": table.definition.owner.name, "to": owner.name });
+    node.audit(&who, "dynamodb-set-owner", format!("dynamodb/{}", table.name()), details);
+    Ok(Json(request))
 }
 
 impl From<TableError> for ErrorResponse {

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     context::{ApiContext, TableAccess},
+    document::Document,
     error::ApiError,
     reader::{Field, Fields, read_request},
 };
@@ -14,17 +15,20 @@ use futures_util::{StreamExt as _, future::join_all, stream};
 use rondel_core::proto::boxed;
 use rondel_dynamodb::{
     ITEM_BYTES_MAX, WriteAction,
-    model::{self, AttributeValue, Item},
+    model::{self, Item},
 };
 use serde_json::{Value, json};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 const READS_MAX: usize = 100;
 const WRITES_MAX: usize = 25;
 const READS_AT_ONCE: usize = 32;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// A value of two bytes takes hundreds in the JSON tree, so bytes alone do not bound the memory of a response.
-const RESPONSE_VALUES_MAX: usize = 250_000;
+/// The JSON of small values is many times their size.
+const RESPONSE_JSON_BYTES_MAX: usize = 24 << 20;
 const DUPLICATE_KEYS: &str = "Provided list of item keys contains duplicates";
 
 /// The reads of a batch from one table.
@@ -37,17 +41,15 @@ struct TableReads<'a> {
 }
 
 #[boxed]
-pub(crate) async fn batch_get_item(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn batch_get_item(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (requests, mut report) =
         read_request(body, |fields| (read_gets(fields), CapacityReport::for_reads(fields)))?;
     check_count("BatchGetItem", requests.iter().map(|request| request.keys.len()).sum(), READS_MAX)?;
 
-    let mut response = json!({ "Responses": {}, "UnprocessedKeys": {} });
     let mut reads = Vec::new();
     let mut seen = BTreeSet::new();
     for request in &requests {
         let table = cx.table(request.table, &[TableAccess::Get]).await?;
-        response["Responses"][request.table] = json!([]);
         for key in &request.keys {
             if !seen.insert(table.item_key(key)?) {
                 return Err(ApiError::validation(DUPLICATE_KEYS));
@@ -57,28 +59,30 @@ pub(crate) async fn batch_get_item(cx: &ApiContext, body: &Value) -> Result<Valu
     }
     cx.charge_items(reads.len());
 
-    let gets: Vec<_> = reads.iter().map(|(_, table, key)| cx.store().get_item(table, key)).collect();
+    let gets: Vec<_> = reads.iter().map(|(_, table, key)| cx.store().get_encoded(table, key)).collect();
     let mut outcomes = stream::iter(gets).buffered(READS_AT_ONCE);
     let mut bytes = 0;
-    let mut values = 0;
-    let mut found = Vec::new();
+    let mut json_bytes = 0;
+    let mut found = BTreeMap::<&str, Vec<Document>>::new();
+    let mut unprocessed_keys = json!({});
     let mut failures = 0;
     for (request, table, key) in &reads {
-        let has_room = bytes + ITEM_BYTES_MAX <= RESPONSE_BYTES_MAX && values < RESPONSE_VALUES_MAX;
+        let has_room = bytes + ITEM_BYTES_MAX <= RESPONSE_BYTES_MAX && json_bytes < RESPONSE_JSON_BYTES_MAX;
         let outcome = if has_room { outcomes.next().await } else { None };
         match outcome {
             Some(Ok(item)) => {
                 report.add_read(table, None, item.as_slice(), request.is_consistent);
                 if let Some(item) = item {
-                    bytes += model::item_size(&item);
-                    values += item.values().map(count_values).sum::<usize>();
-                    found.push((request, item));
+                    let projected = request.expressions.project(&item);
+                    bytes += item.size();
+                    json_bytes += projected.len();
+                    found.entry(request.table).or_default().push(projected);
                 }
             }
             Some(Err(error)) if failures + 1 == reads.len() => return Err(error.into()),
             _ => {
                 failures += 1;
-                let unprocessed = &mut response["UnprocessedKeys"][request.table];
+                let unprocessed = &mut unprocessed_keys[request.table];
                 if unprocessed.is_null() {
                     *unprocessed = body["RequestItems"][request.table].clone();
                     unprocessed["Keys"].take();
@@ -88,15 +92,16 @@ pub(crate) async fn batch_get_item(cx: &ApiContext, body: &Value) -> Result<Valu
         }
     }
 
-    // The tree is built after the last wait, so that only one request per thread holds one.
-    for (request, item) in found {
-        push(&mut response["Responses"][request.table], request.expressions.project(&item));
-    }
-    Ok(report.attach_by_table(response))
+    let responses = requests.iter().fold(Document::object(), |responses, request| {
+        responses.with(request.table, Document::from_iter(found.remove(request.table).unwrap_or_default()))
+    });
+    Ok(report.attach_by_table(
+        Document::object().with("Responses", responses).with("UnprocessedKeys", unprocessed_keys),
+    ))
 }
 
 #[boxed]
-pub(crate) async fn batch_write_item(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn batch_write_item(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (requests, mut report) =
         read_request(body, |fields| (read_writes(fields), CapacityReport::for_writes(fields)))?;
     check_count("BatchWriteItem", requests.len(), WRITES_MAX)?;
@@ -113,7 +118,7 @@ pub(crate) async fn batch_write_item(cx: &ApiContext, body: &Value) -> Result<Va
     cx.charge_items(writes.len());
 
     let running: Vec<_> =
-        writes.iter().map(|(request, table, _)| cx.store().write_item(table, &request.write)).collect();
+        writes.iter().map(|(request, table, _)| cx.store().attempt_encoded(table, &request.write)).collect();
     let outcomes = join_all(running).await;
 
     let mut response = json!({ "UnprocessedItems": {} });
@@ -122,7 +127,7 @@ pub(crate) async fn batch_write_item(cx: &ApiContext, body: &Value) -> Result<Va
         match outcome {
             Ok(written) => report.add_write(table, &request.write.action, &written),
             // A write that may have happened must not be called unprocessed.
-            Err(error) if !error.nothing_was_done() || failures + 1 == writes.len() => {
+            Err(error) if !error.error.nothing_was_done() || failures + 1 == writes.len() => {
                 return Err(error.into());
             }
             Err(_) => {
@@ -131,7 +136,7 @@ pub(crate) async fn batch_write_item(cx: &ApiContext, body: &Value) -> Result<Va
             }
         }
     }
-    Ok(report.attach_by_table(response))
+    Ok(report.attach_by_table(response.into()))
 }
 
 fn read_gets<'a>(fields: &mut Fields<'a>) -> Vec<TableReads<'a>> {
@@ -188,17 +193,6 @@ fn read_action(request: &Field<'_>) -> Result<WriteAction, ApiError> {
             "A WriteRequest must contain exactly one of PutRequest and DeleteRequest",
         )),
     })
-}
-
-fn count_values(value: &AttributeValue) -> usize {
-    1 + match value {
-        AttributeValue::List(list) => list.iter().map(count_values).sum(),
-        AttributeValue::Map(map) => map.values().map(count_values).sum(),
-        AttributeValue::StringSet(set) => set.len(),
-        AttributeValue::NumberSet(set) => set.len(),
-        AttributeValue::BinarySet(set) => set.len(),
-        _ => 0,
-    }
 }
 
 fn check_count(operation: &str, count: usize, max: usize) -> Result<(), ApiError> {

@@ -1,9 +1,9 @@
 //! Computes `ConsumedCapacity` and `ItemCollectionMetrics` from the items of a request. Nothing enforces them.
 
-use crate::reader::Fields;
+use crate::{document::Document, reader::Fields};
 use rondel_dynamodb::{
-    IndexProjection, SecondaryIndex, Table, WriteAction, WrittenItem,
-    model::{self, Item},
+    EncodedWrite, IndexProjection, SecondaryIndex, Table, WriteAction,
+    model::{self, EncodedItem},
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -55,26 +55,35 @@ impl CapacityReport {
         &mut self,
         table: &Table,
         index: Option<&SecondaryIndex>,
-        items: &[Item],
+        items: &[EncodedItem],
         is_consistent: bool,
     ) {
         if self.wants_capacity {
             let size =
-                |item| index.map_or_else(|| model::item_size(item), |index| entry_size(table, index, item));
+                |item: &EncodedItem| index.map_or(item.size(), |index| entry_of(table, index, item).size());
             let units = units(items.iter().map(size).sum(), READ_UNIT_BYTES);
             self.add(table, index, if is_consistent { units } else { units / 2.0 });
         }
     }
 
-    /// Counts a write. It must have returned its items if the report [wants capacity](Self::wants_capacity).
-    pub(super) fn add_write(&mut self, table: &Table, action: &WriteAction, written: &WrittenItem) {
+    /// Counts a write. One that has not returned its items counts as the insertion of what its request has.
+    pub(super) fn add_write(&mut self, table: &Table, action: &WriteAction, written: &EncodedWrite) {
         self.add_collection(table, action);
-        if self.wants_capacity {
-            let bytes = written.old.iter().chain(&written.new).map(model::item_size).max().unwrap_or(0);
-            self.add(table, None, units(bytes, WRITE_UNIT_BYTES));
-            for index in &table.schema().indexes {
-                self.add(table, Some(index), index_write_units(table, index, written));
-            }
+        if !self.wants_capacity {
+            return;
+        }
+
+        let put = match (action, &written.new) {
+            (WriteAction::Put(item), None) => Some(EncodedItem::from(item)),
+            _ => None,
+        };
+        let new = written.new.as_ref().or(put.as_ref());
+        let old = if written.is_repeated { new } else { written.old.as_ref() };
+
+        let bytes = old.into_iter().chain(new).map(EncodedItem::size).max().unwrap_or(0);
+        self.add(table, None, units(bytes, WRITE_UNIT_BYTES));
+        for index in &table.schema().indexes {
+            self.add(table, Some(index), index_write_units(table, index, [old, new]));
         }
     }
 
@@ -100,26 +109,18 @@ impl CapacityReport {
     }
 
     /// Completes the response of an operation on one table.
-    pub(super) fn attach(self, mut response: Value) -> Value {
-        if let Some((name, units)) = self.tables.first_key_value() {
-            response["ConsumedCapacity"] = self.table_to_json(name, units);
-        }
-        if let Some(collection) = self.collections.into_values().flatten().next() {
-            response["ItemCollectionMetrics"] = collection;
-        }
-        response
+    pub(super) fn attach(self, response: Document) -> Document {
+        let consumed = self.tables.first_key_value().map(|(name, units)| self.table_to_json(name, units));
+        let collection = self.collections.into_values().flatten().next();
+        response.with_some("ConsumedCapacity", consumed).with_some("ItemCollectionMetrics", collection)
     }
 
     /// Completes the response of a batch or a transaction.
-    pub(super) fn attach_by_table(self, mut response: Value) -> Value {
-        if self.wants_capacity {
-            response["ConsumedCapacity"] =
-                self.tables.iter().map(|(name, units)| self.table_to_json(name, units)).collect();
-        }
-        if self.wants_collections {
-            response["ItemCollectionMetrics"] = self.collections.into_iter().collect();
-        }
-        response
+    pub(super) fn attach_by_table(self, response: Document) -> Document {
+        let consumed = self.tables.iter().map(|(name, units)| self.table_to_json(name, units));
+        let consumed = self.wants_capacity.then(|| Value::from_iter(consumed));
+        let collections = self.wants_collections.then(|| Value::from_iter(self.collections));
+        response.with_some("ConsumedCapacity", consumed).with_some("ItemCollectionMetrics", collections)
     }
 
     fn add(&mut self, table: &Table, index: Option<&SecondaryIndex>, units: f64) {
@@ -164,24 +165,23 @@ pub(super) fn is_projected(table: &Table, index: &SecondaryIndex, name: &str) ->
 }
 
 /// An entry whose key changes is deleted and put again, and one that does not change costs nothing.
-fn index_write_units(table: &Table, index: &SecondaryIndex, written: &WrittenItem) -> f64 {
-    let cost = |item| units(entry_size(table, index, item), WRITE_UNIT_BYTES);
-    match [&written.old, &written.new]
-        .map(|item| item.as_ref().filter(|item| index.keys.check_item(item).is_ok()))
-    {
-        [Some(old), Some(new)] if index.keys.extract(old) == index.keys.extract(new) => {
-            let mut projected = old.keys().chain(new.keys()).filter(|name| is_projected(table, index, name));
-            if projected.all(|name| old.get(name) == new.get(name)) { 0.0 } else { cost(old).max(cost(new)) }
-        }
-        entries => entries.into_iter().flatten().map(cost).sum(),
+fn index_write_units(table: &Table, index: &SecondaryIndex, items: [Option<&EncodedItem>; 2]) -> f64 {
+    let cost = |entry: &EncodedItem| units(entry.size(), WRITE_UNIT_BYTES);
+    let entries = items.map(|item| {
+        let key = item?.decode_only(|name| index.keys.has(name));
+        index.keys.check_item(&key).ok()?;
+        Some((key, entry_of(table, index, item?)))
+    });
+    match entries {
+        [Some(old), Some(new)] if old == new => 0.0,
+        [Some((old_key, old)), Some((new_key, new))] if old_key == new_key => cost(&old).max(cost(&new)),
+        entries => entries.iter().flatten().map(|(_, entry)| cost(entry)).sum(),
     }
 }
 
-fn entry_size(table: &Table, index: &SecondaryIndex, item: &Item) -> usize {
-    item.iter()
-        .filter(|(name, _)| is_projected(table, index, name))
-        .map(|(name, value)| name.len() + value.size())
-        .sum()
+/// Returns the attributes of an item that an index has.
+pub(super) fn entry_of(table: &Table, index: &SecondaryIndex, item: &EncodedItem) -> EncodedItem {
+    item.only(|name| is_projected(table, index, name))
 }
 
 fn units(bytes: usize, unit_bytes: usize) -> f64 {

@@ -1,9 +1,8 @@
 //! Reads the expressions of a request, or the legacy parameters that stand for them.
 
 use super::legacy;
-use crate::{error::ApiError, reader::Fields};
-use rondel_dynamodb::model::{self, Condition, ExpressionParser, Item, KeyCondition, Projection, Update};
-use serde_json::Value;
+use crate::{document::Document, error::ApiError, reader::Fields};
+use rondel_dynamodb::model::{Condition, EncodedItem, ExpressionParser, KeyCondition, Projection, Update};
 
 /// An expression that an operation accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,10 +50,10 @@ impl Expressions {
     }
 
     /// Returns the attributes of an item that the request has asked for.
-    pub(super) fn project(&self, item: &Item) -> Value {
+    pub(super) fn project(&self, item: &EncodedItem) -> Document {
         match &self.projection {
-            Some(projection) => model::item_to_json(&projection.apply(item)),
-            None => model::item_to_json(item),
+            Some(projection) => Document::from(&projection.apply_in(item)),
+            None => Document::from(item),
         }
     }
 

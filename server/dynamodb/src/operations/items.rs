@@ -6,12 +6,13 @@ use super::{
 };
 use crate::{
     context::{ApiContext, TableAccess},
+    document::Document,
     error::ApiError,
     reader::{Fields, read_request},
 };
 use rondel_core::proto::boxed;
-use rondel_dynamodb::{ItemWrite, Table, TableError, WriteAction, WriteOutcome, WrittenItem, model};
-use serde_json::{Value, json};
+use rondel_dynamodb::{EncodedWrite, ItemWrite, Table, WriteAction, model::EncodedItem};
+use serde_json::Value;
 use std::sync::Arc;
 
 const RETURN_VALUES: &[&str] = &["ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"];
@@ -35,7 +36,7 @@ pub(super) struct WriteRequest<'a> {
 }
 
 #[boxed]
-pub(crate) async fn get_item(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn get_item(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (name, mut report, key, is_consistent, expressions) = read_request(body, |fields| {
         (
             fields.table_name(),
@@ -47,25 +48,25 @@ pub(crate) async fn get_item(cx: &ApiContext, body: &Value) -> Result<Value, Api
     })?;
 
     let table = cx.table(name, &[TableAccess::Get]).await?;
-    let item = cx.store().get_item(&table, &key).await?;
+    let item = cx.store().get_encoded(&table, &key).await?;
     report.add_read(&table, None, item.as_slice(), is_consistent);
-    Ok(report.attach(item.iter().map(|item| ("Item", expressions.project(item))).collect()))
+    Ok(report.attach(Document::object().with_some("Item", item.map(|item| expressions.project(&item)))))
 }
 
-pub(crate) async fn put_item(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn put_item(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     write_item(cx, body, WriteKind::Put).await
 }
 
-pub(crate) async fn update_item(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn update_item(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     write_item(cx, body, WriteKind::Update).await
 }
 
-pub(crate) async fn delete_item(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn delete_item(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     write_item(cx, body, WriteKind::Delete).await
 }
 
 #[boxed]
-async fn write_item(cx: &ApiContext, body: &Value, kind: WriteKind) -> Result<Value, ApiError> {
+async fn write_item(cx: &ApiContext, body: &Value, kind: WriteKind) -> Result<Document, ApiError> {
     let (mut request, mut report, returns) = read_request(body, |fields| {
         (
             WriteRequest::read(fields, kind, Expressions::read_with_legacy),
@@ -79,52 +80,52 @@ async fn write_item(cx: &ApiContext, body: &Value, kind: WriteKind) -> Result<Va
 
     request.write.returns_items |= returns != "NONE";
     let table = request.prepare(cx, &report).await?;
-    let outcome = cx.store().attempt_write(&table, &request.write).await.map_err(|error| match error {
-        TableError::ConditionFailed(_) if !request.shows_item_on_failure => TableError::ConditionFailed(None),
-        other => other,
+    let written = cx.store().attempt_encoded(&table, &request.write).await.map_err(|mut error| {
+        error.items.retain(|_| request.shows_item_on_failure);
+        error
     })?;
 
     let action = &request.write.action;
-    let attributes = match outcome {
-        WriteOutcome::Written(written) => {
-            report.add_write(&table, action, &written);
-            returned(returns, action, written)
-        }
-        WriteOutcome::Repeated(new) => {
-            report.add_write(&table, action, &WrittenItem { old: new.clone(), new: new.clone() });
-            returned_again(returns, action, new)?
-        }
+    report.add_write(&table, action, &written);
+    let attributes = match written.is_repeated {
+        true => returned_again(returns, action, written.new)?,
+        false => returned(returns, action, written),
     };
-    let mut response = json!({});
-    if let Some(attributes) = attributes.filter(|attributes| !attributes.is_empty()) {
-        response["Attributes"] = model::item_to_json(&attributes);
-    }
-    Ok(report.attach(response))
+    let attributes = attributes.filter(|attributes| !attributes.is_empty());
+    Ok(report.attach(Document::object().with_some("Attributes", attributes.as_ref())))
 }
 
 /// Returns the attributes that `ReturnValues` asks for.
-fn returned(returns: &str, action: &WriteAction, written: WrittenItem) -> Option<model::Item> {
-    match (returns, action) {
-        ("ALL_OLD", _) => written.old,
-        ("ALL_NEW", _) => written.new,
-        ("UPDATED_OLD", WriteAction::Update(_, update)) => written.old.map(|old| update.updated_old(&old)),
-        ("UPDATED_NEW", WriteAction::Update(key, update)) => {
-            Some(update.updated_new(written.old.as_ref().unwrap_or(key)))
-        }
-        _ => None,
-    }
+fn returned(returns: &str, action: &WriteAction, written: EncodedWrite) -> Option<EncodedItem> {
+    let (key, update) = match (returns, action) {
+        ("ALL_OLD", _) => return written.old,
+        ("ALL_NEW", _) => return written.new,
+        ("UPDATED_OLD" | "UPDATED_NEW", WriteAction::Update(key, update)) => (key, update),
+        _ => return None,
+    };
+
+    let old = written.old.map(|old| old.decode_only(|name| update.mentions(name)));
+    let attributes = match returns {
+        "UPDATED_OLD" => update.updated_old(&old?),
+        _ => update.updated_new(old.as_ref().unwrap_or(key)),
+    };
+    Some(EncodedItem::from(&attributes))
 }
 
 /// As [`returned`], for an update that an earlier attempt has applied.
 fn returned_again(
     returns: &str,
     action: &WriteAction,
-    new: Option<model::Item>,
-) -> Result<Option<model::Item>, ApiError> {
+    new: Option<EncodedItem>,
+) -> Result<Option<EncodedItem>, ApiError> {
     let attributes = match (returns, action) {
         ("NONE", _) => return Ok(None),
         ("ALL_NEW", _) => new,
-        ("UPDATED_NEW", WriteAction::Update(_, update)) => new.and_then(|new| update.updated_in(&new)),
+        ("UPDATED_NEW", WriteAction::Update(_, update)) => {
+            let updated =
+                new.and_then(|new| update.updated_in(&new.decode_only(|name| update.touches(name))));
+            updated.as_ref().map(EncodedItem::from)
+        }
         _ => None,
     };
     attributes.map(Some).ok_or_else(|| ApiError::internal(RETURN_VALUES_GONE.into()))
@@ -174,15 +175,17 @@ impl<'a> WriteRequest<'a> {
         };
         let table = cx.table(self.table, &[access]).await?;
 
-        // Conditions reveal an item too, one comparison at a time.
-        if self.write.returns_items || self.write.condition.is_some() {
+        // Conditions reveal an item too, one comparison at a time. So do the errors of an update that computes with it.
+        let computes =
+            matches!(&self.write.action, WriteAction::Update(_, update) if update.depends_on_item());
+        if self.write.returns_items || self.write.condition.is_some() || computes {
             cx.authorize(&table, &[TableAccess::Get])?;
         }
         if matches!(access, TableAccess::Put) {
             cx.check_room(&table)?;
         }
 
-        self.write.returns_items |= report.wants_capacity;
+        self.write.returns_items |= report.wants_capacity && cx.may(&table, TableAccess::Get);
         Ok(table)
     }
 }

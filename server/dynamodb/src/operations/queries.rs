@@ -1,19 +1,20 @@
 //! `Query` and `Scan`. The store returns a page of whole items, which are filtered and projected here.
 
 use super::{
-    capacity::{CapacityReport, is_projected},
+    capacity::{CapacityReport, entry_of, is_projected},
     expressions::{Clause, Expressions},
 };
 use crate::{
     context::{ApiContext, TableAccess},
+    document::Document,
     error::ApiError,
     reader::{Field, Fields, read_request},
 };
 use rondel_core::proto::boxed;
 use rondel_dynamodb::{
-    IndexProjection, ItemPage, ItemQuery, ItemSelection, KeyAttribute, KeySchema, SecondaryIndex,
+    EncodedPage, IndexProjection, ItemQuery, ItemSelection, KeyAttribute, KeySchema, SecondaryIndex,
     SortCondition, Table,
-    model::{self, AttributeValue, Comparator, Item, KeyCondition, KeyTest},
+    model::{self, AttributeValue, Comparator, EncodedItem, KeyCondition, KeyTest},
 };
 use serde_json::{Value, json};
 
@@ -34,7 +35,7 @@ struct PageRequest<'a> {
 }
 
 #[boxed]
-pub(crate) async fn query(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn query(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let mut request = read_request(body, |fields| {
         let limit = fields.optional("Limit").map(|limit| limit.reported_at("Limit"));
         let mut request = PageRequest::read(
@@ -64,12 +65,12 @@ pub(crate) async fn query(cx: &ApiContext, body: &Value) -> Result<Value, ApiErr
         )));
     }
 
-    let page = cx.store().query(&table, &request.query).await?;
+    let page = request.read_page(cx, &table).await?;
     Ok(request.respond(&table, index, page))
 }
 
 #[boxed]
-pub(crate) async fn scan(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn scan(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (mut request, segment, segments) = read_request(body, |fields| {
         let limit = fields.optional("Limit");
         (
@@ -82,7 +83,7 @@ pub(crate) async fn scan(cx: &ApiContext, body: &Value) -> Result<Value, ApiErro
 
     let table = cx.table(request.table, &[TableAccess::Get, TableAccess::List]).await?;
     let index = request.index(&table)?;
-    let page = cx.store().query(&table, &request.query).await?;
+    let page = request.read_page(cx, &table).await?;
     Ok(request.respond(&table, index, page))
 }
 
@@ -115,6 +116,14 @@ impl<'a> PageRequest<'a> {
             };
         let select = fields.accept(select.map_err(ApiError::validation)).unwrap_or_default();
         Self { table, query, select, is_consistent, expressions, report }
+    }
+
+    /// Reads the page, and charges each of its items.
+    async fn read_page(&mut self, cx: &ApiContext, table: &Table) -> Result<EncodedPage, ApiError> {
+        self.query.limit = self.query.limit.min(cx.request.page_items_max());
+        let page = cx.store().query_encoded(table, &self.query).await?;
+        cx.charge_items(page.items.len());
+        Ok(page)
     }
 
     /// Returns the index that the request names, if it can answer the request.
@@ -154,7 +163,7 @@ impl<'a> PageRequest<'a> {
         paths.iter().map(|path| &*path.name).find(|name| !is_projected(table, index, name))
     }
 
-    fn respond(mut self, table: &Table, index: Option<&SecondaryIndex>, page: ItemPage) -> Value {
+    fn respond(mut self, table: &Table, index: Option<&SecondaryIndex>, page: EncodedPage) -> Document {
         let mut items = page.items;
         let scanned = items.len();
         self.report.add_read(table, index, &items, self.is_consistent);
@@ -169,26 +178,23 @@ impl<'a> PageRequest<'a> {
             _ => {}
         }
         if let Some(filter) = &self.expressions.condition {
-            items.retain(|item| filter.holds(item));
+            items.retain(|item| filter.holds_in(item));
         }
         if let Some(index) = partial.filter(|index| !index.is_global() && self.select == PROJECTED) {
             keep_projected(table, index, &mut items);
         }
 
-        let mut response = json!({ "Count": items.len(), "ScannedCount": scanned });
-        if self.select != COUNT {
-            response["Items"] = items.into_iter().map(|item| self.expressions.project(&item)).collect();
-        }
-        if let Some(key) = &page.last_key {
-            response["LastEvaluatedKey"] = model::item_to_json(key);
-        }
+        let projected = items.iter().map(|item| self.expressions.project(item));
+        let response = Document::from(json!({ "Count": items.len(), "ScannedCount": scanned }))
+            .with_some("Items", (self.select != COUNT).then(|| Document::from_iter(projected)))
+            .with_some("LastEvaluatedKey", page.last_key.as_ref().map(model::item_to_json));
         self.report.attach(response)
     }
 }
 
-fn keep_projected(table: &Table, index: &SecondaryIndex, items: &mut [Item]) {
+fn keep_projected(table: &Table, index: &SecondaryIndex, items: &mut [EncodedItem]) {
     for item in items {
-        item.retain(|name, _| is_projected(table, index, name));
+        *item = entry_of(table, index, item);
     }
 }
 

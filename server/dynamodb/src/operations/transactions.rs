@@ -7,12 +7,13 @@ use super::{
 };
 use crate::{
     context::{ApiContext, TableAccess},
+    document::Document,
     error::ApiError,
     reader::{Fields, read_request},
 };
 use rondel_core::proto::boxed;
-use rondel_dynamodb::{CancellationReason, KeyError, TableError, model::Item};
-use serde_json::{Value, json};
+use rondel_dynamodb::{CancellationReason, KeyError, TableError, WriteError, model::Item};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
 const ACTIONS_MAX: usize = 100;
@@ -24,7 +25,7 @@ const WRITE_KINDS: [(&str, WriteKind); 4] = [
 ];
 
 #[boxed]
-pub(crate) async fn transact_get_items(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn transact_get_items(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (requests, mut report) = read_request(body, |fields| {
         let actions = fields.required("TransactItems").list(1..=ACTIONS_MAX);
         let requests: Vec<_> = actions.map(|action| action.object(read_get)).collect();
@@ -42,19 +43,19 @@ pub(crate) async fn transact_get_items(cx: &ApiContext, body: &Value) -> Result<
 
     let items = cx
         .store()
-        .transact_get(&reads)
+        .transact_get_encoded(&reads)
         .await
-        .map_err(|error| ApiError::of_transaction(error, reads.len()))?;
-    let mut responses = Vec::<Value>::new();
+        .map_err(|error| ApiError::of_transaction(error.into(), reads.len()))?;
+    let mut responses = Vec::new();
     for (((table, _), expressions), item) in reads.iter().zip(projections).zip(items) {
         report.add_read(table, None, item.as_slice(), true);
-        responses.push(item.iter().map(|item| ("Item", expressions.project(item))).collect());
+        responses.push(Document::object().with_some("Item", item.map(|item| expressions.project(&item))));
     }
-    Ok(report.attach_by_table(Value::from_iter([("Responses", responses)])))
+    Ok(report.attach_by_table(Document::object().with("Responses", Document::from_iter(responses))))
 }
 
 #[boxed]
-pub(crate) async fn transact_write_items(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn transact_write_items(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (requests, report, token) = read_request(body, |fields| {
         let actions = fields.required("TransactItems").list(1..=ACTIONS_MAX);
         let requests: Vec<_> = actions.filter_map(|action| action.object(read_write)).collect();
@@ -74,7 +75,7 @@ pub(crate) async fn transact_write_items(cx: &ApiContext, body: &Value) -> Resul
     // Each user has tokens of their own.
     let identity = token.map(|token| (format!("{}/{token}", cx.user().id), fingerprint(body)));
     let idempotency = identity.as_ref().map(|(token, hash)| (token.as_bytes(), hash.as_bytes().as_slice()));
-    let committed = cx.store().transact_write(&writes, idempotency).await;
+    let committed = cx.store().transact_write_encoded(&writes, idempotency).await;
     let written =
         committed.map_err(|error| ApiError::of_transaction(hide_items(error, &shows_items), writes.len()))?;
 
@@ -85,7 +86,7 @@ pub(crate) async fn transact_write_items(cx: &ApiContext, body: &Value) -> Resul
     for (table, write) in &writes {
         report.add_write(table, &write.action, &written.next().unwrap_or_default());
     }
-    Ok(report.attach_by_table(json!({})))
+    Ok(report.attach_by_table(Document::object()))
 }
 
 fn read_get<'a>(action: &mut Fields<'a>) -> (&'a str, Item, Expressions) {
@@ -138,13 +139,9 @@ fn check_keys(keys: Vec<Result<Vec<u8>, TableError>>) -> Result<(), ApiError> {
 }
 
 /// Removes the items that their actions have not asked for from a cancellation.
-fn hide_items(mut error: TableError, shows_items: &[bool]) -> TableError {
-    if let TableError::Cancelled(reasons) = &mut error {
-        for (reason, shows_item) in reasons.iter_mut().zip(shows_items) {
-            if let (Some(CancellationReason::ConditionFailed(item)), false) = (reason, shows_item) {
-                *item = None;
-            }
-        }
+fn hide_items(mut error: WriteError, shows_items: &[bool]) -> WriteError {
+    for (item, shows_item) in error.items.iter_mut().zip(shows_items) {
+        item.take_if(|_| !shows_item);
     }
     error
 }
@@ -182,6 +179,7 @@ fn fingerprint(request: &Value) -> blake3::Hash {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn fingerprint_ignores_the_order_of_maps_but_not_of_lists() {

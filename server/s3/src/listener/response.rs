@@ -9,6 +9,7 @@ use futures_util::{
 use hyper::body::{Body, Frame, SizeHint};
 use metrics::Counter;
 use rondel_core::env::Env;
+use rondel_core::request::measure_rows;
 use rondel_server::admission::{Outcome, RequestMemory, StreamOutcome};
 use rondel_spool::SpoolError;
 use std::{
@@ -109,7 +110,8 @@ impl Sender {
             self.pacer.check_rights(&self.state, false).await.map_err(io::Error::other)?;
         }
         if self.rest.is_empty() {
-            let Some(piece) = self.pieces.try_next().await? else { return Ok(None) };
+            let read = measure_rows(self.pieces.try_next(), |bytes| self.state.count_touched(bytes));
+            let Some(piece) = read.await? else { return Ok(None) };
             self.rest = piece;
         }
 

@@ -94,6 +94,10 @@ impl RequestState {
         }
     }
 
+    pub(super) fn count_touched(&self, bytes: u64) {
+        self.admitted().inspect(|admitted| admitted.context.count_touched(bytes));
+    }
+
     pub(super) fn received(&self) -> u64 {
         self.received.load(Ordering::Relaxed)
     }

@@ -13,14 +13,26 @@ use axum::{Extension, Json, extract::State};
 use rondel_access::{DYNAMODB_TYPE, Denied, On, Permission, S3_PERMISSIONS};
 use rondel_dynamodb::{
     ItemQuery, KeySchema, Table, TableError, TableStore,
-    model::{Item, item_from_json, item_to_json},
+    model::{EncodedItem, Item, item_from_json, item_to_json},
 };
 use rondel_kv::Bucket;
 use rondel_server::{admission::RequestContext, audit::Event};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::{Value, json, value::RawValue};
 use std::sync::Arc;
 
 const NAME_BYTES_MAX: usize = 255;
+
+#[derive(Serialize)]
+pub(super) struct ItemsPage {
+    items: Vec<Box<RawValue>>,
+    next: Option<String>,
+}
+
+#[derive(Serialize)]
+pub(super) struct FoundItem {
+    item: Option<Box<RawValue>>,
+}
 
 pub(super) async fn tables(State(node): State<Node>, Extension(admitted): Admitted) -> Answer<Value> {
     running(&node.node)?;
@@ -72,29 +84,30 @@ pub(super) async fn items(
     State(node): State<Node>,
     Extension(admitted): Admitted,
     query: QueryResult,
-) -> Answer<Value> {
+) -> Answer<ItemsPage> {
     let query = DataQuery::parse(query)?;
     let (store, table) =
         authorize(&node, &admitted, &query, "dynamodb:Scan", &[Permission::Get, Permission::ListKeys])
             .await?;
 
     let start_after = query.after.as_deref().filter(|after| !after.is_empty()).map(parse_key).transpose()?;
-    let page =
-        store.query(&table, &ItemQuery { start_after, limit: query.limit()?, ..ItemQuery::scan() }).await?;
+    let page = store
+        .query_encoded(&table, &ItemQuery { start_after, limit: query.limit()?, ..ItemQuery::scan() })
+        .await?;
     let next = page.last_key.map(|key| item_to_json(&key).to_string());
-    Ok(Json(json!({ "items": Value::from_iter(page.items.iter().map(item_to_json)), "next": next })))
+    Ok(Json(ItemsPage { items: page.items.iter().map(json_text).collect(), next }))
 }
 
 pub(super) async fn item(
     State(node): State<Node>,
     Extension(admitted): Admitted,
     query: QueryResult,
-) -> Answer<Value> {
+) -> Answer<FoundItem> {
     let query = DataQuery::parse(query)?;
     let (store, table) = authorize(&node, &admitted, &query, "dynamodb:GetItem", &[Permission::Get]).await?;
 
-    let item = store.get_item(&table, &parse_key(query.key.as_deref().unwrap_or_default())?).await?;
-    Ok(Json(json!({ "item": item.as_ref().map(item_to_json) })))
+    let item = store.get_encoded(&table, &parse_key(query.key.as_deref().unwrap_or_default())?).await?;
+    Ok(Json(FoundItem { item: item.as_ref().map(json_text) }))
 }
 
 /// Returns the query's table if the client owns it or has all of `needs`, and audits a denial.
@@ -147,6 +160,12 @@ fn may(viewer: &Viewer<'_>, permission: Permission, name: &str, table: Option<&T
     let Ok((user, id)) = viewer.user() else { return false };
     table.is_some_and(|table| table.definition.owner.id == id)
         || viewer.is_granted(user, &[permission], DYNAMODB_TYPE, name)
+}
+
+fn json_text(item: &EncodedItem) -> Box<RawValue> {
+    let mut text = Vec::new();
+    item.write_json(&mut text);
+    serde_json::from_slice(&text).expect("an item is written as JSON")
 }
 
 fn parse_key(text: &str) -> Result<Item, ErrorResponse> {

@@ -90,7 +90,10 @@ async fn review_tables(store: &TableStore, user: &WorkOwner) -> Option<String> {
     let owned = tables.iter().filter(|table| table.definition.owner.id == user.id);
     let owned = Vec::from_iter(owned.map(|table| format!("dynamodb/{}", table.name())));
     (!owned.is_empty()).then(|| {
-        format!("these tables keep their data, and only grants give access to them now: {}", list(&owned))
+        format!(
+            "these tables keep their data, and have no owner until `rondel dynamodb set-owner`: {}",
+            list(&owned)
+        )
     })
 }
 

@@ -28,12 +28,30 @@ pub(super) async fn grant(State(node): State<Node>, wanted: JsonBody<Grant>) -> 
     let on = on.map_err(|error| bad(error, "name a bucket type, and a bucket of it"))?;
     if wanted.revoke {
         let mut outcome = revoke(access, &permissions, &on, &wanted.whose).await?;
+        outcome.warnings.extend(ownership_warning(&node, &on, &wanted.whose).await);
         outcome.warnings.extend(Inventory::take(&node.node).await.pause_warnings(&node.node));
         return Ok(Json(node.with_members_down(outcome)));
     }
     let warnings = check_effect(&permissions, &on, type_exists)?;
     access.grant(&permissions, &on, &wanted.whose).await?;
     Ok(Json(Outcome { unchanged: None, warnings }))
+}
+
+/// Says so if one of the users owns the table or S3 bucket, and so keeps all access to it.
+async fn ownership_warning(node: &Node, on: &Target, users: &[String]) -> Option<String> {
+    let Target::Bucket(bucket) = on else { return None };
+    let name = str::from_utf8(bucket.name()).ok()?;
+    let (command, owner) = match &bucket.kind()[..] {
+        DYNAMODB_TYPE => ("dynamodb", node.node.tables()?.table(name).await.ok()?.definition.owner.id),
+        S3_TYPE => ("s3", node.node.s3()?.bucket(name).await.ok()?.owner.id),
+        _ => return None,
+    };
+
+    let access = node.access().ok()?;
+    let user = users.iter().find(|user| access.user_id(user) == Some(owner))?;
+    Some(format!(
+        "{user} owns {on}, and needs no grant for it; `rondel {command} set-owner` gives it to another user"
+    ))
 }
 
 /// Refuses a grant that can never allow anything, and returns warnings about one that allows less than it names.

@@ -136,7 +136,10 @@ async fn find_stream(
         found = deleted.into_iter().map(Arc::new).find_map(with_stream);
     }
 
-    let (table, stream) = found.ok_or_else(|| not_found("Stream", arn))?;
+    let Some((table, stream)) = found else {
+        cx.check_may_know(name, needs)?;
+        return Err(not_found("Stream", arn));
+    };
     cx.authorize(&table, needs)?;
     Ok((table, stream))
 }

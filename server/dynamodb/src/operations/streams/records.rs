@@ -9,11 +9,15 @@ use super::{
 };
 use crate::{
     context::{ApiContext, TableAccess},
+    document::Document,
     error::ApiError,
     operations::tables,
     reader::read_request,
 };
-use rondel_dynamodb::{ChangeKind, STREAM_SHARDS, StreamPosition, StreamRecord, Table, TableStream, model};
+use rondel_dynamodb::{
+    ChangeKind, STREAM_SHARDS, StreamPosition, StreamRecord, Table, TableStream,
+    model::{self, EncodedItem},
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -54,7 +58,7 @@ pub(crate) async fn get_shard_iterator(cx: &ApiContext, body: &Value) -> Result<
     Ok(json!({ "ShardIterator": reader.iterator(position) }))
 }
 
-pub(crate) async fn get_records(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn get_records(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (iterator, limit) = read_request(body, |fields| {
         let iterator = fields.required("ShardIterator").length(1..=2048).string();
         (
@@ -64,14 +68,15 @@ pub(crate) async fn get_records(cx: &ApiContext, body: &Value) -> Result<Value, 
     })?;
     let (reader, from) = ShardReader::resume(cx, iterator).await?;
 
-    let page =
-        cx.store().read_stream(&reader.table, &reader.stream, reader.shard, from, limit.into()).await?;
-    let mut response = json!({});
-    response["Records"] = page.records.into_iter().map(|record| reader.record_to_json(record)).collect();
-    if let Some(next) = page.next {
-        response["NextShardIterator"] = reader.iterator(next).into();
-    }
-    Ok(response)
+    let page = cx
+        .store()
+        .read_stream_encoded(&reader.table, &reader.stream, reader.shard, from, limit.into())
+        .await?;
+    cx.charge_items(page.records.len());
+
+    let records = Document::from_iter(page.records.iter().map(|record| reader.record_to_json(record)));
+    let next = page.next.map(|next| Value::from(reader.iterator(next)));
+    Ok(Document::object().with("Records", records).with_some("NextShardIterator", next))
 }
 
 impl<'a> ShardReader<'a> {
@@ -82,7 +87,8 @@ impl<'a> ShardReader<'a> {
         let (name, label) = parse_arn(cx, arn)?;
         let id = id.parse().map_err(|_| invalid())?;
 
-        let table = cx.store().table_with_id(name, id).await?;
+        let table =
+            cx.store().table_with_id(name, id).await.map_err(|error| cx.unless_hidden(error, name, READ))?;
         cx.authorize(&table, READ)?;
 
         let stream = stream_with_label(&table, label).ok_or_else(|| not_found("Stream", arn))?;
@@ -114,12 +120,12 @@ impl<'a> ShardReader<'a> {
         position.offset += skipped;
         if position < bounds.start {
             // This fails unless the position directly follows the last trimmed record.
-            store.read_stream(&self.table, &self.stream, self.shard, position, 0).await?;
+            store.read_stream_encoded(&self.table, &self.stream, self.shard, position, 0).await?;
         }
         Ok(position)
     }
 
-    fn record_to_json(&self, record: StreamRecord) -> Value {
+    fn record_to_json(&self, record: &StreamRecord<EncodedItem>) -> Document {
         let number = sequence_number(&self.stream, self.shard, record.position);
         let id = blake3::hash(format!("{}/{number}", self.stream.id).as_bytes());
         let name = match record.kind {
@@ -127,31 +133,28 @@ impl<'a> ShardReader<'a> {
             ChangeKind::Modify => "MODIFY",
             ChangeKind::Remove | ChangeKind::Expire => "REMOVE",
         };
-        let bytes: usize =
-            record.old.iter().chain(&record.new).chain([&record.key]).map(model::item_size).sum();
-        let mut event = json!({
+        let images = record.old.iter().chain(&record.new);
+        let change = json!({
+            "ApproximateCreationDateTime": record.at_ms / 1_000,
+            "SequenceNumber": number,
+            "SizeBytes": model::item_size(&record.key) + images.map(EncodedItem::size).sum::<usize>(),
+            "StreamViewType": tables::view_name(self.stream.view),
+            "Keys": model::item_to_json(&record.key),
+        });
+        let change = Document::from(change)
+            .with_some("OldImage", record.old.as_ref())
+            .with_some("NewImage", record.new.as_ref());
+
+        let event = json!({
             "eventID": hex::encode(&id.as_bytes()[..16]),
             "eventName": name,
             "eventVersion": "1.1",
             "eventSource": "aws:dynamodb",
             "awsRegion": self.cx.region(),
-            "dynamodb": {
-                "ApproximateCreationDateTime": record.at_ms / 1_000,
-                "SequenceNumber": number,
-                "SizeBytes": bytes,
-                "StreamViewType": tables::view_name(self.stream.view),
-            },
         });
-
-        for (member, item) in [("Keys", Some(record.key)), ("OldImage", record.old), ("NewImage", record.new)]
-        {
-            if let Some(item) = item {
-                event["dynamodb"][member] = model::item_to_json(&item);
-            }
-        }
-        if record.kind == ChangeKind::Expire {
-            event["userIdentity"] = json!({ "Type": "Service", "PrincipalId": "dynamodb.amazonaws.com" });
-        }
-        event
+        let is_expiry = record.kind == ChangeKind::Expire;
+        let service =
+            is_expiry.then(|| json!({ "Type": "Service", "PrincipalId": "dynamodb.amazonaws.com" }));
+        Document::from(event).with("dynamodb", change).with_some("userIdentity", service)
     }
 }

@@ -36,6 +36,7 @@ pub(crate) async fn create_table(cx: &ApiContext, body: &Value) -> Result<Value,
     create::place(&mut definition)?;
 
     cx.authorize_create(&definition.name)?;
+    cx.check_table_count().await?;
     let table = cx.store().create_table(definition).await?;
     Ok(json!({ "TableDescription": describe(cx, &table, &TableUsage::default(), "ACTIVE") }))
 }
@@ -53,15 +54,17 @@ pub(crate) async fn update_table(cx: &ApiContext, body: &Value) -> Result<Value,
 
     let table = cx.store().update_table(&table, |definition| update.apply(definition)).await?;
     let usage = usage_or_zero(cx, &table).await;
-    Ok(json!({ "TableDescription": describe(cx, &table, &usage, "ACTIVE") }))
+    Ok(changed_table(cx, &table, &usage, "ACTIVE"))
 }
 
 pub(crate) async fn delete_table(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
     let name = read_request(body, Fields::table_name)?;
     let table = cx.table(name, &[TableAccess::Administer]).await?;
 
+    // The deletion removes the grants that decide what the response shows.
+    let response = changed_table(cx, &table, &TableUsage::default(), "DELETING");
     cx.delete_table(&table).await?;
-    Ok(json!({ "TableDescription": describe(cx, &table, &TableUsage::default(), "DELETING") }))
+    Ok(response)
 }
 
 pub(crate) async fn list_tables(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
@@ -102,6 +105,17 @@ pub(super) async fn visible_tables(
         }
         page_len = LISTED_MAX.into();
     }
+}
+
+/// Returns the response to a change. It describes the table only to a user who may describe it.
+fn changed_table(cx: &ApiContext, table: &Table, usage: &TableUsage, status: &str) -> Value {
+    let description = match cx.may(table, TableAccess::Describe) {
+        true => describe(cx, table, usage, status),
+        false => {
+            json!({ "TableName": table.name(), "TableArn": cx.table_arn(table.name()), "TableStatus": status })
+        }
+    };
+    json!({ "TableDescription": description })
 }
 
 async fn usage_or_zero(cx: &ApiContext, table: &Table) -> TableUsage {
