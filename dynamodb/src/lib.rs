@@ -13,6 +13,7 @@ mod keys;
 mod metrics;
 mod outbox;
 mod query;
+mod read_ahead;
 mod schema;
 mod status;
 mod store;

@@ -150,7 +150,7 @@ impl TableStore {
         let limit = query.limit.max(1);
 
         let mut found = BTreeMap::<Bytes, (IndexEntry, EncodedItem)>::new();
-        let mut bytes = 0;
+        let mut bytes: usize = 0;
         let mut cursor = range.query.after.clone();
         let mut wanted = limit.min(ENTRIES_AT_ONCE);
         loop {
@@ -160,10 +160,20 @@ impl TableStore {
                 false => self.rows::<ItemRow>()?.range_candidates(&rest).await?,
             };
 
-            for candidates in page.candidates.chunks(REQUESTS_AT_ONCE) {
+            let mut unread = &page.candidates[..];
+            while !unread.is_empty() {
+                let count = self.0.item_sizes.reads_for(table.id, PAGE_BYTES.saturating_sub(bytes));
+                let candidates;
+                (candidates, unread) = unread.split_at(count.min(unread.len()));
+
                 let reads: Vec<_> =
                     candidates.iter().map(|candidate| self.resolve(path, &candidate.entry)).collect();
-                for (entry, item) in try_join_all(reads).await?.into_iter().flatten() {
+                let read = Vec::from_iter(try_join_all(reads).await?.into_iter().flatten());
+                if let Some(largest) = read.iter().map(|(_, item)| item.size()).max() {
+                    self.0.item_sizes.observe(table.id, largest);
+                }
+
+                for (entry, item) in read {
                     if covers(&range, &entry) {
                         bytes += item.size();
                         found.insert(Bytes::copy_from_slice(path.item_key(&entry)), (entry, item));

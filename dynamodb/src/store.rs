@@ -6,6 +6,7 @@ use crate::{
     item_row::ItemRow,
     metrics::TableMetrics,
     outbox::{CourierVnode, OutboxState, PointerRow, ShardRow},
+    read_ahead::ItemSizes,
 };
 use futures_util::future::{join, select};
 use metrics::Recorder;
@@ -59,6 +60,7 @@ pub(crate) struct StoreState {
     pub(crate) metrics: TableMetrics,
     /// The collections that this node has found too large, with the times of their counts.
     pub(crate) large_collections: Mutex<Vec<(Instant, LargeCollection)>>,
+    pub(crate) item_sizes: ItemSizes,
     properties: Properties,
     settings: OnceLock<PropertySet>,
 }
@@ -88,6 +90,7 @@ impl TableStore {
             outbox: OutboxState::default(),
             metrics: TableMetrics::new(recorder),
             large_collections: Mutex::default(),
+            item_sizes: ItemSizes::default(),
             properties: cluster.properties_of(PROPERTIES),
             settings: OnceLock::new(),
         }))

@@ -264,6 +264,8 @@ impl<I: Iterator<Item = Extent>> Reader<I> {
 
     /// Reads in a task of its own, which frees the working memory even while the request waits for its client.
     fn begin(&mut self, extent: Extent, buffer: Buffer) {
+        rondel_core::request::count_touched(extent.len as u64);
+
         let store = self.store.clone();
         let head = self.head.clone();
         let (done, read) = oneshot::channel();

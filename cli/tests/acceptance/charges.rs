@@ -23,8 +23,7 @@ const REQUEST: u64 = BYTES_PER_REQUEST;
 const OBJECT: &str = "/buckets/b/keys/k";
 const SET: &str = "/types/sets/buckets/b/datatypes/k";
 const JSON: &str = "content-type: application/json";
-const JOB: &str = r#"{"inputs": [["b", "k"], ["b", "k"], ["b", "k"]], "query": [{"reduce": {"language": "erlang",
-    "module": "riak_kv_mapreduce", "function": "reduce_count_inputs"}}]}"#;
+const JOB: &str = r#"{"inputs": INPUTS, "query": [{"link": {"tag": "none"}}]}"#;
 
 /// An operation, the least that it must bill in bytes, and a request that returns the text of a refusal.
 type Row = (&'static str, u64, fn(&Clients) -> Result<(), String>);
@@ -47,7 +46,7 @@ const ROWS: &[Row] = &[
     ("getDataType", VALUE, |it| it.http("GET", SET, "")),
     ("updateDataType", VALUE, |it| it.http("POST", SET, r#"{"add": "small"}"#)),
     ("transact", VALUE, |it| it.http("POST", "/transaction", r#"{"items": [{"op": "delete", "type": "c", "bucket": "b", "key": "k"}]}"#)),
-    ("runJob", 4 * REQUEST, |it| it.http("POST", "/mapred", JOB)),
+    ("runJob", VALUE, |it| it.http("POST", "/mapred", &JOB.replace("INPUTS", r#""b""#))),
     ("incrementCounter", REQUEST, |it| it.http("POST", "/buckets/counters/counters/k", "1")),
     ("getCounter", REQUEST, |it| it.http("GET", "/buckets/counters/counters/k", "")),
     ("listBuckets", REQUEST, |it| it.http("GET", "/buckets?buckets=true", "")),
@@ -64,7 +63,7 @@ const ROWS: &[Row] = &[
     ("RpbDelReq", VALUE, |it| it.pb(13, &[text(1, "b"), text(2, "k")])),
     ("RpbListBucketsReq", REQUEST, |it| it.pb(15, &[])),
     ("RpbListKeysReq", REQUEST, |it| it.pb(17, &[text(1, "b")])),
-    ("RpbMapRedReq", 4 * REQUEST, |it| it.pb(23, &[text(1, JOB), text(2, "application/json")])),
+    ("RpbMapRedReq", VALUE, |it| it.pb(23, &[text(1, JOB.replace("INPUTS", r#"[["b", "k"]]"#)), text(2, "application/json")])),
     ("RpbIndexReq", REQUEST, |it| it.pb(25, &[text(1, "b"), text(2, "$key"), number(3, 0), text(4, "k")])),
     ("RpbSearchQueryReq", REQUEST, |it| it.pb(27, &[text(1, "*:*"), text(2, "all")])),
     ("RpbCSBucketReq", VALUE, |it| it.pb(40, &[text(1, "b"), text(2, "a")])),

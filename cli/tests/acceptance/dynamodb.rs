@@ -115,6 +115,11 @@ fn a_restore_gives_no_grant_or_quota_to_another_table_or_bucket_of_the_name() {
     assert_eq!(restore(&dev).code, Some(1));
     assert_eq!(admin(&dev, "quota list")["quotas"], json!([]));
 
+    bob.ok("DeleteTable", TABLE);
+    ann.ok("CreateTable", DEFINITION);
+    restore(&dev);
+    assert_eq!(admin(&dev, "quota list")["quotas"], json!([]));
+
     let other = Dev::with_flags(1, &["--s3", "--dynamodb"], &[], Vec::new());
     assert_eq!(restore(&other).code, Some(0));
     let address = other.address("node1", "dynamodb");

@@ -16,7 +16,7 @@ tokio::task_local! {
 /// Runs `work`, and reports the bytes of the rows and index entries that its requests read or write.
 ///
 /// A row counts once, however many replicas it has, and with at least 256 bytes. `report` is called as the work proceeds, so
-/// cancelled work counts too. Tasks that `work` spawns are not measured, and a nested call hides its bytes from the outer one.
+/// cancelled work counts too. Tasks that `work` spawns must [report back](count_touched), and a nested call hides its bytes from the outer one.
 pub fn measure_rows<F: Future + Unpin>(
     mut work: F,
     mut report: impl FnMut(u64),
@@ -36,10 +36,11 @@ pub(crate) fn is_measured() -> bool {
 }
 
 pub(crate) fn count_row(bytes: usize) {
-    count_bytes(bytes.max(ROW_BYTES_MIN) as u64);
+    count_touched(bytes.max(ROW_BYTES_MIN) as u64);
 }
 
-pub(crate) fn count_bytes(bytes: u64) {
+/// Adds to the current [measurement](measure_rows), if there is one, the bytes that a spawned task has touched for it.
+pub fn count_touched(bytes: u64) {
     let _ = TOUCHED.try_with(|touched| touched.update(|sum| sum.saturating_add(bytes)));
 }
 

@@ -54,7 +54,7 @@ pub use crate::{
     store::Total,
 };
 pub use calls::{ReadCall, Sent};
-pub use meter::measure_rows;
+pub use meter::{count_touched, measure_rows};
 pub use options::{DEADLINE_DEFAULT, DEADLINE_MAX, Need, Options, RequestError, Requirement};
 pub use partition::{AtPartition, Cover, PartitionCommand};
 pub use query::{

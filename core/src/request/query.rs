@@ -190,7 +190,7 @@ impl<V: Vnode> Service<V> {
         };
         let page = asking.next_page(topology).await;
         let candidates = page.iter().flat_map(|page| &page.candidates);
-        super::meter::count_bytes(candidates.map(|candidate| candidate.entry.key.len() as u64).sum());
+        super::meter::count_touched(candidates.map(|candidate| candidate.entry.key.len() as u64).sum());
         let took = shared.env.now() - started;
         shared.metrics.services[self.index].scan.finished(page.is_ok(), took);
         page

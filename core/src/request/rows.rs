@@ -23,7 +23,7 @@ impl<R: Wire> Rows<R> {
             Ok(page) => page,
             Err(error) => return Some(Err(error)),
         };
-        super::meter::count_bytes(page.iter().map(|(key, reply)| (key.len() + reply.len()) as u64).sum());
+        super::meter::count_touched(page.iter().map(|(key, reply)| (key.len() + reply.len()) as u64).sum());
         Some(page.into_iter().map(|(key, reply)| Ok((key, decode(reply)?))).collect())
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn run(transaction: Transaction) -> TransactionResult {
     node.env.spawn("transaction", node.lifecycle.coordination.track(work));
 
     let (outcome, touched) = receiver.await.unwrap_or((Err(TransactionError::Unknown), 0));
-    meter::count_bytes(touched);
+    meter::count_touched(touched);
     outcome
 }
 

@@ -41,6 +41,13 @@ fn page_ends_at_a_mebibyte() {
             it.write(WriteAction::Put(item)).await.unwrap();
         }
         assert_eq!(it.store.query(&it.table, &ItemQuery::scan()).await.unwrap().last_key, Some(key(2)));
+
+        // Once the size of the items is known, a page reads none in vain.
+        let mut touched = 0;
+        let scan = ItemQuery::scan();
+        let page = std::pin::pin!(it.store.query(&it.table, &scan));
+        rondel_core::request::measure_rows(page, |bytes| touched += bytes).await.unwrap();
+        assert_eq!(touched / 400_000, 3);
     });
 }
 

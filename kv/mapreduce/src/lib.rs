@@ -72,6 +72,9 @@ pub trait Requester: Send + Sync + 'static {
     /// Charges the client for a page of input keys. The default charges nothing.
     fn count_keys(&self, _keys: u64) {}
 
+    /// Charges the client for values that a phase has read. The default charges nothing.
+    fn count_bytes(&self, _bytes: u64) {}
+
     /// Waits until the node has capacity for the client's next page.
     fn turn(&self) -> BoxFuture;
 }

@@ -21,11 +21,12 @@ use rondel_search::scheduler::{Scheduler, checkpoint};
 use serde_json::{Value, json, value::RawValue};
 use std::{collections::BTreeMap, fmt::Display};
 
-/// A phase of a job. The output for an object is a list of JSON values, separated by commas.
+/// A phase of a job. The output for an object is the size of its values, and a list of JSON values, separated by commas.
 ///
 /// The id changes with the meaning of a function, so that one job never mixes two meanings: a coordinator runs the stage
-/// itself if an owner lacks it. The stage with id 1 did not resolve dotted field names.
-#[message(id = 2, reply = Vec<u8>, released = none)]
+/// itself if an owner lacks it. The stage with id 1 did not resolve dotted field names, and that with id 2
+/// reported no size.
+#[message(id = 5, reply = (u64, Vec<u8>), released = none)]
 pub(crate) struct Map {
     pub(crate) job: u64,
     pub(crate) phase: u32,
@@ -36,9 +37,9 @@ pub(crate) struct Map {
     pub(crate) arg: String,
 }
 
-/// A first phase that reads its bucket in storage order. An output is a number of live objects, and their values as in
+/// A first phase that reads its bucket in storage order. An output is a number of live objects, and their output as in
 /// [`Map`]. Its id must change whenever that of [`Map`] does.
-#[message(id = 4, reply = (u64, Vec<u8>), released = none)]
+#[message(id = 6, reply = (u64, (u64, Vec<u8>)), released = none)]
 pub(crate) struct MapScanned {
     pub(crate) map: Map,
     pub(crate) keeps_siblings: bool,
@@ -157,13 +158,15 @@ impl MapRunner {
     }
 
     /// Returns the outputs of the first subjects.
-    async fn outputs(&self, map: Map, subjects: Vec<Subject>) -> Result<Vec<Vec<u8>>, Refusal> {
-        if let MapFunction::Script(code) = &map.function {
-            return self.call(&map, code, &subjects).await;
-        }
-
-        let outputs = self.scheduler.run(JobId(map.job).client(), move || run_built_in(&map, &subjects));
-        outputs.await.map_err(|lost| Refusal::Because(lost.to_string()))?
+    async fn outputs(&self, map: Map, subjects: Vec<Subject>) -> Result<Vec<MapOutput>, Refusal> {
+        let sizes: Vec<u64> = subjects.iter().map(Subject::value_bytes).collect();
+        let outputs = if let MapFunction::Script(code) = &map.function {
+            self.call(&map, code, &subjects).await?
+        } else {
+            let outputs = self.scheduler.run(JobId(map.job).client(), move || run_built_in(&map, &subjects));
+            outputs.await.map_err(|lost| Refusal::Because(lost.to_string()))??
+        };
+        Ok(sizes.into_iter().zip(outputs).collect())
     }
 
     /// Calls a script for the objects that exist, and returns the outputs of the first subjects.
@@ -196,7 +199,7 @@ impl MapRunner {
 impl StageRunner<KvVnode> for MapRunner {
     type Stage = Map;
 
-    async fn run(&self, map: &Msg<Map>, inputs: &[Loaded<Object>]) -> Result<Vec<Vec<u8>>, Refusal> {
+    async fn run(&self, map: &Msg<Map>, inputs: &[Loaded<Object>]) -> Result<Vec<MapOutput>, Refusal> {
         let context =
             |input: &Loaded<Object>| Some(Msg::<KeyContext>::from_bytes(input.data.clone()).ok()?.to_owned());
         self.outputs(map.to_owned(), self.subjects(inputs, context)?).await
@@ -212,7 +215,7 @@ impl StageRunner<KvVnode> for ScanRunner {
         &self,
         stage: &Msg<MapScanned>,
         inputs: &[Loaded<Object>],
-    ) -> Result<Vec<(u64, Vec<u8>)>, Refusal> {
+    ) -> Result<Vec<(u64, MapOutput)>, Refusal> {
         let MapScanned { map, keeps_siblings } = stage.to_owned();
         let context = KeyContext { keeps_siblings, is_listed: true, data: None, included: None };
         let subjects = self.0.subjects(inputs, |_| Some(context.clone()))?;
@@ -221,17 +224,24 @@ impl StageRunner<KvVnode> for ScanRunner {
         Ok(counts.into_iter().zip(self.0.outputs(map, subjects).await?).collect())
     }
 
-    fn combine(&self, _: &Msg<MapScanned>, outputs: Vec<(u64, Vec<u8>)>) -> Vec<(u64, Vec<u8>)> {
-        let (objects, values) = join_scanned(&outputs);
-        vec![(objects, values.elements().to_vec())]
+    fn combine(&self, _: &Msg<MapScanned>, outputs: Vec<(u64, MapOutput)>) -> Vec<(u64, MapOutput)> {
+        let objects = outputs.iter().map(|(objects, _)| objects).sum();
+        let (bytes, values) = join_outputs(outputs.iter().map(|(_, output)| output));
+        vec![(objects, (bytes, values.elements().to_vec()))]
     }
 }
 
-/// Adds up outputs of [`MapScanned`].
-pub(crate) fn join_scanned(outputs: &[(u64, Vec<u8>)]) -> (u64, Values) {
+/// The bytes that a phase has read, and its JSON values.
+pub(crate) type MapOutput = (u64, Vec<u8>);
+
+pub(crate) fn join_outputs<'a>(outputs: impl IntoIterator<Item = &'a MapOutput>) -> (u64, Values) {
+    let mut bytes = 0;
     let mut values = Values::default();
-    outputs.iter().for_each(|(_, elements)| values.extend(elements));
-    (outputs.iter().map(|(objects, _)| objects).sum(), values)
+    for (read, elements) in outputs {
+        bytes += read;
+        values.extend(elements);
+    }
+    (bytes, values)
 }
 
 /// Returns the outputs of a built-in function for the first subjects.
@@ -274,6 +284,10 @@ impl Subject {
 
     fn name(&self) -> [&[u8]; 3] {
         self.name.each_ref().map(|part| &part[..])
+    }
+
+    fn value_bytes(&self) -> u64 {
+        self.version.siblings.iter().map(|sibling| sibling.content.value.len() as u64).sum()
     }
 
     fn exists(&self) -> bool {

@@ -5,7 +5,7 @@ use crate::{
     job::{Job, Phase, Source, Work},
     jobs::Progress,
     json::{Key, Values, quoted},
-    map::{Map, MapFunction},
+    map::{Map, MapFunction, MapOutput, join_outputs},
     permissions::UsedPermissions,
     reduce::{BuiltInReduce, Reducer},
     workers::Invocation,
@@ -170,9 +170,10 @@ impl Execution {
                 execution.pipe_inputs(keys)
             }
         });
-        let joined = |outputs: Vec<Vec<u8>>| {
-            let mut values = Values::default();
-            outputs.iter().for_each(|output| values.extend(output));
+        let requester = Arc::clone(&self.requester);
+        let joined = move |outputs: Vec<MapOutput>| {
+            let (bytes, values) = join_outputs(&outputs);
+            requester.count_bytes(bytes);
             values
         };
         self.node.stages.by_key.pipe(inputs.try_flatten(), map).map_ok(joined).boxed()

@@ -5,7 +5,7 @@ use crate::{
     job::{Inputs, Job, Work},
     json::{Key, Values},
     key_filter::KeyFilter,
-    map::{Map, MapScanned, join_scanned},
+    map::{Map, MapScanned, join_outputs},
     phases::{Execution, Flow},
     reduce::BuiltInReduce::{CountInputs, PlistSum, SetUnion, Sort, Sum},
 };
@@ -95,7 +95,9 @@ impl BucketMap {
         }
         let Some(outputs) = scan.next().await? else { return Ok(None) };
 
-        let (objects, values) = join_scanned(&outputs);
+        let objects = outputs.iter().map(|(objects, _)| objects).sum();
+        let (bytes, values) = join_outputs(outputs.iter().map(|(_, output)| output));
+        self.execution.requester.count_bytes(bytes);
         self.execution.node.scripts.metrics().scanned_keys.increment(objects);
         self.execution.admit(objects).await;
         Ok(Some(values))

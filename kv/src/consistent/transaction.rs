@@ -23,10 +23,11 @@ use rondel_buckets::{Bucket, Located, Props};
 use rondel_core::{
     proto::id::RequestId,
     register::{RegisterError, Registers},
-    request::RequestError,
+    request::{RequestError, count_touched, measure_rows},
     transaction::{Committed, KEYS_MAX, Step, Transaction, TransactionError, Turn, TurnTicket},
 };
 use std::{
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -184,9 +185,16 @@ impl Client {
         // Core commits even if the caller drops this future, so the hooks must not depend on the caller either.
         let (reply, outcome) = oneshot::channel();
         let client = self.clone();
-        self.env
-            .spawn("transaction", async move { drop(reply.send(staged.commit(&client, deadline).await)) });
-        outcome.await.map_err(|_| TransactionError::Unknown)?
+        self.env.spawn("transaction", async move {
+            let mut touched = 0;
+            let committed =
+                measure_rows(pin!(staged.commit(&client, deadline)), |bytes| touched += bytes).await;
+            drop(reply.send((committed, touched)));
+        });
+
+        let (committed, touched) = outcome.await.map_err(|_| TransactionError::Unknown)?;
+        count_touched(touched);
+        committed
     }
 
     /// Reads keys of consistent buckets as they were at one moment, and returns their objects in order.

@@ -75,6 +75,12 @@ impl RequestContext {
         Ok(self)
     }
 
+    /// Makes a step count against the bandwidth limit of its request.
+    pub(crate) fn with_limits_of(mut self, request: &Self) -> Self {
+        self.bandwidth = request.bandwidth;
+        self
+    }
+
     /// Counts the items of a transaction as requests. Only the first must be within the rate limits, or a transaction with
     /// more items than the burst could never run.
     pub(crate) fn charge_together(items: &mut [Self]) -> Result<(), AdmissionError> {

@@ -25,7 +25,7 @@ pub(crate) struct RunningJob {
 struct JobClient {
     guard: Guard,
     who: Principal,
-    /// Bills the input keys, whether or not the job returns anything.
+    /// Bills the input keys and their values, whether or not the job returns anything.
     inputs: RequestContext,
 }
 
@@ -46,7 +46,7 @@ impl Server {
         request.authorize(&[Permission::MapReduce], On::Bucket(job.bucket()))?;
 
         let kept_phases = job.kept_phases();
-        let inputs = self.guard.admit_step(who, &[], On::Bucket(job.bucket()))?;
+        let inputs = self.guard.admit_step(who, &[], On::Bucket(job.bucket()))?.with_limits_of(&request);
         let client = JobClient { guard: self.guard.clone(), who: who.clone(), inputs };
         let events = engine.start(job, Arc::new(client))?;
         let events: Parts<Event> = Box::pin(events.map(|event| event.map_err(Error::from)));
@@ -70,6 +70,10 @@ impl Requester for JobClient {
     fn count_keys(&self, keys: u64) {
         self.inputs.count_items(keys);
         self.inputs.settle();
+    }
+
+    fn count_bytes(&self, bytes: u64) {
+        self.inputs.count_touched(bytes);
     }
 
     fn turn(&self) -> BoxFuture {

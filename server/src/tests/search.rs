@@ -102,7 +102,8 @@ fn both_protocols_and_a_job_find_the_same_objects() {
         let lines = served.guard.usage_of(Month::at(served.node.env().unix_ms()).0).await.unwrap();
         let index = Target::of("index", Some("people")).unwrap();
         let usage = lines.iter().find(|line| line.on == index).unwrap().asked;
-        assert!(usage.requests == 5 && usage.bytes_out > 0, "{usage:?}");
+        // The job counts once more for each of its two keys.
+        assert!(usage.requests == 5 + 2 && usage.bytes_out > 0, "{usage:?}");
     });
 }
 

@@ -43,23 +43,26 @@ impl Restore<'_> {
         let buckets = if has_buckets { self.bucket_histories() } else { Vec::new() };
 
         for name in &names {
-            let valid = match (name_in(DYNAMODB_TYPE, name), name_in(S3_TYPE, name)) {
-                (Some(table), _) => self.valid_on_table(table, tables).await?,
+            let table = name_in(DYNAMODB_TYPE, name);
+            let has_table = match table {
+                Some(table) => self.has_table(table).await?,
+                None => false,
+            };
+            let valid = match (table, name_in(S3_TYPE, name)) {
+                (Some(table), _) => self.valid_on_table(table, tables, has_table).await?,
                 (_, Some(bucket)) => self.valid_on_bucket(bucket, &buckets).await?,
                 _ => ValidGrants::All,
             };
-            if valid == ValidGrants::All {
-                continue;
-            }
 
-            let is_foreign_quota =
-                |set: &mut Setting| valid == ValidGrants::None && quota_target(set) == Some(name);
+            // Nothing shows whether the cluster's table is the backup's, or was created again by the same owner.
+            let is_taken = valid == ValidGrants::None || has_table;
+            let is_foreign_quota = |set: &mut Setting| is_taken && quota_target(set) == Some(name);
             if missing.extract_if(.., is_foreign_quota).count() > 0 {
                 report.held_back.push(format!(
-                    "the quota of {name}, because another of that name is here; `rondel quota set` sets it"
+                    "the quota of {name}, because the cluster has another of that name, or has removed its quota; `rondel quota set` sets it"
                 ));
             }
-            for role in missing.iter_mut() {
+            for role in missing.iter_mut().filter(|_| valid != ValidGrants::All) {
                 self.narrow_grants(role, name, valid, report);
             }
         }
@@ -90,14 +93,22 @@ impl Restore<'_> {
         ));
     }
 
-    async fn valid_on_table(&self, name: &str, tables: &[TableRecord]) -> Result<ValidGrants, RestoreError> {
-        let Some(table) = tables.iter().find(|table| table.name == name) else {
+    async fn has_table(&self, name: &str) -> Result<bool, RestoreError> {
+        match self.cluster.has_table(name).await {
             // A cluster of an earlier release has no tables, and lacks the route.
-            let is_taken = match self.cluster.has_table(name).await {
-                Err(crate::ClusterError::Refused { status: hyper::StatusCode::NOT_FOUND, .. }) => false,
-                answer => answer?,
-            };
-            return Ok(if is_taken { ValidGrants::None } else { ValidGrants::All });
+            Err(crate::ClusterError::Refused { status: hyper::StatusCode::NOT_FOUND, .. }) => Ok(false),
+            answer => Ok(answer?),
+        }
+    }
+
+    async fn valid_on_table(
+        &self,
+        name: &str,
+        tables: &[TableRecord],
+        is_present: bool,
+    ) -> Result<ValidGrants, RestoreError> {
+        let Some(table) = tables.iter().find(|table| table.name == name) else {
+            return Ok(if is_present { ValidGrants::None } else { ValidGrants::All });
         };
 
         let mut owned = table.clone();

@@ -30,6 +30,8 @@ use std::{sync::Arc, time::Duration};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 /// How long a round waits for a newer cluster state that an acceptor has revealed.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// Operations on a larger value do not run on the threads that serve requests.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Operations that take effect together, in order.
 pub(super) struct Batch<'a> {
@@ -289,6 +291,9 @@ impl<'a> Batch<'a> {
         let operations = self.operations.clone();
         let turn = self.turn;
 
+        let size_of = |proposal: &Proposal| proposal.payload().map_or(0, |payload| payload.bytes.len());
+        let bytes_before = size_of(&proposal);
+
         let evaluate = move || {
             let mut evaluator = Evaluator {
                 shared: &shared,
@@ -300,8 +305,6 @@ impl<'a> Batch<'a> {
                 turn,
                 awaited_sharer: None,
             };
-            let size_of = |proposal: &Proposal| proposal.payload().map_or(0, |payload| payload.bytes.len());
-            let bytes_before = size_of(&proposal);
             let verdicts =
                 operations.iter().map(|operation| evaluator.evaluate(operation, &mut proposal)).collect();
             proposal.drop_expired_fences(evaluator.time.passed_ms);
@@ -310,8 +313,8 @@ impl<'a> Batch<'a> {
             (proposal, EvaluatedBatch { verdicts, locks, row_bytes })
         };
 
-        // An application's operation that blocks then delays only its own key.
-        match self.shared.master.services[service].runs_application() {
+        // An application's operation that blocks, or one that decodes a large value, then delays only its own key.
+        match self.shared.master.services[service].runs_application() || bytes_before > INLINE_BYTES_MAX {
             true => self.shared.env.on_callback_thread(evaluate).await,
             false => evaluate(),
         }

@@ -272,7 +272,7 @@ async fn letting_go_is_not_heard_of(clusters: [Nodes; 2]) -> Vec<String> {
 
 #[test]
 fn a_tombstone_that_was_left_somewhere_goes_later() {
-    let mut outcomes = (24..32).map(|seed| found(seed, shapes(), letting_go_is_not_heard_of));
+    let mut outcomes = (32..64).map(|seed| found(seed, shapes(), letting_go_is_not_heard_of));
     let left = outcomes.find(|left| *left != [BOTH_ASKED]).expect("a seed in which only one cluster asks");
     assert_eq!(left, [] as [&str; 0]);
 }

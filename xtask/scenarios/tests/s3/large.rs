@@ -92,7 +92,8 @@ fn the_coordinator_keeps_the_hints_for_a_hung_replica_and_sends_no_chunk_twice()
 
         let hints =
             |node| cluster.running(node).unwrap().status().hints.iter().map(|(_, count)| count).sum::<u64>();
-        assert_eq!([hints(0), hints(1)], [8, 0]);
+        // The first of the eight chunks has arrived before the pause.
+        assert_eq!([hints(0), hints(1)], [7, 0]);
 
         cluster.resume(2);
         cluster.settle().await.unwrap();

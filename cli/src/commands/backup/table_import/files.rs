@@ -42,7 +42,9 @@ impl ExportFile {
             let packed = data.join(name);
             let unpacked = packed.with_extension("");
             let path = if !packed.exists() && unpacked.is_file() { unpacked } else { packed };
+            let advice = "download the whole export, or name its data files";
             Self::new(path, entry["itemCount"].as_u64())
+                .map_err(|error| failure(format!("{error:#}"), advice))
         };
         let files = serde_json::Deserializer::from_str(&text)
             .into_iter()

@@ -19,6 +19,8 @@ pub(super) enum ItemError {
     Json(String),
     #[error("expected a JSON object with the attributes of an item")]
     NoObject,
+    #[error("this is a request, a response or a model, and no item")]
+    Wrapper,
     #[error("the attributes have no types, so this is not DynamoDB's JSON")]
     Untyped,
     #[error("the attribute name {RESERVED_NAME} is reserved")]
@@ -36,6 +38,7 @@ impl ItemError {
             Self::Json(_) | Self::NoObject => {
                 Some("give an export in the format DYNAMODB_JSON, or the JSON output of a scan")
             }
+            Self::Wrapper => Some("extract its items first, as with `jq -c '.Responses[][]'`"),
             Self::Untyped => {
                 Some(r#"give each value its type, as in {"id": {"S": "a"}, "total": {"N": "12.5"}}"#)
             }
@@ -75,6 +78,15 @@ fn explain(json: &Value) -> ItemError {
         && ["Metadata", "NewImage", "OldImage"].iter().any(|name| attributes.contains_key(*name))
     {
         return ItemError::Incremental;
+    }
+
+    // A list may be an untyped attribute too, but then it has no typed value within.
+    let has_items =
+        |list: &Value| ["{\"S\":", "{\"N\":", "{\"B\":"].iter().any(|typed| list.to_string().contains(typed));
+    let is_response =
+        ["Responses", "ScannedCount", "ConsumedCapacity"].iter().any(|name| attributes.contains_key(*name));
+    if is_response || attributes.values().any(|value| value.is_array() && has_items(value)) {
+        return ItemError::Wrapper;
     }
 
     let errors =

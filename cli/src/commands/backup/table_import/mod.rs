@@ -134,6 +134,7 @@ impl ExportFile {
         let file = File::open(&self.path).with_context(|| format!("cannot read {path}"))?;
         let mut records =
             JsonRecords::new(rondel_import::open_text(file).with_context(|| format!("cannot read {path}"))?);
+        let is_empty = self.path.metadata().is_ok_and(|file| file.is_file() && file.len() == 0);
         let mut batch = ItemBatch::default();
         let mut items = 0;
 
@@ -160,6 +161,8 @@ impl ExportFile {
 
         send(batch)?;
         read.with_context(|| format!("{path}:{}: cannot read the file from here on", records.line))?;
+        // A command that has failed leaves an empty file behind its `>`.
+        ensure!(self.items.is_some() || !is_empty, "{path} is empty");
         let expected = self.items.unwrap_or(items);
         ensure!(items == expected, "{path} has {}, but {MANIFEST} lists {expected}", counted(items, "item"));
         Ok(records.is_partial_scan)
@@ -221,6 +224,7 @@ mod tests {
             (Some(b"id,total\na,1\n"), ":1: invalid JSON"),
             (Some(b"{\"id\": {\"S\": \"zo\xeb\"}}"), ":1: the text is not UTF-8"),
             (Some(br#"[{"id": "a", "total": 1}]"#), ":1: the attributes have no types"),
+            (Some(br#"{"t": [{"PutRequest": {"Item": {"id": {"N": "1"}}}}]}"#), ":1: this is a request"),
             (Some(br#"{"Items": [{"id": {"N": "1"}}"#), "cannot read the file from here on"),
         ] {
             let error = read_export(data, 100).map(drop).unwrap_err().to_string();
