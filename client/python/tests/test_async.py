@@ -3,8 +3,10 @@
 import asyncio
 import subprocess
 import sys
+from collections.abc import Callable
 
 import pytest
+import uvloop
 from dev_cluster import DevCluster
 
 import rondel
@@ -18,7 +20,8 @@ def test_both_clients_have_the_same_methods(name: str) -> None:
     assert public(name) == public(name.removeprefix("Async"))
 
 
-def test_many_tasks_share_a_client(cluster: DevCluster, name: str) -> None:
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_many_tasks_share_a_client(cluster: DevCluster, name: str, run: Callable[..., object]) -> None:
     async def main() -> None:
         async with rondel.connect_async(cluster.urls) as client:
             bucket = client.bucket(name)
@@ -26,7 +29,7 @@ def test_many_tasks_share_a_client(cluster: DevCluster, name: str) -> None:
             keys = [key async for key in bucket.keys(page_size=40)]
             assert [entry and entry.value for entry in await bucket.get_many(keys)] == list(range(100))
 
-    asyncio.run(main())
+    run(main())
 
 
 def test_a_client_serves_one_event_loop_after_another(cluster: DevCluster, name: str) -> None:

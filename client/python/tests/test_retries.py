@@ -11,6 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, TypeAlias
 
 import pytest
+import uvloop
 from dev_cluster import eventually
 
 import rondel
@@ -109,7 +110,7 @@ def refusing_url() -> Iterator[str]:
         yield f"http://127.0.0.1:{unlistening.getsockname()[1]}"
 
 
-@pytest.fixture(params=["blocking", "asyncio"])
+@pytest.fixture(params=["blocking", "asyncio", "uvloop"])
 def run(request: pytest.FixtureRequest) -> Run:
     def run_blocking(urls: list[str], call: Callable[[Any], Any]) -> Any:
         with rondel.connect(urls, timeout=60, discover=False) as client:
@@ -119,9 +120,8 @@ def run(request: pytest.FixtureRequest) -> Run:
         async with rondel.connect_async(urls, timeout=60, discover=False) as client:
             return await call(client)
 
-    return (
-        run_blocking if request.param == "blocking" else lambda urls, call: asyncio.run(run_async(urls, call))
-    )
+    run_loop = uvloop.run if request.param == "uvloop" else asyncio.run
+    return run_blocking if request.param == "blocking" else lambda urls, call: run_loop(run_async(urls, call))
 
 
 def add_one(client: Any) -> Any:

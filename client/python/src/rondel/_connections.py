@@ -123,15 +123,19 @@ class AsyncConnection(asyncio.BufferedProtocol):
 
     @classmethod
     async def open(cls, node: Node, tls: ssl.SSLContext, ends_at: float) -> Self:
-        connect = asyncio.get_running_loop().create_connection
+        loop = asyncio.get_running_loop()
+        connect = loop.create_connection
         context = tls if node.tls_name else None
         try:
             async with asyncio.timeout(ends_at - time.monotonic()):
                 if node.tunnel:
                     tunnel = await asyncio.to_thread(Connection, node, None, ends_at)
                     opening = connect(cls, sock=tunnel.socket, ssl=context, server_hostname=node.tls_name)
-                else:
+                elif isinstance(loop, asyncio.BaseEventLoop):
                     opening = connect(cls, *node.address, ssl=context, happy_eyeballs_delay=0.25)
+                else:
+                    # uvloop can't race a host's addresses.
+                    opening = connect(cls, *node.address, ssl=context)
                 return (await opening)[1]
         except OSError as cause:
             raise _failure(cause, 0, may_have_arrived=False) from cause
@@ -167,7 +171,9 @@ class AsyncConnection(asyncio.BufferedProtocol):
 
     def reset(self) -> None:
         """As `Connection.reset`."""
-        _reset_on_close(self._socket)
+        # uvloop raises ValueError for the socket of a closed transport.
+        if not self._transport.is_closing():
+            _reset_on_close(self._socket)
         self.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
