@@ -13,6 +13,7 @@ use rondel_core::{
     register::{RegisterError, Registers},
 };
 
+const LARGE_ITEM_BYTES: usize = 64 << 10;
 const OUTBOX_FULL: &str = "the item changes faster than its stream and global indexes can follow";
 
 /// A write of one item.
@@ -242,7 +243,12 @@ impl TableStore {
     ) -> Result<Option<EncodedItem>, TableError> {
         let Some(row) = self.rows::<ItemRow>()?.get(key).await? else { return Ok(None) };
         self.ensure_indexed(table, key, row.value.version).await?;
-        row.value.into_item()
+
+        // Validating many small values takes milliseconds, for which other users' requests would wait.
+        match row.value.attributes.as_ref().is_some_and(|attributes| attributes.len() > LARGE_ITEM_BYTES) {
+            true => self.env().on_callback_thread(move || row.value.into_item()).await,
+            false => row.value.into_item(),
+        }
     }
 
     pub(crate) fn rows_for(&self, message: &WriteItem) -> Result<Registers<ItemRow>, TableError> {

@@ -36,7 +36,10 @@ pub use schema::{
 };
 pub use status::{LargeCollection, OutboxBacklog, TableUsage};
 pub use store::{TableStore, add_services};
-pub use streams::{ChangeKind, STREAM_SHARDS, ShardBounds, StreamPage, StreamPosition, StreamRecord};
+pub use streams::{
+    ChangeKind, EncodedRecord, EncodedStreamPage, STREAM_SHARDS, ShardBounds, StreamPage, StreamPosition,
+    StreamRecord,
+};
 pub use table::{Table, TableDefinition, TableOwner, TableStream};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

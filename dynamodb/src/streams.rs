@@ -39,7 +39,7 @@ pub enum ChangeKind {
 
 /// A change in a stream.
 #[derive(Debug, Clone)]
-pub struct StreamRecord<I = Item> {
+pub struct StreamRecord {
     /// Its place in the shard.
     pub position: StreamPosition,
     /// What has happened.
@@ -49,17 +49,39 @@ pub struct StreamRecord<I = Item> {
     /// The item's key.
     pub key: Item,
     /// The item before the change, if the stream's view includes it.
-    pub old: Option<I>,
+    pub old: Option<Item>,
     /// The item after the change, if the stream's view includes it.
-    pub new: Option<I>,
+    pub new: Option<Item>,
 }
 
 /// Consecutive records of a shard.
 #[derive(Debug, Clone)]
-pub struct StreamPage<I = Item> {
+pub struct StreamPage {
     /// The records.
-    pub records: Vec<StreamRecord<I>>,
+    pub records: Vec<StreamRecord>,
     /// Where to continue, or `None` at the end of a closed shard.
+    pub next: Option<StreamPosition>,
+}
+
+/// As [`StreamRecord`], with the images in their stored form.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct EncodedRecord {
+    /// The record without its images.
+    pub change: StreamRecord,
+    /// See [`StreamRecord::old`].
+    pub old: Option<EncodedItem>,
+    /// See [`StreamRecord::new`].
+    pub new: Option<EncodedItem>,
+}
+
+/// As [`StreamPage`], with the images in their stored form.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct EncodedStreamPage {
+    /// The records.
+    pub records: Vec<EncodedRecord>,
+    /// See [`StreamPage::next`].
     pub next: Option<StreamPosition>,
 }
 
@@ -98,17 +120,11 @@ impl StoredChange {
         self.key.len() + self.old.iter().chain(&self.new).map(Vec::len).sum::<usize>()
     }
 
-    fn to_record(&self, position: StreamPosition) -> Result<StreamRecord<EncodedItem>, TableError> {
+    fn to_record(&self, position: StreamPosition) -> Result<EncodedRecord, TableError> {
         let checked = |image: &Option<Vec<u8>>| image.clone().map(EncodedItem::new).transpose();
         let key = model::decode_item(&self.key)?;
-        Ok(StreamRecord {
-            position,
-            kind: self.kind,
-            at_ms: self.at_ms,
-            key,
-            old: checked(&self.old)?,
-            new: checked(&self.new)?,
-        })
+        let change = StreamRecord { position, kind: self.kind, at_ms: self.at_ms, key, old: None, new: None };
+        Ok(EncodedRecord { change, old: checked(&self.old)?, new: checked(&self.new)? })
     }
 }
 
@@ -148,11 +164,11 @@ impl TableStore {
         from: StreamPosition,
         limit: usize,
     ) -> Result<StreamPage, TableError> {
-        let StreamPage { records, next } =
+        let EncodedStreamPage { records, next } =
             self.read_stream_encoded(table, stream, shard, from, limit).await?;
-        let decode = |StreamRecord { position, kind, at_ms, key, old, new }| {
-            let [old, new] = [old, new].map(|image: Option<EncodedItem>| image.map(|image| image.decode()));
-            StreamRecord { position, kind, at_ms, key, old, new }
+        let decode = |EncodedRecord { change, old, new }| {
+            let [old, new] = [old, new].map(|image| image.map(|image| image.decode()));
+            StreamRecord { old, new, ..change }
         };
         Ok(StreamPage { records: records.into_iter().map(decode).collect(), next })
     }
@@ -169,7 +185,7 @@ impl TableStore {
         shard: u8,
         from: StreamPosition,
         limit: usize,
-    ) -> Result<StreamPage<EncodedItem>, TableError> {
+    ) -> Result<EncodedStreamPage, TableError> {
         let address = ShardAddress { table: table.id, stream: stream.id, shard };
         self.publish_own_writes(address).await;
         let (_, mut head) = self.read_head(address).await?;
@@ -200,7 +216,7 @@ impl TableStore {
             };
             for change in changes.iter().skip(next.offset.into()) {
                 if records.len() >= limit || bytes >= PAGE_BYTES {
-                    return Ok(StreamPage { records, next: Some(next) });
+                    return Ok(EncodedStreamPage { records, next: Some(next) });
                 }
                 bytes += change.bytes();
                 records.push(change.to_record(next)?);
@@ -208,6 +224,9 @@ impl TableStore {
             }
             next = StreamPosition::start_of(next.batch + 1);
         }
-        Ok(StreamPage { records, next: (next.batch <= head.number || !head.is_closed).then_some(next) })
+        Ok(EncodedStreamPage {
+            records,
+            next: (next.batch <= head.number || !head.is_closed).then_some(next),
+        })
     }
 }

@@ -5,6 +5,7 @@
 use super::{
     MAJORITY_WAIT, RETRY_PAUSE, RegisterError, Target,
     evaluation::{Evaluator, RoundOperation, Verdict},
+    large_prepares::LARGE_BYTES,
     lock_queue::{GrantedTurn, LockState},
     phase::{Encoded, Phase},
     quorum_read,
@@ -30,8 +31,6 @@ use std::{sync::Arc, time::Duration};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 /// How long a round waits for a newer cluster state that an acceptor has revealed.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-/// Operations on a larger value do not run on the threads that serve requests.
-const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Operations that take effect together, in order.
 pub(super) struct Batch<'a> {
@@ -313,11 +312,13 @@ impl<'a> Batch<'a> {
             (proposal, EvaluatedBatch { verdicts, locks, row_bytes })
         };
 
-        // An application's operation that blocks, or one that decodes a large value, then delays only its own key.
-        match self.shared.master.services[service].runs_application() || bytes_before > INLINE_BYTES_MAX {
-            true => self.shared.env.on_callback_thread(evaluate).await,
-            false => evaluate(),
-        }
+        // An application's operation that blocks, or one that decodes a large value, must not stall the node's other requests.
+        let _permit = match self.shared.master.services[service].runs_application() {
+            true => None,
+            false if bytes_before <= LARGE_BYTES => return evaluate(),
+            false => self.shared.registers.transactions.large_prepares.evaluations.acquire().await.ok(),
+        };
+        self.shared.env.on_callback_thread(evaluate).await
     }
 
     fn obstacle(&self, topology: &Topology, phase: &Phase<'_>) -> Obstacle {

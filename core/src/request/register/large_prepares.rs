@@ -13,18 +13,25 @@ use rondel_proto::{Msg, Wire};
 use std::time::Instant;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-const LARGE_BYTES: usize = 64 << 10;
+pub(super) const LARGE_BYTES: usize = 64 << 10;
 const AT_ONCE: usize = 8;
+/// A decoded value can take a hundred times its size.
+const EVALUATIONS_AT_ONCE: usize = 2;
 
-/// A node's permits for reading rows of unknown size, and for rounds on large ones.
+/// A node's permits for reading rows of unknown size, for rounds on large ones, and for their built-in operations.
 pub(crate) struct LargePrepares {
     reads: Semaphore,
     rounds: Semaphore,
+    pub(super) evaluations: Semaphore,
 }
 
 impl Default for LargePrepares {
     fn default() -> Self {
-        Self { reads: Semaphore::new(AT_ONCE), rounds: Semaphore::new(AT_ONCE) }
+        Self {
+            reads: Semaphore::new(AT_ONCE),
+            rounds: Semaphore::new(AT_ONCE),
+            evaluations: Semaphore::new(EVALUATIONS_AT_ONCE),
+        }
     }
 }
 

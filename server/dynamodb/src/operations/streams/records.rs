@@ -15,7 +15,7 @@ use crate::{
     reader::read_request,
 };
 use rondel_dynamodb::{
-    ChangeKind, STREAM_SHARDS, StreamPosition, StreamRecord, Table, TableStream,
+    ChangeKind, EncodedRecord, STREAM_SHARDS, StreamPosition, Table, TableStream,
     model::{self, EncodedItem},
 };
 use serde_json::{Value, json};
@@ -125,7 +125,7 @@ impl<'a> ShardReader<'a> {
         Ok(position)
     }
 
-    fn record_to_json(&self, record: &StreamRecord<EncodedItem>) -> Document {
+    fn record_to_json(&self, EncodedRecord { change: record, old, new, .. }: &EncodedRecord) -> Document {
         let number = sequence_number(&self.stream, self.shard, record.position);
         let id = blake3::hash(format!("{}/{number}", self.stream.id).as_bytes());
         let name = match record.kind {
@@ -133,7 +133,7 @@ impl<'a> ShardReader<'a> {
             ChangeKind::Modify => "MODIFY",
             ChangeKind::Remove | ChangeKind::Expire => "REMOVE",
         };
-        let images = record.old.iter().chain(&record.new);
+        let images = old.iter().chain(new);
         let change = json!({
             "ApproximateCreationDateTime": record.at_ms / 1_000,
             "SequenceNumber": number,
@@ -141,9 +141,8 @@ impl<'a> ShardReader<'a> {
             "StreamViewType": tables::view_name(self.stream.view),
             "Keys": model::item_to_json(&record.key),
         });
-        let change = Document::from(change)
-            .with_some("OldImage", record.old.as_ref())
-            .with_some("NewImage", record.new.as_ref());
+        let change =
+            Document::from(change).with_some("OldImage", old.as_ref()).with_some("NewImage", new.as_ref());
 
         let event = json!({
             "eventID": hex::encode(&id.as_bytes()[..16]),
