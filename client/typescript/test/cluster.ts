@@ -4,16 +4,18 @@ import { execFile, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import { createServer } from "node:net";
+import { createServer, Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { after } from "node:test";
+import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { connect } from "rondel";
 
 const PORTS_PER_CLUSTER = 30;
 const [firstPort = 20_000, lastPort = 32_000] = process.env.RONDEL_TEST_PORTS?.split("-").map(Number) ?? [];
+const [runtime = process.execPath, ...runtimeFlags] = process.env.RONDEL_TEST_RUNTIME?.split(" ") ?? [];
 
 export const binary = process.env.RONDEL ?? "../../target/debug/rondel";
 export const manualPath = process.env.RONDEL_MANUAL ?? "../../docs/using/typescript.md";
@@ -43,6 +45,11 @@ export async function run(program: string, args: string[], input = "", cwd = dir
   return (await running).stdout;
 }
 
+/** Runs a JavaScript program in a cluster's directory, where `connect()` finds rondel-dev/cluster.json. */
+export function runProgram(path: string, cwd = directory): Promise<string> {
+  return run(runtime, [...runtimeFlags, fileURLToPath(new URL(path, import.meta.url))], "", cwd);
+}
+
 export async function collect<T>(items: AsyncIterable<T>): Promise<T[]> {
   const collected = [];
   for await (const item of items) collected.push(item);
@@ -70,6 +77,7 @@ export async function startCluster(
   const exit = once(supervisor, "exit");
   process.on("exit", () => supervisor.kill());
   atEnd(async () => {
+    supervisor.ref();
     supervisor.kill();
     await exit;
     rmSync(cwd, { recursive: true });
@@ -78,6 +86,10 @@ export async function startCluster(
   for await (const line of createInterface(supervisor.stdout)) {
     const { nodes } = JSON.parse(line) as { nodes?: { http: string }[] };
     if (!nodes) continue;
+
+    // Early releases of Node.js 20 run a top-level `after` only once nothing keeps the process alive.
+    supervisor.unref();
+    if (supervisor.stdout instanceof Socket) supervisor.stdout.unref();
 
     await createBucketTypes(cwd);
     return nodes.map((node) => `http://${node.http}`);

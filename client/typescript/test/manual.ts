@@ -2,15 +2,9 @@ import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { before, describe, it } from "node:test";
-import { fileURLToPath } from "node:url";
-import { directory, manualPath, rondel, run, startCluster } from "./cluster.js";
+import { directory, manualPath, rondel, runProgram, startCluster } from "./cluster.js";
 
 const CART = "jam, milk, rye, tea\n";
-
-/** Runs a program in a cluster's directory, where `connect()` finds rondel-dev/cluster.json. */
-function runProgram(path: string, cwd = directory): Promise<string> {
-  return run(process.execPath, [fileURLToPath(new URL(path, import.meta.url))], "", cwd);
-}
 
 async function assertPrintsComments(path: string, cwd = directory): Promise<void> {
   const source = readFileSync(new URL(path, import.meta.url), "utf8");

@@ -3,7 +3,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { before, describe, it } from "node:test";
 import { connect } from "rondel";
-import { binary, client, directory, rondel, run, urls, withVariables } from "./cluster.js";
+import { binary, client, directory, rondel, run, runProgram, urls, withVariables } from "./cluster.js";
 
 const PASSWORD = "röse:bud";
 
@@ -64,6 +64,16 @@ describe("security", () => {
     await bucket.set("k", 1);
     await bucket.delete("k");
     assert.equal(await bucket.get("k"), null);
+  });
+
+  it("authenticates a program with a client certificate from the environment", async () => {
+    const variables = {
+      RONDEL_URL: secureUrls.join(),
+      RONDEL_CA: file("ca.pem", ca),
+      RONDEL_CERTIFICATE: file("ann.pem", await rondel("security", "certificate", "ann")),
+    };
+
+    assert.equal(await withVariables(variables, () => runProgram("secure-program.js")), "secret\n");
   });
 
   it("takes a lock without the permission to read properties", async () => {
