@@ -36,7 +36,7 @@ type Stage = fn(&Artifacts) -> anyhow::Result<Vec<Step>>;
 /// Which part to run.
 #[derive(Args, Default)]
 pub(crate) struct Options {
-    /// Add the slowest tests, rustdoc, packaging, more seeds, schemathesis, a generated Go client and the newest Python
+    /// Add the slowest tests, rustdoc, packaging, more seeds, schemathesis, a Go client, other runtimes and web apps
     #[arg(long)]
     full: bool,
     /// Leave out this step
@@ -153,6 +153,8 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         script("go-client", built, "xtask/openapi/check-go", &[])?,
         script("kubernetes", built, "xtask/kubernetes/check", &[])?,
         script("python-newest", built, "client/python/check", &["--newest"])?,
+        script("typescript-runtimes", built, "client/typescript/check", &["--runtimes"])?,
+        script("web", built, "xtask/web/check", &[])?,
         Step::new("slow-scenarios", scenarios).expecting(TestCount::Exactly(slow_tests::scenarios().count())),
         Step::new("docs", doc::command(&["--workspace"])?).in_background(),
         Step::new("package", outside::packaging()?).in_background(),
