@@ -91,7 +91,7 @@ pub fn read(
     options: &ReadOptions,
     mut take: impl FnMut(Row) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
-    records(file::text(file, options.encoding)?, options, &mut take)
+    records(file::text(file, options.encoding)?, options, &mut take).map(drop)
 }
 
 /// As [`read`], for a caller with its own parser: passes the number and text of each line that is not blank.
@@ -119,12 +119,12 @@ pub(crate) trait RowConsumer: FnMut(Row) -> ControlFlow<()> {}
 
 impl<F: FnMut(Row) -> ControlFlow<()>> RowConsumer for F {}
 
-/// Chooses the parser by the first line that is not blank.
-fn records(
+/// Chooses the parser by the first line that is not blank. Returns the delimiter, if the text is a table.
+pub(crate) fn records(
     mut text: impl BufRead,
     options: &ReadOptions,
     take: &mut impl RowConsumer,
-) -> Result<(), ReadError> {
+) -> Result<Option<u8>, ReadError> {
     for _ in 0..options.skip_lines {
         skip_line(&mut text)?;
     }
@@ -149,15 +149,16 @@ fn records(
     let skipped = vec![b'\n'; options.skip_lines.into()];
     let text = Cursor::new([skipped, head].concat()).chain(text);
     match first.first() {
-        Some(b'[') => values(text, options, take, true),
+        Some(b'[') => values(text, options, take, true)?,
         Some(b'{') if ends && matches!(Record::parse(&first, key_column), Err(RecordError::Incomplete)) => {
-            values(text, options, take, false)
+            values(text, options, take, false)?;
         }
         Some(b'{') | None => lines(text, options.record_bytes_max, |line, bytes, json| {
             take(Row::of_json(line, bytes, json, key_column))
-        }),
-        Some(_) => table::read(text, &first, options, take),
+        })?,
+        Some(_) => return table::read(text, &first, options, take).map(Some),
     }
+    Ok(None)
 }
 
 /// Consumes a line of any length, which ends in LF, CRLF or CR.

@@ -11,7 +11,7 @@ use std::io::BufRead;
 /// Candidate delimiters. Of equally frequent ones, the first wins.
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
-/// Reads all rows below the header; `first` is the first line that is not blank.
+/// Reads all rows below the header, and returns the delimiter; `first` is the first line that is not blank.
 ///
 /// # Errors
 /// The header is invalid, or the text can't be read.
@@ -20,7 +20,7 @@ pub(crate) fn read(
     first: &[u8],
     options: &ReadOptions,
     take: &mut impl RowConsumer,
-) -> Result<(), ReadError> {
+) -> Result<u8, ReadError> {
     let first = first.split(|byte| *byte == b'\r').next().unwrap_or(first);
     // Excel reads a first line such as `sep=;` as the name of the delimiter.
     let named_delimiter = match first {
@@ -32,7 +32,7 @@ pub(crate) fn read(
     if named_delimiter.is_some() {
         next_filled(&mut rows)?;
     }
-    let Some(header) = next_filled(&mut rows)? else { return Ok(()) };
+    let Some(header) = next_filled(&mut rows)? else { return Ok(delimiter) };
     let columns = columns(header, options)?;
     let mut ignored_columns = columns.ignored();
     while let Some(RawRow { line, bytes, cells, quote_error }) = next_filled(&mut rows)? {
@@ -41,7 +41,7 @@ pub(crate) fn read(
             break;
         }
     }
-    Ok(())
+    Ok(delimiter)
 }
 
 /// Returns the next row that has a cell which is not blank.

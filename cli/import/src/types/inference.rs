@@ -1,8 +1,8 @@
 //! Type inference. A column gets a type only if every cell has it, so one `01067` keeps all postcodes strings.
 
 use super::{ColumnType, fields, is_missing, number, string_of};
-use crate::ReadOptions;
-use std::collections::BTreeMap;
+use crate::{ReadError, ReadOptions, Row, file, rows};
+use std::{collections::BTreeMap, io::Read, ops::ControlFlow};
 
 /// Parts of the name of a column in which `3.10` is not `3.1`.
 const LABEL_WORDS: [&str; 7] = ["version", "release", "revision", "firmware", "chapter", "section", "code"];
@@ -16,6 +16,7 @@ const PHONE_BYTES_MIN: usize = 10;
 pub struct TypeInference {
     columns: BTreeMap<String, CellCounts>,
     name_bytes: u64,
+    is_comma_separated: bool,
 }
 
 /// What the cells of a column show about its type.
@@ -24,7 +25,8 @@ pub struct TypeInference {
 pub enum InferredType {
     /// Every cell has this type.
     Uniform(ColumnType),
-    /// Every cell is a number, but the decimal separator is unclear, as in `1,234`, or differs between cells.
+    /// Every cell is a number, but the decimal separator is unclear, as in `1,234`, or differs between cells. Or the
+    /// cells may be lists, as `4,17` in a comma-separated file.
     Ambiguous,
     /// Most cells are numbers.
     Mixed {
@@ -43,6 +45,23 @@ pub enum InferredType {
 }
 
 impl TypeInference {
+    /// Observes every valid row of `file`, and its delimiter, which is evidence against decimal commas if it is a comma.
+    ///
+    /// # Errors
+    /// As for [`read`](crate::read).
+    pub fn of_file(file: impl Read, options: &ReadOptions) -> Result<Self, ReadError> {
+        let mut inference = Self::default();
+        let delimiter = rows::records(file::text(file, options.encoding)?, options, &mut |row: Row| {
+            if let Ok(item) = row.item {
+                inference.observe(row.line, &item.content.value);
+            }
+            ControlFlow::Continue(())
+        })?;
+
+        inference.is_comma_separated = delimiter == Some(b',');
+        Ok(inference)
+    }
+
     /// Takes account of the JSON object `row`. Columns beyond the limits of a table's header are ignored.
     pub fn observe(&mut self, line: u64, row: &[u8]) {
         for (column, value) in fields(row).unwrap_or_default() {
@@ -76,10 +95,12 @@ impl TypeInference {
             .iter()
             .any(|(name, counts)| counts.contains_point && is_number(counts.infer(name, false)));
 
-        self.columns
-            .iter()
-            .map(|(name, counts)| (name.clone(), counts.infer(name, file_uses_points)))
-            .collect()
+        let infer = |name: &str, counts: &CellCounts| {
+            // Locales with decimal commas usually separate cells with semicolons. But `1.234,5` is no list.
+            let may_be_list = file_uses_points || (self.is_comma_separated && !counts.has_both_separators);
+            counts.infer(name, may_be_list)
+        };
+        self.columns.iter().map(|(name, counts)| (name.clone(), infer(name, counts))).collect()
     }
 }
 
@@ -97,6 +118,8 @@ struct CellCounts {
     numeric: u64,
     contains_point: bool,
     contains_comma: bool,
+    /// One cell has both a point and a comma.
+    has_both_separators: bool,
     has_identifier: bool,
     has_strings: bool,
     first_text_line: Option<u64>,
@@ -129,14 +152,15 @@ impl CellCounts {
             self.numeric += 1;
             self.contains_point |= cell.contains('.');
             self.contains_comma |= cell.contains(',');
+            self.has_both_separators |= cell.contains('.') && cell.contains(',');
             self.has_identifier |= number::is_identifier(cell);
         } else {
             self.first_text_line.get_or_insert(line);
         }
     }
 
-    /// `file_uses_points` says that other columns have decimal points, beside which `1,2` may be a list.
-    fn infer(&self, name: &str, file_uses_points: bool) -> InferredType {
+    /// `may_be_list` says that the rest of the file speaks against decimal commas, so that `1,2` may be a list.
+    fn infer(&self, name: &str, may_be_list: bool) -> InferredType {
         use InferredType::{Ambiguous, Lossy, Mixed, NoStrings, Uniform};
 
         if !self.has_strings {
@@ -155,7 +179,7 @@ impl CellCounts {
         let fitting = match (self.point == self.all, self.comma == self.all) {
             _ if self.integer == self.all => ColumnType::Integer,
             (true, false) => ColumnType::Number,
-            (false, true) if !file_uses_points => ColumnType::DecimalComma,
+            (false, true) if !may_be_list => ColumnType::DecimalComma,
             (true, true) if !self.contains_comma && !self.contains_point => ColumnType::Number,
             _ => return Ambiguous,
         };

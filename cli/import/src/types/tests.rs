@@ -61,6 +61,20 @@ fn another_column_can_cast_doubt_on_a_separator_but_not_settle_it() {
 }
 
 #[test]
+fn a_comma_as_delimiter_casts_doubt_on_decimal_commas() {
+    let options = crate::ReadOptions { key_column: Some("id".into()), ..Default::default() };
+    for (file, expected) in [
+        ("id,a\nx,\"1,2\"\ny,\"4,17\"\nz,3\n", Ambiguous),
+        ("id,a\nx,\"1.234,5\"\ny,\"4,17\"\n", Uniform(DecimalComma)),
+        ("id;a\nx;1,2\ny;4,17\nz;3\n", Uniform(DecimalComma)),
+        ("id;firmware;a\nx;2.1;1.250\ny;2.10;12.000\nz;3.0;980\n", Ambiguous),
+    ] {
+        let inferred = TypeInference::of_file(file.as_bytes(), &options).unwrap().finish();
+        assert_eq!(inferred["a"], expected, "{file}");
+    }
+}
+
+#[test]
 fn a_column_stays_text_if_a_number_would_mean_something_else() {
     for (cells, line, fitting) in [
         ("1|9007199254740993", 2, Integer),

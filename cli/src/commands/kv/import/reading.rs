@@ -142,14 +142,9 @@ impl Source {
         }
 
         let start = self.file.stream_position()?;
-        let mut inference = TypeInference::default();
-        let scanned = rondel_import::read(&self.file, &self.options, |row| {
-            if let Ok(item) = row.item {
-                inference.observe(row.line, &item.content.value);
-            }
-            ControlFlow::Continue(())
-        });
-        scanned.map_err(errors::read_failure).with_context(|| format!("cannot read all of {}", self.name))?;
+        let inference = TypeInference::of_file(&self.file, &self.options)
+            .map_err(errors::read_failure)
+            .with_context(|| format!("cannot read all of {}", self.name))?;
         self.file.seek(SeekFrom::Start(start))?;
 
         self.types = types::resolve(rules, inference.finish(), key_column, output)?;

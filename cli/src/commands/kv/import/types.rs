@@ -138,7 +138,7 @@ fn type_or_warn(column: &str, inferred: InferredType, output: Output) -> ColumnT
             flag(column, fitting),
         )),
         _ => output.warn(format!(
-            "the column `{column}` stays text, because its decimal separator is ambiguous: add {} for 1,234.5 or {} for 1.234,5",
+            "the column `{column}` stays text, because its decimal separator is ambiguous: if it holds numbers, add {} for 1,234.5 or {} for 1.234,5",
             flag(column, ColumnType::Number),
             flag(column, ColumnType::DecimalComma),
         )),
