@@ -13,6 +13,7 @@ mod config;
 mod credentials;
 mod examples;
 mod failure;
+mod guesses;
 mod help;
 mod irreversible;
 mod logging;
@@ -46,7 +47,7 @@ fn main() -> ExitCode {
     let arguments = match args::parse(&words) {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() => {
-            Output::new(format_of(&words)).usage_error(&error);
+            Output::new(format_of(&words)).usage_error(&error, guesses::advice(&words, &error).as_deref());
             return ExitCode::from(Kind::Usage.exit_code());
         }
         // Help and version output count as success, even if standard output is closed.

@@ -138,16 +138,18 @@ impl Output {
         let _ = io::stderr().lock().write_all(&text);
     }
 
-    /// Writes an error of the command line itself to standard error.
-    pub(crate) fn usage_error(&self, error: &clap::Error) {
-        if !self.is_json() {
+    /// Writes an error of the command line itself to standard error. `advice` replaces clap's suggestions.
+    pub(crate) fn usage_error(&self, error: &clap::Error, advice: Option<&str>) {
+        if !self.is_json() && advice.is_none() {
             let _ = error.print();
             return;
         }
+
         let text = error.render().to_string();
-        let message = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        let end = if self.is_json() { "\n" } else { "\n\n" };
+        let message = text.split(end).next().unwrap_or_default().trim_start_matches("error: ");
         let mut line = Vec::new();
-        self.write_error(Kind::Usage, message, Some("run the command with --help"), &mut line);
+        self.write_error(Kind::Usage, message, advice.or(Some("run the command with --help")), &mut line);
         let _ = io::stderr().lock().write_all(&line);
     }
 

@@ -2,7 +2,7 @@
 //!
 //! `UPDATE_REFERENCE=1 cargo xtask test --bins -- reference::` rewrites the pages.
 
-use crate::{args, help};
+use crate::{args, guesses::synopsis, help};
 use clap::Command;
 use rondel_node::config::KEYS;
 use std::{env, fmt::Write as _, fs, path::Path};
@@ -43,13 +43,8 @@ fn the_commands_page_lists_every_command() {
 fn add_rows(text: &mut String, command: &Command, parent: &str) {
     let path = format!("{parent} {}", command.get_name());
     if !command.is_subcommand_required_set() {
-        let operands = command.get_positionals().map(|operand| {
-            let name = operand.get_value_names().and_then(<[_]>::first).map(ToString::to_string);
-            let name = name.unwrap_or_else(|| operand.get_id().as_str().to_uppercase());
-            if operand.is_required_set() { format!(" {name}") } else { format!(" [{name}]") }
-        });
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-        writeln!(text, "| `{path}{}` | {} |", cell(&operands.collect::<String>()), cell(&about)).unwrap();
+        writeln!(text, "| `{}` | {} |", cell(&synopsis(&path, command)), cell(&about)).unwrap();
     }
     let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
     visible.for_each(|command| add_rows(text, command, &path));

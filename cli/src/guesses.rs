@@ -1,0 +1,210 @@
+//! Advice for commands and flags that users guess from Redis, etcd or another `rondel` command.
+//!
+//! Clap suggests by spelling, which turns `expire` into `export` and `--prefix` into `--profile`. A guess is recognised
+//! only after parsing has failed, and nothing is run for it. Any other slip keeps clap's suggestion.
+
+use crate::args;
+use clap::{
+    Command,
+    error::{ContextKind, ErrorKind},
+};
+use std::ffi::OsString;
+
+/// Returns the advice that replaces clap's, if the command line `words` has failed with `error` because of a known guess.
+pub(crate) fn advice(words: &[OsString], error: &clap::Error) -> Option<String> {
+    let root = args::command();
+    let context = |kind| error.get(kind).map(ToString::to_string);
+
+    match error.kind() {
+        ErrorKind::InvalidSubcommand => {
+            let guess = context(ContextKind::InvalidSubcommand)?;
+            let before = words.iter().take_while(|word| **word != *guess);
+            let (path, parent) = innermost_command(&root, before);
+            for_command(&path, parent, &guess.to_ascii_lowercase())
+        }
+        ErrorKind::UnknownArgument => {
+            let (path, _) = innermost_command(&root, words);
+            look_up(&path, &context(ContextKind::InvalidArg)?)
+        }
+        ErrorKind::MissingRequiredArgument if context(ContextKind::InvalidArg)? == "<KEY>" => {
+            let (path, command) = innermost_command(&root, words);
+            path.starts_with("rondel kv ")
+                .then(|| format!("every key is in a bucket, so name both: `{}`", synopsis(&path, command)))
+        }
+        _ => None,
+    }
+}
+
+/// Advises on the unknown subcommand `guess` of `parent`. What `kv` has or is guessed to have also counts at the top level.
+fn for_command(path: &str, parent: &Command, guess: &str) -> Option<String> {
+    if let Some(command) = parent.find_subcommand(guess) {
+        let path = format!("{path} {}", command.get_name());
+        return Some(format!("use `{}`", synopsis(&path, command)));
+    }
+    look_up(path, guess).or_else(|| for_command("rondel kv", parent.find_subcommand("kv")?, guess))
+}
+
+fn look_up(path: &str, word: &str) -> Option<String> {
+    let applies = |command: &&str| match command.strip_suffix('*') {
+        Some(parent) => path.starts_with(parent),
+        None => path == *command,
+    };
+    let guess =
+        GUESSES.iter().find(|guess| guess.words.contains(&word) && guess.after.iter().any(applies))?;
+    Some(guess.advice.to_owned())
+}
+
+/// Returns the last subcommand that `words` name, with its full name. Aliases are resolved.
+fn innermost_command<'a, 'w>(
+    root: &'a Command,
+    words: impl IntoIterator<Item = &'w OsString>,
+) -> (String, &'a Command) {
+    let mut path = root.get_name().to_owned();
+    let mut command = root;
+    for word in words {
+        if let Some(below) = command.find_subcommand(word) {
+            path = format!("{path} {}", below.get_name());
+            command = below;
+        }
+    }
+    (path, command)
+}
+
+/// Returns a command with its operands, such as `rondel kv set BUCKET KEY [VALUE]`.
+pub(crate) fn synopsis(path: &str, command: &Command) -> String {
+    let mut synopsis = path.to_owned();
+    for operand in command.get_positionals() {
+        let name = operand.get_value_names().and_then(<[_]>::first).map(ToString::to_string);
+        let name = name.unwrap_or_else(|| operand.get_id().as_str().to_uppercase());
+        synopsis += &if operand.is_required_set() { format!(" {name}") } else { format!(" [{name}]") };
+    }
+    synopsis
+}
+
+/// Subcommands or flags that do not exist, and what to use for them.
+struct Guess {
+    /// The commands that the guess may follow. A final `*` stands for any subcommand.
+    after: &'static [&'static str],
+    words: &'static [&'static str],
+    advice: &'static str,
+}
+
+const GUESSES: &[Guess] = &[
+    Guess {
+        after: &["rondel"],
+        words: &["ping", "health", "info", "endpoint"],
+        advice: "`rondel status --health` checks that a node serves, and `rondel status` shows the cluster",
+    },
+    Guess {
+        after: &["rondel", "rondel cluster"],
+        words: &["member", "members", "node", "nodes"],
+        advice: "`rondel cluster members` lists the members; `rondel cluster --help` has the commands that change them",
+    },
+    Guess {
+        after: &["rondel", "rondel backup"],
+        words: &["snapshot", "save", "bgsave", "restore"],
+        advice: "`rondel backup create DIR` saves a backup, and `rondel backup restore DIR` restores it",
+    },
+    Guess {
+        after: &["rondel kv"],
+        words: &["incr", "incrby", "increment", "decr", "decrby", "decrement"],
+        advice: "`rondel kv add BUCKET KEY 1 --type TYPE` adds to an integer in a consistent bucket, and \
+                 `rondel dt counter add BUCKET KEY 1` to a CRDT counter; a negative amount subtracts",
+    },
+    Guess {
+        after: &["rondel kv"],
+        words: &["expire", "pexpire", "touch", "persist"],
+        advice: "`rondel kv ttl BUCKET KEY 12h` sets a time to live, and `rondel kv ttl BUCKET KEY none` removes it",
+    },
+    Guess {
+        after: &["rondel kv"],
+        words: &["keys", "scan"],
+        advice: "`rondel kv list BUCKET --prefix TEXT` lists keys, and `rondel kv range BUCKET --values` reads \
+                 them in order with their values",
+    },
+    Guess {
+        after: &["rondel kv"],
+        words: &["txn", "tx", "transaction", "multi"],
+        advice: "`rondel kv transact FILE` runs a transaction; its --help describes the file",
+    },
+    Guess {
+        after: &["rondel kv"],
+        words: &["rm", "remove", "unlink"],
+        advice: "`rondel kv delete BUCKET KEY` deletes an object",
+    },
+    Guess {
+        after: &["rondel kv delete"],
+        words: &["--prefix", "--all", "--recursive"],
+        advice: "`rondel kv erase BUCKET --prefix TEXT --dry-run` counts the objects with a prefix, and without \
+                 --dry-run deletes them; --all selects the whole bucket",
+    },
+    Guess {
+        after: &["rondel kv get", "rondel kv list"],
+        words: &["--prefix", "--values"],
+        advice: "`rondel kv range BUCKET --prefix TEXT --values` reads the objects with a prefix",
+    },
+    Guess {
+        after: &["rondel kv set", "rondel kv put"],
+        words: &["--ex", "--expire", "--expires"],
+        advice: "`rondel kv set BUCKET KEY VALUE --ttl 60` writes an object that expires in 60 seconds",
+    },
+    Guess {
+        after: &["rondel kv *"],
+        words: &["--bucket", "--key", "--value"],
+        advice: "give it without a flag, as in `rondel kv set BUCKET KEY VALUE`; --help shows the operands",
+    },
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn advice_for(line: &str) -> Option<String> {
+        let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        advice(&words, &args::parse(&words).unwrap_err())
+    }
+
+    #[test]
+    fn a_guess_leads_to_the_command_that_does_the_job() {
+        for (line, expected) in [
+            ("get foo", "rondel kv get BUCKET KEY"),
+            ("--format json put foo bar", "rondel kv put BUCKET KEY [VALUE]"),
+            ("SET status ok", "rondel kv set BUCKET KEY [VALUE]"),
+            ("kv GET foo", "rondel kv get BUCKET KEY"),
+            ("del foo", "rondel kv delete BUCKET KEY"),
+            ("STATUS", "rondel status"),
+            ("ping", "rondel status --health"),
+            ("member list", "rondel cluster members"),
+            ("snapshot save file", "rondel backup create"),
+            ("kv incr hits", "rondel kv add"),
+            ("INCR hits", "rondel kv add"),
+            ("kv touch b k", "rondel kv ttl"),
+            ("kv expire b k 10", "rondel kv ttl"),
+            ("kv keys *", "rondel kv list"),
+            ("kv scan 0", "rondel kv range"),
+            ("kv txn", "rondel kv transact"),
+            ("kv del b --prefix a", "rondel kv erase BUCKET --prefix"),
+            ("kv get b --prefix=a", "rondel kv range BUCKET --prefix"),
+            ("kv get --bucket b --key k", "without a flag"),
+            ("kv get foo", "name both: `rondel kv get BUCKET KEY`"),
+        ] {
+            let advice = advice_for(&format!("rondel {line}")).unwrap_or_default();
+            assert!(advice.contains(expected), "{line}: {advice:?}");
+        }
+    }
+
+    #[test]
+    fn other_slips_keep_the_suggestions_of_clap() {
+        for line in ["kv putt b k", "dev --nodez 4", "cluster expire", "kv get", "status --prefix a"] {
+            assert_eq!(advice_for(&format!("rondel {line}")), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn every_advised_command_parses() {
+        for line in GUESSES.iter().flat_map(|guess| guess.advice.split('`').skip(1).step_by(2)) {
+            let error = args::parse(line.split(' ')).err().filter(clap::Error::use_stderr);
+            assert!(error.is_none(), "{line}: {error:?}");
+        }
+    }
+}
