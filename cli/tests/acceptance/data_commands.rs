@@ -24,6 +24,7 @@ fn data_commands_refuse_slips_and_report_what_they_did() {
     data_type_commands_refuse_other_types_and_absent_elements(&node);
     watch_shows_changes_of_data_types(&node);
     range_prints_pages_of_keys_values_and_counts(&node);
+    guesses_and_empty_results_lead_to_the_right_command(&node);
     full_quota_is_a_refusal(&node);
 }
 
@@ -83,6 +84,32 @@ fn range_prints_pages_of_keys_values_and_counts(node: &Node) {
     let cursor = page[1]["cursor"].as_str().unwrap();
     assert_eq!(range(&format!("--reverse --cursor {cursor}")).ok(), "a2\na1\n");
     range(&format!("--cursor {cursor}")).fails(1, &["cursor"]);
+}
+
+fn guesses_and_empty_results_lead_to_the_right_command(node: &Node) {
+    let misleading = run(node, "kv delete scores --prefix a", &[]).fails(2, &["rondel kv erase"]);
+    assert!(!misleading.contains("--profile"), "{misleading}");
+    let error = json(&run(node, "kv expire scores a1 5 --format json", &[]).fails(2, &["rondel kv ttl"]));
+    assert_eq!(error["error"]["code"], "usage");
+    feed(node, "shell", b"SET foo bar\n").fails(1, &["rondel kv set BUCKET KEY"]);
+    feed(node, "kv set foo bar", b"").warns(&["the key `bar` in the bucket `foo`", "BUCKET KEY VALUE"]);
+    run(node, "kv add hits home", &[]).fails(1, &["--type", "consistent=true"]);
+
+    run(node, "kv set letters a text --type archive", &[]).ok();
+    run(node, "kv get letters a", &[]).fails(4, &["add --type"]);
+    for (line, out, remark) in [
+        ("kv list letters", "", "add --type"),
+        ("kv range letters", "", "add --type"),
+        ("kv list scores --prefix a*", "", "try --prefix a"),
+        ("kv range scores --gte b --lte a", "", "swap them"),
+        ("kv range scores --count --limit 2", "2\n", "stopped at --limit"),
+    ] {
+        let ended = run(node, line, &[]);
+        assert!(ended.err.contains(remark), "{line}: {ended:?}");
+        assert_eq!(ended.ok(), out, "{line}");
+    }
+    assert_eq!(run(node, "kv list letters --format json", &[]).err, "");
+    assert!(run(node, "kv list", &[]).ok().lines().is_sorted());
 }
 
 fn empty_arguments_and_empty_input_change_nothing(node: &Node) {

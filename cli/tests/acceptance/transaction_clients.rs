@@ -49,7 +49,8 @@ pub(crate) fn the_command_adds_within_bounds(dev: &Dev) {
     let add = |words: &[&str]| dev.kv(&[&["add", "--type", "strong", "tallies", "k"], words].concat());
     assert_eq!(add(&[]).ok(), "1\n");
     assert_eq!(json(&add(&["-3", "--min", "-2", "--format", "json"]).ok())["sum"], -2);
-    add(&["-1", "--min", "-2"]).fails(6, &["strong/tallies/k would fall below the minimum"]);
+    add(&["-1", "--min", "-2"]).fails(6, &["strong/tallies/k plus -1 would be below --min -2"]);
+    add(&["1", "--min", "0"]).fails(6, &["plus 1 would be below --min 0"]);
 }
 
 pub(crate) fn functions_are_serializable(hosts: &[String]) {

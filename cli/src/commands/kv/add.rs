@@ -1,12 +1,19 @@
 //! `rondel kv add`: adds to an integer in a consistent bucket atomically.
 
-use super::{Address, Connection, names::JsonNames, transact::explain, write_failed};
+use super::{
+    Address, Connection,
+    names::{JsonNames, ObjectNames},
+    transact::{CREATE_TYPE, explain},
+    write_failed,
+};
 use crate::{
     commands::times::seconds,
-    output::{Output, Report},
+    failure::{Kind, failure, failure_of},
+    output::{Output, Report, one_line},
 };
 use clap::Args;
-use rondel_client::{Addition, TransactionError};
+use rondel_client::{Addition, ErrorCode, TransactionError};
+use rondel_proto::riak::transaction::TransactionFailureReason;
 use serde::Serialize;
 use std::{
     io::{self, Write},
@@ -57,7 +64,44 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         Err(TransactionError::Unknown { source, .. }) if options.idempotency_key.is_none() => {
             Err(write_failed(source))
         }
-        Err(error) => Err(explain(error)),
+        Err(error) => Err(options.refusal(&error, &names).unwrap_or_else(|| explain(error))),
+    }
+}
+
+impl Options {
+    /// Restates an error in terms of this command's flags, where the words of a transaction would mislead.
+    fn refusal(&self, error: &TransactionError, names: &ObjectNames) -> Option<anyhow::Error> {
+        let bucket_type = one_line(self.address.bucket_type.as_deref().unwrap_or("default"));
+        let bound = match error {
+            TransactionError::Failed(error) if error.code() == Some(ErrorCode::WrongDataType) => {
+                return Some(failure(
+                    format!("the bucket type `{bucket_type}` is not consistent; nothing was added"),
+                    format!(
+                        "name a consistent type with --type; {CREATE_TYPE}. For a CRDT counter, use \
+                         `rondel dt counter add`"
+                    ),
+                ));
+            }
+            TransactionError::Cancelled(failed) => match failed.first()?.reason {
+                TransactionFailureReason::BelowMin => format!("below --min {}", self.min?),
+                TransactionFailureReason::AboveMax => format!("above --max {}", self.max?),
+                _ => return None,
+            },
+            _ => return None,
+        };
+
+        Some(failure_of(
+            Kind::Conflict,
+            format!(
+                "{bucket_type}/{} plus {} would be {bound}; nothing was written",
+                names.shown(),
+                self.amount
+            ),
+            format!(
+                "the bound applies to the sum; `rondel kv get {}` shows the current value",
+                self.address.words(names)
+            ),
+        ))
     }
 }
 

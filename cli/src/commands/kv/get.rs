@@ -4,7 +4,7 @@
 //! dedicated exit code. In JSON they are a list.
 
 use super::{
-    Address, Connection, gave_up,
+    Address, Connection, empty_result, gave_up,
     names::{JsonNames, ObjectNames},
     output_file::OutputFile,
     token_of,
@@ -60,7 +60,7 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     };
     let answer: RpbGetResp = client.call(&request).await.map_err(gave_up)?;
     if answer.content.is_empty() {
-        let advice = "check bucket, key and type; `rondel kv list BUCKET` lists the keys";
+        let advice = empty_result::of_key(&names.key, options.address.bucket_type.as_deref());
         return Err(failure_of(Kind::NotFound, format!("not found: {}", names.shown()), advice));
     }
     let object = Object::new(&names, &answer);

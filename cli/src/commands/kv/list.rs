@@ -4,7 +4,7 @@
 //! fails and reports that its output is incomplete.
 
 use super::{
-    Connection, LISTING_MS, bucket_type, gave_up, kind_of,
+    Connection, LISTING_MS, bucket_type, empty_result, gave_up, kind_of,
     names::{PrefixArgs, name},
     prefix, query,
     stall::report_stalls,
@@ -62,8 +62,8 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
 
     let is_for_terminal = io::stdout().is_terminal();
     let pages = Cell::new(0);
-    let counted = options.count.then_some(0);
-    let mut names = Names { output, is_for_terminal, odd: 0, counted, pages: &pages };
+    let mut names =
+        Names { output, is_for_terminal, only_counts: options.count, count: 0, odd: 0, pages: &pages };
     report_stalls(
         &options.connection,
         list(options, &mut names),
@@ -71,8 +71,12 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         |notice| output.note(notice),
     )
     .await?;
-    if let Some(count) = names.counted {
-        return Ok(output.report(&Count { count })?);
+
+    if options.count {
+        output.report(&Count { count: names.count })?;
+    }
+    if let Some(remark) = options.remark(&names)? {
+        output.note(remark);
     }
     if names.is_for_terminal && names.odd > 0 {
         output.note(format!(
@@ -82,6 +86,27 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         ));
     }
     Ok(())
+}
+
+impl Options {
+    /// Returns why a complete listing may show less than the user expects.
+    fn remark(&self, names: &Names<'_>) -> anyhow::Result<Option<String>> {
+        let bucket_type = self.bucket_type.as_deref();
+        Ok(match &self.bucket {
+            Some(_) if self.count && self.limit == Some(names.count) => {
+                Some("counting stopped at --limit; leave it out to count all keys".into())
+            }
+            Some(bucket) if names.count == 0 && self.limit != Some(0) => {
+                let bucket = name(bucket, self.bucket_base64)?;
+                Some(empty_result::of_keys(&bucket, bucket_type, &self.prefix.bytes()?))
+            }
+            None if names.count == 0 => Some(empty_result::of_buckets(bucket_type)),
+            None if bucket_type.is_none() && names.is_for_terminal => {
+                Some("these are the buckets of the default type; --type lists those of another".into())
+            }
+            _ => None,
+        })
+    }
 }
 
 async fn list(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()> {
@@ -164,27 +189,27 @@ async fn in_order(options: &Options, bucket: &Bytes, names: &mut Names<'_>) -> a
     Ok(())
 }
 
+/// Lists the buckets in sort order. Their names are held in memory anyway, to drop duplicates.
 async fn buckets(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()> {
     let request = RpbListBucketsReq {
         timeout: LISTING_MS,
         stream: Some(true),
         r#type: bucket_type(options.bucket_type.as_ref()),
     };
-    let (client, mut seen, mut written) = (options.connection.client()?, BTreeSet::new(), Ok(()));
+    let client = options.connection.client()?;
+    let mut seen = BTreeSet::new();
     let listed = client.converse(async |connection, _| {
         let mut listing = connection.list_buckets(&request).await?;
         while let Some(buckets) = listing.next().await? {
             // Copy the name, since a slice would keep its whole frame alive.
-            let new = buckets.into_iter().filter(|bucket| seen.insert(Bytes::copy_from_slice(bucket)));
-            written = names.write(new);
-            if written.is_err() {
-                break;
-            }
+            seen.extend(buckets.iter().map(|bucket| Bytes::copy_from_slice(bucket)));
+            names.pages.update(|pages| pages + 1);
         }
         Ok(())
     });
     let listed = listed.await;
-    written?;
+
+    names.write(seen.iter().cloned())?;
     listed.map_err(|error: Error| match seen.is_empty() {
         true => gave_up(error),
         false => failure_of(
@@ -199,10 +224,11 @@ async fn buckets(options: &Options, names: &mut Names<'_>) -> anyhow::Result<()>
 struct Names<'a> {
     output: Output,
     is_for_terminal: bool,
-    /// The number of names that were not UTF-8.
+    /// Whether names are counted instead of printed.
+    only_counts: bool,
+    count: u64,
+    /// The number of printed names that were not UTF-8.
     odd: u64,
-    /// The number of names, if they are counted instead of printed.
-    counted: Option<u64>,
     /// How many pages of names have arrived.
     pages: &'a Cell<u64>,
 }
@@ -210,12 +236,13 @@ struct Names<'a> {
 impl Names<'_> {
     fn write(&mut self, names: impl Iterator<Item = Bytes>) -> io::Result<()> {
         self.pages.set(self.pages.get() + 1);
-        if let Some(counted) = &mut self.counted {
-            *counted += names.count() as u64;
+        if self.only_counts {
+            self.count += names.count() as u64;
             return Ok(());
         }
         let names = names.map(|name| {
             let name = Name::new(name, self.is_for_terminal);
+            self.count += 1;
             self.odd += u64::from(name.name.is_none());
             name
         });

@@ -3,6 +3,7 @@
 mod add;
 mod counter;
 mod delete;
+mod empty_result;
 mod erase;
 mod export;
 mod get;

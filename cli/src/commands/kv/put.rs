@@ -11,7 +11,7 @@ use super::{
 use crate::{
     commands::times::seconds,
     failure::{Advise, Kind, failure, failure_of},
-    output::{Output, Report},
+    output::{Output, Report, visible},
 };
 use anyhow::Context;
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
@@ -31,6 +31,9 @@ use std::{
 
 /// No server accepts a larger value. The limit keeps an endless input from filling the memory.
 const VALUE_BYTES_MAX: u64 = rondel_import::ReadOptions::RECORD_BYTES_MAX;
+
+/// For users of stores without buckets, whose `set KEY VALUE` names a bucket and a key here.
+const OPERANDS: &str = "The operands are BUCKET KEY VALUE";
 
 /// Arguments of `rondel kv put`.
 #[derive(Args, Debug)]
@@ -100,7 +103,7 @@ pub(super) async fn set(options: &Write, output: Output) -> anyhow::Result<()> {
 
 async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Output) -> anyhow::Result<()> {
     let object = options.address.object.names()?;
-    let value = value(options, output)?;
+    let value = value(options, &object, output)?;
     let bytes = value.len();
     let client = options.connection.client()?;
     let request = RpbPutReq {
@@ -129,7 +132,10 @@ async fn write(options: &Write, vclock: Option<Bytes>, replace: bool, output: Ou
 
     if bytes == 0 && options.value.is_none() && options.file.is_none() {
         check_holds_no_data(&client, &request).await?;
-        output.warn("no value is given, and standard input is empty; storing an empty value");
+        output.warn(format!(
+            "no value is given, and standard input is empty; storing an empty value under {}. {OPERANDS}",
+            spelled_out(&object)
+        ));
     }
 
     let mut overwrite = Overwrite::default();
@@ -186,7 +192,7 @@ async fn check_holds_no_data(client: &Client, put: &RpbPutReq) -> anyhow::Result
     Err(failure_of(
         Kind::Usage,
         "no value is given, standard input is empty, and the key holds data; nothing was stored",
-        "give the value after the key; '' stores an empty one",
+        "give the value after the bucket and the key; '' stores an empty one",
     ))
 }
 
@@ -212,7 +218,11 @@ fn contended(object: &ObjectNames) -> anyhow::Error {
     )
 }
 
-fn value(options: &Write, output: Output) -> anyhow::Result<Bytes> {
+fn spelled_out(object: &ObjectNames) -> String {
+    format!("the key `{}` in the bucket `{}`", visible(&object.key), visible(&object.bucket))
+}
+
+fn value(options: &Write, object: &ObjectNames, output: Output) -> anyhow::Result<Bytes> {
     if let Some(value) = &options.value {
         return Ok(Bytes::copy_from_slice(value.as_bytes()));
     }
@@ -222,7 +232,10 @@ fn value(options: &Write, output: Output) -> anyhow::Result<Bytes> {
         return within_limit(read.advise(|| "give a file that this user can read".into())?);
     }
     if io::stdin().is_terminal() {
-        output.note("reading the value from standard input; end it with Ctrl-D");
+        output.note(format!(
+            "reading the value of {} from standard input; end it with Ctrl-D, or cancel with Ctrl-C. {OPERANDS}",
+            spelled_out(object)
+        ));
     }
     let value = read_bounded(io::stdin().lock()).context("cannot read the value from standard input")?;
     within_limit(value)

@@ -1,8 +1,8 @@
 //! `rondel kv range`: the keys, values or count of a range, in either direction.
 
 use super::{
-    BucketArgs, Connection, JsonNames, ObjectNames, ObjectReport, PrefixArgs, bucket_type, gave_up,
-    get::distinct, query::ATTEMPTS, stall::report_stalls,
+    BucketArgs, Connection, JsonNames, ObjectNames, ObjectReport, PrefixArgs, bucket_type, empty_result,
+    gave_up, get::distinct, query::ATTEMPTS, stall::report_stalls,
 };
 use crate::output::{Output, Report, visible};
 use anyhow::Context;
@@ -93,6 +93,13 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
     }
 
     output.report_all(options.count.then_some(RangeCount { count }))?;
+    // The last page of a range may be empty.
+    if count == 0 && options.cursor.is_none() {
+        output.note(empty_result::of_range(&request, options.bucket_type.as_deref()));
+    }
+    if options.count && request.limit == Some(0) {
+        output.note("counting stopped at --limit; leave it out to count the whole range");
+    }
     Ok(output.report_all(request.cursor.map(|cursor| NextPage { cursor }))?)
 }
 

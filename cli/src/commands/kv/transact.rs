@@ -27,6 +27,10 @@ use std::{
 const EXAMPLE: &str =
     r#"{"items":[{"op":"put","type":"TYPE","bucket":"BUCKET","key":"KEY","value":"VALUE"}]}"#;
 
+/// Ends the advice for a bucket type that is not consistent.
+pub(super) const CREATE_TYPE: &str =
+    "`rondel bucket-type create NAME consistent=true --activate` creates one";
+
 /// Arguments of `rondel kv transact`.
 #[derive(Args, Debug)]
 pub(crate) struct Options {
@@ -91,6 +95,9 @@ pub(super) fn explain(error: TransactionError) -> anyhow::Error {
     match error {
         TransactionError::Failed(error) if error.code() == Some(ErrorCode::Unsupported) => {
             with_advice(gave_up(error), "repeat the command when all nodes run this release".into())
+        }
+        TransactionError::Failed(error) if error.code() == Some(ErrorCode::WrongDataType) => {
+            with_advice(gave_up(error), format!(r#"give each item a consistent "type"; {CREATE_TYPE}"#))
         }
         TransactionError::Failed(error) => gave_up(error),
         TransactionError::Unknown { ref idempotency_key, .. } => {
