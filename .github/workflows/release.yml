@@ -12,7 +12,7 @@ jobs:
   dist:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    # The binary needs a C library at least as new as the one that it is built with.
+    # On a newer system, the binary would need a newer C library.
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v5
@@ -29,6 +29,10 @@ jobs:
         run: |
           : "${DEBFULLNAME:?set this repository variable}" "${DEBEMAIL:?set this repository variable}"
           cargo xtask dist
+      - name: Check that the archive runs on the oldest supported glibc
+        run: |
+          tar --extract --file target/dist/rondel_*.tar.gz --directory "$RUNNER_TEMP" usr/bin/rondel
+          xtask/packages/check-glibc "$RUNNER_TEMP/usr/bin/rondel"
       - uses: actions/upload-artifact@v4
         with:
           name: rondel-${{ github.ref_name }}

@@ -13,6 +13,8 @@ mod config;
 mod credentials;
 mod examples;
 mod failure;
+#[cfg(all(target_os = "linux", target_env = "gnu", not(target_feature = "crt-static")))]
+mod glibc;
 mod guesses;
 mod help;
 mod irreversible;
