@@ -11,11 +11,12 @@ use std::{
 use xtask::cargo::{root, run as show_and_run};
 
 /// Files of the repository that are installed as they are.
-const COPIES: [(&str, &str); 6] = [
+const COPIES: [(&str, &str); 7] = [
     ("deploy/systemd/rondel.toml", "etc/rondel/rondel.toml"),
     ("deploy/systemd/rondel.service", "usr/lib/systemd/system/rondel.service"),
     ("deploy/systemd/rondel.sysusers.conf", "usr/lib/sysusers.d/rondel.conf"),
     ("deploy/systemd/rondel.sysctl.conf", "usr/lib/sysctl.d/10-rondel.conf"),
+    ("deploy/debian/needrestart.conf", "etc/needrestart/conf.d/rondel.conf"),
     ("deploy/debian/lintian-overrides", "usr/share/lintian/overrides/rondel"),
     ("CHANGELOG.md", "usr/share/doc/rondel/changelog"),
 ];
@@ -78,11 +79,16 @@ pub(super) fn add_control(package: &Package, tree: &Path, libraries: &str) -> an
     )?;
     write(tree, "DEBIAN/control", control.as_bytes(), 0o644)?;
     write(tree, "DEBIAN/md5sums", (sums + "\n").as_bytes(), 0o644)?;
-    write(tree, "DEBIAN/conffiles", b"/etc/rondel/rondel.toml\n", 0o644)?;
+    write(tree, "DEBIAN/conffiles", conffiles().as_bytes(), 0o644)?;
     for script in SCRIPTS {
         write(tree, &format!("DEBIAN/{script}"), &fs::read(root.join("deploy/debian").join(script))?, 0o755)?;
     }
     Ok(())
+}
+
+/// Lists the files whose changes dpkg keeps in an upgrade.
+fn conffiles() -> String {
+    COPIES.iter().filter(|(_, to)| to.starts_with("etc/")).map(|(_, to)| format!("/{to}\n")).collect()
 }
 
 /// Writes a file with this mode regardless of the umask, in world-readable directories.
@@ -142,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_that_dpkg_keeps_is_one_that_is_installed() {
-        assert!(COPIES.iter().any(|(_, to)| *to == "etc/rondel/rondel.toml"));
+    fn dpkg_keeps_changes_to_the_files_in_etc() {
+        assert_eq!(conffiles(), "/etc/rondel/rondel.toml\n/etc/needrestart/conf.d/rondel.conf\n");
     }
 }
