@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, fs, process::Command};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/rondel");
 
-/// Renders the release `rondel` in the namespace `db`, and returns the pods' literal environment, or Helm's error.
-fn environment(values: &str) -> Result<BTreeMap<String, String>, String> {
+/// Renders the release `rondel` in the namespace `db`, or returns Helm's error.
+fn render(values: &str) -> Result<String, String> {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("values.yaml");
     fs::write(&path, values).unwrap();
@@ -17,7 +17,13 @@ fn environment(values: &str) -> Result<BTreeMap<String, String>, String> {
     if rendered.code != Some(0) {
         return Err(rendered.err);
     }
-    let (_, env) = rendered.out.split_once(" env:\n").unwrap();
+    Ok(rendered.out)
+}
+
+/// Returns the pods' literal environment, or Helm's error.
+fn environment(values: &str) -> Result<BTreeMap<String, String>, String> {
+    let rendered = render(values)?;
+    let (_, env) = rendered.split_once(" env:\n").unwrap();
     let (env, _) = env.split_once(" ports:\n").unwrap();
     let variable = |entry: &str| {
         let (name, value) = entry.split_once("name: ")?.1.split_once("value: ")?;
@@ -41,6 +47,25 @@ fn the_chart_lists_every_configuration_key() {
     keys.sort_unstable();
     let listed = fs::read_to_string(format!("{CHART}/keys.txt")).unwrap();
     assert_eq!(listed.lines().collect::<Vec<_>>(), keys, "update deploy/helm/rondel/keys.txt");
+}
+
+#[test]
+fn pods_request_half_of_their_memory_limit_by_default() {
+    if !has_helm() {
+        return;
+    }
+    for (resources, expected) in [
+        ("{}", "3Gi"),
+        ("{limits: {memory: 1Gi}}", "0.5Gi"),
+        ("{limits: {memory: 8000000000}}", "4000000000"),
+        ("{limits: null}", "1Gi"),
+        ("{requests: {memory: 5Gi}}", "5Gi"),
+    ] {
+        let rendered = render(&format!("resources: {resources}")).unwrap();
+        let (_, request) = rendered.split_once("cpu: 500m\n").unwrap();
+        let request = request.lines().next().unwrap().trim().replace('"', "");
+        assert_eq!(request, format!("memory: {expected}"), "{resources}");
+    }
 }
 
 /// A chart can read only the files in its own directory.

@@ -24,7 +24,9 @@ storage:
 # and scripts. With cgroup v2, reaching the limit kills the node together with its workers, unless the kubelet has
 # `singleProcessOOMKill: true`.
 resources:
-  requests: {cpu: 500m, memory: 1Gi}
+  requests:
+    cpu: 500m
+    memory: ""                  # half the limit if empty, since a node sizes its caches and buffers by the limit
   limits: {memory: 6Gi}
 
 # A secret with tls.crt and tls.key. Without it, the cluster's own CA issues the certificates. Nodes find each other by DNS name, so

@@ -59,3 +59,21 @@ becomes its items with commas between them. A node ignores a variable that names
 {{- define "rondel.domain" -}}
 .{{ include "rondel.name" . }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
+
+{{- /*
+Prints a node's resources. An empty memory request becomes half the limit, which covers the default caches and buffers. A fixed request
+could exceed a limit that the user has lowered.
+*/}}
+{{- define "rondel.resources" -}}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- $requests := $resources.requests | default dict }}
+{{- if eq (toJson $requests.memory) `""` }}
+  {{- $_ := set $requests "memory" "1Gi" }}
+  {{- with ($resources.limits).memory }}
+    {{- $limit := include "rondel.text" . }}
+    {{- $number := regexFind "^[0-9.]+" $limit }}
+    {{- $_ := set $requests "memory" (print (divf $number 2 | toJson) (trimPrefix $number $limit)) }}
+  {{- end }}
+{{- end }}
+{{- toYaml $resources }}
+{{- end }}

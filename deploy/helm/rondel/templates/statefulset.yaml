@@ -173,7 +173,7 @@ spec:
             periodSeconds: 2
             failureThreshold: 3
             timeoutSeconds: 3
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          resources: {{- include "rondel.resources" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/rondel}
             - {name: tmp, mountPath: /tmp}
