@@ -152,6 +152,7 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         script("openapi", built, "xtask/openapi-check", &[])?,
         script("go-client", built, "xtask/openapi/check-go", &[])?,
         script("kubernetes", built, "xtask/kubernetes/check", &[])?,
+        Step::new("dist", dist_check(built)?),
         script("python-newest", built, "client/python/check", &["--newest"])?,
         script("typescript-runtimes", built, "client/typescript/check", &["--runtimes"])?,
         script("web", built, "xtask/web/check", &[])?,
@@ -163,6 +164,16 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         steps.push(sweep("more-seeds", built, kind, done..count)?);
     }
     Ok(steps)
+}
+
+/// Packages the test build, and runs the Debian package and the container image.
+fn dist_check(built: &Artifacts) -> anyhow::Result<Command> {
+    let mut command = forward::own_command("dist")?;
+    // target/dist is for real releases.
+    command.args(["--check", "--output", "target/packages/dist", "--program"]).arg(built.program("rondel")?);
+    // The default level would take minutes for an unoptimised binary.
+    command.env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
+    Ok(command)
 }
 
 /// Simulates the seeds at these offsets from CI's first seed.

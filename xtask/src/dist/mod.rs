@@ -3,7 +3,6 @@
 //!
 //! The binary generates the man pages and shell completions. The other files are under `deploy/`.
 
-mod check;
 mod files;
 mod pgo;
 mod program;
@@ -22,8 +21,6 @@ use xtask::cargo::{root, run as show_and_run};
 /// What is needed, and the Debian package that has it.
 const TOOLS: [(&str, &str); 4] =
     [("dpkg-deb", "dpkg"), ("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils"), ("tar", "tar")];
-/// Where packages go, below the workspace's root.
-const DIST: &str = "target/dist";
 /// Packagers name themselves in the environment, as for Debian's own tools.
 const MAINTAINER: (&str, &str) = ("The Rondel maintainers", "maintainers@rondel.invalid");
 
@@ -45,7 +42,10 @@ pub(crate) struct Options {
     /// Which package of the same version this is
     #[arg(long, default_value_t = 1)]
     revision: u32,
-    /// Install, upgrade and remove the package in a Debian system of its own; this takes minutes, root and `mmdebstrap`
+    /// The folder for the packages, relative to the workspace's root
+    #[arg(long, value_name = "DIR", default_value = "target/dist")]
+    output: PathBuf,
+    /// Test the package under systemd, and the container image; this takes minutes, root and `mmdebstrap`
     #[arg(long)]
     check: bool,
 }
@@ -59,7 +59,7 @@ struct Package {
     maintainer: String,
 }
 
-/// Leaves everything in `target/dist`.
+/// Leaves everything in the output folder.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     // A static program gets no package.
     needs(if options.target.is_some() { &TOOLS[3..] } else { &TOOLS })?;
@@ -69,13 +69,13 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         (None, None) if options.pgo => pgo::build(options.base_port)?,
         (None, None) => Program::build()?,
     };
-    let dist: PathBuf = root()?.join(DIST);
+    let dist: PathBuf = root()?.join(&options.output);
     fs::create_dir_all(&dist).with_context(|| format!("cannot make {}", dist.display()))?;
     let package: PathBuf = build(&program, options.revision, &dist)?;
     if options.check {
-        let folder = tempfile::tempdir_in(&dist)?;
-        let next: PathBuf = build(&program, options.revision + 1, folder.path())?;
-        check::run(&package, &next, folder.path())?;
+        let mut check = Command::new(root()?.join("xtask/packages/check"));
+        check.arg(program.path()).arg(&package);
+        show_and_run(check)?;
     }
     println!("\npackages are in {}", dist.display());
     Ok(())

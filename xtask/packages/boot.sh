@@ -1,26 +1,23 @@
-# Boots a Debian system in namespaces of its own, without a virtual machine: `boot.sh ROOT`. Its loopback interface is all
-# the network that it has. Ends with the status that the system ends with.
+# Boots a Debian system in namespaces of its own, without a virtual machine: `boot.sh ROOT CGROUP`. It keeps the caller's network.
+# systemd groups its processes below the new group CGROUP, so that it never meets those of this machine.
 set -eu
 root=$1
 
-# systemd groups its processes. It does so below a group of ours, so that it never meets those of this machine.
 if [ "$(stat --file-system --format=%T /sys/fs/cgroup)" = cgroup2fs ]; then
-    groups=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)
     hierarchy="-t cgroup2 cgroup2 $root/sys/fs/cgroup"
 else
-    groups=/sys/fs/cgroup/systemd$(sed -n 's/^[0-9]*:name=systemd://p' /proc/self/cgroup)
     hierarchy="-t cgroup -o none,name=systemd cgroup $root/sys/fs/cgroup/systemd"
 fi
-group=$groups/rondel-dist-$$
-mkdir "$group"
-trap 'find "$group" -depth -type d -exec rmdir {} +' EXIT
+mkdir "$2"
+echo $$ > "$2/cgroup.procs"
 
-export root hierarchy group
-sh -c 'echo $$ > "$group/cgroup.procs"
-    exec unshare --mount --pid --fork --kill-child --net --uts --ipc --cgroup sh -eu' <<'END'
+export root hierarchy
+exec unshare --mount --pid --fork --kill-child --uts --ipc --cgroup sh -eu <<'END'
 mount --make-rprivate /
 mount --bind "$root" "$root"
 mount -t proc proc "$root/proc"
+# Neither systemd nor a package may change the settings of the shared kernel.
+mount --bind -o ro "$root/proc/sys" "$root/proc/sys"
 mount -t sysfs -o ro sysfs "$root/sys"
 case $hierarchy in
 *name=systemd*)
@@ -42,7 +39,6 @@ mkdir "$root/dev/shm" "$root/dev/pts"
 mount -t devpts -o newinstance,ptmxmode=0666 devpts "$root/dev/pts"
 ln -s pts/ptmx "$root/dev/ptmx"
 ln -s /proc/self/fd "$root/dev/fd"
-ip link set lo up
 cd "$root"
 mkdir -p before
 pivot_root . before
