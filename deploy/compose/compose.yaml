@@ -9,6 +9,10 @@
 #     127.0.0.1:3000               Grafana, with Rondel's panels
 #
 # The nodes find each other by name (see deploy/container/rondel-member). Only this machine and the containers can reach them.
+#
+# The nodes warn if their UDP buffers are small. A container can't raise the limits, so run this on the host:
+#
+#     sysctl -w net.core.rmem_max=4194304 net.core.wmem_max=4194304
 
 name: rondel
 
