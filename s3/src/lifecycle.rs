@@ -118,7 +118,10 @@ pub(crate) fn remove_noncurrent(head: &mut Head, rules: &[LifecycleRule], throug
                 && rule.selects(scope.key, version.object.as_ref())
                 && rule.noncurrent_days.is_some_and(|days| days_after(successor_ms, days) <= scope.passed_ms)
         };
-        if version.serial <= through && rules.iter().any(expires) && !is_exempt(head, version, scope) {
+        // A rule's marker stays current when its object is set aside.
+        let is_spared =
+            is_exempt(head, version, scope) || version.object.is_some() && record.sets_aside(version.serial);
+        if version.serial <= through && rules.iter().any(expires) && !is_spared {
             expired.push(version.serial);
         }
         successor_ms = version.modified_ms;

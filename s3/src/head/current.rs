@@ -165,7 +165,9 @@ impl Head {
         // A user has removed the version in force. What a lifecycle rule removes stays in force, and so hides older versions.
         let is_removed = before.version_by_serial(record.serial).is_some()
             && self.version_by_serial(record.serial).is_none();
-        if is_removed && !command.is_lifecycle {
+        let is_withdrawn =
+            !command.is_lifecycle && (is_removed || self.uncovers_older_version(before, record)?);
+        if is_withdrawn {
             record = record.revised(self.predecessor(record.serial)?);
             is_decided = true;
         }
@@ -176,6 +178,14 @@ impl Head {
             *outcome = Outcome::Done;
         }
         Ok(is_decided)
+    }
+
+    /// Whether the command has removed a lifecycle rule's marker whose object is gone, while an older version remains.
+    fn uncovers_older_version(&self, before: &Self, record: CurrentRecord) -> Result<bool, Failure> {
+        let marker = before.version(None).filter(|current| current.is_expiry_marker());
+        let is_uncovered = marker.is_some_and(|marker| self.version_by_serial(marker.serial).is_none())
+            && !self.versions.iter().any(|version| record.shows(version));
+        Ok(is_uncovered && record == before.current_record() && self.predecessor(record.serial)?.is_some())
     }
 
     /// Returns the record in force after another is offered. One that names a newer object waits for that object, because

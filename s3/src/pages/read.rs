@@ -173,8 +173,9 @@ impl Store {
         needs: RecallNeeds,
     ) -> Result<Vec<Recall>, Error> {
         let in_force = head.current_record().serial;
+        let current = head.version(None).map(Version::serial);
         let mut lacks_predecessor = needs.is_delete
-            && needs.subjects[0].is_none_or(|serial| serial == in_force)
+            && needs.subjects[0].is_none_or(|serial| serial == in_force || Some(serial) == current)
             && head.predecessor(in_force).is_err();
 
         let mut recalls = Vec::new();

@@ -69,6 +69,18 @@ fn lifecycle_rules_spare_an_object_that_is_set_aside() {
 }
 
 #[test]
+fn lifecycle_rules_spare_an_object_that_is_set_aside_below_their_marker() {
+    run("east put 2; east send 2; west expire 2; east delete by id 2; east send 0; west cleans up;
+         west holds 2");
+}
+
+#[test]
+fn deleting_the_marker_of_an_expired_object_uncovers_an_older_one() {
+    run("east put 2; east put 4; east send 4; east expire 4; east cleans up; east lacks 4;
+         east delete by id 5; east shows 2; settle; west shows 2");
+}
+
+#[test]
 fn a_deleted_object_does_not_return_after_its_marker_has_expired() {
     run("east put 2; east delete 4; east send 4; west cleans up; west lacks 4; east send 2;
          west shows nothing");
