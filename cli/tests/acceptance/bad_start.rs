@@ -16,7 +16,7 @@ const NOBODY: u32 = 65_534;
 fn wrong_words_on_the_command_line_are_answered_with_the_right_ones() {
     rondel(["dev", "--nodez", "4"]).fails(2, &["unexpected argument '--nodez'", "'--nodes'"]);
     rondel(["kv", "putt", "b", "k"]).fails(2, &["unrecognized subcommand 'putt'", "'put'"]);
-    rondel(["kv", "put", "b"]).fails(2, &["<KEY>", "Usage"]);
+    rondel(["kv", "put", "b"]).fails(2, &["<KEY>", "rondel kv put BUCKET KEY"]);
     rondel(["kv", "get", "b", "k", "--r", "most"]).fails(2, &["--r", "most"]);
     let json = rondel(["kv", "get", "b", "--format", "json"]).fails(2, &[]);
     assert!(crate::harness::json(&json)["error"]["advice"].is_string(), "{json}");
