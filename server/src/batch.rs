@@ -4,10 +4,12 @@
 //! and fair queuing apply to each key. An outcome of `Ok(None)` means "ask again": the item has had no effect.
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use rondel_core::env::Env;
 use rondel_kv::Fetched;
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
 };
 
 /// The most bytes of objects in a response, unless it has only one.
@@ -18,6 +20,8 @@ const READS_AT_FIRST: usize = 8;
 const READS_MAX: usize = 64;
 /// The bytes that a sibling, or an entry of its metadata, takes in a response besides its content.
 const ENTRY_BYTES: usize = 64;
+/// The least time that finished reads of independent callers wait for the next one.
+const STRAGGLER_WAIT_MIN: Duration = Duration::from_millis(25);
 
 /// The outcome of an item; `Ok(None)` if the client must send it again.
 pub(crate) type Outcome<T, E> = Result<Option<T>, E>;
@@ -63,23 +67,45 @@ impl ResponseBudget {
 
 /// Runs reads that share `budget`, and returns their outcomes in order. Reads whose objects are unlikely to fit are not
 /// started.
+///
+/// With a `straggler_clock`, the reads belong to independent callers, so the slow ones are abandoned once others have
+/// finished. The wait grows with the batch's age, so that a busy node does not take its own slowness for that of a key.
 pub(crate) async fn read_all<I, T, E, F: Future<Output = Outcome<T, E>>>(
     items: Vec<I>,
     budget: &ResponseBudget,
+    straggler_clock: Option<&Env>,
     read: impl Fn(I) -> F,
 ) -> Vec<Outcome<T, E>> {
     let mut outcomes: Vec<_> = items.iter().map(|_| Ok(None)).collect();
     let mut waiting = items.into_iter().enumerate();
     let mut running = FuturesUnordered::new();
     let mut window = READS_AT_FIRST;
+    let clock = straggler_clock.map(|env| (env, env.now()));
+    let mut has_results = false;
+
     loop {
         while running.len() < window
             && let Some((index, item)) = waiting.next()
         {
             running.push(numbered(index, read(item)));
         }
-        let Some((index, outcome)) = running.next().await else { return outcomes };
-        outcomes[index] = outcome;
+
+        let next = match clock {
+            Some((env, began)) => {
+                let wait = env.now().saturating_duration_since(began).max(STRAGGLER_WAIT_MIN);
+                env.timeout(wait, running.next()).await.ok()
+            }
+            None => Some(running.next().await),
+        };
+        match next {
+            Some(Some((index, outcome))) => {
+                outcomes[index] = outcome;
+                has_results = true;
+            }
+            // The first reads may all be slow, and must not keep the others from starting.
+            None if !has_results => {}
+            Some(None) | None => return outcomes,
+        }
         window = (window + READS_AT_FIRST).min(READS_MAX).min(budget.objects_left());
     }
 }

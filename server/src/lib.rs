@@ -18,6 +18,7 @@ pub mod feeds;
 pub mod gateway;
 mod guard;
 pub mod http;
+mod impairment;
 pub mod interfaces;
 mod ledger;
 mod limits;

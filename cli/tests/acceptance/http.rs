@@ -311,6 +311,16 @@ fn escaped_dots_name_a_key_only_on_request() {
     });
 }
 
+#[test]
+fn an_escaped_path_names_the_same_key() {
+    with_node(|node| {
+        let mut http = Http::connect(node.http());
+        assert_eq!(http.put("/escaped/buckets/b/keys/a~2Bb~2F~2E~2E~7E", &[], "escaped").status, 204);
+
+        assert_eq!(http.get("/buckets/b/keys/a%2Bb%2F..~").text(), "escaped");
+    });
+}
+
 fn with_node(test: impl FnOnce(&Node)) {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);

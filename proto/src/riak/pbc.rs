@@ -135,6 +135,25 @@ pub fn decode_passed_ms(payload: &[u8]) -> Option<u64> {
     <ServerTimeExtension as prost::Message>::decode(payload).ok()?.passed_ms
 }
 
+/// Another extension of `RpbGetServerInfoResp`.
+#[derive(prost::Message)]
+struct ImpairmentExtension {
+    #[prost(string, optional, tag = "102")]
+    impairment: Option<String>,
+}
+
+/// Encodes the field of `RpbGetServerInfoResp` that tells why clients should prefer another node, if they should.
+#[must_use]
+pub fn encode_impairment(impairment: Option<&str>) -> Vec<u8> {
+    prost::Message::encode_to_vec(&ImpairmentExtension { impairment: impairment.map(str::to_owned) })
+}
+
+/// Reads that reason from the payload of an `RpbGetServerInfoResp`. Riak and earlier releases send none.
+#[must_use]
+pub fn decode_impairment(payload: &[u8]) -> Option<String> {
+    <ImpairmentExtension as prost::Message>::decode(payload).ok()?.impairment
+}
+
 /// Rondel's extension of [`RpbErrorResp`], which is released and can't get the field.
 #[derive(prost::Message)]
 struct ErrorExtension {

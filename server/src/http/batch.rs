@@ -130,7 +130,8 @@ async fn get_all(
     let keys = json::keys(&received).map_err(invalid)?;
     let budget = &ResponseBudget::default();
     let read = |key| get(asked, Get { key, ..template.clone() }, budget);
-    let outcomes = read_all(keys.clone(), budget, read).await;
+    let straggler_clock = asked.query.is_true("merged").then_some(&asked.http.env);
+    let outcomes = read_all(keys.clone(), budget, straggler_clock, read).await;
     Ok(respond(results(asked, Operation::Get, began, &keys, outcomes)))
 }
 

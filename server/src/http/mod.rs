@@ -54,6 +54,7 @@ use super::{
     admission::ReadWindows,
     connection_limit::ConnectionLimit,
     guard::Guard,
+    impairment::ImpairmentCache,
     interfaces::{ListenerContext, Node, Serve},
     operations::Server,
 };
@@ -136,6 +137,7 @@ pub struct Http {
     metrics: HttpMetrics,
     budget: Arc<Budget>,
     reads: ReadWindows,
+    impairment: ImpairmentCache,
     stats: Arc<stats::Stats>,
     /// Ends long polls at shutdown. [`Http::serve`] sets it.
     stop: watch::Receiver<bool>,
@@ -158,6 +160,7 @@ impl Http {
             stats: stats::Stats::new(&env, Box::new(read_metrics)),
             server: Server::new(node),
             reads: ReadWindows::new(&env),
+            impairment: ImpairmentCache::default(),
             stop: watch::channel(false).1,
             env,
             limits,

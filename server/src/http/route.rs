@@ -31,12 +31,16 @@ use rondel_proto::riak::{
 };
 use std::{borrow::Cow, pin::pin};
 
+/// Under this prefix a path has `~` in place of `%`, so a reverse proxy finds nothing to decode or normalize.
+const ESCAPED_PREFIX: &str = "/escaped/";
+
 /// Handles one request.
 pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Request<Incoming>) -> Response {
     let began = http.env.now();
     let (head, body) = request.into_parts();
     let mut body = Upload::new(&head.headers, body);
     let path = path_of(&head.uri);
+    let is_escaped = head.uri.path().starts_with(ESCAPED_PREFIX);
     let resource = Resource::of(&path);
     let operation = Operation::of(resource.as_ref(), &head.method);
     let route = Route::of(resource, &path);
@@ -75,6 +79,13 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
     if response.status() == StatusCode::SERVICE_UNAVAILABLE {
         super::error_code::insert_causes(response.headers_mut(), &http.cluster);
     }
+    if let Some(impairment) = http.impairment.get(&http.cluster, began) {
+        response.headers_mut().insert("x-rondel-impaired", HeaderValue::from_static(impairment));
+    }
+    // An earlier release answers each escaped path with 404, which a client must not take for a missing key.
+    if is_escaped {
+        response.headers_mut().insert("x-rondel-escaped", HeaderValue::from_static("true"));
+    }
     browsers::confine(&mut response, has_login);
     body.finish(http).await;
 
@@ -102,6 +113,10 @@ pub(super) async fn answer(http: &Http, met: &ConnectionIdentity, request: Reque
 /// `dots=escaped` a client writes those names as `~.` and `~..`.
 /// Riak reads `+` as a space. Under the prefix `/v1` it is a plus sign, as in RFC 3986.
 fn path_of(uri: &Uri) -> Cow<'_, str> {
+    if let Some(rest) = uri.path().strip_prefix(ESCAPED_PREFIX) {
+        return format!("/{}", rest.replace('~', "%")).into();
+    }
+
     let path: Cow<'_, str> =
         match uri.path().strip_prefix("/v1").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
             Some(rest) => rest.replace('+', "%2B").into(),

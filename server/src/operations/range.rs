@@ -127,7 +127,7 @@ impl Server {
 
         let mut objects = Vec::new();
         for (index, outcome) in
-            read_all((0..matches.len()).collect(), budget, read).await.into_iter().enumerate()
+            read_all((0..matches.len()).collect(), budget, None, read).await.into_iter().enumerate()
         {
             match outcome {
                 Ok(Some((object, meter))) if index == objects.len() => objects.push(object.metered(meter)),

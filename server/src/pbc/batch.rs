@@ -49,7 +49,7 @@ fn outcome(result: &RondelBatchResult) -> Outcome {
 pub(super) async fn run(service: &KvService, who: &Principal, request: RondelBatchReq) -> RondelBatchResp {
     let budget = &ResponseBudget::default();
     let get = |item: Bytes| async move { service.get_within(who, decode(item)?, Some(budget)).await };
-    let gets = read_all(request.gets, budget, get).await;
+    let gets = read_all(request.gets, budget, None, get).await;
     let puts = request.puts.into_iter().map(keyed).collect();
     let puts = write_all(puts, |(item, number)| put(service, who, item, number, budget, request.bulk)).await;
     let mut response = RondelBatchResp::default();

@@ -318,6 +318,7 @@ impl<'a, S: PbService> Connection<'a, S> {
                     &service.server_info(),
                     self.shared.listeners.get(),
                     self.shared.env.passed_ms(),
+                    service.impairment(),
                 );
             }
             Code::RpbGetClientIdReq => self.put(&RpbGetClientIdResp { client_id: self.client_id.clone() })?,

@@ -205,6 +205,10 @@ impl PbService for KvService {
         }
     }
 
+    fn impairment(&self) -> Option<&'static str> {
+        crate::impairment::impairment(&self.server.node().cluster)
+    }
+
     async fn get(&self, who: &Principal, request: RpbGetReq) -> Result<RpbGetResp, RiakError> {
         self.get_within(who, request, None).await?.ok_or(RiakError::TooLarge)
     }

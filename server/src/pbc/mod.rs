@@ -65,6 +65,11 @@ pub trait PbService: Send + Sync + 'static {
     /// Returns the node's name and server version.
     fn server_info(&self) -> RpbGetServerInfoResp;
 
+    /// Returns why clients should prefer another node, if they should.
+    fn impairment(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Reads an object.
     fn get(
         &self,

@@ -1,4 +1,5 @@
-//! The response to `RpbGetServerInfoReq`, with Rondel's extensions for listeners and time. Riak's clients skip them.
+//! The response to `RpbGetServerInfoReq`, with Rondel's extensions for listeners, time and impairment. Riak's clients skip
+//! them.
 
 use bytes::{BufMut as _, BytesMut};
 use prost::Message;
@@ -34,14 +35,20 @@ pub(super) fn put(
     response: &RpbGetServerInfoResp,
     listeners: BTreeMap<String, SocketAddr>,
     passed_ms: u64,
+    impairment: Option<&str>,
 ) {
     let pair = |(name, address): (String, SocketAddr)| RpbPair {
         key: name.into(),
         value: Some(address.to_string().into()),
     };
     let extension = ServerInfoExtension { listeners: listeners.into_iter().map(pair).collect() };
-    let payload =
-        [response.encode_to_vec(), extension.encode_to_vec(), pbc::encode_passed_ms(passed_ms)].concat();
+    let payload = [
+        response.encode_to_vec(),
+        extension.encode_to_vec(),
+        pbc::encode_passed_ms(passed_ms),
+        pbc::encode_impairment(impairment),
+    ]
+    .concat();
 
     out.put_u32(u32::try_from(1 + payload.len()).expect("a node has only a few listeners"));
     out.put_u8(Code::RpbGetServerInfoResp.number());
@@ -57,7 +64,7 @@ mod tests {
         let response = RpbGetServerInfoResp { node: Some("n".into()), server_version: None };
         let listeners = BTreeMap::from([("pb".to_owned(), "0.0.0.0:1".parse().unwrap())]);
         let mut out = BytesMut::new();
-        put(&mut out, &response, listeners.clone(), 7);
+        put(&mut out, &response, listeners.clone(), 7, None);
 
         let frame = pbc::take_frame(&mut out, 100).unwrap().unwrap();
         assert!(out.is_empty());
@@ -67,5 +74,14 @@ mod tests {
         assert_eq!(decode_listeners(&frame.payload[..3]), Some(BTreeMap::new()));
         assert_eq!(decode_listeners(&frame.payload[..9]), None);
         assert_eq!(pbc::decode::<RpbGetServerInfoResp>(frame.payload).unwrap(), response);
+    }
+
+    #[test]
+    fn an_impairment_reads_back() {
+        let mut out = BytesMut::new();
+        put(&mut out, &RpbGetServerInfoResp::default(), BTreeMap::new(), 7, Some("minority"));
+
+        let frame = pbc::take_frame(&mut out, 100).unwrap().unwrap();
+        assert_eq!(pbc::decode_impairment(&frame.payload).as_deref(), Some("minority"));
     }
 }

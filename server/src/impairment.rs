@@ -1,0 +1,49 @@
+//! Tells clients when another node would serve them better than this one.
+//!
+//! A node that is cut off from its peers still answers for ordinary keys, but with stale values. So its clients can't
+//! tell from errors alone.
+
+use rondel_core::{Cluster, node::ReplicaFault};
+use std::{
+    sync::{Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+/// Each response asks, and the failure detector is slower than this.
+const CACHED_FOR: Duration = Duration::from_millis(250);
+
+/// The latest verdict on this node, and when it was reached.
+#[derive(Default)]
+pub(crate) struct ImpairmentCache(Mutex<Option<(Instant, Option<&'static str>)>>);
+
+impl ImpairmentCache {
+    /// As [`impairment`], from at most [`CACHED_FOR`] ago.
+    pub(crate) fn get(&self, cluster: &Cluster, now: Instant) -> Option<&'static str> {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, verdict)) = cache.filter(|(reached, _)| now < *reached + CACHED_FOR) {
+            return verdict;
+        }
+
+        let verdict = impairment(cluster);
+        *cache = Some((now, verdict));
+        verdict
+    }
+}
+
+/// Returns `minority` if this node reaches no majority of the members, or the fault for which it stores no writes.
+pub(crate) fn impairment(cluster: &Cluster) -> Option<&'static str> {
+    // The health of the replicas takes a pass over the ring.
+    if cluster.operator().member_faults().is_empty() {
+        return None;
+    }
+
+    let impaired = cluster.operator().replica_health().impaired;
+    let own = impaired.iter().find(|member| member.name == cluster.name() && member.fault.stops_writes());
+    if let Some(own) = own {
+        return Some(own.fault.name());
+    }
+
+    let down = impaired.iter().filter(|member| member.fault == ReplicaFault::Down).count();
+    let members = cluster.route_members(crate::http::LISTENER).len();
+    (2 * down >= members).then_some("minority")
+}
