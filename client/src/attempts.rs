@@ -164,14 +164,13 @@ impl Attempts {
         let is_limit_zero = self.waiter.is_some() && cause.is_throttled();
         let is_refusal = matches!(cause, ConnectionError::Server(_));
         let owner = self.owners.pop_front();
-        if !is_refusal && !cause.is_final() {
-            match owner.as_ref().zip(self.router.as_ref()) {
-                Some((owner, router)) => {
-                    owner.has_failed();
-                    router.refresh_soon();
-                }
-                None => self.host().has_failed(),
+        match owner.as_ref().zip(self.router.as_ref()) {
+            Some((owner, router)) if !cause.is_final() => {
+                owner.record_error(&cause);
+                router.refresh_soon();
             }
+            Some(_) => {}
+            None => self.host().record_error(&cause),
         }
         // A connection to an owner that had already broken does not use up an attempt.
         if owner.is_some() && matches!(cause, ConnectionError::Unsent) {
@@ -192,7 +191,7 @@ impl Attempts {
         }
         let hosts = self.servers.hosts().len();
         if owner.is_none() {
-            self.current = (self.current + 1) % hosts;
+            self.current = self.servers.preferred_from(self.current + 1);
         }
         // There are as many attempts as seeds before the first wait. Routing does not shorten the time that retries span.
         if self.number as usize >= hosts {

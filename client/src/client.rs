@@ -290,6 +290,21 @@ mod tests {
     }
 
     #[test]
+    fn a_server_is_avoided_once_a_caller_has_given_up_on_it() {
+        run(async {
+            let frozen = TestServer::start(|_| Some(Vec::new())).await;
+            let healthy = TestServer::start(its_name).await;
+            let options = Options { timeout: Duration::from_secs(3_600), ..Options::default() };
+            let bucket = Client::with_options([&frozen.address, &healthy.address], options).bucket("b");
+
+            runtime::timeout(Duration::from_millis(60), bucket.get("k")).await.unwrap_err();
+            for _ in 0..4 {
+                runtime::timeout(Duration::from_secs(60), bucket.get("k")).await.unwrap().unwrap();
+            }
+        });
+    }
+
+    #[test]
     fn refusals_are_tried_again_if_that_is_asked_for_and_may_help() {
         run(async {
             for (text, despite_refusals, tries) in
@@ -429,8 +444,7 @@ mod tests {
                 assert!(matches!(error.cause, ConnectionError::TooLong(_)) && !error.is_unknown(), "{error}");
                 assert_eq!(error.attempts, 1);
             }
-            let avoided = client.servers.hosts()[0].is_avoided();
-            assert!(!avoided, "the server is as good as before");
+            assert_eq!(client.servers.hosts()[0].monitor.health().rank(), crate::health::Rank::Up);
         });
     }
 

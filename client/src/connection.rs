@@ -125,6 +125,12 @@ impl Connection {
         Ok(pbc::decode(payload)?)
     }
 
+    /// Returns whether the server asks clients to prefer another.
+    pub(crate) async fn is_impaired(&mut self) -> Result<bool, ConnectionError> {
+        let payload = self.call_empty(Code::RpbGetServerInfoReq, Code::RpbGetServerInfoResp).await?;
+        Ok(pbc::decode_impairment(&payload).is_some())
+    }
+
     /// Returns a Unix time in milliseconds that has certainly passed, by the cluster's clocks. Use it to delete by age.
     /// Riak and earlier releases report none.
     ///

@@ -4,21 +4,17 @@ use crate::{
     connection::Connection,
     error::ConnectionError,
     line::{Expected, Line},
+    monitor::Monitor,
     routing::Dialer,
     runtime,
 };
 use bytes::Bytes;
-use std::{
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::{Duration, Instant},
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicUsize, Ordering},
 };
 use tokio::sync::Semaphore;
 
-/// How long an unreachable server is tried last.
-const AVOID: Duration = Duration::from_secs(2);
 /// The most commits, and the most turns, that have a connection of their own. Both fit into 1,024 file descriptors.
 const WAITERS_MAX: usize = 128;
 /// How many of those connections a host keeps while they are idle.
@@ -40,14 +36,14 @@ pub(crate) struct Servers {
 impl Servers {
     pub(crate) fn new(addresses: Vec<String>, dialer: Dialer, spread: bool) -> Self {
         let dialer = Arc::new(dialer);
-        let host = |address| Host {
+        let host = |address: String| Host {
+            monitor: Monitor::new(&address, &dialer),
             address,
             dialer: dialer.clone(),
             lines: Mutex::default(),
             spare_lines: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             idle: Mutex::default(),
-            failed_at: Mutex::default(),
         };
         Self {
             hosts: addresses.into_iter().map(host).collect(),
@@ -67,12 +63,21 @@ impl Servers {
         &self.hosts
     }
 
-    /// Returns the host for the next request, avoiding those that were recently unreachable.
+    /// Returns the host for the next request.
     pub(crate) fn choose(&self) -> usize {
         let first = if self.spread { self.next.fetch_add(1, Ordering::Relaxed) } else { 0 };
-        let mut turn = (0..self.hosts.len()).map(|step| first.wrapping_add(step) % self.hosts.len());
-        let begin = turn.clone().next().unwrap_or(0);
-        turn.find(|host| !self.hosts[*host].is_avoided()).unwrap_or(begin)
+        self.preferred_from(first)
+    }
+
+    /// Returns the first of the most preferred hosts, in the circle that begins at `first`.
+    pub(crate) fn preferred_from(&self, first: usize) -> usize {
+        if self.hosts.len() == 1 {
+            return 0;
+        }
+
+        let now = runtime::now();
+        let circle = (0..self.hosts.len()).map(|step| first.wrapping_add(step) % self.hosts.len());
+        circle.min_by_key(|host| self.hosts[*host].monitor.poll(now)).unwrap_or(0)
     }
 }
 
@@ -87,7 +92,7 @@ pub(crate) struct Host {
     turn: tokio::sync::Mutex<()>,
     /// Idle exclusive connections.
     idle: Mutex<Vec<Connection>>,
-    failed_at: Mutex<Option<Instant>>,
+    pub(crate) monitor: Arc<Monitor>,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -97,11 +102,14 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Host {
     /// Sends a request on a shared connection, and returns the payload of its response.
     pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
-        let line = match self.line() {
-            Some(line) => line,
-            None => runtime::timeout(self.dialer.timeout, self.one_more()).await??,
+        let request = async {
+            let line = match self.line() {
+                Some(line) => line,
+                None => runtime::timeout(self.dialer.timeout, self.one_more()).await??,
+            };
+            line.ask(frame, want, self.dialer.timeout).await
         };
-        line.ask(frame, want, self.dialer.timeout).await
+        self.monitor.observe(request).await
     }
 
     /// As [`Host::ask`], for a request that may wait for a key. On a shared connection it could block the key's holder.
@@ -113,7 +121,7 @@ impl Host {
                 Line::over(connection.into_socket())
             }
         };
-        let answer = line.ask(frame, want, self.dialer.timeout).await;
+        let answer = self.monitor.observe(line.ask(frame, want, self.dialer.timeout)).await;
 
         let mut spare = lock(&self.spare_lines);
         if !line.is_broken() && spare.len() < SPARE_LINES_MAX {
@@ -167,14 +175,12 @@ impl Host {
         }
     }
 
-    /// Marks the host as unreachable for a while, and discards its pooled connections.
-    pub(crate) fn has_failed(&self) {
-        *lock(&self.failed_at) = Some(runtime::now());
-        lock(&self.idle).clear();
-        lock(&self.spare_lines).clear();
-    }
-
-    pub(crate) fn is_avoided(&self) -> bool {
-        lock(&self.failed_at).is_some_and(|at| at.elapsed() < AVOID)
+    /// Counts a failed attempt against the host, and discards its idle connections if it was unreachable.
+    pub(crate) fn record_error(&self, cause: &ConnectionError) {
+        self.monitor.record_error(cause);
+        if cause.code().is_none() && !cause.is_final() {
+            lock(&self.idle).clear();
+            lock(&self.spare_lines).clear();
+        }
     }
 }

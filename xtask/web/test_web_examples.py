@@ -24,7 +24,7 @@ from dev_cluster import PACKAGE, REPOSITORY, DevCluster, dev_cluster, eventually
 import rondel
 
 #: Each key gets its own thread. The examples take it from the query string, so any text reaches the client.
-KEYS = ["ann", "bo", "cy", "di", "ed", "flo", "guest-17", "guest_18"]
+KEYS = ["ann", "bo", "cy", "di", "ed+shop@example.com", "+4930123456", "guest-17", "guest_18"]
 
 #: Each example's directory and command.
 EXAMPLES = {

@@ -44,6 +44,8 @@ class FakeNode(ThreadingHTTPServer):
         self.url = f"http://{self.address}"
         self.answer = answer
         self.calls: list[Call] = []
+        #: Further headers of each response.
+        self.headers: dict[str, str] = {}
         threading.Thread(target=self.serve_forever, args=[0.01]).start()
 
     def server_close(self) -> None:
@@ -82,6 +84,8 @@ class FakeHandler(BaseHTTPRequestHandler):
         self.send_header("X-Rondel-Error", code)
         self.send_header("X-Rondel-Outcome-Unknown", "false")
         self.send_header("Content-Length", str(len(body)))
+        for name, value in self.server.headers.items():
+            self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body)
 

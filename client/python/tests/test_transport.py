@@ -21,8 +21,13 @@ SEEN = rondel.Context("AA==")
 
 @pytest.fixture(autouse=True)
 def prompt_background_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("START_DELAY_S", "PROBE_INTERVAL_S", "DISCOVERY_INTERVAL_S"):
-        monkeypatch.setattr(f"rondel._nodes.{name}", 0)
+    for name in (
+        "_nodes.START_DELAY_S",
+        "_nodes.DISCOVERY_INTERVAL_S",
+        "_health.PROBE_INTERVAL_S",
+        "_health.HOLD_S",
+    ):
+        monkeypatch.setattr(f"rondel.{name}", 0)
 
 
 def gather(*calls: Any) -> list[Any]:
@@ -71,7 +76,7 @@ def test_an_invalid_call_does_not_fail_its_batch(cluster: DevCluster, name: str)
 
 def test_a_burst_of_writes_to_one_key_succeeds(cluster: DevCluster, name: str) -> None:
     bucket = rondel.connect_async(cluster.urls, timeout=120).bucket(name)
-    assert not any(gather(*(bucket.set("key", number) for number in range(120))))
+    assert not any(gather(*(bucket.set("key", number) for number in range(3000))))
 
 
 def test_each_put_of_a_lost_batch_is_repeated_alone_and_unchanged(start_node: StartNode) -> None:

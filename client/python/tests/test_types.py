@@ -51,6 +51,34 @@ def test_a_dataclass_is_stored_as_plain_json(client: rondel.Client, name: str) -
         client.bucket(name, model=Person).update("k", lambda person: person)
 
 
+class Account(pydantic.BaseModel):
+    balance: int = pydantic.Field(default=0, serialization_alias="creditBalance")
+    password_hash: str = pydantic.Field(default="", exclude=True)
+    token: pydantic.SecretStr | None = None
+
+
+@pytest.mark.parametrize("fields", [{"balance": 50}, {"password_hash": "x1"}, {"token": "t0ken"}])
+def test_a_field_that_would_not_read_back_is_refused(client: rondel.Client, fields: dict[str, Any]) -> None:
+    with pytest.raises(TypeError, match=f"value.{next(iter(fields))} would not read back"):
+        client.bucket("b", model=Account).set("k", Account(**fields))
+
+
+def test_nested_models_with_defaults_are_stored(client: rondel.Client, name: str) -> None:
+    class Team(pydantic.BaseModel):
+        accounts: list[Account]
+
+    teams = client.bucket(name, model=Team)
+    teams.set("k", Team(accounts=[Account()]))
+    assert teams.update("k", lambda team: team).accounts[0].balance == 0
+
+
+@pytest.mark.parametrize("content_type", ["application/json", "text/plain; charset=utf-16"])
+def test_bytes_from_an_update_read_back(bucket: rondel.Bucket, content_type: str) -> None:
+    bucket.set("k", "pending", content_type=content_type)
+    bucket.update("k", lambda _: b"\x89PNG")
+    assert [entry and entry.value for entry in bucket.get_many(["k"])] == [b"\x89PNG"]
+
+
 def test_transactions_use_the_model(client: rondel.Client, name: str) -> None:
     families = client.bucket(name, type="strong", model=list[Person])
     family = [Person(bornOn=date(1984, 1, 1))]

@@ -240,7 +240,18 @@ impl Router {
             _ => {}
         }
         state.ring = Some(Arc::new(Ring::new(response, known, &self.dialer).map_err(invalid)?));
+        self.record_listing(response);
         Ok(())
+    }
+
+    /// Avoids the seeds that the cluster calls unavailable. A server that is cut off calls all the others so.
+    fn record_listing(&self, response: &RondelRingResp) {
+        let unavailable: Vec<_> = response.members.iter().filter(|member| !member.available).collect();
+        let is_trusted = 2 * unavailable.len() < response.members.len();
+        for seed in self.seeds.hosts() {
+            let is_listed = unavailable.iter().any(|member| member.address == seed.address);
+            seed.monitor.health().record_listing(!(is_trusted && is_listed));
+        }
     }
 }
 

@@ -9,7 +9,9 @@ use crate::{
     Backoff,
     connection::Connection,
     error::ConnectionError,
+    health::Rank,
     line::{Expected, Line},
+    monitor::Monitor,
     runtime,
     servers::lock,
     socket::Login,
@@ -46,6 +48,7 @@ pub(super) struct Pool {
     address: String,
     lineage: Bytes,
     dialer: Arc<Dialer>,
+    monitor: Arc<Monitor>,
     state: Mutex<State>,
 }
 
@@ -70,11 +73,16 @@ impl Route {
     /// Sends a request on the least busy connection, and returns the payload of its response.
     pub(crate) async fn ask(&self, frame: Bytes, want: Expected) -> Result<Bytes, ConnectionError> {
         let line = self.0.line().ok_or(ConnectionError::Unsent)?;
-        line.ask(frame, want, self.0.dialer.timeout).await
+        self.0.monitor.observe(line.ask(frame, want, self.0.dialer.timeout)).await
     }
 
-    /// Stops using the member until a new connection to it succeeds. Requests in flight keep their connections.
-    pub(crate) fn has_failed(&self) {
+    /// Counts a failed attempt against the member. If that was unreachable, later requests need a new connection.
+    pub(crate) fn record_error(&self, cause: &ConnectionError) {
+        self.0.monitor.record_error(cause);
+        if cause.code().is_some() {
+            return;
+        }
+
         let mut state = lock(&self.0.state);
         state.lines.clear();
         state.retry_at = Some(runtime::now() + BACKOFF.pause_after(1));
@@ -83,8 +91,13 @@ impl Route {
 
 impl Pool {
     pub(super) fn new(address: &str, lineage: &Bytes, dialer: &Arc<Dialer>) -> Arc<Self> {
-        let (address, lineage, dialer) = (address.to_owned(), lineage.clone(), dialer.clone());
-        Arc::new(Self { address, lineage, dialer, state: Mutex::default() })
+        Arc::new(Self {
+            address: address.to_owned(),
+            lineage: lineage.clone(),
+            dialer: dialer.clone(),
+            monitor: Monitor::new(address, dialer),
+            state: Mutex::default(),
+        })
     }
 
     pub(super) fn address(&self) -> &str {
@@ -95,8 +108,16 @@ impl Pool {
         lock(&self.state).lines.iter().any(|line| !line.is_broken())
     }
 
-    /// Returns the number of requests in flight. Without a connection it returns `None`, and starts to open one.
+    /// Returns the number of requests in flight. For a member that is avoided it returns `None`. So it does without a
+    /// connection, and starts to open one.
     pub(super) fn load(self: &Arc<Self>) -> Option<usize> {
+        // The ring tells when a member is cut off, so only those that are avoided need probes.
+        let rank = self.monitor.health().rank();
+        if rank != Rank::Up {
+            self.monitor.poll(runtime::now());
+            return None;
+        }
+
         let mut state = lock(&self.state);
         state.lines.retain(|line| !line.is_broken());
         if state.lines.is_empty() {

@@ -260,7 +260,7 @@ fn an_increment_that_an_owner_may_have_applied_is_not_repeated() {
         lock(&mock.script).dead.insert(first);
         let error = mock.client.typed_bucket("default", "b").counter("k").add(1).await.unwrap_err();
         assert!(error.is_unknown() && error.host == mock.addresses[first], "{error}");
-        assert_eq!(lock(&mock.script).writes, []);
+        assert!(lock(&mock.script).writes.is_empty());
     });
 }
 

@@ -50,7 +50,7 @@ export class BatchRoute {
 
     this.target = path + queryString({ path, query });
     this.effect = verb === "get" ? "read" : "idempotent";
-    this.#request = { method: "POST", path, query, feature };
+    this.#request = { method: "POST", path, query, feature, effect: this.effect };
     this.#list = verb === "get" || verb === "touch" ? "keys" : "items";
     this.#verb = verb;
   }
@@ -69,6 +69,7 @@ export class BatchRoute {
     takeItems: () => BatchItem[],
     deadline: Deadline,
     attempts: WriteAttempts | undefined,
+    isMerged = false,
   ): Promise<ItemResult[]> {
     let items: string[] = [];
     const body = (): string => {
@@ -76,7 +77,11 @@ export class BatchRoute {
       return `{"${this.#list}":[${items.join()}]}`;
     };
 
-    const { json } = await endpoint.send({ body, attempts, ...this.#request }, deadline);
+    // With `merged`, the node postpones a slow read instead of letting the others wait for it.
+    const request = { body, attempts, ...this.#request };
+    if (isMerged && this.effect === "read") request.query = { ...request.query, merged: true };
+
+    const { json } = await endpoint.send(request, deadline);
     const results = (json as { results?: WireResult[] } | undefined)?.results;
     if (results?.length !== items.length) throw invalidResponse(endpoint.url, "lacks a result for each key");
 

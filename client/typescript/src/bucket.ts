@@ -14,8 +14,9 @@ import {
 } from "./content.js";
 import type { CallOptions, Deadline } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
-import { ConflictError, onlyResult, positiveInteger, RondelError } from "./errors.js";
+import { asResult, ConflictError, hasCode, onlyResult, positiveInteger, RondelError } from "./errors.js";
 import { stringifyJson } from "./json.js";
+import type { Access, Place } from "./key-order.js";
 import {
   listKeys,
   queryIndex,
@@ -37,6 +38,7 @@ import {
   WRITE_OPTIONS,
 } from "./options.js";
 import { BucketRange, type RangeOptions } from "./range.js";
+import { checkRoundTrip, keepUnknownFields } from "./round-trip.js";
 import {
   DELETED,
   hasSameValue,
@@ -123,7 +125,7 @@ export class Bucket<T = unknown> {
     this.type = options.type ?? "default";
     this.#transport = transport;
     this.#path = bucketPath(this.type, name);
-    this.#objects = new ObjectStore(transport, this.#path, { ...options.quorums });
+    this.#objects = new ObjectStore(transport, this.type, this.#path, { ...options.quorums });
     this.#options = options;
   }
 
@@ -131,7 +133,8 @@ export class Bucket<T = unknown> {
   async get(key: ByteString, options: CallOptions = {}): Promise<Entry<T> | null> {
     checkGetOptions(options);
 
-    const object = await this.#objects.get(key, this.#transport.deadline(options));
+    const deadline = this.#transport.deadline(options);
+    const object = await this.#inOrder([key], "read", deadline, () => this.#objects.get(key, deadline));
     if (object instanceof RondelError) throw object;
 
     return this.#resolve(key, object).entry;
@@ -143,9 +146,18 @@ export class Bucket<T = unknown> {
 
     const content = encodeContent(this.encode(value), options);
     const deadline = this.#transport.deadline(options);
-    if (options.context !== undefined) return this.#write(key, content, options.context, options, deadline);
+    const { context } = options;
+    if (context !== undefined) {
+      return this.#inOrder([key], "write", deadline, () => this.#write(key, content, context, options, deadline));
+    }
 
-    return { token: tokenOf(onlyResult(await this.#setBatch([{ key, content }], ttlOf(options), deadline))) };
+    // In a consistent bucket each set must run, since it returns a token of its own.
+    const access = this.#transport.ordinaryTypes.has(this.type) ? "overwrite" : "write";
+    const ttl = ttlOf(options);
+    const overwrite = async (): Promise<WriteResult> => ({
+      token: tokenOf(onlyResult(await this.#setBatch([{ key, content }], ttl, deadline))),
+    });
+    return this.#transport.keyOrder.run([this.#queueOf(key)], access, deadline, overwrite, { token: undefined });
   }
 
   /**
@@ -166,19 +178,21 @@ export class Bucket<T = unknown> {
     checkOptions(options, [...WRITE_OPTIONS, "default"]);
     const deadline = this.#transport.deadline(options);
 
-    const attempt = async (): Promise<{ value: T } | ConflictError> => {
+    const attempt = async (place: Place): Promise<{ value: T } | ConflictError> => {
       const object = onlyResult(await this.#objects.read([key], false, deadline));
       const { entry, stored } = this.#resolve(key, object);
 
       // `change` may modify its argument, so each run gets its own copy of the default.
-      const value = await change(entry ? entry.value : this.#copy(options.default));
+      const current = entry ? entry.value : this.#copy(options.default);
+      const value = await place.runNesting(() => change(current));
 
       // Outside the `try`, so that a ConflictError of another call inside `change` is not mistaken for this write's.
       const content = this.encodeUpdate(key, value, options, stored);
 
       // The new value would inherit an expiry that has passed. Only a node's clock can confirm that.
       const seemsExpired = Number(content.expires_at_ms ?? Infinity) <= Date.now();
-      if (seemsExpired && onlyResult(await this.#objects.read([key], true, deadline)).status === 404) return attempt();
+      if (seemsExpired && onlyResult(await this.#objects.read([key], true, deadline)).status === 404)
+        return attempt(place);
 
       try {
         await this.#write(key, content, object.vclock, options, deadline);
@@ -189,7 +203,10 @@ export class Bucket<T = unknown> {
       }
     };
 
-    return (await this.#transport.updateQueues.run(`${this.#path}/${identityOf(key)}`, deadline, attempt)).value;
+    const { value } = await this.#inOrder([key], "write", deadline, (place) =>
+      this.#transport.updateQueues.run(this.#queueOf(key), deadline, () => attempt(place)),
+    );
+    return value;
   }
 
   /** Deletes the key's value and siblings, if it has any. A concurrent write survives. */
@@ -198,18 +215,17 @@ export class Bucket<T = unknown> {
 
     const deadline = this.#transport.deadline(options);
     const { context } = options;
-    if (context === undefined) onlyResult(await this.#deleteBatch([key], deadline));
-    else onlyResult(await this.#objects.delete([{ key, context }], deadline));
+    const remove = (): Promise<ObjectResult[]> =>
+      context === undefined ? this.#deleteBatch([key], deadline) : this.#objects.delete([{ key, context }], deadline);
+    onlyResult(await this.#inOrder([key], "write", deadline, remove));
   }
 
   /** Lets the key's value expire `ttlSeconds` from now. Returns false if it has no value. */
   async touch(key: ByteString, ttlSeconds: number, options: CallOptions = {}): Promise<boolean> {
     checkArgument("ttlSeconds", ttlSeconds, "a number");
-    return this.#objects.touch(
-      key,
-      positiveInteger("ttlSeconds", ttlSeconds),
-      this.#transport.checkedDeadline(options),
-    );
+    const ttl = positiveInteger("ttlSeconds", ttlSeconds);
+    const deadline = this.#transport.checkedDeadline(options);
+    return this.#inOrder([key], "write", deadline, () => this.#objects.touch(key, ttl, deadline));
   }
 
   /**
@@ -229,8 +245,10 @@ export class Bucket<T = unknown> {
     const content = encodeContent(this.encode(value), options);
     const deadline = this.#transport.deadline(options);
 
-    await this.#requireConsistent(expected, deadline);
-    return this.#write(key, content, expected?.context, options, deadline);
+    return this.#inOrder([key], "write", deadline, async () => {
+      await this.#requireConsistent(expected, deadline);
+      return this.#write(key, content, expected?.context, options, deadline);
+    });
   }
 
   /**
@@ -255,8 +273,10 @@ export class Bucket<T = unknown> {
     checkArgument("the expected version", expected, "an object");
     const deadline = this.#transport.checkedDeadline(options);
 
-    await this.#requireConsistent(expected, deadline);
-    const { status } = onlyResult(await this.#objects.delete([{ key, context: expected.context }], deadline));
+    const { status } = await this.#inOrder([key], "write", deadline, async () => {
+      await this.#requireConsistent(expected, deadline);
+      return onlyResult(await this.#objects.delete([{ key, context: expected.context }], deadline));
+    });
     if (status === 404) throw new ConflictError("the key has no value");
   }
 
@@ -282,10 +302,16 @@ export class Bucket<T = unknown> {
     checkOptions(options, [...ADD_OPTIONS, ...CALL_OPTIONS, "idempotencyKey"]);
 
     const item = encodeAdd({ type: this.type, bucket: toWire(this.name), key: toWire(key) }, by, options);
-    if (options.idempotencyKey === undefined) return addAlone(this.#transport, item, this.#transport.deadline(options));
+    const deadline = this.#transport.deadline(options);
 
-    const { sums } = await commitItems(this.#transport, [item], options);
-    return sums[0] ?? null;
+    // Adds of one sign commute, even with bounds: only which of them fail depends on their order.
+    return this.#inOrder([key], by > 0 ? "add" : "subtract", deadline, async () => {
+      if (options.idempotencyKey === undefined) return addAlone(this.#transport, item, deadline);
+
+      const timeoutMs = Math.max(1, Math.ceil(deadline.remainingMs));
+      const { sums } = await commitItems(this.#transport, [item], { ...options, timeoutMs });
+      return sums[0] ?? null;
+    });
   }
 
   /** Reads any number of keys, and returns a result for each, in order. */
@@ -296,12 +322,11 @@ export class Bucket<T = unknown> {
     checkArgument("keys", keys, "a list of keys");
     checkGetOptions(options);
 
-    const results = [];
-    for (const batch of batches([...keys])) {
-      const objects = await this.#objects.read(batch, false, this.#transport.deadline(options));
-      results.push(...zip(batch, objects).map(([key, object]) => this.#readResult(key, object)));
-    }
-    return results;
+    const listed = [...keys];
+    const objects = await this.#inBatches(listed, listed, "read", options, (batch, deadline) =>
+      this.#objects.read(batch, false, deadline),
+    );
+    return zip(listed, objects).map(([key, object]) => this.#readResult(key, object));
   }
 
   /**
@@ -324,18 +349,14 @@ export class Bucket<T = unknown> {
     const distinctKeys = new Set(writes.map(({ key }) => identityOf(key)));
     if (distinctKeys.size < writes.length) throw new TypeError("setMany takes each key only once");
 
-    const results: KeyResult<WriteResult>[] = [];
-    for (const batch of batches(writes)) {
-      const outcomes = await this.#setBatch(batch, ttlOf(options), this.#transport.deadline(options), options.bulk);
-      for (const [{ key }, outcome] of zip(batch, outcomes)) {
-        results.push(
-          outcome instanceof RondelError
-            ? { ok: false, key, error: outcome }
-            : { ok: true, key, token: tokenOf(outcome) },
-        );
-      }
-    }
-    return results;
+    const ttl = ttlOf(options);
+    const keys = writes.map(({ key }) => key);
+    const outcomes = await this.#inBatches(writes, keys, "write", options, (batch, deadline) =>
+      this.#setBatch(batch, ttl, deadline, options.bulk),
+    );
+    return zip(keys, outcomes).map(([key, outcome]) =>
+      outcome instanceof RondelError ? { ok: false, key, error: outcome } : { ok: true, key, token: tokenOf(outcome) },
+    );
   }
 
   /** Like `delete` for any number of keys. It is not atomic, and returns a result for each key, in order. */
@@ -345,16 +366,14 @@ export class Bucket<T = unknown> {
 
     const listed = [...keys];
     const distinct = new Map(listed.map((key) => [identityOf(key), key]));
-    const errors = new Map<string, RondelError>();
-    for (const batch of batches([...distinct.values()])) {
-      for (const [key, outcome] of zip(batch, await this.#deleteBatch(batch, this.#transport.deadline(options)))) {
-        if (outcome instanceof RondelError) errors.set(identityOf(key), outcome);
-      }
-    }
+    const outcomes = await this.#inBatches([...distinct.values()], listed, "write", options, (batch, deadline) =>
+      this.#deleteBatch(batch, deadline),
+    );
 
+    const outcomeOf = new Map(zip([...distinct.keys()], outcomes));
     return listed.map((key) => {
-      const error = errors.get(identityOf(key));
-      return error ? { ok: false, key, error } : { ok: true, key };
+      const error = outcomeOf.get(identityOf(key));
+      return error instanceof RondelError ? { ok: false, key, error } : { ok: true, key };
     });
   }
 
@@ -403,7 +422,11 @@ export class Bucket<T = unknown> {
 
   /** @internal */
   encode(value: T): unknown {
-    return this.#options.codec ? this.#options.codec.encode(value) : value;
+    const { codec } = this.#options;
+    const encoded = codec ? codec.encode(value) : value;
+    if (codec ?? (typeof encoded === "object" && !(encoded instanceof Uint8Array)))
+      checkRoundTrip(value, encoded, this.#options);
+    return encoded;
   }
 
   /** @internal */
@@ -412,7 +435,36 @@ export class Bucket<T = unknown> {
     if (stored && encoded instanceof Uint8Array && !options.contentType && !this.#readsAsBytes(key, stored)) {
       throw new TypeError("an update that turns text or JSON into bytes needs a contentType");
     }
-    return encodeContent(encoded, options, stored);
+    return encodeContent(stored ? keepUnknownFields(value, encoded, stored, this.#options) : encoded, options, stored);
+  }
+
+  #queueOf(key: ByteString): string {
+    return `${this.#path}/${identityOf(key)}`;
+  }
+
+  #inOrder<R>(keys: ByteString[], access: Access, deadline: Deadline, call: (place: Place) => Promise<R>): Promise<R> {
+    const queues = keys.map((key) => this.#queueOf(key));
+    return this.#transport.keyOrder.run(queues.length > 1 ? [...new Set(queues)] : queues, access, deadline, call);
+  }
+
+  /** Runs each batch of `items` with its own deadline, after the earlier calls on `keys`. */
+  async #inBatches<I>(
+    items: I[],
+    keys: ByteString[],
+    access: Access,
+    options: CallOptions,
+    run: (batch: I[], deadline: Deadline) => Promise<ObjectResult[]>,
+  ): Promise<ObjectResult[]> {
+    const runAll = async (): Promise<ObjectResult[]> => {
+      const results = [];
+      for (const batch of batches(items)) results.push(...(await run(batch, this.#transport.deadline(options))));
+      return results;
+    };
+
+    return this.#inOrder(keys, access, this.#transport.deadline(options), runAll).catch((error: unknown) => {
+      const failure = asResult(error);
+      return items.map(() => failure);
+    });
   }
 
   /** Copies through the codec, if there is one, since a structured clone loses an object's class. */
@@ -451,7 +503,7 @@ export class Bucket<T = unknown> {
     options: WriteOptions,
     deadline: Deadline,
   ): Promise<WriteResult> {
-    const settings = { ttl: ttlOf(options), isConditional: this.#isKnownConsistent };
+    const settings = { ttl: ttlOf(options) };
     const written = onlyResult(await this.#objects.write([{ key, content, context }], settings, deadline));
     return { token: tokenOf(written) };
   }
@@ -462,9 +514,7 @@ export class Bucket<T = unknown> {
     deadline: Deadline,
     bulk?: boolean,
   ): Promise<ObjectResult[]> {
-    return this.#overwrite(writes, true, deadline, (ready) =>
-      this.#objects.write(ready, { ttl, bulk, isConditional: this.#isKnownConsistent }, deadline),
-    );
+    return this.#overwrite(writes, true, deadline, (ready) => this.#objects.write(ready, { ttl, bulk }, deadline));
   }
 
   #deleteBatch(keys: ByteString[], deadline: Deadline): Promise<ObjectResult[]> {
@@ -498,7 +548,7 @@ export class Bucket<T = unknown> {
 
       for (const [{ index }, written] of zip(ready, await send(ready))) results[index] = written;
 
-      pending = pending.filter(({ index }) => results[index] instanceof ConflictError);
+      pending = pending.filter(({ index }) => hasLostRace(results[index]));
       if (pending.length === 0 || !(await deadline.backOff(conflicts))) return results;
     }
   }
@@ -576,7 +626,12 @@ function pairsOf<T>(entries: Iterable<readonly [ByteString, T]> | Record<string,
 
 /** Returns text that is equal for equal keys, whether they are strings or bytes. */
 function identityOf(key: ByteString): string {
-  return toBuffer(key).toString("latin1");
+  return typeof key === "string" && /^[ -~]*$/.test(key) ? key : toBuffer(key).toString("latin1");
+}
+
+/** Whether other writers came first. A new context covers their values. */
+function hasLostRace(result: ObjectResult | undefined): boolean {
+  return hasCode(result, "conflict") || hasCode(result, "too_many_siblings");
 }
 
 function* batches<I>(items: I[]): Generator<I[]> {

@@ -44,6 +44,12 @@ export function pathSegment(name: ByteString, role: string): string {
   return characters.replace(/[^\w.-]/g, (byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
 }
 
+/** Returns a form of the path that no reverse proxy alters, if a proxy may decode one of its names into another. */
+export function escapedPath(path: string): string | undefined {
+  if (!/%([01].|2[35bf]|3[bf]|5c|7e)/.test(path)) return undefined;
+  return `/escaped${path.replaceAll("/~..", "/%2e%2e").replaceAll("/~.", "/%2e").replaceAll("%", "~")}`;
+}
+
 export function bucketPath(type: string, bucket: ByteString): string {
   return `/types/${pathSegment(type, "a bucket type")}/buckets/${pathSegment(bucket, "a bucket's name")}`;
 }

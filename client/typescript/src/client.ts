@@ -77,7 +77,13 @@ export class Client {
     checkOptions(options, ["type", ...CALL_OPTIONS]);
 
     const path = `/types/${pathSegment(options.type ?? "default", "a bucket type")}/buckets`;
-    const request: HttpRequest = { method: "GET", path, query: { buckets: true }, isLongRunning: true };
+    const request: HttpRequest = {
+      method: "GET",
+      path,
+      query: { buckets: true },
+      isLongRunning: true,
+      isWaiting: true,
+    };
 
     const { json } = await this.#transport.request("read", request, this.#transport.deadline(options));
     return (json as { buckets: WireBytes[] }).buckets.map(fromWire);
@@ -177,7 +183,13 @@ export class Client {
     checkOptions(options, CALL_OPTIONS);
 
     const timeoutMs = options.timeoutMs ?? (job.timeout ?? 60_000) + JOB_GRACE_MS;
-    const request: HttpRequest = { method: "POST", path: "/mapred", body: stringifyJson(job), isLongRunning: true };
+    const request: HttpRequest = {
+      method: "POST",
+      path: "/mapred",
+      body: stringifyJson(job),
+      isLongRunning: true,
+      isWaiting: true,
+    };
 
     const { json } = await this.#transport.request(
       "read",

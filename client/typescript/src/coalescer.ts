@@ -41,7 +41,7 @@ interface Group {
 const CALLS_MAX = 64;
 /** Keeps a body within the 1 MiB that proxies commonly allow, and within the server's limit of JSON values. */
 const CHARACTERS_MAX = 256 * 1024;
-/** Reads are hedged this long after they were sent. Any call is hedged once half of its time is gone. */
+/** Reads are hedged this long after they were sent, since an earlier release postpones no slow item. */
 const READ_HEDGE_MS = 1000;
 
 export class Coalescer {
@@ -55,6 +55,8 @@ export class Coalescer {
 
   /** Returns the item's final result. */
   submit(route: BatchRoute, item: BatchItem, deadline: Deadline): Promise<ObjectResult> {
+    if (!this.#transport.mergesCalls) return sendAlone(this.#transport, route, item, deadline, route.newAttempts());
+
     let group = this.#open.get(route.target);
     if (!group || group.calls.length === CALLS_MAX || group.characters + item.json.length > CHARACTERS_MAX) {
       group = { route, calls: [], characters: 0 };
@@ -109,7 +111,7 @@ class SharedRequest {
 
     let results: ItemResult[];
     try {
-      results = await this.#route.send(this.#transport.membership.next(), takeItems, deadline, this.#attempts);
+      results = await this.#route.send(this.#transport.membership.next(), takeItems, deadline, this.#attempts, true);
     } catch (error) {
       // A final refusal of the whole batch may be due to one item, so it counts for none.
       const failure = error instanceof RondelError ? error : invalidResponse(this.#route.target, "is malformed", error);
@@ -155,7 +157,9 @@ class SharedRequest {
     const nowMs = performance.now();
     let nextMs = Infinity;
     for (const call of this.#calls) {
-      const dueMs = Math.min(this.#hedgeAllAtMs, (this.#startMs + call.deadline.endMs) / 2);
+      // A write's own loop discards the shared result, so it starts only once the call can't wait for that.
+      const halfTimeMs = (this.#startMs + call.deadline.endMs) / 2;
+      const dueMs = this.#route.effect === "read" ? Math.min(this.#hedgeAllAtMs, halfTimeMs) : call.deadline.endMs;
       if (dueMs <= nowMs || call.deadline.signal?.aborted) this.#startOwnLoop(call);
       else nextMs = Math.min(nextMs, dueMs);
     }

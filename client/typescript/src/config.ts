@@ -2,10 +2,12 @@
 
 import { existsSync, readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
+import { debuglog } from "node:util";
 import type { ByteString } from "./bytes.js";
 import { FetchConnection, UndiciConnection, type Connector } from "./connection.js";
 import { resolveCredentials, variable, type Credentials } from "./credentials.js";
 import { configError, positiveInteger } from "./errors.js";
+import type { Logger } from "./health.js";
 import { checkOptions } from "./options.js";
 import { readProfile, type Profile } from "./profiles.js";
 import { tlsFetch, type Fetch } from "./tls-fetch.js";
@@ -30,6 +32,10 @@ export interface ConnectOptions {
   maxConnections?: number;
   /** Also uses the cluster's other members. Default: true, unless there is a `proxy`, a `fetch`, or a URL with a path. */
   discover?: boolean;
+  /** Whether concurrent gets, and puts, may share a request. Default: true. */
+  merge?: boolean;
+  /** Learns of failovers. Default: standard error, if `NODE_DEBUG` names `rondel`. */
+  logger?: Logger;
   /** The URL of an HTTP proxy. Variables such as `HTTP_PROXY` are ignored. */
   proxy?: string;
   /** Sends the requests, and is then responsible for TLS and proxies. */
@@ -44,6 +50,8 @@ export interface Config {
   hasLogin: boolean;
   maxConnections: number;
   discover: boolean;
+  merge: boolean;
+  logger: Logger;
   connector: Connector;
 }
 
@@ -52,8 +60,20 @@ const DEFAULT_ADDRESS = "127.0.0.1:8098";
 const LOGIN_OPTIONS = ["profile", "user", "password", "ca", "certificate"];
 const OTHER_LISTENERS = ["RONDEL_HOSTS", "RONDEL_ADMIN"];
 
+const debugLog = debuglog("rondel");
+
 export function resolveConfig(given: string | readonly string[] | undefined, options: ConnectOptions): Config {
-  checkOptions(options, [...LOGIN_OPTIONS, "timeoutMs", "attempts", "maxConnections", "discover", "proxy", "fetch"]);
+  checkOptions(options, [
+    ...LOGIN_OPTIONS,
+    "timeoutMs",
+    "attempts",
+    "maxConnections",
+    "discover",
+    "merge",
+    "logger",
+    "proxy",
+    "fetch",
+  ]);
   if (given !== undefined && options.profile) throw configError("pass either URLs or a profile");
 
   const profile = given === undefined ? selectProfile(options.profile) : undefined;
@@ -77,8 +97,14 @@ export function resolveConfig(given: string | readonly string[] | undefined, opt
     hasLogin,
     maxConnections: positiveInteger("maxConnections", options.maxConnections ?? 32),
     discover: options.discover ?? isDirect,
+    merge: options.merge ?? true,
+    logger: options.logger ?? { warn: debug, info: debug },
     connector: chooseConnector(options, credentials),
   };
+}
+
+function debug(message: string): void {
+  debugLog("%s", message);
 }
 
 /** A profile is used whole or not at all, so that its credentials go only to its own nodes. */

@@ -124,6 +124,9 @@ export class FetchConnection implements Connection {
 
 /** Looks in a list of alternating names and values. Most responses never need their headers decoded. */
 function findHeader(fields: Buffer[], name: string): string | null {
-  const at = fields.findIndex((field, index) => index % 2 === 0 && field.toString("latin1").toLowerCase() === name);
+  const at = fields.findIndex(
+    (field, index) =>
+      index % 2 === 0 && field.length === name.length && field.toString("latin1").toLowerCase() === name,
+  );
   return at < 0 ? null : (fields[at + 1]?.toString("latin1") ?? null);
 }

@@ -11,7 +11,8 @@ import type { CallOptions, Deadline } from "./deadline.js";
 import type { HttpRequest } from "./endpoint.js";
 import { hasCode, RondelError } from "./errors.js";
 import { stringifyJson } from "./json.js";
-import { CALL_OPTIONS, checkArgument, checkOptions, CONTEXT_OPTIONS, QUORUMS } from "./options.js";
+import type { Access } from "./key-order.js";
+import { checkArgument, checkOptions, CONTEXT_OPTIONS, QUORUMS } from "./options.js";
 import type { Transport } from "./transport.js";
 
 export interface DataTypeOptions {
@@ -79,13 +80,10 @@ export abstract class DataType {
 
   /** Deletes the whole value. */
   async delete(options: CallOptions = {}): Promise<void> {
-    checkOptions(options, CALL_OPTIONS);
-
+    const deadline = this.#transport.checkedDeadline(options);
     try {
-      await this.#transport.request(
-        "non-idempotent",
-        this.#request("DELETE", "keys"),
-        this.#transport.deadline(options),
+      await this.#inOrder("write", deadline, () =>
+        this.#transport.request("non-idempotent", this.#request("DELETE", "keys"), deadline),
       );
     } catch (error) {
       if (!hasCode(error, "not_found")) throw error;
@@ -94,7 +92,8 @@ export abstract class DataType {
 
   /** @internal */
   protected fetch(options: CallOptions): Promise<Partial<Snapshot<unknown>>> {
-    return this.#fetch(this.#transport.checkedDeadline(options));
+    const deadline = this.#transport.checkedDeadline(options);
+    return this.#inOrder("read", deadline, () => this.#fetch(deadline));
   }
 
   /** @internal */
@@ -104,15 +103,20 @@ export abstract class DataType {
     const deadline = this.#transport.deadline(options);
     const whole = build(true);
     const additions = build(false);
-    const hasRemovals = stringifyJson([whole]) !== stringifyJson([additions]);
-    const context = options.context ?? (hasRemovals ? (await this.#fetch(deadline)).context : undefined);
+    const text = stringifyJson([whole]);
+    const hasRemovals = text !== stringifyJson([additions]);
 
-    // A missing key has no context and nothing to remove, and the server would refuse the removals.
-    const operation = context === undefined ? additions : whole;
-    if (!operation) return;
+    // The assignments of a register don't commute.
+    await this.#inOrder(hasRemovals || text.includes('"assign":') ? "write" : "add", deadline, async () => {
+      const context = options.context ?? (hasRemovals ? (await this.#fetch(deadline)).context : undefined);
 
-    const request = { ...this.#request("POST", "datatypes"), body: stringifyJson({ ...operation, context }) };
-    await this.#transport.request("non-idempotent", request, deadline);
+      // A missing key has no context and nothing to remove, and the server would refuse the removals.
+      const operation = context === undefined ? additions : whole;
+      if (!operation) return;
+
+      const request = { ...this.#request("POST", "datatypes"), body: stringifyJson({ ...operation, context }) };
+      await this.#transport.request("non-idempotent", request, deadline);
+    });
   }
 
   /** @internal */
@@ -120,8 +124,15 @@ export abstract class DataType {
     const query = { ...this.#quorums, returnbody: true };
     const request = { ...this.#request("POST", "datatypes"), query, body: stringifyJson(operation) };
 
-    const { json } = await this.#transport.request("non-idempotent", request, this.#transport.checkedDeadline(options));
+    const deadline = this.#transport.checkedDeadline(options);
+    const { json } = await this.#inOrder("add", deadline, () =>
+      this.#transport.request("non-idempotent", request, deadline),
+    );
     return (json as Snapshot<unknown>).value;
+  }
+
+  #inOrder<R>(access: Access, deadline: Deadline, call: () => Promise<R>): Promise<R> {
+    return this.#transport.keyOrder.run([`${this.#bucketPath}/${this.#keySegment}`], access, deadline, call);
   }
 
   async #fetch(deadline: Deadline): Promise<Partial<Snapshot<unknown>>> {

@@ -1,14 +1,18 @@
-/** One node's HTTP listener. It sends a request once, and tracks whether the node is alive. */
+/** One node's HTTP listener. It sends a request once, and records what the outcome says of the node. */
 
 import { performance } from "node:perf_hooks";
 import type { WriteAttempts } from "./attempts.js";
+import { escapedPath } from "./bytes.js";
 import type { Config } from "./config.js";
 import type { Connection, RawRequest, RawResponse } from "./connection.js";
 import { onAbort, pause, type Deadline, type PoolName } from "./deadline.js";
 import { RondelError } from "./errors.js";
+import { Health, type ProbeResult } from "./health.js";
 import { invalidResponse, networkError, responseError } from "./http-errors.js";
 import { parseJson } from "./json.js";
 import { ConnectionPool } from "./pool.js";
+import { PROBE_TIMEOUT_MS, StallDetector, type PendingRequest } from "./stalls.js";
+import type { Effect } from "./transport.js";
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -24,6 +28,10 @@ export interface HttpRequest {
   attempts?: WriteAttempts;
   /** Whether a live node may take the whole deadline, rather than leave half of it for another node. */
   isLongRunning?: boolean;
+  /** Whether the request runs a job, or waits at the node for something, so that a second one would not be quicker. */
+  isWaiting?: boolean;
+  /** Default: a write that may be repeated. */
+  effect?: Effect;
   /** What a node lacks if it does not know the path. */
   feature?: string;
   /** What the bucket type must be created with, such as `datatype=set`. */
@@ -39,17 +47,9 @@ export interface HttpResponse {
 /** The body of `GET /members`. */
 export interface WireMembers {
   cluster: string;
-  members: ({ address?: unknown } | null)[];
+  members: ({ address?: unknown; available?: unknown } | null)[];
 }
 
-/** Codes that describe the node rather than the request. */
-const NODE_FAULTS = new Set(["unavailable", "overloaded", "disk_full", "timeout", "quorum_unmet"]);
-/** How long a node with such a fault is used only as a last resort. */
-const AVOID_MS = 10_000;
-/** A node is probed after this much silence, and counts as frozen if the probe takes as long. */
-const PROBE_MS = 1500;
-/** The least time between the probes of a node that is down. */
-const PROBE_INTERVAL_MS = 1000;
 /** Commits and turns may have this many connections, so that a few hot keys can't occupy all. */
 const COMMIT_CONNECTIONS = 64;
 
@@ -57,26 +57,22 @@ export class Endpoint {
   readonly url: string;
   /** The cluster to which a discovered node must belong. A seed has none. */
   readonly cluster: string | undefined;
-  /** Whether there is another node to try. */
-  canFailOver = false;
-  /** Whether a connection has failed, and no request or probe has succeeded since. */
-  isDown = false;
+  readonly health: Health;
+  /** The other nodes that the client knows. */
+  peers: Endpoint[] = [];
   /** Whether the latest probe has found something other than `cluster` at this address. */
   isForeign = false;
-  failedAtMs = 0;
+  readonly #stalls = new StallDetector(this);
   readonly #config: Config;
   readonly #origin: string;
   readonly #basePath: string;
   readonly #pools: Record<PoolName, ConnectionPool>;
-  #avoidUntilMs = 0;
-  /** Infinity while a probe runs. */
-  #probeDueMs = 0;
-  /** Counts responses, and probes that did not end in silence. */
-  #signsOfLife = 0;
+  #isProbing = false;
 
   constructor(url: string, config: Config, cluster?: string) {
     this.url = url;
     this.cluster = cluster;
+    this.health = new Health(url, config.logger);
     this.#config = config;
     this.#origin = new URL(url).origin;
     this.#basePath = url.slice(this.#origin.length);
@@ -90,28 +86,25 @@ export class Endpoint {
     };
   }
 
-  /** Returns whether the node should get requests. If it is down, this starts a probe when one is due. */
-  checkHealth(nowMs: number): boolean {
-    if (this.isDown && nowMs >= this.#probeDueMs) void this.#probe();
-    return !this.isDown && nowMs >= this.#avoidUntilMs;
-  }
-
-  /** Avoids the node for a while if it is to blame for `error`, and returns that. */
+  /** Counts the error of a request or of an item against the node, if that may be to blame, and returns it. */
   noteError(error: RondelError): RondelError {
-    if (NODE_FAULTS.has(error.code)) {
-      this.failedAtMs = performance.now();
-      this.#avoidUntilMs = this.failedAtMs + AVOID_MS;
-    }
+    // A proxy's 5xx tells that it has no answer from its node.
+    const code = error.code === "http_error" && error.outcomeUnknown ? "unavailable" : error.code;
+    this.health.recordRefusal(performance.now(), code);
     return error;
   }
 
   async send(request: HttpRequest, deadline: Deadline): Promise<HttpResponse> {
-    const response = await this.#exchange(request, deadline);
-    this.#signsOfLife += 1;
+    const escaped = escapedPath(request.path);
+    let response = await this.#exchange(escaped ? { ...request, path: escaped } : request, deadline);
+    if (escaped && response.status === 404 && !response.headers.get("x-rondel-escaped")) {
+      // An earlier release lacks escaped paths, and has done nothing.
+      response = await this.#exchange(request, deadline);
+    }
+
+    this.health.recordAnswer(performance.now(), response.headers.get("x-rondel-impaired"));
     if (response.status >= 300) throw this.noteError(responseError(this.url, request, response, this.#config.hasLogin));
 
-    this.isDown = false;
-    this.#avoidUntilMs = 0;
     try {
       return { headers: response.headers, json: response.text === "" ? undefined : parseJson(response.text) };
     } catch (cause) {
@@ -121,12 +114,52 @@ export class Endpoint {
 
   /** Asks for the cluster's members in the background. Returns undefined after any failure. */
   async members(authorization?: string): Promise<WireMembers | undefined> {
-    return parseMembers(await this.#getInBackground("/members", authorization));
+    const headers = { ...(authorization !== undefined && { authorization }) };
+    return parseMembers(await this.sendInBackground({ method: "GET", path: "/members", headers }, PROBE_TIMEOUT_MS));
   }
 
-  /** Waits for a connection and a response, until the call is aborted, its time is up, or the node is frozen. */
+  /** Asks the node whether it can serve, unless a probe is under way. */
+  async probe(timeoutMs = PROBE_TIMEOUT_MS): Promise<void> {
+    if (this.#isProbing) return;
+
+    this.#isProbing = true;
+    const response = await this.sendInBackground({ method: "GET", path: "/ping", headers: {} }, timeoutMs);
+    const impairment = response?.headers.get("x-rondel-impaired");
+    let result: ProbeResult = impairment ? "impaired" : "passed";
+    if (!response || response.status >= 500) result = "failed";
+
+    // The address of a discovered node may have passed to another cluster.
+    if (result !== "failed" && this.cluster !== undefined) {
+      const listing = await this.members();
+      this.isForeign = listing !== undefined && listing.cluster !== this.cluster;
+      if (listing?.cluster !== this.cluster) result = "failed";
+    }
+
+    // A node that refuses may be finishing its requests before it stops.
+    const nowMs = performance.now();
+    const isStalled = response === undefined || impairment === "minority" || impairment === "disk-hung";
+    if (isStalled) this.#stalls.stalledAtMs = nowMs;
+    this.health.recordProbe(nowMs, result);
+    this.#isProbing = false;
+  }
+
+  /**
+   * Uses a connection of its own, since a frozen node holds all those of the pool. Returns null if that fails, and
+   * undefined after the timeout.
+   */
+  async sendInBackground(request: RawRequest, timeoutMs: number): Promise<RawResponse | null | undefined> {
+    const connection = this.#config.connector(this.#origin, true);
+    const answer = connection.send({ ...request, path: this.#basePath + request.path }).catch(() => null);
+    const response = await Promise.race([answer, pause(timeoutMs, undefined, false)]);
+
+    connection.close();
+    return response as RawResponse | null | undefined;
+  }
+
+  /** Waits for a connection and a response, until the call is aborted, its time is up, or the node is stalled. */
   #exchange(request: HttpRequest, deadline: Deadline): Promise<RawResponse> {
     const pool = this.#pools[deadline.pool];
+    const pending: PendingRequest = { request, deadline, beganAtMs: performance.now(), sent: undefined, sentAtMs: 0 };
 
     return new Promise((resolve, reject) => {
       let connection: Connection | undefined;
@@ -135,6 +168,7 @@ export class Endpoint {
       const end = (result: RawResponse | RondelError): void => {
         if (hasEnded) return;
         hasEnded = true;
+        pending.sent = undefined;
         stopWatching();
         stopListening?.();
 
@@ -147,24 +181,32 @@ export class Endpoint {
 
       const start = (acquired: Connection): void => {
         connection = acquired;
-        acquired.send(this.#encode(request)).then(end, (cause: unknown) => {
-          if (!hasEnded) end(this.#markDown(networkError(this.url, cause, acquired.mayHaveSent)));
-        });
+        const sent = this.#encode(request);
+        pending.sent = sent;
+        pending.sentAtMs = performance.now();
+
+        acquired
+          .send(this.#basePath ? { ...sent, path: this.#basePath + sent.path } : sent)
+          .then(end, (cause: unknown) => {
+            if (hasEnded) return;
+
+            const error = networkError(this.url, cause, acquired.mayHaveSent);
+            this.health.recordFailure(performance.now(), error.code);
+            end(error);
+          });
       };
 
-      const stopWatching = this.#watch(
-        request,
-        deadline,
-        () => connection !== undefined,
-        () => {
-          const reason = connection ? "no response in time" : "no connection became free in time (see maxConnections)";
-          const details = { retryable: true, outcomeUnknown: connection?.mayHaveSent };
-          const error = new RondelError("timeout", `${this.url}: ${reason}`, details);
-          end(connection ? this.#markDown(error) : error);
-        },
-      );
+      const stopWatching = this.#watch(pending, () => {
+        if (connection) this.#recordTimeout(pending);
+
+        const reason = connection ? "no response in time" : "no connection became free in time (see maxConnections)";
+        const details = { retryable: true, outcomeUnknown: connection?.mayHaveSent };
+        end(new RondelError("timeout", `${this.url}: ${reason}`, details));
+      });
 
       const stopListening = onAbort(deadline.signal, (cause) => {
+        if (connection && deadline.pool !== "polls")
+          this.health.recordCancellation(performance.now(), pending.sentAtMs);
         end(new RondelError("aborted", "the call was aborted", { outcomeUnknown: connection?.mayHaveSent, cause }));
       });
 
@@ -172,23 +214,13 @@ export class Endpoint {
     });
   }
 
-  /** Calls `giveUp` when the attempt's time is up, or the node is frozen. Returns the cleanup. */
-  #watch(request: HttpRequest, deadline: Deadline, hasStarted: () => boolean, giveUp: () => void): () => void {
-    const tickMs = Math.min(PROBE_MS, deadline.totalMs / 4);
-    let shareMs = request.isLongRunning ? Infinity : deadline.totalMs / 2;
-    let signsOfLife = this.#signsOfLife;
-    let silentTicks = 0;
-
-    const schedule = (): NodeJS.Timeout => setTimeout(tick, Math.ceil(Math.min(tickMs, deadline.remainingMs)));
+  /** Calls `giveUp` when the call's time is up, or the node is stalled. Returns the cleanup. */
+  #watch(pending: PendingRequest, giveUp: () => void): () => void {
+    const { deadline } = pending;
+    const schedule = (): NodeJS.Timeout =>
+      setTimeout(tick, Math.ceil(Math.min(this.#stalls.intervalMs(pending), deadline.remainingMs)));
     const tick = (): void => {
-      if (this.canFailOver) {
-        if (hasStarted()) shareMs -= tickMs;
-        silentTicks = signsOfLife === this.#signsOfLife ? silentTicks + 1 : 0;
-        signsOfLife = this.#signsOfLife;
-      }
-
-      if (silentTicks === 1) void this.#probe();
-      if (silentTicks > 1 || shareMs <= 0 || deadline.remainingMs === 0) giveUp();
+      if (deadline.remainingMs < 1 || this.#stalls.shouldGiveUp(pending)) giveUp();
       else timer = schedule();
     };
 
@@ -196,6 +228,11 @@ export class Endpoint {
     return () => {
       clearTimeout(timer);
     };
+  }
+
+  #recordTimeout({ sentAtMs }: PendingRequest): void {
+    if (this.health.answeredAtMs > sentAtMs) this.health.recordRefusal(performance.now(), "timeout");
+    else this.health.recordFailure(performance.now(), "no response in time");
   }
 
   #encode(request: HttpRequest): RawRequest {
@@ -207,44 +244,11 @@ export class Endpoint {
     if (authorization !== undefined) headers.authorization = authorization;
     Object.assign(headers, request.headers, request.attempts?.next());
 
-    return { method: request.method, path: this.#basePath + request.path + queryString(request), headers, body };
-  }
-
-  #markDown(error: RondelError): RondelError {
-    this.isDown = true;
-    this.failedAtMs = performance.now();
-    return this.noteError(error);
-  }
-
-  async #probe(): Promise<void> {
-    if (this.#probeDueMs === Infinity) return;
-
-    this.#probeDueMs = Infinity;
-    const response = await this.#getInBackground(this.cluster === undefined ? "/ping" : "/members");
-    this.#probeDueMs = performance.now() + PROBE_INTERVAL_MS;
-    if (!response || response.status >= 500) return;
-
-    // The address of a discovered node may have passed to another cluster.
-    this.isForeign = this.cluster !== undefined && parseMembers(response)?.cluster !== this.cluster;
-    this.isDown = this.isForeign;
-  }
-
-  /** Uses a connection of its own, since a frozen node holds all those of the pool. */
-  async #getInBackground(path: string, authorization?: string): Promise<RawResponse | undefined> {
-    const connection = this.#config.connector(this.#origin, true);
-    const headers = { ...(authorization !== undefined && { authorization }) };
-
-    // A refusal is a sign of life too: the node may be finishing its requests before it stops.
-    const answer = connection.send({ method: "GET", path: this.#basePath + path, headers }).catch(() => null);
-    const response = await Promise.race([answer, pause(PROBE_MS, undefined, false)]);
-    if (response !== undefined) this.#signsOfLife += 1;
-
-    connection.close();
-    return response ?? undefined;
+    return { method: request.method, path: request.path + queryString(request), headers, body };
   }
 }
 
-function parseMembers(response: RawResponse | undefined): WireMembers | undefined {
+function parseMembers(response: RawResponse | null | undefined): WireMembers | undefined {
   try {
     const { cluster, members } = JSON.parse(response?.text ?? "") as Partial<WireMembers>;
     return typeof cluster === "string" && Array.isArray(members) ? { cluster, members } : undefined;

@@ -175,7 +175,7 @@ export class FeedReader {
       wait_ms: waitMs,
       shard: this.#options.shard,
     });
-    const request: HttpRequest = { method: "POST", path: this.#path, body, isLongRunning: waitMs > 0 };
+    const request: HttpRequest = { method: "POST", path: this.#path, body, isLongRunning: waitMs > 0, isWaiting: true };
 
     // A receipt covers only its own version, so a poll is as safe to repeat as a read.
     const { json } = await this.#transport.request("read", request, this.#transport.deadline(call, waitMs));

@@ -61,3 +61,4 @@ export {
 export { DELETED, newestWins, SiblingsError, type Resolver, type Sibling } from "./siblings.js";
 export type { Fetch, FetchInit, FetchResponse } from "./tls-fetch.js";
 export type { AnyBucket, CommitOptions, Committed, Condition, TransactionItem } from "./transaction.js";
+export type { Logger } from "./health.js";

@@ -6,7 +6,7 @@
  */
 
 import { randomUUID } from "node:crypto";
-import { hostname } from "node:os";
+import { hostname, uptime } from "node:os";
 import type { Bucket, Entry } from "./bucket.js";
 import { displayText } from "./bytes.js";
 import { pause, type CallOptions } from "./deadline.js";
@@ -53,6 +53,14 @@ interface LockState {
 const TTL_MAX_SECONDS = 24 * 60 * 60;
 const RETRY_PAUSE_MS = 50;
 
+/** Some systems count their uptime in whole seconds. */
+const UPTIME_STEP_MS = 1000;
+
+/** Grows while the machine is suspended: its uptime runs on, but the monotonic clock stops. */
+function clockGapMs(): number {
+  return uptime() * 1000 - performance.now();
+}
+
 /** A held lock, which is renewed in the background until `release`. */
 export class Lock {
   /** The fencing token. It is higher for each new holder, and renewals do not change it. */
@@ -64,6 +72,7 @@ export class Lock {
   #grant: Grant;
   #expiry: NodeJS.Timeout | undefined;
   #lastError: unknown;
+  #clockGapAtGrantMs = clockGapMs();
 
   /** @internal */
   constructor(lease: Lease, grant: Grant) {
@@ -103,9 +112,14 @@ export class Lock {
       if (isStopped()) return;
 
       try {
+        const gapMs = clockGapMs();
         const renewed = await this.#lease.renew(this.#grant, signal);
-        if (renewed) this.#grant = renewed;
-        else this.#lose("was deleted or replaced by another client");
+        if (renewed) {
+          this.#grant = renewed;
+          this.#clockGapAtGrantMs = gapMs;
+        } else {
+          this.#lose("was deleted or replaced by another client");
+        }
       } catch (error) {
         this.#lastError = error;
       }
@@ -113,7 +127,8 @@ export class Lock {
   }
 
   #safeUntilMs(): number {
-    return this.#grant.sentMs + (this.#lease.ttlMs * 3) / 4;
+    const suspendedMs = Math.max(0, clockGapMs() - this.#clockGapAtGrantMs - UPTIME_STEP_MS);
+    return this.#grant.sentMs + (this.#lease.ttlMs * 3) / 4 - suspendedMs;
   }
 
   #expire(): void {

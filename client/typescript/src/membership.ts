@@ -7,9 +7,12 @@
 import { performance } from "node:perf_hooks";
 import type { Config } from "./config.js";
 import { pause } from "./deadline.js";
-import { Endpoint } from "./endpoint.js";
+import { Endpoint, type WireMembers } from "./endpoint.js";
+import { DOWN, preferred, UP } from "./health.js";
 
 const DISCOVERY_INTERVAL_MS = 30_000;
+/** The interval while a node is avoided. */
+const REDISCOVERY_INTERVAL_MS = 5000;
 /** A short script ends before discovery begins. */
 const DISCOVERY_DELAY_MS = 250;
 /** Bounds the sockets of one round of discovery. */
@@ -22,13 +25,13 @@ export class Membership {
   readonly #seeds: Endpoint[];
   #endpoints: Endpoint[] = [];
   #turn: number;
-  #discoveryDueMs: number;
+  #discoveredAtMs: number;
 
   constructor(config: Config) {
     this.#config = config;
     this.#seeds = config.urls.map((url) => new Endpoint(url, config));
     this.#turn = Math.floor(Math.random() * config.urls.length);
-    this.#discoveryDueMs = config.discover ? 0 : Infinity;
+    this.#discoveredAtMs = config.discover ? -Infinity : Infinity;
     this.#setDiscovered([]);
   }
 
@@ -36,35 +39,39 @@ export class Membership {
     return this.#endpoints.map(({ url }) => url);
   }
 
-  /** Returns the next healthy node in turn, or else the one whose failure is oldest. */
-  next(excluded: Endpoint[] = []): Endpoint {
+  /** Returns the preferred nodes in turn, but `previous` only if it is the only one. */
+  next(excluded: Endpoint[] = [], previous?: Endpoint): Endpoint {
     const nowMs = performance.now();
-    if (nowMs >= this.#discoveryDueMs) {
-      this.#discoveryDueMs = nowMs + DISCOVERY_INTERVAL_MS;
-      void this.#discover();
-    }
+    this.#discoverAfter(DISCOVERY_INTERVAL_MS, nowMs);
 
-    const seed = this.#seeds[0] as Endpoint;
-    if (!seed.canFailOver) return seed;
-
-    const candidates = this.#endpoints.filter((endpoint) => !excluded.includes(endpoint));
-    const healthy = candidates.filter((endpoint) => endpoint.checkHealth(nowMs));
     this.#turn += 1;
+    const inTurn = this.#endpoints[this.#turn % this.#endpoints.length] as Endpoint;
+    if (inTurn.peers.length === 0) return inTurn;
+    if (inTurn.health.rank === UP && inTurn !== previous && excluded.length === 0) return inTurn;
 
-    return (
-      healthy[this.#turn % healthy.length] ??
-      candidates.filter(({ isForeign }) => !isForeign).sort((a, b) => a.failedAtMs - b.failedAtMs)[0] ??
-      seed
-    );
+    this.#discoverAfter(REDISCOVERY_INTERVAL_MS, nowMs);
+    for (const endpoint of this.#endpoints) if (endpoint.health.takeProbe(nowMs)) void endpoint.probe();
+
+    const best = preferred(this.#endpoints.filter((endpoint) => !endpoint.isForeign && !excluded.includes(endpoint)));
+    const others = best.length > 1 ? best.filter((endpoint) => endpoint !== previous) : best;
+    return others[Math.floor(this.#turn / this.#endpoints.length) % others.length] ?? (this.#seeds[0] as Endpoint);
   }
 
   hasLiveNodeBesides(excluded: Endpoint[]): boolean {
-    return this.#endpoints.some((endpoint) => !endpoint.isDown && !excluded.includes(endpoint));
+    return this.#endpoints.some((endpoint) => endpoint.health.rank !== DOWN && !excluded.includes(endpoint));
+  }
+
+  #discoverAfter(intervalMs: number, nowMs: number): void {
+    if (nowMs < this.#discoveredAtMs + intervalMs) return;
+
+    this.#discoveredAtMs = nowMs;
+    void this.#discover();
   }
 
   /** Adopts the list of the first node that has one. The seeds come first, since they define the cluster. */
   async #discover(): Promise<void> {
-    for (const source of this.#endpoints.filter(({ isDown }) => !isDown)) {
+    for (const source of this.#endpoints.toSorted((a, b) => a.health.rank - b.health.rank)) {
+      if (source.isForeign) continue;
       await pause(DISCOVERY_DELAY_MS, undefined, false);
 
       const list = await source.members(this.#config.authorization);
@@ -78,8 +85,18 @@ export class Membership {
 
       const verified = await Promise.all([...new Set(others)].map((url) => this.#verify(url, list.cluster)));
       this.#setDiscovered(verified.filter((endpoint) => endpoint !== undefined));
+      this.#recordListing(list, source.url);
       return;
     }
+  }
+
+  #recordListing({ members }: WireMembers, sourceUrl: string): void {
+    const unavailable = members.filter((member) => member?.available === false);
+    // A node that is cut off takes all the others for unavailable.
+    const isTrusted = 2 * unavailable.length < members.length;
+    const urls = isTrusted ? unavailable.map((member) => memberUrl(member?.address, sourceUrl)) : [];
+
+    for (const { url, health } of this.#endpoints) health.recordListing(performance.now(), !urls.includes(url));
   }
 
   /** Returns the node at `url` if it belongs to `cluster`. It gets no password until then. */
@@ -93,7 +110,7 @@ export class Membership {
 
   #setDiscovered(discovered: Endpoint[]): void {
     this.#endpoints = [...this.#seeds, ...discovered];
-    for (const endpoint of this.#endpoints) endpoint.canFailOver = this.#endpoints.length > 1;
+    for (const endpoint of this.#endpoints) endpoint.peers = this.#endpoints.filter((peer) => peer !== endpoint);
   }
 }
 

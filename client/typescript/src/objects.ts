@@ -37,8 +37,6 @@ export interface ObjectDelete {
 export interface PutSettings {
   ttl: number | undefined;
   bulk?: boolean;
-  /** Such a put is never merged: if it had to be repeated, a conflict would become an unknown outcome. */
-  isConditional: boolean;
 }
 
 export interface ObjectWrite {
@@ -54,15 +52,22 @@ const VALUE_BYTES_MAX = 48 * 2 ** 20;
 
 export class ObjectStore {
   readonly #transport: Transport;
+  readonly #type: string;
   readonly #path: string;
   readonly #quorums: Query;
   readonly #gets: BatchRoute;
 
-  constructor(transport: Transport, path: string, quorums: Query) {
+  constructor(transport: Transport, type: string, path: string, quorums: Query) {
+    this.#type = type;
     this.#transport = transport;
     this.#path = path;
     this.#quorums = quorums;
     this.#gets = new BatchRoute(path, "get", quorums);
+  }
+
+  /** A consistent write may wait for a majority or a lock, and a node can't postpone it once it has begun. */
+  get #mergesWrites(): boolean {
+    return this.#transport.ordinaryTypes.has(this.#type);
   }
 
   get(key: ByteString, deadline: Deadline): Promise<ObjectResult> {
@@ -76,22 +81,25 @@ export class ObjectStore {
   }
 
   async write(writes: readonly ObjectWrite[], settings: PutSettings, deadline: Deadline): Promise<ObjectResult[]> {
-    const { ttl, bulk, isConditional } = settings;
+    const { ttl, bulk } = settings;
     const route = new BatchRoute(this.#path, "put", { ...this.#quorums, ttl, bulk });
 
     const results = [];
     for (const batch of splitBatches(writes.map(putItem))) {
       const [first] = batch;
       if (first && !fitsBatch(first)) results.push(await this.#putLarge(first.write, ttl, deadline));
-      else results.push(...(await this.#send(route, batch, deadline, !isConditional)));
+      else results.push(...(await this.#send(route, batch, deadline, this.#mergesWrites)));
     }
+
+    const isOrdinary = results.some((result) => !(result instanceof RondelError) && result.token === undefined);
+    if (isOrdinary) this.#transport.ordinaryTypes.add(this.#type);
     return results;
   }
 
   /** Gives the key's value a new expiry. Returns false if it has none. */
   async touch(key: ByteString, ttl: number, deadline: Deadline): Promise<boolean> {
     const route = new BatchRoute(this.#path, "touch", { ...this.#quorums, ttl });
-    return onlyResult(await this.#send(route, [keyItem(key)], deadline, true)).status !== 404;
+    return onlyResult(await this.#send(route, [keyItem(key)], deadline, this.#mergesWrites)).status !== 404;
   }
 
   /** Deletes the values that each context covers. The status is 404 for a key that had none. */

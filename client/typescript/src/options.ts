@@ -26,6 +26,7 @@ const KINDS = {
   "a bucket": (value) => hasMethods(value, "properties", "setProperties"),
   "an AbortSignal": (value) => hasMethods(value, "addEventListener"),
   "an object with encode and decode": (value) => hasMethods(value, "encode", "decode"),
+  "an object with warn and info": (value) => hasMethods(value, "warn", "info"),
   "the context of an entry": (value) => typeof value === "string" && /^[ -~]*$/.test(value),
   'a number, "one", "quorum" or "all"': (value) => /^(\d+|one|quorum|all|default)$/.test(String(value)),
 } satisfies Record<string, (value: unknown) => boolean>;
@@ -40,7 +41,7 @@ const OPTIONS_BY_KIND: [Kind, string][] = [
   ["a number", "timeoutMs waitMs idleMs retryForMs ttlSeconds retentionSeconds"],
   ["a number", "limit pageSize attempts attemptsMax maxConnections"],
   ["a whole number", "start rows"],
-  ["true or false", "raw bulk reverse expiries discover keepMetadata"],
+  ["true or false", "raw bulk reverse expiries discover merge keepMetadata"],
   ["a function", "resolver fetch"],
   ["an object", "metadata indexes quorums parameters rangeFacets"],
   ["an array of strings", "fields"],
@@ -49,6 +50,7 @@ const OPTIONS_BY_KIND: [Kind, string][] = [
   ["a pair", "shard"],
   ["an AbortSignal", "signal"],
   ["an object with encode and decode", "codec"],
+  ["an object with warn and info", "logger"],
   ["the context of an entry", "context"],
   ['a number, "one", "quorum" or "all"', QUORUMS.join(" ")],
 ];

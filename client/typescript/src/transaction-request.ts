@@ -15,6 +15,7 @@ export function transactionRequest(body: string, deadline: Deadline, share = NOD
     query: { timeout: Math.ceil(deadline.remainingMs * share) },
     body,
     isLongRunning: true,
+    isWaiting: true,
     feature: "transactions",
     typeProperty: "consistent=true",
   };

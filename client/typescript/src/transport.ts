@@ -12,6 +12,7 @@ import { Deadline, type CallOptions, type PoolName } from "./deadline.js";
 import type { Endpoint, HttpRequest, HttpResponse } from "./endpoint.js";
 import { asResult, onlyResult, OutcomeUnknownError, RondelError } from "./errors.js";
 import { MissingRouteError } from "./http-errors.js";
+import { KeyOrder } from "./key-order.js";
 import { KeySlots } from "./key-slots.js";
 import { Membership } from "./membership.js";
 import { CALL_OPTIONS, checkOptions } from "./options.js";
@@ -37,6 +38,9 @@ export class Transport {
   readonly coalescer = new Coalescer(this);
   readonly updateQueues = new UpdateQueues();
   readonly keySlots = new KeySlots();
+  readonly keyOrder = new KeyOrder();
+  /** The bucket types that are known not to be consistent. */
+  readonly ordinaryTypes = new Set(["default"]);
   readonly #config: Config;
   readonly #pool: PoolName;
 
@@ -49,6 +53,10 @@ export class Transport {
   /** Returns a transport to the same nodes, over the connections that are reserved for locks. */
   forLocks(): Transport {
     return new Transport(this.#config, this.membership, "locks");
+  }
+
+  get mergesCalls(): boolean {
+    return this.#config.merge;
   }
 
   get attemptsMax(): number {
@@ -68,8 +76,7 @@ export class Transport {
   }
 
   async request(effect: Effect, request: HttpRequest, deadline: Deadline): Promise<HttpResponse> {
-    // What can't be repeated gains nothing from leaving time for another node.
-    const sent = effect === "non-idempotent" ? { ...request, isLongRunning: true } : request;
+    const sent = { ...request, effect };
     const attempt: BatchAttempt<HttpRequest, HttpResponse> = async (_, endpoint) => [
       await endpoint.send(sent, deadline),
     ];
@@ -86,7 +93,8 @@ export class Transport {
       return await endpoint.send(request, deadline);
     } catch (error) {
       const tried = [...outdated, endpoint];
-      if (!(error instanceof MissingRouteError) || !this.membership.hasLiveNodeBesides(tried)) throw error;
+      const hasOther = error instanceof MissingRouteError && this.membership.hasLiveNodeBesides(tried);
+      if (!hasOther) throw this.#finalIfPermanent(asResult(error));
       return this.sendOnce(request, deadline, tried);
     }
   }
@@ -108,8 +116,9 @@ export class Transport {
     const outdated: Endpoint[] = [];
     let pending = states;
     let failures = 0;
+    let endpoint: Endpoint | undefined;
     while (pending.length > 0 && !deadline.expiry()) {
-      const endpoint = this.membership.next(outdated);
+      endpoint = this.membership.next(outdated, endpoint);
       try {
         const results = await attempt(
           pending.map((state) => state.item),
@@ -121,7 +130,8 @@ export class Transport {
           outdated.push(endpoint);
           if (this.membership.hasLiveNodeBesides(outdated)) continue;
         }
-        for (const state of pending) record(effect, state, asResult(error));
+        const failure = this.#finalIfPermanent(asResult(error));
+        for (const state of pending) record(effect, state, failure);
       }
 
       const remaining = pending.filter((state) => !state.isDone);
@@ -134,6 +144,12 @@ export class Transport {
     }
 
     return states.map((state) => finalResult(state, deadline));
+  }
+
+  /** No wait mends a failure of TLS, so it is retryable only while another node may be set up correctly. */
+  #finalIfPermanent(error: RondelError): RondelError {
+    if (error.code !== "tls" || this.membership.hasLiveNodeBesides([])) return error;
+    return new RondelError(error.code, error.message, { cause: error.cause });
   }
 }
 

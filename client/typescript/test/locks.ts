@@ -64,7 +64,13 @@ describe("locks", { concurrency: true, timeout: 60_000 }, () => {
     assert.deepEqual((await records.get("stolen"))?.value, {});
   });
 
-  it("signals a lease that it cannot renew", async () => {
+  it("signals a lease that it cannot renew", async (test) => {
+    // A lock keeps no process alive.
+    const work = setInterval(() => undefined, 1000);
+    test.after(() => {
+      clearInterval(work);
+    });
+
     let isCutOff = false;
     const flakyFetch: Fetch = (url, init) => (isCutOff ? Promise.reject(new Error("cut off")) : fetch(url, init));
     const { signal } = await connect(urls, { fetch: flakyFetch }).lock("cut-off", { ttlSeconds: 3 });

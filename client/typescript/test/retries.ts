@@ -217,25 +217,24 @@ describe("numbered attempts", () => {
     assert.equal(new Set(idsOf(node)).size, 1);
   });
 
-  it("does not report the success of a merged put while its retry is under way", async (test) => {
-    let answerMerged = (): void => undefined;
-    const node = await mock(
-      test,
-      (response, body) => {
-        answerMerged = () => {
-          answerMerged = () => undefined;
-          results({ status: 204 }, { status: 204 })(response, body);
-        };
-      },
-      () => {
-        answerMerged();
-      },
-    );
+  it("ends a merged put at its own deadline, while the others wait on", async (test) => {
+    let answerMerged: (() => void) | undefined;
+    let nowMs = performance.now();
+    test.mock.method(performance, "now", () => nowMs);
+    const node = await mock(test, (response, body) => {
+      nowMs += 200;
+      answerMerged = () => {
+        results({ status: 204 }, { status: 204 })(response, body);
+      };
+    });
     const bucket = connect(node.url).bucket("b");
 
-    const hedged = bucket.set("a", 1, { context: "AA==", timeoutMs: 2000 });
+    const hurried = bucket.set("a", 1, { context: "AA==", timeoutMs: 100 });
     const patient = bucket.set("b", 1, { context: "AA==" });
-    await Promise.all([assert.rejects(hedged, OutcomeUnknownError), patient]);
+    await assert.rejects(hurried, OutcomeUnknownError);
+    answerMerged?.();
+    await patient;
+    assert.equal(node.requests.length, 1);
   });
 
   it("resets the connection of an abandoned request", async (test) => {

@@ -88,6 +88,10 @@ describe("security", () => {
   it("reports an unverified server as a definite failure", async () => {
     const distrustful = connect(secureUrls, { user: "ann", password: PASSWORD, attempts: 1 });
     await assert.rejects(distrustful.counter("b", "k").increment(), { code: "tls", outcomeUnknown: false });
+    await assert.rejects(
+      distrustful.withLock("job", () => 1),
+      { code: "tls" },
+    );
   });
 
   it("refuses guests and wrong passwords", async () => {

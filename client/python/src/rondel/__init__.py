@@ -19,6 +19,7 @@ from ._async import (
     AsyncTransaction,
     connect_async,
 )
+from ._cluster import timeout
 from ._codecs import Codec
 from ._crdts import Snapshot
 from ._errors import (
@@ -127,4 +128,5 @@ __all__ = [
     "connect_async",
     "newest_wins",
     "quote",
+    "timeout",
 ]

@@ -4,7 +4,7 @@ from datetime import timedelta
 from typing import Any, TypeAlias, TypedDict
 
 from ._batches import Fields
-from ._cluster import Cluster, Effect, Request, invalid_response
+from ._cluster import Cluster, Deadline, Effect, Request, invalid_response
 from ._commits import send_commit
 from ._errors import needing_type
 from ._steps import Queueing, Steps
@@ -36,19 +36,19 @@ def add_fields(by: int, options: AddOptions) -> Fields:
     return fields | ({"ttl": ttl_s} if ttl_s else {})
 
 
-def add_alone(cluster: Cluster, item: Fields) -> Steps[int]:
+def add_alone(cluster: Cluster, item: Fields, deadline: Deadline) -> Steps[int]:
     """Without an idempotency key, an add costs only one write, but can't be resent."""
     request = Request("POST", "/transaction", Effect.WRITE, body=dump_json({"items": [item]}), feature="adds")
     # An add may wait for a lock, so only pings reveal a frozen node.
     request.queueing = Queueing([], has_ticket=False)
     with needing_type("consistent=true"):
-        body = yield from cluster.call_json(request)
+        body = yield from cluster.call_json(request, deadline)
     return _sum_of(body)
 
 
-def add_once(cluster: Cluster, item: Fields, idempotency_key: str) -> Steps[int | None]:
+def add_once(cluster: Cluster, item: Fields, idempotency_key: str, deadline: Deadline) -> Steps[int | None]:
     """Commits the add as a transaction. Its record does not keep the sum, so a repeat returns `None`."""
-    body = yield from send_commit(cluster, [item], idempotency_key)
+    body = yield from send_commit(cluster, [item], idempotency_key, timeout_s=deadline.remaining_s())
     return None if body["repeated"] else _sum_of(body)
 
 

@@ -33,8 +33,9 @@ MERGED_BYTES_MAX = 16 << 10
 class BatchApi:
     """The batch routes of one bucket. A call takes at most `ITEMS_MAX` items."""
 
-    def __init__(self, cluster: Cluster, path: str, quorums: Mapping[str, Any]) -> None:
+    def __init__(self, cluster: Cluster, bucket_type: bytes, path: str, quorums: Mapping[str, Any]) -> None:
         self._cluster = cluster
+        self._type = bucket_type
         self._path = path
         self._read_params = {name: quorums[name] for name in ("r", "pr") if name in quorums}
         self.write_params = {name: quorums[name] for name in ("w", "dw", "pw") if name in quorums}
@@ -82,6 +83,9 @@ class BatchApi:
             else:
                 template.written_key = unpack_bytes(items[part.start]["key"])
                 outcomes += yield from self._run(template, b"items", encoded[part], deadline)
+
+        if any(isinstance(outcome, dict) and "token" not in outcome for outcome in outcomes):
+            self._cluster.ordinary_types.add(self._type)
         return outcomes
 
     def _run(
@@ -92,7 +96,9 @@ class BatchApi:
 
         attempts = Attempts(self._cluster, deadline)
         request.is_numbered = request.effect is not Effect.READ
-        request.may_merge = len(items) == 1 and len(items[0]) <= MERGED_BYTES_MAX
+        # A consistent write may wait for a majority or a lock, and a node can't postpone one that runs.
+        is_quick = request.effect is Effect.READ or self._type in self._cluster.ordinary_types
+        request.may_merge = is_quick and len(items) == 1 and len(items[0]) <= MERGED_BYTES_MAX
         results = yield from _attempt(attempts, request, field, items)
         if len(results) == 1 and isinstance(results[0], dict):
             return results
@@ -166,22 +172,23 @@ def _attempt(attempts: Attempts, request: Request, field: bytes, items: list[byt
     try:
         reply = yield from attempts.send(request)
         if reply.result:
-            return [_outcome(reply.result)]
+            return [_outcome(reply.result, attempts)]
         body = parse_json(reply, request.effect)
     except RondelError as error:
         return [error] * count
 
     if not isinstance(body, dict) or len(body.get("results", ())) != count:
         return [invalid_response(request.effect)] * count
-    return list(map(_outcome, body["results"]))
+    return [_outcome(result, attempts) for result in body["results"]]
 
 
-def _outcome(result: Fields) -> Outcome:
+def _outcome(result: Fields, attempts: Attempts) -> Outcome:
     if result.get("ask_again"):
         return _POSTPONED
     if "error" not in result:
         return result
 
+    attempts.record_refusal(result["code"])
     return request_error(
         explain(result["code"], result["error"] or result["code"]),
         result["code"],

@@ -5,6 +5,8 @@ of the call, unless a later attempt succeeds. The attempts of a put, delete or t
 node can refuse one that arrives after its successor.
 """
 
+import contextlib
+import contextvars
 import enum
 import json
 import math
@@ -12,7 +14,7 @@ import random
 import re
 import time
 import urllib.parse
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -26,19 +28,24 @@ from ._errors import (
 )
 from ._http import JSON_HEADERS, TARGET_BYTES_MAX, Node, Reply, TransportError
 from ._nodes import Nodes
-from ._settings import Settings
-from ._steps import Queueing, Send, Sleep, Steps
-from ._wire import load_json, unpack
+from ._settings import TIMEOUT_MAX_S, Settings
+from ._steps import Queueing, Send, Sleep, Steps, Watch
+from ._wire import escaped_path, load_json, unpack
 
 #: Attempts after each node has had one. With backoff they span about three seconds.
 EXTRA_ATTEMPTS = 8
 BACKOFF_FIRST_S = 0.04
 BACKOFF_MAX_S = 1.0
-#: A first attempt gets this share of the deadline, so a frozen node leaves time for the others.
+#: A first attempt waits for a slot, or without a check of its node, for at most this share of the deadline.
 FIRST_ATTEMPT_SHARE = 1 / 6
+#: A node that passes its checks has that share to respond, but at least this long. No healthy one needs more.
+RESPONSE_MIN_S = 5.0
+#: A longer body may take the whole deadline on a slow link.
+QUICK_BODY_BYTES_MAX = 1 << 20
 #: A commit that times out loses its place in its keys' queues, so it leaves only the time for one resend.
 QUEUEING_SHARE = 0.95
 
+_TIMEOUT_S: contextvars.ContextVar[float | None] = contextvars.ContextVar("rondel_timeout", default=None)
 _UNKNOWN_ADD = re.compile(r"`op`: expected|`(by|min|max)`: unknown field")
 
 
@@ -65,6 +72,8 @@ class Request:
     headers: dict[str, Any] | None = None
     #: Whether one attempt may take the whole deadline. The node must then answer a ping first.
     is_long: bool = False
+    #: Whether the node waits for something to report.
+    is_poll: bool = False
     #: What the route offers, if older nodes lack it.
     feature: str | None = None
     #: Whether this is a batch of one small item, which may share a request with others.
@@ -81,13 +90,30 @@ class Deadline:
     def __init__(self, seconds: float, attempt_s: float | None = None) -> None:
         self.ends_at = time.monotonic() + seconds
         self.attempt_s = attempt_s or seconds * FIRST_ATTEMPT_SHARE
+        self.response_s = attempt_s or max(self.attempt_s, RESPONSE_MIN_S)
+
+    def last_start_at(self) -> float:
+        # A write that has no time for its response would only end with an unknown outcome.
+        return self.ends_at - self.attempt_s / 4
 
     def remaining_s(self) -> float:
         return self.ends_at - time.monotonic()
 
     def allows_attempt(self, after_s: float = 0) -> bool:
-        # A write that has no time for its response would only end with an unknown outcome.
-        return self.remaining_s() - after_s > self.attempt_s / 4
+        return time.monotonic() + after_s < self.last_start_at()
+
+
+@contextlib.contextmanager
+def timeout(seconds: float) -> Iterator[None]:
+    """Gives each call in the block this deadline, in place of its client's. New tasks inherit it."""
+    if not 0 < seconds < math.inf:
+        raise ValueError("timeout must be a positive number of seconds")
+
+    token = _TIMEOUT_S.set(min(seconds, TIMEOUT_MAX_S))
+    try:
+        yield
+    finally:
+        _TIMEOUT_S.reset(token)
 
 
 class Cluster:
@@ -95,12 +121,17 @@ class Cluster:
 
     def __init__(self, settings: Settings) -> None:
         self.nodes = Nodes(settings)
-        self.timeout_s = settings.timeout_s
         #: Bucket types that are known to be consistent. That property never changes.
         self.consistent_types: set[bytes] = set()
+        #: Bucket types that are known not to be consistent.
+        self.ordinary_types = {b"default"}
+
+    @property
+    def timeout_s(self) -> float:
+        return _TIMEOUT_S.get() or self.nodes.settings.timeout_s
 
     def deadline(self) -> Deadline:
-        return Deadline(self.timeout_s)
+        return Deadline(_TIMEOUT_S.get() or self.nodes.settings.timeout_s)
 
     def call(self, request: Request, deadline: Deadline | None = None) -> Steps[Reply]:
         """Sends a request until it succeeds, or until repeating it is useless or unsafe."""
@@ -136,6 +167,7 @@ class Attempts:
         self._cluster = cluster
         self._deadline = deadline
         self._attempt_s = deadline.attempt_s
+        self._response_s = deadline.response_s
         self._failures = 0
         #: The attempts that may have reached a node.
         self._sent = 0
@@ -148,10 +180,16 @@ class Attempts:
             return self._send_after_ping(node, request)
 
         # Nothing is gained by giving up early on a request that can't be repeated.
-        limit_s = math.inf if request.effect is Effect.WRITE or request.queueing else self._attempt_s
+        is_unlimited = request.effect is Effect.WRITE or request.queueing
+        limit_s = math.inf if is_unlimited or len(request.body) > QUICK_BODY_BYTES_MAX else self._response_s
         if request.feature:
             return self._send_to_upgraded(node, request, limit_s)
         return self._send_to(node, request, limit_s, may_merge=request.may_merge and not self._failures)
+
+    def record_refusal(self, code: str) -> None:
+        """Counts the error of a request or of an item against the latest node, if that may be to blame."""
+        if self._node:
+            self._node.health.record_refusal(time.monotonic(), code)
 
     def back_off(self, *, until_deadline: bool = False) -> Steps[bool]:
         """Waits before the next attempt. Returns false if attempts or time have run out."""
@@ -165,7 +203,7 @@ class Attempts:
         return True
 
     def _send_after_ping(self, node: Node, request: Request) -> Steps[Reply]:
-        ping_s = min(self._attempt_s, self._cluster.timeout_s * FIRST_ATTEMPT_SHARE)
+        ping_s = min(self._response_s, self._cluster.deadline().response_s)
         yield from self._send_to(node, Request("GET", "/ping", Effect.READ), ping_s)
         return (yield from self._send_to(node, request, math.inf))
 
@@ -182,24 +220,26 @@ class Attempts:
         raise request_error(message, "unsupported", retryable=False, outcome_unknown=False)
 
     def _send_to(
-        self, node: Node, request: Request, limit_s: float, *, may_merge: bool = False
+        self, node: Node, request: Request, limit_s: float, *, may_merge: bool = False, is_plain: bool = False
     ) -> Steps[Reply]:
+        began_at = time.monotonic()
         ends_at = self._deadline.ends_at
-        left_s = ends_at - time.monotonic()
+        left_s = ends_at - began_at
         if left_s <= 0:
             raise request_error("the deadline has passed", "timeout", retryable=True, outcome_unknown=False)
 
         if request.queueing:
             ends_at -= left_s * (1 - QUEUEING_SHARE)
 
-        target = f"{request.path}?dots=escaped"
+        escaped = None if is_plain else escaped_path(request.path)
+        target = f"{escaped or request.path}?dots=escaped"
         if request.params:
             target += "&" + urllib.parse.urlencode(request.params)
         if len(target) > TARGET_BYTES_MAX:
             raise ValueError("a key or name does not fit into a URL")
 
-        # A batch may wait, connect and run for an attempt each. No member's deadline may cut that short.
-        may_merge = may_merge and left_s > 3 * limit_s
+        # A batch ends with the first deadline of a member, which must leave the others time for a retry.
+        may_merge = may_merge and left_s > 4 * self._attempt_s and self._cluster.nodes.settings.merge
         headers = request.headers or JSON_HEADERS
         self._sent += 1
         if request.is_numbered:
@@ -218,38 +258,55 @@ class Attempts:
                 may_merge,
                 request.written_key,
                 request.queueing,
+                _watch(request),
+                began_at,
             )
         except TransportError as cause:
-            raise self._record_failure(node, cause) from cause.__cause__
+            raise self._record_failure(node, cause, began_at) from cause.__cause__
 
         if reply.status < 300:
-            node.failed_at = 0.0
             return reply
 
+        if escaped and reply.status == 404 and not reply.header("x-rondel-escaped"):
+            # An earlier release lacks escaped paths, and has done nothing.
+            self._sent -= 1
+            return (yield from self._send_to(node, request, limit_s, is_plain=True))
+
         error = _response_error(node.url, reply, has_login=self._cluster.nodes.settings.has_login)
-        if error.code in ("unavailable", "disk_full"):
-            node.failed_at = time.monotonic()
+        # A proxy's 5xx tells that it has no answer from its node.
+        self.record_refusal("unavailable" if error.code.startswith("http_5") else error.code)
         raise error
 
-    def _record_failure(self, node: Node, cause: TransportError) -> RondelError:
+    def _record_failure(self, node: Node, cause: TransportError, began_at: float) -> RondelError:
         # Only a retry makes a node store a fence, and an unsent attempt needs none.
         if not cause.may_have_arrived:
             self._sent -= 1
 
         code = "timeout" if cause.kind == "waiting" else cause.kind
-        if cause.kind != "waiting":
-            node.failed_at = time.monotonic()
+        if cause.kind == "timeout" and node.health.answered_at > began_at:
+            self.record_refusal("timeout")
+        elif cause.kind != "waiting":
+            node.health.record_failure(time.monotonic(), str(cause))
         elif not cause.may_have_arrived:
             # Only the deadline limits a wait within the client.
             self._failures -= 1
 
         # The request itself may be slow, so the next node gets longer.
         if cause.kind == "timeout" and cause.may_have_arrived:
-            self._attempt_s *= 2
+            self._response_s *= 2
 
-        is_final = code == "tls" or (code == "invalid_response" and not self._cluster.nodes.usable())
+        # No wait mends these, but another node may be set up correctly.
+        is_final = code in ("tls", "invalid_response") and not self._cluster.nodes.usable()
         message = f"{node.url}: {cause}"
         return request_error(message, code, retryable=not is_final, outcome_unknown=cause.may_have_arrived)
+
+
+def _watch(request: Request) -> Watch:
+    if request.is_poll:
+        return Watch.NONE
+    if request.effect is Effect.READ and not request.is_long and not request.queueing:
+        return Watch.RIVAL
+    return Watch.PATIENT if request.effect is Effect.WRITE else Watch.PROBE
 
 
 def backoff_s(pauses: int) -> float:

@@ -32,17 +32,10 @@ class ModelCodec:
         import msgspec
 
         self._to_builtins = msgspec.to_builtins
-        self._invalid = msgspec.ValidationError
         self._decoder = msgspec.json.Decoder(model, dec_hook=_load_pydantic)
 
     def encode(self, value: Any) -> Any:
-        stored = self._to_builtins(value, str_keys=True, enc_hook=_dump_pydantic)
-        # Nothing else checks a dataclass's fields, and a wrong one would make the key unreadable.
-        try:
-            self.decode(stored)
-        except self._invalid as error:
-            raise TypeError(f"the value does not fit the bucket's model: {error}") from None
-        return stored
+        return self._to_builtins(value, str_keys=True, enc_hook=_dump_pydantic)
 
     def decode(self, stored: Any) -> Any:
         return self._decoder.decode(dump_json(stored))

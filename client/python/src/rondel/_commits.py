@@ -4,6 +4,7 @@ All attempts of a commit have the same body and idempotency key. Once an attempt
 that of the commit, unless a later attempt succeeds or proves that none ever can.
 """
 
+import math
 import re
 import uuid
 from collections.abc import Sequence
@@ -22,7 +23,12 @@ REDRAWS_MAX = 16
 
 
 def send_commit(
-    cluster: Cluster, items: Sequence[Fields], idempotency_key: str | None = None, ticket: str | None = None
+    cluster: Cluster,
+    items: Sequence[Fields],
+    idempotency_key: str | None = None,
+    ticket: str | None = None,
+    *,
+    timeout_s: float = math.inf,
 ) -> Steps[Fields]:
     """Sends a transaction until its outcome is known, or until attempts or time run out."""
     redraws = REDRAWS_MAX if idempotency_key is None else 0
@@ -41,7 +47,7 @@ def send_commit(
     request.headers = JSON_HEADERS | {"Idempotency-Key": idempotency_key}
     request.feature = "adds" if any(item["op"] == "add" for item in items) else None
     request.queueing = Queueing(written, has_ticket=bool(ticket))
-    attempts = Attempts(cluster, Deadline(min(cluster.timeout_s, RESEND_MAX_S)))
+    attempts = Attempts(cluster, Deadline(min(timeout_s, cluster.timeout_s, RESEND_MAX_S)))
 
     may_have_committed = False
     while True:

@@ -3,15 +3,19 @@
 import asyncio
 import contextlib
 import functools
+import ipaddress
+import queue
 import select
 import socket
 import ssl
 import struct
+import threading
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple, Self, TypeVar, cast
+from typing import Any, Protocol, Self, TypeVar, cast
 
 from ._http import Node, Reply, TransportError, parse_response
+from ._steps import Send
 
 T = TypeVar("T")
 
@@ -22,11 +26,16 @@ RECEIVE_BYTES = 64 << 10
 TIMEOUT_SLACK_S = 0.005
 
 
-class Watch(NamedTuple):
-    """A test that runs at intervals while a response is awaited, and can end that wait. It never blocks."""
+class Watcher(Protocol):
+    """Decides at intervals whether a request that gets no response should wait on."""
 
-    interval_s: float
-    is_frozen: Callable[[], bool]
+    def check_interval_s(self, step: Send) -> float: ...
+
+    def is_stalled(self, step: Send) -> bool: ...
+
+
+#: A watcher with the request that it watches.
+Watched = tuple[Watcher, Send]
 
 
 class Connection:
@@ -47,7 +56,7 @@ class Connection:
         self._has_input = _input_check(self.socket.fileno())
 
     def exchange(
-        self, request: bytes, ends_at: float, watch: Watch | None = None, *, is_tunnel: bool = False
+        self, request: bytes, ends_at: float, watch: Watched | None = None, *, is_tunnel: bool = False
     ) -> Reply:
         parser = parse_response(is_tunnel=is_tunnel)
         reply = next(parser)
@@ -89,14 +98,16 @@ class Connection:
             self._limit(ends_at)
             self.socket = tls.wrap_socket(self.socket, server_hostname=node.tls_name)
 
-    def _wait(self, transfer: Callable[[Any], T], argument: object, ends_at: float, watch: Watch | None) -> T:
-        while watch and (checks_at := time.monotonic() + watch.interval_s) < ends_at:
+    def _wait(
+        self, transfer: Callable[[Any], T], argument: object, ends_at: float, watch: Watched | None
+    ) -> T:
+        while watch and (checks_at := time.monotonic() + watch[0].check_interval_s(watch[1])) < ends_at:
             try:
                 self._limit(checks_at)
                 return transfer(argument)
             except TimeoutError as cause:
                 failure = _failure(cause, checks_at, may_have_arrived=True)
-                if watch.is_frozen():
+                if watch[0].is_stalled(watch[1]):
                     raise failure from cause
 
         self._limit(ends_at)
@@ -140,7 +151,7 @@ class AsyncConnection(asyncio.BufferedProtocol):
         except OSError as cause:
             raise _failure(cause, 0, may_have_arrived=False) from cause
 
-    async def exchange(self, request: bytes, ends_at: float, watch: Watch | None = None) -> Reply:
+    async def exchange(self, request: bytes, ends_at: float, watch: Watched) -> Reply:
         if self._transport.is_closing():
             raise TransportError("connection", "the connection was closed", may_have_arrived=False)
 
@@ -149,16 +160,12 @@ class AsyncConnection(asyncio.BufferedProtocol):
         self._reply = self._loop.create_future()
         self._used_at = time.monotonic()
 
-        timer = self._loop.call_later(ends_at - self._used_at, self.connection_lost, TimeoutError())
+        self._schedule_check(ends_at, watch)
         try:
             self._transport.write(request)
-            while watch and not self._reply.done():
-                await asyncio.wait([self._reply], timeout=watch.interval_s)
-                if not self._reply.done() and watch.is_frozen():
-                    self.connection_lost(TimeoutError())
             return await self._reply
         finally:
-            timer.cancel()
+            self._timer.cancel()
             self._reply = None
             self._parser.close()
 
@@ -189,6 +196,7 @@ class AsyncConnection(asyncio.BufferedProtocol):
             self.close()
             return
 
+        self._has_received = True
         try:
             if reply := self._parser.send(bytes(self._buffer[:nbytes])):
                 self._reply.set_result(reply)
@@ -204,10 +212,25 @@ class AsyncConnection(asyncio.BufferedProtocol):
         else:
             self.buffer_updated(0)
 
+    def _schedule_check(self, ends_at: float, watch: Watched) -> None:
+        left_s = ends_at - time.monotonic()
+        interval_s = watch[0].check_interval_s(watch[1])
+        self._has_received = False
+        if interval_s < left_s:
+            self._timer = self._loop.call_later(interval_s, self._check, ends_at, watch)
+        else:
+            self._timer = self._loop.call_later(left_s, self.connection_lost, TimeoutError())
+
+    def _check(self, ends_at: float, watch: Watched) -> None:
+        if not self._has_received and watch[0].is_stalled(watch[1]):
+            self.connection_lost(TimeoutError())
+        else:
+            self._schedule_check(ends_at, watch)
+
 
 def _connect(node: Node, ends_at: float) -> socket.socket:
     """Divides the time among a host's addresses. `create_connection` would give all of it to each."""
-    addresses: list[Any] = socket.getaddrinfo(*node.address, type=socket.SOCK_STREAM)
+    addresses = _resolve(node, ends_at)
     while True:
         share_s = max((ends_at - time.monotonic()) / len(addresses), 0.001)
         host, _ = socket.getnameinfo(addresses.pop(0)[4], socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
@@ -216,6 +239,42 @@ def _connect(node: Node, ends_at: float) -> socket.socket:
         except OSError:
             if not addresses:
                 raise
+
+
+def _resolve(node: Node, ends_at: float) -> list[Any]:
+    """Looks a name up in a thread, since `getaddrinfo` has no timeout."""
+    outcomes: queue.SimpleQueue[list[Any] | Exception] = queue.SimpleQueue()
+
+    def look_up() -> None:
+        try:
+            outcomes.put(socket.getaddrinfo(*node.address, type=socket.SOCK_STREAM))
+        except Exception as error:
+            outcomes.put(error)
+
+    if _is_ip_address(node.address[0]):
+        look_up()
+    else:
+        try:
+            threading.Thread(target=look_up, name="rondel-dns", daemon=True).start()
+        except RuntimeError:
+            # No thread can start while the interpreter exits.
+            look_up()
+
+    try:
+        outcome = outcomes.get(timeout=max(0, ends_at - time.monotonic()))
+    except queue.Empty:
+        raise TimeoutError from None
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _reset_on_close(connected: socket.socket) -> None:

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 from ._cluster import Cluster, Deadline, Effect, Request, parse_json
 from ._errors import RondelError, needing_type, request_error
 from ._http import Reply
-from ._steps import Steps
+from ._steps import Access, Order, Steps
 from ._wire import Key, bucket_path, dump_json, pack, segment, unpack
 
 T = TypeVar("T")
@@ -38,18 +38,25 @@ class CrdtOperations:
 
     def delete(self) -> Steps[None]:
         """Deletes the whole value, if there is one."""
+        deadline = yield from self._begin(Access.WRITE)
         try:
-            yield from self._call(Request("DELETE", self._object_path, Effect.WRITE))
+            yield from self._call(Request("DELETE", self._object_path, Effect.WRITE), deadline)
         except RondelError as error:
             if error.code != "not_found":
                 raise
 
-    def _call(self, request: Request, deadline: Deadline | None = None) -> Steps[Reply]:
+    def _begin(self, access: Access) -> Steps[Deadline]:
+        deadline = self._cluster.deadline()
+        yield Order(self._path, [b""], access, deadline.last_start_at())
+        return deadline
+
+    def _call(self, request: Request, deadline: Deadline) -> Steps[Reply]:
         with needing_type(f"datatype={self.datatype}"):
             return (yield from self._cluster.call(request, deadline))
 
     def _read(self, deadline: Deadline | None = None) -> Steps[dict[str, Any]]:
-        """Returns the response's fields, or none for an absent key."""
+        """Returns the response's fields, or none for an absent key. With no deadline, it is a call."""
+        deadline = deadline or (yield from self._begin(Access.READ))
         try:
             reply = yield from self._call(Request("GET", self._path, Effect.READ), deadline)
         except RondelError as error:
@@ -63,13 +70,14 @@ class CrdtOperations:
             raise request_error(message, "wrong_data_type", retryable=False, outcome_unknown=False)
         return dict(body)
 
-    def _apply(self, operation: Any, deadline: Deadline | None = None) -> Steps[None]:
+    def _apply(self, operation: Any, deadline: Deadline) -> Steps[None]:
         yield from self._call(Request("POST", self._path, Effect.WRITE, body=dump_json(operation)), deadline)
 
     def _add(self, elements: Iterable[Key]) -> Steps[None]:
         packed = [pack(element) for element in elements]
         if packed:
-            yield from self._apply({"add_all": packed})
+            deadline = yield from self._begin(Access.ADD)
+            yield from self._apply({"add_all": packed}, deadline)
 
 
 class CounterOperations(CrdtOperations):
@@ -85,7 +93,8 @@ class CounterOperations(CrdtOperations):
         """Adds an amount, which may be negative. Returns the coordinator's count, which may be stale."""
         body = dump_json(_amount(amount))
         request = Request("POST", self._path, Effect.WRITE, {"returnbody": "true"}, body)
-        reply = yield from self._call(request)
+        deadline = yield from self._begin(Access.ADD)
+        reply = yield from self._call(request, deadline)
         return int(parse_json(reply, Effect.WRITE)["value"])
 
 
@@ -130,7 +139,7 @@ class SetOperations(GrowOnlySetOperations):
     def remove(self, *elements: Key, context: str | None = None) -> Steps[None]:
         """Removes the elements as they are now, or as a snapshot saw them. A concurrent add wins."""
         packed = [pack(element) for element in elements]
-        deadline = self._cluster.deadline()
+        deadline = yield from self._begin(Access.SUBTRACT)
         if context is None:
             context = (yield from self._read(deadline)).get("context")
 
@@ -159,9 +168,10 @@ class MapOperations(CrdtOperations):
         `_set` a list to add, or `{"add": [...], "remove": [...]}`. Removals affect what is there now, or
         what the snapshot of `context` saw.
         """
-        deadline = self._cluster.deadline()
         operation = _map_operation(changes, with_removals=True)
         additions = _map_operation(changes, with_removals=False)
+        commutes = operation == additions and not _assigns(changes)
+        deadline = yield from self._begin(Access.ADD if commutes else Access.WRITE)
         if context is None and operation != additions:
             context = (yield from self._read(deadline)).get("context")
 
@@ -189,6 +199,13 @@ def _amount(amount: int) -> int:
 
 def _field_type(name: str) -> str:
     return name.removesuffix("_base64").rpartition("_")[2]
+
+
+def _assigns(changes: Mapping[str, Any]) -> bool:
+    return any(
+        _field_type(name) == "register" or (_field_type(name) == "map" and change and _assigns(change))
+        for name, change in changes.items()
+    )
 
 
 def _map_value(fields: dict[str, Any]) -> dict[str, Any]:

@@ -8,20 +8,17 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, 
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from ._arguments import Parameters
-from ._errors import request_error
 from ._http import TransportError
 from ._merging import AsyncMerger, Merger
 from ._nodes import Nodes
-from ._pools import AsyncPool, Pool, acquire_within
+from ._order import KeyOrder, Place
+from ._pools import AsyncPool, Pool
 from ._steps import Pager, Send, Sleep, Steps
 
 T = TypeVar("T")
 P = ParamSpec("P")
 Operations = TypeVar("Operations")
 Operations_co = TypeVar("Operations_co", covariant=True)
-
-#: The read-modify-writes that run at once in an event loop. Each may leave a sibling, and a key holds 100.
-REPLACEMENTS_MAX = 48
 
 
 class StoppedError(Exception):
@@ -55,6 +52,9 @@ class Driver:
                         reply = self._merger.send(step) if queued else self._merger.pool.send_now(step)
                     except TransportError as error:
                         step = steps.throw(error)
+                    except BaseException:
+                        self._nodes.record_cancellation(step)
+                        raise
                     else:
                         step = steps.send(reply)
                 elif isinstance(step, Sleep) and (stop or threading.Event()).wait(step.seconds):
@@ -71,11 +71,11 @@ class Driver:
 
 
 class LoopResources:
-    """An asyncio client's connections and slots in one event loop. No other loop can use them."""
+    """An asyncio client's connections and queues in one event loop. No other loop can use them."""
 
     def __init__(self, nodes: Nodes) -> None:
         self.merger = AsyncMerger(AsyncPool(nodes))
-        self.replacements = asyncio.Semaphore(REPLACEMENTS_MAX)
+        self.order = KeyOrder()
         #: Once started, this closes the connections when the loop shuts down its asynchronous generators.
         self.lifetime = self._close_at_shutdown()
 
@@ -102,7 +102,8 @@ class AsyncDriver:
         resources = self._loops.get(place) or await self._add_loop(place)
         send = resources.merger.send if queued else resources.merger.pool.send_now
 
-        is_admitted = False
+        held: Place | None = None
+        has_succeeded = False
         try:
             step = next(steps)
             while True:
@@ -111,22 +112,24 @@ class AsyncDriver:
                         reply = await send(step)
                     except TransportError as error:
                         step = steps.throw(error)
+                    except asyncio.CancelledError:
+                        self._nodes.record_cancellation(step)
+                        raise
                     else:
                         step = steps.send(reply)
-                    continue
-
-                if isinstance(step, Sleep):
+                elif isinstance(step, Sleep):
                     await asyncio.sleep(step.seconds)
-                elif not (is_admitted := await acquire_within(resources.replacements, step.seconds)):
-                    message = "earlier writes took until the deadline: start fewer at once, or use set_many"
-                    raise request_error(message, "timeout", retryable=True, outcome_unknown=False)
-                step = next(steps)
+                    step = next(steps)
+                else:
+                    held = resources.order.join(step)
+                    step = steps.send(held.blocked and await resources.order.wait(held, step.ends_at))
         except StopIteration as end:
+            has_succeeded = True
             result: T = end.value
             return result
         finally:
-            if is_admitted:
-                resources.replacements.release()
+            if held:
+                resources.order.leave(held, has_succeeded=has_succeeded)
 
     async def close(self) -> None:
         """Closes the running loop's connections. Those of another loop close when it ends."""

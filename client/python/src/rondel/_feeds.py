@@ -16,7 +16,7 @@ from typing import Any, Literal, TypedDict
 from weakref import WeakSet
 
 from ._batches import Fields
-from ._cluster import BACKOFF_MAX_S, FIRST_ATTEMPT_SHARE, Cluster, Deadline, Effect, Request
+from ._cluster import BACKOFF_MAX_S, Cluster, Deadline, Effect, Request
 from ._crdts import decode_crdt
 from ._errors import RondelError, UnavailableError
 from ._objects import context_of
@@ -381,9 +381,9 @@ class ReaderOperations:
             "shard": self._shard,
         }
         # A receipt covers only its own version, so a poll is as safe to repeat as a read.
-        request = Request("POST", f"{self._feed.path}/next", Effect.READ, body=_body(poll))
+        request = Request("POST", f"{self._feed.path}/next", Effect.READ, body=_body(poll), is_poll=True)
         cluster = self._feed.cluster
-        deadline = Deadline(wait_s + cluster.timeout_s, wait_s + cluster.timeout_s * FIRST_ATTEMPT_SHARE)
+        deadline = Deadline(wait_s + cluster.timeout_s, wait_s + cluster.deadline().response_s)
         page: Fields = yield from cluster.call_json(request, deadline)
 
         self._cursor = page["cursor"]

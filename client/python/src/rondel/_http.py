@@ -7,6 +7,8 @@ from collections.abc import Generator, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from ._health import Health
+
 JSON_HEADERS = {"Content-Type": "application/json"}
 
 HEAD_BYTES_MAX = 64 << 10
@@ -15,7 +17,7 @@ BODY_BYTES_MAX = 2 << 30
 TARGET_BYTES_MAX = 65_500
 
 _STATUS = re.compile(rb"HTTP/1\.([01]) ([1-5]\d\d)[ \r]")
-_FRAMING = re.compile(rb"\r\n(content-length|transfer-encoding|connection):[ \t]*([^\r]*)")
+_FRAMING = re.compile(rb"\r\n(content-length|transfer-encoding|connection|x-rondel-impaired):[ \t]*([^\r]*)")
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,16})[ \t]*(;.*)?\r\n")
 
 
@@ -44,6 +46,8 @@ class Reply:
     keeps_alive: bool = False
     #: In place of the body, a call's own result from a merged batch.
     result: dict[str, Any] | None = None
+    #: Why the node asks clients to prefer another.
+    impairment: str | None = None
 
     def header(self, name: str) -> str | None:
         found = re.search(rf"\r\n{name}:([^\r]*)", self.head.decode(errors="replace"), re.IGNORECASE)
@@ -59,10 +63,9 @@ class Node:
         port = parts.port or (443 if parts.scheme == "https" else 80)
 
         self.url = url
-        #: When the last attempt failed, or 0 if the node is usable.
-        self.failed_at = 0.0
-        #: When a ping last went unanswered.
-        self.silent_at = 0.0
+        self.health = Health(url)
+        #: When a check last showed that the requests which wait at this node should go elsewhere.
+        self.stalled_at = 0.0
         self.address = (host, port)
         self.tls_name = host if parts.scheme == "https" else None
         #: The request that opens a tunnel through the proxy.
@@ -140,7 +143,10 @@ def parse_response(*, is_tunnel: bool = False) -> Generator[Reply | None, bytes,
         keeps_alive = False
 
     # Surplus bytes would be taken for the next request's response.
-    yield Reply(status, head, bytes(body), keeps_alive and not buffer)
+    reply = Reply(status, head, bytes(body), keeps_alive and not buffer)
+    if b"x-rondel-impaired" in framing:
+        reply.impairment = framing[b"x-rondel-impaired"].decode(errors="replace")
+    yield reply
 
 
 def _chunks(buffer: bytearray) -> Generator[None, bytes, bytearray]:

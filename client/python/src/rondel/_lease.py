@@ -79,7 +79,7 @@ class Lease:
         self._attempt_s = min(max(ttl_s / 6, 0.5), 10)
 
         self._owner = ""
-        self._origin = time.monotonic()
+        self._origin = _now()
         self._may_have_written = False
         self._grant: Grant | None = None
         self._loss: LockLostError | None = None
@@ -93,7 +93,7 @@ class Lease:
     def loss(self) -> LockLostError | None:
         """Returns why an acquired lease is lost. It reads the clock, since renewals may be stalled too."""
         grant = self._grant
-        if grant and not self._loss and time.monotonic() >= self._lost_at(grant):
+        if grant and not self._loss and _now() >= self._lost_at(grant):
             self._loss = LockLostError(f"the lock {self.name!r} was not renewed in time")
         return self._loss
 
@@ -104,13 +104,13 @@ class Lease:
         """Waits for the lock, also through outages. At least half of the TTL is left on return."""
         self._owner = uuid.uuid4().hex
         self._loss = None
-        gives_up_at = time.monotonic() + (math.inf if self._wait_s is None else self._wait_s)
+        gives_up_at = _now() + (math.inf if self._wait_s is None else self._wait_s)
 
         while True:
             obstacle: RondelError
             try:
                 # The last try may outlast the timeout, so that a timeout of 0 gets one.
-                limit_s = max(gives_up_at - time.monotonic(), 3 * self._attempt_s)
+                limit_s = max(gives_up_at - _now(), 3 * self._attempt_s)
                 self._grant = yield from self._try_acquire(self._deadline(limit_s))
                 return
             except ConflictError:
@@ -125,14 +125,14 @@ class Lease:
                     raise
                 obstacle = error
 
-            if time.monotonic() >= gives_up_at:
+            if _now() >= gives_up_at:
                 raise obstacle
             yield Sleep(random.uniform(*POLL_S))
 
     def keep(self) -> Steps[LockLostError]:
         """Renews the lease until it is lost, and returns why."""
         while (grant := self._grant) and not self.loss():
-            yield Sleep(max(0, grant.sent_at + self._ttl_s * RENEW_SHARE - time.monotonic()))
+            yield Sleep(max(0, grant.sent_at + self._ttl_s * RENEW_SHARE - _now()))
             try:
                 renewed = yield from self._renew(grant)
             except LockLostError as error:
@@ -163,13 +163,13 @@ class Lease:
         if isinstance(found, str):
             raise LockHeldError(f"the lock {self.name!r} is held by {found}")
 
-        while found is None or time.monotonic() >= found.sent_at + self._ttl_s / 2:
+        while found is None or _now() >= found.sent_at + self._ttl_s / 2:
             found = yield from self._write(found, deadline)
         return found
 
     def _renew(self, grant: Grant) -> Steps[Grant]:
         reason = "this process was suspended or busy for too long"
-        while (left_s := self._lost_at(grant) - time.monotonic()) > 0:
+        while (left_s := self._lost_at(grant) - _now()) > 0:
             deadline = Deadline(left_s, self._attempt_s)
             try:
                 return (yield from self._write(grant, deadline))
@@ -212,7 +212,7 @@ class Lease:
             "owner": self._owner,
             "host": socket.gethostname(),
             "pid": os.getpid(),
-            "sent_ms": int((time.monotonic() - self._origin) * 1000),
+            "sent_ms": int((_now() - self._origin) * 1000),
         }
         if held:
             record["token"] = held.token
@@ -261,3 +261,8 @@ class LockState:
         """Raises `LockLostError` unless the lock is held."""
         if not self.held:
             raise self._lease.loss() or LockLostError(f"the lock {self._lease.name!r} is not acquired")
+
+
+def _now() -> float:
+    """Reads a clock that, unlike Linux's monotonic one, runs on while the machine is suspended."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()

@@ -40,7 +40,7 @@ class OpenBatches(Generic[Waiter]):
 
     def join(self, step: Send, waiter: Waiter) -> Batch[Waiter]:
         """Returns the step's batch. Its first member must see that it is sealed and sent."""
-        group = (step.node, step.target, step.response_s)
+        group = (step.node, step.target, step.attempt_s)
         batch = self._open.get(group)
         # A node would run the writes of one key in sequence, which could outlast the attempt.
         if batch is None or len(batch) >= MERGED_MAX or step.written_key in batch:
@@ -49,7 +49,7 @@ class OpenBatches(Generic[Waiter]):
         return batch
 
     def seal(self, first: Send, batch: object) -> None:
-        group = (first.node, first.target, first.response_s)
+        group = (first.node, first.target, first.attempt_s)
         if self._open.get(group) is batch:
             del self._open[group]
 
@@ -186,7 +186,9 @@ def _combine(steps: list[Send]) -> Send:
 
     start = first.body.index(b"[") + 1
     body = first.body[:start] + b",".join([step.body[start:-2] for step in steps]) + b"]}"
-    return dataclasses.replace(first, body=body, ends_at=min([step.ends_at for step in steps]))
+    # With `merged`, the node postpones a slow read instead of letting the others wait for it.
+    target = f"{first.target}&merged=true"
+    return dataclasses.replace(first, target=target, body=body, ends_at=min([step.ends_at for step in steps]))
 
 
 def _divide(outcome: Reply | TransportError, count: int) -> list[Share]:

@@ -27,7 +27,7 @@ from ._errors import (
     needing_type,
 )
 from ._siblings import Resolver, resolve_entry
-from ._steps import Admit, Pager, Sleep, Steps
+from ._steps import Access, Order, Pager, Sleep, Steps
 from ._values import (
     Attributes,
     Context,
@@ -80,11 +80,13 @@ class BucketOperations(Generic[V]):
         self.name = to_bytes(name)
         self._path = bucket_path(bucket_type, name)
         self._resolver = resolver
-        self.batches = BatchApi(cluster, self._path, quorums)
+        self.batches = BatchApi(cluster, self.type, self._path, quorums)
 
     def get(self, key: Key) -> Steps[Entry[V] | None]:
         """Returns the key's entry, or `None`. Raises `SiblingsError` if it needs a resolver and has none."""
-        [outcome] = yield from self.batches.read([key], self._cluster.deadline())
+        deadline = self._cluster.deadline()
+        yield Order(self._path, (key,), Access.READ, deadline.ends_at)
+        [outcome] = yield from self.batches.read([key], deadline)
         return resolve_entry(key, unwrap(outcome), self._resolver, self.codec)
 
     def set(
@@ -96,9 +98,9 @@ class BucketOperations(Generic[V]):
         deadline = self._cluster.deadline()
 
         if context:
+            yield self._order([key], Access.WRITE, deadline)
             yield from self.write(key, fields, context, ttl_s, deadline)
-        else:
-            yield _admit(deadline)
+        elif not (yield self._order([key], Access.OVERWRITE, deadline)):
             [outcome] = yield from self._replace([(key, fields)], ttl_s, deadline)
             unwrap(outcome)
 
@@ -113,7 +115,7 @@ class BucketOperations(Generic[V]):
         ttl_s = ttl_seconds(attributes.get("ttl"))
         deadline = self._cluster.deadline()
 
-        yield _admit(deadline)
+        yield self._order([key], Access.WRITE, deadline)
         for conflicts in itertools.count():
             result = yield from self.read(key, deadline)
             entry = self.entry(key, result)
@@ -138,11 +140,11 @@ class BucketOperations(Generic[V]):
     def delete(self, key: Key, *, context: Context | None = None) -> Steps[None]:
         """Deletes the current values, if any, or with `context` only those of that read."""
         deadline = self._cluster.deadline()
+        yield self._order([key], Access.WRITE, deadline)
         if context:
             yield from self.remove(key, context, deadline)
             return
 
-        yield _admit(deadline)
         for conflicts in itertools.count():
             result = yield from self.read(key, deadline, head=True)
             if result["status"] == 404:
@@ -167,6 +169,7 @@ class BucketOperations(Generic[V]):
         ttl_s = ttl_seconds(attributes.get("ttl"))
         deadline = self._cluster.deadline()
 
+        yield self._order([key], Access.WRITE, deadline)
         with needing_type("consistent=true"):
             yield from self._require_consistent(key, deadline)
         result = yield from self.write(key, fields, context, ttl_s, deadline)
@@ -175,6 +178,7 @@ class BucketOperations(Generic[V]):
     def compare_and_delete(self, key: Key, context: Context) -> Steps[None]:
         """Deletes the key if it still has the version of `context`. Raises as `compare_and_set` does."""
         deadline = self._cluster.deadline()
+        yield self._order([key], Access.WRITE, deadline)
         with needing_type("consistent=true"):
             yield from self._require_consistent(key, deadline)
         yield from self.remove(key, context, deadline)
@@ -190,13 +194,19 @@ class BucketOperations(Generic[V]):
         """
         location = {"type": pack(self.type), "bucket": pack(self.name), "key": pack(key)}
         item = add_fields(by, options) | location
+        deadline = self._cluster.deadline()
+
+        # Adds of one sign commute, even with bounds: only which of them fail depends on their order.
+        yield self._order([key], Access.ADD if by > 0 else Access.SUBTRACT, deadline)
         if idempotency_key is None:
-            return (yield from add_alone(self._cluster, item))
-        return (yield from add_once(self._cluster, item, idempotency_key))
+            return (yield from add_alone(self._cluster, item, deadline))
+        return (yield from add_once(self._cluster, item, idempotency_key, deadline))
 
     def get_many(self, keys: Iterable[Key]) -> Steps[list[Entry[V] | None]]:
         """Returns each key's entry or `None`, in order. If any fails, `BatchError` has all results."""
         keys = list(keys)
+        yield self._order(keys, Access.READ, self._cluster.deadline())
+
         results: list[Any] = []
         for key, outcome in zip(keys, (yield from self._in_batches(keys, self.batches.read)), strict=True):
             try:
@@ -222,6 +232,7 @@ class BucketOperations(Generic[V]):
         if len(dict(items)) < len(items):
             raise ValueError("set_many has the same key as str and as bytes")
 
+        yield self._order(values, Access.WRITE, self._cluster.deadline())
         outcomes = yield from self._in_batches(
             items, lambda part, deadline: self._replace(part, ttl_s, deadline, bulk=bulk)
         )
@@ -233,6 +244,7 @@ class BucketOperations(Generic[V]):
         keys = list(keys)
         distinct = list(dict.fromkeys(map(to_bytes, keys)))
 
+        yield self._order(distinct, Access.WRITE, self._cluster.deadline())
         outcomes = yield from self._in_batches(distinct, self._delete_batch)
         errors = {
             key: error
@@ -247,7 +259,9 @@ class BucketOperations(Generic[V]):
         if ttl_s is None:
             raise ValueError("touch needs a finite ttl: use update to remove an expiry")
 
-        [outcome] = yield from self.batches.touch(key, ttl_s, self._cluster.deadline())
+        deadline = self._cluster.deadline()
+        yield self._order([key], Access.WRITE, deadline)
+        [outcome] = yield from self.batches.touch(key, ttl_s, deadline)
         return bool(unwrap(outcome)["status"] != 404)
 
     def keys(self, prefix: Key = "", *, page_size: int = PAGE_SIZE) -> Pager[ReturnedKey]:
@@ -348,6 +362,9 @@ class BucketOperations(Generic[V]):
             if error.code != "not_found":
                 raise
 
+    def _order(self, keys: Iterable[Key], access: Access, deadline: Deadline) -> Order:
+        return Order(self._path, keys, access, deadline.last_start_at())
+
     def _replace(
         self,
         items: Sequence[tuple[Key, Fields]],
@@ -399,7 +416,7 @@ class BucketOperations(Generic[V]):
             written = yield from write(list(writes.values()))
             outcomes.update(zip(writes, written, strict=True))
 
-            pending = [index for index in writes if isinstance(outcomes[index], ConflictError)]
+            pending = [index for index in writes if _has_lost_race(outcomes[index])]
             if not pending or not (yield from _pause_after_conflict(conflicts, deadline)):
                 break
         return list(outcomes.values())
@@ -458,9 +475,9 @@ def _item(key: Key, fields: Fields, context: Context | None) -> Fields:
     return fields | {"key": pack(key)} | ({"vclock": context.vclock} if context else {})
 
 
-def _admit(deadline: Deadline) -> Admit:
-    # A write that starts at the last moment would only end with an unknown outcome.
-    return Admit(deadline.remaining_s() - deadline.attempt_s / 4)
+def _has_lost_race(outcome: Outcome) -> bool:
+    """Whether other writers came first. A new context covers their values."""
+    return isinstance(outcome, RondelError) and outcome.code in ("conflict", "too_many_siblings")
 
 
 def _pause_after_conflict(conflicts: int, deadline: Deadline) -> Steps[bool]:

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import queue
 import threading
+import time
 from collections import defaultdict
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
@@ -87,6 +88,8 @@ class IdleConnections(Generic[AnyConnection]):
             connection.close()
 
     def _put_back(self, node: Node, connection: AnyConnection, reply: Reply) -> None:
+        node.health.record_answer(time.monotonic(), reply.impairment)
+
         idle = self._idle[node]
         if reply.keeps_alive and len(idle) < self._size and not self.nodes.is_closed:
             idle.append(connection)
@@ -105,7 +108,7 @@ class IdleConnections(Generic[AnyConnection]):
         return [*limits, (step.node, max(self._size, QUEUEING_SLOTS))]
 
     def _check_after_waiting(self, node: Node) -> None:
-        if self.nodes.is_closed or (node.failed_at and self.nodes.usable()):
+        if self.nodes.is_closed or self.nodes.has_better(node):
             raise _no_slot()
 
 
@@ -145,12 +148,16 @@ class Pool(IdleConnections[Connection]):
         """Sends without a slot."""
         self.nodes.turn += 1
         node = step.node
-        connection = self._take(node) or Connection(node, self.nodes.settings.tls, step.connects_by())
+        connection = self._take(node) or Connection(
+            node, self.nodes.settings.tls, self.nodes.connects_by(step)
+        )
         try:
-            reply = connection.exchange(*step.start(), self.nodes.watch(node) if step.queueing else None)
+            reply = connection.exchange(*step.start(), (self.nodes, step))
         except BaseException:
             connection.reset()
             raise
+        finally:
+            step.is_waiting = False
 
         self._put_back(node, connection, reply)
         return reply
@@ -171,7 +178,7 @@ class AsyncPool(IdleConnections[AsyncConnection]):
             await slots.acquire()
             return slots
 
-        if not await acquire_within(slots, step.wait_s()):
+        if not await _acquire_within(slots, step.wait_s()):
             raise _no_slot()
         try:
             self._check_after_waiting(step.node)
@@ -194,20 +201,20 @@ class AsyncPool(IdleConnections[AsyncConnection]):
         self.nodes.turn += 1
         node = step.node
         tls = self.nodes.settings.tls
-        connection = self._take(node) or await AsyncConnection.open(node, tls, step.connects_by())
+        connection = self._take(node) or await AsyncConnection.open(node, tls, self.nodes.connects_by(step))
         try:
-            reply = await connection.exchange(
-                *step.start(), self.nodes.watch(node) if step.queueing else None
-            )
+            reply = await connection.exchange(*step.start(), (self.nodes, step))
         except BaseException:
             connection.reset()
             raise
+        finally:
+            step.is_waiting = False
 
         self._put_back(node, connection, reply)
         return reply
 
 
-async def acquire_within(slots: asyncio.Semaphore, seconds: float) -> bool:
+async def _acquire_within(slots: asyncio.Semaphore, seconds: float) -> bool:
     try:
         async with asyncio.timeout(seconds if slots.locked() else None):
             return await slots.acquire()

@@ -40,6 +40,8 @@ class ConnectOptions(TypedDict, total=False):
     profile: str | None
     #: Whether to use the cluster's other members too. Default: true, but never with a proxy or a URL path.
     discover: bool
+    #: Whether concurrent gets, and puts, may share a request. Default: true.
+    merge: bool
     #: The most connections to each node, apart from those of feed readers and locks.
     max_connections: int
     #: An HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. Proxy variables are ignored.
@@ -58,6 +60,7 @@ class Settings:
     headers: dict[str, str] = field(repr=False)
     has_login: bool
     discover: bool
+    merge: bool
     max_connections: int
     proxy: str | None = field(repr=False)
 
@@ -119,6 +122,7 @@ def resolve(urls: str | Sequence[str] | None, options: ConnectOptions) -> Settin
         headers=headers,
         has_login=bool(user or certificate),
         discover=is_direct and options.get("discover") in (None, True),
+        merge=options.get("merge") in (None, True),
         max_connections=max_connections,
         proxy=proxy,
     )
@@ -200,9 +204,10 @@ def _local_urls(scheme: str) -> list[str]:
     try:
         nodes = json.loads(DEV_CLUSTER_FILE.read_bytes())["nodes"]
         return [f"{scheme}://{node['http']}" for node in nodes]
-    except FileNotFoundError:
-        return [f"{scheme}://{DEFAULT_ADDRESS}"]
     except (OSError, ValueError, KeyError, TypeError) as error:
+        # In a working directory that this account may not search, every name is forbidden.
+        if isinstance(error, FileNotFoundError) or not os.access(DEV_CLUSTER_FILE.parent, os.F_OK):
+            return [f"{scheme}://{DEFAULT_ADDRESS}"]
         raise ConfigurationError(f"cannot read the nodes from {DEV_CLUSTER_FILE}: {error!r}") from error
 
 

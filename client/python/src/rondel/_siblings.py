@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 from ._batches import Fields
 from ._codecs import Codec
 from ._errors import SiblingsError
-from ._values import Context, Entry, encode, identity, merge_attributes
+from ._values import Context, Entry, identity, merge_attributes, to_fields
 from ._wire import Key
 
 #: Merges the values of siblings, newest first. A concurrent delete is `None`, and so is the result "deleted".
@@ -58,7 +58,7 @@ def resolve_entry(
         return None
 
     previous = merge_attributes([sibling for sibling in siblings if not sibling.deleted])
-    return Entry(key, encode(merged, {}, previous, codec), context, codec)
+    return Entry(key, to_fields(merged, {}, previous, codec), context, codec)
 
 
 def _recency(sibling: Entry, modified_at_us: int) -> tuple[int, bool, bytes, float]:

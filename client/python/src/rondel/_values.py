@@ -3,13 +3,15 @@
 import json
 import math
 import re
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, Generic, TypeAlias, TypedDict
 
-from ._codecs import Codec, V
+from ._codecs import Codec, ModelCodec, V
 from ._errors import DecodeError
+from ._round_trip import first_difference, has_duplicate_names, with_unknown_fields
 from ._wire import Key, ReturnedKey, dump_json, load_json, pack, unpack, unpack_bytes
 
 Term: TypeAlias = str | bytes | int
@@ -162,12 +164,47 @@ class Entry(Generic[V]):
 def encode(
     value: Any, attributes: Attributes, previous: Entry | None = None, codec: Codec[Any] | None = None
 ) -> dict[str, Any]:
+    """As `to_fields`, for a write. Raises `TypeError` if a read would not return the value."""
+    fields = to_fields(value, attributes, previous, codec)
+    if codec is None and isinstance(value, str | bytes | bytearray | memoryview):
+        return fields
+
+    written = Entry("", fields, Context(""), codec)
+    try:
+        read = written.value
+    except DecodeError as error:
+        owner = "model" if isinstance(codec, ModelCodec) else "codec"
+        raise TypeError(f"the value does not fit the bucket's {owner}: {error.__cause__}") from None
+
+    if codec is None and read == value:
+        return fields
+    if lost := first_difference(value, read):
+        # A model's public form may omit, rename or mask a field.
+        if isinstance(codec, ModelCodec):
+            raise TypeError(f"{lost} would not read back: change the model, or pass a codec")
+        if codec is None and has_duplicate_names(written.raw.decode(fields.get("charset", "utf-8"))):
+            raise TypeError("two keys of a dict are the same text in JSON, so one would be lost")
+
+        # Programs may rely on the conversions of JSON or of their own codec.
+        cause = "the codec alters it" if codec else "the keys of a dict become text in JSON"
+        warnings.warn(f"a value will not read back as it was written: {cause}", RuntimeWarning, stacklevel=1)
+    return fields
+
+
+def to_fields(
+    value: Any, attributes: Attributes, previous: Entry | None, codec: Codec[Any] | None
+) -> dict[str, Any]:
     """Returns the fields of a batch item. Attributes that are not given are those of `previous`."""
     if codec is not None:
-        value = codec.encode(value)
+        value = _encode_keeping_fields(value, previous, codec) if previous else codec.encode(value)
 
     fields = {name: kept for name, kept in previous._fields.items() if name in _KEPT} if previous else {}
     is_binary = isinstance(value, bytes | bytearray | memoryview)
+    if is_binary and _is_decoded(fields):
+        # Under the previous type, the bytes would not read back.
+        fields.pop("content_type", None)
+        fields.pop("charset", None)
+
     if "content_type" in attributes:
         fields.pop("charset", None)
         fields["content_type"] = attributes["content_type"]
@@ -209,6 +246,25 @@ def encode(
     if "ttl" in attributes:
         fields.pop("expires_at_ms", None)
     return fields
+
+
+def _encode_keeping_fields(value: Any, previous: Entry, codec: Codec[Any]) -> Any:
+    """Keeps the stored fields that the codec does not know, such as those of a newer program."""
+    new = codec.encode(value)
+    if not isinstance(new, dict | list):
+        return new
+
+    try:
+        # The entry's own value may have been modified, and a codec may modify its argument.
+        known = codec.encode(codec.decode(previous._parse()))
+        merged = with_unknown_fields(new, known, previous._parse())
+        # A field under an older name would override its successor.
+        if merged == new or first_difference(value, codec.decode(load_json(dump_json(merged).decode()))):
+            return new
+    except Exception:
+        # The stored value does not fit the codec, and the write replaces it whole.
+        return new
+    return merged
 
 
 def identity(sibling: Entry) -> tuple[object, ...]:
@@ -276,6 +332,13 @@ def _media_type(fields: dict[str, Any]) -> tuple[str, str | None]:
 def _is_json(media_type: str) -> bool:
     essence = media_type.partition(";")[0].strip().lower()
     return essence in ("application/json", "text/json") or essence.endswith("+json")
+
+
+def _is_decoded(fields: dict[str, Any]) -> bool:
+    """Whether a value with these fields reads as JSON or text."""
+    media_type, charset = _media_type(fields)
+    is_text = _is_json(media_type) or media_type.lower().startswith("text/") or charset is not None
+    return is_text and not _is_compressed(fields)
 
 
 def _is_compressed(fields: dict[str, Any]) -> bool:

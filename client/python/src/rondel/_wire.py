@@ -2,6 +2,7 @@
 
 import base64
 import json
+import re
 import urllib.parse
 from typing import Any, TypeAlias
 
@@ -12,6 +13,8 @@ ReturnedKey: TypeAlias = str | Any
 
 _ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 _DECODER = json.JSONDecoder()
+#: The escapes that a reverse proxy may decode into another name, or refuse.
+_FRAGILE = re.compile(r"%([01].|2[35BF]|3[BF]|5C|7E)")
 
 
 def dump_json(value: Any) -> bytes:
@@ -75,3 +78,10 @@ def segment(name: Key) -> str:
 
 def bucket_path(bucket_type: Key, bucket: Key) -> str:
     return f"/types/{segment(bucket_type)}/buckets/{segment(bucket)}"
+
+
+def escaped_path(path: str) -> str | None:
+    """Returns a form of the path that no proxy alters, if it needs one."""
+    if "%" not in path or not _FRAGILE.search(path):
+        return None
+    return "/escaped" + path.replace("/~..", "/%2E%2E").replace("/~.", "/%2E").replace("%", "~")

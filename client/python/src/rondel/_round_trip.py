@@ -1,0 +1,93 @@
+"""Finds what a write would lose: parts of its own value, or stored fields that a codec does not know."""
+
+import dataclasses
+import enum
+import json
+from collections.abc import Mapping
+from typing import Any
+
+
+def first_difference(given: Any, read: Any, path: str = "value") -> str | None:
+    """Returns the path of a part of `given` that `read` lacks or alters.
+
+    A tuple may become a list, and a dict an object with these fields, since neither loses anything.
+    """
+    if isinstance(given, list | tuple) and isinstance(read, list | tuple) and len(given) == len(read):
+        parts = [(f"[{index}]", *pair) for index, pair in enumerate(zip(given, read, strict=True))]
+    elif (fields := _fields(given)) is not None and (read_fields := _fields(read)) is not None:
+        if isinstance(read, Mapping) and not isinstance(given, Mapping):
+            return path
+        parts = [(f".{name}", field, read_fields.get(name, _ABSENT)) for name, field in fields.items()]
+    else:
+        return None if _is_equal(given, read) else path
+
+    differences = (first_difference(part, read_part, path + step) for step, part, read_part in parts)
+    return next(filter(None, differences), None)
+
+
+def has_duplicate_names(text: str) -> bool:
+    """Whether an object in this JSON has a name twice, as `{1: "a", "1": "b"}` would."""
+    objects: list[list[tuple[str, Any]]] = []
+    json.loads(text, object_pairs_hook=objects.append)
+    return any(len(dict(pairs)) < len(pairs) for pairs in objects)
+
+
+def with_unknown_fields(new: Any, known: Any, stored: Any) -> Any:
+    """Adds to `new` the fields of `stored` that are not in `known`, which is what a codec has kept of it."""
+    if all(isinstance(value, dict) for value in (new, known, stored)):
+        merged = {
+            name: with_unknown_fields(field, known.get(name), stored.get(name)) for name, field in new.items()
+        }
+        return merged | {
+            name: field for name, field in stored.items() if name not in known and name not in new
+        }
+
+    if not all(isinstance(value, list) for value in (new, known, stored)) or len(known) != len(stored):
+        return new
+
+    # An unchanged item may have moved. A changed one is recognized only in its old place.
+    unmatched: dict[str, list[int]] = {}
+    for index, item in reversed(list(enumerate(known))):
+        unmatched.setdefault(repr(item), []).append(index)
+    origins = [places.pop() if (places := unmatched.get(repr(item))) else None for item in new]
+
+    vacant = set(range(len(known))) - set(origins) if len(new) >= len(known) else set()
+    origins = [
+        index if origin is None and index in vacant else origin for index, origin in enumerate(origins)
+    ]
+    return [
+        item if origin is None else with_unknown_fields(item, known[origin], stored[origin])
+        for item, origin in zip(new, origins, strict=True)
+    ]
+
+
+_ABSENT = object()
+
+
+def _fields(value: Any) -> Mapping[Any, Any] | None:
+    if isinstance(value, Mapping):
+        return value
+    if hasattr(value, "model_dump"):
+        return dict(value)
+
+    if dataclasses.is_dataclass(value):
+        names = [field.name for field in dataclasses.fields(value)]
+    else:
+        attributes = getattr(value, "__attrs_attrs__", ())
+        names = getattr(value, "__struct_fields__", [attribute.name for attribute in attributes])
+    if names:
+        return {name: getattr(value, name) for name in names if hasattr(value, name)}
+
+    compares_identity = not any("__eq__" in vars(base) for base in type(value).__mro__[:-1])
+    return (
+        getattr(value, "__dict__", None) if compares_identity and not isinstance(value, enum.Enum) else None
+    )
+
+
+def _is_equal(given: Any, read: Any) -> bool:
+    try:
+        # NaN equals nothing, not even itself.
+        return bool(given == read or (given != given and read != read))
+    except ValueError:
+        # An array compares its elements, and has no verdict on the whole.
+        return True

@@ -1,0 +1,113 @@
+/** Finds what a write would lose: parts of its own value, or stored fields that a codec does not know. */
+
+import { isDeepStrictEqual } from "node:util";
+import type { BucketOptions } from "./bucket.js";
+import { decodeContent, encodeContent, type WireContent } from "./content.js";
+import { isRecord, warnOnce } from "./options.js";
+
+/** Throws if the bucket could not read the value. Programs may rely on a conversion, so that only warns. */
+export function checkRoundTrip<T>(value: T, encoded: unknown, options: BucketOptions<T>): void {
+  const { codec, raw = false } = options;
+  if (raw) return;
+
+  const content = encodeContent(encoded, {});
+  let read;
+  try {
+    read = decodeContent(content, false, "", codec).value;
+  } catch (error) {
+    throw new TypeError(`the codec could not read this value back: ${String((error as Error).cause)}`, {
+      cause: error,
+    });
+  }
+
+  const remedy = codec ? "the codec alters it" : "JSON lacks its type, so pass a codec such as dateCodec()";
+  if (firstDifference(value, read)) warnOnce(`a value will not read back as it was written: ${remedy}`);
+}
+
+/** Keeps the stored fields that the codec does not know, such as those of a newer release of the program. */
+export function keepUnknownFields<T>(
+  value: T,
+  encoded: unknown,
+  stored: WireContent,
+  options: BucketOptions<T>,
+): unknown {
+  const { codec, raw = false } = options;
+  if (!codec || raw || typeof encoded !== "object" || encoded instanceof Uint8Array) return encoded;
+
+  try {
+    // A codec may modify its argument, so each use decodes its own copy.
+    const known = codec.encode(decodeContent(stored, false, "", codec).value);
+    const merged = withUnknownFields(encoded, known, decodeContent(stored, false, "").value);
+
+    // A field under an older name would override its successor.
+    const read = decodeContent(encodeContent(merged, {}), false, "", codec).value;
+    return firstDifference(value, read) ? encoded : merged;
+  } catch {
+    // The stored value does not fit the codec, and the write replaces it whole.
+    return encoded;
+  }
+}
+
+/** Returns the path of a part of `given` that `read` lacks or alters. A missing field equals an undefined one. */
+function firstDifference(given: unknown, read: unknown, path = "value"): string | undefined {
+  if (given === read) return undefined;
+
+  const areLists = Array.isArray(given) && Array.isArray(read) && given.length === read.length;
+  if (!areLists && !(isRecord(given) && isRecord(read))) return isEqual(given, read) ? undefined : path;
+
+  const parts = Array.isArray(given) ? given.entries() : Object.entries(given as object);
+  for (const [name, part] of parts as Iterable<[string | number, unknown]>) {
+    const difference = firstDifference(part, Reflect.get(read as object, name), `${path}.${name}`);
+    if (difference) return difference;
+  }
+  return undefined;
+}
+
+/** Adds to `next` the fields of `stored` that are not in `known`, which is what a codec has kept of it. */
+function withUnknownFields(next: unknown, known: unknown, stored: unknown): unknown {
+  if (isPlain(next) && isPlain(known) && isPlain(stored)) {
+    const merged = Object.entries(next).map(([name, field]) => [
+      name,
+      withUnknownFields(field, known[name], stored[name]),
+    ]);
+    const unknown = Object.entries(stored).filter(
+      ([name]) => !Object.hasOwn(known, name) && !Object.hasOwn(next, name),
+    );
+    return Object.fromEntries([...merged, ...unknown]);
+  }
+
+  if (!Array.isArray(next) || !Array.isArray(known) || !Array.isArray(stored) || known.length !== stored.length) {
+    return next;
+  }
+
+  // An unchanged item may have moved. A changed one is recognized only in its old place.
+  const unmatched = new Map<string, number[]>();
+  for (let index = known.length - 1; index >= 0; index -= 1) {
+    const text = identityOf(known[index]);
+    const places = unmatched.get(text) ?? [];
+    places.push(index);
+    unmatched.set(text, places);
+  }
+
+  const origins = next.map((item) => unmatched.get(identityOf(item))?.pop());
+  const taken = new Set(origins);
+  return next.map((item: unknown, index) => {
+    const origin = origins[index] ?? (next.length >= known.length && !taken.has(index) ? index : -1);
+    return withUnknownFields(item, known[origin], stored[origin]);
+  });
+}
+
+function isPlain(value: unknown): value is Record<string, unknown> {
+  return isRecord(value) && typeof value.toJSON !== "function";
+}
+
+function identityOf(item: unknown): string {
+  return JSON.stringify([item], (_, value: unknown) => (typeof value === "bigint" ? `${value}n` : value));
+}
+
+/** A small `bigint` reads back as the same number, and a `Buffer` as the same bytes. */
+function isEqual(given: unknown, read: unknown): boolean {
+  if (typeof given === "bigint" && typeof read === "number") return Number.isInteger(read) && given === BigInt(read);
+  if (given instanceof Uint8Array && read instanceof Uint8Array) return Buffer.compare(given, read) === 0;
+  return isDeepStrictEqual(given, read);
+}

@@ -1,0 +1,83 @@
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { connect } from "rondel";
+import { client } from "./cluster.js";
+import { found, mock, refusal, written } from "./mock-node.js";
+
+describe("calls that start together", () => {
+  for (const type of ["default", "strong"]) {
+    it(`take effect in order in the type ${type}`, async () => {
+      const bucket = client.bucket<number>("order", { type });
+      const options = { timeoutMs: 600_000 };
+      const model = new Map<string, number>();
+      const expected: unknown[] = [];
+      const reads: Promise<unknown>[] = [];
+
+      const calls = Array.from({ length: 80 }, (_, number): Promise<unknown> => {
+        const draw = Math.floor(Math.abs(Math.sin(number + 1)) * 1e6);
+        const key = draw % 2 === 0 ? "a" : "b";
+        switch (draw % 5) {
+          case 0:
+            model.set(key, number);
+            return bucket.set(key, number, options);
+          case 1:
+            model.delete(key);
+            return bucket.delete(key, options);
+          case 2:
+            model.set(key, (model.get(key) ?? 0) + 1);
+            return bucket.update(key, (count) => count + 1, { ...options, default: 0 });
+          case 3:
+            model.set("a", number).set("b", number);
+            return bucket.setMany({ a: number, b: number }, options);
+          default:
+            expected.push(model.get(key));
+            reads.push(bucket.get(key, options).then((entry) => entry?.value));
+            return Promise.resolve();
+        }
+      });
+
+      await Promise.all(calls);
+      assert.deepEqual(await Promise.all(reads), expected);
+    });
+  }
+
+  it("remove what they have added", async () => {
+    const tags = client.crdtSet("order", "k");
+    const [, , , { value }] = await Promise.all([tags.add(["a"]), tags.add(["b"]), tags.remove(["a"]), tags.get()]);
+    assert.deepEqual(value, ["b"]);
+  });
+
+  it("all succeed in a burst of sets, and the last one wins", async () => {
+    const bucket = client.bucket<number>("burst");
+    await Promise.all(Array.from({ length: 3000 }, (_, number) => bucket.set("k", number, { timeoutMs: 600_000 })));
+    assert.equal((await bucket.get("k"))?.value, 2999);
+  });
+
+  it("fall back on an earlier set if the last of a backlog fails", async (test) => {
+    let nowMs = performance.now();
+    test.mock.method(performance, "now", () => nowMs);
+    const node = await mock(test, (response, body) => {
+      nowMs += 1000;
+      const isPut = body.includes("items");
+      (isPut ? (body.includes('"value":"4"') ? refusal("refused", false, false) : written) : found)(response, body);
+    });
+    const bucket = connect(node.url).bucket("b");
+    const outcomes = await Promise.allSettled([0, 1, 2, 3, 4].map((number) => bucket.set("k", number)));
+
+    assert.deepEqual(
+      outcomes.map(({ status }) => status === "fulfilled"),
+      [true, true, true, true, false],
+    );
+    assert.deepEqual(
+      node.requests.flatMap(({ body }) => /"value":"(\d)"/.exec(body)?.[1] ?? []),
+      ["0", "4", "3"],
+    );
+  });
+
+  it("are not merged if that is turned off", async (test) => {
+    const node = await mock(test, found);
+    const bucket = connect(node.url, { merge: false }).bucket("b");
+    await Promise.all(["a", "b", "c"].map((key) => bucket.get(key)));
+    assert.equal(node.requests.length, 3);
+  });
+});
