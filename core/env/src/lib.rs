@@ -151,8 +151,28 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(error)))
     }
 
+    /// Lists the addresses of this machine, if it can.
+    fn interface_addresses(&self) -> Option<Vec<InterfaceAddress>> {
+        None
+    }
+
+    /// Returns the address from which this machine would send to `peer`, if it has a route.
+    fn source_towards(&self, peer: IpAddr) -> Option<IpAddr> {
+        let _ = peer;
+        None
+    }
+
     /// The disk that holds this node's data directory.
     fn disk(&self) -> Arc<dyn Disk>;
+}
+
+/// An address of this machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InterfaceAddress {
+    /// The name of the network interface, such as `eth0`.
+    pub interface: String,
+    /// The address.
+    pub ip: IpAddr,
 }
 
 /// A node's handle to time, randomness, tasks, network and disk. Cheap to clone.
@@ -459,6 +479,28 @@ impl Env {
     /// If the name is unknown, or the resolver fails.
     pub async fn resolve(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         self.0.backend.resolve(name).await
+    }
+
+    /// Lists the addresses of this machine, if it can.
+    #[must_use]
+    pub fn interface_addresses(&self) -> Option<Vec<InterfaceAddress>> {
+        self.0.backend.interface_addresses()
+    }
+
+    /// Returns the address from which this machine would send to `peer`, if it has a route.
+    #[must_use]
+    pub fn source_towards(&self, peer: IpAddr) -> Option<IpAddr> {
+        self.0.backend.source_towards(peer)
+    }
+
+    /// Returns whether `ip` is an address of this machine.
+    #[must_use]
+    pub fn has_address(&self, ip: IpAddr) -> bool {
+        match self.interface_addresses() {
+            Some(addresses) => ip.is_loopback() || addresses.iter().any(|address| address.ip == ip),
+            // Only a fallback: with `ip_nonlocal_bind`, any address can be bound.
+            None => self.bind((ip, 0).into()).is_ok(),
+        }
     }
 
     /// The disk that holds this node's data directory.

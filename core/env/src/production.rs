@@ -9,10 +9,13 @@
     reason = "the one place where the real clock, threads and randomness come in"
 )]
 
+#[cfg(target_os = "linux")]
+mod direct;
 mod disk;
+mod interfaces;
 mod program;
 
-use super::{Backend, BoxFuture, Disk, Listener, TaskHandle};
+use super::{Backend, BoxFuture, Disk, InterfaceAddress, Listener, TaskHandle};
 use futures_util::future::{abortable, poll_fn, ready};
 use nix::time::ClockId;
 use quinn::{AsyncUdpSocket, Runtime as _};
@@ -193,6 +196,14 @@ impl Backend for Production {
     fn listen(&self, addr: SocketAddr) -> io::Result<Listener> {
         let _context = self.runtime.enter();
         Listener::bind(addr)
+    }
+
+    fn interface_addresses(&self) -> Option<Vec<InterfaceAddress>> {
+        interfaces::addresses()
+    }
+
+    fn source_towards(&self, peer: IpAddr) -> Option<IpAddr> {
+        interfaces::source_towards(peer)
     }
 
     fn resolve(&self, name: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {

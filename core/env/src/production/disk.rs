@@ -116,6 +116,11 @@ fn write_back(file: &fs::File) -> io::Result<()> {
     if is_unknown { Ok(()) } else { Err(error) }
 }
 
+#[cfg(target_os = "linux")]
+fn is_eio(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(libc::EIO)
+}
+
 fn inode_at(path: &Path) -> io::Result<u64> {
     // After a query for a file's timestamps, Linux updates them at the next write. The log asks after every write.
     #[cfg(target_os = "linux")]
@@ -197,11 +202,25 @@ impl File for OpenFile {
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(out, offset)
+        match self.file.read_exact_at(out, offset) {
+            // The bad sector may be elsewhere in the same page or folio.
+            #[cfg(target_os = "linux")]
+            Err(error) if is_eio(&error) => {
+                super::direct::read_at(&self.file, offset, out).map_err(|_| error)
+            }
+            read => read,
+        }
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        match self.file.write_all_at(bytes, offset) {
+            // The cache has failed to read the rest of a page. Errors of write-back come from `sync`, not from here.
+            #[cfg(target_os = "linux")]
+            Err(error) if is_eio(&error) => {
+                super::direct::write_at(&self.file, offset, bytes).map_err(|_| error)
+            }
+            written => written,
+        }
     }
 
     #[cfg(target_os = "linux")]

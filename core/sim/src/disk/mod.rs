@@ -191,6 +191,14 @@ impl SimDisk {
         worn
     }
 
+    /// Makes reads of the aligned `unit_bytes` around `offset` fail with `EIO`, like a large block of a file system. A
+    /// write of a whole 4 KiB page heals that page.
+    pub fn break_unit(&self, path: &Path, offset: usize, unit_bytes: usize) {
+        let start = offset - offset % unit_bytes;
+        lock(&self.0.state).break_pages(path, start..start + unit_bytes);
+        self.fault("break unit", unit_bytes as u64);
+    }
+
     /// Takes a snapshot that includes unsynced changes, as after a clean shutdown.
     #[must_use]
     pub fn snapshot(&self) -> DiskImage {

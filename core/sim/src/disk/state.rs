@@ -117,6 +117,8 @@ pub(super) struct DiskState {
     pending: Vec<Change>,
     /// Files that can't be read.
     worn: BTreeSet<u64>,
+    /// The file and the index of each unreadable page.
+    bad_pages: BTreeSet<(u64, usize)>,
     /// The process that holds each directory's lock.
     pub(super) locks: BTreeMap<PathBuf, u64>,
     next: u64,
@@ -139,6 +141,7 @@ impl DiskState {
             contents: BTreeMap::new(),
             pending: Vec::new(),
             worn: BTreeSet::new(),
+            bad_pages: BTreeSet::new(),
             locks: BTreeMap::new(),
             next: FIRST_FILE,
             off: None,
@@ -255,12 +258,19 @@ impl DiskState {
     pub(super) fn read(&mut self, file: u64, offset: usize, out: &mut [u8]) -> io::Result<()> {
         self.read_bytes += out.len() as u64;
         let content = self.opened(file)?;
-        if self.worn.contains(&file) { Err(Refusal::Broken.into()) } else { content.seen.read(offset, out) }
+        let pages =
+            (file, offset / PAGE_BYTES)..(file, offset.saturating_add(out.len()).div_ceil(PAGE_BYTES));
+        if self.worn.contains(&file) || self.bad_pages.range(pages).next().is_some() {
+            return Err(Refusal::Broken.into());
+        }
+        content.seen.read(offset, out)
     }
 
     pub(super) fn write(&mut self, file: u64, offset: usize, bytes: &[u8]) -> io::Result<()> {
         self.make_room(file, offset.saturating_add(bytes.len()))?;
         self.written_bytes += bytes.len() as u64;
+        let whole_pages = offset.div_ceil(PAGE_BYTES)..(offset + bytes.len()) / PAGE_BYTES;
+        self.bad_pages.retain(|(bad_file, page)| *bad_file != file || !whole_pages.contains(page));
         self.content_mut(file).seen.write(offset, bytes);
         self.pending.push(Change::Write { file, offset, bytes: bytes.to_vec() });
         Ok(())
@@ -532,6 +542,12 @@ impl DiskState {
         let (paths, files): (Vec<_>, Vec<_>) = worn.map(|(path, file)| (path.clone(), *file)).unzip();
         self.worn.extend(files);
         paths
+    }
+
+    pub(super) fn break_pages(&mut self, path: &Path, bytes: std::ops::Range<usize>) {
+        let file = self.names[path];
+        let pages = bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES);
+        self.bad_pages.extend(pages.map(|page| (file, page)));
     }
 
     /// Writes noise over every page that holds anything.

@@ -10,8 +10,9 @@ use super::{
 use crate::reading::{is_of_place, reading};
 use std::{collections::BTreeSet, io, ops::Range};
 
-/// After this many bad pages the rest of a segment counts as unreadable, since each may take the disk seconds.
-const BAD_PAGES_MAX: usize = 16;
+/// After this many bad pages the rest of a segment counts as unreadable, since each may take the disk seconds. It exceeds
+/// a record of ZFS, which fails as a whole.
+const BAD_PAGES_MAX: usize = 48;
 /// Stands in for unreadable bytes. Zeroes would complete a seal that ends in a bad page, which can't then be rewritten.
 const FILLER: u8 = 0xa5;
 

@@ -61,6 +61,36 @@ fn a_read_repairs_a_bad_block_of_a_retained_segment() {
     }
 }
 
+/// As on a file system whose blocks are larger than a page.
+#[test]
+fn a_large_unreadable_block_of_a_retained_segment_costs_only_its_rows() {
+    const MANY: u64 = 2_500;
+
+    for unit_bytes in [16 << 10, 128 << 10] {
+        let sim = Sim::new(4);
+        let env = sim.node_env(0);
+        sim.run_until(async {
+            let store = open_plain(&env).await;
+            for first in (0..MANY).step_by(10) {
+                settle(&store, store.apply((first..first + 10).map(item).collect()).unwrap()).await;
+            }
+            store.close().await.unwrap();
+            drop(store);
+
+            // The first segment of a new store is short.
+            sim.disk(0).break_unit(Path::new("/data/log/log-000001"), 256 << 10, unit_bytes);
+            let store = open_plain(&env).await;
+            assert_eq!(store.recovery().loss, None);
+
+            let mut unreadable = 0;
+            for Write { at, value } in (0..MANY).map(item) {
+                unreadable += usize::from(store.read(vec![at]).await.ok() != Some(vec![value]));
+            }
+            assert!((1..=unit_bytes / 280).contains(&unreadable), "{unreadable} rows for {unit_bytes} bytes");
+        });
+    }
+}
+
 async fn open_plain(env: &Env) -> LogStore {
     let log = LogConfig { segment_bytes: 1 << 20, store_files: 1, ..LogConfig::default() };
     let config = StoreConfig { log, filter_bytes: 1 << 10, ..StoreConfig::default() };
