@@ -1,7 +1,13 @@
 //! The holder's side of a lease or of a task's claim: when to renew it, and when to stop relying on it.
 
 use crate::{env::Env, register::RegisterError, request::RequestError};
-use std::time::{Duration, Instant};
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
+    task::Poll,
+    time::{Duration, Instant},
+};
 
 /// The pause before a request is repeated.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -14,6 +20,8 @@ pub(crate) struct Term {
     pub(super) env: Env,
     /// When the successful request was sent. The cluster's time to live began no earlier.
     sent_at: Instant,
+    /// The same for the latest renewal, by the boot clock. Unlike timers, that runs while the machine is suspended.
+    renewed_at_boot_ms: AtomicI64,
     ttl: Duration,
 }
 
@@ -34,12 +42,13 @@ impl Term {
     {
         let attempt = || async {
             let sent_at = env.now();
+            let renewed_at_boot_ms = AtomicI64::new(env.boot_ms());
             let reply = request().await?;
             if env.now() > sent_at + ttl / 3 {
                 // Too little of the term is left to renew it.
                 return Err(RegisterError::Unknown);
             }
-            Ok((Self { env: env.clone(), sent_at, ttl }, reply))
+            Ok((Self { env: env.clone(), sent_at, renewed_at_boot_ms, ttl }, reply))
         };
         retry(env, attempt).await
     }
@@ -53,31 +62,48 @@ impl Term {
     where
         Fut: Future<Output = Result<bool, RegisterError>>,
     {
-        tokio::select! {
-            biased;
-            () = self.keep_alive(renew) => None,
-            output = work => Some(output),
-        }
+        let mut keep_alive = pin!(self.keep_alive(renew));
+        let mut work = pin!(work);
+        poll_fn(|context| {
+            // After a suspension, the work must not take one more step.
+            let age_ms = self.env.boot_ms().abs_diff(self.renewed_at_boot_ms.load(Relaxed));
+            if Duration::from_millis(age_ms) > self.valid_for()
+                || keep_alive.as_mut().poll(context).is_ready()
+            {
+                return Poll::Ready(None);
+            }
+            work.as_mut().poll(context).map(Some)
+        })
+        .await
+    }
+
+    /// The margin covers clocks that run at different rates.
+    fn valid_for(&self) -> Duration {
+        self.ttl * 9 / 10
     }
 
     async fn keep_alive<Fut>(&self, renew: impl Fn() -> Fut)
     where
         Fut: Future<Output = Result<bool, RegisterError>>,
     {
-        // The margin covers clocks that run at different rates.
-        let valid_for = self.ttl * 9 / 10;
+        let valid_for = self.valid_for();
         let mut valid_until = self.sent_at + valid_for;
         let mut renew_at = self.sent_at + self.ttl / 3;
 
-        while self.env.now() < valid_until {
+        loop {
             let now = self.env.now();
+            if now >= valid_until {
+                return;
+            }
             if now < renew_at {
                 self.env.sleep_until(renew_at.min(valid_until)).await;
                 continue;
             }
 
+            let boot_ms = self.env.boot_ms();
             match self.env.timeout_at(valid_until, renew()).await {
                 Ok(Ok(true)) => {
+                    self.renewed_at_boot_ms.store(boot_ms, Relaxed);
                     valid_until = now + valid_for;
                     renew_at = now + self.ttl / 3;
                 }

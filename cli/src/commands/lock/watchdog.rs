@@ -84,6 +84,9 @@ impl Watchdog {
     }
 }
 
+/// A timeout of `poll` does not count a suspension of the machine.
+const CHECK_INTERVAL_MS: u16 = 100;
+
 /// The main function of the watchdog process.
 pub(crate) fn run() -> io::Result<()> {
     // A service manager sends its SIGTERM to every process of a service.
@@ -102,7 +105,7 @@ pub(crate) fn run() -> io::Result<()> {
 fn wait_for_deadline(socket: &UnixStream, mut deadline_ms: u64) -> io::Result<()> {
     loop {
         let left = Duration::from_millis(deadline_ms).saturating_sub(monotonic_time()?);
-        let timeout_ms = u16::try_from(left.as_millis()).unwrap_or(u16::MAX);
+        let timeout_ms = u16::try_from(left.as_millis()).unwrap_or(u16::MAX).min(CHECK_INTERVAL_MS);
 
         match poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], timeout_ms) {
             Ok(0) if timeout_ms == 0 => return Ok(()),
@@ -114,7 +117,12 @@ fn wait_for_deadline(socket: &UnixStream, mut deadline_ms: u64) -> io::Result<()
 }
 
 fn monotonic_time() -> io::Result<Duration> {
-    Ok(ClockId::CLOCK_MONOTONIC.now()?.into())
+    // Linux's monotonic clock stops while the machine is suspended, but the lease runs on.
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::CLOCK_BOOTTIME;
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::CLOCK_MONOTONIC;
+    Ok(clock.now()?.into())
 }
 
 fn write_word(mut socket: &UnixStream, word: u64) -> io::Result<()> {

@@ -85,6 +85,20 @@ fn with_singleton(panics: usize, scenario: impl AsyncFnOnce(&Sim, &TestCluster, 
 }
 
 #[test]
+fn a_holder_takes_no_step_after_a_suspension() {
+    run(Builder::leases, async |sim, cluster| {
+        let node = cluster.node(0).await;
+        let work = async |_| {
+            sim.skip_time(TTL * 10);
+            sim.sleep(Duration::from_millis(1)).await;
+        };
+
+        let outcome = node.lease("report").acquire().await.unwrap().hold(work).await;
+        assert!(matches!(outcome, Err(LeaseError::Lost)), "{outcome:?}");
+    });
+}
+
+#[test]
 fn a_contended_lease_has_one_holder_at_a_time_and_rising_tokens() {
     run(Builder::leases, async |sim, cluster| {
         let sections = Sections::default();
