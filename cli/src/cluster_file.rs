@@ -69,6 +69,14 @@ pub(crate) fn read_cluster_file(dir: &Path) -> anyhow::Result<Option<ClusterFile
             serde_json::from_slice(&bytes).with_context(|| format!("{} is corrupt", path.display()))?,
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        // In a working directory that this account may not search, as after `sudo -u`, every name gives this error.
+        Err(error)
+            if error.kind() == io::ErrorKind::PermissionDenied
+                && dir == Path::new(DIR_DEFAULT)
+                && fs::symlink_metadata(dir).is_err() =>
+        {
+            Ok(None)
+        }
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
 }

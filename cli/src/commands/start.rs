@@ -143,7 +143,8 @@ async fn serve(
     let mut ended = pin!(end(until_stdin_closes)?);
     let env = Env::production_with_bulk(memory::on_thread_park, bulk);
     let start = async {
-        let config = config.clone().resolve_names(&env).await;
+        systemd::tell_of_lookup();
+        let config = config.clone().resolve_names_reporting(&env, systemd::tell_of_wait).await;
         let starting = StartingNode::new(&env, config, rondel_import::read_text)?
             .with_launcher(crate::script_worker::Processes)
             .with_log_filter(log_filter)

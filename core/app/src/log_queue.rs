@@ -6,14 +6,18 @@
 use metrics::{Counter, Recorder, counter, describe_counter};
 use rondel_core::{Cluster, node::Members, proto::id::NodeId};
 use std::{
+    env,
+    fs::File,
     io::{self, Write},
-    mem, panic,
+    mem,
+    os::{fd::AsFd as _, unix::fs::MetadataExt as _},
+    panic,
     sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
     thread,
     time::Duration,
 };
 use tokio::sync::watch;
-use tracing::Metadata;
+use tracing::{Level, Metadata};
 
 /// The target of the report of dropped lines. A filter should pass it at the level `warn`.
 pub const LOG_TARGET: &str = "rondel_log";
@@ -22,13 +26,21 @@ pub const LOG_TARGET: &str = "rondel_log";
 #[derive(Debug, Default)]
 pub struct QueuedLines {
     names_peers: bool,
+    /// The event's priority for systemd's journal, as in sd-daemon(3). Without one, a line counts as `info`.
+    priority: &'static str,
 }
 
 impl QueuedLines {
     /// Returns the writer for an event. In those of core, the names of members replace their ids.
     #[must_use]
     pub fn for_event(event: &Metadata<'_>) -> Self {
-        Self { names_peers: event.target().starts_with("rondel_core") }
+        let priority = match *event.level() {
+            Level::ERROR => "<3>",
+            Level::WARN => "<4>",
+            Level::INFO => "",
+            _ => "<7>",
+        };
+        Self { names_peers: event.target().starts_with("rondel_core"), priority }
     }
 }
 
@@ -41,7 +53,7 @@ impl Write for QueuedLines {
             DROPPED.get().inspect(|dropped| dropped.increment(1));
         } else {
             queue.bytes += text.len();
-            queue.lines.push(Line { text, names_peers: self.names_peers });
+            queue.lines.push(Line { text, names_peers: self.names_peers, priority: self.priority });
         }
 
         queue.is_busy = true;
@@ -113,9 +125,17 @@ struct Queue {
 struct Line {
     text: String,
     names_peers: bool,
+    priority: &'static str,
+}
+
+/// Whether standard error is the stream that systemd names. A child process inherits the variable, but may have a pipe.
+fn logs_to_journal() -> bool {
+    let stderr = io::stderr().as_fd().try_clone_to_owned().and_then(|stderr| File::from(stderr).metadata());
+    stderr.is_ok_and(|stderr| env::var("JOURNAL_STREAM") == Ok(format!("{}:{}", stderr.dev(), stderr.ino())))
 }
 
 fn write_lines() {
+    let has_priorities = logs_to_journal();
     loop {
         let (lines, dropped) = next_batch();
         // The queue has just been emptied, so the report fits, and appears where the lines are missing.
@@ -125,10 +145,14 @@ fn write_lines() {
 
         for line in lines {
             // Only this thread borrows the members: one that logs may be changing them.
-            let text = match MEMBERS.get().filter(|_| line.names_peers) {
+            let mut text = match MEMBERS.get().filter(|_| line.names_peers) {
                 Some(members) => with_names(&line.text, &members.borrow()),
                 None => line.text,
             };
+            if has_priorities {
+                text = text.split_inclusive('\n').flat_map(|part| [line.priority, part]).collect();
+            }
+
             // There is nowhere to report a failure.
             let _ = io::stderr().write_all(text.as_bytes());
         }

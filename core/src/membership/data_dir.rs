@@ -15,6 +15,7 @@ pub use error::DataDirError;
 pub use verify::{StateFileReport, verify_state_files};
 
 use crate::{
+    consensus::Record,
     durable::{Durable, DurableError, draft_of, is_missing_or_truncated},
     env::{Disk, Env},
     membership::certificate::{Certificate, KEY_SEED_BYTES},
@@ -28,6 +29,7 @@ use rondel_proto::{
 };
 use std::{
     fmt, io,
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -112,6 +114,18 @@ pub struct DataDir {
 }
 
 impl DataDir {
+    /// Returns the members' addresses, by the last snapshot of the cluster state in a directory that need not be open. There
+    /// are none if the directory is in no cluster or can't be read. Blocks on the disk.
+    #[must_use]
+    pub fn member_addresses(disk: &dyn Disk, path: &Path) -> Vec<SocketAddr> {
+        let Ok(record) = Durable::<Record>::read(disk, &path.join(DECIDED)) else { return Vec::new() };
+        let members = record.state.topology.members.iter();
+        members
+            .flat_map(|member| [&member.addr, &member.bulk_addr])
+            .filter_map(|addr| addr.parse().ok())
+            .collect()
+    }
+
     /// Opens a directory and durably increments its boot number. A missing or empty directory is created and formatted.
     ///
     /// Blocks on the disk: call it before the node serves, or from [`Env::block`].

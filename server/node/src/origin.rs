@@ -47,8 +47,9 @@ fn refuse_to_hide<'a>(config: &Config, members: impl IntoIterator<Item = &'a str
     ];
     let hidden = own.iter().flatten().find(|ip| ip.is_loopback());
     let Some(hidden) = hidden.filter(|_| !config.dir.join(DECIDED_FILE).exists()) else { return Ok(()) };
-    // Binding succeeds only for an address of this machine.
-    let is_here = |ip: IpAddr| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok();
+    // With `ip_nonlocal_bind` any address can be bound, but only one of this machine can be a source.
+    let is_source = |ip: IpAddr| UdpSocket::bind((ip, 0)).and_then(|socket| socket.connect((ip, 9))).is_ok();
+    let is_here = |ip: IpAddr| ip.is_loopback() || is_source(ip);
     let mut members = members.into_iter().filter_map(|member| member.parse::<SocketAddr>().ok());
     let Some(other) = members.find(|member| !is_here(member.ip())) else { return Ok(()) };
     Err(NodeError::LoopbackOnly {

@@ -17,6 +17,16 @@ use tokio::sync::watch;
 /// The environment variable that names systemd's socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
+/// Reports the first step of startup, which a slow resolver can prolong.
+pub(super) fn tell_of_lookup() {
+    tell(&news(false, "it resolves its advertised name"));
+}
+
+/// Reports a wait that only DNS or an operator can end.
+pub(super) fn tell_of_wait(reason: &str) {
+    tell(&news(true, reason));
+}
+
 /// Reports the phases of startup.
 pub(super) async fn tell_of_start(mut phase: watch::Receiver<StartPhase>) {
     loop {
@@ -52,7 +62,12 @@ fn news_of_start(phase: &StartPhase) -> String {
 }
 
 fn news_of_node(state: &NodeState) -> String {
-    let is_over = !matches!(state, NodeState::Starting | NodeState::Meeting { .. });
+    let is_over = match state {
+        NodeState::Starting | NodeState::Meeting { .. } => false,
+        // With all founders present, the node waits for nobody and is about to serve.
+        NodeState::Forming { present, needed } => present < needed,
+        _ => true,
+    };
     news(is_over, state.reason().as_deref().unwrap_or("serves"))
 }
 
@@ -98,6 +113,7 @@ mod tests {
         assert!(is_ready(news_of_node(&NodeState::Forming { present: 1, needed: 3 })));
         assert!(is_ready(news_of_node(&NodeState::Failed("the disk is full".into()))));
         assert!(!is_ready(news_of_node(&NodeState::Starting)));
+        assert!(!is_ready(news_of_node(&NodeState::Forming { present: 1, needed: 1 })));
         assert!(!is_ready(news_of_node(&NodeState::Meeting { present: 1, needed: 3 })));
         assert!(!is_ready(news_of_start(&StartPhase::Joining { last: None })));
         assert!(is_ready(news_of_start(&StartPhase::Joining { last: Some("nobody answers".into()) })));

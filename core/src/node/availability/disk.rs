@@ -120,7 +120,9 @@ impl Node {
             let is_hung =
                 [&log, &files, &probes].iter().any(|queue| queue.stalled_samples >= HUNG_AFTER_SAMPLES);
             match (shared.lifecycle.is_disk_hung.swap(is_hung, Relaxed), is_hung) {
-                (false, true) => tracing::error!("the disk hangs: its syncs or reads have stalled for 10 s"),
+                (false, true) => tracing::error!(
+                    "the disk hangs: its syncs or reads have stalled for 10 s, or another program has filled it"
+                ),
                 (true, false) => tracing::info!("the disk works again"),
                 _ => {}
             }

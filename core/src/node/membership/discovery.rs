@@ -15,6 +15,9 @@ use futures_util::future::BoxFuture;
 use std::{collections::BTreeSet, time::Duration};
 
 const SURVEY_PAUSE: Duration = Duration::from_millis(500);
+/// Once nothing has changed for this long, surveys slow down. Each one looks up and asks every peer.
+const SURVEYS_SLOW_AFTER: Duration = Duration::from_secs(10);
+const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Each token revokes the previous one, so nodes that join together retry at random times.
 const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
 /// How many members a round asks for a token.
@@ -47,6 +50,7 @@ impl Joiner<'_> {
         let mut backoff = JOIN_BACKOFF;
         let mut logged = BTreeSet::new();
         let mut remind_at = env.now() + REMIND_EVERY;
+        let mut waiting = (String::new(), env.now());
         peers.announce(Some(discovery.announcement()));
 
         loop {
@@ -69,6 +73,12 @@ impl Joiner<'_> {
                 },
             };
             peers.announce(Some(discovery.announcement()));
+
+            if waiting.0 != reason {
+                waiting = (reason.clone(), env.now());
+            }
+            let unchanged = env.now().saturating_duration_since(waiting.1);
+            pause = pause.max((unchanged.saturating_sub(SURVEYS_SLOW_AFTER) / 8).min(SURVEY_PAUSE_MAX));
 
             if env.now() >= remind_at {
                 logged.clear();

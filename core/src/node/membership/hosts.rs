@@ -14,10 +14,6 @@ use std::{
 
 /// A lookup that takes longer is logged. The C library waits 5 s for each name server.
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
-/// The pause between two lookups of an advertised name.
-const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
-/// How long an advertised name may still have the node's previous address. Kubernetes caches records for 30 s.
-const STALE_RECORD_MAX: Duration = Duration::from_secs(40);
 
 /// An IP address or a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,40 +60,6 @@ impl Host {
         HostPort { host: self.clone(), port }
     }
 
-    /// Returns the IP address to advertise for a socket that listens on `listen`.
-    ///
-    /// Waits until a name resolves, and logs why it waits. An address of another machine may be a stale record or a
-    /// NAT's, so it is accepted only after 40 s. Drop the future to give up.
-    pub async fn resolve_advertised(&self, env: &Env, listen: IpAddr) -> IpAddr {
-        if let Some(ip) = self.ip() {
-            return ip;
-        }
-
-        let mut foreign_since = None;
-        let mut logged = String::new();
-        loop {
-            let reason = match self.lookup_advertised(env, listen).await {
-                Ok(ip) => {
-                    tracing::info!(name = %self, %ip, "resolved the advertised name");
-                    return ip;
-                }
-                Err(AdvertiseError::Foreign(ip))
-                    if *foreign_since.get_or_insert(env.now()) + STALE_RECORD_MAX <= env.now() =>
-                {
-                    tracing::warn!(name = %self, %ip, "advertising an address that a NAT must forward to this node");
-                    return ip;
-                }
-                Err(error) => error.to_string(),
-            };
-
-            if reason != logged {
-                tracing::warn!(name = %self, reason, "waiting for the advertised name to resolve to this node");
-                logged = reason;
-            }
-            env.sleep(LOOKUP_PAUSE).await;
-        }
-    }
-
     /// Returns the host's addresses, sorted. A slow lookup is logged but not abandoned, because the system's resolver
     /// can't be cancelled, and repeated lookups would pile up threads.
     ///
@@ -121,31 +83,6 @@ impl Host {
         ips.sort_unstable();
         ips.dedup();
         Ok(ips)
-    }
-
-    async fn lookup_advertised(&self, env: &Env, listen: IpAddr) -> Result<IpAddr, AdvertiseError> {
-        let found = self.lookup(env).await?;
-        let usable: Vec<IpAddr> =
-            found.iter().copied().filter(|ip| self.may_advertise(*ip, listen)).collect();
-        let Some(&first) = usable.first() else { return Err(AdvertiseError::Unusable { found, listen }) };
-
-        // Binding succeeds only for an address of this machine.
-        let is_own =
-            |ip: &IpAddr| *ip == listen || (listen.is_unspecified() && env.bind((*ip, 0).into()).is_ok());
-        usable.into_iter().find(is_own).ok_or(AdvertiseError::Foreign(first))
-    }
-
-    /// Whether peers could reach a socket on `listen` at `ip`, which is one of this host's addresses.
-    fn may_advertise(&self, ip: IpAddr, listen: IpAddr) -> bool {
-        let is_dual_stack = listen.is_ipv6() && listen.is_unspecified();
-        let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-        // Debian's /etc/hosts gives the machine's own name a loopback address.
-        let wants_loopback = listen.is_loopback() || matches!(self, Self::Name(name) if name == "localhost");
-
-        (is_dual_stack || ip.is_ipv4() == listen.is_ipv4())
-            && (wants_loopback || !ip.is_loopback())
-            && !ip.is_unspecified()
-            && !is_link_local
     }
 }
 
@@ -222,19 +159,6 @@ impl fmt::Display for HostPort {
             Host::Name(name) => write!(out, "{name}:{}", self.port),
         }
     }
-}
-
-/// Why a lookup has found no address of this node.
-#[derive(Debug, thiserror::Error)]
-enum AdvertiseError {
-    #[error(transparent)]
-    Lookup(#[from] io::Error),
-    #[error("it resolves to {found:?}, where other machines can't reach a listener on {listen}")]
-    Unusable { found: Vec<IpAddr>, listen: IpAddr },
-    #[error(
-        "it resolves to {0}, where this node does not listen; behind a NAT, give the IP address to start at once"
-    )]
-    Foreign(IpAddr),
 }
 
 /// Whether a text is a host name (RFC 1123 §2.1). Underscores are allowed, since the names of containers have them.

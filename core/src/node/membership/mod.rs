@@ -1,6 +1,7 @@
 //! Changes of membership and of the ring: joining, leaving, planning and draining.
 
 pub(super) mod addresses;
+mod advertised;
 pub(super) mod discovery;
 pub(super) mod draining;
 pub(super) mod events;

@@ -1,22 +1,49 @@
 //! The hosts that a node advertises to its peers: their defaults, validation and resolution.
 
 use super::{Config, Layers, address};
-use rondel_core::{env::Env, node::Host};
+use rondel_core::{
+    env::Env,
+    membership::{DataDir, JoinToken},
+    node::{Host, HostPort},
+};
 
 impl Config {
     /// Replaces the host names in `advertise.host` and `advertise.bulk` with IP addresses. A node can't start before.
     ///
-    /// Waits until the names resolve, as [`Host::resolve_advertised`] does. Drop the future to give up.
-    pub async fn resolve_names(mut self, env: &Env) -> Self {
+    /// Waits until the names resolve, as [`Host::resolve_advertised_towards`] does. Drop the future to give up.
+    pub async fn resolve_names(self, env: &Env) -> Self {
+        self.resolve_names_reporting(env, |_| {}).await
+    }
+
+    /// As [`Config::resolve_names`], and gives `report` each new reason for waiting.
+    pub async fn resolve_names_reporting(mut self, env: &Env, report: impl Fn(&str)) -> Self {
         if let Host::Name(name) = &self.advertise {
             self.tls_names.push(name.trim_end_matches('.').to_owned());
         }
 
+        let has_names = self.advertise.ip().is_none() || self.advertise_bulk.ip().is_none();
+        let peers = if has_names { self.known_peers(env) } else { Vec::new() };
         let (cluster, bulk) = tokio::join!(
-            self.advertise.resolve_advertised(env, self.cluster.ip()),
-            self.advertise_bulk.resolve_advertised(env, self.bulk.ip()),
+            self.advertise.resolve_advertised_towards(env, self.cluster.ip(), &peers, &report),
+            self.advertise_bulk.resolve_advertised_towards(env, self.bulk.ip(), &peers, &report),
         );
         Self { advertise: Host::Ip(cluster), advertise_bulk: Host::Ip(bulk), ..self }
+    }
+
+    /// Returns the hosts in the data directory's cluster state, in `cluster.peers` and `cluster.seed`, and in the join token.
+    fn known_peers(&self, env: &Env) -> Vec<Host> {
+        // The start reports a token that can't be read.
+        let text = self.join.as_ref().and_then(|join| join.token(|path| std::fs::read_to_string(path)).ok());
+        let token = text.and_then(|text| text.parse::<JoinToken>().ok());
+        let inviting =
+            token.iter().flat_map(JoinToken::doors).filter_map(|door| door.addr.parse::<HostPort>().ok());
+
+        let members = DataDir::member_addresses(&*env.disk(), &self.dir).into_iter().map(HostPort::from);
+        members
+            .chain(self.peers.iter().chain(&self.seeds).cloned())
+            .chain(inviting)
+            .map(|peer| peer.host().clone())
+            .collect()
     }
 }
 
