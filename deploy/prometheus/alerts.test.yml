@@ -11,6 +11,7 @@ tests:
     input_series:
       - { series: 'up{job="rondel", instance="a"}', values: 1x480 }
       - { series: 'up{job="rondel", instance="b"}', values: 1x200 0x4 1x276 }
+      - { series: 'up{job="rondel", instance="c"}', values: 1x480 }
       - { series: 'up{job="other", instance="c"}', values: 0x480 }
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x480 }
       - { series: 'rondel_serving{job="rondel", instance="b"}', values: 1x200 0x4 1x276 }
@@ -64,6 +65,47 @@ tests:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 60m, exp_samples: [] }
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2h, exp_samples: [] }
 
+  - name: the target of one member vanishes with it, and later those of all
+    interval: 15s
+    input_series:
+      - { series: 'up{job="rondel", instance="a"}', values: 1x120 stale }
+      - { series: 'up{job="rondel", instance="b"}', values: 1x120 stale }
+      - { series: 'up{job="rondel", instance="c"}', values: 1x8 stale }
+      - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x120 stale }
+      - { series: 'rondel_serving{job="rondel", instance="b"}', values: 1x120 stale }
+      - { series: 'rondel_serving{job="rondel", instance="c"}', values: 1x8 stale }
+      - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 3x120 stale }
+      - { series: 'rondel_core_peers_up{job="rondel", instance="a"}', values: 2x9 1x110 stale }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 29m
+        exp_samples: [{ labels: '{alertname="RondelMemberMissing"}', value: 1 }]
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{alertname="RondelNoNodeServes", job="rondel"}', value: 1 }]
+
+  - name: a member that runs has no target
+    interval: 15s
+    input_series:
+      - { series: 'up{job="rondel", instance="a"}', values: 1x80 }
+      - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x80 }
+      - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 2x80 }
+      - { series: 'rondel_core_peers_up{job="rondel", instance="a"}', values: 1x80 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{ labels: '{alertname="RondelMemberNotScraped"}', value: 1 }]
+
+  - name: no cluster has ever had a target
+    interval: 15s
+    input_series:
+      - { series: 'up{job="other", instance="a"}', values: 1x40 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{alertname="RondelNothingScraped"}', value: 1 }]
+
   - name: one of three nodes is unreachable, and another is not ready
     interval: 15s
     input_series:
@@ -115,6 +157,7 @@ tests:
   - name: most voters are down
     interval: 15s
     input_series:
+      - &scraped { series: 'up{job="rondel-other", instance="z"}', values: 1x9000 }
       - { series: 'rondel_core_members{job="2, 1 down", instance="a"}', values: 2x20 }
       - { series: 'rondel_voters_down{job="2, 1 down", instance="a"}', values: 1x20 }
       - { series: 'rondel_core_members{job="3, 1 down", instance="a"}', values: 3x20 }
@@ -136,6 +179,7 @@ tests:
   - name: the state has forked, so a node is out of service and counts the others as down, until the fork is resolved
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_state_forked{job="rondel", instance="a"}', values: 1x200 0x40 }
       - { series: 'rondel_core_state_forked{job="rondel", instance="b"}', values: 1x200 0x40 }
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 0x200 1x40 }
@@ -196,6 +240,7 @@ tests:
   - name: a node is started four times within an hour
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'process_start_time_seconds{job="rondel", instance="a"}', values: 1x8 2x8 3x8 4x8 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -205,6 +250,7 @@ tests:
   - name: one update of twenty fails on a node without client metrics
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_request_seconds_count{job="rondel", operation="update", outcome="ok"}', values: 0+95x60 }
       - { series: 'rondel_core_request_seconds_count{job="rondel", operation="update", outcome="failed"}', values: 0+5x60 }
       - { series: 'rondel_core_request_seconds_count{job="rondel", operation="read", outcome="ok"}', values: 0+95x60 }
@@ -226,6 +272,7 @@ tests:
   - name: one read of twenty takes between a quarter and half a second
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_request_seconds_bucket{job="rondel", operation="read", le="0.25"}', values: 0+95x80 }
       - { series: 'rondel_core_request_seconds_bucket{job="rondel", operation="read", le="0.5"}', values: 0+100x80 }
       - { series: 'rondel_core_request_seconds_bucket{job="rondel", operation="read", le="+Inf"}', values: 0+100x80 }
@@ -237,6 +284,7 @@ tests:
   - name: a listener is at its connection limit
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_cli_pb_connections_refused_total{job="rondel", instance="a"}', values: 0+2x20 }
       - { series: 'rondel_cli_http_connections_refused_total{job="rondel", instance="a"}', values: 0x20 }
     promql_expr_test:
@@ -247,6 +295,7 @@ tests:
   - name: nodes with only one client listener are at their connection limit
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_cli_pb_connections_refused_total{job="rondel", instance="a"}', values: 0+2x20 }
       - { series: 'rondel_cli_http_connections_refused_total{job="rondel", instance="b"}', values: 0+2x20 }
     promql_expr_test:
@@ -257,6 +306,7 @@ tests:
   - name: a disk is full, so writes fail, hints wait, and anti-entropy stops
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_disk_full{job="rondel", instance="a"}', values: 1x300 }
       - { series: 'rondel_disk_full{job="rondel", instance="b"}', values: 0x300 }
       - { series: 'rondel_serving{job="rondel", instance="b"}', values: 1x300 }
@@ -273,6 +323,7 @@ tests:
   - name: one link is relayed for a minute, and another for a quarter of an hour
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_relayed_links{job="rondel", instance="a"}', values: 0x8 1x1 0x10 }
       - { series: 'rondel_core_relayed_links{job="rondel", instance="b"}', values: 2x15 0x5 }
     promql_expr_test:
@@ -286,6 +337,7 @@ tests:
   - name: a store has stopped, so its node is not ready
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_store_failed{job="rondel", instance="a"}', values: 1x20 }
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 0x20 }
       - { series: 'rondel_serving{job="rondel", instance="b"}', values: 1x20 }
@@ -297,6 +349,7 @@ tests:
   - name: a lost range is not rebuilt, and corrupt rows are not repaired
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_store_gap_ratio{job="rondel", instance="a"}', values: 0.25x600 }
       - { series: 'rondel_core_lost_ranges{job="rondel", instance="a"}', values: 1x600 }
       - { series: 'rondel_core_store_damaged_rows{job="rondel", instance="b"}', values: 4x600 }
@@ -311,6 +364,7 @@ tests:
   - name: hinted handoff is stalled for one member, and progresses for another
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_hints_kept{job="rondel", instance="a", member="b"}', values: 0+100x100 10000x140 }
       - { series: 'rondel_hints_kept{job="rondel", instance="a", member="c"}', values: 90000-300x240 }
     promql_expr_test:
@@ -321,6 +375,7 @@ tests:
   - name: anti-entropy keeps repairing one node, and has stopped on another
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_exchanged_rows_total{job="rondel", instance="a"}', values: 0+3x320 }
       - { series: 'rondel_core_compared_partitions_total{job="rondel", instance="a"}', values: 0+60x320 }
       - { series: 'rondel_core_compared_partitions_total{job="rondel", instance="b"}', values: 60x320 }
@@ -340,6 +395,7 @@ tests:
   - name: vnodes lose their state in a crash, had lost it long ago, or stay unavailable
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_vnode_losses_total{job="rondel", instance="a"}', values: 0x80 _ _ 21x20 }
       - { series: 'rondel_core_vnode_losses_total{job="rondel", instance="b"}', values: 21x100 }
       - { series: 'rondel_core_vnodes_unavailable{job="rondel", instance="c"}', values: 0x70 2x30 }
@@ -353,6 +409,7 @@ tests:
   - name: two nodes keep refusing requests, and another does so once
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_shed_requests_total{job="rondel", instance="a"}', values: 0+500x15 }
       - { series: 'rondel_admission_shed_requests_total{job="rondel", instance="b"}', values: 0+500x15 }
       - { series: 'rondel_core_shed_requests_total{job="rondel", instance="c"}', values: 0x8 900x7 }
@@ -366,6 +423,7 @@ tests:
   - name: one node stalls every three minutes, and another once
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_stalls_total{job="rondel", instance="a"}', values: 0x2 1x2 2x2 3x2 4x2 5x2 }
       - { series: 'rondel_core_stalls_total{job="rondel", instance="b"}', values: 0x8 1x8 }
     promql_expr_test:
@@ -376,6 +434,7 @@ tests:
   - name: a clock is ahead by four seconds
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_clock_behind_seconds{job="rondel", instance="a"}', values: -4x40 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -385,6 +444,7 @@ tests:
   - name: most clocks jump back by an hour
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_clock_jump_seconds{job="rondel", instance="a"}', values: -3600x40 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -394,6 +454,7 @@ tests:
   - name: a linked cluster can't be reached
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_link_lag_seconds{job="rondel", instance="a"}', values: 0+15x60 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -403,6 +464,7 @@ tests:
   - name: a certificate expires in a week, and a joining node has none yet
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_cli_certificate_expires_seconds{job="rondel", instance="b"}', values: 0x20 }
       - { series: 'rondel_cli_certificate_expires_seconds{job="rondel", instance="a"}', values: 604800-15x20 }
     promql_expr_test:
@@ -413,6 +475,7 @@ tests:
   - name: the hook of a removed user is reassigned after ten minutes
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_delegations_paused{job="rondel", instance="a"}', values: 1x40 0x19 }
       - { series: 'rondel_delegations_paused{job="rondel", instance="b"}', values: 1x40 0x19 }
     promql_expr_test:
@@ -426,6 +489,7 @@ tests:
   - name: the CA expires in 60 days, and a user renews a certificate after ten minutes
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_cli_ca_expires_seconds{job="rondel", instance="a", ca="cluster"}', values: 5184000-15x60 }
       - { series: 'rondel_cli_ca_expires_seconds{job="rondel", instance="b", ca="cluster"}', values: 5184000-15x60 }
       - { series: 'rondel_cli_ca_expires_seconds{job="rondel", instance="a", ca="client_ca"}', values: 0x60 }
@@ -444,6 +508,7 @@ tests:
   - name: two disks are replaced at once, and later most voters go down
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x80 }
       - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 3x80 }
       - { series: 'rondel_voters_down{job="rondel", instance="a"}', values: 0x50 2x29 }
@@ -462,6 +527,7 @@ tests:
   - name: a restarted voter stays unconfirmed, and a rolled-back one is out of service
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x40 }
       - { series: 'rondel_serving{job="rondel", instance="b"}', values: 0x40 }
       - { series: 'rondel_core_voter_unconfirmed{job="rondel", instance="a"}', values: 1x40 }
@@ -476,6 +542,7 @@ tests:
   - name: a replica has writes that their coordinator does not know
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_core_foreign_dots_total{job="rondel", instance="a"}', values: 0x4 1x20 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -485,6 +552,7 @@ tests:
   - name: a linked cluster is unreachable, and tombstones accumulate
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_link_lag_seconds{job="rondel", instance="a"}', values: 1x10 1+60x1600 }
       - { series: 'rondel_core_link_lag_seconds{job="rondel", instance="b"}', values: 2x1610 }
       - { series: 'rondel_core_link_kept_deletes{job="rondel", instance="a"}', values: 0x10 2000+1x1600 }
@@ -500,6 +568,7 @@ tests:
   - name: a download finds an S3 chunk missing, and later the sweep stops
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_s3_chunks_missing_total{job="rondel", instance="a"}', values: 0x4 1x120 }
       - { series: 'rondel_s3_sweep_stopped{job="rondel", instance="a"}', values: 0x90 1x34 }
       - { series: 'rondel_s3_sweep_stopped{job="rondel", instance="b"}', values: 0x125 }
@@ -514,6 +583,7 @@ tests:
   - name: the S3 collector waits for a majority, and stays behind afterwards
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x60 }
       - { series: 'rondel_core_register_unavailable_partitions{job="rondel", instance="a"}', values: 12x30 0x29 }
       - { series: 'rondel_s3_gc_lag_seconds{job="rondel", instance="a"}', values: 0+60x60 }
@@ -528,6 +598,7 @@ tests:
   - name: one node is cut off, and sees the others down
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x10 }
       - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 3x10 }
       - { series: 'rondel_voters_down{job="rondel", instance="a"}', values: 1x10 }
@@ -545,6 +616,7 @@ tests:
   - name: one disk hangs, and another node is being filled
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_disk_hung{job="rondel", instance="a"}', values: 1x10 }
       - { series: 'rondel_disk_hung{job="rondel", instance="b"}', values: 0x10 }
       - { series: 'rondel_unfilled_slots{job="rondel", instance="a"}', values: 0x10 }
@@ -559,6 +631,7 @@ tests:
   - name: a node moves, and later a removed node is missed and the whole cluster moves
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_may_be_copy{job="rondel", instance="a"}', values: 1 0x4 1x8 }
       - { series: 'rondel_nodes_with_missing_data{job="rondel", instance="a"}', values: 0x5 1x8 }
     promql_expr_test:
@@ -573,6 +646,7 @@ tests:
   - name: a member is replaced
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_members_replaced_total{job="rondel", instance="a"}', values: 0x5 1x10 }
     promql_expr_test:
       - expr: ALERTS
@@ -584,6 +658,7 @@ tests:
   - name: entities refuse calls and lose leases, repeatedly on one node and once on another
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_entity_refusals_total{job="rondel", instance="a"}', values: 0+5x30 }
       - { series: 'rondel_core_entity_refusals_total{job="rondel", instance="b"}', values: 0x25 900x5 }
       - { series: 'rondel_core_entity_leases_lost_total{job="rondel", instance="a"}', values: 0x3 20x9 40x9 60x9 }
@@ -598,6 +673,7 @@ tests:
   - name: a callback panics once
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_callback_faults_total{job="rondel", instance="a", kind="panic"}', values: _x5 1x30 }
       - { series: 'rondel_core_callback_faults_total{job="rondel", instance="a", kind="block"}', values: _x5 0x30 }
     promql_expr_test:
@@ -611,6 +687,7 @@ tests:
   - name: one of two workers panics
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_worker_healthy{job="rondel", instance="a", worker="hinted-handoff"}', values: 1x4 0x10 }
       - { series: 'rondel_core_worker_healthy{job="rondel", instance="a", worker="timers"}', values: 1x15 }
     promql_expr_test:
@@ -621,6 +698,7 @@ tests:
   - name: the spool stays full
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_spool_failures_total{job="rondel", instance="a"}', values: 0+1x20 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -630,6 +708,7 @@ tests:
   - name: a broken hook fails writes before they reach core
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="http", operation="write", outcome="ok"}', values: 0x60 }
       - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="http", operation="write", outcome="failed"}', values: 0+30x60 }
       - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="pb", operation="write", outcome="ok"}', values: 0+9000x60 }
@@ -644,6 +723,7 @@ tests:
   - name: refusals, errors of clients, failed pings and failures that core has retried are no failures for clients
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="s3", operation="write", outcome="ok"}', values: 0+10x60 }
       - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="s3", operation="write", outcome="refused"}', values: 0+10x60 }
       - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="s3", operation="write", outcome="client_error"}', values: 0+10x60 }
@@ -658,6 +738,7 @@ tests:
   - name: writes over HTTP are slow, and so are S3 downloads and listings
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="http", operation="write", le="0.25"}', values: 0+95x80 }
       - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="http", operation="write", le="0.5"}', values: 0+100x80 }
       - { series: 'rondel_client_request_seconds_bucket{job="rondel", instance="a", api="http", operation="write", le="+Inf"}', values: 0+100x80 }
@@ -676,6 +757,7 @@ tests:
   - name: the S3 listener is at its connection limit
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_cli_pb_connections_refused_total{job="rondel", instance="a"}', values: 0x20 }
       - { series: 'rondel_s3_connections_refused_total{job="rondel", instance="a"}', values: 0+2x20 }
     promql_expr_test:
@@ -687,6 +769,7 @@ tests:
   - name: two of three nodes are down in a cluster with S3 and jobs
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x80 }
       - { series: 'rondel_core_members{job="rondel", instance="a"}', values: 3x80 }
       - { series: 'rondel_voters_down{job="rondel", instance="a"}', values: 2x80 }
@@ -706,6 +789,7 @@ tests:
   - name: a disk fills up
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_disk_free_bytes{job="rondel", instance="a"}', values: 9x40 1x20 }
       - { series: 'rondel_disk_size_bytes{job="rondel", instance="a"}', values: 100x60 }
       - { series: 'rondel_disk_full{job="rondel", instance="a"}', values: 0x40 1x20 }
@@ -722,6 +806,7 @@ tests:
   - name: the cluster state is nearly full, and garbage collection is blocked
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_capacity_used_ratio{job="rondel", instance="a", capacity="cluster_state"}', values: 0.8x370 }
       - { series: 'rondel_capacity_used_ratio{job="rondel", instance="a", capacity="feeds"}', values: 0.79x370 }
       - { series: 'rondel_collection_blocked{job="rondel", instance="a"}', values: 1x370 }
@@ -735,6 +820,7 @@ tests:
   - name: a quota is nearly full
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_quota_used_ratio{job="rondel", instance="a", scope="user"}', values: 0.9x40 }
       - { series: 'rondel_quota_used_ratio{job="rondel", instance="a", scope="type"}', values: 0x40 }
     promql_expr_test:
@@ -746,6 +832,7 @@ tests:
   - name: a daily backup is missed, and then made
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_backup_age_seconds{job="rondel", instance="a"}', values: 93600+15x40 0+15x20 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -759,6 +846,7 @@ tests:
   - name: a search index lags on one node, keeps stopping on another, and is being built on a third
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_search_lag_seconds{job="rondel", instance="a", index="i"}', values: 30x40 }
       - { series: 'rondel_search_unverified_cells{job="rondel", instance="a", index="i"}', values: 0x40 }
       - { series: 'rondel_search_stopped_indexes{job="rondel", instance="b"}', values: 1x8 0x4 1x8 0x4 1x12 }
@@ -774,6 +862,7 @@ tests:
   - name: post-commit hooks do not keep up
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_script_hook_backlog_writes{job="rondel", instance="a"}', values: 256x40 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -784,6 +873,7 @@ tests:
   - name: one job of five times out
     interval: 15s
     input_series:
+      - *scraped
       - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="ok"}', values: 0+4x60 }
       - { series: 'rondel_mapreduce_jobs_total{job="rondel", instance="a", outcome="timeout"}', values: 0+1x60 }
       - { series: 'rondel_client_requests_total{job="rondel", instance="a", api="pb", operation="mapreduce", outcome="failed"}', values: 0+1x60 }
@@ -796,6 +886,7 @@ tests:
   - name: a feed gives up on one change
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_feed_dead_letters_total{job="rondel", instance="a"}', values: 0x9 1x80 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -809,6 +900,7 @@ tests:
   - name: a feed falls behind on two nodes, expires, and is deleted
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_feed_retention_used_ratio{job="rondel", instance="a"}', values: 0.2x9 0.3x9 0x20 }
       - { series: 'rondel_core_feed_retention_used_ratio{job="rondel", instance="b"}', values: 0.2x9 0.9x9 0x20 }
       - { series: 'rondel_core_feeds_expired{job="rondel", instance="a"}', values: 0x19 1x9 0x10 }
@@ -832,6 +924,7 @@ tests:
   - name: an intent outlasts the lost majority that has caused it
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_serving{job="rondel", instance="a"}', values: 1x40 }
       - { series: 'rondel_core_transaction_oldest_intent_seconds{job="rondel", instance="a"}', values: 5x9 60+60x19 0x10 }
       - { series: 'rondel_core_register_unavailable_partitions{job="rondel", instance="a"}', values: 0x9 4x9 0x20 }
@@ -854,6 +947,7 @@ tests:
   - name: transactions are cancelled by their conditions, and later also conflict
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="committed"}', values: 0+100x40 }
       - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="cancelled"}', values: 0+100x40 }
       - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="conflict"}', values: 0x19 10+10x20 }
@@ -869,6 +963,7 @@ tests:
   - name: most transactions are cancelled
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="committed"}', values: 0+100x20 }
       - { series: 'rondel_core_transactions_total{job="rondel", instance="a", outcome="cancelled"}', values: 0+900x20 }
     promql_expr_test:
@@ -880,6 +975,7 @@ tests:
   - name: merges fall behind on one node and are blocked on another, and both recover
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_store_runs{job="rondel", instance="a"}', values: 40x14 32x10 }
       - { series: 'rondel_core_store_merges_blocked{job="rondel", instance="b"}', values: 1x14 0x10 }
     promql_expr_test:
@@ -894,6 +990,7 @@ tests:
   - name: a conversion waits for disk space, and gets it
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_core_store_merges_blocked{job="rondel", instance="a"}', values: 1x14 0x10 }
       - { series: 'rondel_core_store_merge_lacking_bytes{job="rondel", instance="a"}', values: 3145728x14 0x10 }
     promql_expr_test:
@@ -908,6 +1005,7 @@ tests:
   - name: a key file disappears, its node restarts, and the file is restored
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_s3_key_file_failing{job="rondel", instance="a"}', values: 1x19 0x10 }
       - { series: 'rondel_s3_master_keys_missing{job="rondel", instance="a"}', values: 0x9 1x9 0x10 }
     promql_expr_test:
@@ -926,6 +1024,7 @@ tests:
   - name: S3 deliveries fall behind while another node takes over the collector, and events are dropped
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_s3_replication_lag_seconds{job="rondel", instance="a"}', values: 200x9 400x3 0x16 }
       - { series: 'rondel_s3_replication_lag_seconds{job="rondel", instance="b"}', values: 0x13 700x5 0x10 }
       - { series: 'rondel_s3_event_lag_seconds{job="rondel", instance="a"}', values: 200x9 400x9 0x10 }
@@ -947,6 +1046,7 @@ tests:
   - name: a burst of throttled writes passes, and then a table falls behind while another node takes over the survey
     interval: 1m
     input_series:
+      - *scraped
       - { series: 'rondel_dynamodb_outbox_lag_seconds{job="rondel", instance="a"}', values: 30x9 90x3 0x16 }
       - { series: 'rondel_dynamodb_outbox_lag_seconds{job="rondel", instance="b"}', values: 0x13 300x5 0x10 }
       - { series: 'rondel_dynamodb_outbox_full_total{job="rondel", instance="a"}', values: 0x1 9x7 10+10x9 100x10 }

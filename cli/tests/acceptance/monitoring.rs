@@ -21,6 +21,7 @@ fn every_panel_has_data_and_each_fault_of_a_service_fires_its_alert() {
     every_panel_has_data(&dev, &prometheus);
     fires(&prometheus, &[], &[], || use_every_service(&dev));
     assert_eq!(states(&dev), json!(vec!["available"; 8]));
+    promtool_accepts_the_metrics(&dev);
 
     // A node saves its index only every 30 s, so this fault shows at some time during the next steps.
     let segments = dev.data("node1").join("search");
@@ -191,6 +192,21 @@ fn use_every_service(dev: &Dev) {
 fn fail_a_hook_and_a_job(dev: &Dev) {
     assert_eq!(put(dev, "/types/broken/buckets/b/keys/k").status, 403);
     assert_eq!(job(dev, "(object) => object.value.data").status, 500);
+}
+
+fn promtool_accepts_the_metrics(dev: &Dev) {
+    let metrics = Http::connect(&dev.admins()[0]).get("/metrics").text();
+    let series = metrics.lines().filter(|line| line.starts_with(char::is_alphabetic)).count();
+    assert!((1_000..4_500).contains(&series), "{series} series in {} bytes", metrics.len());
+
+    fs::write(dev.scratch("metrics"), metrics).unwrap();
+    let input = fs::File::open(dev.scratch("metrics")).unwrap();
+    let checked = Command::new("promtool").args(["check", "metrics"]).stdin(input).output().unwrap();
+
+    // These names are released. Their `pb` stands for Protocol Buffers, not for petabytes.
+    let is_known = |line: &&str| line.starts_with("rondel_cli_pb_") && line.ends_with("abbreviated units");
+    let report = String::from_utf8(checked.stderr).unwrap();
+    assert_eq!(report.lines().find(|line| !is_known(line)), None, "{report}");
 }
 
 fn every_panel_has_data(dev: &Dev, prometheus: &Prometheus) {

@@ -15,14 +15,26 @@
 groups:
   - name: rondel-serving
     rules:
+      # With service discovery, a node without an address has no target, so `up` vanishes instead of falling to 0.
       - alert: RondelNoNodeServes
-        expr: max by (job) (up{job=~"rondel.*"}) == 0 or max by (job) (rondel_serving) == 0
+        expr: |
+          max by (job) (up{job=~"rondel.*"}) == 0 or max by (job) (rondel_serving) == 0
+            or 0 * max by (job) (max_over_time(up{job=~"rondel.*"}[1d])) unless on (job) up
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: Every read and write fails.
           description: "No node of {{ $labels.job }} is ready."
           runbook: docs/operating/operations.md#a-node-is-not-ready
+
+      - alert: RondelNothingScraped
+        expr: absent(up{job=~"rondel.*"}) unless on () ALERTS{alertname="RondelNoNodeServes"}
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: No other alert can fire, and the cluster may be down.
+          description: Prometheus has no target in any job whose name begins with `rondel`.
+          runbook: docs/operating/monitoring.md#a-member-has-no-target
 
       # Members on another branch count as down, and some go out of service. Neither a restart nor a recovery helps.
       - alert: RondelStateForked
@@ -163,6 +175,33 @@ groups:
           summary: One node is unavailable to clients and misses writes. Fallbacks take its requests.
           description: "{{ $labels.instance }} is unreachable or not ready."
           runbook: docs/operating/operations.md#a-node-is-not-ready
+
+      - record: job:rondel_members_without_target
+        expr: max by (job) (rondel_core_members) - count by (job) (up{job=~"rondel.*"}) > 0
+
+      # The best-connected node reaches fewer members than there are targets that serve, plus members without a target.
+      - alert: RondelMemberMissing
+        expr: |
+          job:rondel_members_without_target and on (job) (
+            max by (job) (rondel_core_peers_up) + 1 < sum by (job) (rondel_serving) + job:rondel_members_without_target
+          ) unless on (job) ALERTS{alertname=~"RondelNoNodeServes|RondelStateForked|RondelMajorityDown", alertstate="firing"}
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: A member is down, and Prometheus has no target for it. Fallbacks take its requests.
+          description: "{{ $value }} of the members of {{ $labels.job }} have no target. `rondel status` names those that are down."
+          runbook: docs/operating/monitoring.md#a-member-has-no-target
+
+      - alert: RondelMemberNotScraped
+        expr: |
+          job:rondel_members_without_target unless on (job)
+            ALERTS{alertname=~"RondelMemberMissing|RondelNoNodeServes|RondelStateForked|RondelMajorityDown"}
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A member runs, but no alert would report its faults.
+          description: "{{ $value }} of the members of {{ $labels.job }} have no target."
+          runbook: docs/operating/monitoring.md#a-member-has-no-target
 
       - alert: RondelNodeRestarts
         expr: changes(process_start_time_seconds{job=~"rondel.*"}[1h]) >= 3
@@ -360,7 +399,6 @@ groups:
           description: "Anti-entropy has been repairing {{ $labels.instance }} for an hour: {{ $value | humanize }} items in the last 10 minutes."
           runbook: docs/operating/operations.md#replicas-differ-or-are-not-compared
 
-      # A member without data has nothing to compare, and anti-entropy skips a member whose disk is full.
       - alert: RondelLinkRelayed
         expr: rondel_core_relayed_links > 0
         for: 5m
@@ -370,6 +408,7 @@ groups:
           description: "{{ $value }} connections of {{ $labels.instance }} go through a relay."
           runbook: docs/operating/operations.md#members-cannot-reach-each-other
 
+      # A member without data has nothing to compare, and anti-entropy skips a member whose disk is full.
       - alert: RondelCopiesNotCompared
         expr: |
           rate(rondel_core_compared_partitions_total[10m]) == 0 and rondel_core_compared_partitions_total > 0

@@ -34,5 +34,20 @@ metadata:
   labels:
     {{- include "rondel.labels" . | nindent 4 }}
     {{- include "rondel.strings" .Values.prometheus.labels | indent 4 }}
-spec: {{- .Files.Get "files/alerts.yml" | nindent 2 }}
+spec: {{- .Files.Get "files/alerts.yml" | trimSuffix "\n" | nindent 2 }}
+  {{- if .Values.prometheus.podMonitor }}
+    # The other rules know a cluster only once it has had a target, and then for a day.
+    - name: rondel-release
+      rules:
+        - alert: RondelNothingScraped
+          expr: |
+            absent(up{job="rondel/{{ .Release.Namespace }}/{{ .Release.Name }}"})
+              unless on (job) ALERTS{alertname="RondelNoNodeServes"}
+          for: 5m
+          labels: { severity: critical }
+          annotations:
+            summary: No other alert can fire for this cluster, and it may be down.
+            description: Prometheus has no target for any pod of this release.
+            runbook: docs/operating/monitoring.md#a-member-has-no-target
+  {{- end }}
 {{- end }}

@@ -162,7 +162,7 @@ async fn live() -> Response {
 }
 
 async fn metrics<S: AdminService>(State(service): State<Arc<S>>) -> Response {
-    ([(header::CONTENT_TYPE, METRICS_TYPE)], service.metrics()).into_response()
+    ([(header::CONTENT_TYPE, METRICS_TYPE)], super::unused_series::omit(&service.metrics())).into_response()
 }
 
 /// The query of `GET /v1/status`: which nodes to ask, and whether all of them ping their peers.

@@ -53,6 +53,7 @@ mod settings;
 mod staleness;
 mod status_rpc;
 mod store;
+mod unused_series;
 mod vitals;
 mod warnings;
 
