@@ -20,11 +20,16 @@ const SOURCES: [&str; 2] = ["proto/src/riak", "server/src/pbc"];
 /// Riak's codes of time series, replication and anti-entropy. Rondel knows only their names.
 const FOREIGN_CODES: Range<u8> = 90..240;
 /// Declarations that Rust has in another form with the same encoding, and their form in the `.proto` files.
-const EQUIVALENTS: [(&str, &str); 13] = [
+const EQUIVALENTS: [(&str, &str); 15] = [
     ("message ServerInfoExtension", "message RpbGetServerInfoResp"),
     (
         "ServerInfoExtension: repeated RpbPair listeners = 100",
         "RpbGetServerInfoResp: repeated RpbPair listeners = 100",
+    ),
+    ("message ImpairmentExtension", "message RpbGetServerInfoResp"),
+    (
+        "ImpairmentExtension: optional string impairment = 102",
+        "RpbGetServerInfoResp: optional string impairment = 102",
     ),
     ("message ServerTimeExtension", "message RpbGetServerInfoResp"),
     (
