@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -90,3 +91,32 @@ def test_merging_can_be_turned_off(start_node: StartNode) -> None:
     bucket = rondel.connect_async(node.url, discover=False, merge=False).bucket("b")
     together(lambda: [bucket.get(key) for key in "abc"])
     assert len(node.calls) == 3
+
+
+def test_increments_pass_the_reads_between_them(cluster: DevCluster, name: str) -> None:
+    counter = rondel.connect_async(cluster.urls).counter(name, "k")
+    results = together(lambda: [counter.get() if odd else counter.increment(1) for odd in [0, 1] * 20])
+    assert results[1::2] == [1] + [20] * 19
+
+
+def test_a_read_passes_a_write_that_takes_long(
+    start_node: StartNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_read = threading.Event()
+
+    def answer(call: Call) -> Any:
+        if "items" in call.body:
+            has_read.wait()
+        return echo(call)
+
+    monkeypatch.setattr("rondel._order.READ_WAIT_SHARE", 0)
+    bucket = rondel.connect_async(start_node(answer).url, discover=False).bucket("b")
+
+    async def read() -> None:
+        await bucket.get("k")
+        has_read.set()
+
+    try:
+        assert together(lambda: [bucket.set("k", 1), read()]) == [None, None]
+    finally:
+        has_read.set()

@@ -6,12 +6,14 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
 
 import rondel
 from rondel._codecs import ModelCodec
+from rondel._round_trip import first_difference
 from rondel._values import encode
 
 
@@ -103,3 +105,41 @@ def test_an_update_keeps_the_fields_that_its_model_lacks(
     [entry] = client.bucket(name).get_many(["k"])
     assert entry
     assert entry.value == {"lines": [lines[1] | {"count": 2}, lines[2]], "note": {}, "coupon": "X"}
+
+    orders.update("k", lambda _: model(lines=[Line("car"), Line("jam", 3)]))
+    [entry] = client.bucket(name).get_many(["k"])
+    assert entry
+    assert entry.value["lines"] == [{"item": "car", "count": 1}, lines[1] | {"count": 3}]
+
+
+class Deposit(pydantic.BaseModel):
+    amount: int
+
+
+class Withdrawal(pydantic.BaseModel):
+    amount: int
+
+
+class Booking(pydantic.BaseModel):
+    what: Deposit | Withdrawal
+
+
+def test_a_case_of_a_union_that_would_read_back_as_another_is_refused() -> None:
+    encode(Booking(what=Deposit(amount=5)), {}, None, ModelCodec(Booking))
+    with pytest.raises(TypeError, match=r"value\.what"):
+        encode(Booking(what=Withdrawal(amount=5)), {}, None, ModelCodec(Booking))
+
+
+@dataclass
+class Offer:
+    at: datetime
+    price: Decimal
+    loaded: object = field(init=False, compare=False, default_factory=object)
+
+
+def test_values_that_differ_only_in_form_are_equal() -> None:
+    repeated_hour = datetime(2027, 10, 31, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    read = Offer(repeated_hour.astimezone(UTC), Decimal("9.9"))
+    price: Any = 9.9
+    assert first_difference(Offer(repeated_hour, price), read) is None
+    assert first_difference(Offer(repeated_hour.replace(fold=1), price), read) == "value.at"

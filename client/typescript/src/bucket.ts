@@ -151,8 +151,7 @@ export class Bucket<T = unknown> {
       return this.#inOrder([key], "write", deadline, () => this.#write(key, content, context, options, deadline));
     }
 
-    // In a consistent bucket each set must run, since it returns a token of its own.
-    const access = this.#transport.ordinaryTypes.has(this.type) ? "overwrite" : "write";
+    const access = this.#transport.ordinaryTypes.has(this.type) ? "overwrite" : "fenced overwrite";
     const ttl = ttlOf(options);
     const overwrite = async (): Promise<WriteResult> => ({
       token: tokenOf(onlyResult(await this.#setBatch([{ key, content }], ttl, deadline))),
@@ -184,7 +183,7 @@ export class Bucket<T = unknown> {
 
       // `change` may modify its argument, so each run gets its own copy of the default.
       const current = entry ? entry.value : this.#copy(options.default);
-      const value = await place.runNesting(() => change(current));
+      const value = await this.#transport.keyOrder.runCallback(place, deadline, () => change(current));
 
       // Outside the `try`, so that a ConflictError of another call inside `change` is not mistaken for this write's.
       const content = this.encodeUpdate(key, value, options, stored);
@@ -203,9 +202,11 @@ export class Bucket<T = unknown> {
       }
     };
 
-    const { value } = await this.#inOrder([key], "write", deadline, (place) =>
-      this.#transport.updateQueues.run(this.#queueOf(key), deadline, () => attempt(place)),
-    );
+    const { value } = await this.#inOrder([key], "write", deadline, (place) => {
+      // The update whose turn it is may await a call that waits for this one.
+      const giveWay = place.leave.bind(place, false);
+      return this.#transport.updateQueues.run(this.#queueOf(key), deadline, () => attempt(place), giveWay);
+    });
     return value;
   }
 
@@ -225,7 +226,7 @@ export class Bucket<T = unknown> {
     checkArgument("ttlSeconds", ttlSeconds, "a number");
     const ttl = positiveInteger("ttlSeconds", ttlSeconds);
     const deadline = this.#transport.checkedDeadline(options);
-    return this.#inOrder([key], "write", deadline, () => this.#objects.touch(key, ttl, deadline));
+    return this.#inOrder([key], `touch ${ttl}`, deadline, () => this.#objects.touch(key, ttl, deadline));
   }
 
   /**
@@ -304,8 +305,10 @@ export class Bucket<T = unknown> {
     const item = encodeAdd({ type: this.type, bucket: toWire(this.name), key: toWire(key) }, by, options);
     const deadline = this.#transport.deadline(options);
 
-    // Adds of one sign commute, even with bounds: only which of them fail depends on their order.
-    return this.#inOrder([key], by > 0 ? "add" : "subtract", deadline, async () => {
+    // Adds with bounds commute if they have one sign: only which of them fail depends on their order.
+    const isBounded = options.min !== undefined || options.max !== undefined;
+    const direction = by > 0 ? "raise" : "lower";
+    return this.#inOrder([key], isBounded ? direction : "add", deadline, async () => {
       if (options.idempotencyKey === undefined) return addAlone(this.#transport, item, deadline);
 
       const timeoutMs = Math.max(1, Math.ceil(deadline.remainingMs));

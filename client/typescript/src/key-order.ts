@@ -11,10 +11,11 @@ import { onAbort, type Deadline } from "./deadline.js";
 import { RondelError } from "./errors.js";
 
 /**
- * What a call does to a key. Consecutive reads, additions or subtractions run together. An `overwrite` leaves nothing
- * of earlier writes.
+ * What a call does to a key. An overwrite leaves nothing of earlier writes, and a fenced one returns a token. Calls of
+ * any other kind but `write` commute with their like, so those run together.
  */
-export type Access = "read" | "add" | "subtract" | "overwrite" | "write";
+export type Access =
+  "read" | "add" | "raise" | "lower" | `touch ${number}` | "overwrite" | "fenced overwrite" | "write";
 
 /** The calls on a key, and whether each may use it. */
 class Queue extends Map<Place, boolean> {
@@ -22,11 +23,13 @@ class Queue extends Map<Place, boolean> {
   hasWaiters = false;
 }
 
-/** Once an overwrite has waited this share of its time, or `BACKLOG_MS`, those right behind it replace it. */
+/** Once an overwrite has waited this share of its time, or `BACKLOG_MS`, those behind it replace it. */
 const BACKLOG_SHARE = 1 / 4;
 const BACKLOG_MS = 1000;
 /** A call that starts with less of its time would only end with an unknown outcome. */
 const START_SHARE_MIN = 1 / 24;
+/** A read goes ahead after this share of its time. The writes that it passes have not been acknowledged. */
+const READ_WAIT_SHARE = 1 / 2;
 
 /** A call in the queues of its keys. */
 export class Place {
@@ -49,8 +52,12 @@ export class Place {
   }
 
   wait(deadline: Deadline): Promise<boolean> {
-    const waitMs = deadline.remainingMs - deadline.totalMs * START_SHARE_MIN;
-    this.backlogAtMs = performance.now() + Math.min(BACKLOG_MS, waitMs * BACKLOG_SHARE);
+    const isRead = this.access === "read";
+    const waitMs = deadline.remainingMs - deadline.totalMs * (isRead ? 1 - READ_WAIT_SHARE : START_SHARE_MIN);
+
+    // A replaced write has no token, so a fenced one is replaced only to save it from a timeout.
+    const backlogMs = this.access === "overwrite" ? BACKLOG_MS : Infinity;
+    this.backlogAtMs = performance.now() + Math.min(backlogMs, waitMs * BACKLOG_SHARE);
 
     return new Promise((resolve, reject) => {
       const end = (): void => {
@@ -60,8 +67,15 @@ export class Place {
       };
       const giveUp = (): void => {
         end();
+        const expiry = deadline.expiry();
+        if (isRead && !expiry) {
+          this.leave(false);
+          resolve(false);
+          return;
+        }
+
         const message = "earlier calls on the same key took until the deadline";
-        reject(deadline.expiry() ?? new RondelError("timeout", message, { retryable: true }));
+        reject(expiry ?? new RondelError("timeout", message, { retryable: true }));
       };
 
       const timer = setTimeout(giveUp, deadline.expiry() ? 0 : Math.max(0, waitMs));
@@ -73,19 +87,7 @@ export class Place {
     });
   }
 
-  /**
-   * Runs a function of the application. Calls that start before it returns pass this one, since they may be nested in
-   * it. If it is asynchronous, all later calls do.
-   */
-  runNesting<R>(work: () => R): R {
-    const detached = this.#held.filter(([key, queue]) => this.#queues.get(key) === queue && this.#queues.delete(key));
-    const result = work();
-
-    const isPending = typeof (result as Partial<PromiseLike<unknown>> | null | undefined)?.then === "function";
-    for (const [key, queue] of detached) if (!isPending && !this.#queues.has(key)) this.#queues.set(key, queue);
-    return result;
-  }
-
+  /** Lets later calls proceed. A second call does nothing. */
   leave(hasSucceeded: boolean): void {
     for (const [key, queue] of this.#held) {
       if (!queue.delete(this)) continue;
@@ -117,9 +119,7 @@ export class Place {
       return;
     }
 
-    const all = [...waiting, ...queue.keys()];
-    queue.clear();
-    for (const place of all) queue.set(place, false);
+    moveToFront(queue, waiting);
     queue.hasWaiters = true;
   }
 
@@ -127,8 +127,11 @@ export class Place {
     const [first] = queue.keys();
     if (!first || queue.get(first)) return;
 
-    const isBacklog = first.access === "overwrite" && performance.now() >= first.backlogAtMs;
-    let starting = isBacklog || isShared(first.access) ? leadingRun(queue, first.access) : [first];
+    const isBacklog = isOverwrite(first.access) && performance.now() >= first.backlogAtMs;
+    const run = isBacklog || isShared(first.access) ? leadingRun(queue, first.access) : [first];
+    let starting = run.filter(({ access }) => access === first.access);
+    if (starting.length < run.length) moveToFront(queue, starting);
+
     if (isBacklog) {
       const last = starting.pop() as Place;
       last.#replaced = starting;
@@ -147,6 +150,10 @@ export class Place {
 
 export class KeyOrder {
   readonly #queues = new Map<string, Queue>();
+  /** The calls that wait for a function of the application. */
+  readonly #inCallbacks = new Set<Place>();
+  /** Counts the calls that had to wait. */
+  #waits = 0;
 
   /** Runs `call` after the earlier calls on these keys. Returns `ifNeedless` instead if a later overwrite covers it. */
   async run<R>(
@@ -157,6 +164,12 @@ export class KeyOrder {
     ifNeedless?: R,
   ): Promise<R> {
     const place = new Place(this.#queues, keys, access);
+    if (place.blocked > 0) {
+      this.#waits += 1;
+      for (const calling of this.#inCallbacks) calling.leave(false);
+      this.#inCallbacks.clear();
+    }
+
     let hasSucceeded = false;
     try {
       const result = place.blocked > 0 && (await place.wait(deadline)) ? (ifNeedless as R) : await call(place);
@@ -166,17 +179,49 @@ export class KeyOrder {
       place.leave(hasSucceeded);
     }
   }
+
+  /**
+   * Runs a function of the application for the call at `place`. An asynchronous one may await a call that waits for this
+   * one. So the call gives up its place once any new call must wait, or the function takes long.
+   */
+  async runCallback<R>(place: Place, deadline: Deadline, callback: () => R | PromiseLike<R>): Promise<R> {
+    const waitsBefore = this.#waits;
+    const result = callback();
+    if (typeof (result as Partial<PromiseLike<R>> | null | undefined)?.then !== "function") return result;
+
+    if (this.#waits > waitsBefore) place.leave(false);
+    this.#inCallbacks.add(place);
+    const timer = setTimeout(place.leave.bind(place, false), Math.min(BACKLOG_MS, deadline.totalMs * BACKLOG_SHARE));
+    try {
+      return await result;
+    } finally {
+      clearTimeout(timer);
+      this.#inCallbacks.delete(place);
+    }
+  }
+}
+
+function isOverwrite(access: Access): boolean {
+  return access === "overwrite" || access === "fenced overwrite";
 }
 
 function isShared(access: Access): boolean {
-  return access !== "overwrite" && access !== "write";
+  return !isOverwrite(access) && access !== "write";
 }
 
+/** Returns the first calls of this kind, and the reads between them. If those kept their places, a busy key would fall behind. */
 function leadingRun(queue: Queue, access: Access): Place[] {
   const run = [];
   for (const place of queue.keys()) {
-    if (place.access !== access) break;
+    if (place.access !== access && place.access !== "read") break;
     run.push(place);
   }
   return run;
+}
+
+/** No call of the queue may be running. */
+function moveToFront(queue: Queue, places: Place[]): void {
+  const all = [...places, ...queue.keys()];
+  queue.clear();
+  for (const place of all) queue.set(place, false);
 }

@@ -80,21 +80,36 @@ function withUnknownFields(next: unknown, known: unknown, stored: unknown): unkn
     return next;
   }
 
-  // An unchanged item may have moved. A changed one is recognized only in its old place.
-  const unmatched = new Map<string, number[]>();
-  for (let index = known.length - 1; index >= 0; index -= 1) {
-    const text = identityOf(known[index]);
-    const places = unmatched.get(text) ?? [];
-    places.push(index);
-    unmatched.set(text, places);
-  }
+  // An unchanged item is recognized wherever it has moved, and a changed one by a label that no other item has.
+  const unmatched = placesOf(known.map(identityOf));
+  const oldLabels = placesOf(known.map(labelOf));
+  const newLabels = placesOf(next.map(labelOf));
 
-  const origins = next.map((item) => unmatched.get(identityOf(item))?.pop());
-  const taken = new Set(origins);
-  return next.map((item: unknown, index) => {
-    const origin = origins[index] ?? (next.length >= known.length && !taken.has(index) ? index : -1);
-    return withUnknownFields(item, known[origin], stored[origin]);
+  return next.map((item: unknown) => {
+    const label = labelOf(item);
+    const isUnique = label !== undefined && oldLabels.get(label)?.length === 1 && newLabels.get(label)?.length === 1;
+    const origin = unmatched.get(identityOf(item))?.pop() ?? (isUnique ? oldLabels.get(label)?.[0] : undefined);
+    return origin === undefined ? item : withUnknownFields(item, known[origin], stored[origin]);
   });
+}
+
+/** Returns the indexes of each value, from the last to the first. */
+function placesOf<V>(values: V[]): Map<V, number[]> {
+  const places = new Map<V, number[]>();
+  for (const [index, value] of [...values.entries()].reverse()) {
+    const indexes = places.get(value) ?? [];
+    indexes.push(index);
+    places.set(value, indexes);
+  }
+  return places;
+}
+
+/** Returns an item's `id`, or else its first text field. */
+function labelOf(item: unknown): string | undefined {
+  if (!isPlain(item)) return undefined;
+
+  const name = Object.hasOwn(item, "id") ? "id" : Object.keys(item).find((it) => typeof item[it] === "string");
+  return name === undefined ? undefined : identityOf([name, item[name]]);
 }
 
 function isPlain(value: unknown): value is Record<string, unknown> {

@@ -14,12 +14,13 @@ export class UpdateQueues {
   readonly #tails = new Map<string, Promise<unknown>>();
 
   /** Repeats `attempt` until it has no conflict. A key gets a queue only after a conflict. */
-  async run<R>(key: string, deadline: Deadline, attempt: Attempt<R>): Promise<R> {
+  async run<R>(key: string, deadline: Deadline, attempt: Attempt<R>, beforeWaiting: () => void): Promise<R> {
     if (!this.#tails.has(key)) {
       const first = await attempt();
       if (!(first instanceof ConflictError)) return first;
     }
 
+    if (this.#tails.has(key)) beforeWaiting();
     const previous = this.#tails.get(key) ?? deadline.backOff(1);
     const result = awaitTurn(previous, deadline).then(() => repeat(attempt, deadline));
     const tail = result.catch(() => undefined);

@@ -27,8 +27,10 @@ describe("codecs", () => {
   });
 
   it("keep the fields that they do not know in an update", async () => {
-    type Cart = { lines: { item: string }[] };
-    const decode = (stored: unknown): Cart => ({ lines: (stored as Cart).lines.map(({ item }) => ({ item })) });
+    type Cart = { lines: { item: string; count?: number }[] };
+    const decode = (stored: unknown): Cart => ({
+      lines: (stored as Cart).lines.map(({ item, count }) => (count ? { item, count } : { item })),
+    });
     const carts = client.bucket<Cart>("unknown-fields", { codec: { encode: (cart) => cart, decode } });
     const plain = client.bucket("unknown-fields");
     const lines = ["tea", "jam"].map((item, price) => ({ item, price }));
@@ -36,6 +38,10 @@ describe("codecs", () => {
     await plain.set("k", { lines, coupon: "X" });
     await carts.update("k", (cart) => ({ lines: cart?.lines.slice(1) ?? [] }));
     assert.deepEqual((await plain.get("k"))?.value, { lines: lines.slice(1), coupon: "X" });
+
+    await carts.update("k", () => ({ lines: [{ item: "car" }, { item: "jam", count: 2 }] }));
+    const changed = [{ item: "car" }, { item: "jam", count: 2, price: 1 }];
+    assert.deepEqual((await plain.get("k"))?.value, { lines: changed, coupon: "X" });
 
     await assert.rejects(carts.set("k", {} as Cart), { name: "TypeError", message: /could not read this value back/ });
   });

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { connect } from "rondel";
 import { client } from "./cluster.js";
-import { found, mock, refusal, written } from "./mock-node.js";
+import { found, mock, refusal, silence, written } from "./mock-node.js";
 
 describe("calls that start together", () => {
   for (const type of ["default", "strong"]) {
@@ -45,6 +45,58 @@ describe("calls that start together", () => {
     const tags = client.crdtSet("order", "k");
     const [, , , { value }] = await Promise.all([tags.add(["a"]), tags.add(["b"]), tags.remove(["a"]), tags.get()]);
     assert.deepEqual(value, ["b"]);
+  });
+
+  it("keep their order behind an update whose function fails or is asynchronous", async () => {
+    const bucket = client.bucket<number>("order");
+    const fail = (): number => {
+      throw new Error("no stock");
+    };
+
+    for (const change of [fail, () => Promise.resolve(0)]) {
+      const update = bucket.update("behind", change).catch(() => undefined);
+      const sets = [1, 2, 3, 4].map((number) => bucket.set("behind", number));
+      await update;
+      await Promise.all([...sets, bucket.set("behind", 5)]);
+      assert.equal((await bucket.get("behind"))?.value, 5);
+    }
+  });
+
+  it("don't deadlock with the calls that the function of an update awaits", async () => {
+    const bucket = client.bucket<number>("nested", { type: "strong" });
+    const [, written] = await Promise.all([
+      bucket.update("cart", async () => (await bucket.set("price", 1), 1)),
+      bucket.setMany({ cart: 2, price: 2 }),
+    ]);
+    assert.ok(written.every(({ ok }) => ok));
+
+    const update = bucket.update("shared", async (value) => (await later, (value ?? 0) + 1));
+    const later = bucket.set("shared", 1);
+    assert.equal(await update, 2);
+
+    const increment = async (value: number): Promise<number> => (await bucket.get("count"), value + 1);
+    await Promise.all(Array.from({ length: 5 }, () => bucket.update("count", increment, { default: 0 })));
+    assert.equal((await bucket.get("count"))?.value, 5);
+  });
+
+  it("let increments pass the reads between them, which still see all earlier ones", async () => {
+    const counter = client.counter("order", "busy");
+    const reads = Array.from({ length: 20 }, () => Promise.all([counter.increment(1), counter.get()]));
+    const values = (await Promise.all(reads)).map(([, value]) => Number(value));
+    assert.deepEqual(values, [1, ...Array<number>(19).fill(20)]);
+  });
+
+  it("let a read pass a write that takes half of the read's time", async (test) => {
+    const node = await mock(test, (response, body) => {
+      (body.includes("items") ? silence : found)(response, body);
+    });
+    const bucket = connect(node.url).bucket("b");
+    const stop = new AbortController();
+    const write = bucket.set("k", 1, { signal: stop.signal, timeoutMs: 600_000 }).catch(() => undefined);
+
+    assert.ok(await bucket.get("k", { timeoutMs: 4000 }));
+    stop.abort();
+    await write;
   });
 
   it("all succeed in a burst of sets, and the last one wins", async () => {

@@ -27,7 +27,7 @@ from ._errors import (
     needing_type,
 )
 from ._siblings import Resolver, resolve_entry
-from ._steps import Access, Order, Pager, Sleep, Steps
+from ._steps import Access, Order, Pager, Sleep, Steps, Touch
 from ._values import (
     Attributes,
     Context,
@@ -196,8 +196,9 @@ class BucketOperations(Generic[V]):
         item = add_fields(by, options) | location
         deadline = self._cluster.deadline()
 
-        # Adds of one sign commute, even with bounds: only which of them fail depends on their order.
-        yield self._order([key], Access.ADD if by > 0 else Access.SUBTRACT, deadline)
+        # Adds with bounds commute if they have one sign: only which of them fail depends on their order.
+        direction = Access.RAISE if by > 0 else Access.SUBTRACT
+        yield self._order([key], direction if item.keys() & {"min", "max"} else Access.ADD, deadline)
         if idempotency_key is None:
             return (yield from add_alone(self._cluster, item, deadline))
         return (yield from add_once(self._cluster, item, idempotency_key, deadline))
@@ -260,7 +261,7 @@ class BucketOperations(Generic[V]):
             raise ValueError("touch needs a finite ttl: use update to remove an expiry")
 
         deadline = self._cluster.deadline()
-        yield self._order([key], Access.WRITE, deadline)
+        yield self._order([key], Touch(ttl_s), deadline)
         [outcome] = yield from self.batches.touch(key, ttl_s, deadline)
         return bool(unwrap(outcome)["status"] != 404)
 
@@ -362,7 +363,7 @@ class BucketOperations(Generic[V]):
             if error.code != "not_found":
                 raise
 
-    def _order(self, keys: Iterable[Key], access: Access, deadline: Deadline) -> Order:
+    def _order(self, keys: Iterable[Key], access: Access | Touch, deadline: Deadline) -> Order:
         return Order(self._path, keys, access, deadline.last_start_at())
 
     def _replace(

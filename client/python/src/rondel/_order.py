@@ -10,14 +10,16 @@ import time
 from typing import TypeAlias
 
 from ._errors import request_error
-from ._steps import Access, Order
+from ._steps import Access, Order, Touch
 from ._wire import to_bytes
 
-#: Once an overwrite has waited this share of its time, or `BACKLOG_S`, those right behind it replace it.
+#: Once an overwrite has waited this share of its time, or `BACKLOG_S`, those behind it replace it.
 BACKLOG_SHARE = 1 / 4
 BACKLOG_S = 1.0
+#: A read goes ahead after this share of its time. The writes that it passes have not been acknowledged.
+READ_WAIT_SHARE = 1 / 2
 
-_SHARED = (Access.READ, Access.ADD, Access.SUBTRACT)
+_EXCLUSIVE = (Access.OVERWRITE, Access.WRITE)
 
 #: The calls on a key, and whether each may use it.
 Queue: TypeAlias = dict["Place", bool]
@@ -32,7 +34,7 @@ class Place:
     ready: asyncio.Future[bool]
     backlog_at: float
 
-    def __init__(self, keys: set[tuple[str, bytes]], access: Access) -> None:
+    def __init__(self, keys: set[tuple[str, bytes]], access: Access | Touch) -> None:
         self.keys = keys
         self.access = access
         #: The number of keys for which the call waits.
@@ -57,7 +59,7 @@ class KeyOrder:
                 continue
 
             last = next(reversed(queue))
-            queue[place] = queue[last] and last.access is place.access and place.access in _SHARED
+            queue[place] = queue[last] and last.access == place.access and place.access not in _EXCLUSIVE
             place.blocked += not queue[place]
 
         if place.blocked:
@@ -67,10 +69,16 @@ class KeyOrder:
         return place
 
     async def wait(self, place: Place, ends_at: float) -> bool:
+        is_read = place.access is Access.READ
+        wait_s = (ends_at - time.monotonic()) * (READ_WAIT_SHARE if is_read else 1)
         try:
-            async with asyncio.timeout(ends_at - time.monotonic()):
+            async with asyncio.timeout(wait_s):
                 return await place.ready
         except TimeoutError:
+            if is_read:
+                self.leave(place, has_succeeded=False)
+                return False
+
             message = "earlier calls on the same key took until the deadline"
             raise request_error(message, "timeout", retryable=True, outcome_unknown=False) from None
 
@@ -101,8 +109,14 @@ def _start_front(queue: Queue) -> None:
 
     is_backlog = first.access is Access.OVERWRITE and time.monotonic() >= first.backlog_at
     starting = [first]
-    if is_backlog or first.access in _SHARED:
-        starting = list(itertools.takewhile(lambda place: place.access is first.access, queue))
+    if is_backlog or first.access not in _EXCLUSIVE:
+        # Calls of one kind pass the reads between them. Otherwise a busy key would fall behind.
+        run = list(itertools.takewhile(lambda place: place.access in (first.access, Access.READ), queue))
+        starting = [place for place in run if place.access == first.access]
+        if len(starting) < len(run):
+            reordered = dict.fromkeys(starting, False) | queue
+            queue.clear()
+            queue.update(reordered)
 
     if is_backlog:
         *replaced, last = starting

@@ -3,7 +3,10 @@
 import dataclasses
 import enum
 import json
+from collections import Counter
 from collections.abc import Mapping
+from datetime import datetime
+from decimal import Decimal
 from typing import Any
 
 
@@ -15,7 +18,9 @@ def first_difference(given: Any, read: Any, path: str = "value") -> str | None:
     if isinstance(given, list | tuple) and isinstance(read, list | tuple) and len(given) == len(read):
         parts = [(f"[{index}]", *pair) for index, pair in enumerate(zip(given, read, strict=True))]
     elif (fields := _fields(given)) is not None and (read_fields := _fields(read)) is not None:
-        if isinstance(read, Mapping) and not isinstance(given, Mapping):
+        # A whole value may be of a subclass of the model. In a field, the class can select a case of a union.
+        is_kin = isinstance(read, type(given)) or (path == "value" and isinstance(given, type(read)))
+        if not is_kin and not isinstance(given, Mapping):
             return path
         parts = [(f".{name}", field, read_fields.get(name, _ABSENT)) for name, field in fields.items()]
     else:
@@ -45,15 +50,16 @@ def with_unknown_fields(new: Any, known: Any, stored: Any) -> Any:
     if not all(isinstance(value, list) for value in (new, known, stored)) or len(known) != len(stored):
         return new
 
-    # An unchanged item may have moved. A changed one is recognized only in its old place.
+    # An unchanged item is recognized wherever it has moved, and a changed one by a label that no other has.
     unmatched: dict[str, list[int]] = {}
     for index, item in reversed(list(enumerate(known))):
         unmatched.setdefault(repr(item), []).append(index)
-    origins = [places.pop() if (places := unmatched.get(repr(item))) else None for item in new]
 
-    vacant = set(range(len(known))) - set(origins) if len(new) >= len(known) else set()
+    old_labels = _unique_labels(known)
+    labelled = {index: old_labels.get(label) for label, index in _unique_labels(new).items()}
     origins = [
-        index if origin is None and index in vacant else origin for index, origin in enumerate(origins)
+        places.pop() if (places := unmatched.get(repr(item))) else labelled.get(index)
+        for index, item in enumerate(new)
     ]
     return [
         item if origin is None else with_unknown_fields(item, known[origin], stored[origin])
@@ -64,6 +70,22 @@ def with_unknown_fields(new: Any, known: Any, stored: Any) -> Any:
 _ABSENT = object()
 
 
+def _unique_labels(items: list[Any]) -> dict[str, int]:
+    """Returns the index of each label that only one item has."""
+    labels = [_label(item) for item in items]
+    counts = Counter(labels)
+    return {label: index for index, label in enumerate(labels) if label and counts[label] == 1}
+
+
+def _label(item: Any) -> str | None:
+    """Returns an item's `id`, or else its first text field."""
+    if not isinstance(item, dict):
+        return None
+
+    names = ["id"] if "id" in item else [name for name, field in item.items() if isinstance(field, str)]
+    return repr((names[0], item[names[0]])) if names else None
+
+
 def _fields(value: Any) -> Mapping[Any, Any] | None:
     if isinstance(value, Mapping):
         return value
@@ -71,7 +93,7 @@ def _fields(value: Any) -> Mapping[Any, Any] | None:
         return dict(value)
 
     if dataclasses.is_dataclass(value):
-        names = [field.name for field in dataclasses.fields(value)]
+        names = [field.name for field in dataclasses.fields(value) if field.init or field.compare]
     else:
         attributes = getattr(value, "__attrs_attrs__", ())
         names = getattr(value, "__struct_fields__", [attribute.name for attribute in attributes])
@@ -85,6 +107,12 @@ def _fields(value: Any) -> Mapping[Any, Any] | None:
 
 
 def _is_equal(given: Any, read: Any) -> bool:
+    if isinstance(given, datetime) and isinstance(read, datetime) and given.tzinfo and read.tzinfo:
+        # A time in the repeated hour of autumn equals none of another zone (PEP 495).
+        return not given - read
+    if isinstance(given, float) and isinstance(read, Decimal):
+        given = Decimal(repr(given))
+
     try:
         # NaN equals nothing, not even itself.
         return bool(given == read or (given != given and read != read))

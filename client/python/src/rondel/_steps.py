@@ -86,14 +86,23 @@ class Send:
 
 
 class Access(enum.Enum):
-    """What a call does to a key. Consecutive reads, additions or subtractions run together."""
+    """What a call does to a key. Calls of one kind commute and run together, except for the last two."""
 
     READ = enum.auto()
     ADD = enum.auto()
+    #: An add with bounds and a positive amount.
+    RAISE = enum.auto()
     SUBTRACT = enum.auto()
     #: A write that leaves nothing of the earlier ones.
     OVERWRITE = enum.auto()
     WRITE = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Touch:
+    """The access of a touch, which commutes with those of the same TTL."""
+
+    ttl_s: int
 
 
 @dataclass(slots=True)
@@ -105,7 +114,7 @@ class Order:
 
     path: str
     keys: Iterable[Key]
-    access: Access
+    access: Access | Touch
     ends_at: float
 
 
