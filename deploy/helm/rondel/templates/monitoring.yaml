@@ -39,10 +39,11 @@ spec: {{- .Files.Get "files/alerts.yml" | trimSuffix "\n" | nindent 2 }}
     # The other rules know a cluster only once it has had a target, and then for a day.
     - name: rondel-release
       rules:
-        - alert: RondelNothingScraped
+        - alert: RondelReleaseNotScraped
           expr: |
             absent(up{job="rondel/{{ .Release.Namespace }}/{{ .Release.Name }}"})
               unless on (job) ALERTS{alertname="RondelNoNodeServes"}
+              unless on () ALERTS{alertname="RondelNothingScraped"}
           for: 5m
           labels: { severity: critical }
           annotations:
