@@ -23,14 +23,15 @@ const SKIPPED_RECORDS_MAX: usize = 8;
 /// Bounds what a corrupt length makes [`is_within_records`] read.
 const PROBED_BYTES_MAX: usize = 1 << 20;
 
-/// Returns whether the lengths of the records from `place` on lead to an intact one. Blocks.
+/// Returns whether the disk can read the record at `place`, and the lengths from there on lead to an intact one. Blocks.
 pub(super) fn is_within_records(segment: &OpenSegment, seed: Seed, place: Place) -> bool {
     let read = |at: u64, len: usize| {
         let mut bytes = vec![0; len];
         segment.file.read_at(at, &mut bytes).ok().map(|()| bytes)
     };
     let len_at = |at| record::claimed_bytes(&read(at, 8)?);
-    if len_at(u64::from(place.offset)) != Some(place.bytes as usize) {
+    let damaged = read(u64::from(place.offset), place.bytes as usize);
+    if damaged.and_then(|bytes| record::claimed_bytes(&bytes)) != Some(place.bytes as usize) {
         return false;
     }
 

@@ -61,6 +61,24 @@ fn a_read_repairs_a_bad_block_of_a_retained_segment() {
     }
 }
 
+#[test]
+fn a_read_repairs_an_unreadable_page_within_a_long_value() {
+    let sim = Sim::new(5);
+    let env = sim.node_env(0);
+    sim.run_until(async {
+        let store = open_plain(&env).await;
+        let Write { at, value } = item_of(ROWS, 20_000);
+        settle(&store, store.apply(vec![item_of(ROWS, 20_000)]).unwrap()).await;
+        let offset = store.log.segments().needed_ends()[0].1 - 10_000;
+        write_rows(&store).await;
+        store.close().await.unwrap();
+        drop(store);
+
+        sim.disk(0).break_unit(Path::new("/data/log/log-000000"), usize::try_from(offset).unwrap(), 4096);
+        assert!(open_plain(&env).await.read(vec![at]).await.unwrap() == [value]);
+    });
+}
+
 /// As on a file system whose blocks are larger than a page.
 #[test]
 fn a_large_unreadable_block_of_a_retained_segment_costs_only_its_rows() {
@@ -98,8 +116,12 @@ async fn open_plain(env: &Env) -> LogStore {
 }
 
 fn item(number: u64) -> Write {
+    item_of(number, 280)
+}
+
+fn item_of(number: u64, bytes: usize) -> Write {
     let at = numbered(number, None).at;
-    let row = Row { tag: RowTag::ITEM, n_val: 3, mine: None, body: Body::Item(vec![7; 280].into()) };
+    let row = Row { tag: RowTag::ITEM, n_val: 3, mine: None, body: Body::Item(vec![7; bytes].into()) };
     Write { value: Some(row.encode(&at)), at }
 }
 
