@@ -185,9 +185,25 @@ pub(crate) fn verify_log(disk: &dyn Disk, path: &Path) -> Option<Result<(usize, 
     Some(contents.map(|contents| (contents.records.len(), contents.is_intact())))
 }
 
+/// Reads the last record of the snapshot at `path` and its log, and changes neither.
+pub(crate) fn read_latest(disk: &dyn Disk, path: &Path) -> Result<Record, DurableError> {
+    let mut record = Durable::<Record>::read(disk, path)?;
+    if has_log(&record) {
+        let log_path = log_path(path);
+        let contents = log::Contents::read(disk, &log_path, id_of(&record))?;
+        apply_updates(contents.records, &log_path, &mut record)?;
+    }
+    Ok(record)
+}
+
 /// Opens the log, and applies its records to the snapshot.
 fn replay(disk: &dyn Disk, path: &Path, record: &mut Record) -> Result<Log, DurableError> {
     let (log, updates) = Log::open(disk, path, id_of(record))?;
+    apply_updates(updates, path, record)?;
+    Ok(log)
+}
+
+fn apply_updates(updates: Vec<Vec<u8>>, path: &Path, record: &mut Record) -> Result<(), DurableError> {
     let damaged = |refusal| DurableError::Damaged { path: path.to_owned(), what: format!("{refusal}") };
     for update in updates {
         let DecidedUpdate { entries, promised, accepted } = read(&update).map_err(damaged)?;
@@ -196,7 +212,7 @@ fn replay(disk: &dyn Disk, path: &Path, record: &mut Record) -> Result<Log, Dura
         }
         (record.promised, record.accepted) = (promised, accepted);
     }
-    Ok(log)
+    Ok(())
 }
 
 fn has_log(record: &Record) -> bool {

@@ -15,7 +15,7 @@ pub use error::DataDirError;
 pub use verify::{StateFileReport, verify_state_files};
 
 use crate::{
-    consensus::Record,
+    consensus::file::read_latest,
     durable::{Durable, DurableError, draft_of, is_missing_or_truncated},
     env::{Disk, Env},
     membership::certificate::{Certificate, KEY_SEED_BYTES},
@@ -114,11 +114,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Returns the members' addresses, by the last snapshot of the cluster state in a directory that need not be open. There
+    /// Returns the members' addresses, by the cluster state in a directory that need not be open. There
     /// are none if the directory is in no cluster or can't be read. Blocks on the disk.
     #[must_use]
     pub fn member_addresses(disk: &dyn Disk, path: &Path) -> Vec<SocketAddr> {
-        let Ok(record) = Durable::<Record>::read(disk, &path.join(DECIDED)) else { return Vec::new() };
+        let Ok(record) = read_latest(disk, &path.join(DECIDED)) else { return Vec::new() };
         let members = record.state.topology.members.iter();
         members
             .flat_map(|member| [&member.addr, &member.bulk_addr])

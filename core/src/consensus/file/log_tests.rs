@@ -86,6 +86,13 @@ fn the_snapshot_is_rewritten_every_256_entries_and_the_log_has_the_rest() {
 }
 
 #[test]
+fn a_reader_sees_the_entries_of_the_log() {
+    let mut voter = Voter::new(FORMAT_OF_SCALE);
+    voter.learn(3);
+    assert_eq!(read_latest(&*voter.disk.arc(), Path::new(SNAPSHOT)).unwrap().root, voter.record.root);
+}
+
+#[test]
 fn a_full_log_and_a_state_without_its_entries_get_a_snapshot() {
     let mut voter = Voter::new(FORMAT_OF_SCALE);
     (1..1_100).for_each(|round| assert!(voter.write(&voter.accepting(round))));
