@@ -40,11 +40,6 @@ pub(crate) async fn sleep(delay: Duration) {
     tokio::time::sleep(delay).await;
 }
 
-/// Completes at `at`, with millisecond resolution.
-pub(crate) async fn sleep_until(at: Instant) {
-    tokio::time::sleep_until(at.into()).await;
-}
-
 /// The future's value, or [`Elapsed`] if it is not ready in time; the future is dropped then.
 pub(crate) async fn timeout<F: Future>(limit: Duration, future: F) -> Result<F::Output, Elapsed> {
     tokio::time::timeout(limit, future).await.map_err(|_| Elapsed)

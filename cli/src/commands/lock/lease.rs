@@ -3,7 +3,7 @@
 //! The cluster counts the TTL from when it stores a write, and the holder from when it sent that write. So the holder's
 //! lease ends first. The value names its owner and its send time, so a read resolves a write whose outcome is unknown.
 
-use super::bucket_type::is_missing_type;
+use super::{bucket_type::is_missing_type, stopwatch::Stopwatch};
 use crate::{output::visible, rt};
 use rondel_client::{Bucket, Client, Context, Error, Value};
 use serde::{Deserialize, Serialize};
@@ -136,24 +136,30 @@ impl Lease {
     /// Renews the lease after each third of its TTL. Completes when the lease is lost, or when three quarters of the TTL
     /// have passed without a renewal. `on_renewal` gets each new [`Self::kill_at`].
     pub(super) async fn keep(&self, mut grant: Grant, on_renewal: impl Fn(Instant)) -> Loss {
+        let mut clock = Stopwatch::start();
         loop {
-            rt::sleep_until(grant.sent + self.ttl / 3).await;
+            clock.sleep_until(grant.sent + self.ttl / 3).await;
             let stop_at = grant.sent + self.ttl * 3 / 4;
             let kill_at = self.kill_at(&grant);
-            if rt::now() >= stop_at {
-                return Loss { renewal_error: Some(LeaseError::Suspended), kill_at };
+            if clock.now() >= stop_at {
+                return Loss {
+                    renewal_error: Some(LeaseError::Suspended),
+                    kill_at: clock.as_monotonic(kill_at),
+                };
             }
 
+            let next_clock = Stopwatch::start();
             let mut last_error = LeaseError::Slow;
             let renewed = tokio::select! {
                 biased;
-                () = rt::sleep_until(stop_at) => Err(rt::Elapsed),
+                () = clock.sleep_until(stop_at) => Err(rt::Elapsed),
                 renewed = self.renew(&grant, &mut last_error) => Ok(renewed),
             };
             match renewed {
                 Ok(Some(next)) => {
                     on_renewal(self.kill_at(&next));
                     grant = next;
+                    clock = next_clock;
                 }
                 Ok(None) => {
                     return Loss {

@@ -3,6 +3,7 @@
 mod bucket_type;
 mod child;
 mod lease;
+mod stopwatch;
 mod terminal;
 pub(crate) mod watchdog;
 

@@ -3,8 +3,9 @@
 //! The watchdog has its own process group, so signals for the holder's group or the command's miss it. Its standard
 //! input is a socket that carries 64-bit words: a deadline, the command's process group, and a new deadline after each
 //! renewal. It kills the group when the socket closes or the deadline passes. Deadlines are absolute milliseconds of
-//! the monotonic clock, so a delayed message cannot extend one.
+//! uptime, so a delayed message cannot extend one.
 
+use super::stopwatch::{CHECK_INTERVAL_MS, uptime};
 use crate::rt;
 use nix::{
     errno::Errno,
@@ -13,7 +14,6 @@ use nix::{
         signal::{SigSet, Signal, kill, killpg},
         wait::{WaitPidFlag, WaitStatus, waitpid},
     },
-    time::ClockId,
     unistd::Pid,
 };
 use std::{
@@ -70,7 +70,7 @@ impl Watchdog {
 
     pub(super) fn set_deadline(&self, kill_at: Instant) -> io::Result<()> {
         // In this order, a suspension between the two clock reads can only make the deadline earlier.
-        let now = monotonic_time()?;
+        let now = uptime()?;
         let deadline = now + kill_at.saturating_duration_since(rt::now());
         write_word(&self.socket, u64::try_from(deadline.as_millis()).map_err(io::Error::other)?)
     }
@@ -83,9 +83,6 @@ impl Watchdog {
         }
     }
 }
-
-/// A timeout of `poll` does not count a suspension of the machine.
-const CHECK_INTERVAL_MS: u16 = 100;
 
 /// The main function of the watchdog process.
 pub(crate) fn run() -> io::Result<()> {
@@ -104,7 +101,7 @@ pub(crate) fn run() -> io::Result<()> {
 /// Returns when the latest deadline passes, and fails when the socket closes.
 fn wait_for_deadline(socket: &UnixStream, mut deadline_ms: u64) -> io::Result<()> {
     loop {
-        let left = Duration::from_millis(deadline_ms).saturating_sub(monotonic_time()?);
+        let left = Duration::from_millis(deadline_ms).saturating_sub(uptime()?);
         let timeout_ms = u16::try_from(left.as_millis()).unwrap_or(u16::MAX).min(CHECK_INTERVAL_MS);
 
         match poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLIN)], timeout_ms) {
@@ -114,15 +111,6 @@ fn wait_for_deadline(socket: &UnixStream, mut deadline_ms: u64) -> io::Result<()
             Err(error) => return Err(error.into()),
         }
     }
-}
-
-fn monotonic_time() -> io::Result<Duration> {
-    // Linux's monotonic clock stops while the machine is suspended, but the lease runs on.
-    #[cfg(target_os = "linux")]
-    let clock = ClockId::CLOCK_BOOTTIME;
-    #[cfg(not(target_os = "linux"))]
-    let clock = ClockId::CLOCK_MONOTONIC;
-    Ok(clock.now()?.into())
 }
 
 fn write_word(mut socket: &UnixStream, word: u64) -> io::Result<()> {
