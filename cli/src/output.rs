@@ -135,7 +135,7 @@ impl Output {
     pub(crate) fn error(&self, error: &anyhow::Error) {
         let mut text = Vec::new();
         self.write_error(kind(error), &message(error), advice(error), &mut text);
-        let _ = io::stderr().lock().write_all(&text);
+        rondel_app::log_queue::write_error(&String::from_utf8_lossy(&text));
     }
 
     /// Writes an error of the command line itself to standard error. `advice` replaces clap's suggestions.

@@ -128,6 +128,18 @@ struct Line {
     priority: &'static str,
 }
 
+/// Writes an error to standard error, past the queue. For systemd's journal, each line gets the priority `err`.
+pub fn write_error(text: &str) {
+    let priority = if logs_to_journal() { "<3>" } else { "" };
+
+    // There is nowhere to report a failure.
+    let _ = io::stderr().write_all(with_priority(text, priority).as_bytes());
+}
+
+fn with_priority(text: &str, priority: &str) -> String {
+    text.split_inclusive('\n').flat_map(|line| [priority, line]).collect()
+}
+
 /// Whether standard error is the stream that systemd names. A child process inherits the variable, but may have a pipe.
 fn logs_to_journal() -> bool {
     let stderr = io::stderr().as_fd().try_clone_to_owned().and_then(|stderr| File::from(stderr).metadata());
@@ -150,7 +162,7 @@ fn write_lines() {
                 None => line.text,
             };
             if has_priorities {
-                text = text.split_inclusive('\n').flat_map(|part| [line.priority, part]).collect();
+                text = with_priority(&text, line.priority);
             }
 
             // There is nowhere to report a failure.

@@ -339,7 +339,7 @@ async fn is_out_of_resources(node: &Running) {
 fn failed(error: &BoxError) -> ExitCode {
     // A blocked standard error must not keep the process alive.
     if log_queue::flush() {
-        let _ = writeln!(std::io::stderr(), "error: {}", program().reword(&error.to_string()));
+        log_queue::write_error(&format!("error: {}\n", program().reword(&error.to_string())));
     }
     ExitCode::FAILURE
 }
