@@ -124,6 +124,12 @@ const GUESSES: &[Guess] = &[
     },
     Guess {
         after: &["rondel kv"],
+        words: &["exists", "mget"],
+        advice: "`rondel kv get BUCKET KEY` reads an object, and exits with 4 if there is none; \
+                 `rondel kv range BUCKET --values` reads many",
+    },
+    Guess {
+        after: &["rondel kv"],
         words: &["txn", "tx", "transaction", "multi"],
         advice: "`rondel kv transact FILE` runs a transaction; its --help describes the file",
     },
@@ -182,6 +188,7 @@ mod tests {
             ("kv expire b k 10", "rondel kv ttl"),
             ("kv keys *", "rondel kv list"),
             ("kv scan 0", "rondel kv range"),
+            ("kv exists b k", "rondel kv get"),
             ("kv txn", "rondel kv transact"),
             ("kv del b --prefix a", "rondel kv erase BUCKET --prefix"),
             ("kv get b --prefix=a", "rondel kv range BUCKET --prefix"),

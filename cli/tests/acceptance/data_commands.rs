@@ -100,6 +100,8 @@ fn guesses_and_empty_results_lead_to_the_right_command(node: &Node) {
     for (line, out, remark) in [
         ("kv list letters", "", "add --type"),
         ("kv range letters", "", "add --type"),
+        ("kv export letters", "", "add --type"),
+        ("kv delete letters a", "letters/a did not exist\n", "add --type"),
         ("kv list scores --prefix a*", "", "try --prefix a"),
         ("kv range scores --gte b --lte a", "", "swap them"),
         ("kv range scores --count --limit 2", "2\n", "stopped at --limit"),

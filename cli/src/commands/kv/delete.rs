@@ -3,7 +3,7 @@
 use super::{
     Address, Connection,
     counter::untyped_counter,
-    gave_up,
+    empty_result, gave_up,
     names::{JsonNames, ObjectNames},
     removal_context,
     replace::{CONFLICTS_MAX, back_off},
@@ -99,7 +99,13 @@ pub(super) async fn run(options: &Options, output: Output) -> anyhow::Result<()>
         remaining =
             values(&now.context("the delete succeeded, but the remaining values cannot be read")?).len();
     }
-    Ok(output.report(&DeleteReport { names: object.told(), was, remaining, shown: object.shown() })?)
+
+    let may_lack_type = was.is_empty() && bucket_type.is_none();
+    output.report(&DeleteReport { names: object.told(), was, remaining, shown: object.shown() })?;
+    if may_lack_type {
+        output.note(empty_result::of_key(&key, None));
+    }
+    Ok(())
 }
 
 fn values(answer: &RpbGetResp) -> Vec<DeletedValue> {

@@ -15,7 +15,8 @@ pub(super) fn of_keys(bucket: &[u8], bucket_type: Option<&str>, prefix: &[u8]) -
         };
         return format!("nothing found: --prefix is plain text, and has no wildcards; {remedy}");
     }
-    format!("nothing found in the bucket `{}`{}", visible(bucket), type_remark(bucket_type))
+    let finding = if prefix.is_empty() { "nothing found" } else { "no key has this prefix" };
+    format!("{finding} in the bucket `{}`{}", visible(bucket), type_remark(bucket_type))
 }
 
 /// Explains a range without results.

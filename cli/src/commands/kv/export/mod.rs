@@ -8,7 +8,7 @@ mod writer;
 use super::{
     Connection, LISTING_MS, bucket_type,
     counter::untyped_counter,
-    gave_up,
+    empty_result, gave_up,
     keys::KeyWriter,
     kind_of,
     names::{BucketArgs, ObjectNames},
@@ -141,7 +141,12 @@ async fn export(
     };
     progress.finish();
     written?;
-    Ok(writer.finish()?)
+
+    let totals = writer.finish()?;
+    if totals.objects == 0 {
+        output.note(empty_result::of_keys(bucket, options.bucket_type.as_deref(), b""));
+    }
+    Ok(totals)
 }
 
 /// Writes all objects, and counts the servers' answers in `answers`.
