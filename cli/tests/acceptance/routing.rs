@@ -14,7 +14,11 @@ fn misrouted(dev: &Dev, names: &[&str]) -> u64 {
     let of_node = |name: &&str| {
         let metrics = Http::connect(&dev.address(name, "admin")).get("/metrics").text();
         let name = r#"rondel_core_key_requests_total{service="kv",at="other"} "#;
-        metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse::<u64>().unwrap()
+        // A node exports the series once the service has had a request.
+        metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(name))
+            .map_or(0, |count| count.parse::<u64>().unwrap())
     };
     names.iter().map(of_node).sum()
 }
