@@ -3,7 +3,11 @@
 //! These texts are wire formats: nodes of earlier releases send and compare them. They are frozen, and only this module
 //! parses them. A new cause needs a field of its own instead.
 
-use crate::{node::ChangeError, request::RequestError};
+use crate::{
+    consensus::refusal_texts,
+    node::ChangeError,
+    request::{RequestError, register::LOST_MAJORITY},
+};
 use std::fmt;
 
 /// The cause of a refused change, a failed request, or a node that is out of service. It displays as the text that marks it.
@@ -68,14 +72,14 @@ impl Cause {
 
     pub(crate) fn text(self) -> &'static str {
         match self {
-            Self::PropertiesChanged => "the properties have been changed by somebody else meanwhile",
-            Self::PlanOutdated => "the cluster has changed while the plan was made: plan again",
+            Self::PropertiesChanged => refusal_texts::PROPERTIES_CHANGED,
+            Self::PlanOutdated => refusal_texts::PLAN_OUTDATED,
             Self::PlanLosesRegisters => "accept the loss with --give-up-consistent",
-            Self::LostMajority => "lost_majority",
+            Self::LostMajority => LOST_MAJORITY,
             Self::StoreStopped => "the store has stopped",
             Self::DirectoryUnwritable => "the data directory can't be written",
             Self::ConsensusLogUnwritable => "the decided sequence can't be persisted",
-            Self::CatalogFull => "all properties of the cluster together would have",
+            Self::CatalogFull => refusal_texts::CATALOG_FULL,
             Self::Removed => "this node is no longer a member",
         }
     }

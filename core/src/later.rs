@@ -4,22 +4,18 @@
 
 use crate::{
     Cluster,
-    env::{BoxFuture, Callback, Env},
-    reply::{Failure, FailureCode, Outcome, ReplyTo},
-    vnode::Refusal,
+    env::{BoxFuture, Callback},
+    reply::{Failure, FailureCode, Outcome},
+    vnode::{DeferredReply, Refusal, deferred::Deferred},
 };
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::pending};
 use rondel_proto::Wire;
 use std::{
-    collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
-/// The most unfinished futures of one handler on a node. Its further requests are refused.
-const RUNNING_MAX: usize = 16_384;
 /// How long deferred work may go on after its node has begun to stop.
 const STOP_GRACE: Duration = Duration::from_secs(1);
 
@@ -58,10 +54,12 @@ impl<T: Wire + Send> Later<T> {
     {
         Self(Box::new(move |node| Box::pin(async move { work(node).await })))
     }
+}
 
-    pub(crate) fn erased(self) -> Deferred {
+impl<T: Wire + Send> DeferredReply<T> for Later<T> {
+    fn into_deferred(self) -> Deferred {
         let encoded = |reply: Result<T, Refusal>| reply.map(|reply| reply.encode());
-        Deferred(Mutex::new(Box::new(move |node| Box::pin(self.0(node).map(encoded)))))
+        deferred(Box::new(move |node| Box::pin(self.0(node).map(encoded))))
     }
 }
 
@@ -71,72 +69,14 @@ impl<T> fmt::Debug for Later<T> {
     }
 }
 
-/// A [`Later`] whose reply is encoded. The mutex only keeps a handler's context `Sync`.
-pub(crate) struct Deferred(Mutex<Work<Bytes>>);
-
-impl fmt::Debug for Deferred {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Deferred")
-    }
+fn deferred(work: Work<Bytes>) -> Deferred {
+    Deferred::new(|node, callback, deadline| {
+        let node = node.downcast().expect("a node opens its vnodes with its `Cluster`");
+        Box::pin(run(*node, callback, work, deadline))
+    })
 }
 
-/// The handler that has started some work: its service's index and its message, or `None` for events.
-pub(crate) type HandlerId = (usize, Option<u16>);
-
-/// Runs and counts a node's deferred work.
-#[derive(Default)]
-pub(crate) struct DeferredWork {
-    node: OnceLock<Box<dyn Fn() -> Option<Cluster> + Send + Sync>>,
-    running: Mutex<BTreeMap<HandlerId, usize>>,
-}
-
-/// Counts one future until it is dropped.
-struct Running(Arc<DeferredWork>, HandlerId);
-
-impl DeferredWork {
-    /// Sets the source of the node's handle. The lanes exist before the node does, and must not keep it alive.
-    pub(crate) fn open(&self, node: impl Fn() -> Option<Cluster> + Send + Sync + 'static) {
-        _ = self.node.set(Box::new(node));
-    }
-
-    /// Whether a handler must not run, because too much of its earlier work is unfinished.
-    pub(crate) fn is_full(&self, handler: HandlerId) -> bool {
-        self.running().get(&handler).is_some_and(|count| *count >= RUNNING_MAX)
-    }
-
-    /// Runs `work` until `deadline`, and sends its result to `reply`.
-    pub(crate) fn spawn(
-        self: &Arc<Self>,
-        env: &Env,
-        (handler, callback): (HandlerId, Callback),
-        work: Deferred,
-        deadline: Instant,
-        reply: ReplyTo,
-    ) {
-        // A dropped responder tells the caller that the outcome is unknown.
-        let Some(node) = self.node.get().and_then(|node| node()) else { return };
-        *self.running().entry(handler).or_default() += 1;
-        let running = Running(self.clone(), handler);
-
-        env.spawn("later", async move {
-            reply.send(run(node, &callback, work, deadline).await);
-            drop(running);
-        });
-    }
-
-    fn running(&self) -> MutexGuard<'_, BTreeMap<HandlerId, usize>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.running().entry(self.1).and_modify(|count| *count -= 1);
-    }
-}
-
-async fn run(node: Cluster, callback: &Callback, work: Deferred, deadline: Instant) -> Outcome {
-    let work = work.0.into_inner().unwrap_or_else(PoisonError::into_inner);
+async fn run(node: Cluster, callback: Callback, work: Work<Bytes>, deadline: Instant) -> Outcome {
     let work = callback.run(None, work(node.clone()));
     let stopped = async {
         node.unless_stopping(pending::<()>()).await;

@@ -176,6 +176,8 @@ pub mod prelude;
 #[doc(hidden)]
 pub mod quorum;
 pub mod register;
+#[cfg(test)]
+mod replica_tests;
 mod replication;
 #[doc(hidden)]
 pub mod reply;

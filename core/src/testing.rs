@@ -53,8 +53,6 @@ mod earlier_releases;
 mod handoff;
 mod laws;
 pub mod nemesis;
-#[cfg(test)]
-pub(crate) mod placed;
 mod rows;
 mod schemas;
 

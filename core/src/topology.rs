@@ -6,8 +6,8 @@ mod holders;
 
 use crate::{
     consensus::{
-        DecidedState, FORMAT_OF_FINALIZE, FeedRecord, PropertySet, RegisterSettings, RemovedMember,
-        TransactionSettings,
+        DecidedState, FORMAT_OF_FINALIZE, FeedRecord, PropertySet, RESTORE, RegisterSettings, RemovedMember,
+        RestoreState, TransactionSettings,
     },
     ring::{
         Occupant, Partition, PartitionSlots, Placement, PreferenceList, REPLICAS_MAX, RingMember, Roster,
@@ -209,7 +209,7 @@ impl Topology {
         self.layouts = layouts.filter_map(|(of, shapes)| Some((of.to_owned(), *shapes.last()?))).collect();
         self.feeds = state.feeds().map(Arc::new).collect();
         self.transactions = state.transactions();
-        self.awaits_restore = sets_of(crate::backup::RESTORE).any(crate::backup::is_unfinished);
+        self.awaits_restore = sets_of(RESTORE).any(RestoreState::is_unfinished);
         self.format = state.format;
         self.bound_as_in(state);
         self

@@ -53,7 +53,7 @@ impl TableStore {
         let plan = ScanPlan::new([n].into(), move |key| {
             listed.contains_key(&keys::leading_number(key)).then_some(n)
         });
-        let pages = since(plan).list_changed(&rows).map_err(RegisterError::from)?;
+        let pages = rows.list_changed(since(plan)).map_err(RegisterError::from)?;
 
         let keys = pages.map_ok(|page| stream::iter(page).map(|(key, _)| Ok(key))).try_flatten();
         let reads = keys.map(move |key: Result<Bytes, _>| {

@@ -20,6 +20,8 @@ pub mod fuzzing;
 pub mod hello;
 pub mod id;
 pub mod message;
+#[doc(hidden)]
+pub mod node_certificate;
 pub mod position;
 #[cfg(feature = "riak")]
 pub mod riak;

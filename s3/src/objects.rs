@@ -275,7 +275,7 @@ impl Store {
     /// Streams the bucket ids and keys whose heads may have changed. `since` restricts a plan by [`ScanPlan::changed_since`].
     ///
     /// # Errors
-    /// As [`ScanPlan::list_changed`].
+    /// As [`Registers::list_changed`](rondel_core::register::Registers::list_changed).
     pub fn changed_keys(
         &self,
         since: impl FnOnce(ScanPlan) -> ScanPlan,
@@ -283,7 +283,7 @@ impl Store {
         let (Ok(n), Ok(heads)) = (self.replicas(), self.heads()) else {
             return Ok(Box::pin(stream::empty()));
         };
-        let pages = since(ScanPlan::new([n].into(), move |_| Some(n))).list_changed(&heads)?;
+        let pages = heads.list_changed(since(ScanPlan::new([n].into(), move |_| Some(n))))?;
 
         let named = |(row, _): (bytes::Bytes, _)| {
             HeadKey::decode(&row).map(|key| (key.bucket(), key.key().to_owned()))

@@ -13,6 +13,8 @@ mod disk;
 mod lag;
 mod pace;
 mod production;
+#[doc(hidden)]
+mod retry_budget;
 mod rng;
 mod stall;
 mod tcp;
@@ -31,6 +33,8 @@ pub use disk::{Disk, File, is_shortage};
 #[doc(hidden)]
 pub use lag::SchedulerLag;
 pub use pace::Pace;
+#[doc(hidden)]
+pub use retry_budget::{BudgetLimits, Priority, RetryBudget};
 pub use rng::Rng;
 #[doc(hidden)]
 pub use stall::{STALL_MIN, StallDetector, StallPeriod};

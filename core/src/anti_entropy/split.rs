@@ -6,9 +6,6 @@
 //! A range is left out only if both owners have computed the same hash for it. After any failure, and with a peer of an
 //! earlier release, all its rows are compared.
 
-#[cfg(test)]
-mod tests;
-
 use super::{
     compare::{BYTES_MAX, ROWS_MAX, stored_digest},
     exchange::comparable,
@@ -30,12 +27,12 @@ use std::{
 /// A range with more rows is split. Their digests take 2 KiB.
 const UNSPLIT_ROWS_MAX: u64 = 256;
 /// The number of children of a range, which is part of the wire format. Their hashes take 512 bytes.
-const FANOUT: usize = 64;
+pub(crate) const FANOUT: usize = 64;
 /// Timeout for one owner's scan of a range.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Runs a transfer of whole leaves, without the ranges in which both owners agree. Returns the number of rows fetched.
-pub(super) async fn fetch(transfer: &Transfer<'_>) -> Result<u64, Failure> {
+pub(crate) async fn fetch(transfer: &Transfer<'_>) -> Result<u64, Failure> {
     let mut rows = 0;
     for leaf in cell_of(transfer.first)..=cell_of(transfer.last) {
         let (first, last) = range_of_cell(leaf);

@@ -3,13 +3,14 @@
 //! An item is merged into all its owners as it is, with its version vector: a coordinator's new dots would make a repeated
 //! restore count twice. A register is created unless it exists.
 
-use super::{RestoreError, SavedService, format::SavedRow, state::RestoreState, vnodes};
+use super::{RestoreError, SavedService, format::SavedRow, state, vnodes};
 use crate::{
     Cluster,
     caspaxos::{Expectation, Payload, Swap, message},
+    consensus::RestoreState,
     dispatch::{Operation, Outgoing},
     env::Backoff,
-    register::scan::target,
+    register::{RegisterRecovery, scan::target},
     request::register,
     ring::{Occupant, SlotEntry},
     vnode::{
@@ -55,8 +56,8 @@ impl ConvertedRow {
     ) -> Result<Self, RestoreError> {
         let SavedRow { key, n, shape, bytes, expires_ms } = row;
         let of = service.of;
-        let convert = || match of.import {
-            Some(import) => import(cluster, shape, &bytes).map(ConvertedValue::Register),
+        let convert = || match RegisterRecovery::of(of) {
+            Some(recovery) => (recovery.import)(cluster, shape, &bytes).map(ConvertedValue::Register),
             None => of
                 .layouts
                 .import(shape, bytes.into())
@@ -99,7 +100,7 @@ impl Loader<'_> {
 
     /// Fails if this node knows of a later attempt.
     pub(super) fn check_current(&self) -> Result<(), RestoreError> {
-        if RestoreState::of(self.cluster) == Some(self.running) {
+        if state::current(self.cluster) == Some(self.running) {
             Ok(())
         } else {
             Err(RestoreError::Superseded)

@@ -26,7 +26,6 @@ mod vnodes;
 pub use error::{BackupError, FormatError, RestoreError};
 pub use format::{BackupSummary, ServiceKind, ServiceSummary, verify};
 pub use restore::{BackupSource, RestoreOutcome};
-pub(crate) use state::{RESTORE, is_unfinished};
 
 use crate::{Cluster, lease::LEASES, vnode::ErasedService};
 

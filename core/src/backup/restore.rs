@@ -4,12 +4,12 @@ use super::{
     BackupSummary, FormatError, RestoreError, SavedService, ServiceKind, default_n,
     format::BackupReader,
     load::{ConvertedRow, Loader},
-    state::RestoreState,
+    state,
     vnodes::{self, StateScan},
 };
 use crate::{
     Cluster,
-    consensus::TRANSACTIONS,
+    consensus::{RestoreState, TRANSACTIONS},
     register::{RegisterError, scan::ItemScan},
     request::{RequestError, scan::stored::StoredScan},
 };
@@ -63,7 +63,7 @@ impl Cluster {
         source: &mut dyn BackupSource,
         without: &[String],
     ) -> Result<RestoreOutcome, RestoreError> {
-        let is_empty = RestoreState::of(self).ok_or(RestoreError::NotAwaited)? == RestoreState::Awaited;
+        let is_empty = state::current(self).ok_or(RestoreError::NotAwaited)? == RestoreState::Awaited;
         // The operator may have installed a later release in order to read this backup.
         if is_empty && self.operator().upgrades().iter().any(|upgrade| !upgrade.is_decided) {
             self.operator().use_new_layouts().await?;
@@ -75,7 +75,7 @@ impl Cluster {
 
         // If the voters don't answer, the change of the state fails below.
         self.catch_up().await;
-        let state = RestoreState::of(self).ok_or(RestoreError::NotAwaited)?;
+        let state = state::current(self).ok_or(RestoreError::NotAwaited)?;
         match state {
             RestoreState::Awaited => restore.check_empty().await?,
             RestoreState::Running { backup, .. } | RestoreState::Complete { backup } if backup != id => {
@@ -88,11 +88,11 @@ impl Cluster {
         }
 
         let running = RestoreState::Running { backup: id, attempt: self.env().random_u64() };
-        state.advance(self, running).await?;
+        state::advance(self, state, running).await?;
         restore.prepare_registers(&checked).await?;
         restore.load(source, id, Loader { cluster: self, running }).await?;
 
-        running.advance(self, RestoreState::Complete { backup: id }).await?;
+        state::advance(self, running, RestoreState::Complete { backup: id }).await?;
         Ok(RestoreOutcome { backup: checked.summary, was_complete: false })
     }
 }

@@ -5,14 +5,12 @@
 use super::{BackupSummary, RestoreError};
 use crate::{
     Cluster,
-    consensus::PropertySet,
+    consensus::{PropertySet, RESTORE, RestoreState},
     node::{ChangeError, NodeConfig},
 };
-use rondel_proto::{Msg, Wire as _, boxed, wire};
+use rondel_proto::boxed;
 use std::time::Duration;
 
-/// The namespace whose only property set is the [`RestoreState`].
-pub(crate) const RESTORE: &str = "rondel-restore";
 const STATE: &str = "state";
 /// The namespace whose only property set is the time of the last backup.
 const BACKUP: &str = "rondel-backup";
@@ -20,47 +18,22 @@ const LAST: &str = "last";
 /// How often work that is held back checks whether the restore is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-#[wire(crate = rondel_proto, released = none)]
-#[derive(Copy, PartialEq, Eq)]
-pub(super) enum RestoreState {
-    Awaited,
-    /// Only the latest attempt may write, or a slow one could bring back keys that the application has deleted.
-    Running {
-        backup: u128,
-        attempt: u64,
-    },
-    Complete {
-        backup: u128,
-    },
+/// Returns the state as this node knows it, or `None` in a cluster that was not founded for a restore.
+pub(super) fn current(cluster: &Cluster) -> Option<RestoreState> {
+    cluster.properties_of(RESTORE).current().get(STATE).and_then(RestoreState::of_set)
 }
 
-impl RestoreState {
-    /// Returns the state as this node knows it, or `None` in a cluster that was not founded for a restore.
-    pub(super) fn of(cluster: &Cluster) -> Option<Self> {
-        cluster.properties_of(RESTORE).current().get(STATE).and_then(Self::of_set)
-    }
-
-    /// Commits the next state, unless another restore has changed this one.
-    pub(super) async fn advance(self, cluster: &Cluster, next: Self) -> Result<(), RestoreError> {
-        let swap = |held: Option<&PropertySet>| match held.and_then(Self::of_set) {
-            Some(held) if held == self || held == next => Ok(Some(next.to_set())),
-            _ => Err(RestoreError::Superseded),
-        };
-        cluster.properties_of(RESTORE).change(STATE, swap).await
-    }
-
-    fn of_set(set: &PropertySet) -> Option<Self> {
-        Some(Msg::<Self>::from_bytes(set.properties.clone().into()).ok()?.to_owned())
-    }
-
-    fn to_set(self) -> PropertySet {
-        PropertySet::new(1, self.encode().into())
-    }
-}
-
-/// Whether the property set of [`RESTORE`] holds the application back.
-pub(crate) fn is_unfinished(set: &PropertySet) -> bool {
-    !matches!(RestoreState::of_set(set), Some(RestoreState::Complete { .. }))
+/// Commits the next state, unless another restore has changed the expected one.
+pub(super) async fn advance(
+    cluster: &Cluster,
+    expected: RestoreState,
+    next: RestoreState,
+) -> Result<(), RestoreError> {
+    let swap = |held: Option<&PropertySet>| match held.and_then(RestoreState::of_set) {
+        Some(held) if held == expected || held == next => Ok(Some(next.to_set())),
+        _ => Err(RestoreError::Superseded),
+    };
+    cluster.properties_of(RESTORE).change(STATE, swap).await
 }
 
 impl NodeConfig {

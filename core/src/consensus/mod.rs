@@ -25,9 +25,11 @@ mod plan;
 mod properties;
 mod proposer;
 mod recovery;
+pub(crate) mod refusal_texts;
 mod registers;
 mod removed;
 mod replica;
+mod restore;
 mod ring;
 mod state;
 mod steps;
@@ -70,6 +72,7 @@ pub(crate) use registers::{RaiseVersions, RegisterSettings, TOKEN_FLOOR_MAX, Use
 pub(crate) use removed::{REMOVED_MEMBERS, RemovedMember};
 pub(crate) use replica::Voting;
 pub use replica::{Effect, Replica, Report};
+pub(crate) use restore::{RESTORE, RestoreState};
 pub use ring::RingChange;
 pub use state::{
     Ancestor, ChangeId, DecidedState, KeyRouting, MEMBERS_MAX, Member, MemberStatus, PropertySet,

@@ -9,12 +9,10 @@
 use super::{
     change::{FORMAT_OF_FORMERS, PlannedMove, Stage, Wish, refuse},
     entry::{Refusal, read},
+    refusal_texts,
     state::{ChangeId, DecidedState, Member, MemberStatus, Staged},
 };
-use crate::{
-    cause::Cause,
-    ring::{Occupant, Placement, REPLICAS_MAX, SlotEntry},
-};
+use crate::ring::{Occupant, Placement, REPLICAS_MAX, SlotEntry};
 use rondel_proto::{Wire, id::NodeId, wire};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -222,7 +220,7 @@ impl DecidedState {
 
     pub(super) fn put_plan(&mut self, plan: &Plan) -> Result<(), Refusal> {
         if plan.basis != self.basis() {
-            return refuse(Cause::PlanOutdated.text());
+            return refuse(refusal_texts::PLAN_OUTDATED);
         }
         self.staged.retain(|staged| staged.kind != PLAN);
         self.staged.push(Staged { change: plan.id, kind: PLAN, body: plan.encode().to_vec() });

@@ -6,9 +6,9 @@
 use super::{
     change::refuse,
     entry::{AnyDelta, Refusal},
+    refusal_texts,
     state::{DecidedState, KeyRouting, PropertySet},
 };
-use crate::cause::Cause;
 use rondel_proto::{Wire, wire};
 
 /// The most bytes in the sets of all services together. The state is sent, hashed and written as a whole.
@@ -33,6 +33,14 @@ pub(crate) struct Seen {
 }
 
 impl PropertySet {
+    /// Returns an unnamed set, which gets its name when it is stored. `n_val` is the replication factor of the keys
+    /// that use the set, and is raised to at least 1.
+    #[must_use]
+    pub fn new(n_val: u8, properties: Vec<u8>) -> Self {
+        let n_val = n_val.max(1);
+        Self { name: String::new(), n_val, routing: KeyRouting::Whole, routing_bytes: 0, properties }
+    }
+
     /// Returns the placeholder for a removed set, for clusters with a release that can't remove one.
     pub(crate) fn removed(name: String) -> Self {
         Self { name, n_val: 0, routing: KeyRouting::Whole, routing_bytes: 0, properties: Vec::new() }
@@ -62,7 +70,7 @@ impl PropertySet {
 pub(crate) fn catalog_is_full(bytes: usize) -> String {
     format!(
         "{} {bytes} bytes; at most {CATALOG_BYTES_MAX} are allowed: remove some that are not needed",
-        Cause::CatalogFull
+        refusal_texts::CATALOG_FULL
     )
 }
 
@@ -84,7 +92,7 @@ impl DecidedState {
         let held = self.properties(&seen.name).filter(|set| !set.is_removed());
         match held.map(PropertySet::hash) == seen.hash {
             true => Ok(()),
-            false => refuse(Cause::PropertiesChanged.text()),
+            false => refuse(refusal_texts::PROPERTIES_CHANGED),
         }
     }
 
@@ -147,7 +155,7 @@ mod tests {
         let (one, two) = (set("a", 1), set("a", 2));
         let state = after(&genesis(1), &[seen("a", None), put(one.clone())]).unwrap();
         let blind = after(&state, &[seen("a", None), put(two.clone())]).unwrap_err();
-        assert_eq!(blind.to_string(), Cause::PropertiesChanged.text());
+        assert_eq!(blind.to_string(), refusal_texts::PROPERTIES_CHANGED);
         let state = after(&state, &[seen("a", Some(&one)), put(two.clone())]).unwrap();
         assert_eq!(state.properties("a"), Some(&two));
     }

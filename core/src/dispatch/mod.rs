@@ -66,6 +66,7 @@ use crate::{
     env::{Env, Rng},
     metrics::Metrics,
     reply::{FailureCode, Outcome, ReplyTo},
+    request::register::IntentResolver,
     store::{Admission, Store},
     thread_safe::thread_safe,
     topology::Topology,
@@ -130,6 +131,7 @@ pub(crate) struct Shared {
     pub(crate) gc: GcState,
     pub(crate) maintenance: MaintenanceState,
     pub(crate) registers: RegisterState,
+    pub(crate) intents: Box<dyn IntentResolver>,
     pub(crate) stages: Stages,
     rng: Mutex<Rng>,
     request_ids: RequestIds,
@@ -155,6 +157,7 @@ thread_safe!(Shared {
     gc,
     maintenance,
     registers,
+    intents,
     stages,
     rng,
     request_ids
@@ -176,6 +179,7 @@ pub(crate) struct Parts {
     pub(crate) anti_entropy: AntiEntropyState,
     pub(crate) gc: GcState,
     pub(crate) registers: RegisterState,
+    pub(crate) intents: Box<dyn IntentResolver>,
     pub(crate) stages: Stages,
 }
 
@@ -191,7 +195,7 @@ impl Shared {
 
     pub(crate) fn new(parts: Parts) -> Self {
         let Parts { env, me, master, durable, memory, transport, bulk, metrics, .. } = parts;
-        let Parts { handoff, requests, routing, anti_entropy, gc, registers, stages, .. } = parts;
+        let Parts { handoff, requests, routing, anti_entropy, gc, registers, intents, stages, .. } = parts;
         let rng = Mutex::new(env.rng());
         let request_ids = RequestIds::from(env.random_u128());
         let indexed = Indexed::new(&master.services, &*durable, &*memory);
@@ -216,6 +220,7 @@ impl Shared {
             gc,
             maintenance: MaintenanceState { indexed, migrated, expired: ExpiredItems::default() },
             registers,
+            intents,
             stages,
             rng,
             request_ids,

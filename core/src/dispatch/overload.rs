@@ -1,7 +1,10 @@
 //! The node's budgets and load shedders (docs/internals/overload.md).
 
 use super::{Shared, SizeClass};
-use crate::overload::{BudgetLimits, LoadShedder, PeerBacklogs, Priority, RetryBudget};
+use crate::{
+    env::{BudgetLimits, Priority, RetryBudget},
+    overload::{LoadShedder, PeerBacklogs},
+};
 use std::{
     sync::{
         Arc,

@@ -2,15 +2,15 @@
 //! for repair.
 
 use crate::{
-    caspaxos::{Ballot, CallAttempt},
+    caspaxos::{Ballot, CallAttempt, Release, message},
     origin::Sender,
     reply::ReplyTo,
+    request::register::{LargePrepares, LockQueues},
     ring::{Bits, Partition},
     store::RowKey,
-    transaction::TransactionState,
 };
 use bytes::Bytes;
-use rondel_proto::id::NodeId;
+use rondel_proto::{Wire as _, id::NodeId};
 use rustc_hash::{FxBuildHasher, FxHashMap};
 use std::{
     collections::{BTreeSet, VecDeque, hash_map::Entry},
@@ -37,6 +37,13 @@ pub(crate) struct Operation {
     pub(crate) message: u16,
     pub(crate) body: Bytes,
     pub(crate) frees_room: bool,
+}
+
+impl Operation {
+    /// Returns the operation that ends a transaction's intent.
+    pub(crate) fn release(release: Release) -> Self {
+        Self { message: message::RELEASE, body: release.encode(), frees_room: true }
+    }
 }
 
 /// Who waits for an operation, and which attempt of a client's call it is.
@@ -69,7 +76,8 @@ pub(crate) struct RegisterState {
     /// A key has an entry as long as a task runs its rounds.
     queues: Mutex<FxHashMap<RowKey, VecDeque<QueuedOperation>>>,
 
-    pub(crate) transactions: TransactionState,
+    pub(crate) locks: LockQueues,
+    pub(crate) large_prepares: LargePrepares,
     /// Held while this node runs a task that may have ended earlier processes.
     pub(crate) suspect_turn: tokio::sync::Mutex<()>,
     ballots: OnceLock<Box<[CachedBallot]>>,

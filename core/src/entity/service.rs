@@ -12,7 +12,7 @@ use crate::{
     Cluster,
     caspaxos::{Item, Payload},
     env::Env,
-    register,
+    register::{self, RegisterRecovery},
     vnode::{
         ErasedService, Index, Listed, entries::Unindexed, index_upkeep::stamp_of_build,
         schema::values::ValueSchema,
@@ -28,7 +28,7 @@ pub(super) fn of<E: Entity>(env: &Env) -> ErasedService {
     let values = ValueSchema::new(E::NAME, E::layouts, |_| None, EntityRecord::visit_payload);
     let mut service = erased(E::NAME, values, E::INDEX_VERSION, index_state::<E>);
 
-    service.import = Some(import::<E>);
+    RegisterRecovery::attach::<EntityRecord>(&mut service, import::<E>);
     if E::INDEX.is_some() {
         service.index.is_checked = true;
         if E::INDEX_VERSION == 0 {

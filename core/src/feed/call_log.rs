@@ -5,10 +5,10 @@
 
 use super::{Feed, FeedError};
 use crate::{
+    feed::request::shard_range,
     node::Builder,
     register::{Alter, Draft, Operations, Register, Registers},
-    request::feed::shard_range,
-    vnode::Refusal,
+    vnode::{Refusal, service::CALL_LOGS},
 };
 use futures_util::future::join_all;
 use rondel_proto::{
@@ -18,8 +18,6 @@ use rondel_proto::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// The name of the register type.
-pub(crate) const CALL_LOGS: &str = "rondel-calls";
 /// The number of parts of the ring. The first live owner of a part's first position delivers its changes, and has its log.
 pub(super) const SHARDS: u32 = 16;
 /// A log of this size admits only the keys that it has overtaken calls for.

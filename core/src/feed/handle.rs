@@ -6,8 +6,8 @@ use super::{
 use crate::{
     Cluster,
     consensus::{FEEDS, FORMAT_OF_DELIVERY, FeedPhase, FeedRecord, PropertySet},
+    feed::request::{self, Coordinator},
     node::ChangeError,
-    request::feed::{self, Coordinator},
 };
 use rondel_proto::boxed;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Feed {
     /// a majority of its owners; the call may then be repeated on any node.
     #[boxed]
     pub async fn next(&self, poll: &Poll) -> Result<Page, FeedError> {
-        feed::next(self.cluster.shared(), &self.record, poll).await
+        request::next(self.cluster.shared(), &self.record, poll).await
     }
 
     /// Acknowledges changes. A receipt does not cover later writes of its key.

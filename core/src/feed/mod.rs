@@ -42,13 +42,11 @@ mod consumer;
 mod definition;
 mod handle;
 mod handler;
+pub(crate) mod mark_upkeep;
 mod reader;
+pub(crate) mod request;
 
-pub use crate::request::feed::{
-    CHANGES_MAX, Cursor, DEFERRAL_MAX, Deferral, FAILING_KEYS_MAX, FailingKey, FeedError, FeedStatus, Page,
-    Poll, RECEIPTS_MAX, RawChange, Receipt, WAIT_MAX,
-};
-pub(crate) use call_log::{CALL_LOGS, CallLog};
+pub(crate) use call_log::CallLog;
 #[expect(deprecated, reason = "a released name")]
 pub use consumer::Consumer;
 pub use consumer::{ChangeConsumer, DeliveryCause, DeliveryError};
@@ -56,6 +54,10 @@ pub use definition::{FeedDefinition, FeedState, RETENTION_DEFAULT, Start};
 pub use handle::Feed;
 pub use handler::ChangeHandler;
 pub use reader::{Change, FeedBuilder, FeedReader};
+pub use request::{
+    CHANGES_MAX, Cursor, DEFERRAL_MAX, Deferral, FAILING_KEYS_MAX, FailingKey, FeedError, FeedStatus, Page,
+    Poll, RECEIPTS_MAX, RawChange, Receipt, WAIT_MAX,
+};
 
 use crate::{
     Cluster,

@@ -42,9 +42,9 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 /// Pause between walks while hints or stray replicas are left.
 const WALK_PERIOD: Duration = Duration::from_secs(5);
 /// Pause between walks while requests wait. Without it, queries would flood an owner that refuses its hints.
-const AWAITED_WALK_PERIOD: Duration = Duration::from_secs(1);
+pub(crate) const AWAITED_WALK_PERIOD: Duration = Duration::from_secs(1);
 /// Pause between walks when no hints are known. These walks only catch unnoticed leftovers.
-const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
 const SLICE_ROWS_MAX: usize = 256;
 const SLICE_BYTES_MAX: usize = 1 << 20;
 /// Concurrent deliveries of single hints.
@@ -127,10 +127,10 @@ pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool
     !outcome.unwrap_or(false) || !shared.handoff.hints.is_empty()
 }
 
-struct HintWalk {
-    shared: Arc<Shared>,
-    topology: Arc<Topology>,
-    service: usize,
+pub(crate) struct HintWalk {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) topology: Arc<Topology>,
+    pub(crate) service: usize,
 }
 
 /// A cursor that reads a table in slices.
@@ -157,16 +157,16 @@ impl Rows<'_> {
 }
 
 /// A hint row, with the value that it had when it was read.
-struct Hint {
-    row: RowKey,
-    value: Bytes,
-    slot: u8,
-    item: RowKey,
+pub(crate) struct Hint {
+    pub(crate) row: RowKey,
+    pub(crate) value: Bytes,
+    pub(crate) slot: u8,
+    pub(crate) item: RowKey,
 }
 
 /// A local replica, decoded for delivery.
-struct Copy {
-    n: u8,
+pub(crate) struct Copy {
+    pub(crate) n: u8,
     item: Bytes,
     digest: Digest,
 }
@@ -232,7 +232,7 @@ impl HintWalk {
         targets.iter().all(|target| reach.up(target.node)).then_some(targets)
     }
 
-    async fn remove_hint(&self, partition: Partition, hint: Hint) -> bool {
+    pub(crate) async fn remove_hint(&self, partition: Partition, hint: Hint) -> bool {
         let (reply, answer) = ReplyTo::channel();
         self.shared.master.remove_hint(HintRemoval {
             service: self.service,
@@ -337,7 +337,7 @@ impl HintWalk {
 
     /// Reads a locally corrupt item from the other replicas; otherwise its hint could never be delivered. If this node
     /// is an owner, the read also repairs its row.
-    async fn copy_of_others(&self, at: &RowKey, unreadable: &Bytes) -> Option<Copy> {
+    pub(crate) async fn copy_of_others(&self, at: &RowKey, unreadable: &Bytes) -> Option<Copy> {
         let replicas = self.topology.replicas();
         // Too large an n_val would send the item to nodes that do not own it. The n_val in the corrupt row is better
         // than none.
@@ -377,7 +377,7 @@ impl HintWalk {
         Rows { store: &**self.store(), query: Some(query) }
     }
 
-    fn store(&self) -> &Arc<dyn Store> {
+    pub(crate) fn store(&self) -> &Arc<dyn Store> {
         self.shared.store(self.shared.master.services[self.service].storage)
     }
 
@@ -389,6 +389,3 @@ impl HintWalk {
         self.shared.master.services[self.service].code
     }
 }
-
-#[cfg(test)]
-mod tests;

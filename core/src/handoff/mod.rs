@@ -13,7 +13,6 @@ pub(crate) mod hinted;
 pub(crate) mod load;
 pub(crate) mod lost_writes;
 pub(crate) mod memory;
-pub(crate) mod order;
 pub(crate) mod ownership;
 pub(crate) mod pacing;
 pub(crate) mod refill;

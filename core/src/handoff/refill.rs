@@ -24,15 +24,13 @@ use crate::{
     },
     maintenance::reindex,
     reply::{Failure, FailureCode, ReplyTo},
-    request::{
-        feed::REPORT_LIFETIME,
-        missed::{self, AllKept},
-    },
+    request::missed::{self, AllKept},
     ring::{Occupant, Partition},
     store::{Gap, RowKey, StoreError, row::Row, until_durable},
     topology::Topology,
     vnode::{
         Storage,
+        marks::REPORT_LIFETIME,
         service::{ErasedService, items_table},
     },
     worker_names,

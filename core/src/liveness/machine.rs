@@ -14,10 +14,7 @@ use super::{
     slowness::Slowness,
     suspicion::Suspicion,
 };
-use crate::{
-    env::Rng,
-    overload::{BudgetLimits, Priority, RetryBudget},
-};
+use crate::env::{BudgetLimits, Priority, RetryBudget, Rng};
 use rondel_proto::id::NodeId;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -129,31 +129,3 @@ async fn expire(shared: &Arc<Shared>, service: usize, row: &DueRow) -> Option<()
     let write = item.recent.last().filter(|_| is_due && item.payload.is_some())?.id;
     register::expire(shared, &due::target(shared, service, row), Some(write)).await.ok()
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{Shape, Sim, TestCluster};
-
-    #[test]
-    fn a_restarted_worker_finds_the_expiries_that_its_last_run_had_taken() {
-        let sim = Sim::new(1);
-        let cluster = TestCluster::new(&sim, Shape::of(1), |node| node.leases());
-        sim.run_until(async {
-            cluster.form().await;
-            let node = cluster.node(0).await;
-            let _lease = node.lease("leader").acquire().await.unwrap();
-            sim.sleep(Duration::from_secs(1)).await;
-
-            let timers = || node.shared().master.services.iter().filter_map(|service| service.wake.as_ref());
-            let is_scheduled = || timers().any(|timers| timers.next_ms() < u64::MAX);
-            timers().for_each(|timers| (0..PARTS).for_each(|part| _ = timers.take(part, u64::MAX)));
-            sim.sleep(Duration::from_millis(500)).await;
-            assert!(!is_scheduled());
-
-            sim.crash_workers(0);
-            sim.sleep(Duration::from_millis(500)).await;
-            assert!(is_scheduled());
-        });
-    }
-}

@@ -7,11 +7,10 @@
 
 pub(crate) mod due;
 pub(crate) mod expired;
-pub(crate) mod feeds;
 mod late_expiry;
 pub(crate) mod leases;
 pub(crate) mod migrate;
 pub(crate) mod migrate_values;
-mod pages;
+pub(crate) mod pages;
 pub(crate) mod reindex;
 pub(crate) mod timers;

@@ -13,21 +13,21 @@ const ROWS_AT_ONCE: usize = 256;
 const BYTES_AT_ONCE: usize = 1 << 20;
 
 /// A cursor that reads a range of a table in pages.
-pub(super) struct TablePages {
+pub(crate) struct TablePages {
     query: Option<RangeQuery>,
     /// When the previous page was returned.
     given: Option<Instant>,
 }
 
 impl TablePages {
-    pub(super) fn new(table: TableId, (first, last): (Position, Position)) -> Self {
+    pub(crate) fn new(table: TableId, (first, last): (Position, Position)) -> Self {
         let query =
             RangeQuery { table, first, last, after: None, rows_max: ROWS_AT_ONCE, bytes_max: BYTES_AT_ONCE };
         Self { query: Some(query), given: None }
     }
 
     /// Returns the next page. To leave time for clients, it first sleeps as long as the previous page took to process.
-    pub(super) async fn next(
+    pub(crate) async fn next(
         &mut self,
         shared: &Shared,
         store: &Arc<dyn Store>,
@@ -38,7 +38,7 @@ impl TablePages {
     }
 
     /// Like [`TablePages::next`], without reading the value log. The unread values still bound the size of a page.
-    pub(super) async fn next_keys(
+    pub(crate) async fn next_keys(
         &mut self,
         shared: &Shared,
         store: &Arc<dyn Store>,
@@ -50,7 +50,7 @@ impl TablePages {
     }
 
     /// Omits the sleep before the next page, for a caller that has spent the time on other paced work.
-    pub(super) fn skip_pause(&mut self) {
+    pub(crate) fn skip_pause(&mut self) {
         self.given = None;
     }
 

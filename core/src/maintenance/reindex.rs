@@ -8,7 +8,7 @@
 //! against their items when this release first opens it, after a rebuild, the repair of a corrupt row or an ownership
 //! handoff onto existing rows, and routinely. Until then, queries check the items themselves.
 
-mod suspects;
+pub(crate) mod suspects;
 
 use super::pages::TablePages;
 use crate::{
@@ -212,14 +212,14 @@ fn indexed(shared: &Shared) -> Vec<usize> {
     indexed.map(|(service, _)| service).collect()
 }
 
-struct Indexing<'a> {
+pub(crate) struct Indexing<'a> {
     shared: &'a Shared,
     service: usize,
-    range: (Position, Position),
+    pub(crate) range: (Position, Position),
 }
 
 impl<'a> Indexing<'a> {
-    fn new(shared: &'a Shared, service: usize, shard: usize) -> Self {
+    pub(crate) fn new(shared: &'a Shared, service: usize, shard: usize) -> Self {
         Self { shared, service, range: shared.maintenance.indexed.shards(service).range(shard) }
     }
 
@@ -335,7 +335,7 @@ impl<'a> Indexing<'a> {
     }
 
     /// Removes the shard's orphaned entries, and returns their number.
-    async fn compare(&self) -> Result<u64, StoreError> {
+    pub(crate) async fn compare(&self) -> Result<u64, StoreError> {
         let mut suspects = Suspects::new(self, PORTION_BYTES_MAX);
         let mut count = 0;
         while let Some(entries) = suspects.next().await? {
@@ -375,11 +375,11 @@ impl<'a> Indexing<'a> {
         Ok(value.is_some_and(|value| item_of(&entry.key, &value).is_none()))
     }
 
-    fn of(&self) -> &'a ErasedService {
+    pub(crate) fn of(&self) -> &'a ErasedService {
         &self.shared.master.services[self.service]
     }
 
-    fn store(&self) -> &'a Arc<dyn Store> {
+    pub(crate) fn store(&self) -> &'a Arc<dyn Store> {
         self.shared.store(self.of().storage)
     }
 

@@ -4,6 +4,8 @@
 //! There is no CA key to steal, and the names and dates in a certificate are ignored. The key is Ed25519, whose
 //! signatures are deterministic, so a simulated handshake is the same in every run.
 
+pub use rondel_proto::node_certificate::{CERTIFICATE_NAME, fingerprint};
+
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ED25519};
 use rondel_proto::id::NodeId;
 use rustls::pki_types::PrivatePkcs8KeyDer;
@@ -12,18 +14,9 @@ use std::fmt;
 /// The length of an Ed25519 seed.
 pub const KEY_SEED_BYTES: usize = 32;
 
-/// The name in every node's certificate, and the one that a connecting node asks for.
-pub const CERTIFICATE_NAME: &str = "rondel";
-
 /// The bytes that precede the seed in an Ed25519 private key in PKCS#8 version 1 [RFC 8410 §7].
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
-
-/// The fingerprint of a certificate: BLAKE3 of its DER form.
-#[must_use]
-pub fn fingerprint(der: &[u8]) -> [u8; 32] {
-    *blake3::hash(der).as_bytes()
-}
 
 /// A certificate that is malformed or does not match its key.
 #[derive(Debug, thiserror::Error)]

@@ -4,10 +4,12 @@
 //! the placement after all committed moves, so moves in progress are neither undone nor repeated.
 
 mod arrange;
+mod move_order;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use arrange::{PROTECTED_SLOTS, distinct_prefix};
+pub(crate) use move_order::MoveOrder;
 
 use crate::{
     consensus::{

@@ -4,13 +4,13 @@ use super::{ChangeError, Cluster};
 use crate::{
     caspaxos::Quorums,
     consensus::FORMAT_OF_FEEDS,
-    feed::{Feed, FeedError, FeedState},
-    maintenance::feeds::{scan, sweep},
-    reply::Failure,
-    request::{
-        N_DEFAULT,
-        feed::owner::{Owner, store_failed},
+    feed::{
+        Feed, FeedError, FeedState,
+        mark_upkeep::{scan, sweep},
+        request::owner::{Owner, store_failed},
     },
+    reply::Failure,
+    request::N_DEFAULT,
     store::{ACCEPTED_LOSS, Write},
     topology::Topology,
     vnode::{

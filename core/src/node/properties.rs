@@ -7,8 +7,8 @@ use super::{ChangeError, Cluster, Node, NodeConfig};
 use crate::{
     cause::Cause,
     consensus::{
-        AnyDelta, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES, KeyRouting,
-        PropertySet, Refused, Seen,
+        AnyDelta, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES, PropertySet,
+        Refused, Seen,
     },
     env::wake_in_order,
     membership::planning,
@@ -96,16 +96,6 @@ impl NodeConfig {
     /// Like [`NodeConfig::found_with`], with the service given by its [`Vnode::NAME`].
     pub fn found_with_of(&mut self, service: &str, name: &str, set: PropertySet) {
         self.founding_properties.push(PropertySet { name: full_name(service, name), ..set });
-    }
-}
-
-impl PropertySet {
-    /// Returns an unnamed set, which gets its name when it is stored. `n_val` is the replication factor of the keys
-    /// that use the set, and is raised to at least 1.
-    #[must_use]
-    pub fn new(n_val: u8, properties: Vec<u8>) -> Self {
-        let n_val = n_val.max(1);
-        Self { name: String::new(), n_val, routing: KeyRouting::Whole, routing_bytes: 0, properties }
     }
 }
 

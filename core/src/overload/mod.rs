@@ -1,14 +1,12 @@
 //! The bounds on what a node does because something is slow (docs/internals/overload.md).
 //!
-//! Every extra request is paid from a [`RetryBudget`]. Beyond its capacity a node refuses new requests with a
+//! Every extra request is paid from a [`RetryBudget`](crate::env::RetryBudget). Beyond its capacity a node refuses new requests with a
 //! [`LoadShedder`], and leaves hints for the peers that have a [backlog](PeerBacklogs).
 
 mod backlog;
-mod budget;
 mod shedder;
 
 pub(crate) use backlog::{OverdueCopy, PeerBacklogs};
-pub(crate) use budget::{BudgetLimits, Priority, RetryBudget};
 pub(crate) use shedder::{LoadShedder, Ticket};
 
 use futures_util::{StreamExt as _, stream};

@@ -1,6 +1,6 @@
 //! The traits that define a register type and its atomic operations.
 
-use super::{LostWrite, RegisterError, SalvageOutcome};
+use super::{EarlierValue, LostWrite, RegisterError, SalvageOutcome};
 use crate::{
     Cluster,
     caspaxos::{Alteration, Effect, Item, OperationFn, Payload, Receipt, Snapshot},
@@ -13,13 +13,7 @@ use crate::{
 use bytes::Bytes;
 use rondel_proto::{Message, Msg, Wire, id::Position};
 use rustc_hash::FxHashMap;
-use std::{
-    fmt,
-    marker::PhantomData,
-    panic::catch_unwind,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, marker::PhantomData, time::Duration};
 
 /// The value of a linearizable register. Unlike a table's entry it needs no merge, since writes never conflict.
 pub trait Register: Wire {
@@ -123,38 +117,6 @@ pub trait Register: Wire {
             }
             lost.replace_with(&lost.value).await
         }
-    }
-}
-
-/// A stored value whose schema is not the register type's. See [`Register::migrate`].
-#[derive(Debug)]
-pub struct EarlierValue<'a> {
-    schema: u64,
-    bytes: &'a [u8],
-    /// Collects the shapes that `migrate` tries.
-    tried: Option<&'a Mutex<Vec<u64>>>,
-}
-
-impl EarlierValue<'_> {
-    /// Decodes the value if it was written as a `T`.
-    #[must_use]
-    pub fn decode<T: Wire>(&self) -> Option<T> {
-        if let Some(tried) = self.tried {
-            tried.lock().unwrap_or_else(PoisonError::into_inner).push(T::SHAPE);
-        }
-
-        let bytes = (self.schema == T::SHAPE).then(|| Bytes::copy_from_slice(self.bytes))?;
-        Some(Msg::<T>::from_bytes(bytes).ok()?.to_owned())
-    }
-
-    /// Returns the shapes that `migrate` converts, and whether it also has a result for any other shape.
-    pub(crate) fn shapes_of<T>(migrate: fn(&EarlierValue<'_>) -> Option<T>) -> (Vec<u64>, bool) {
-        let tried = Mutex::default();
-        let unknown = EarlierValue { schema: 0, bytes: &[], tried: Some(&tried) };
-
-        // The function may unwrap its last attempt.
-        let has_fallback = catch_unwind(|| migrate(&unknown).is_some()).unwrap_or(false);
-        (tried.into_inner().unwrap_or_else(PoisonError::into_inner), has_fallback)
     }
 }
 
@@ -383,6 +345,6 @@ pub(crate) fn decode_value<T: Wire>(
     }
     match ItemLayouts::new(layouts).upgrade(schema, bytes) {
         Some(upgraded) => Msg::from_bytes(upgraded).ok(),
-        None => migrate(&EarlierValue { schema, bytes, tried: None }).map(|value| Msg::new(&value)),
+        None => migrate(&EarlierValue::new(schema, bytes)).map(|value| Msg::new(&value)),
     }
 }

@@ -36,20 +36,20 @@
 //! Add the type to the node with [`Builder::register`](crate::node::Builder::register).
 
 mod definition;
-mod import;
 mod range;
+mod recovery;
 mod salvage;
 pub(crate) mod scan;
 mod service;
 
-pub use crate::{caspaxos::Receipt, request::register::RegisterError};
+pub use crate::{
+    caspaxos::Receipt, request::register::RegisterError, vnode::schema::earlier_value::EarlierValue,
+};
 pub(crate) use definition::decode_value;
-pub use definition::{Alter, DowngradedValue, Draft, EarlierValue, Operations, Register};
-pub(crate) use import::ImportFn;
-pub(crate) use salvage::SalvageFn;
+pub use definition::{Alter, DowngradedValue, Draft, Operations, Register};
+pub(crate) use recovery::RegisterRecovery;
 pub use salvage::{LostWrite, SalvageOutcome};
 pub use scan::RegisterScan;
-pub(crate) use service::ExpiryFn;
 #[doc(hidden)]
 pub use service::RegisterVnode;
 pub(crate) use service::{erased, service_of};

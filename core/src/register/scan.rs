@@ -8,7 +8,7 @@ use crate::{
     Cluster,
     caspaxos::Item,
     request::{
-        DEADLINE_DEFAULT, RequestError,
+        DEADLINE_DEFAULT, EncodedRows, RequestError, ScanPlan,
         register::{self, Target},
         scan::stored::{StoredRow, StoredScan},
     },
@@ -37,6 +37,15 @@ impl<R: Register> Registers<R> {
     #[must_use]
     pub fn scan(&self) -> RegisterScan<'static, R> {
         RegisterScan { items: ItemScan::new(&self.cluster, self.service.index, None), of: PhantomData }
+    }
+
+    /// Lists the keys that have [changed](ScanPlan::changed_since), each with an empty reply. The caller reads them,
+    /// because a replica does not know whether its value was chosen.
+    ///
+    /// # Errors
+    /// As [`ScanPlan::start`], or [`RequestError::Refused`] for a plan without cursors.
+    pub fn list_changed(&self, plan: ScanPlan) -> Result<EncodedRows, RequestError> {
+        plan.list_changed_keys(&self.service)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The service behind a register type. Its rows hold [`Item`]s, which only the acceptor changes.
 
-use super::{Operations, Register, definition, salvage};
+use super::{Operations, Register, RegisterRecovery, definition, recovery};
 use crate::{
     caspaxos::{Item, SharedEnvelope, message},
     env::Env,
@@ -8,14 +8,12 @@ use crate::{
     transaction,
     vnode::{
         BoxError, Digest, ErasedService, Index, Listed, Merged, Registry, Settled, State, Storage, Vnode,
-        entries::Unindexed, index_upkeep::stamp_of_build, schema::values::ValueSchema, time::wake::Wake,
+        entries::Unindexed, index_upkeep::stamp_of_build, schema::values::ValueSchema, service::ExpiryFn,
+        time::wake::Wake,
     },
 };
 use rondel_proto::{Msg, id::Position};
 use std::{marker::PhantomData, sync::Arc};
-
-/// [`Register::EXPIRES_AT_MS`] for a row.
-pub(crate) type ExpiryFn = fn(&Msg<Item>) -> Option<u64>;
 
 /// The service of a register type, for [data that nodes derive from their rows](crate::local). It can't write.
 pub struct RegisterVnode<R>(PhantomData<fn() -> R>);
@@ -59,18 +57,6 @@ pub(crate) fn service_of<R: Register>(env: &Env) -> ErasedService {
     service
 }
 
-impl ErasedService {
-    pub(crate) fn set_values(&mut self, values: ValueSchema) {
-        // Earlier releases left no marker on the values that they could not index, so a new shape refreshes the index.
-        self.index.stamp = values.has_earlier_shapes().then(|| values.shape());
-
-        // Only a coordinator with the same current shape can do the conversion.
-        let shape = values.shape();
-        self.table.push(Listed { id: message::MIGRATE, name: "layouts", shape, released: shape });
-        self.values = Some(Arc::new(values));
-    }
-}
-
 /// Returns the service of a register type.
 pub(crate) fn erased<R: Register>() -> ErasedService {
     let timers = Arc::new(Wake::new(Default::default()));
@@ -78,9 +64,8 @@ pub(crate) fn erased<R: Register>() -> ErasedService {
         .woken_by::<RegisterVnode<R>>(Some(timers));
     service.registers = Some(Operations::<R>::of_type().functions);
     service.is_optional = R::IS_OPTIONAL;
-    service.salvage = Some(salvage::erased::<R>);
     service.register_expiry = R::EXPIRES_AT_MS.map(|_| RegisterVnode::<R>::expires_at_ms as ExpiryFn);
-    service.import = Some(super::import::value::<R>);
+    RegisterRecovery::attach::<R>(&mut service, recovery::import::<R>);
     service
 }
 

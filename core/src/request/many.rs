@@ -3,7 +3,7 @@
 use super::{Plan, RequestError};
 use crate::{
     dispatch::{Outgoing, Shared},
-    overload::Priority,
+    env::Priority,
     quorum::{Tally, Verdict},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{ActiveList, Use},

@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     dispatch::{PeerStatus, Shared},
-    overload::{Priority, fan_out},
+    env::Priority,
+    overload::fan_out,
     reply::{Failure, FailureCode, Outcome},
     ring::{Arcs, Partition},
     topology::Topology,

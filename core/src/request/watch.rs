@@ -9,8 +9,6 @@
 
 mod follow;
 pub(crate) mod listen;
-#[cfg(test)]
-mod tests;
 
 use super::{Options, ReadCall, ReadEntry, ReadItem, Request, RequestError, Service};
 use crate::{
@@ -37,7 +35,7 @@ pub struct Watch<R> {
     /// An error if the request can never be answered.
     shown: Result<watch::Receiver<WatchedValue>, RequestError>,
     /// The number of the last read that began before this watch, and so may have missed earlier writes.
-    after: u64,
+    pub(crate) after: u64,
     answers: Answers<R>,
 }
 

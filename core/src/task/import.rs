@@ -4,14 +4,13 @@ use super::{
     Task,
     record::{Annex, Record},
 };
-use crate::{Cluster, caspaxos::Payload, vnode::ErasedService};
+use crate::{Cluster, caspaxos::Payload, register::RegisterRecovery, vnode::ErasedService};
 use rondel_proto::{Schema as _, Wire as _};
 
-impl ErasedService {
-    pub(super) fn importing_tasks<T: Task>(mut self) -> Self {
-        self.import = Some(record::<T>);
-        self
-    }
+/// Makes a restore convert the tasks of `service`.
+pub(super) fn with_import<T: Task>(mut service: ErasedService) -> ErasedService {
+    RegisterRecovery::attach::<Record>(&mut service, record::<T>);
+    service
 }
 
 fn record<T: Task>(node: &Cluster, shape: u64, bytes: &[u8]) -> Option<Payload> {

@@ -125,7 +125,7 @@ impl Builder {
     /// As [`Builder::task`], with another bound. With 0 this node runs none, and leaves each task to its other owners.
     #[must_use]
     pub fn task_with_workers<T: Task>(self, workers: usize) -> Self {
-        self.with(|_| service::of::<T>().importing_tasks::<T>()).worker_as(
+        self.with(|_| import::with_import::<T>(service::of::<T>())).worker_as(
             Role::Plain,
             T::NAME,
             move |node| Worker::new::<T>(node).run(workers),

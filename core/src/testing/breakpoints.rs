@@ -7,6 +7,7 @@ use crate::{
     dispatch::Shared,
     register::RegisterError,
     request::register::{self, Operation, Target},
+    transaction::TransactionState,
 };
 use bytes::Bytes;
 use std::{
@@ -46,7 +47,7 @@ impl Cluster {
     #[must_use]
     pub fn breakpoint(&self, stage: Stage, prefix: &str, interruption: Interruption) -> Breakpoint {
         let (state, receiver) = watch::channel(false);
-        let stops = &self.shared().registers.transactions.breakpoints.0;
+        let stops = &TransactionState::of(self.shared()).breakpoints.0;
         stops.lock().unwrap_or_else(PoisonError::into_inner).push(Stop {
             stage,
             prefix: prefix.into(),

@@ -5,12 +5,11 @@
 
 use crate::{
     consensus::{FeedRecord, Record, file::DecidedUpdate},
-    feed::CallLog,
+    feed::{CallLog, request},
     lease::holder::Holder,
     membership::data_dir,
     node::peers::control,
     register::{self, Operations, Register},
-    request::feed,
     table::{Entry, Keyed, lives},
     task::record::{Annex, Record as TaskRecord},
     transaction::record::Record as TransactionRecord,
@@ -48,7 +47,7 @@ pub fn schemas_of_core() -> String {
     let mut record = |name: &str, [shape, released]: [u64; 2]| {
         writeln!(out, "rondel-files - {name} {shape:016x} {released:016x}").expect("a string takes all text");
     };
-    for (name, hashes) in data_dir::schemas().into_iter().chain(feed::message::schemas()) {
+    for (name, hashes) in data_dir::schemas().into_iter().chain(request::message::schemas()) {
         record(name, hashes);
     }
     record("Record", [Record::SHAPE, Record::HASH]);

@@ -55,16 +55,18 @@ use crate::{
     Cluster,
     caspaxos::{Expectation, message},
     consensus::TRANSACTIONS,
+    dispatch::Shared,
     node::Builder,
     origin::{RequestOrigin, Sender},
     register::{Alter, Register, RegisterError, Registers},
     request::{
         DEADLINE_DEFAULT,
-        register::{LargePrepares, LockQueues, Operation, Target},
+        register::{Operation, Target},
     },
 };
 use rondel_proto::Wire;
 use std::{
+    any::Any,
     fmt,
     sync::Mutex,
     time::{Duration, Instant},
@@ -142,11 +144,16 @@ struct IdempotencyToken {
 /// What the transactions of a node share.
 #[derive(Default)]
 pub(crate) struct TransactionState {
-    pub(crate) locks: LockQueues,
-    pub(crate) large_prepares: LargePrepares,
     status: Mutex<TransactionStatus>,
     #[cfg(feature = "testing")]
     pub(crate) breakpoints: crate::testing::breakpoints::Breakpoints,
+}
+
+impl TransactionState {
+    pub(crate) fn of(shared: &Shared) -> &Self {
+        let resolver: &dyn Any = &*shared.intents;
+        resolver.downcast_ref().expect("a node resolves intents with its `TransactionState`")
+    }
 }
 
 impl Transaction {

@@ -59,7 +59,7 @@ pub(super) async fn send(
 ) -> Result<Bytes, RegisterError> {
     tracing::trace!(?stage, key = ?target.at.key, "sending a transaction's request");
     #[cfg(feature = "testing")]
-    if let Some(stop) = shared.registers.transactions.breakpoints.hit(stage, &target.at.key) {
+    if let Some(stop) = super::TransactionState::of(shared).breakpoints.hit(stage, &target.at.key) {
         return stop.intercept(shared, target, operation).await;
     }
     register::update(shared, target, operation).await
@@ -70,7 +70,7 @@ pub(super) async fn send(
 pub(super) async fn before_read(shared: &Shared, stage: Stage, key: &[u8]) {
     tracing::trace!(node = %shared.me, ?stage, ?key, "reading for a transaction");
     #[cfg(feature = "testing")]
-    if let Some(stop) = shared.registers.transactions.breakpoints.hit(stage, key) {
+    if let Some(stop) = super::TransactionState::of(shared).breakpoints.hit(stage, key) {
         stop.resumed().await;
     }
 }

@@ -1,7 +1,7 @@
 //! Intent resolution: any node can carry out the decision in a transaction's record.
 
 use super::{
-    markers,
+    TransactionState, markers,
     record::{Expected, Record, State, Transition, Transitioned},
     requests::{self, Stage, without_effect},
 };
@@ -9,7 +9,7 @@ use crate::{
     caspaxos::{Expectation, Holder, Item, Release, Swap, decode, message},
     dispatch::Shared,
     register::RegisterError,
-    request::register::{self, Operation, Target},
+    request::register::{self, IntentResolver, Operation, Resolving, Target},
 };
 use futures_util::future::join_all;
 use rondel_proto::{Wire, boxed};
@@ -22,6 +22,35 @@ use std::{
 const TOKEN_RETENTION_MS: u64 = 600_000;
 /// How long a release is repeated while its key is unavailable.
 const RELEASE_WITHIN: Duration = Duration::from_secs(10);
+
+impl IntentResolver for TransactionState {
+    fn resolve<'a>(&self, shared: &'a Arc<Shared>, key: &'a Target, holder: Holder) -> Resolving<'a, bool> {
+        Box::pin(resolve(shared, key, holder))
+    }
+
+    fn decision<'a>(
+        &self,
+        shared: &'a Arc<Shared>,
+        holder: Holder,
+        deadline: Instant,
+    ) -> Resolving<'a, Option<Release>> {
+        Box::pin(decision(shared, holder, deadline))
+    }
+
+    fn wound<'a>(&self, shared: &'a Arc<Shared>, holder: Holder, deadline: Instant) -> Resolving<'a, ()> {
+        Box::pin(wound(shared, holder, deadline))
+    }
+
+    fn read_past<'a>(
+        &self,
+        shared: &'a Arc<Shared>,
+        key: &'a Target,
+        item: Item,
+        holder: Holder,
+    ) -> Resolving<'a, Item> {
+        Box::pin(read_past(shared, key, item, holder))
+    }
+}
 
 /// Applies or discards a key's intent, and returns `false` if its transaction is still pending. The caller must have
 /// seen the intent before the call.
@@ -176,12 +205,8 @@ pub(super) async fn release(
     release: Release,
 ) -> Result<(), RegisterError> {
     let key = key.until(key.deadline.min(shared.env.now() + RELEASE_WITHIN));
-    let operation = release_operation(release);
+    let operation = Operation::release(release);
 
     let answered = requests::send_until_answered(shared, Stage::Release, &key, operation).await;
     answered.reply.map(drop).map_err(without_effect)
-}
-
-pub(crate) fn release_operation(release: Release) -> Operation {
-    Operation { message: message::RELEASE, body: release.encode(), frees_room: true }
 }

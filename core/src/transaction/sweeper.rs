@@ -220,5 +220,5 @@ async fn is_left(shared: &Shared, row: &Leftover) -> bool {
 }
 
 fn status(shared: &Shared) -> MutexGuard<'_, TransactionStatus> {
-    shared.registers.transactions.status.lock().unwrap_or_else(PoisonError::into_inner)
+    super::TransactionState::of(shared).status.lock().unwrap_or_else(PoisonError::into_inner)
 }

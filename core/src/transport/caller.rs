@@ -18,10 +18,7 @@ use super::{
     tls::{self, Fingerprint},
     watchdog::Progress,
 };
-use crate::{
-    membership::fingerprint,
-    reply::{Accepted, Failure, FailureCode, Outcome, ReplyTo},
-};
+use crate::reply::{Accepted, Failure, FailureCode, Outcome, ReplyTo};
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{Connection, Incoming, RecvStream, SendStream};
 use rondel_proto::{
@@ -30,6 +27,7 @@ use rondel_proto::{
         put_accepted, put_failure, put_reply_head,
     },
     hello::Hello,
+    node_certificate::fingerprint,
 };
 use rustls::pki_types::CertificateDer;
 use std::{

@@ -18,10 +18,10 @@ use super::{
     udp::UdpFlow,
     watchdog::allows_silence,
 };
-use crate::{membership::certificate::CERTIFICATE_NAME, overload::Priority};
+use crate::env::Priority;
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use quinn::{AsyncUdpSocket, Connection, Endpoint};
-use rondel_proto::id::NodeId;
+use rondel_proto::{id::NodeId, node_certificate::CERTIFICATE_NAME};
 use std::{
     future::pending,
     net::SocketAddr,

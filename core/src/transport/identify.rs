@@ -3,7 +3,7 @@
 //! No hello is sent, so the remote node neither counts the caller as a peer nor takes it for a clone of itself.
 
 use super::{Fingerprint, StartError, Transport, caller::certificate_of, close, quic};
-use crate::membership::certificate::CERTIFICATE_NAME;
+use rondel_proto::node_certificate::CERTIFICATE_NAME;
 use std::net::SocketAddr;
 
 impl Transport {

@@ -16,8 +16,7 @@ use super::{
     watchdog::Watchdog,
 };
 use crate::{
-    env::Env,
-    overload::{BudgetLimits, RetryBudget},
+    env::{BudgetLimits, Env, RetryBudget},
     reply::{Failure, FailureCode, ReplyTo},
 };
 use bytes::Bytes;

@@ -5,9 +5,10 @@
 //! any well-formed certificate and checks its fingerprint afterwards, because a joining node's is not known yet. In
 //! both cases the handshake proves that the peer holds the private key. Dates and names in certificates are ignored.
 
-use crate::{env::Env, membership::fingerprint};
+use crate::env::Env;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn_proto::TransportErrorCode;
+use rondel_proto::node_certificate::fingerprint;
 use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, NamedGroup,
     SignatureScheme,

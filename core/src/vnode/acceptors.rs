@@ -24,7 +24,7 @@ use std::{
 use twox_hash::xxhash3_64;
 
 /// The table of the markers for partitions that must be rebuilt. They apply to all register services.
-const LOSS_TABLE: TableId = acceptors_table(0);
+pub(crate) const LOSS_TABLE: TableId = acceptors_table(0);
 /// The number of top bits of a position that select its counter of unsynced rows.
 const UNSYNCED_BITS: u32 = 10;
 
@@ -366,12 +366,12 @@ fn decode_bounds(at: &RowKey, value: &[u8]) -> Option<Bounds> {
 }
 
 /// Encodes a marker's last position, followed by its complement as a check.
-fn encode_marker(last: Position) -> Bytes {
+pub(crate) fn encode_marker(last: Position) -> Bytes {
     [last.0.to_le_bytes(), (!last.0).to_le_bytes()].concat().into()
 }
 
 /// Returns the last position of a marker. A corrupt one covers the largest partition that can begin at `first`.
-fn decode_marker(first: Position, value: &[u8]) -> Position {
+pub(crate) fn decode_marker(first: Position, value: &[u8]) -> Position {
     match value.as_chunks::<8>() {
         // The marker was written before rings could be split.
         ([], [1]) => first,
@@ -396,7 +396,10 @@ fn row(table: TableId, position: Position) -> RowKey {
 }
 
 /// Reads a table that has at most one small row per partition.
-async fn read_table(store: &dyn Store, table: TableId) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
+pub(crate) async fn read_table(
+    store: &dyn Store,
+    table: TableId,
+) -> Result<Vec<(RowKey, Bytes)>, StoreError> {
     let (mut rows, first, last) = (Vec::<(RowKey, Bytes)>::new(), Position(0), Position(u64::MAX));
     loop {
         let after = rows.last().map(|(at, _)| (at.position, at.key.clone()));
@@ -412,50 +415,4 @@ async fn read_table(store: &dyn Store, table: TableId) -> Result<Vec<(RowKey, By
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        testing::{Shape, Sim},
-        vnode::fixture::cluster,
-    };
-
-    #[test]
-    fn each_child_of_a_lost_partition_is_lost_until_it_is_rebuilt() {
-        let sim = Sim::new(1);
-        let cluster = cluster(&sim, Shape::of(1));
-        sim.run_until(async {
-            cluster.form().await;
-            let store = cluster.node(0).await.shared().durable.clone();
-            let acceptors = Acceptors::open(&store, &[], false).await.unwrap();
-            let [parent, next] = [3, 4].map(|index| Partition::at(index, Bits::SMALLEST).unwrap());
-            let [low, high] = parent.split().unwrap();
-            let lost = || [low, high, next].map(|partition| acceptors.is_lost(partition));
-            let clear = async |child: Partition| {
-                acceptors.clear(child, acceptors.marked()[&child.first()]).await.unwrap();
-            };
-            acceptors.mark_lost(&[parent]).unwrap();
-            clear(low).await;
-            assert_eq!(lost(), [true, true, false], "the marker covers more than the child");
-            acceptors.align(low.bits()).unwrap();
-            clear(low).await;
-            assert_eq!(lost(), [false, true, false]);
-            let stored = read_table(&*store, LOSS_TABLE).await.unwrap();
-            let ranges = stored.iter().map(|(at, value)| at.position..=decode_marker(at.position, value));
-            assert!(ranges.eq([high.positions()]));
-        });
-    }
-
-    #[test]
-    fn a_corrupt_marker_covers_every_partition_that_can_begin_at_its_position() {
-        for (index, count) in [(0, 8), (5, 8), (5, 64), (6, 64), (32_767, 32_768)] {
-            let partition = Partition::at(index, Bits::of_count(count).unwrap()).unwrap();
-            let mut marker = encode_marker(partition.last()).to_vec();
-            assert_eq!(decode_marker(partition.first(), &marker), partition.last());
-            marker[7] ^= 0x80;
-            assert!(decode_marker(partition.first(), &marker) >= partition.last());
-        }
-    }
 }

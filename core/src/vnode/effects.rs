@@ -1,6 +1,7 @@
 //! What a handler asks of core besides its reply: a tick, deferred work, and the handoff of further keys.
 
 use super::{
+    DeferredReply,
     ctx::{Call, Content, Ctx, RowCell},
     handle::Refusal,
     lane::context::LaneContext,
@@ -8,9 +9,9 @@ use super::{
     service::ErasedVnode,
 };
 use crate::{
-    later::{Deferred, HandlerId, Later},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::Partition,
+    vnode::deferred::{Deferred, HandlerId},
 };
 use bytes::Bytes;
 use rondel_proto::{
@@ -50,17 +51,17 @@ impl<I: Wire> Ctx<'_, I> {
         self.effects().touched.get_or_insert_default().extend(keys);
     }
 
-    /// Runs work after the handler has returned, for at most an hour. No caller waits for it, so core logs its refusal.
-    pub fn spawn(&mut self, work: Later<()>) {
-        self.effects().spawned.push(work.erased());
+    /// Runs a `Later` after the handler has returned, for at most an hour. No caller waits for it, so core logs its refusal.
+    pub fn spawn(&mut self, work: impl DeferredReply<()>) {
+        self.effects().spawned.push(work.into_deferred());
     }
 
     /// Defers the reply to a message that is registered with [`Registry::deferred`](super::Registry::deferred).
     ///
     /// # Errors
     /// Always. The handler **must** return the result, which core replaces with that of `reply`.
-    pub fn reply_later<R: Wire + Send>(&mut self, reply: Later<R>) -> Result<R, Refusal> {
-        self.effects().reply = Some(reply.erased());
+    pub fn reply_later<R: Wire + Send>(&mut self, reply: impl DeferredReply<R>) -> Result<R, Refusal> {
+        self.effects().reply = Some(reply.into_deferred());
         let rule = "to reply later, register the message with `deferred`, and don't send it with `update`";
         Err(Refusal::Because(rule.into()))
     }

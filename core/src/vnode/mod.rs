@@ -17,13 +17,12 @@
 pub(crate) mod acceptors;
 pub(crate) mod boundary;
 pub(crate) mod ctx;
+pub(crate) mod deferred;
 pub(crate) mod delta;
 mod effects;
 pub(crate) mod entries;
 pub(crate) mod fence;
 pub(crate) mod fetch;
-#[cfg(test)]
-pub(crate) mod fixture;
 pub(crate) mod garbage;
 pub(crate) mod handle;
 pub(crate) mod index_upkeep;
@@ -45,6 +44,7 @@ mod work;
 pub use crate::later::Later;
 pub use ctx::Ctx;
 pub(crate) use ctx::{Absorbed, DotSource};
+pub use deferred::DeferredReply;
 pub use delta::DeltaState;
 pub use entries::Index;
 pub use handle::{BoxError, Handle, Refusal, Registry, Scan, Storage, Vnode};

@@ -20,9 +20,8 @@ use super::{
     time::wake::Wake,
 };
 use crate::{
-    caspaxos::OperationFn,
+    caspaxos::{Item as RegisterItem, OperationFn, message::MIGRATE},
     env::Callback,
-    register::SalvageFn,
     reply::{Failure, FailureCode},
     ring::Partition,
     store::{
@@ -38,7 +37,13 @@ use rondel_proto::{
     schema,
 };
 use rustc_hash::FxHashMap;
-use std::{marker::PhantomData, sync::Arc};
+use std::{any::Any, marker::PhantomData, sync::Arc};
+
+/// Returns when the value in a register's row expires.
+pub(crate) type ExpiryFn = fn(&Msg<RegisterItem>) -> Option<u64>;
+
+/// The name of the register type.
+pub(crate) const CALL_LOGS: &str = "rondel-calls";
 
 /// The rows of a service's items.
 pub(crate) fn items_table(code: u32) -> TableId {
@@ -150,11 +155,9 @@ pub(crate) struct ErasedService {
     /// Set if the vnodes own their state.
     pub(crate) stateful: Option<Arc<StateKind>>,
     pub(crate) index: IndexUpkeep,
-    /// Writes back a lost value. Set only in a service of registers.
-    pub(crate) salvage: Option<SalvageFn>,
-    pub(crate) register_expiry: Option<crate::register::ExpiryFn>,
-    /// Converts a value of a backup. Set only in a service of registers.
-    pub(crate) import: Option<crate::register::ImportFn>,
+    pub(crate) register_expiry: Option<ExpiryFn>,
+    /// The functions that restore and salvage registers. They need a whole node, so only the layer above knows their type.
+    pub(crate) register_recovery: Option<Arc<dyn Any + Send + Sync>>,
     /// See [`Vnode::REFERENCED_BY_REGISTERS`].
     pub(crate) is_referenced_by_registers: bool,
     /// See [`Vnode::N_VALS_DECLARED_BY`].
@@ -248,9 +251,8 @@ impl ErasedService {
             has_events: event.is_some(),
             stateful,
             index: IndexUpkeep::default(),
-            salvage: None,
             register_expiry: None,
-            import: None,
+            register_recovery: None,
             is_referenced_by_registers: V::REFERENCED_BY_REGISTERS,
             n_vals_declared_by: V::N_VALS_DECLARED_BY,
             position: V::position,
@@ -311,6 +313,16 @@ impl ErasedService {
         self.entries.get_or_insert_with(|| (Arc::new(entries::<V>), 0));
     }
 
+    pub(crate) fn set_values(&mut self, values: ValueSchema) {
+        // Earlier releases left no marker on the values that they could not index, so a new shape refreshes the index.
+        self.index.stamp = values.has_earlier_shapes().then(|| values.shape());
+
+        // Only a coordinator with the same current shape can do the conversion.
+        let shape = values.shape();
+        self.table.push(Listed { id: MIGRATE, name: "layouts", shape, released: shape });
+        self.values = Some(Arc::new(values));
+    }
+
     /// Turns a service of registers into that of one type of task. All such types share their implementation.
     pub(crate) fn for_tasks(self, name: &'static str) -> Self {
         let code = service_code(name);
@@ -342,7 +354,7 @@ impl ErasedService {
 
     /// Whether the cluster state lists this register type only once its feature is used.
     pub(crate) fn is_listed_on_first_use(&self) -> bool {
-        self.is_optional || self.holds_transaction_records() || self.name == crate::feed::CALL_LOGS
+        self.is_optional || self.holds_transaction_records() || self.name == CALL_LOGS
     }
 
     /// Whether the service can't have rows yet, so that other members need not have it.

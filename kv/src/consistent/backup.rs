@@ -118,7 +118,7 @@ impl Client {
     /// a plan by [`ScanPlan::changed_since`].
     ///
     /// # Errors
-    /// As [`ScanPlan::list_changed`].
+    /// As [`Registers::list_changed`](rondel_core::register::Registers::list_changed).
     pub fn back_up_changes(
         &self,
         snapshot: &Arc<Snapshot>,
@@ -132,7 +132,7 @@ impl Client {
         let registers = self.registers()?.clone();
         let all = n_vals.values().copied().collect();
         let n_of = move |row: &[u8]| n_vals.get(parts(row)?[0]).copied();
-        let pages = since(ScanPlan::new(all, n_of.clone())).list_changed(&registers)?;
+        let pages = registers.list_changed(since(ScanPlan::new(all, n_of.clone())))?;
 
         let snapshot = Arc::clone(snapshot);
         let rows = pages.map_ok(|page| stream::iter(page).map(|(row, _)| Ok(row))).try_flatten();

@@ -13,9 +13,12 @@ use super::{
 use crate::{
     consensus::FORMAT_OF_DELIVERY,
     dispatch::Shared,
-    feed::{DEFERRAL_MAX, Deferral, Feed, FeedError, Poll, RECEIPTS_MAX, RawChange, call_log::SHARDS},
+    feed::{
+        DEFERRAL_MAX, Deferral, Feed, FeedError, Poll, RECEIPTS_MAX, RawChange,
+        call_log::SHARDS,
+        request::{self, Selection, Wanted, shard_range},
+    },
     handler::backoff,
-    request::feed::{self, Selection, Wanted, shard_range},
 };
 use bytes::Bytes;
 use rondel_proto::id::Position;
@@ -144,7 +147,7 @@ impl<'a> Delivery<'a> {
         };
         let selection = Selection { ranges: self.ready_ranges(), is_deferred: &is_deferred };
         let page =
-            self.calls.beside(feed::read(self.shared, &self.feed.record, &self.poll, &selection)).await?;
+            self.calls.beside(request::read(self.shared, &self.feed.record, &self.poll, &selection)).await?;
         if !self.is_poll_still_valid() {
             return Ok(());
         }
@@ -195,7 +198,8 @@ impl<'a> Delivery<'a> {
             && let Some(batch) = self.failed_batches.take_due(self.shared.env.now())
         {
             let ranges = self.ready_ranges();
-            let changes = feed::read_keys(self.shared, &self.feed.record, &self.poll, &batch.keys, &ranges);
+            let changes =
+                request::read_keys(self.shared, &self.feed.record, &self.poll, &batch.keys, &ranges);
 
             match self.calls.beside(changes).await {
                 Ok(changes) if self.is_poll_still_valid() => {

@@ -6,10 +6,11 @@ use super::shard_log::{CallEnd, ShardLog};
 use crate::{
     consensus::FORMAT_OF_DELIVERY,
     feed::{
-        CALL_LOGS, CallLog, Feed, RawChange,
+        CallLog, Feed, RawChange,
         call_log::{CallId, Caller, LogReply, LogUpdate, NewCalls, SHARDS},
     },
     register::{RegisterError, Registers},
+    vnode::service::CALL_LOGS,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;

@@ -2,12 +2,12 @@
 
 use super::{Belief, Liveness, Member, SMALL_CLUSTER};
 use crate::{
+    env::Priority,
     liveness::{
         Status,
         message::{Claim, Message, PingFor, Rumour},
         probe::{Probe, Stage},
     },
-    overload::Priority,
 };
 use rondel_proto::id::NodeId;
 use std::{

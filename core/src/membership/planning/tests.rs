@@ -7,7 +7,6 @@ use crate::{
         state_tests::{genesis, member},
     },
     env::Rng,
-    handoff::order::MoveOrder,
     ring::Phase,
 };
 

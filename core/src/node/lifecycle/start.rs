@@ -30,10 +30,10 @@ use crate::{
         },
         context::Contexts,
         links::Links,
-        membership::home::Home,
         membership::{
             addresses::{self, Location},
             discovery::PeerDirectory,
+            home::Home,
             joining,
             leaving::DepartureState,
         },
@@ -53,6 +53,7 @@ use crate::{
     ring::Occupant,
     store::{Backend, MemoryStore, OpenError, Store, StoreConfig, StoreError, StoreOptions},
     table::{self, Entry},
+    transaction::TransactionState,
     transport::{self, Identity, Transport, TransportConfig},
     vnode::{
         DotSource, ErasedService, HintLedger, MissedWrites, NodeClock, Storage, Vnode, acceptors::Acceptors,
@@ -460,6 +461,7 @@ impl Builder {
             anti_entropy: AntiEntropyState::new(config.exchange_every),
             gc: GcState::new(config.reap_after, uptime),
             registers: RegisterState::new(data.incarnation().0),
+            intents: Box::<TransactionState>::default(),
             stages: Stages::new(JobThreads::new(&env, config.lanes / 2)),
         };
         let mut gossip = Gossip::new(me.node, facts)?;

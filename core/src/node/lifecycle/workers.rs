@@ -78,7 +78,7 @@ impl Node {
     fn start_vnodes(self: &Arc<Self>) {
         let master = &self.shared.master;
         let node = Arc::downgrade(self);
-        master.open_vnodes(move || node.upgrade().map(Cluster));
+        master.open_vnodes(move || Some(Box::new(Cluster(node.upgrade()?))));
 
         if self.shared.memory.has_gaps() {
             self.shared.handoff.lacks_memory_rows.store(true, Ordering::Relaxed);

@@ -15,6 +15,7 @@ use crate::{
     anti_entropy::{compare, exchange, roots::CompareRoots, split},
     consensus::{Accept, Decided, Prepare, StatePull},
     dispatch::{AskClock, write_batches},
+    feed::request,
     gc::tombstones,
     handoff::{hinted::batch, load, refill::slice},
     liveness::{self, Ack, AckFor, Ping, PingFor},
@@ -48,7 +49,7 @@ use crate::{
         },
     },
     replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
-    request::{RequestError, feed, late, missed, pipe, query, scan, totals, watch::listen},
+    request::{RequestError, late, missed, pipe, query, scan, totals, watch::listen},
     vnode::master::core_message,
 };
 use bytes::Bytes;
@@ -267,10 +268,10 @@ fn client_requests(table: &mut ServiceTable) {
         listen::serve(&request.shared, request.service, request.from, request.body).await
     });
     table.spawned(core_message::FEED, "feed-serve", |request| async move {
-        feed::owner::serve(&request.shared, request.service, request.body).await
+        request::owner::serve(&request.shared, request.service, request.body).await
     });
     table.spawned(core_message::FEED_DEFERRAL, "feed-defer", |request| async move {
-        feed::deferral::serve(&request.shared, request.service, request.body).await
+        request::deferral::serve(&request.shared, request.service, request.body).await
     });
     table.inline(core_message::LATE, |request| late::serve(&request.shared, &request.topology, request.body));
     table.inline(core_message::KEPT, |request| {

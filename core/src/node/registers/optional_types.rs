@@ -2,10 +2,9 @@
 
 use crate::{
     consensus::{Change, FORMAT_OF_DELIVERY, UseRegisters},
-    feed::CALL_LOGS,
     node::{ChangeError, Cluster},
     request::N_DEFAULT,
-    vnode::handle::service_code,
+    vnode::{handle::service_code, service::CALL_LOGS},
 };
 use rondel_proto::boxed;
 

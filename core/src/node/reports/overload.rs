@@ -1,6 +1,6 @@
 //! Publishes the counts that the node's budgets and transports keep.
 
-use crate::{node::Node, overload::RetryBudget, transport::Transport};
+use crate::{env::RetryBudget, node::Node, transport::Transport};
 
 impl Node {
     pub(super) fn publish_overload_metrics(&self) {

@@ -11,7 +11,7 @@ use crate::{
     caspaxos::Item,
     gc::stale_replica,
     handoff::{lost_writes::DetachedRegister, refill::slice::Copy},
-    register::{RegisterError, SalvageOutcome},
+    register::{RegisterError, RegisterRecovery, SalvageOutcome},
     reply::{Failure, FailureCode},
     store::{RangeQuery, TableId},
     vnode::service::{aside_table, items_table},
@@ -95,7 +95,8 @@ impl Cluster {
         let shared = &self.0.shared;
         let at = shared.master.row(service, copy.position, copy.key.clone());
         let row = DetachedRegister::decode(service, at, copy.n, copy.item.clone());
-        let Some((row, salvage)) = row.zip(shared.master.services[service].salvage) else {
+        let of = &shared.master.services[service];
+        let Some((row, recovery)) = row.zip(RegisterRecovery::of(of)) else {
             return Ok(Some(SalvageOutcome::Unreadable));
         };
 
@@ -104,7 +105,7 @@ impl Cluster {
         if !row.is_lost(shared, current.as_ref()) {
             return Ok(None);
         }
-        salvage(self, shared.master.services[service].name, &row, current).await.map(Some).map_err(failed)
+        (recovery.salvage)(self, of.name, &row, current).await.map(Some).map_err(failed)
     }
 }
 

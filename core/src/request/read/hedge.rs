@@ -1,7 +1,7 @@
 //! Hedged reads: asks a further replica when one is late, while the hedge budget lasts (docs/internals/overload.md).
 
 use super::{Reading, ReplicaRequest};
-use crate::{overload::Priority, request::loss::LOOK_EVERY};
+use crate::{env::Priority, request::loss::LOOK_EVERY};
 use std::{mem, time::Instant};
 
 impl Reading {

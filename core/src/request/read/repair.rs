@@ -6,7 +6,8 @@
 use super::{Incoming, Reading, ReplicaRequest, ReplicaResponse, ReplicaState};
 use crate::{
     dispatch::{Outgoing, Shared, SizeClass},
-    overload::{Priority, weight_of},
+    env::Priority,
+    overload::weight_of,
     reply::{Outcome, ReplyTo},
     ring::Serving,
     vnode::master::{absorb_body, core_message},

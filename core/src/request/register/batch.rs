@@ -203,7 +203,7 @@ impl<'a> Batch<'a> {
         phase.send(&quorums.acceptors(), &Encoded::new(self.target.n, Action::Accept(item), frees_room));
         // A moving slot accepts only through both of its sides, or the next owner could lack a chosen value.
         if phase.reach(|has| quorums.can_accept(has)).await {
-            shared.registers.transactions.locks.observe_write(shared.env.now() - sent_at);
+            shared.registers.locks.observe_write(shared.env.now() - sent_at);
             match &mut self.cache {
                 BallotCache::Sender(previous) => **previous = copy,
                 BallotCache::Node | BallotCache::Bypassed => shared.registers.keep_ballot(at, ballot),
@@ -316,7 +316,7 @@ impl<'a> Batch<'a> {
         let _permit = match self.shared.master.services[service].runs_application() {
             true => None,
             false if bytes_before <= LARGE_BYTES => return evaluate(),
-            false => self.shared.registers.transactions.large_prepares.evaluations.acquire().await.ok(),
+            false => self.shared.registers.large_prepares.evaluations.acquire().await.ok(),
         };
         self.shared.env.on_callback_thread(evaluate).await
     }

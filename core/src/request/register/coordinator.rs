@@ -32,7 +32,7 @@ pub(crate) fn serve(shared: &Arc<Shared>, topology: &Topology, service: usize, r
         Operation { message: head.message, body, frees_room: head.flags & flags::FREES_ROOM != 0 };
     let at = shared.master.row(service, head.position, key);
     if operation.message == message::GET && operation.body == message::QUEUE_PROBE {
-        return match shared.registers.transactions.locks.has_queue(&at) {
+        return match shared.registers.locks.has_queue(&at) {
             true => reply.send(Ok(Bytes::new())),
             false => reply.fail(FailureCode::NotReady),
         };
@@ -85,7 +85,7 @@ async fn run_rounds(shared: Arc<Shared>, service: usize, at: RowKey) {
             return;
         }
         let _permit = large_prepares::admit(&shared, service, &at, &mut queued).await;
-        let turn = shared.registers.transactions.locks.join(&at, &mut queued);
+        let turn = shared.registers.locks.join(&at, &mut queued);
 
         let now = shared.env.now();
         for late in queued.extract_if(.., |queued| queued.deadline <= now) {

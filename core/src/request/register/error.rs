@@ -1,13 +1,15 @@
 //! The errors of register requests, and their encoding between nodes.
 
 use crate::{
-    cause::Cause,
     origin::AbandonedError,
     reply::{Failure, FailureCode},
     request::RequestError,
     vnode::schema::values::NotUpgradedError,
 };
 use bytes::Bytes;
+
+/// Marks a lost majority in a failure's text. It is a wire format, and must not change.
+pub(crate) const LOST_MAJORITY: &str = "lost_majority";
 
 /// The detail of the refusal that stands for [`RegisterError::Locked`]. No reason equals it, since it is not UTF-8.
 const LOCKED: &[u8] = b"\xfflocked";
@@ -33,9 +35,8 @@ pub enum RegisterError {
     /// Half or more of the replicas are permanently lost. See
     /// [`Operator::accept_register_loss`](crate::node::Operator::accept_register_loss).
     #[error(
-        "{}: partition {partition} has lost most replicas of its consistent keys, which stay unavailable \
-         until an operator accepts the loss",
-        Cause::LostMajority
+        "{LOST_MAJORITY}: partition {partition} has lost most replicas of its consistent keys, which stay unavailable \
+         until an operator accepts the loss"
     )]
     LostMajority {
         /// The partition's index.

@@ -49,7 +49,7 @@ pub(super) async fn admit<'a>(
     let deadline = round.first()?.deadline;
     let bytes = large_value_bytes(shared, service, at, deadline).await?;
 
-    let rounds = &shared.registers.transactions.large_prepares.rounds;
+    let rounds = &shared.registers.large_prepares.rounds;
     if let Ok(permit) = rounds.try_acquire() {
         return Some(permit);
     }
@@ -66,7 +66,7 @@ pub(super) async fn admit<'a>(
 
 async fn large_value_bytes(shared: &Shared, service: usize, at: &RowKey, deadline: Instant) -> Option<u64> {
     let read = async {
-        let _permit = shared.registers.transactions.large_prepares.reads.acquire().await.ok()?;
+        let _permit = shared.registers.large_prepares.reads.acquire().await.ok()?;
         shared.durable.read(vec![at.clone()]).await.ok()?.pop()?
     };
     let row = match shared.durable.look(at) {

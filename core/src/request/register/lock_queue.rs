@@ -9,7 +9,6 @@ use crate::{
     dispatch::{Caller, Operation, QueuedOperation, Shared},
     reply::{FailureCode, Outcome, ReplyTo},
     store::RowKey,
-    transaction::resolution,
 };
 use rondel_proto::{Msg, Wire};
 use rustc_hash::FxHashMap;
@@ -167,7 +166,7 @@ pub(super) fn park(
         }
     }
 
-    let mut queues = shared.registers.transactions.locks.lock();
+    let mut queues = shared.registers.locks.lock();
     let is_new = !queues.contains_key(&key.at);
     if is_new && waiters.is_empty() && locks.turn.is_none() {
         return;
@@ -194,7 +193,7 @@ async fn supervise(shared: Arc<Shared>, key: Target) {
 /// Does a queue's due work, and returns whether the queue still exists.
 fn tick(shared: &Arc<Shared>, key: &Target) -> bool {
     let now = shared.env.now();
-    let locks = &shared.registers.transactions.locks;
+    let locks = &shared.registers.locks;
     let grace = TICK + GRACE_WRITES * Duration::from_micros(locks.write_micros.load(Relaxed));
 
     let mut queues = locks.lock();
@@ -227,9 +226,9 @@ fn tick(shared: &Arc<Shared>, key: &Target) -> bool {
 async fn evict(shared: Arc<Shared>, key: Target, watched: WatchedHolder) {
     let deadline = shared.env.now() + CHECK_TIMEOUT;
     if watched.is_wounded {
-        _ = resolution::wound(&shared, watched.holder, deadline).await;
+        _ = shared.intents.wound(&shared, watched.holder, deadline).await;
     }
-    if let Ok(Some(release)) = resolution::decision(&shared, watched.holder, deadline).await {
+    if let Ok(Some(release)) = shared.intents.decision(&shared, watched.holder, deadline).await {
         release_here(&shared, &key, release);
     }
 }
@@ -238,7 +237,7 @@ async fn evict(shared: Arc<Shared>, key: Target, watched: WatchedHolder) {
 fn release_here(shared: &Arc<Shared>, key: &Target, release: Release) {
     let queued = QueuedOperation {
         wants_row_size: false,
-        operation: resolution::release_operation(release),
+        operation: Operation::release(release),
         caller: Caller::default(),
         n: key.n,
         deadline: shared.env.now() + CHECK_TIMEOUT,

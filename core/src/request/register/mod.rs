@@ -7,6 +7,7 @@ mod batch;
 mod coordinator;
 mod error;
 mod evaluation;
+mod intents;
 mod large_prepares;
 mod lock_queue;
 mod own_rounds;
@@ -15,7 +16,9 @@ mod quorum_read;
 
 pub(crate) use crate::dispatch::Operation;
 pub(crate) use coordinator::serve;
+pub(crate) use error::LOST_MAJORITY;
 pub use error::RegisterError;
+pub(crate) use intents::{IntentResolver, Resolving};
 pub(crate) use large_prepares::LargePrepares;
 pub(crate) use lock_queue::LockQueues;
 pub(crate) use own_rounds::OwnRounds;
@@ -31,7 +34,6 @@ use crate::{
     reply::{Outcome, PendingReply, ReplyTo},
     store::RowKey,
     topology::Topology,
-    transaction::resolution,
     vnode::{Digest, schema::values::NotUpgradedError},
 };
 use bytes::Bytes;
@@ -111,7 +113,7 @@ impl Target {
 pub(crate) async fn read(shared: &Arc<Shared>, target: &Target) -> Result<Option<Item>, RegisterError> {
     let Some(mut item) = read_stored(shared, target).await? else { return Ok(None) };
     if let Some(holder) = item.detach().intent.map(|intent| intent.holder) {
-        item = resolution::read_past(shared, target, item, holder).await?;
+        item = shared.intents.read_past(shared, target, item, holder).await?;
     }
     Ok(Some(item).filter(|item| item.token != Item::PLACEHOLDER_TOKEN))
 }
@@ -190,7 +192,7 @@ async fn wait_for_lock(
         if !lock_queue::is_upgraded(shared)
             && let Some(intent) = read_stored(shared, target).await?.and_then(|mut item| item.detach().intent)
         {
-            resolution::resolve(shared, target, intent.holder).await?;
+            shared.intents.resolve(shared, target, intent.holder).await?;
         }
         match route(shared, target, operation).await {
             Err(RegisterError::Locked) => {}

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     caspaxos::{Action, Item, Quorums, Report},
     dispatch::Shared,
-    overload::Priority,
+    env::Priority,
     topology::Topology,
 };
 use std::{sync::Arc, time::Duration};

@@ -2,7 +2,6 @@
 
 use super::{RawRow, Scan};
 use crate::{
-    register::{Register, Registers},
     request::{RequestError, Service, decode},
     ring::{Bits, Partition},
     store::SequenceCursor,
@@ -115,16 +114,14 @@ impl ScanPlan {
         self.start_encoded(service, (Q::ID, query.encode()), checked)
     }
 
-    /// Lists the keys of the registers that have [changed](Self::changed_since), each with an empty reply. The caller reads
-    /// them, because a replica does not know whether its value was chosen.
-    ///
-    /// # Errors
-    /// As [`ScanPlan::start`], or [`RequestError::Refused`] for a plan without cursors.
-    pub fn list_changed<R: Register>(self, registers: &Registers<R>) -> Result<EncodedRows, RequestError> {
+    pub(crate) fn list_changed_keys<V: Vnode>(
+        self,
+        service: &Service<V>,
+    ) -> Result<EncodedRows, RequestError> {
         if self.changes.is_none() {
             return Err(RequestError::Refused("a listing of changes needs cursors".into()));
         }
-        self.start_encoded(&registers.service, (0, Bytes::new()), Ok)
+        self.start_encoded(service, (0, Bytes::new()), Ok)
     }
 
     fn start_encoded<V: Vnode>(

@@ -3,7 +3,8 @@
 use super::replicate::merge_into;
 use crate::{
     dispatch::Outgoing,
-    overload::{Priority, weight_of},
+    env::Priority,
+    overload::weight_of,
     reply::{Failure, FailureCode},
     request::{
         RequestError, Requirement,

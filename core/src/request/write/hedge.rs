@@ -6,7 +6,8 @@
 use super::{Replication, Sent};
 use crate::{
     dispatch::SizeClass,
-    overload::{Priority, prompt_answer_time, weight_of},
+    env::Priority,
+    overload::{prompt_answer_time, weight_of},
     quorum::{AskId, AskState, Quorum, Unmet},
     reply::FailureCode,
 };

@@ -9,12 +9,13 @@ mod trust;
 
 use super::*;
 use crate::{
-    membership::{Certificate, fingerprint},
+    membership::Certificate,
     reply::{Failure, FailureCode, PendingReply},
 };
 use rondel_proto::{
     hello::Known,
     id::{Position, RequestId, Ver},
+    node_certificate::fingerprint,
 };
 use std::sync::mpsc;
 use tokio::sync::{mpsc as channel, oneshot};

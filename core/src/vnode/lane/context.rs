@@ -2,7 +2,6 @@
 
 use crate::{
     env::Env,
-    later::DeferredWork,
     reply::Outcome,
     ring::{Arcs, Bits, Partition},
     store::{RowKey, Store},
@@ -10,6 +9,7 @@ use crate::{
     vnode::{
         acceptors::Acceptors,
         ctx::DotSource,
+        deferred::DeferredWork,
         fetch::{self, FetchOptions},
         garbage::{expiry::ExpiryTallies, histories::Histories},
         handle::Storage,

@@ -21,7 +21,11 @@ use rondel_proto::id::Position;
 use std::{
     collections::BTreeMap,
     sync::{Arc, PoisonError, RwLock, RwLockReadGuard},
+    time::Duration,
 };
+
+/// A replica's report counts for this long. A rebuild waits as long, so that no report outlives the disk that made it.
+pub(crate) const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// A node's state for the feeds that are being created or active.
 pub(crate) struct Marks {

@@ -64,9 +64,9 @@ pub(crate) const COVER: u16 = 0xFF61;
 /// A range of rows for a stage. See `request::pipe::range`.
 pub(crate) const PIPE_RANGE: u16 = 0xFF62;
 
-/// A request about the marks of a change feed. See `request::feed`.
+/// A request about the marks of a change feed. See `feed::request` in rondel-core.
 pub(crate) const FEED: u16 = 0xFF70;
-/// A request about deferred marks. See `request::feed`.
+/// A request about deferred marks. See `feed::request` in rondel-core.
 pub(crate) const FEED_DEFERRAL: u16 = 0xFF71;
 
 /// A replica write as deltas, with the reply of `ABSORB`. Only services with deltas have it. See `vnode::delta`.

@@ -2,12 +2,12 @@
 
 use super::VnodeMaster;
 use crate::{
-    Cluster,
     env::TaskHandle,
     limits::DEADLINE_MAX,
     reply::{PendingReply, ReplyTo},
     ring::{Bits, Partition},
     vnode::{
+        deferred::NodeHandle,
         fence::Fence,
         lane::job::{Job, Op},
     },
@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 
 impl VnodeMaster {
     /// Lets the vnodes open. `node` returns the handle for their deferred work.
-    pub(crate) fn open_vnodes(&self, node: impl Fn() -> Option<Cluster> + Send + Sync + 'static) {
+    pub(crate) fn open_vnodes(&self, node: impl Fn() -> Option<NodeHandle> + Send + Sync + 'static) {
         self.context.deferred.open(node);
         self.context.has_started.store(true, Ordering::Release);
         self.follow_topology(true);

@@ -1,5 +1,6 @@
 //! Schema versions of stored items, and rolling upgrades between them.
 
+pub(crate) mod earlier_value;
 pub(crate) mod former;
 pub(crate) mod layout_book;
 pub(crate) mod layouts;

@@ -3,10 +3,12 @@
 //! Unlike a table's row, a value carries its shape hash. So replicas store and vote on values that they can't read, and
 //! no value is read as another shape. The types share [`Layouts`] and its cluster-wide commit with tables.
 
-use super::layouts::{ItemLayouts, Layouts};
+use super::{
+    earlier_value::EarlierValue,
+    layouts::{ItemLayouts, Layouts},
+};
 use crate::{
     caspaxos::{Item, Payload},
-    register::EarlierValue,
     topology::Topology,
     vnode::handle::service_code,
 };

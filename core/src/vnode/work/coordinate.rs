@@ -1,11 +1,11 @@
 //! Handler execution: running an application's message on a row.
 
 use crate::{
-    later::Deferred,
     origin::Sender,
     reply::{Failure, FailureCode},
     vnode::{
         ctx::{Call, Content, RowCell, Stamping},
+        deferred::Deferred,
         lane::{
             Lane,
             batch::Put,

@@ -6,10 +6,8 @@
 //! Moves that wait for each other in a cycle may all proceed, since no order avoids a double replica. The planner avoids
 //! such cycles, but a plan of an earlier release may have them.
 
-use crate::{
-    membership::planning::{PROTECTED_SLOTS, distinct_prefix},
-    ring::{PartitionSlots, Phase, SlotEntry},
-};
+use super::{PROTECTED_SLOTS, distinct_prefix};
+use crate::ring::{PartitionSlots, Phase, SlotEntry};
 use rondel_proto::id::NodeId;
 
 /// The slots of a partition, with the owners that they have after all committed moves.

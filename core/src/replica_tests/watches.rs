@@ -1,7 +1,7 @@
-use crate::{
-    testing::{Shape, Sim},
-    vnode::fixture::{Highest, cluster, write_to_owner},
-};
+//! Watches of keys.
+
+use super::fixture::{Highest, cluster, write_to_owner};
+use crate::testing::{Shape, Sim};
 use rondel_proto::Msg;
 use std::time::Duration;
 

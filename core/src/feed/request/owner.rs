@@ -245,8 +245,8 @@ mod tests {
     use super::*;
     use crate::{
         feed::FeedDefinition,
+        replica_tests::fixture::{cluster, partition_of_key, row_of_key},
         testing::{Shape, Sim},
-        vnode::fixture::{cluster, partition_of_key, row_of_key},
     };
 
     #[test]

@@ -20,6 +20,7 @@ pub(crate) use poll::{Selection, next, read, read_keys, shard_range};
 pub(crate) use tally::Wanted;
 pub use token::{Cursor, Receipt};
 
+use crate::vnode::marks::REPORT_LIFETIME;
 use bytes::Bytes;
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -31,8 +32,6 @@ pub const RECEIPTS_MAX: usize = 1_024;
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The most bytes of keys and items in a page, unless it has only one change.
 const PAGE_BYTES_MAX: usize = 8 << 20;
-/// A replica's report counts for this long. A rebuild waits as long, so that no report outlives the disk that made it.
-pub(crate) const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// A request for the next changes of a feed.
 #[derive(Debug, Clone)]

@@ -1,10 +1,5 @@
 //! Test fixture: a table with one key, and its replica writes, for testing one rule at a time.
 
-use super::{
-    Registry, Storage,
-    fence::Fence,
-    master::{RowRequest, absorb_body, core_message},
-};
 use crate::{
     dispatch::Shared,
     proto::Wire,
@@ -14,6 +9,11 @@ use crate::{
     table::{Entry, Keyed},
     testing::{Shape, Sim, TestCluster},
     topology::Topology,
+    vnode::{
+        Registry, Storage,
+        fence::Fence,
+        master::{RowRequest, absorb_body, core_message},
+    },
 };
 use bytes::Bytes;
 use rondel_proto::{frame::Head, wire};

@@ -13,7 +13,7 @@ use std::{
 
 /// The size and the income of a [`RetryBudget`].
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct BudgetLimits {
+pub struct BudgetLimits {
     burst: f64,
     /// Tokens for each unit of ordinary work.
     per_request: f64,
@@ -23,14 +23,14 @@ pub(crate) struct BudgetLimits {
 
 impl BudgetLimits {
     /// Copies of a write for a fallback, and forwards to a further coordinator.
-    pub(crate) const WRITE_HEDGES: Self = Self { burst: 200.0, per_request: 0.02, per_second: 2.0 };
-    pub(crate) const READ_HEDGES: Self = Self { burst: 200.0, per_request: 0.05, per_second: 2.0 };
-    pub(crate) const READ_REPAIRS: Self = Self { burst: 2_000.0, per_request: 0.0, per_second: 20.0 };
+    pub const WRITE_HEDGES: Self = Self { burst: 200.0, per_request: 0.02, per_second: 2.0 };
+    pub const READ_HEDGES: Self = Self { burst: 200.0, per_request: 0.05, per_second: 2.0 };
+    pub const READ_REPAIRS: Self = Self { burst: 2_000.0, per_request: 0.0, per_second: 20.0 };
     /// Handshakes from a fresh port or through a relay, for each transport.
-    pub(crate) const DETOURS: Self = Self { burst: 64.0, per_request: 0.0, per_second: 8.0 };
+    pub const DETOURS: Self = Self { burst: 64.0, per_request: 0.0, per_second: 8.0 };
     /// Probes outside the failure detector's schedule.
-    pub(crate) const PROBES: Self = Self { burst: 64.0, per_request: 0.0, per_second: 10.0 };
-    pub(crate) const HINT_DISCOVERY: Self = Self { burst: 128.0, per_request: 0.0, per_second: 8.0 };
+    pub const PROBES: Self = Self { burst: 64.0, per_request: 0.0, per_second: 10.0 };
+    pub const HINT_DISCOVERY: Self = Self { burst: 128.0, per_request: 0.0, per_second: 8.0 };
 
     /// No request costs more than a quarter of the burst, or a large one could never be afforded.
     fn cost(self, weight: u32) -> f64 {
@@ -40,14 +40,14 @@ impl BudgetLimits {
 
 /// How much of a budget an attempt may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Priority {
+pub enum Priority {
     /// It only saves time, or has little chance. It leaves half of the burst to the others.
     Low,
     High,
 }
 
 #[derive(Debug)]
-pub(crate) struct RetryBudget {
+pub struct RetryBudget {
     limits: BudgetLimits,
     /// The ordinary work that the balance does not include yet. Counting it takes no lock.
     earned: AtomicU64,
@@ -62,19 +62,19 @@ struct Balance {
 }
 
 impl RetryBudget {
-    pub(crate) fn new(limits: BudgetLimits) -> Self {
+    pub fn new(limits: BudgetLimits) -> Self {
         let balance = Mutex::new(Balance { tokens: limits.burst, refilled_at: None });
         Self { limits, earned: AtomicU64::new(0), denials: AtomicU64::new(0), balance }
     }
 
     /// Credits the budget for an ordinary request.
-    pub(crate) fn earn(&self, weight: u32) {
+    pub fn earn(&self, weight: u32) {
         self.earned.fetch_add(weight.into(), Relaxed);
     }
 
     /// Pays for an attempt. Returns false if the caller must not make it.
     #[expect(clippy::cast_precision_loss, reason = "the balance is capped far below 2^52")]
-    pub(crate) fn spend(&self, weight: u32, priority: Priority, now: Instant, slowdown: u32) -> bool {
+    pub fn spend(&self, weight: u32, priority: Priority, now: Instant, slowdown: u32) -> bool {
         let BudgetLimits { burst, per_request, per_second } = self.limits;
         let mut balance = self.balance();
         let elapsed = now.saturating_duration_since(balance.refilled_at.replace(now).unwrap_or(now));
@@ -93,13 +93,13 @@ impl RetryBudget {
     }
 
     /// Returns the tokens of an attempt that has helped, or was not made.
-    pub(crate) fn refund(&self, weight: u32) {
+    pub fn refund(&self, weight: u32) {
         let mut balance = self.balance();
         balance.tokens = (balance.tokens + self.limits.cost(weight)).min(self.limits.burst);
     }
 
     /// Returns how often [`Self::spend`] has refused.
-    pub(crate) fn denials(&self) -> u64 {
+    pub fn denials(&self) -> u64 {
         self.denials.load(Relaxed)
     }
 
@@ -109,14 +109,14 @@ impl RetryBudget {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests need any instant")]
 mod tests {
     use super::*;
-    use crate::testing::Sim;
     use std::time::Duration;
 
     #[test]
     fn attempts_are_bounded_by_the_burst_the_requests_and_the_time() {
-        let began = Sim::new(0).now();
+        let began = Instant::now();
         let budget = RetryBudget::new(BudgetLimits::WRITE_HEDGES);
         let afforded = |priority, seconds, slowdown| {
             let now = began + Duration::from_secs(seconds);
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn attempts_that_help_never_run_out_whatever_their_size() {
-        let now = Sim::new(0).now();
+        let now = Instant::now();
         let budget = RetryBudget::new(BudgetLimits::WRITE_HEDGES);
         for _ in 0..1_000 {
             assert!(budget.spend(u32::MAX, Priority::Low, now, 1));

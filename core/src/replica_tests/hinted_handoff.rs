@@ -1,14 +1,16 @@
-use super::*;
+//! When hints are delivered and removed.
+
+use super::fixture::{N, cluster, row_of_key, write, write_to_owner};
 use crate::{
+    dispatch::Shared,
+    handoff::hinted::{AWAITED_WALK_PERIOD, Hint, HintWalk, IDLE_WALK_PERIOD},
     ring::Bits,
-    store::Write,
+    store::{Peek, RowKey, Write},
     testing::{Shape, Sim, Spoil, TestCluster},
-    vnode::{
-        fence::Fence,
-        fixture::{N, cluster, row_of_key, write, write_to_owner},
-        lane::batch::hint_key,
-    },
+    vnode::{fence::Fence, lane::batch::hint_key},
 };
+use bytes::Bytes;
+use std::{sync::Arc, time::Duration};
 
 const SLOT: u8 = 1;
 

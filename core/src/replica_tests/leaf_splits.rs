@@ -1,16 +1,20 @@
 //! Splits between simulated owners. The model is the plain difference of their rows.
 
-use super::*;
+use super::placed::{self, DIGESTS_COMPUTED, LEAF, Placed, spread};
 use crate::{
-    anti_entropy::compare::{Part, Source},
-    handoff::transfer::TransferKind,
-    ring::REPLICAS_MAX,
-    testing::{
-        Shape, Sim, TestCluster,
-        placed::{self, DIGESTS_COMPUTED, LEAF, Placed, spread},
+    anti_entropy::{
+        compare::{Part, Source},
+        split::{FANOUT, fetch, serve},
     },
+    handoff::transfer::{Transfer, TransferKind},
+    reply::FailureCode,
+    ring::REPLICAS_MAX,
+    testing::{Shape, Sim, TestCluster},
+    vnode::master::core_message,
 };
 use futures_util::future::join_all;
+use rondel_proto::{frame::Head, id::Position};
+use std::time::Duration;
 
 /// Runs a scenario on two nodes that have rows at `common`, and whose anti-entropy runs only when asked.
 fn simulate(can_split: bool, common: &[u64], scenario: impl AsyncFnOnce(&TestCluster)) {

@@ -1,10 +1,10 @@
 //! Background work on feed marks: the scan that makes a shard ready, and the removal of the marks of ended feeds.
 
-use super::pages::TablePages;
+use super::request::owner::{Owner, drain_lanes, store_failed};
 use crate::{
     dispatch::Shared,
+    maintenance::pages::TablePages,
     reply::{Failure, FailureCode},
-    request::feed::owner::{Owner, drain_lanes, store_failed},
     store::{Admission, RangeQuery, StoreError, TableId, Write},
     vnode::{
         marks::feed_of,
@@ -126,11 +126,9 @@ async fn sweep_shard(shared: &Shared, table: TableId, position: Position) -> Res
 mod tests {
     use crate::{
         feed::FeedDefinition,
-        request::feed::Poll,
-        testing::{
-            Shape, Sim, TestCluster,
-            placed::{self, LEAF, Placed, spread},
-        },
+        feed::Poll,
+        replica_tests::placed::{self, LEAF, Placed, spread},
+        testing::{Shape, Sim, TestCluster},
     };
     use std::time::Duration;
 
