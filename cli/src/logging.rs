@@ -212,17 +212,17 @@ mod tests {
             shown!(
                 filter,
                 [
-                    "rondel_core::anti_entropy::exchange",
-                    "rondel_core::anti_entropy::compare",
-                    "rondel_core::gc::tombstones::answering",
-                    "rondel_core::gc::pruning",
-                    "rondel_core::gc::stale_replica",
-                    "rondel_core::replication::live",
+                    "rondel_replica::anti_entropy::exchange",
+                    "rondel_replica::anti_entropy::compare",
+                    "rondel_replica::gc::tombstones::answering",
+                    "rondel_replica::gc::pruning",
+                    "rondel_replica::gc::stale_replica",
+                    "rondel_replica::replication::live",
                     "rondel_core::maintenance::timers",
-                    "rondel_core::maintenance::reindex",
+                    "rondel_replica::reindex",
                     "rondel_core::maintenance::migrate",
-                    "rondel_core::handoff::hinted",
-                    "rondel_core::handoff::ownership",
+                    "rondel_replica::handoff::hinted",
+                    "rondel_replica::handoff::ownership",
                 ]
             )
         };
@@ -285,8 +285,9 @@ mod tests {
 
     #[test]
     fn the_more_specific_directive_wins_whichever_path_it_names() {
-        let shown =
-            |filter: &str| shown!(filter, ["rondel_core::gc::tombstones", "rondel_core::replication::live"]);
+        let shown = |filter: &str| {
+            shown!(filter, ["rondel_replica::gc::tombstones", "rondel_replica::replication::live"])
+        };
         assert_eq!(shown("rondel_core::handoff::links=info,rondel_core::handoff=debug"), [true, false]);
         assert_eq!(shown("rondel_core::handoff=debug,rondel_core::gc=info"), [false, true]);
         assert_eq!(shown("info,rondel_core::handoff::links::live=debug"), [false, true]);

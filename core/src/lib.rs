@@ -136,71 +136,52 @@
 //! The default feature `riak` adds the messages of Riak's client protocol to [`proto`]. Disable it to compile faster if
 //! you don't need them.
 
-mod anti_entropy;
-mod arrival;
 pub mod backup;
-mod caspaxos;
-pub mod causal;
 #[doc(hidden)]
 pub mod cause;
-mod cluster_time;
-mod dispatch;
 pub mod entity;
 pub mod feed;
-mod gc;
 mod handler;
-mod handoff;
 mod later;
-mod limits;
 // Hidden modules stay public because existing programs import them. The documented modules re-export what builders
 // need.
-#[doc(hidden)]
-pub mod consensus;
 pub mod lease;
-#[doc(hidden)]
-pub mod liveness;
-pub mod local;
 mod maintenance;
-#[doc(hidden)]
-pub mod membership;
-pub mod merge;
-#[doc(hidden)]
-pub mod metrics;
 #[doc(hidden)]
 pub mod mutant;
 pub mod node;
-mod origin;
-mod overload;
-pub mod pipe;
 pub mod prelude;
-#[doc(hidden)]
-pub mod quorum;
 pub mod register;
 #[cfg(test)]
 mod replica_tests;
-mod replication;
-#[doc(hidden)]
-pub mod reply;
-pub mod request;
-pub mod ring;
-pub mod staleness;
-pub mod table;
 pub mod task;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod thread_safe;
-#[doc(hidden)]
-pub mod topology;
 pub mod transaction;
-#[doc(hidden)]
-pub mod transport;
 pub mod vnode;
-mod worker_names;
 
 /// The earlier name of [`consensus`], for programs that use it.
 #[doc(hidden)]
 pub use consensus as sequence;
 pub use node::Cluster;
 pub use rondel_env as env;
+use rondel_membership::cluster_time;
+#[doc(hidden)]
+pub use rondel_membership::{consensus, liveness, membership, topology};
 pub use rondel_proto::{self as proto, Mergeable, entity, message, table, vnode, wire};
+#[doc(hidden)]
+pub use rondel_replica::metrics;
+use rondel_replica::{
+    anti_entropy, dispatch, gc, handoff, origin, overload, reindex, replication, table_pages, thread_safe,
+    worker_names,
+};
+#[doc(inline)]
+pub use rondel_replica::{local, merge, pipe, request, table};
+use rondel_ring::caspaxos;
+#[doc(hidden)]
+pub use rondel_ring::quorum;
+#[doc(inline)]
+pub use rondel_ring::{causal, ring, staleness};
 pub use rondel_store::{self as store, durable};
+#[doc(hidden)]
+pub use rondel_transport::{reply, transport};

@@ -34,18 +34,42 @@ const CORE_ALIASES: &[(&str, &str)] = &[
     ("rondel_core::node::voting", "rondel_core::node::consensus::voting"),
 ];
 
+/// The modules of core that log, and whose code is in one of its layers. These apply after all other aliases.
+const LAYER_ALIASES: &[(&str, &str)] = &[
+    ("rondel_core::anti_entropy", "rondel_replica::anti_entropy"),
+    ("rondel_core::dispatch", "rondel_replica::dispatch"),
+    ("rondel_core::gc", "rondel_replica::gc"),
+    ("rondel_core::handoff", "rondel_replica::handoff"),
+    ("rondel_core::maintenance::reindex", "rondel_replica::reindex"),
+    ("rondel_core::replication", "rondel_replica::replication"),
+    ("rondel_core::request", "rondel_replica::request"),
+    ("rondel_core::table", "rondel_replica::table"),
+    ("rondel_core::transport", "rondel_transport::transport"),
+    ("rondel_core::vnode", "rondel_replica::vnode"),
+];
+
+/// Whether an event with this target comes from core or one of its layers.
+pub(crate) fn is_of_core(target: &str) -> bool {
+    target.starts_with("rondel_core") || LAYER_ALIASES.iter().any(|(_, actual)| target.starts_with(actual))
+}
+
 /// Returns the filter with the directives that core's aliases and `aliases` imply. The filter's own take precedence.
 ///
 /// An alias is a module path that filters may name, with a path at which all or part of that module's code logs. A
 /// directive for the first path, or for any prefix of it, also applies to the second.
 #[must_use]
 pub fn with_aliases(filter: &str, aliases: &[(&str, &str)]) -> String {
+    let filter = expand(filter, CORE_ALIASES.iter().chain(aliases));
+    expand(&filter, LAYER_ALIASES.iter())
+}
+
+fn expand<'a>(filter: &str, aliases: impl Iterator<Item = &'a (&'a str, &'a str)>) -> String {
     // Span fields may be separated by commas.
     let directives = filter.split(',').map(str::trim).filter(|part| !part.contains(['{', '}']));
     let directives = directives.map(|part| part.split_at(part.find(['=', '[']).unwrap_or(0)));
     let directives: Vec<_> = directives.filter(|(target, _)| !target.is_empty()).collect();
     let mut parts = Vec::new();
-    for (alias, actual) in CORE_ALIASES.iter().chain(aliases) {
+    for (alias, actual) in aliases {
         // Without this, an implied directive would override a shorter one that the user wrote for the actual path.
         let is_named = directives.iter().any(|(target, rest)| {
             rest.starts_with('=') && actual.starts_with(target) && !alias.starts_with(target)
@@ -70,7 +94,8 @@ mod tests {
     #[test]
     fn a_directive_for_an_old_path_is_repeated_for_the_new_one() {
         let filter = with_aliases("info,rondel_core::handoff::links=debug", &[]);
-        assert_eq!(filter, "rondel_core::replication=debug,info,rondel_core::handoff::links=debug");
+        assert!(filter.starts_with("rondel_replica::replication=debug,"), "{filter}");
+        assert!(filter.ends_with(",info,rondel_core::handoff::links=debug"), "{filter}");
         assert_eq!(with_aliases("old=trace", &[("old", "new")]), "new=trace,old=trace");
     }
 }

@@ -40,7 +40,7 @@ impl QueuedLines {
             Level::INFO => "",
             _ => "<7>",
         };
-        Self { names_peers: event.target().starts_with("rondel_core"), priority }
+        Self { names_peers: crate::log_filter::is_of_core(event.target()), priority }
     }
 }
 

@@ -3,9 +3,9 @@
 use super::request::owner::{Owner, drain_lanes, store_failed};
 use crate::{
     dispatch::Shared,
-    maintenance::pages::TablePages,
     reply::{Failure, FailureCode},
     store::{Admission, RangeQuery, StoreError, TableId, Write},
+    table_pages::TablePages,
     vnode::{
         marks::feed_of,
         service::{items_table, marks_table},

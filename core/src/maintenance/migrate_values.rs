@@ -2,7 +2,6 @@
 //!
 //! A ballot identifies a register's value, so a replica can't convert its row alone. Each rewrite is a Paxos round.
 
-use super::pages::TablePages;
 use crate::{
     caspaxos::message::MIGRATE,
     dispatch::{Operation, Shared},
@@ -11,6 +10,7 @@ use crate::{
         register::{self, RegisterError, Target},
     },
     store::row::{Body, Row},
+    table_pages::TablePages,
     vnode::{schema::values::ValueSchema, service::items_table},
 };
 use bytes::Bytes;

@@ -2,7 +2,6 @@
 //!
 //! * [`expired`] counts the expired items that are still stored.
 //! * [`migrate`] rewrites rows of earlier schema versions (layouts).
-//! * [`reindex`] builds and verifies secondary index entries.
 //! * [`timers`] sends a key an update when its timer is due.
 
 pub(crate) mod due;
@@ -11,6 +10,4 @@ mod late_expiry;
 pub(crate) mod leases;
 pub(crate) mod migrate;
 pub(crate) mod migrate_values;
-pub(crate) mod pages;
-pub(crate) mod reindex;
 pub(crate) mod timers;

@@ -97,7 +97,7 @@ use crate::{
     request::{Service, Table},
     ring::Occupant,
     table::{Entry, Keyed},
-    thread_safe::thread_safe,
+    thread_safe,
     topology::{Member, Topology},
     vnode::{NodeClock, Vnode, schema::former},
 };

@@ -2,7 +2,7 @@
 
 use super::placed::{self, LEAF, Placed, spread};
 use crate::{
-    maintenance::reindex::{
+    reindex::{
         Indexing,
         suspects::{PORTION_BYTES_MAX, Suspects},
     },

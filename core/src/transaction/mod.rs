@@ -151,7 +151,7 @@ pub(crate) struct TransactionState {
 
 impl TransactionState {
     pub(crate) fn of(shared: &Shared) -> &Self {
-        let resolver: &dyn Any = &*shared.intents;
+        let resolver: &dyn Any = &*shared.registers.intents;
         resolver.downcast_ref().expect("a node resolves intents with its `TransactionState`")
     }
 }

@@ -3,8 +3,8 @@
 use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 use syn::{
-    Error, FnArg, ItemFn, Lifetime, Pat, Receiver, Result, ReturnType, TypeReference, Visibility,
-    parse_quote,
+    Attribute, Error, FnArg, Ident, ItemFn, Lifetime, Pat, Receiver, Result, ReturnType, TypeReference,
+    Visibility, parse_quote,
     visit_mut::{self, VisitMut},
 };
 
@@ -13,7 +13,7 @@ pub(crate) fn expand(function: ItemFn) -> Result<TokenStream> {
     if signature.asyncness.is_none() || signature.generics.type_params().next().is_some() {
         return Err(Error::new_spanned(signature, "#[boxed] needs an async fn without type parameters"));
     }
-    if !matches!(function.vis, Visibility::Public(_)) {
+    if !matches!(function.vis, Visibility::Public(_)) || function.attrs.iter().any(is_doc_hidden) {
         return Ok(returning_a_box(function));
     }
 
@@ -29,6 +29,11 @@ pub(crate) fn expand(function: ItemFn) -> Result<TokenStream> {
         #(#attrs)* #vis #sig { Self::#name(#(#arguments),*).await }
         #inner
     })
+}
+
+/// A hidden function is public only for the other crates of core, so its signature may change.
+fn is_doc_hidden(attribute: &Attribute) -> bool {
+    attribute.path().is_ident("doc") && attribute.parse_args::<Ident>().is_ok_and(|word| word == "hidden")
 }
 
 /// Removes a parameter's `mut`, and returns the expression that passes it on.

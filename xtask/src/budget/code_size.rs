@@ -5,6 +5,10 @@ use crate::test_build::Artifacts;
 use anyhow::ensure;
 use std::{path::Path, process::Command};
 
+/// The crates whose generics and futures count as core's.
+const CORE: [&str; 5] =
+    ["rondel_core", "rondel_membership", "rondel_replica", "rondel_ring", "rondel_transport"];
+
 /// Returns the kilobytes of code in the binary, in each of our libraries, and of core's generics and futures in the other libraries.
 pub(super) fn measure(product: &Artifacts) -> anyhow::Result<Figures> {
     let mut bytes = Figures::from([("binary".into(), CodeSize::of(product.program("rondel")?)?.total)]);
@@ -12,7 +16,7 @@ pub(super) fn measure(product: &Artifacts) -> anyhow::Result<Figures> {
     for (name, file) in product.libraries().filter(|(name, _)| name.starts_with("rondel")) {
         let size = CodeSize::of(file)?;
         bytes.insert(name.to_owned(), size.total);
-        if name != "rondel_core" {
+        if !CORE.contains(&name) {
             *bytes.entry("core_outside_core".into()).or_default() += size.of_core;
         }
     }
@@ -42,7 +46,7 @@ impl CodeSize {
             let Ok(bytes) = u64::from_str_radix(bytes, 16) else { continue };
 
             size.total += bytes;
-            if name.trim_start_matches('<').starts_with("rondel_core::") {
+            if name.trim_start_matches('<').split("::").next().is_some_and(|of| CORE.contains(&of)) {
                 size.of_core += bytes;
             }
         }

@@ -13,6 +13,8 @@ pub(super) struct Library {
     pub(super) name: String,
     /// The path of its items within that crate; `None` if that re-exports them one by one.
     pub(super) path: Option<&'static str>,
+    /// Whether it is a layer of core, whose hidden items are public only for the layers above.
+    pub(super) is_layer: bool,
 }
 
 pub(super) fn published(root: &Path) -> anyhow::Result<Vec<Library>> {
@@ -29,14 +31,17 @@ pub(super) fn published(root: &Path) -> anyhow::Result<Vec<Library>> {
 
         // The first release had the parts of core in one crate.
         let name = package.get("name").and_then(Value::as_str).context("a package has no name")?;
-        let (name, path) = match name.trim_start_matches("rondel-") {
+        let name = name.trim_start_matches("rondel-");
+        let is_layer = ["env", "ring", "membership", "transport", "replica"].contains(&name);
+        let (name, path) = match name {
             "env" => ("core", Some("env::")),
             "store" => ("core", Some("store::")),
             "sim" => ("core", None),
+            _ if is_layer => ("core", Some("")),
             "macros" => ("proto", Some("")),
             name => (name, Some("")),
         };
-        libraries.push(Library { sources: folder.join("src"), name: name.to_owned(), path });
+        libraries.push(Library { sources: folder.join("src"), name: name.to_owned(), path, is_layer });
     }
     Ok(libraries)
 }

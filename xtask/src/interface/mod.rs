@@ -5,10 +5,12 @@
 //! ensures that every `pub` item is reachable from outside its crate.
 
 mod crates;
+mod internal;
 mod renames;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use internal::{InternalItems, Place};
 use quote::ToTokens;
 use renames::Renames;
 use std::{
@@ -42,9 +44,13 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
         Some(other) => other.clone(),
         None => root()?,
     };
-    let lines = listing(&root)?.lines;
+    let listing = listing(&root)?;
+    // The first releases have no lock.
+    let lock = fs::read_to_string(root.join(LOCK)).unwrap_or_default();
+    let released = lock.lines().collect();
+
     println!("{HEADING}");
-    lines.iter().for_each(|line| println!("{line}"));
+    listing.promised(&released).for_each(|line| println!("{line}"));
     Ok(())
 }
 
@@ -67,9 +73,16 @@ struct Listing {
     /// The crate and name of each struct and enum that other crates cannot name.
     private: BTreeSet<(String, String)>,
     renames: Renames,
+    internal: InternalItems,
 }
 
 impl Listing {
+    /// Returns the lines that the next release promises. What a release has promised stays so, even if it is hidden.
+    fn promised(&self, released: &BTreeSet<&str>) -> impl Iterator<Item = &String> {
+        let known: BTreeSet<String> = released.iter().flat_map(|line| self.renames.spellings(line)).collect();
+        self.lines.iter().filter(move |line| known.contains(*line) || !self.internal.contains(line))
+    }
+
     /// Whether `line` is a trait implementation of a private type that no release has exported.
     fn is_internal(&self, line: &str, released: &BTreeSet<&str>) -> bool {
         let Some((of, implementation)) = line.split_once(": impl ") else { return false };
@@ -86,7 +99,7 @@ impl Listing {
         let known: BTreeSet<String> = released.iter().flat_map(|line| self.renames.spellings(line)).collect();
 
         let missing = released.iter().filter(|line| !is_kept(line) && !self.is_internal(line, released));
-        let exhaustive = self.exhaustive.difference(&known);
+        let exhaustive = self.exhaustive.difference(&known).filter(|line| !self.internal.contains(line));
         let missing =
             missing.map(|line| format!("programs that were written against a release need `{line}`"));
         let exhaustive = exhaustive.map(|line| {
@@ -103,7 +116,12 @@ impl Listing {
 fn listing(root: &Path) -> anyhow::Result<Listing> {
     let mut listing = Listing::default();
     for library in crates::published(root)? {
-        let mut of_crate = Lines { of: &library.name, listing: &mut listing };
+        let mut of_crate = Lines {
+            of: &library.name,
+            is_layer: library.is_layer,
+            listing: &mut listing,
+            place: Place::Shown,
+        };
         read(&library.sources.join("lib.rs"), &library.sources, library.path, &mut of_crate)?;
     }
     ensure!(!listing.lines.is_empty(), "{} has no crates", root.display());
@@ -112,12 +130,25 @@ fn listing(root: &Path) -> anyhow::Result<Listing> {
 
 struct Lines<'a> {
     of: &'a str,
+    is_layer: bool,
+    place: Place,
     listing: &'a mut Listing,
 }
 
 impl Lines<'_> {
     fn add(&mut self, what: &str) {
-        self.listing.lines.insert(format!("{}: {what}", self.of));
+        self.add_at(self.place, what);
+    }
+
+    /// Adds a field or an associated item.
+    fn add_member(&mut self, attributes: &[Attribute], what: &str) {
+        self.add_at(self.place.of_item(attributes), what);
+    }
+
+    fn add_at(&mut self, place: Place, what: &str) {
+        let line = format!("{}: {what}", self.of);
+        self.listing.internal.record(&line, self.is_layer.then_some(place));
+        self.listing.lines.insert(line);
     }
 
     fn mark_exhaustive(&mut self, what: &str) {
@@ -135,6 +166,8 @@ fn read(path: &Path, modules: &Path, public: Option<&str>, lines: &mut Lines<'_>
 fn items(items: &[Item], modules: &Path, public: Option<&str>, lines: &mut Lines<'_>) -> anyhow::Result<()> {
     for item in items {
         lines.listing.renames.record(item);
+        let outer = lines.place;
+        lines.place = outer.within(item);
         match item {
             Item::Mod(module) if !is_of_tests(&module.attrs) => {
                 let name = module.ident.to_string();
@@ -159,6 +192,7 @@ fn items(items: &[Item], modules: &Path, public: Option<&str>, lines: &mut Lines
             }
             other => of_item(other, public, lines),
         }
+        lines.place = outer;
     }
     Ok(())
 }
@@ -178,6 +212,7 @@ fn names(tree: &UseTree, found: &mut impl FnMut(String)) {
 }
 
 fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
+    let is_layer = lines.is_layer;
     let mut named = |kind: &str, name: &syn::Ident, text: String| {
         if let Some(public) = public {
             lines.add(&format!("use {public}{name}"));
@@ -196,7 +231,9 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
         }
         Item::Fn(item) if is_public(&item.vis) => named("fn", &item.sig.ident, signature(&item.sig)),
         Item::Struct(item) if is_public(&item.vis) => {
-            let hidden = item.fields.iter().any(|field| !is_public(&field.vis));
+            let is_internal =
+                |field: &syn::Field| is_layer && Place::Shown.of_item(&field.attrs) == Place::Hidden;
+            let hidden = item.fields.iter().any(|field| !is_public(&field.vis) || is_internal(field));
             let open = hidden || is_open(&item.attrs);
             named("struct", &item.ident, if open { String::new() } else { fields(&item.fields) });
             let holds_options = OPTION_SUFFIXES.iter().any(|suffix| item.ident.to_string().ends_with(suffix));
@@ -207,7 +244,10 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
                 for (name, field) in item.fields.members().zip(&item.fields) {
                     if is_public(&field.vis) {
                         let name = name.to_token_stream();
-                        lines.add(&format!("field {}.{name}: {}", item.ident, text(&field.ty)));
+                        lines.add_member(
+                            &field.attrs,
+                            &format!("field {}.{name}: {}", item.ident, text(&field.ty)),
+                        );
                     }
                 }
             }
@@ -257,7 +297,10 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
             for member in &item.items {
                 match member {
                     ImplItem::Fn(method) if is_public(&method.vis) => {
-                        lines.add(&format!("fn {of}::{}{}", method.sig.ident, signature(&method.sig)));
+                        lines.add_member(
+                            &method.attrs,
+                            &format!("fn {of}::{}{}", method.sig.ident, signature(&method.sig)),
+                        );
                     }
                     ImplItem::Macro(table) => {
                         for sig in declared_methods(&table.mac) {
@@ -265,7 +308,10 @@ fn of_item(item: &Item, public: Option<&str>, lines: &mut Lines<'_>) {
                         }
                     }
                     ImplItem::Const(constant) if is_public(&constant.vis) => {
-                        lines.add(&format!("const {of}::{}: {}", constant.ident, text(&constant.ty)));
+                        lines.add_member(
+                            &constant.attrs,
+                            &format!("const {of}::{}: {}", constant.ident, text(&constant.ty)),
+                        );
                     }
                     _ => {}
                 }
@@ -418,6 +464,30 @@ mod tests {
             assert!(!is_compatible(alias));
             assert!(!is_compatible(&format!("pub mod elsewhere {{ {alias} }} {methods}")));
         }
+    }
+
+    #[test]
+    fn what_a_layer_hides_is_not_promised_unless_core_exports_it_or_has_released_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let layer = "pub struct Ring; impl Ring { pub fn size() {} #[doc(hidden)] pub fn arcs() {} }
+            #[doc(hidden)] pub mod claim { pub enum Move { A } pub fn plan() {} pub struct Zone; pub fn old() {} }
+            impl claim::Move { pub fn undo() {} }";
+        for (name, source) in [("core", "pub use claim::Zone;"), ("ring", layer)] {
+            let package = folder.path().join(name);
+            fs::create_dir_all(package.join("src")).unwrap();
+            fs::write(package.join("src/lib.rs"), source).unwrap();
+            fs::write(package.join("Cargo.toml"), format!("package.name = 'rondel-{name}'")).unwrap();
+        }
+        fs::write(folder.path().join("Cargo.toml"), "workspace.members = ['core', 'ring']").unwrap();
+
+        let listing = listing(folder.path()).unwrap();
+        let released = BTreeSet::from(["core: fn old()"]);
+        let promised: Vec<&str> = listing.promised(&released).map(|line| &line["core: ".len()..]).collect();
+        assert_eq!(
+            promised,
+            ["fn Ring::size()", "fn old()", "struct Ring", "struct Zone", "use Ring", "use Zone"]
+        );
+        assert_eq!(listing.violations(&released), [""; 0]);
     }
 
     #[test]

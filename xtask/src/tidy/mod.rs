@@ -3,6 +3,7 @@
 //! Each rule is a function from parsed sources to findings, so that a fixture can make it fail. The numbers I1, I2
 //! and I6 are those of ARCHITECTURE.md.
 
+mod layers;
 mod links;
 mod manifests;
 mod metrics;
@@ -66,13 +67,20 @@ pub(crate) fn run() -> anyhow::Result<()> {
         checked += 1;
     }
     let of_tests = sources.iter().flat_map(Source::test_modules).collect::<BTreeSet<_>>();
+    // The submodules of a test module are tests too.
+    let test_folders: Vec<&Path> =
+        of_tests.iter().filter(|file| file.ends_with("mod.rs")).filter_map(|file| file.parent()).collect();
     for source in &mut sources {
-        if of_tests.contains(&source.path) {
+        if of_tests.contains(&source.path)
+            || test_folders.iter().any(|folder| source.path.starts_with(folder))
+        {
             source.set_test();
         }
         findings.extend(rules::check(source));
+        findings.extend(layers::check_order(source));
         findings.extend(mutants::check_source(source));
     }
+    findings.extend(layers::check_sizes(&sources));
     findings.extend(metrics::check(&sources, &read(&root.join(metrics::PAGE))?));
     findings.extend(packages::check(&root, &sources)?);
     findings.extend(versions::check(&root, env!("CARGO_PKG_VERSION"))?);

@@ -11,16 +11,16 @@ const LINES_MAX: usize = 700;
 
 /// The pure modules (I1): they take time and randomness as arguments, and do no I/O.
 const PURE: [&str; 14] = [
-    "core/src/caspaxos",
-    "core/src/ring",
-    "core/src/causal",
-    "core/src/cluster_time",
-    "core/src/quorum",
-    "core/src/consensus",
-    "core/src/staleness",
-    "core/src/liveness",
-    "core/src/membership/gossip.rs",
-    "core/src/membership/gossip",
+    "core/ring/src/caspaxos",
+    "core/ring/src/ring",
+    "core/ring/src/causal",
+    "core/membership/src/cluster_time",
+    "core/ring/src/quorum",
+    "core/membership/src/consensus",
+    "core/ring/src/staleness",
+    "core/membership/src/liveness",
+    "core/membership/src/membership/gossip.rs",
+    "core/membership/src/membership/gossip",
     "dynamodb/model/src",
     "kv/search/fulltext/src",
     "proto/src",
@@ -44,24 +44,28 @@ const IMPURE: [&[&str]; 13] = [
     &["async"],
 ];
 
-/// The layers of core, lowest first. A module uses no module of a higher layer (I9).
-const LAYERS: [&[&str]; 5] = [
-    &["vnode"],
-    &["dispatch"],
-    &["request"],
-    &["handoff", "anti_entropy", "gc", "replication", "maintenance"],
-    &["node"],
-];
-
 /// Where I2 holds: core, and the crates that it consists of.
-const CORE: [&str; 4] = ["core/src", "core/env/src", "core/sim/src", "core/store/src"];
+const CORE: [&str; 8] = [
+    "core/src",
+    "core/ring/src",
+    "core/membership/src",
+    "core/transport/src",
+    "core/replica/src",
+    "core/env/src",
+    "core/sim/src",
+    "core/store/src",
+];
 
 /// Application terms that core must not use. A name that contains one violates I2.
 const APPLICATION_NOUNS: [&str; 6] = ["bucket", "crdt", "riak", "vclock", "rondel_kv", "rondel_dt"];
 
 /// Where I6 holds. (The simulator is run by tests, and tells their reader the seed.)
-const LIBRARIES: [&str; 22] = [
+const LIBRARIES: [&str; 26] = [
     "core/src",
+    "core/ring/src",
+    "core/membership/src",
+    "core/transport/src",
+    "core/replica/src",
     "core/env/src",
     "core/store/src",
     "core/buckets/src",
@@ -102,8 +106,12 @@ const PROCESS_WIDE: [&[&str]; 12] = [
 ];
 
 /// The code that runs in the simulator's seeds.
-const SIMULATED: [&str; 12] = [
+const SIMULATED: [&str; 16] = [
     "core/src",
+    "core/ring/src",
+    "core/membership/src",
+    "core/transport/src",
+    "core/replica/src",
     "core/sim/src",
     "core/store/src",
     "core/buckets/src",
@@ -131,7 +139,6 @@ pub(super) fn check(source: &Source) -> Vec<Finding> {
     let rules = [
         pure_modules,
         core_knows_no_application,
-        modules_stand_in_order,
         only_the_binary_is_a_process,
         seeds_replay,
         finished,
@@ -176,21 +183,6 @@ fn core_knows_no_application(source: &Source) -> Vec<Finding> {
     names
         .map(|word| finding(source, word.line, format!("I2: core names `{}`, a noun of kv or dt", word.text)))
         .collect()
-}
-
-fn modules_stand_in_order(source: &Source) -> Vec<Finding> {
-    let contains_source = |module: &&&str| source.is_within(&format!("core/src/{module}"));
-    let own = LAYERS
-        .iter()
-        .enumerate()
-        .find_map(|(layer, modules)| Some((layer, modules.iter().find(contains_source)?)));
-    let Some((layer, own)) = own else { return Vec::new() };
-    let uses = |module: &str| source.lines_with(&[module, "::"]).collect::<Vec<_>>();
-    let complain = |line: usize, module: &str| {
-        finding(source, line, format!("I9: `{own}` is in a layer below `{module}`, and must not use it"))
-    };
-    let higher = LAYERS[layer + 1..].iter().copied().flatten();
-    higher.flat_map(|module| uses(module).into_iter().map(move |line| complain(line, module))).collect()
 }
 
 fn only_the_binary_is_a_process(source: &Source) -> Vec<Finding> {
@@ -267,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_pure_module_that_reads_the_clock_is_found() {
-        let found = complaints("core/src/ring/claim.rs", "fn f() {\n    std::time::Instant::now();\n}\n");
+        let found =
+            complaints("core/ring/src/ring/claim.rs", "fn f() {\n    std::time::Instant::now();\n}\n");
         assert_eq!(found.len(), 1);
         assert!(found[0].starts_with("3: I1") && found[0].contains("`Instant::now`"), "{found:?}");
     }
@@ -275,19 +268,26 @@ mod tests {
     #[test]
     fn a_pure_module_that_uses_a_runtime_is_found() {
         for text in ["use tokio::sync::mpsc;\n", "use quinn::Endpoint;\n", "use std::thread::sleep;\n"] {
-            assert_eq!(complaints("core/src/liveness/mod.rs", text).len(), 1, "{text}");
+            assert_eq!(complaints("core/membership/src/liveness/mod.rs", text).len(), 1, "{text}");
         }
-        assert_eq!(complaints("core/src/quorum/tally.rs", "fn f() -> u64 { fastrand::u64(..) }\n").len(), 1);
+        assert_eq!(
+            complaints("core/ring/src/quorum/tally.rs", "fn f() -> u64 { fastrand::u64(..) }\n").len(),
+            1
+        );
     }
 
     #[test]
     fn a_driver_may_use_a_runtime_and_a_pure_module_may_take_time_as_an_argument() {
         assert!(
-            complaints("core/src/transport/quic.rs", "use quinn::Endpoint;\nuse tokio::sync::mpsc;\n")
-                .is_empty()
+            complaints(
+                "core/transport/src/transport/quic.rs",
+                "use quinn::Endpoint;\nuse tokio::sync::mpsc;\n"
+            )
+            .is_empty()
         );
         assert!(
-            complaints("core/src/ring/mod.rs", "use std::time::Instant;\nfn f(now: Instant) {}\n").is_empty()
+            complaints("core/ring/src/ring/mod.rs", "use std::time::Instant;\nfn f(now: Instant) {}\n")
+                .is_empty()
         );
     }
 
@@ -296,21 +296,14 @@ mod tests {
         for text in
             ["struct BucketType;\n", "fn f(vclock: u8) {}\n", "use rondel_kv::Client;\n", "mod crdt;\n"]
         {
-            assert_eq!(complaints("core/src/table/mod.rs", text).len(), 1, "{text}");
+            assert_eq!(complaints("core/replica/src/table/mod.rs", text).len(), 1, "{text}");
         }
         assert_eq!(complaints("core/sim/src/net.rs", "struct Bucket;\n").len(), 1);
-        assert!(complaints("core/src/table/mod.rs", "// As Riak's bucket does.\nstruct Table;\n").is_empty());
+        assert!(
+            complaints("core/replica/src/table/mod.rs", "// As Riak's bucket does.\nstruct Table;\n")
+                .is_empty()
+        );
         assert!(complaints("kv/src/bucket.rs", "struct Bucket;\n").is_empty());
-    }
-
-    #[test]
-    fn a_module_that_uses_one_above_it_is_found() {
-        let found = complaints("core/src/request/read.rs", "use crate::{env::Env, node::Shared};\n");
-        assert!(matches!(&found[..], [one] if one.contains("I9") && one.contains("`node`")), "{found:?}");
-        assert_eq!(complaints("core/src/request/read.rs", "use crate::gc::tombstones;\n").len(), 1);
-        assert!(complaints("core/src/gc/mod.rs", "use crate::replication::Links;\n").is_empty());
-        assert!(complaints("core/src/node/mod.rs", "use crate::request::Service;\n").is_empty());
-        assert!(complaints("core/src/ring/mod.rs", "use crate::node::Shared;\n").is_empty());
     }
 
     #[test]
@@ -372,7 +365,7 @@ mod tests {
 
     #[test]
     fn a_file_of_tests_is_held_to_the_rules_of_form_alone() {
-        let path = "core/src/ring/tests.rs";
+        let path = "core/ring/src/ring/tests.rs";
         let source = |text| Source::parse(path.into(), text).unwrap();
         assert!(check(&source("use tokio::test;\nfn bucket() { todo!() }\n")).is_empty());
         assert_eq!(check(&source("#[allow(dead_code)]\nfn f() {}\n")).len(), 1);

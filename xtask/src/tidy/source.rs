@@ -210,8 +210,8 @@ mod tests {
             let source = Source::parse(path.into(), "#[cfg(test)]\nmod model;\nmod other;\n").unwrap();
             source.test_modules().collect::<Vec<_>>()
         };
-        assert_eq!(files("core/src/ring/mod.rs")[0], Path::new("core/src/ring/model.rs"));
-        assert_eq!(files("core/src/ring.rs")[1], Path::new("core/src/ring/model/mod.rs"));
+        assert_eq!(files("core/ring/src/ring/mod.rs")[0], Path::new("core/ring/src/ring/model.rs"));
+        assert_eq!(files("core/ring/src/ring.rs")[1], Path::new("core/ring/src/ring/model/mod.rs"));
     }
 
     #[test]

@@ -5,9 +5,9 @@ use crate::{
     consensus::DecidedState,
     durable::Durable,
     env::Env,
-    maintenance::reindex,
     membership::{DataDir, DataDirError},
     node::StartError,
+    reindex,
     store::{OpenError, RangeQuery, Slice, Store, StoreError},
     vnode::{
         BoxError, ErasedService, Storage,

@@ -460,8 +460,7 @@ impl Builder {
             routing: RoutingState::new(topology, steps, ahead),
             anti_entropy: AntiEntropyState::new(config.exchange_every),
             gc: GcState::new(config.reap_after, uptime),
-            registers: RegisterState::new(data.incarnation().0),
-            intents: Box::<TransactionState>::default(),
+            registers: RegisterState::new(data.incarnation().0, Box::<TransactionState>::default()),
             stages: Stages::new(JobThreads::new(&env, config.lanes / 2)),
         };
         let mut gossip = Gossip::new(me.node, facts)?;

@@ -9,7 +9,7 @@ use crate::{
     consensus::{
         AnyDelta, Change, ChangeId, DecidedState, Delta, FORMAT_OF_FINALIZE, Member, MemberStatus, Stage,
         Step, StepKind, TakePlace, Wish,
-        state_tests::{genesis, member},
+        fixtures::{genesis, member},
     },
     membership::planning,
     node::{ReplicaFault, availability::policy::StoredPolicy},

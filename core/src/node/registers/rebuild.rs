@@ -6,8 +6,8 @@
 use crate::{
     consensus::{Change, RaiseVersions},
     handoff::registers,
-    maintenance::reindex,
     node::{ChangeError, Node},
+    reindex,
     ring::{Partition, Phase},
     store::RowKey,
     topology::Topology,

@@ -1,0 +1,10 @@
+//! Anti-entropy: finds and repairs differences between the owners of a partition [Dynamo §4.7].
+//!
+//! It runs continuously, and catches whatever hinted handoff and read repair have missed. [`exchange`] compares hash
+//! trees to find the ranges that differ, and [`split`] narrows the large ones. [`compare`] compares the rows of a range;
+//! handoff and garbage collection use it too.
+
+pub mod compare;
+pub mod exchange;
+pub mod roots;
+pub mod split;

@@ -1,0 +1,391 @@
+//! Hinted handoff: a hint names a slot, and its item goes to the slot's current occupant (docs/internals/hinted-handoff.md).
+//!
+//! A hint is removed only after its item is durable on the slot's whole write set, and only if the hint row still has
+//! the value that was read before the item was. The local replica of the item is removed separately: see [`strays`].
+//!
+//! Walks over the hints run at startup, when a peer comes up, and periodically while any are left. A walk delivers to
+//! each node independently, in batches: see [`batch`].
+
+pub mod batch;
+mod strays;
+
+pub(super) use strays::look_again;
+
+use super::refill::slice::{self, SliceRange};
+use crate::{
+    anti_entropy::compare::Source,
+    dispatch::{Outgoing, Reach, Shared},
+    quorum::{Quorum, ReadRule},
+    reply::ReplyTo,
+    request::read::{self, ReadSpec},
+    ring::{Occupant, Partition},
+    store::{
+        Peek, RangeQuery, RowKey, Store, StoreError, TableId,
+        row::{Body, Row},
+    },
+    topology::Topology,
+    vnode::{
+        Digest, SlotOf,
+        master::{HintRemoval, absorb_body, core_message},
+        service::{hints_table, items_table},
+    },
+    worker_names,
+};
+use bytes::Bytes;
+use futures_util::future::select;
+use rondel_proto::{
+    frame::{Head, flags},
+    id::Position,
+};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+
+/// Pause between walks while hints or stray replicas are left.
+const WALK_PERIOD: Duration = Duration::from_secs(5);
+/// Pause between walks while requests wait. Without it, queries would flood an owner that refuses its hints.
+pub const AWAITED_WALK_PERIOD: Duration = Duration::from_secs(1);
+/// Pause between walks when no hints are known. These walks only catch unnoticed leftovers.
+pub const IDLE_WALK_PERIOD: Duration = Duration::from_secs(60);
+const SLICE_ROWS_MAX: usize = 256;
+const SLICE_BYTES_MAX: usize = 1 << 20;
+/// Concurrent deliveries of single hints.
+const DELIVERIES_MAX: usize = 32;
+/// Timeout for one delivery.
+const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
+
+/// The slowest delivery that is worth completing. A timeout would only send the same bytes again.
+const DELIVERY_BYTES_PER_S_MIN: u64 = 20 << 10;
+
+fn delivery_timeout(body: &[u8]) -> Duration {
+    DELIVERY_DEADLINE + Duration::from_secs(body.len() as u64 / DELIVERY_BYTES_PER_S_MIN)
+}
+
+/// Runs hinted handoff for the lifetime of the node.
+pub async fn run(shared: Arc<Shared>) {
+    loop {
+        let left = match shared.topology() {
+            Some(topology) => walk(&shared, &topology).await,
+            None => true,
+        };
+        rest(&shared, left).await;
+    }
+}
+
+/// Waits until the next walk is due. It also polls for new hints: a slow node gets hints without ever being marked
+/// down, so it never triggers a walk by coming up.
+async fn rest(shared: &Arc<Shared>, left: bool) {
+    let idle_until = shared.env.now() + if left { WALK_PERIOD } else { IDLE_WALK_PERIOD };
+    let earliest = shared.env.now() + AWAITED_WALK_PERIOD;
+    let mut awaited = pin!(async {
+        shared.handoff.hints_awaited.notified().await;
+        shared.env.sleep_until(earliest).await;
+    });
+
+    loop {
+        let due = pin!(shared.handoff.hints_due.notified());
+        let woken = shared.env.timeout(WALK_PERIOD, select(due, &mut awaited)).await.is_ok();
+        if woken || !shared.handoff.hints.is_empty() || shared.env.now() >= idle_until {
+            return;
+        }
+    }
+}
+
+/// Counts the stored hints before this node reports them to peers. Retries until the store responds.
+pub async fn count(shared: &Arc<Shared>, topology: &Arc<Topology>) {
+    loop {
+        let mut left = BTreeMap::new();
+        let mut counted = true;
+        for service in shared.master.in_use(topology) {
+            let walk = HintWalk { shared: shared.clone(), topology: topology.clone(), service };
+            counted &= walk.count(&mut left).await.is_ok();
+        }
+        if counted {
+            // Hints written from now on are added, even if this scan has already counted them.
+            left.into_iter().for_each(|(slot, left)| shared.handoff.hints.found(slot, left));
+            return;
+        }
+        shared.env.sleep(WALK_PERIOD).await;
+    }
+}
+
+/// Delivers all deliverable hints and removes stray replicas. Returns whether hints or postponed scans are left.
+pub(crate) async fn walk(shared: &Arc<Shared>, topology: &Arc<Topology>) -> bool {
+    let walked = async {
+        batch::deliver_all(shared).await?;
+        let mut is_complete = true;
+        for service in shared.master.in_use(topology) {
+            let walk = HintWalk { shared: shared.clone(), topology: topology.clone(), service };
+            is_complete &= walk.strays().await?;
+        }
+        Ok::<_, StoreError>(is_complete)
+    };
+    let outcome = walked.await;
+
+    // A node that is out of service has already reported the cause.
+    if shared.withdrawn().is_none() {
+        shared.env.worker(worker_names::HINTED_HANDOFF).report(&outcome);
+    }
+    !outcome.unwrap_or(false) || !shared.handoff.hints.is_empty()
+}
+
+pub struct HintWalk {
+    pub shared: Arc<Shared>,
+    pub topology: Arc<Topology>,
+    pub service: usize,
+}
+
+/// A cursor that reads a table in slices.
+struct Rows<'a> {
+    store: &'a dyn Store,
+    /// The query for the next slice; `None` at the end.
+    query: Option<RangeQuery>,
+}
+
+impl Rows<'_> {
+    /// Sets the size of the following slices.
+    fn by(&mut self, rows_max: usize, bytes_max: usize) {
+        self.query = self.query.take().map(|query| RangeQuery { rows_max, bytes_max, ..query });
+    }
+
+    async fn next(&mut self) -> Result<Option<Vec<(RowKey, Bytes)>>, StoreError> {
+        let Some(query) = self.query.take() else { return Ok(None) };
+        let slice = self.store.range(query.clone()).await?;
+        if let Some((at, _)) = slice.rows.last().filter(|_| !slice.end) {
+            self.query = Some(RangeQuery { after: Some((at.position, at.key.clone())), ..query });
+        }
+        Ok(Some(slice.rows))
+    }
+}
+
+/// A hint row, with the value that it had when it was read.
+pub struct Hint {
+    pub row: RowKey,
+    pub value: Bytes,
+    pub slot: u8,
+    pub item: RowKey,
+}
+
+/// A local replica, decoded for delivery.
+pub struct Copy {
+    pub n: u8,
+    item: Bytes,
+    digest: Digest,
+}
+
+/// Why no replica of a hinted item was found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NoCopy {
+    /// Every node that was asked has answered, and has no such item.
+    Absent,
+    /// A node could not be asked, or can't read its replica.
+    Unavailable,
+}
+
+impl HintWalk {
+    async fn count(&self, left: &mut BTreeMap<SlotOf, u64>) -> Result<(), StoreError> {
+        let mut rows = self.rows_of(hints_table(self.code()), Position(0), Position(u64::MAX));
+        while let Some(slice) = rows.next().await? {
+            for hint in slice.into_iter().filter_map(|(row, value)| self.hint(row, value)) {
+                let partition = self.topology.partition(hint.item.position);
+                *left.entry((partition, hint.slot)).or_default() += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn hint(&self, row: RowKey, value: Bytes) -> Option<Hint> {
+        let (&slot, _) = row.key.split_first()?;
+        let item =
+            RowKey { table: items_table(self.code()), position: row.position, key: row.key.slice(1..) };
+        Some(Hint { row, value, slot, item })
+    }
+
+    /// Delivers one hinted item to its slot. Returns the slot, and whether the hint was removed.
+    async fn deliver(&self, reach: &Reach, hint: Hint) -> (SlotOf, bool) {
+        let partition = self.topology.partition(hint.item.position);
+        let slot_of = (partition, hint.slot);
+        let Some(targets) = self.reachable_targets(reach, partition, hint.slot) else {
+            return (slot_of, false);
+        };
+        // The hint was read before the item, so any later hinted write changes the hint row.
+        let copy = match self.copy(&hint.item, hint.slot).await {
+            Ok(copy) => copy,
+            // Nothing is left to deliver, and the hint would keep its slot stale for ever.
+            Err(NoCopy::Absent) => return (slot_of, self.remove_hint(partition, hint).await),
+            Err(NoCopy::Unavailable) => return (slot_of, false),
+        };
+        for target in targets {
+            if self.push(partition, target, &hint.item, &copy).await.is_none() {
+                return (slot_of, false);
+            }
+        }
+        if self.mark_stray(partition, &hint.item, &copy).is_err() {
+            return (slot_of, false);
+        }
+        (slot_of, self.remove_hint(partition, hint).await)
+    }
+
+    /// Returns the other nodes that must receive a slot's hinted items, or `None` if one of them is down.
+    fn reachable_targets(&self, reach: &Reach, partition: Partition, slot: u8) -> Option<Vec<Occupant>> {
+        let entry = self.topology.slots(partition).slots.get(usize::from(slot))?;
+        let targets: Vec<Occupant> =
+            entry.write_set().filter(|member| *member != self.topology.me()).collect();
+        targets.iter().all(|target| reach.up(target.node)).then_some(targets)
+    }
+
+    pub async fn remove_hint(&self, partition: Partition, hint: Hint) -> bool {
+        let (reply, answer) = ReplyTo::channel();
+        self.shared.master.remove_hint(HintRemoval {
+            service: self.service,
+            partition,
+            at: hint.row,
+            expected: hint.value,
+            deadline: self.shared.env.now() + DELIVERY_DEADLINE,
+            reply,
+        });
+        let removed = answer.was_done().await;
+        if removed {
+            self.shared.metrics.hints_delivered.increment(1);
+        }
+        removed
+    }
+
+    /// Sends an item to an occupant. Returns the digest of what the occupant then holds durably.
+    async fn push(&self, partition: Partition, to: Occupant, at: &RowKey, copy: &Copy) -> Option<Digest> {
+        let body = absorb_body(copy.n, &copy.item);
+        let slots = self.topology.slots(partition);
+        let head = Head {
+            flags: flags::REPAIR | flags::KNOWN,
+            slots: slots.written_slots(to, usize::from(self.topology.replicas())),
+            ver: slots.ver,
+            position: at.position,
+            ..self.shared.head(self.service, core_message::ABSORB)
+        };
+        let deadline = self.shared.env.now() + delivery_timeout(&body);
+        let outgoing = Outgoing { head, key: at.key.clone(), body, deadline };
+        let answer = self.shared.ask_bulk(to.node, self.service, outgoing).await.ok()?;
+        let digest = answer.first_chunk()?;
+        Some(Digest(u64::from_le_bytes(*digest)))
+    }
+
+    async fn copy(&self, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+        let row = self.row(at).await.map_err(|_| NoCopy::Unavailable)?;
+        // A hint that is newer than its item can survive the loss of the item's data file.
+        let Some(bytes) = row else { return self.copy_of_an_owner(at, slot).await };
+
+        let copy = match self.decode(at, &bytes) {
+            Some(copy) => Some(copy),
+            // An intact row may hold a write that no other replica has, so its hint waits for a program that can read it.
+            None if Row::decode(at, &bytes).is_ok_and(|row| matches!(row.body, Body::Item(_)))
+                && self.shared.master.services[self.service].layouts.earlier_shapes().next().is_some() =>
+            {
+                None
+            }
+            None => self.copy_of_others(at, &bytes).await,
+        };
+        copy.ok_or(NoCopy::Unavailable)
+    }
+
+    /// Reads a local row.
+    async fn row(&self, at: &RowKey) -> Result<Option<Bytes>, StoreError> {
+        match self.store().peek(at) {
+            Peek::Known(bytes) => Ok(bytes),
+            Peek::Unknown => Ok(self.store().read(vec![at.clone()]).await?.pop().flatten()),
+        }
+    }
+
+    /// Fetches an item that belongs in `slot`, with its n_val, from another owner.
+    async fn copy_of_an_owner(&self, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+        let partition = self.topology.partition(at.position);
+        let owners = self.topology.slots(partition).slots.iter().flat_map(|entry| entry.write_set());
+        let mut cause = NoCopy::Absent;
+        for owner in owners.filter(|owner| *owner != self.topology.me()) {
+            match self.copy_on(owner, at, slot).await {
+                Ok(copy) => return Ok(copy),
+                Err(NoCopy::Absent) => {}
+                Err(NoCopy::Unavailable) => cause = NoCopy::Unavailable,
+            }
+        }
+        Err(cause)
+    }
+
+    async fn copy_on(&self, owner: Occupant, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+        let service = self.service;
+        let partition = self.topology.partition(at.position);
+        let source = Source::owner(&self.topology, partition, owner);
+        let wanted = SliceRange { service, partition, first: at.position, last: at.position, slot };
+
+        // The keys of a group share a position, and may fill many slices.
+        let mut after = None;
+        loop {
+            let slice = slice::ask(&self.shared, &self.topology, source, wanted, after.as_ref()).await;
+            let slice = slice.map_err(|_| NoCopy::Unavailable)?;
+            if let Some(found) = slice.copies.into_iter().find(|copy| copy.key == at.key) {
+                let digest = (self.shared.master.services[service].digest)(&at.key, &found.item);
+                let digest = digest.map_err(|_| NoCopy::Unavailable)?;
+                return Ok(Copy { n: found.n, item: found.item, digest });
+            }
+            if slice.lost.iter().flatten().any(|keys| keys.contains(at)) {
+                return Err(NoCopy::Unavailable);
+            }
+
+            after = slice.next.filter(|(_, key)| *key < at.key);
+            if after.is_none() {
+                return Err(NoCopy::Absent);
+            }
+        }
+    }
+
+    /// Reads a locally corrupt item from the other replicas; otherwise its hint could never be delivered. If this node
+    /// is an owner, the read also repairs its row.
+    pub async fn copy_of_others(&self, at: &RowKey, unreadable: &Bytes) -> Option<Copy> {
+        let replicas = self.topology.replicas();
+        // Too large an n_val would send the item to nodes that do not own it. The n_val in the corrupt row is better
+        // than none.
+        let said = || Row::decode_sound(unreadable).ok().map(|row| row.n_val);
+        let of_owner = self.copy_of_an_owner(at, 0).await.ok().map(|copy| copy.n);
+        let n = of_owner.or_else(said).filter(|n| (1..=replicas).contains(n)).unwrap_or(replicas);
+        let spec = ReadSpec {
+            service: self.service,
+            at: at.clone(),
+            quorum: Quorum::majority(n),
+            rule: ReadRule { notfound_ok: true, basic_quorum: false },
+            deadline: self.shared.env.now() + DELIVERY_DEADLINE,
+        };
+        let found = read::read(&self.shared, &self.topology, spec).await.ok()?;
+        let item = found.item.filter(|_| found.service == self.service)?;
+        let digest = (self.shared.master.services[self.service].digest)(&at.key, &item).ok()?;
+        Some(Copy { n, item, digest })
+    }
+
+    fn decode(&self, at: &RowKey, bytes: &Bytes) -> Option<Copy> {
+        match self.shared.master.services[self.service].row(at, bytes, false) {
+            Ok(Row { n_val, body: Body::Item(item), .. }) => {
+                let digest = (self.shared.master.services[self.service].digest)(&at.key, &item).ok()?;
+                Some(Copy { n: n_val, item, digest })
+            }
+            Ok(_) => None,
+            Err(error) => {
+                tracing::warn!(row = ?at, %error, "cannot read a hinted row");
+                None
+            }
+        }
+    }
+
+    fn rows_of(&self, table: TableId, first: Position, last: Position) -> Rows<'_> {
+        let (rows_max, bytes_max) = (SLICE_ROWS_MAX, SLICE_BYTES_MAX);
+        let query = RangeQuery { table, first, last, after: None, rows_max, bytes_max };
+        Rows { store: &**self.store(), query: Some(query) }
+    }
+
+    pub fn store(&self) -> &Arc<dyn Store> {
+        self.shared.store(self.shared.master.services[self.service].storage)
+    }
+
+    fn reach(&self) -> Reach {
+        self.shared.reach_to_hand_over(self.code())
+    }
+
+    fn code(&self) -> u32 {
+        self.shared.master.services[self.service].code
+    }
+}

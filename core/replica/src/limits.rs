@@ -1,0 +1,10 @@
+//! The limits and defaults that both the sender and the receiver of a request need.
+
+use std::time::Duration;
+
+/// The maximum deadline of a request. A coordinator deduplicates requests for twice as long.
+pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
+/// The maximum size of a message or item, in bytes.
+pub const ITEM_BYTES_MAX: usize = 48 << 20;
+/// The default replication factor.
+pub const N_DEFAULT: u8 = 3;

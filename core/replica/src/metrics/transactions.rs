@@ -1,0 +1,73 @@
+//! Metrics of transactions.
+
+use metrics::{
+    Counter, Gauge, Histogram, Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge,
+    histogram,
+};
+
+#[derive(Clone)]
+pub struct TransactionMetrics {
+    pub committed: Counter,
+    pub repeated: Counter,
+    pub cancelled: Counter,
+    pub conflict: Counter,
+    pub failed: Counter,
+    pub unknown: Counter,
+    pub retries: Counter,
+    pub wounds: Counter,
+    pub duration_seconds: Histogram,
+    pub intents: Gauge,
+    pub oldest_intent_seconds: Gauge,
+}
+
+impl TransactionMetrics {
+    /// Registers the metrics with the thread's current recorder.
+    pub(super) fn register() -> Self {
+        describe_counter!(
+            "rondel_core_transactions_total",
+            Unit::Count,
+            "transactions that this node has coordinated, by outcome"
+        );
+        describe_counter!(
+            "rondel_core_transaction_retries_total",
+            Unit::Count,
+            "attempts at transactions that followed a conflict or a timeout"
+        );
+        describe_counter!(
+            "rondel_core_transaction_wounds_total",
+            Unit::Count,
+            "attempts that this node has aborted for an older transaction or a snapshot"
+        );
+        describe_histogram!(
+            "rondel_core_transaction_duration_seconds",
+            Unit::Seconds,
+            "duration of transactions, including their retries"
+        );
+        describe_gauge!(
+            "rondel_core_transaction_intents",
+            Unit::Count,
+            "keys on this node that transactions have locked"
+        );
+        describe_gauge!(
+            "rondel_core_transaction_oldest_intent_seconds",
+            Unit::Seconds,
+            "how long this node has seen its oldest lock"
+        );
+
+        let outcome =
+            |outcome: &'static str| counter!("rondel_core_transactions_total", "outcome" => outcome);
+        Self {
+            committed: outcome("committed"),
+            repeated: outcome("repeated"),
+            cancelled: outcome("cancelled"),
+            conflict: outcome("conflict"),
+            failed: outcome("failed"),
+            unknown: outcome("unknown"),
+            retries: counter!("rondel_core_transaction_retries_total"),
+            wounds: counter!("rondel_core_transaction_wounds_total"),
+            duration_seconds: histogram!("rondel_core_transaction_duration_seconds"),
+            intents: gauge!("rondel_core_transaction_intents"),
+            oldest_intent_seconds: gauge!("rondel_core_transaction_oldest_intent_seconds"),
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Metrics of the store's value pointer cache and log compression.
+
+use crate::store::ValueLogStats;
+use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+
+/// The metrics that publish [`ValueLogStats`].
+#[derive(Clone)]
+pub struct ValueLogMetrics {
+    pointer_cache_bytes: Gauge,
+    pointer_cache_hits: Counter,
+    pointer_cache_misses: Counter,
+    compression_saved_bytes: Counter,
+}
+
+impl ValueLogMetrics {
+    /// Registers the metrics with the thread's current recorder.
+    pub(super) fn register() -> Self {
+        describe_gauge!(
+            "rondel_core_store_pointer_cache_bytes",
+            Unit::Bytes,
+            "memory of the value pointer cache"
+        );
+        describe_counter!(
+            "rondel_core_store_pointer_cache_hits_total",
+            Unit::Count,
+            "rows read through a cached value pointer"
+        );
+        describe_counter!(
+            "rondel_core_store_pointer_cache_misses_total",
+            Unit::Count,
+            "value pointers looked up in a data file"
+        );
+        describe_counter!(
+            "rondel_core_store_log_compression_saved_bytes_total",
+            Unit::Bytes,
+            "bytes that compression saved in the write-ahead log"
+        );
+        Self {
+            pointer_cache_bytes: gauge!("rondel_core_store_pointer_cache_bytes"),
+            pointer_cache_hits: counter!("rondel_core_store_pointer_cache_hits_total"),
+            pointer_cache_misses: counter!("rondel_core_store_pointer_cache_misses_total"),
+            compression_saved_bytes: counter!("rondel_core_store_log_compression_saved_bytes_total"),
+        }
+    }
+
+    pub fn publish(&self, stats: ValueLogStats) {
+        self.pointer_cache_bytes.set(stats.pointer_cache_bytes as f64);
+        self.pointer_cache_hits.absolute(stats.pointer_cache_hits);
+        self.pointer_cache_misses.absolute(stats.pointer_cache_misses);
+        self.compression_saved_bytes.absolute(stats.compression_saved_bytes);
+    }
+}

@@ -1,0 +1,39 @@
+//! Metrics of the vnodes that own their state.
+
+use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+
+#[derive(Clone)]
+pub struct VnodeMetrics {
+    pub serving: Gauge,
+    pub unavailable: Gauge,
+}
+
+impl VnodeMetrics {
+    /// Registers the metrics with the thread's current recorder.
+    pub(super) fn register() -> Self {
+        describe_gauge!(
+            "rondel_core_vnodes_serving",
+            Unit::Count,
+            "vnodes with their own state that serve on this node"
+        );
+        describe_gauge!(
+            "rondel_core_vnodes_unavailable",
+            Unit::Count,
+            "vnodes with their own state that have failed, or that are copying the other replicas"
+        );
+        Self {
+            serving: gauge!("rondel_core_vnodes_serving"),
+            unavailable: gauge!("rondel_core_vnodes_unavailable"),
+        }
+    }
+
+    /// Registers the counter that the lanes increment.
+    pub(super) fn losses() -> Counter {
+        describe_counter!(
+            "rondel_core_vnode_losses_total",
+            Unit::Count,
+            "vnodes that have started without some or all of their acknowledged writes"
+        );
+        counter!("rondel_core_vnode_losses_total")
+    }
+}

@@ -1,0 +1,161 @@
+//! The source of cross-cluster replication: serves this node's part of the ring to the other cluster. It only reads.
+
+use super::{
+    message::{CellRange, LinkMap, LinkRow, LinkRows},
+    record::doors_of,
+    scope::Scope,
+};
+use crate::{
+    anti_entropy::{compare::digest_of, exchange::comparable},
+    dispatch::Shared,
+    reply::{Failure, FailureCode},
+    ring::{Partition, REPLICAS_MAX},
+    store::{
+        CellSums, RangeQuery, range_of_cell,
+        row::{Body, Row},
+    },
+    topology::Topology,
+    vnode::{master::core_message, service::items_table},
+};
+use rondel_proto::id::{NodeId, Position};
+use rustc_hash::FxHashSet;
+
+/// Maximum rows per read, and bytes per reply.
+pub(super) const ROWS_MAX: usize = 4_096;
+pub(super) const BYTES_MAX: usize = 1 << 20;
+/// Rows processed between yields.
+const ROWS_PER_TURN: usize = 32;
+
+/// Returns the index of the service with this code. Fails if its schema version here is not `layout`.
+pub fn service(shared: &Shared, code: u32, layout: u64) -> Result<usize, Failure> {
+    let service = shared.master.service(code).filter(|service| shared.master.services[*service].is_durable());
+    let service = shared.in_use(service.ok_or_else(|| Failure::new(FailureCode::Unsupported))?);
+    if layout_of(shared, service) == layout {
+        return Ok(service);
+    }
+    Err(Failure::because(
+        FailureCode::Unsupported,
+        "the other cluster runs another release: upgrade the older one",
+    ))
+}
+
+/// Returns the schema hash of a service's items.
+pub(super) fn layout_of(shared: &Shared, service: usize) -> u64 {
+    let mut table = shared.master.services[service].table.iter();
+    table.find(|listed| listed.id == core_message::ABSORB).map_or(0, |listed| listed.released)
+}
+
+/// Returns the partition's first owner that is up; `None` while its slots move. Slot 0 holds every item.
+pub(crate) fn first_up(shared: &Shared, topology: &Topology, partition: Partition) -> Option<NodeId> {
+    let slots = topology.slots(partition);
+    let peers = shared.peers();
+    let is_up = |node: &NodeId| *node == shared.me || peers.get(node).is_some_and(|peer| peer.up);
+    slots.is_stable().then(|| slots.owners(REPLICAS_MAX).map(|owner| owner.node).find(is_up)).flatten()
+}
+
+/// Returns this cluster's partition map.
+pub fn map(shared: &Shared, topology: &Topology, settings: [u8; 32]) -> LinkMap {
+    let door_of = |node: NodeId| {
+        let at = topology.members.keys().position(|member| *member == node)?;
+        u16::try_from(at).ok()
+    };
+    let placement = topology.placement();
+    let owners = placement.iter().map(|(at, _)| first_up(shared, topology, at).and_then(door_of));
+    LinkMap {
+        cluster: topology.cluster.clone(),
+        doors: doors_of(topology),
+        bits: placement.bits.get(),
+        owners: owners.collect(),
+        settings,
+    }
+}
+
+/// Returns the hash of each range; `None` for a range that this node can't compare now.
+pub fn sums(shared: &Shared, topology: &Topology, service: usize, of: &[CellRange]) -> Vec<Option<u64>> {
+    cells(shared, topology, service, of)
+        .unwrap_or_else(|| of.iter().map(|range| sum(shared, topology, service, *range)).collect())
+}
+
+/// Fast path for consecutive single leaves of one partition, which needs only one lookup.
+fn cells(shared: &Shared, topology: &Topology, service: usize, of: &[CellRange]) -> Option<Vec<Option<u64>>> {
+    let follow = |cells: &[CellRange]| cells[0].last.checked_add(1) == Some(cells[1].first);
+    if !of.iter().all(|range| range.first == range.last) || !of.windows(2).all(follow) {
+        return None;
+    }
+    let range = (range_of_cell(of.first()?.first.into()).0, range_of_cell(of.last()?.last.into()).1);
+    comparable(shared, topology, service, within_one(topology, range.0, range.1)?.index())?;
+    let of = &shared.master.services[service];
+    let CellSums { sums, undigested } = shared.store(of.storage).sums(items_table(of.code), range, 0)?;
+    Some(sums.into_iter().zip(undigested).map(|(sum, undigested)| (undigested == 0).then_some(sum)).collect())
+}
+
+fn sum(shared: &Shared, topology: &Topology, service: usize, of: CellRange) -> Option<u64> {
+    let (first, last) = (range_of_cell(of.first.into()).0, range_of_cell(of.last.into()).1);
+    let partition = within_one(topology, first, last)?;
+    comparable(shared, topology, service, partition.index())?;
+    let of = &shared.master.services[service];
+    let (sum, undigested) = shared.store(of.storage).sum(items_table(of.code), (first, last), 0)?;
+    (undigested == 0).then_some(sum)
+}
+
+/// Returns the partition that contains both positions, if there is one.
+fn within_one(topology: &Topology, first: Position, last: Position) -> Option<Partition> {
+    let partition = topology.partition(first);
+    (first <= last && partition.contains(last)).then_some(partition)
+}
+
+/// Returns the replicated rows between two positions that are not among the requester's digests.
+pub async fn rows(
+    shared: &Shared,
+    topology: &Topology,
+    service: usize,
+    (first, last): (Position, Position),
+    digests: Vec<u64>,
+    scope: &Scope,
+) -> Result<LinkRows, Failure> {
+    let not_now =
+        || Failure::because(FailureCode::NotReady, "this node cannot serve that part of the ring now");
+    let partition = within_one(topology, first, last).ok_or_else(not_now)?;
+    comparable(shared, topology, service, partition.index()).ok_or_else(not_now)?;
+    let (of, known) = (&shared.master.services[service], digests.into_iter().collect::<FxHashSet<u64>>());
+    let (mut found, mut bytes) = (LinkRows { upto: last, unread: 0, rows: Vec::new() }, 0);
+    let (mut after, mut reached) = (None, None);
+    loop {
+        let query = RangeQuery {
+            table: items_table(of.code),
+            first,
+            last,
+            after: after.take(),
+            rows_max: ROWS_MAX,
+            bytes_max: BYTES_MAX,
+        };
+        let slice = shared.store(of.storage).range(query).await;
+        let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+        after = slice.rows.last().map(|(at, _)| (at.position, at.key.clone()));
+        for (number, (at, row)) in slice.rows.into_iter().enumerate() {
+            if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
+                tokio::task::yield_now().await;
+            }
+            // Keys at one position stay in one reply, so that a position can serve as the cursor.
+            if let Some(reached) = reached.filter(|reached| bytes >= BYTES_MAX && *reached != at.position) {
+                found.upto = reached;
+                shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
+                return Ok(found);
+            }
+            reached = Some(at.position);
+            match (digest_of(of, &at, &row), of.row(&at, &row, false)) {
+                (Some(digest), _) if known.contains(&digest.0) => {}
+                _ if !scope.of(of.name, &at.key).compared => {}
+                (Some(_), Ok(Row { body: Body::Item(item), .. })) => {
+                    bytes += at.key.len() + item.len();
+                    found.rows.push(LinkRow { key: at.key.to_vec(), item: item.to_vec() });
+                }
+                _ => found.unread += 1,
+            }
+        }
+        if slice.end {
+            shared.handoff.transfer_limit.take(&shared.env, bytes as u64).await;
+            return Ok(found);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Commands that one owner runs: those for a partition, and those for a vnode that owns its state.
+//!
+//! A command goes to a further owner only if the last has not run it, or if it changes nothing.
+
+use super::{Plan, RequestError};
+use crate::{
+    dispatch::{Outgoing, Reach, Shared, forwarding::STALL_RESENDS_MAX},
+    reply::{Failure, FailureCode, Outcome},
+    topology::Topology,
+    vnode::{fence::newer_ver, handle::MessageKind, stateful::holder},
+};
+use bytes::Bytes;
+use rondel_proto::{
+    frame::{Head, flags},
+    id::{NodeId, Position},
+};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The pause before the owners are asked again, if one is about to be ready.
+pub(super) const ASK_AGAIN: Duration = Duration::from_millis(20);
+
+/// A command, and the replicas to which it may go.
+pub(super) struct Command<'a> {
+    pub(super) shared: &'a Arc<Shared>,
+    pub(super) plan: &'a Plan,
+    pub(super) message: u16,
+    pub(super) kind: MessageKind,
+    pub(super) frees_room: bool,
+    pub(super) body: Bytes,
+}
+
+/// A slot and the node that serves it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlotOwner {
+    pub slot: u8,
+    pub(crate) node: NodeId,
+}
+
+impl Command<'_> {
+    /// Runs the command on the first of `slots` that takes it. Returns that owner and its reply.
+    pub(super) async fn run(&self, slots: u16) -> Result<(SlotOwner, Bytes), RequestError> {
+        let Self { shared, plan, .. } = *self;
+        let mut topology = plan.topology.clone();
+        'round: loop {
+            if self.kind.is_for_partition && topology.placement().bits != plan.topology.placement().bits {
+                return Err(RequestError::NotServing("the ring was split: ask the new partitions".into()));
+            }
+
+            let mut last = RequestError::of(Failure::new(FailureCode::Unreachable));
+            let mut is_soon_ready = false;
+            for owner in self.owners(&topology, slots)? {
+                let failure = match self.ask(&topology, owner).await {
+                    Ok(reply) => return Ok((owner, reply)),
+                    Err(failure) => failure,
+                };
+                if let Some(newer) =
+                    shared.follow(&topology, plan.at.position, owner.node, &failure, plan.deadline).await
+                {
+                    topology = newer;
+                    continue 'round;
+                }
+
+                match failure.code {
+                    FailureCode::Refused | FailureCode::Expired => return Err(RequestError::of(failure)),
+                    code if self.kind.is_write && code.leaves_unknown() => return Err(RequestError::Unknown),
+                    code => is_soon_ready |= code == FailureCode::NotReady,
+                }
+                last = match failure.code {
+                    FailureCode::NotServing if !failure.detail.is_empty() => {
+                        let why = String::from_utf8_lossy(&failure.detail);
+                        RequestError::NotServing(format!("on {}, {why}", topology.name_of(owner.node)))
+                    }
+                    _ => RequestError::of(failure),
+                };
+            }
+
+            if !is_soon_ready || shared.env.now() + 2 * ASK_AGAIN >= plan.deadline {
+                return Err(last);
+            }
+            shared.env.sleep(ASK_AGAIN).await;
+            topology = shared.topology().unwrap_or(topology);
+        }
+    }
+
+    /// Returns the owners of `slots` that are up, best first.
+    pub(super) fn owners(&self, topology: &Topology, slots: u16) -> Result<Vec<SlotOwner>, RequestError> {
+        let reach = self.shared.reach(self.shared.master.services[self.plan.service].code);
+        let all = owners_of(topology, self.plan.at.position, self.plan.quorum.n);
+        let mut up = Vec::from_iter(all.clone().filter(|it| slots >> it.slot & 1 == 1 && reach.up(it.node)));
+        if up.is_empty() {
+            let down = topology.names_of(&Vec::from_iter(all.map(|owner| owner.node)));
+            let why = format!("no owner of the partition is up with the service: {down}");
+            return Err(RequestError::NotServing(why));
+        }
+
+        // All nodes prefer the same owner, so that in a healthy cluster one vnode runs all commands of a partition.
+        up.sort_by_key(|owner| may_lack_writes(&reach, owner.node));
+        Ok(up)
+    }
+
+    async fn ask(&self, topology: &Topology, owner: SlotOwner) -> Outcome {
+        // An owner that was paused runs a write only once its sender has shown that it still waits.
+        for _ in 0..STALL_RESENDS_MAX {
+            match self.ask_once(topology, owner).await {
+                Err(failure) if self.shared.learn_stall(owner.node, &failure) => {}
+                outcome => return outcome,
+            }
+        }
+        self.ask_once(topology, owner).await
+    }
+
+    async fn ask_once(&self, topology: &Topology, owner: SlotOwner) -> Outcome {
+        let Self { shared, plan, .. } = *self;
+        let mut head = shared.slot_head(topology, (plan.service, self.message), plan.at.position, owner.slot);
+        head.request_id = plan.request_id;
+        if shared.master.services[plan.service].stateful.is_some() {
+            head.flags = if self.frees_room { flags::FREES_STATE } else { 0 };
+            head.stand_in = shared.forwarding_bits(owner.node, false);
+        } else {
+            head.flags = flags::WITH_N;
+            head.stand_in = plan.quorum.n.into();
+        }
+
+        let command =
+            Outgoing { head, key: plan.at.key.clone(), body: self.body.clone(), deadline: plan.deadline };
+        shared.ask(owner.node, plan.service, command).await
+    }
+}
+
+impl Shared {
+    /// Returns the header of a message to one slot of the partition that contains `position`.
+    pub(crate) fn slot_head(
+        &self,
+        topology: &Topology,
+        (service, message): (usize, u16),
+        position: Position,
+        slot: u8,
+    ) -> Head {
+        let ver = topology.ver(topology.partition(position));
+        Head { slots: 1 << slot, ver, position, ..self.head(service, message) }
+    }
+
+    /// Returns the newer topology that `node` has named in a refusal, if it has and that arrives in time.
+    pub(crate) async fn follow(
+        &self,
+        known: &Topology,
+        position: Position,
+        node: NodeId,
+        failure: &Failure,
+        until: Instant,
+    ) -> Option<Arc<Topology>> {
+        let partition = known.partition(position);
+        let ver = newer_ver(failure).filter(|ver| *ver > known.ver(partition))?;
+        self.newer(partition, ver, node, until).await
+    }
+}
+
+/// Returns the owners of the first `n` slots of a position.
+pub(crate) fn owners_of(
+    topology: &Topology,
+    position: Position,
+    n: u8,
+) -> impl Iterator<Item = SlotOwner> + Clone {
+    let entries = &topology.slots(topology.partition(position)).slots;
+    (0..n).zip(entries).map(|(slot, entry)| SlotOwner { slot, node: holder(entry).node })
+}
+
+pub(super) fn may_lack_writes(reach: &Reach, node: NodeId) -> bool {
+    reach.behind(node) || reach.lacking(node)
+}

@@ -1,0 +1,157 @@
+//! Replica reads: serving the item of a key, or its digest.
+//!
+//! A fetch changes nothing and runs no handler, so a cached row is served on the thread that received the request. Only
+//! rows that must be loaded from disk go through their lane.
+
+use super::{StalenessReport, ctx::Content, service::ErasedService};
+use crate::{
+    reply::{Failure, FailureCode, Outcome},
+    store::{
+        RowKey,
+        row::{Body, Row},
+    },
+};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rondel_proto::{
+    frame::{Head, flags},
+    id::NodeId,
+};
+
+/// The first byte of an answer.
+pub(crate) const ABSENT: u8 = 0;
+pub(crate) const ITEM: u8 = 1;
+pub(crate) const DIGEST: u8 = 2;
+/// The variants for a lost range, where the replica may hold less than it has acknowledged.
+pub(crate) const ITEM_IN_GAP: u8 = 3;
+pub(crate) const DIGEST_IN_GAP: u8 = 4;
+
+pub(crate) const ABSENT_IN_GAP: u8 = 5;
+/// A staleness report precedes the response. See [`with_lack`].
+pub(crate) const LACKING: u8 = 6;
+
+/// The options of a fetch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FetchOptions {
+    /// Return only the digest.
+    pub(crate) digest: bool,
+    /// The node is addressed as an owner. Otherwise it returns whatever it holds.
+    pub(crate) as_owner: bool,
+    /// The requester understands staleness reports and lost ranges. Earlier releases get a failure for a key that is
+    /// absent in a lost range.
+    pub(crate) heedful: bool,
+}
+
+impl FetchOptions {
+    pub(crate) fn of(head: &Head) -> Self {
+        let has = |flag: u8| head.flags & flag != 0;
+        Self { digest: has(flags::DIGEST), as_owner: head.slots != 0, heedful: has(flags::HEEDFUL) }
+    }
+}
+
+/// The status byte of a staleness report.
+const KNOWS: u8 = 0;
+const IS_UNSURE: u8 = 1;
+/// Earlier releases read this and the following values as `IS_UNSURE`.
+const IS_UNCOMPARED: u8 = 2;
+/// The hints are for this owner only.
+const IS_ALONE: u8 = 3;
+const IS_ALONE_AND_UNCOMPARED: u8 = 4;
+
+/// Prepends a staleness report to a response: the status, the number of hint holders, and their ids.
+pub(crate) fn with_lack(lack: &StalenessReport, answer: &[u8]) -> Bytes {
+    let keepers = &lack.keepers[..lack.keepers.len().min(usize::from(u8::MAX))];
+    let mut out = BytesMut::with_capacity(3 + 16 * keepers.len() + answer.len());
+    out.put_u8(LACKING);
+    // If the list is truncated, the requester does not know all holders, so report the owner as possibly stale.
+    out.put_u8(match lack {
+        StalenessReport { is_unsure: true, .. } => IS_UNSURE,
+        _ if keepers.len() < lack.keepers.len() => IS_UNSURE,
+        StalenessReport { is_uncompared: true, is_alone: true, .. } => IS_ALONE_AND_UNCOMPARED,
+        StalenessReport { is_uncompared: true, .. } => IS_UNCOMPARED,
+        StalenessReport { is_alone: true, .. } => IS_ALONE,
+        _ => KNOWS,
+    });
+    out.put_u8(u8::try_from(keepers.len()).unwrap_or(u8::MAX));
+    keepers.iter().for_each(|keeper| out.put_u128_le(keeper.0));
+    out.put_slice(answer);
+    out.freeze()
+}
+
+/// Removes the staleness report from the front of a response, and returns it.
+pub(crate) fn take_lack(answer: &mut Bytes) -> Result<StalenessReport, Failure> {
+    if answer.first() != Some(&LACKING) {
+        return Ok(StalenessReport::default());
+    }
+    let bad = |_| Failure::because(FailureCode::BadRequest, "an answer to a fetch that is cut off");
+    answer.advance(1);
+    let (knows, count) = (answer.try_get_u8().map_err(bad)?, answer.try_get_u8().map_err(bad)?);
+    let keepers = (0..count).map(|_| answer.try_get_u128_le().map(NodeId));
+    let keepers = keepers.collect::<Result<_, _>>().map_err(bad)?;
+    let is_uncompared = matches!(knows, IS_UNCOMPARED | IS_ALONE_AND_UNCOMPARED);
+    let is_alone = matches!(knows, IS_ALONE | IS_ALONE_AND_UNCOMPARED);
+    let is_unsure = !matches!(knows, KNOWS | IS_UNCOMPARED | IS_ALONE | IS_ALONE_AND_UNCOMPARED);
+    Ok(StalenessReport { is_unsure, is_uncompared, keepers, is_alone })
+}
+
+/// Encodes a response: [`ABSENT`], [`ITEM`] and the item, or [`DIGEST`] and the digest, or their variants for a lost
+/// range.
+pub(crate) fn answer(
+    service: &ErasedService,
+    at: &RowKey,
+    content: &Content,
+    wanted: FetchOptions,
+    in_gap: bool,
+) -> Outcome {
+    let in_gap = in_gap || content.is_partial();
+    match content {
+        Content::Absent => Ok(Bytes::from_static(if in_gap { &[ABSENT_IN_GAP] } else { &[ABSENT] })),
+        Content::Row(Row { body: Body::Item(item), .. }) if wanted.digest => {
+            let digest =
+                (service.digest)(&at.key, item).map_err(|bad| Failure::because(FailureCode::Corrupt, bad))?;
+            let mut out = BytesMut::with_capacity(9);
+            out.put_u8(if in_gap { DIGEST_IN_GAP } else { DIGEST });
+            out.put_u64_le(digest.0);
+            Ok(out.freeze())
+        }
+        Content::Row(Row { body: Body::Item(item), .. }) => {
+            let mut out = BytesMut::with_capacity(1 + item.len());
+            out.put_u8(if in_gap { ITEM_IN_GAP } else { ITEM });
+            out.put_slice(item);
+            Ok(out.freeze())
+        }
+        Content::Row(Row { body: Body::Hole, .. }) | Content::Unreadable | Content::Newer => {
+            Err(Failure::new(FailureCode::Corrupt))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_replica_lacks_is_read_as_it_was_written_and_nonsense_is_refused() {
+        let kept_by = |keepers: Vec<NodeId>| StalenessReport { keepers, ..StalenessReport::default() };
+        let all_that_fit = kept_by((0..255).map(NodeId).collect());
+        for (lack, read) in [
+            (StalenessReport { is_unsure: true, ..kept_by(vec![NodeId(7), NodeId(u128::MAX)]) }, None),
+            (StalenessReport { is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
+            (StalenessReport { is_alone: true, ..kept_by(vec![NodeId(7)]) }, None),
+            (StalenessReport { is_alone: true, is_uncompared: true, ..kept_by(vec![NodeId(7)]) }, None),
+            (StalenessReport::default(), None),
+            (
+                kept_by((0..300).map(NodeId).collect()),
+                Some(StalenessReport { is_unsure: true, ..all_that_fit }),
+            ),
+        ] {
+            let mut answer = with_lack(&lack, &[ABSENT]);
+            let cut_off = answer.slice(..answer.len() - 2);
+            assert_eq!(take_lack(&mut answer).unwrap(), read.unwrap_or(lack));
+            assert_eq!(answer[..], [ABSENT]);
+            assert!(take_lack(&mut cut_off.clone()).is_err() || cut_off.len() == 2);
+        }
+        let mut plain = Bytes::from_static(&[ITEM, 3]);
+        assert_eq!(take_lack(&mut plain).unwrap(), StalenessReport::default());
+        assert_eq!(plain[..], [ITEM, 3]);
+    }
+}

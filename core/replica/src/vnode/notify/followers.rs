@@ -1,0 +1,66 @@
+//! Change notification within a node: the followers that lanes tell of the rows that they write.
+
+use crate::{
+    env::Callback,
+    store::{RowKey, SumChange, TableId},
+};
+use bytes::Bytes;
+use rondel_proto::id::Position;
+use rustc_hash::FxHashSet;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// Receives the changes of a service's rows on this node. Lanes call it, so its methods must be quick and never wait.
+pub trait Follower: Send + Sync + 'static {
+    /// Returns whether the follower needs to know of changes to a key. The answer for a key must never change.
+    fn follows(&self, key: &[u8]) -> bool;
+
+    /// Reports a batch of writes, after they have become readable and before any of them is acknowledged.
+    ///
+    /// `followed` has the followed keys that were written or removed. `others` has what the remaining keys have added
+    /// to the [hash tree leaves](crate::local::LocalRows::sums), with wrapping arithmetic.
+    fn changed(&self, followed: &[(Position, Bytes)], others: &[(Position, u64)]);
+}
+
+#[derive(Default)]
+pub struct Followers(RwLock<Vec<Subscription>>);
+
+struct Subscription {
+    table: TableId,
+    follower: Arc<dyn Follower>,
+    callback: Callback,
+}
+
+impl Followers {
+    pub(crate) fn add(&self, table: TableId, follower: Arc<dyn Follower>, callback: Callback) {
+        self.0.write().unwrap_or_else(PoisonError::into_inner).push(Subscription {
+            table,
+            follower,
+            callback,
+        });
+    }
+
+    pub(crate) fn remove(&self, follower: &Arc<dyn Follower>) {
+        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|other| !Arc::ptr_eq(&other.follower, follower));
+    }
+
+    /// Reports a batch that the store has applied. A follower that is added later can read its rows.
+    pub(crate) fn tell<'a>(&self, written: impl Iterator<Item = &'a RowKey> + Clone, sums: &[SumChange]) {
+        for Subscription { table, follower, callback } in
+            &*self.0.read().unwrap_or_else(PoisonError::into_inner)
+        {
+            let follows = |key: &[u8]| callback.call(|| follower.follows(key)).unwrap_or(false);
+            let followed = written.clone().filter(|at| at.table == *table && follows(&at.key));
+            let followed: Vec<_> = followed.map(|at| (at.position, at.key.clone())).collect();
+            let positions: FxHashSet<u64> = followed.iter().map(|(position, _)| position.0).collect();
+            // Class 0 counts the rows that have no digest.
+            let others = sums
+                .iter()
+                .filter(|sum| sum.table == *table && sum.n != 0 && !positions.contains(&sum.position.0));
+            let others: Vec<_> = others.map(|sum| (sum.position, sum.by)).collect();
+            if !followed.is_empty() || !others.is_empty() {
+                _ = callback.call(|| follower.changed(&followed, &others));
+            }
+        }
+    }
+}

@@ -1,5 +1,0 @@
-//! The state that lanes keep for [garbage collection](crate::gc).
-
-pub(crate) mod expiry;
-pub(super) mod histories;
-pub(super) mod settled;
