@@ -92,7 +92,7 @@ impl<'a> Route<'a> {
 
     async fn try_candidates(&mut self) -> HostOutcome {
         let shared = self.node.shared();
-        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
         if !self.target.has_majority(shared, &topology) {
             crate::request::register::check_owners_have_type(shared, &topology, &self.target)?;
             return Err(RegisterError::Unavailable);
@@ -108,7 +108,7 @@ impl<'a> Route<'a> {
                 outcome => outcome,
             };
             return match outcome {
-                Ok(HostReply::Elsewhere(Some(holder))) if reach.knows_nothing_of_it(holder) => {
+                Ok(HostReply::Elsewhere(Some(holder))) if reach.lacks_service(holder) => {
                     let service = shared.master.services[self.target.service].name;
                     let members = topology.name_of(holder);
                     Err(RegisterError::not_upgraded(&NotUpgradedError::TypeLacking { service, members }))

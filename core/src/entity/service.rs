@@ -14,7 +14,7 @@ use crate::{
     env::Env,
     register::{self, RegisterRecovery},
     vnode::{
-        ErasedService, Index, Listed, entries::Unindexed, index_upkeep::stamp_of_build,
+        ErasedService, Index, MessageSchema, entries::Unindexed, index_upkeep::stamp_of_build,
         schema::values::ValueSchema,
     },
 };
@@ -48,7 +48,7 @@ fn erased(
     service.set_values(values);
 
     let shape = schema::mix(HostRequest::SHAPE, HostReply::SHAPE);
-    service.table.push(Listed { id: REQUEST, name: "entity", shape, released: shape });
+    service.table.push(MessageSchema { id: REQUEST, name: "entity", shape, released: shape });
 
     if let Some((entries, version)) = &mut service.entries {
         let of_register = entries.clone();

@@ -187,7 +187,7 @@ impl TurnInput {
     fn storable(&self, schema: u64, bytes: Bytes) -> Result<Payload, RegisterError> {
         check_limit("the bytes of an entity's state", bytes.len(), STATE_BYTES_MAX)?;
         let shared = self.node.shared();
-        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
         let service = &shared.master.services[self.service];
 
         let mut state = Payload { schema, ttl_ms: None, bytes: bytes.into() };

@@ -115,7 +115,7 @@ async fn sweep_shard(shared: &Shared, table: TableId, position: Position) -> Res
             return Ok(());
         }
 
-        shared.leave_room(began).await;
+        shared.yield_to_clients(began).await;
         while matches!(shared.durable.admission(), Admission::Slow | Admission::Full) {
             shared.env.sleep(BACKPRESSURE_PAUSE).await;
         }

@@ -105,7 +105,11 @@ impl Feeds {
     /// # Errors
     /// [`FeedError::NotFound`], or [`FeedError::Unavailable`] if this node is not ready.
     pub fn get(&self, name: &str) -> Result<Feed, FeedError> {
-        let topology = self.cluster.shared().topology_for_requests().map_err(FeedError::Unavailable)?;
+        let topology = self
+            .cluster
+            .shared()
+            .topology_for_requests()
+            .map_err(|why| FeedError::Unavailable(why.to_string()))?;
         let record = topology.feeds().iter().find(|record| record.name == name);
         Ok(Feed::new(&self.cluster, record.ok_or_else(|| FeedError::NotFound(name.to_owned()))?))
     }
@@ -212,7 +216,8 @@ impl Feeds {
         }
 
         let shared = self.cluster.shared();
-        let topology = shared.topology_for_requests().map_err(FeedError::Unavailable)?;
+        let topology =
+            shared.topology_for_requests().map_err(|why| FeedError::Unavailable(why.to_string()))?;
         let record = definition.to_record(shared, name, topology.lineage, phase)?;
         check_room(topology.feeds(), &record)?;
         self.cluster.exclude_releases_without_feeds().await?;

@@ -39,7 +39,7 @@ struct Expiry {
 pub(crate) async fn run(shared: Arc<Shared>) {
     shared.until_registers_are_used().await;
     for service in shared.master.register_services() {
-        shared.master.services[service].wake.iter().for_each(|timers| timers.look_at_all());
+        shared.master.services[service].wake.iter().for_each(|timers| timers.schedule_all_checks());
     }
 
     let mut expiry = Expiry {
@@ -50,19 +50,19 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     };
     let _inherited =
         shared.env.spawn("inherited-leases", late_expiry::expire_inherited(shared.clone())).abort_on_drop();
-    let mut look_at = shared.env.now();
+    let mut schedule_check = shared.env.now();
     loop {
         tokio::select! {
             biased;
             Some(at) = expiry.running.next() => {
                 expiry.keys.remove(&at);
                 if expiry.keys.is_empty() {
-                    look_at = look_at.min(shared.env.now() + PAUSE_MIN);
+                    schedule_check = schedule_check.min(shared.env.now() + PAUSE_MIN);
                 }
             }
-            () = shared.env.sleep_until(look_at) => {
+            () = shared.env.sleep_until(schedule_check) => {
                 expiry.look().await;
-                look_at = shared.env.now() + LOOK_EVERY;
+                schedule_check = shared.env.now() + LOOK_EVERY;
             }
         }
     }
@@ -88,7 +88,7 @@ impl Expiry {
                 });
                 let next_ms = scan.await;
                 shared.env.worker(worker_names::REGISTER_EXPIRY).report(&next_ms);
-                timers.look_at(part, next_ms.unwrap_or(now_ms + TURN_MS));
+                timers.schedule_check(part, next_ms.unwrap_or(now_ms + TURN_MS));
             }
         }
     }

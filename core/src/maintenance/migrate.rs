@@ -11,7 +11,7 @@ use crate::{
         RangeQuery, RowKey, TableId, Write,
         row::{Body, Row},
     },
-    vnode::service::{aside_table, items_table},
+    vnode::service::{items_table, quarantine_table},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -41,10 +41,10 @@ pub(crate) async fn pass(shared: &Arc<Shared>, service: usize) -> Result<u64, Fa
         found += others.len() as u64;
         stream::iter(others).for_each_concurrent(WRITTEN_AT_ONCE, |at| renew(shared, service, at)).await;
     }
-    let mut slices = Slices::new(shared, service, aside_table(of.code));
+    let mut slices = Slices::new(shared, service, quarantine_table(of.code));
     while let Some(rows) = slices.next().await? {
         let renewed = rows.into_iter().filter_map(|(at, value)| {
-            let (n, item) = of.layouts.taken_from_aside(&value)?;
+            let (n, item) = of.layouts.decode_quarantined(&value)?;
             let renewed = of.layouts.aside(n, &item);
             (renewed != value).then_some(Write { at, value: Some(renewed) })
         });

@@ -61,17 +61,17 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         return;
     }
 
-    services.iter().for_each(|(_, wake)| wake.look_at_all());
+    services.iter().for_each(|(_, wake)| wake.schedule_all_checks());
 
     let began_ms = shared.env.unix_ms();
     let (tried, under_way) = (FxHashMap::default(), FuturesUnordered::new());
     let mut waking = Waking { shared, services, next: 0, began_ms, looked_ms: 0, tried, under_way };
-    let mut look_at = waking.shared.env.now();
+    let mut schedule_check = waking.shared.env.now();
     loop {
-        let pause = waking.shared.env.sleep_until(look_at);
+        let pause = waking.shared.env.sleep_until(schedule_check);
         tokio::select! { biased;
             Some(timer) = waking.under_way.next() => waking.is_over(&timer),
-            () = pause => look_at = waking.shared.env.now() + waking.look().await,
+            () = pause => schedule_check = waking.shared.env.now() + waking.look().await,
         }
     }
 }
@@ -127,9 +127,9 @@ impl Waking {
             if !wake.take(part, now_ms) {
                 continue;
             }
-            let again_ms = self.look_at(&topology, service, part, now_ms).await;
+            let again_ms = self.schedule_check(&topology, service, part, now_ms).await;
             self.shared.env.worker(worker_names::TIMERS).report(&again_ms);
-            wake.look_at(part, again_ms.unwrap_or(now_ms + AGAIN_MS));
+            wake.schedule_check(part, again_ms.unwrap_or(now_ms + AGAIN_MS));
         }
         if self.tried.len() >= TRIED_MAX {
             // Most of these timers have been rescheduled by now.
@@ -148,12 +148,12 @@ impl Waking {
             .filter(|tried| tried.again_ms != u64::MAX)
             .for_each(|tried| tried.again_ms = 0);
         for (_, wake) in &self.services {
-            (0..PARTS).for_each(|part| wake.look_at(part, 0));
+            (0..PARTS).for_each(|part| wake.schedule_check(part, 0));
         }
     }
 
     /// Fires the due timers in one part of the ring. Returns when to poll that part again.
-    async fn look_at(
+    async fn schedule_check(
         &mut self,
         topology: &Arc<Topology>,
         service: usize,
@@ -256,7 +256,7 @@ impl Waking {
             self.tried.insert(timer.clone(), Tried { times: times + 1, again_ms });
         }
         if let Some(wake) = &of.wake {
-            wake.look_at(timer.part, again_ms);
+            wake.schedule_check(timer.part, again_ms);
         }
     }
 }

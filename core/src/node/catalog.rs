@@ -2,8 +2,8 @@
 
 use super::{ChangeError, Cluster, Node, Operator, properties::change_to};
 use crate::consensus::{
-    AnyDelta, CATALOG_BYTES_MAX, Change, ChangeId, DecidedState, FORMAT_OF_CHANGES, PROPERTY_SET_BYTES_MAX,
-    PropertySet, Seen,
+    AnyDelta, CATALOG_BYTES_MAX, Change, ChangeId, DecidedState, FORMAT_OF_CHANGES, ObservedSet,
+    PROPERTY_SET_BYTES_MAX, PropertySet,
 };
 
 /// A cluster stays in the first format, which can only blank a set, until it has this many blank ones.
@@ -41,8 +41,9 @@ impl Operator<'_> {
         }
         let state = self.0.consensus.driver.state().await;
 
-        let seen =
-            sets.iter().map(|set| AnyDelta::Seen(Seen { name: set.name.clone(), hash: Some(set.hash()) }));
+        let seen = sets
+            .iter()
+            .map(|set| AnyDelta::Seen(ObservedSet { name: set.name.clone(), hash: Some(set.hash()) }));
         let removals = sets.iter().map(|set| change_to(&state, &set.name, None));
         let deltas = seen.chain(removals).chain(self.0.placeholder_removal(&state, sets.len())).collect();
         self.0.propose(ChangeId(self.0.shared.env.random_u128()), deltas).await?;

@@ -442,7 +442,7 @@ impl Node {
         let is_there = |of: Occupant| state.member(of.node).is_some_and(|member| member.store == of.store);
         let known = self.shared.topology();
         if known.is_some_and(|known| !known.members.values().all(|member| is_there(member.occupant))) {
-            self.shared.handoff.missed_writes.lost_a_keeper();
+            self.shared.handoff.missed_writes.note_lost_hint_holder();
         }
         let topology = topology_of(state, root, me);
         if let Some(why) = topology.as_ref().and_then(|topology| self.conflicting_vnodes(topology)) {
@@ -465,7 +465,7 @@ impl Node {
     /// Whether this node avoids coordination. Also publishes the result to local request routing.
     fn is_reluctant(&self) -> bool {
         let reluctant = self.life.stops()
-            || self.shared.has_stepped_aside()
+            || self.shared.refuses_durable_writes()
             || self.reluctance.is_reluctant(self.shared.env.now());
         self.shared.routing.is_reluctant.store(reluctant, Ordering::Relaxed);
         reluctant

@@ -7,8 +7,8 @@ use super::{ChangeError, Cluster, Node, NodeConfig};
 use crate::{
     cause::Cause,
     consensus::{
-        AnyDelta, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES, PropertySet,
-        Refused, Seen,
+        AnyDelta, Change, ChangeId, DecidedReply, DecidedState, Delta, FORMAT_OF_CHANGES, ObservedSet,
+        PropertySet, Refused,
     },
     env::wake_in_order,
     membership::planning,
@@ -181,7 +181,7 @@ impl Properties {
             if let Some(wanted) = wanted.as_ref().filter(|_| !self.may_use_reserve) {
                 super::catalog::check_room(&state, held, wanted)?;
             }
-            let seen = Seen { name: name.clone(), hash: held.map(PropertySet::hash) };
+            let seen = ObservedSet { name: name.clone(), hash: held.map(PropertySet::hash) };
             let id = ChangeId(self.node.shared.env.random_u128());
             let mut deltas = vec![AnyDelta::Seen(seen)];
             if let Some(n_val) = wanted

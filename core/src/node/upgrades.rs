@@ -125,7 +125,7 @@ impl Node {
             let of = services[*service].versioned_type();
             // This includes versions that do not convert back, or later builds would have to support the old one
             // forever.
-            topology.layout_of(of.commit_name).map_or(of.has_way_back, |last| last != of.shape)
+            topology.layout_of(of.commit_name).map_or(of.has_downgrade, |last| last != of.shape)
         };
         homes.filter(is_undecided).collect()
     }
@@ -298,7 +298,7 @@ impl Node {
             ready.retain(|(service, values)| {
                 shared.topology().is_some_and(|topology| {
                     values.is_committed(&topology)
-                        || !values.layouts.has_way_back() && self.runs(&topology, *service).is_ok()
+                        || !values.layouts.has_downgrade() && self.runs(&topology, *service).is_ok()
                 })
             });
             // Writes that were encoded in the earlier shape must finish first.

@@ -72,7 +72,7 @@ impl Operator<'_> {
         }
 
         let reach = shared.reach(service_code(service));
-        let is_gone = shared.peers().keys().all(|node| reach.knows_nothing_of_it(*node));
+        let is_gone = shared.peers().keys().all(|node| reach.lacks_service(*node));
         if !is_gone || self.cluster().has_service(service) {
             return Err(ChangeError::Refused(format!("all members must be up without `{service}`")));
         }

@@ -6,7 +6,7 @@ use crate::{
     caspaxos::{Alteration, Effect, Item, OperationFn, Payload, Receipt, Snapshot},
     ring::position_of,
     vnode::{
-        Index, Layouts, Listed, Refusal,
+        Index, Layouts, MessageSchema, Refusal,
         schema::{layouts::ItemLayouts, values::NotUpgradedError},
     },
 };
@@ -270,7 +270,7 @@ impl<R: Register> fmt::Debug for Draft<'_, R> {
 /// The registry of a register type's operations.
 pub struct Operations<R> {
     pub(super) functions: FxHashMap<u16, OperationFn>,
-    pub(crate) listed: Vec<Listed>,
+    pub(crate) listed: Vec<MessageSchema>,
     of: PhantomData<fn() -> R>,
 }
 
@@ -288,7 +288,7 @@ impl<R: Register> Operations<R> {
     pub fn add<M: Alter<R>>(&mut self) -> &mut Self {
         let earlier = self.functions.insert(M::ID, run::<R, M>);
         assert!(earlier.is_none(), "two operations of the register `{}` have the number {}", R::NAME, M::ID);
-        self.listed.push(Listed::of::<M>());
+        self.listed.push(MessageSchema::of::<M>());
         self
     }
 }

@@ -364,7 +364,7 @@ impl<R: Register> Registers<R> {
     /// Encodes a value in the shape that the cluster uses. The sender does this, since a coordinator may lack the type.
     pub(crate) fn storable(&self, value: &R) -> Result<Payload, RegisterError> {
         let shared = &self.service.shared;
-        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
 
         let mut payload = definition::payload(value);
         let converted =

@@ -146,7 +146,7 @@ impl<'a> ItemScan<'a> {
         }
 
         let shared = self.cluster.shared();
-        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
         let may_have_rows = topology.register_services().contains(&shared.master.services[self.service].code);
         Ok(topology.register_n_vals().filter(|_| may_have_rows).collect())
     }

@@ -7,9 +7,9 @@ use crate::{
     ring::Partition,
     transaction,
     vnode::{
-        BoxError, Digest, ErasedService, Index, Listed, Merged, Registry, Settled, State, Storage, Vnode,
-        entries::Unindexed, index_upkeep::stamp_of_build, schema::values::ValueSchema, service::ExpiryFn,
-        time::wake::Wake,
+        BoxError, Digest, ErasedService, Index, Merged, MessageSchema, Registry, Settled, State, Storage,
+        Vnode, entries::Unindexed, index_upkeep::stamp_of_build, schema::values::ValueSchema,
+        service::ExpiryFn, time::wake::Wake,
     },
 };
 use rondel_proto::{Msg, id::Position};
@@ -119,7 +119,12 @@ impl<R: Register> Vnode for RegisterVnode<R> {
 
     fn messages(on: &mut Registry<Self>) {
         on.table.extend(Operations::<R>::of_type().listed);
-        on.table.extend(message::all().map(|(id, name, shape)| Listed { id, name, shape, released: shape }));
+        on.table.extend(message::all().map(|(id, name, shape)| MessageSchema {
+            id,
+            name,
+            shape,
+            released: shape,
+        }));
     }
 
     fn position(key: &[u8]) -> Position {

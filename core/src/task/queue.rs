@@ -64,7 +64,7 @@ impl Queue {
     pub(crate) fn new(node: Cluster, service: usize) -> Self {
         let shared = node.shared();
         let timers = shared.master.services[service].wake.clone().expect("registers have timers");
-        timers.look_at_all();
+        timers.schedule_all_checks();
 
         // Nodes start at different parts, so that they don't compete for the same tasks of a backlog.
         let part = shared.env.rng().index(PARTS);
@@ -92,14 +92,14 @@ impl Queue {
         let now_ms = self.node.env().unix_ms();
         if now_ms < std::mem::replace(&mut self.polled_ms, now_ms) {
             // The clock has jumped back, so the planned scans are too late.
-            self.timers.look_at_all();
+            self.timers.schedule_all_checks();
         }
 
         for _ in 0..PARTS {
             self.part = (self.part + 1) % PARTS;
             if self.timers.take(self.part, now_ms) {
                 let next_ms = self.scan(now_ms).await;
-                self.timers.look_at(self.part, next_ms.unwrap_or(now_ms + TURN_MS));
+                self.timers.schedule_check(self.part, next_ms.unwrap_or(now_ms + TURN_MS));
             }
             if !self.batch.is_empty() {
                 return;

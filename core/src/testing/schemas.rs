@@ -13,7 +13,7 @@ use crate::{
     table::{Entry, Keyed, lives},
     task::record::{Annex, Record as TaskRecord},
     transaction::record::Record as TransactionRecord,
-    vnode::{ErasedService, Listed, Storage, Vnode, schema::layout_book::LayoutBook},
+    vnode::{ErasedService, MessageSchema, Storage, Vnode, schema::layout_book::LayoutBook},
 };
 use rondel_proto::Schema;
 use std::fmt::Write as _;
@@ -66,9 +66,9 @@ fn operations<R: Register>() -> String {
     lines(R::NAME, Operations::<R>::of_type().listed)
 }
 
-fn lines(service: &str, mut messages: Vec<Listed>) -> String {
+fn lines(service: &str, mut messages: Vec<MessageSchema>) -> String {
     messages.sort_unstable();
-    messages.iter().fold(String::new(), |mut out, Listed { id, name, shape, released }| {
+    messages.iter().fold(String::new(), |mut out, MessageSchema { id, name, shape, released }| {
         writeln!(out, "{service} {id} {name} {shape:016x} {released:016x}").expect("a string takes all text");
         out
     })

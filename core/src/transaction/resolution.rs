@@ -105,7 +105,7 @@ async fn fence(shared: &Arc<Shared>, record: &Target) -> Result<bool, RegisterEr
     let operation = Operation { message: message::SWAP, body, frees_room: true };
 
     let reply = requests::send(shared, Stage::Fence, record, operation).await.map_err(without_effect)?;
-    Ok(decode::<Option<u64>>(&reply).map_err(RegisterError::Refused)?.is_some())
+    Ok(decode::<Option<u64>>(&reply).map_err(|bad| RegisterError::Refused(bad.to_string()))?.is_some())
 }
 
 /// Aborts an attempt if it is pending.

@@ -134,7 +134,9 @@ impl Turn {
             let target = key.until(key.deadline.min(shared.env.now() + REQUEST_TIMEOUT));
             let reply = requests::send(shared, Stage::Prepare, &target, operation.clone()).await;
 
-            match reply.and_then(|reply| decode(&reply).map_err(RegisterError::Refused)) {
+            match reply
+                .and_then(|reply| decode(&reply).map_err(|bad| RegisterError::Refused(bad.to_string())))
+            {
                 Ok(Vote::Prepared(_)) => return Ok(()),
                 _ if shared.env.now() + requests::LAST_TRY >= key.deadline => {
                     return Err(TransactionError::Conflict);

@@ -86,11 +86,15 @@ impl Listing {
     /// Whether `line` is a trait implementation of a private type that no release has exported.
     fn is_internal(&self, line: &str, released: &BTreeSet<&str>) -> bool {
         let Some((of, implementation)) = line.split_once(": impl ") else { return false };
-        let Some((_, name)) = implementation.rsplit_once(" for ") else { return false };
+        let Some((of_trait, name)) = implementation.rsplit_once(" for ") else { return false };
         let declares = |line: &&str| {
             let mut words = line.split([' ', '(']).skip(1);
             matches!(words.next(), Some("struct" | "enum" | "type")) && words.next() == Some(name)
         };
+        if of_trait == "Default" {
+            // Only the type's own crate can implement it, so this also covers a private type that has been renamed.
+            return !released.iter().filter(|line| line.starts_with(&format!("{of}: "))).any(declares);
+        }
         self.private.contains(&(of.to_owned(), name.to_owned())) && !released.iter().any(declares)
     }
 

@@ -9,7 +9,7 @@
 
 use super::{
     change::{Change, FORMAT_OF_CHANGES, refuse},
-    properties::Seen,
+    properties::ObservedSet,
     state::{
         ChangeId, DecidedState, MEMBERS_MAX, Member, MemberStatus, PropertySet, RECENT_CHANGES_MAX, Root,
         VOTERS_MAX,
@@ -138,7 +138,7 @@ pub enum AnyDelta {
     Delta(Delta),
     Change(Change),
     /// A precondition for the other deltas. It changes nothing, and is not stored in the entry.
-    Seen(Seen),
+    Seen(ObservedSet),
 }
 
 /// The kind number of [`AnyDelta::Seen`] in a forwarded proposal.

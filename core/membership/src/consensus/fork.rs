@@ -8,6 +8,7 @@ use super::{
     recovery::Recovery,
     ring::highest_version,
     state::{DecidedState, PropertySet},
+    validation::InvalidChangeError,
 };
 use rondel_proto::id::{Epoch, Ver};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,15 +81,15 @@ impl DecidedState {
     /// # Errors
     /// The reason why this branch cannot be kept.
     #[doc(hidden)]
-    pub fn resolved(&self, dropped: &[&Self], recovery: &Recovery) -> Result<Self, String> {
-        let mut after = self.recovered(recovery).map_err(|why| why.to_string())?;
+    pub fn resolved(&self, dropped: &[&Self], recovery: &Recovery) -> Result<Self, InvalidChangeError> {
+        let mut after = self.recovered(recovery).map_err(|why| InvalidChangeError(why.to_string()))?;
         let mut changes = self.dropped_changes().to_vec();
         for branch in dropped {
             for (service, layouts) in branch.catalog.iter().filter_map(PropertySet::layouts) {
                 if !self.layouts_of(service).starts_with(&layouts) {
-                    return Err(format!(
+                    return Err(InvalidChangeError(format!(
                         "another branch has upgraded the stored items of `{service}`, which cannot be undone: keep that one"
-                    ));
+                    )));
                 }
             }
             let own_epochs = self.last_shared_epoch(branch).0 + 1..=branch.epoch.0;
@@ -258,7 +259,9 @@ mod tests {
         let kept = with_set(&formed(), 10, "kept");
         let upgrade = Delta::PutProperties(PropertySet::of_layouts("notes", &[5]));
         let upgraded = formed().next(ChangeId(20), &[upgrade]).unwrap().1;
-        assert!(kept.resolved(&[&upgraded], &recovery(&kept, 70)).unwrap_err().contains("`notes`"));
+        assert!(
+            kept.resolved(&[&upgraded], &recovery(&kept, 70)).unwrap_err().to_string().contains("`notes`")
+        );
         assert!(upgraded.resolved(&[&kept], &recovery(&upgraded, 70)).is_ok());
     }
 }

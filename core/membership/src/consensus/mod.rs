@@ -70,7 +70,7 @@ pub use message::{
 #[doc(hidden)]
 pub use plan::Plan;
 #[doc(hidden)]
-pub use properties::Seen;
+pub use properties::ObservedSet;
 #[doc(hidden)]
 pub use properties::catalog_is_full;
 pub use properties::{CATALOG_BYTES_MAX, PROPERTY_SET_BYTES_MAX};
@@ -96,7 +96,7 @@ pub use state::{
 #[doc(hidden)]
 pub use transactions::{TRANSACTIONS, TransactionSettings};
 #[doc(hidden)]
-pub use validation::Judged;
+pub use validation::WishVerdict;
 #[doc(hidden)]
 pub use voters::Presence;
 

@@ -25,7 +25,7 @@ const SET_BYTES: usize = 32;
 /// The compare-and-swap precondition: the set as the change's author saw it. It is part of a proposal, but of no entry.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedSet {
     /// The name of the set.
     pub name: String,
     /// The hash of the set, or `None` if it did not exist.
@@ -93,7 +93,7 @@ impl DecidedState {
     }
 
     /// Refuses a change if the set differs from what its author saw.
-    pub(super) fn is_as_seen(&self, seen: &Seen) -> Result<(), Refusal> {
+    pub(super) fn is_as_seen(&self, seen: &ObservedSet) -> Result<(), Refusal> {
         let held = self.properties(&seen.name).filter(|set| !set.is_removed());
         match held.map(PropertySet::hash) == seen.hash {
             true => Ok(()),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     fn seen(name: &str, set: Option<&PropertySet>) -> AnyDelta {
-        AnyDelta::Seen(Seen { name: name.to_owned(), hash: set.map(PropertySet::hash) })
+        AnyDelta::Seen(ObservedSet { name: name.to_owned(), hash: set.map(PropertySet::hash) })
     }
 
     fn after(state: &DecidedState, deltas: &[AnyDelta]) -> Result<DecidedState, Refusal> {

@@ -11,6 +11,7 @@ use super::{
     plan::RING,
     registers::RaiseVersions,
     state::DecidedState,
+    validation::InvalidChangeError,
 };
 use crate::ring::{Bits, Partition, PartitionSlots, Placement};
 use rondel_proto::{id::Ver, wire};
@@ -78,19 +79,24 @@ impl DecidedState {
     /// Validates a ring change before it is staged. A change that is in effect already is valid only if it withdraws a
     /// staged one.
     #[doc(hidden)]
-    pub fn judge_ring(&self, change: RingChange) -> Result<(), String> {
+    pub fn judge_ring(&self, change: RingChange) -> Result<(), InvalidChangeError> {
         let (staged, have) = (self.staged_ring().unwrap_or_default(), self.topology.bits.count());
+        let invalid = |why: String| Err(InvalidChangeError(why));
         match change {
-            _ if !self.is_formed() => Err("the cluster has not been formed yet".to_owned()),
-            RingChange::Partitions(count) => match self.grown_to(count)? == self.topology.bits {
-                true if staged.partitions.is_none() => Err(format!("the ring has {have} partitions already")),
-                _ => Ok(()),
-            },
-            RingChange::Fallbacks(Some(count)) if !(1..=FALLBACKS_MAX).contains(&count) => {
-                Err(format!("a partition has 1 to {FALLBACKS_MAX} fallbacks, or all members; not {count}"))
+            _ if !self.is_formed() => invalid("the cluster has not been formed yet".to_owned()),
+            RingChange::Partitions(count) => {
+                match self.grown_to(count).map_err(InvalidChangeError)? == self.topology.bits {
+                    true if staged.partitions.is_none() => {
+                        invalid(format!("the ring has {have} partitions already"))
+                    }
+                    _ => Ok(()),
+                }
             }
+            RingChange::Fallbacks(Some(count)) if !(1..=FALLBACKS_MAX).contains(&count) => invalid(format!(
+                "a partition has 1 to {FALLBACKS_MAX} fallbacks, or all members; not {count}"
+            )),
             RingChange::Fallbacks(count) if count == self.fallback_count() && staged.fallbacks.is_none() => {
-                Err(format!("{change} already"))
+                invalid(format!("{change} already"))
             }
             RingChange::Fallbacks(_) => Ok(()),
         }

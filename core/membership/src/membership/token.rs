@@ -118,19 +118,23 @@ impl fmt::Debug for ArchivedJoinSecret {
 /// A seed member: one that a joining node can contact.
 #[doc(alias = "seed node")]
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Door {
+pub struct SeedMember {
     /// The member's address, as `host:port`.
     pub addr: String,
     /// The fingerprint of the certificate that the member must present.
     pub fingerprint: [u8; 32],
 }
 
+/// The earlier name of [`SeedMember`].
+#[deprecated(since = "0.1.6", note = "renamed to `SeedMember`")]
+pub type Door = SeedMember;
+
 /// A join token. Its text is a credential: any node that has it can join.
 #[derive(Debug, Clone)]
 pub struct JoinToken {
     lineage: Lineage,
     secret: JoinSecret,
-    doors: Vec<Door>,
+    doors: Vec<SeedMember>,
 }
 
 /// Why a join token is invalid.
@@ -171,7 +175,7 @@ impl JoinToken {
     ///
     /// # Errors
     /// [`TokenError::NoDoor`], [`TokenError::TooManyDoors`], [`TokenError::BadAddr`].
-    pub fn new(lineage: Lineage, secret: JoinSecret, doors: Vec<Door>) -> Result<Self, TokenError> {
+    pub fn new(lineage: Lineage, secret: JoinSecret, doors: Vec<SeedMember>) -> Result<Self, TokenError> {
         if doors.is_empty() {
             return Err(TokenError::NoDoor);
         }
@@ -198,7 +202,7 @@ impl JoinToken {
 
     /// Returns the members to contact. Never empty.
     #[must_use]
-    pub fn doors(&self) -> &[Door] {
+    pub fn doors(&self) -> &[SeedMember] {
         &self.doors
     }
 
@@ -258,7 +262,7 @@ fn read(content: &[u8]) -> Option<Result<JoinToken, TokenError>> {
         let (len, after) = rest.split_first()?;
         let (addr, after) = after.split_at_checked(usize::from(*len))?;
         let (fingerprint, after) = after.split_first_chunk::<32>()?;
-        doors.push(Door { addr: String::from_utf8(addr.to_vec()).ok()?, fingerprint: *fingerprint });
+        doors.push(SeedMember { addr: String::from_utf8(addr.to_vec()).ok()?, fingerprint: *fingerprint });
         rest = after;
     }
     rest.is_empty()
@@ -284,8 +288,8 @@ mod tests {
     use crate::testing::test_disk::{TestDisk, test_env};
     use proptest::prelude::*;
 
-    fn door(number: u8) -> Door {
-        Door { addr: format!("10.0.0.{number}:7400"), fingerprint: [number; 32] }
+    fn door(number: u8) -> SeedMember {
+        SeedMember { addr: format!("10.0.0.{number}:7400"), fingerprint: [number; 32] }
     }
 
     fn token() -> JoinToken {
@@ -350,7 +354,7 @@ mod tests {
         for addr in ["", "host", ":7400", "host:", "host:0", "host:99999", "ho st:1"] {
             let fingerprint = [0; 32];
             assert_eq!(
-                with(vec![Door { addr: addr.to_owned(), fingerprint }]),
+                with(vec![SeedMember { addr: addr.to_owned(), fingerprint }]),
                 TokenError::BadAddr(addr.to_owned())
             );
         }

@@ -496,7 +496,7 @@ async fn missing(
         }
         // A requester that has given up all its slots sees no client load, and sends large lists without a pause.
         if shared.env.now() < pauses_until {
-            shared.leave_room(begun).await;
+            shared.yield_to_clients(begun).await;
         }
     }
     shared.master.pass(part.partition, shared.env.now() + DEADLINE).await?;

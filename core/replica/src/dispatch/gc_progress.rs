@@ -4,10 +4,10 @@
 //! confirmations, durably before it replies, and the counts spread to the other nodes. A store whose count is lower
 //! than its peers remember has been rolled back, and may hold items that were collected since.
 //!
-//! The number of batches that each store has written is tracked too ([`Reached`]): a store that has fewer has lost
+//! The number of batches that each store has written is tracked too ([`KnownBatchCounts`]): a store that has fewer has lost
 //! acknowledged writes.
 
-use super::Reached;
+use super::KnownBatchCounts;
 use crate::{
     ring::Partition,
     store::{Lsn, StoreError},
@@ -42,7 +42,7 @@ pub struct GcProgress {
     /// The counts were lost with a data file.
     lost: AtomicBool,
     /// The highest batch count reported for each store.
-    reached: Mutex<Reached>,
+    reached: Mutex<KnownBatchCounts>,
     /// For each partition, its `ver` and the uptime at which this node first saw it.
     slots: Mutex<BTreeMap<Partition, (Ver, u64)>>,
     /// The store is stale, and the stale replica check is running.
@@ -113,7 +113,7 @@ impl GcProgress {
 
     /// Returns the counts to send to peers. This store's own is the durable one: otherwise a power failure could leave
     /// it lower than peers remember, and the store would be mistaken for a stale one.
-    pub fn counts_to_tell(&self, me: StoreId) -> Counts {
+    pub fn counts_to_report(&self, me: StoreId) -> Counts {
         let mut counts = self.counts();
         counts.0.insert(me, self.durable.load(Relaxed));
         counts
@@ -166,7 +166,7 @@ impl GcProgress {
     }
 
     /// Locks the batch counts of all stores.
-    pub fn reached(&self) -> MutexGuard<'_, Reached> {
+    pub fn reached(&self) -> MutexGuard<'_, KnownBatchCounts> {
         self.reached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -184,15 +184,15 @@ impl GcProgress {
         }
     }
 
-    pub fn set_at_gate(&self, at_gate: bool) {
+    pub fn set_in_stale_check(&self, at_gate: bool) {
         self.at_gate.store(at_gate, Relaxed);
     }
 
-    pub fn is_at_gate(&self) -> bool {
+    pub fn is_in_stale_check(&self) -> bool {
         self.at_gate.load(Relaxed)
     }
 
-    pub fn set_others_at_gate(&self, others: BTreeSet<NodeId>) {
+    pub fn set_others_in_stale_check(&self, others: BTreeSet<NodeId>) {
         *self.others_at_gate.lock().unwrap_or_else(PoisonError::into_inner) = others;
     }
 
@@ -265,7 +265,7 @@ mod tests {
         let reaping = GcProgress::default();
         let raise = |counts: &mut Counts| [here, there].iter().for_each(|store| counts.raise(*store, 5));
         reaping.count(raise, |_| Ok(Lsn::default())).unwrap();
-        let told = || [here, there].map(|store| reaping.counts_to_tell(here).of(store));
+        let told = || [here, there].map(|store| reaping.counts_to_report(here).of(store));
         assert_eq!(told(), [0, 5]);
         reaping.is_durable(5);
         assert_eq!(told(), [5, 5]);

@@ -19,7 +19,7 @@ impl HintHolders {
             if peer.may_have_unreported_hints(now) {
                 holders.unheard.push(*node);
             } else {
-                peer.keeps_for().for_each(|owner| holders.by_owner.entry(owner).or_default().push(*node));
+                peer.hinted_nodes().for_each(|owner| holders.by_owner.entry(owner).or_default().push(*node));
             }
         }
         holders

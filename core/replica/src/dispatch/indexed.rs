@@ -23,7 +23,7 @@ const PEER_FIELDS_MAX: usize = 4096;
 /// The boot count and nonce of a peer's process.
 type PeerRun = (u64, u64);
 
-pub struct Indexed {
+pub struct IndexProgress {
     /// The state of each service. All schema versions of a service share one.
     services: Vec<Arc<OfService>>,
     /// Wakes the reindexing task when a shard needs verification.
@@ -47,7 +47,7 @@ struct Doubts {
     settled: AtomicU64,
 }
 
-impl Indexed {
+impl IndexProgress {
     pub(super) fn new(services: &[ErasedService], durable: &dyn Store, memory: &dyn Store) -> Self {
         let of_service = |service: &ErasedService| {
             Arc::new({

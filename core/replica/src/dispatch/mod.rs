@@ -45,14 +45,14 @@ pub(crate) use fallback_writes::{FallbackWrites, Without};
 pub use gc_progress::LongHistory;
 pub use gc_progress::{Counts, GcProgress};
 pub(crate) use inbox::Inbox;
-pub(crate) use indexed::Indexed;
+pub(crate) use indexed::IndexProgress;
 pub use job_threads::{JobLost, JobThreads};
 pub(crate) use late::{Arc256, Late, LateWrites, arc_of};
 pub(crate) use live::Live;
 pub(crate) use migrated::Migrated;
 pub use outbound::OutboundHeldError;
 pub use peers::{PeerStatus, Presence, Reach};
-pub use reached::Reached;
+pub use reached::KnownBatchCounts;
 pub use registers::{Caller, Operation, QueuedOperation, RegisterState};
 pub(crate) use score::SizeClass;
 pub use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Stages};
@@ -102,6 +102,18 @@ const REST_MAX: Duration = Duration::from_secs(1);
 pub(crate) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Shards of the concurrent maps. The number is fixed so that simulations run identically on every machine.
 pub(crate) const MAP_SHARDS: usize = 16;
+
+/// Why a node accepts no requests.
+#[derive(Debug, thiserror::Error)]
+pub enum NotServingError {
+    /// The node is starting, stopping or out of service. The text is that of its state.
+    #[error("{0}")]
+    State(String),
+    #[error("it has left its cluster: ask another node")]
+    Left,
+    #[error("it has no topology")]
+    NoTopology,
+}
 
 /// The state that all tasks of a running node share.
 pub struct Shared {
@@ -161,7 +173,7 @@ thread_safe!(Shared {
 });
 
 /// The fields of [`Shared`] that depend on the node's configuration or on what it opened at startup.
-pub struct Parts {
+pub struct SharedParts {
     pub env: Env,
     pub me: NodeId,
     pub master: VnodeMaster,
@@ -181,7 +193,7 @@ pub struct Parts {
 
 impl Shared {
     /// Throttles background work that started at `begun`, if client load is high.
-    pub async fn leave_room(&self, begun: Instant) {
+    pub async fn yield_to_clients(&self, begun: Instant) {
         let now = self.env.now();
         if self.master.demand.is_high(now) {
             let rest = now.saturating_duration_since(begun) * REST_PER_WORK;
@@ -189,12 +201,12 @@ impl Shared {
         }
     }
 
-    pub fn new(parts: Parts) -> Self {
-        let Parts { env, me, master, durable, memory, transport, bulk, metrics, .. } = parts;
-        let Parts { handoff, requests, routing, anti_entropy, gc, registers, stages, .. } = parts;
+    pub fn new(parts: SharedParts) -> Self {
+        let SharedParts { env, me, master, durable, memory, transport, bulk, metrics, .. } = parts;
+        let SharedParts { handoff, requests, routing, anti_entropy, gc, registers, stages, .. } = parts;
         let rng = Mutex::new(env.rng());
         let request_ids = RequestIds::from(env.random_u128());
-        let indexed = Indexed::new(&master.services, &*durable, &*memory);
+        let indexed = IndexProgress::new(&master.services, &*durable, &*memory);
         let migrated = Migrated::new(&master.services);
         Self {
             env,
@@ -254,14 +266,14 @@ impl Shared {
     ///
     /// # Errors
     /// The reason why the node accepts no requests.
-    pub fn topology_for_requests(&self) -> Result<Arc<Topology>, String> {
+    pub fn topology_for_requests(&self) -> Result<Arc<Topology>, NotServingError> {
         if let Some(reason) = self.state().reason() {
-            return Err(reason);
+            return Err(NotServingError::State(reason));
         }
         if self.lifecycle.is_closed.load(Ordering::Relaxed) {
-            return Err("it has left its cluster: ask another node".into());
+            return Err(NotServingError::Left);
         }
-        self.topology().ok_or_else(|| "it has no topology".into())
+        self.topology().ok_or(NotServingError::NoTopology)
     }
 
     pub fn set_topology(&self, topology: Arc<Topology>) {
@@ -293,7 +305,7 @@ impl Shared {
 
     /// Replaces the peer statuses. Wakes hinted handoff if a peer has come up or restarted.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, PeerStatus>) {
-        let is_owed = peers.values().any(|peer| peer.keeps_for().any(|node| node == self.me));
+        let is_owed = peers.values().any(|peer| peer.hinted_nodes().any(|node| node == self.me));
         self.handoff.has_hints_on_peers.store(is_owed, Ordering::Relaxed);
         let holders = Arc::new(HintHolders::new(&peers, self.env.now()));
         *self.peers.hint_holders.write().unwrap_or_else(PoisonError::into_inner) = holders;
@@ -472,7 +484,7 @@ impl Shared {
 
     /// Admission control for a new write. A write that frees space may use the disk's last reserve.
     pub fn admits_writes(&self, service: usize, frees_room: bool) -> Result<Admitted, FailureCode> {
-        if self.has_stepped_aside() && self.master.services[service].is_durable() {
+        if self.refuses_durable_writes() && self.master.services[service].is_durable() {
             self.requests.fresh_keys.was_full();
             return Err(FailureCode::NotServing);
         }

@@ -81,7 +81,7 @@ impl PeerStatus {
     }
 
     /// Returns the nodes for which the peer last reported hints.
-    pub fn keeps_for(&self) -> impl Iterator<Item = NodeId> {
+    pub fn hinted_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.hints.iter().filter(|(_, hints)| **hints > 0).map(|(node, _)| *node)
     }
 
@@ -98,7 +98,7 @@ impl PeerStatus {
     /// Whether this peer may hold hints for `owner`. The owner itself can't report them while it still sees this peer
     /// as down.
     pub(crate) fn may_keep_for(&self, owner: NodeId, now: Instant) -> bool {
-        self.up && (self.may_have_unreported_hints(now) || self.keeps_for().any(|node| node == owner))
+        self.up && (self.may_have_unreported_hints(now) || self.hinted_nodes().any(|node| node == owner))
     }
 
     /// Whether the peer came back so recently that other members may still consider it down.
@@ -204,7 +204,7 @@ impl Reach {
 
     /// Whether the node runs a release without the service, and so has none of its data. A node that is not ready yet
     /// lists no services.
-    pub fn knows_nothing_of_it(&self, node: NodeId) -> bool {
+    pub fn lacks_service(&self, node: NodeId) -> bool {
         let services = self.peers.get(&node).filter(|peer| peer.up).and_then(|peer| peer.services.as_ref());
         services.is_some_and(|services| !services.is_empty() && !services.contains(&self.service))
     }

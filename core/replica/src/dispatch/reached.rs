@@ -8,7 +8,7 @@ use rondel_proto::id::StoreId;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reached(BTreeMap<StoreId, Runs>);
+pub struct KnownBatchCounts(BTreeMap<StoreId, Runs>);
 
 /// One store's batch counts. Merging only increases them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Runs {
     }
 }
 
-impl Reached {
+impl KnownBatchCounts {
     /// Records that a store has reached `batches` in run `boot`.
     pub fn hear(&mut self, store: StoreId, boot: u64, batches: u64) {
         self.0.entry(store).or_default().merge(Runs { boot, batches, before: 0 });
@@ -64,7 +64,7 @@ impl Reached {
         bytes.freeze()
     }
 
-    /// Decodes the output of [`Reached::to_bytes`]. A truncated last entry is ignored.
+    /// Decodes the output of [`KnownBatchCounts::to_bytes`]. A truncated last entry is ignored.
     pub fn from_bytes(bytes: &[u8]) -> Self {
         let runs = |mut bytes: &[u8]| {
             let store = StoreId(bytes.get_u128_le());
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn a_node_hears_of_its_earlier_runs_alone() {
-        let mut reached = Reached::default();
+        let mut reached = KnownBatchCounts::default();
         reached.hear(STORE, 8, 100);
         assert_eq!([7, 8, 9].map(|boot| reached.before(STORE, boot)), [0, 0, 100]);
         reached.hear(STORE, 9, 20);
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn of_two_runs_by_one_number_the_one_that_had_more_counts() {
         for runs in [[100, 10], [10, 100]] {
-            let mut reached = Reached::default();
+            let mut reached = KnownBatchCounts::default();
             runs.into_iter().for_each(|batches| reached.hear(STORE, 8, batches));
             assert_eq!(reached.before(STORE, 9), 100);
         }
@@ -107,13 +107,13 @@ mod tests {
             told in prop::collection::vec((0u64..5, 0u64..100), 0..12), cut: prop::sample::Index,
         ) {
             let of = |told: &[(u64, u64)]| {
-                let mut reached = Reached::default();
+                let mut reached = KnownBatchCounts::default();
                 told.iter().for_each(|(boot, batches)| reached.hear(STORE, *boot, *batches));
                 reached
             };
             let (one, other) = told.split_at(cut.index(told.len() + 1));
             let (mut one, other) = (of(one), of(other));
-            one.learn(&Reached::from_bytes(&other.to_bytes()));
+            one.learn(&KnownBatchCounts::from_bytes(&other.to_bytes()));
             for boot in 0..7 {
                 let before = told.iter().filter(|(of, _)| *of < boot).map(|(_, batches)| *batches).max();
                 // Of runs before the last one only the highest count is known.

@@ -65,7 +65,7 @@ impl StoreCondition {
 
 impl Shared {
     /// Whether this node refuses durable writes because its disk hangs. Without enough substitutes, they rather wait for it.
-    pub fn has_stepped_aside(&self) -> bool {
+    pub fn refuses_durable_writes(&self) -> bool {
         self.lifecycle.is_disk_hung.load(Relaxed) && self.writable_peers(SUBSTITUTES_MIN) == SUBSTITUTES_MIN
     }
 

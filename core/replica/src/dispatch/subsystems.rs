@@ -3,8 +3,8 @@
 //! A new subsystem adds a struct here and one field to `Shared`.
 
 use super::{
-    Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, Indexed, LateWrites, Live,
-    MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples, coordination::Coordination,
+    Arrivals, Comparisons, Current, ExpiredItems, FallbackWrites, GcProgress, IndexProgress, LateWrites,
+    Live, MAP_SHARDS, Migrated, NodeState, PeerStatus, Watches, WriteSamples, coordination::Coordination,
     pacing::Pacing, score::Score, write_batches::WriteBatch,
 };
 use crate::{
@@ -244,7 +244,7 @@ pub struct MaintenanceState {
     /// The expired items that the store still holds.
     pub expired: ExpiredItems,
     /// The shards of the ring whose secondary indexes are complete and verified.
-    pub indexed: Indexed,
+    pub indexed: IndexProgress,
     /// The services whose rows all have the current schema version.
     pub migrated: Migrated,
 }

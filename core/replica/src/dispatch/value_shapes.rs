@@ -37,7 +37,7 @@ impl Shared {
     pub fn uses_current_shape(&self, topology: &Topology, service: &ErasedService) -> bool {
         service.values.as_deref().is_none_or(|values| {
             values.is_committed(topology)
-                || !values.layouts.has_way_back() && self.members_lacking(values, values.shape()).is_empty()
+                || !values.layouts.has_downgrade() && self.members_lacking(values, values.shape()).is_empty()
         })
     }
 
@@ -66,7 +66,7 @@ impl Shared {
             }
         };
 
-        if values.layouts.has_way_back() && value.schema == values.shape() {
+        if values.layouts.has_downgrade() && value.schema == values.shape() {
             let downgraded = values.layouts.downgrade(&value.bytes);
             let (shape, bytes) = downgraded.ok_or_else(|| refusal(&lacking(value.schema)))?;
             value.schema = shape;

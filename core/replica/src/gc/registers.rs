@@ -59,7 +59,7 @@ async fn pass(shared: &Arc<Shared>, service: usize) -> Result<(), StoreError> {
             stream::iter(due)
                 .for_each_concurrent(COLLECTED_AT_ONCE, |due| collect(shared, service, due))
                 .await;
-            shared.leave_room(began).await;
+            shared.yield_to_clients(began).await;
         }
     }
     Ok(())

@@ -32,7 +32,7 @@ use crate::{
         lane::job::hint_rows,
         master::{HintRemoval, absorb_body, core_message},
         schema::former,
-        service::{aside_table, items_table},
+        service::{items_table, quarantine_table},
     },
 };
 use bytes::Bytes;
@@ -57,7 +57,7 @@ enum Cursor {
 }
 
 /// Checks all rows of this node, and returns how many were quarantined. Waits for owners that are down.
-pub async fn sift(shared: &Arc<Shared>) -> u64 {
+pub async fn quarantine_stale_rows(shared: &Arc<Shared>) -> u64 {
     let mut aside = 0;
     let services = shared.master.services.iter().enumerate();
     // Registers are rebuilt from a majority instead.
@@ -195,7 +195,7 @@ async fn rows(
 
 /// What to do with quarantined items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Aside {
+pub enum QuarantineAction {
     /// Leave them in quarantine.
     Keep,
     /// Merge them into the replicas.
@@ -206,9 +206,9 @@ pub enum Aside {
 
 /// Applies `what` to all quarantined items, and returns their number. `restore_register` writes back a register of a service,
 /// and returns whether it could. An item that can't be restored stays in quarantine, and is not counted.
-pub async fn deal_with_aside<F: Future<Output = Result<bool, Failure>>>(
+pub async fn process_quarantine<F: Future<Output = Result<bool, Failure>>>(
     shared: &Arc<Shared>,
-    what: Aside,
+    what: QuarantineAction,
     restore_register: impl Fn(usize, Copy) -> F,
 ) -> Result<u64, Failure> {
     let failed = |error: StoreError| Failure::because(FailureCode::StoreFailed, error);
@@ -221,12 +221,12 @@ pub async fn deal_with_aside<F: Future<Output = Result<bool, Failure>>>(
         let mut after = None;
         loop {
             let all = (Position(0), Position(u64::MAX));
-            let (rows, next) = rows(shared, aside_table(of.code), all, after).await?;
+            let (rows, next) = rows(shared, quarantine_table(of.code), all, after).await?;
             for (at, value) in rows {
-                if what == Aside::Restore {
+                if what == QuarantineAction::Restore {
                     let topology = shared.topology().ok_or_else(|| Failure::new(FailureCode::NotServing))?;
                     let service = former::in_use(&shared.master.services, &topology, of.home);
-                    let Some((n, item)) = shared.master.services[service].layouts.taken_from_aside(&value)
+                    let Some((n, item)) = shared.master.services[service].layouts.decode_quarantined(&value)
                     else {
                         continue;
                     };
@@ -246,7 +246,7 @@ pub async fn deal_with_aside<F: Future<Output = Result<bool, Failure>>>(
                         give_to_owners(shared, &topology, part, &copy).await?;
                     }
                 }
-                if what != Aside::Keep {
+                if what != QuarantineAction::Keep {
                     shared.durable.apply(vec![Write { at, value: None }]).map_err(failed)?;
                 }
                 count += 1;

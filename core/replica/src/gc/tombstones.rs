@@ -26,7 +26,7 @@ use super::{
 use crate::{
     dispatch::{Counts, Outgoing, Shared},
     membership::DataDir,
-    replication::agreeing::{Neighbours, PeerClusters},
+    replication::agreeing::{LinkConnections, PeerClusters},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{Partition, REPLICAS_MAX},
     store::{
@@ -103,7 +103,7 @@ pub(crate) struct Due {
 pub(crate) const ANY_TOMBSTONE: Digest = Digest(0);
 
 /// Runs garbage collection for the lifetime of the node.
-pub async fn run(shared: Arc<Shared>, neighbours: Arc<Neighbours>) {
+pub async fn run(shared: Arc<Shared>, neighbours: Arc<LinkConnections>) {
     let mut forgetting = Forgetting::resume(&shared).await;
     let every = (shared.gc.grace_period / LOOKS).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
     take_up_slots(&shared).await;
@@ -429,7 +429,7 @@ impl<'a> Pass<'a> {
         let mut body = BytesMut::with_capacity(questions.len() + 64);
         let asked = self.family.asked();
         body.put_u8(if asked.is_empty() { kind } else { kind | LINKED });
-        put_bytes(&mut body, &self.shared.gc.progress.counts_to_tell(self.topology.me().store).to_bytes());
+        put_bytes(&mut body, &self.shared.gc.progress.counts_to_report(self.topology.me().store).to_bytes());
         if !asked.is_empty() {
             let asked = asked.iter().flat_map(|lineage| lineage.0.to_le_bytes());
             put_bytes(&mut body, &asked.collect::<Vec<u8>>());

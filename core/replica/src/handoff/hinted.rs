@@ -165,7 +165,7 @@ pub struct Hint {
 }
 
 /// A local replica, decoded for delivery.
-pub struct Copy {
+pub struct LocalReplica {
     pub n: u8,
     item: Bytes,
     digest: Digest,
@@ -250,7 +250,13 @@ impl HintWalk {
     }
 
     /// Sends an item to an occupant. Returns the digest of what the occupant then holds durably.
-    async fn push(&self, partition: Partition, to: Occupant, at: &RowKey, copy: &Copy) -> Option<Digest> {
+    async fn push(
+        &self,
+        partition: Partition,
+        to: Occupant,
+        at: &RowKey,
+        copy: &LocalReplica,
+    ) -> Option<Digest> {
         let body = absorb_body(copy.n, &copy.item);
         let slots = self.topology.slots(partition);
         let head = Head {
@@ -267,7 +273,7 @@ impl HintWalk {
         Some(Digest(u64::from_le_bytes(*digest)))
     }
 
-    async fn copy(&self, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+    async fn copy(&self, at: &RowKey, slot: u8) -> Result<LocalReplica, NoCopy> {
         let row = self.row(at).await.map_err(|_| NoCopy::Unavailable)?;
         // A hint that is newer than its item can survive the loss of the item's data file.
         let Some(bytes) = row else { return self.copy_of_an_owner(at, slot).await };
@@ -294,7 +300,7 @@ impl HintWalk {
     }
 
     /// Fetches an item that belongs in `slot`, with its n_val, from another owner.
-    async fn copy_of_an_owner(&self, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+    async fn copy_of_an_owner(&self, at: &RowKey, slot: u8) -> Result<LocalReplica, NoCopy> {
         let partition = self.topology.partition(at.position);
         let owners = self.topology.slots(partition).slots.iter().flat_map(|entry| entry.write_set());
         let mut cause = NoCopy::Absent;
@@ -308,7 +314,7 @@ impl HintWalk {
         Err(cause)
     }
 
-    async fn copy_on(&self, owner: Occupant, at: &RowKey, slot: u8) -> Result<Copy, NoCopy> {
+    async fn copy_on(&self, owner: Occupant, at: &RowKey, slot: u8) -> Result<LocalReplica, NoCopy> {
         let service = self.service;
         let partition = self.topology.partition(at.position);
         let source = Source::owner(&self.topology, partition, owner);
@@ -322,7 +328,7 @@ impl HintWalk {
             if let Some(found) = slice.copies.into_iter().find(|copy| copy.key == at.key) {
                 let digest = (self.shared.master.services[service].digest)(&at.key, &found.item);
                 let digest = digest.map_err(|_| NoCopy::Unavailable)?;
-                return Ok(Copy { n: found.n, item: found.item, digest });
+                return Ok(LocalReplica { n: found.n, item: found.item, digest });
             }
             if slice.lost.iter().flatten().any(|keys| keys.contains(at)) {
                 return Err(NoCopy::Unavailable);
@@ -337,7 +343,7 @@ impl HintWalk {
 
     /// Reads a locally corrupt item from the other replicas; otherwise its hint could never be delivered. If this node
     /// is an owner, the read also repairs its row.
-    pub async fn copy_of_others(&self, at: &RowKey, unreadable: &Bytes) -> Option<Copy> {
+    pub async fn copy_of_others(&self, at: &RowKey, unreadable: &Bytes) -> Option<LocalReplica> {
         let replicas = self.topology.replicas();
         // Too large an n_val would send the item to nodes that do not own it. The n_val in the corrupt row is better
         // than none.
@@ -354,14 +360,14 @@ impl HintWalk {
         let found = read::read(&self.shared, &self.topology, spec).await.ok()?;
         let item = found.item.filter(|_| found.service == self.service)?;
         let digest = (self.shared.master.services[self.service].digest)(&at.key, &item).ok()?;
-        Some(Copy { n, item, digest })
+        Some(LocalReplica { n, item, digest })
     }
 
-    fn decode(&self, at: &RowKey, bytes: &Bytes) -> Option<Copy> {
+    fn decode(&self, at: &RowKey, bytes: &Bytes) -> Option<LocalReplica> {
         match self.shared.master.services[self.service].row(at, bytes, false) {
             Ok(Row { n_val, body: Body::Item(item), .. }) => {
                 let digest = (self.shared.master.services[self.service].digest)(&at.key, &item).ok()?;
-                Some(Copy { n: n_val, item, digest })
+                Some(LocalReplica { n: n_val, item, digest })
             }
             Ok(_) => None,
             Err(error) => {

@@ -9,7 +9,7 @@ use crate::{
     dispatch::Shared,
     request::register::{self, RegisterError, Target},
     store::{RowKey, StoreError, Write},
-    vnode::service::aside_table,
+    vnode::service::quarantine_table,
 };
 use bytes::Bytes;
 use rondel_proto::Msg;
@@ -66,7 +66,7 @@ impl DetachedRegister {
     /// Copies the row into quarantine. The write-ahead log orders the copy before a later removal of the row.
     pub(crate) fn quarantine(&self, shared: &Shared) -> Result<(), StoreError> {
         let service = &shared.master.services[self.service];
-        let at = RowKey { table: aside_table(service.code), ..self.at.clone() };
+        let at = RowKey { table: quarantine_table(service.code), ..self.at.clone() };
         let value = Some(service.layouts.aside(self.n, self.item.bytes()));
         shared.durable.apply(vec![Write { at, value }]).map(drop)
     }

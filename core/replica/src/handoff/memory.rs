@@ -32,7 +32,7 @@ pub async fn refill(shared: Arc<Shared>) {
         for scan in scans(&shared, &topology) {
             let (service, _, owner) = scan;
             let reach = shared.reach(shared.master.services[service].code);
-            if scanned.contains(&scan) || reach.knows_nothing_of_it(owner.node) {
+            if scanned.contains(&scan) || reach.lacks_service(owner.node) {
                 continue;
             }
             if !reach.up(owner.node) {

@@ -24,7 +24,7 @@ use crate::{
     },
     reindex,
     reply::{Failure, FailureCode, ReplyTo},
-    request::missed::{self, AllKept},
+    request::missed::{self, HintReports},
     ring::{Occupant, Partition},
     store::{Gap, RowKey, StoreError, row::Row, until_durable},
     topology::Topology,
@@ -296,7 +296,7 @@ impl Refill {
     ///
     /// Adjacent pieces of a partition share a scan. A store has thousands of ranges, and even an empty scan costs a round
     /// trip for each service.
-    async fn scan_owners(&mut self, topology: &Topology, kept: &AllKept, gaps: &[Gap]) {
+    async fn scan_owners(&mut self, topology: &Topology, kept: &HintReports, gaps: &[Gap]) {
         let with_pieces = |gap: &Gap| std::iter::repeat(*gap).zip(pieces(topology, *gap));
         let all: Vec<(Gap, Piece)> = gaps.iter().flat_map(with_pieces).collect();
         let owners: BTreeSet<Occupant> = all.iter().flat_map(|(_, piece)| &piece.others).copied().collect();

@@ -326,7 +326,7 @@ pub(crate) async fn pull(
         if after.is_none() {
             return Ok(summary);
         }
-        shared.leave_room(began).await;
+        shared.yield_to_clients(began).await;
     }
 }
 

@@ -113,14 +113,14 @@ impl Transfer<'_> {
             };
             let Some(place) = next else {
                 absorbed.await?;
-                self.leave_room(begun).await;
+                self.yield_to_clients(begun).await;
                 return Ok(rows);
             };
             let worked = env.now() - begun;
             let _turn = self.turn().await;
             begun = env.now() - worked;
             ((), slice) = try_join(absorbed, self.ask(Some(place), lost)).await?;
-            self.leave_room(begun).await;
+            self.yield_to_clients(begun).await;
             begun = env.now();
         }
     }
@@ -239,9 +239,9 @@ impl Transfer<'_> {
         })
     }
 
-    async fn leave_room(&self, begun: Instant) {
+    async fn yield_to_clients(&self, begun: Instant) {
         if let TransferKind::Move { .. } = self.why {
-            self.shared.leave_room(begun).await;
+            self.shared.yield_to_clients(begun).await;
         }
     }
 }

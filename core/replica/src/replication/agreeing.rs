@@ -6,11 +6,11 @@
 //! and indirectly linked clusters (the family), and a single unreachable one blocks collection.
 
 use super::{
-    Carried,
-    message::{LinkAgree, LinkAgreed, LinkDoor, OverItem},
-    record::{Linked, Terms, linked},
+    LinkPolicySlot,
+    message::{LinkAgree, LinkAgreed, LinkEndpoint, OverItem},
+    record::{ClusterLink, LinkSettings, linked},
     scope::Scope,
-    sink::{Other, odd},
+    sink::{LinkClient, unexpected_reply},
     source,
 };
 use crate::{
@@ -45,16 +45,16 @@ const FAMILY_MAX: usize = 64;
 
 /// Connections to linked clusters for garbage collection queries, by the hash of the link's secret.
 #[derive(Default)]
-pub struct Neighbours {
-    others: Mutex<BTreeMap<[u8; 32], Arc<Other>>>,
+pub struct LinkConnections {
+    others: Mutex<BTreeMap<[u8; 32], Arc<LinkClient>>>,
     /// The application's replication policy.
-    pub carries: Carried,
+    pub carries: LinkPolicySlot,
 }
 
-impl Neighbours {
-    fn other(&self, shared: &Arc<Shared>, secret: &JoinSecret) -> Arc<Other> {
+impl LinkConnections {
+    fn other(&self, shared: &Arc<Shared>, secret: &JoinSecret) -> Arc<LinkClient> {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        others.entry(secret.hash()).or_insert_with(|| Arc::new(Other::new(shared, secret))).clone()
+        others.entry(secret.hash()).or_insert_with(|| Arc::new(LinkClient::new(shared, secret))).clone()
     }
 
     /// Returns the linked clusters to query, except those in `asked`, which the query has already reached.
@@ -78,7 +78,7 @@ impl Neighbours {
         let is_asked = |lineage: &Lineage| asked.contains(lineage);
         let links = links.into_iter().filter(|link| !is_asked(&link.with.lineage));
         // Each cluster passes the query on. An older replica anywhere in a chain of links would bring the item back.
-        for Linked { name, secret, with, terms } in links {
+        for ClusterLink { name, secret, with, terms } in links {
             family.asked.push(with.lineage);
             family.others.push(Neighbour {
                 name,
@@ -106,8 +106,8 @@ pub(crate) struct PeerClusters {
 struct Neighbour {
     name: String,
     lineage: Lineage,
-    doors: Vec<LinkDoor>,
-    other: Arc<Other>,
+    doors: Vec<LinkEndpoint>,
+    other: Arc<LinkClient>,
     /// The link's replication filter; `None` until the application has supplied its policy.
     scope: Option<Scope>,
     /// The cluster has not responded, or the link is paused. Its items are not collected in this round.
@@ -214,7 +214,7 @@ impl Neighbour {
             let count = left.iter().take_while(fits).count();
             // An item whose key is too large for a query is never collected.
             let answer = match self.is_silent() || count == 0 {
-                true => Err(odd()),
+                true => Err(unexpected_reply()),
                 false => self.ask(asked, shared, service, kind, &left[..count]).await,
             };
             match answer {
@@ -249,14 +249,14 @@ impl Neighbour {
             let_go: kind == LET_GO,
             items: due.iter().map(item).collect(),
         };
-        let mut failure = odd();
+        let mut failure = unexpected_reply();
         for door in self.doors_from(due).take(DOORS_TRIED) {
             let body = |lineage, proof| question(lineage, proof).encode();
             match self.other.request(door, LinkAgree::ID, DEADLINE, body).await {
                 Ok(answer) => {
                     let bad = |bad| Failure::because(FailureCode::BadRequest, bad);
                     let LinkAgreed { yes } = Msg::<LinkAgreed>::from_bytes(answer).map_err(bad)?.to_owned();
-                    return if yes.len() == due.len() { Ok(yes) } else { Err(odd()) };
+                    return if yes.len() == due.len() { Ok(yes) } else { Err(unexpected_reply()) };
                 }
                 Err(other) => failure = other,
             }
@@ -268,7 +268,7 @@ impl Neighbour {
     }
 
     /// Returns the remote nodes in the order to try. The start depends on the items' position, which spreads the load.
-    fn doors_from(&self, due: &[Due]) -> impl Iterator<Item = &LinkDoor> {
+    fn doors_from(&self, due: &[Due]) -> impl Iterator<Item = &LinkEndpoint> {
         let cell = due.first().map_or(0, |due| cell_of(due.at.position));
         self.doors.iter().cycle().skip(cell % self.doors.len().max(1)).take(self.doors.len())
     }
@@ -279,7 +279,7 @@ impl Neighbour {
 pub async fn serve(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
-    neighbours: &Neighbours,
+    neighbours: &LinkConnections,
     link: &str,
     LinkAgree { asked, service, layout, let_go, items, .. }: LinkAgree,
 ) -> Result<Vec<bool>, Failure> {
@@ -288,7 +288,7 @@ pub async fn serve(
         return Err(Failure::because(FailureCode::Refused, "too many clusters are linked"));
     }
     let of = &shared.master.services[service];
-    let terms = Terms::of(topology.link_terms(link));
+    let terms = LinkSettings::of(topology.link_terms(link));
     let scope = neighbours.carries.get().map(|carries| Scope::new(carries, &terms.only));
     // This cluster approves any item that it does not replicate.
     let has_a_say =

@@ -2,9 +2,9 @@
 //! soon as it has any.
 
 use super::{
-    message::{LinkAnswer, LinkDoor, LinkQuestion, LinkRow, LiveRows},
+    message::{LinkAnswer, LinkEndpoint, LinkQuestion, LinkRow, LiveRows},
     scope::Scope,
-    sink::{BROUGHT_WITHIN, Taker, odd},
+    sink::{BROUGHT_WITHIN, LinkSink, unexpected_reply},
 };
 use crate::{dispatch::Shared, reply::Failure, topology::Topology};
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
@@ -48,7 +48,7 @@ pub async fn give(shared: &Shared, name: &str, scope: &Scope) -> LinkAnswer {
 }
 
 /// Polls the remote nodes that are assigned to this node, until the future is dropped.
-pub async fn take(taker: &Taker) {
+pub async fn take(taker: &LinkSink) {
     let shared = &taker.other.shared;
     let mut polls: FuturesUnordered<BoxFuture<'_, [u8; 32]>> = FuturesUnordered::new();
     let mut polled = BTreeSet::new();
@@ -69,7 +69,7 @@ pub async fn take(taker: &Taker) {
 }
 
 /// Returns the remote nodes that this node polls. Each is assigned to one local node that is up.
-fn mine(shared: &Shared, topology: &Topology, doors: Vec<LinkDoor>) -> Vec<LinkDoor> {
+fn mine(shared: &Shared, topology: &Topology, doors: Vec<LinkEndpoint>) -> Vec<LinkEndpoint> {
     let peers = shared.peers();
     let is_up = |node| node == shared.me || peers.get(&node).is_some_and(|peer| peer.up);
     let up: Vec<_> = topology.members.keys().copied().filter(|node| is_up(*node)).collect();
@@ -77,7 +77,7 @@ fn mine(shared: &Shared, topology: &Topology, doors: Vec<LinkDoor>) -> Vec<LinkD
     doors.filter(|(at, _)| up.get(at % up.len().max(1)) == Some(&shared.me)).map(|(_, door)| door).collect()
 }
 
-async fn poll(taker: &Taker, door: LinkDoor) -> [u8; 32] {
+async fn poll(taker: &LinkSink, door: LinkEndpoint) -> [u8; 32] {
     if let Err(failure) = bring(taker, &door).await {
         tracing::debug!(addr = door.addr, %failure, "a linked node does not stream writes; using anti-entropy only");
         taker.other.shared.env.sleep(PAUSE).await;
@@ -85,11 +85,11 @@ async fn poll(taker: &Taker, door: LinkDoor) -> [u8; 32] {
     door.fingerprint
 }
 
-async fn bring(taker: &Taker, door: &LinkDoor) -> Result<(), Failure> {
+async fn bring(taker: &LinkSink, door: &LinkEndpoint) -> Result<(), Failure> {
     let shared: &Arc<Shared> = &taker.other.shared;
     let until = shared.env.now() + BROUGHT_WITHIN;
     let LinkAnswer::Live(written) = taker.other.ask(door, LinkQuestion::Live).await? else {
-        return Err(odd());
+        return Err(unexpected_reply());
     };
     let Some(topology) = shared.topology().filter(|_| taker.is_open()) else { return Ok(()) };
     let mut outcome = Ok(());

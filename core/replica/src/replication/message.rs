@@ -20,7 +20,7 @@ pub struct LinkAsk {
 #[wire(crate = rondel_proto, released = none)]
 pub enum LinkQuestion {
     /// Accepts the link offer whose secret the proof uses. `secret` replaces it from then on.
-    Accept { secret: JoinSecret, cluster: String, doors: Vec<LinkDoor> },
+    Accept { secret: JoinSecret, cluster: String, doors: Vec<LinkEndpoint> },
     /// Ends the link.
     End,
     /// Requests the partition map, unless its hash is `known`.
@@ -74,7 +74,7 @@ pub struct LinkAddresses {
     pub lineage: Lineage,
     /// See [`JoinSecret::proof`].
     pub proof: [u8; 32],
-    pub doors: Vec<LinkDoor>,
+    pub doors: Vec<LinkEndpoint>,
 }
 
 /// A deleted or expired item.
@@ -102,7 +102,7 @@ pub struct CellRange {
 /// A node's address and identity, as a linked cluster needs them.
 #[wire(crate = rondel_proto, released = none)]
 #[derive(PartialEq, Eq)]
-pub struct LinkDoor {
+pub struct LinkEndpoint {
     /// The address of its bulk listener.
     pub addr: String,
     /// BLAKE3 of its certificate.
@@ -135,7 +135,7 @@ pub struct LiveRows {
 pub struct LinkMap {
     /// The cluster's name.
     pub cluster: String,
-    pub doors: Vec<LinkDoor>,
+    pub doors: Vec<LinkEndpoint>,
     /// The number of leading bits of a position that select its partition.
     pub(crate) bits: u8,
     /// For each partition, the index in `doors` of the node to ask; `None` while no node can serve it.

@@ -158,9 +158,9 @@ pub trait Carries: Send + Sync + 'static {
 /// A weak reference to the application's replication policy, valid while the links are running. The policy may own the
 /// node, so a strong reference would form a cycle.
 #[derive(Default)]
-pub struct Carried(OnceLock<Weak<dyn Carries>>);
+pub struct LinkPolicySlot(OnceLock<Weak<dyn Carries>>);
 
-impl Carried {
+impl LinkPolicySlot {
     /// Sets the policy. Returns false if one was set before.
     pub fn set(&self, carries: &Arc<dyn Carries>) -> bool {
         self.0.set(Arc::downgrade(carries)).is_ok()

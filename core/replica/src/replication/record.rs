@@ -1,6 +1,6 @@
 //! Replication links as the cluster's consensus log records them.
 
-use super::message::LinkDoor;
+use super::message::LinkEndpoint;
 use crate::{
     consensus::PropertySet,
     membership::token::JoinSecret,
@@ -25,7 +25,7 @@ pub struct LinkedCluster {
     pub lineage: Lineage,
     /// The other cluster's name.
     pub cluster: String,
-    pub doors: Vec<LinkDoor>,
+    pub doors: Vec<LinkEndpoint>,
 }
 
 impl LinkRecord {
@@ -44,7 +44,7 @@ impl LinkRecord {
 
 /// A link's settings: direction, rate limit and filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
+pub struct LinkSettings {
     /// Whether outbound replication is on.
     pub gives: bool,
     /// Whether inbound replication is on.
@@ -58,7 +58,7 @@ pub struct Terms {
     pub only: Vec<String>,
 }
 
-/// The stored form of [`Terms`]: named numbers for the settings that differ from the default. Later releases may add
+/// The stored form of [`LinkSettings`]: named numbers for the settings that differ from the default. Later releases may add
 /// names.
 #[wire(crate = rondel_proto, released = none)]
 struct LinkTerms {
@@ -72,14 +72,14 @@ const BYTES_PER_S: &str = "bytes per second";
 /// Prefix of an entry that names a replicated part.
 const ONLY: &str = "only ";
 
-impl Default for Terms {
+impl Default for LinkSettings {
     /// Replicates everything in both directions.
     fn default() -> Self {
         Self { gives: true, takes: true, is_paused: false, bytes_per_s: None, only: Vec::new() }
     }
 }
 
-impl Terms {
+impl LinkSettings {
     pub fn of(set: Option<&PropertySet>) -> Self {
         let terms = set.and_then(|set| Msg::<LinkTerms>::from_bytes(set.properties.clone().into()).ok());
         let entries = terms.map(|terms| terms.to_owned().entries).unwrap_or_default();
@@ -106,27 +106,27 @@ impl Terms {
 }
 
 /// A link to another cluster.
-pub struct Linked {
+pub struct ClusterLink {
     pub(crate) name: String,
     pub secret: JoinSecret,
     pub with: LinkedCluster,
-    pub terms: Terms,
+    pub terms: LinkSettings,
 }
 
 /// The clusters that are linked to this one.
-pub fn linked(topology: &Topology) -> Vec<Linked> {
+pub fn linked(topology: &Topology) -> Vec<ClusterLink> {
     let link = |set: &PropertySet| {
         let name = set.name.split_once('/')?.1.to_owned();
         let LinkRecord { secret, with, .. } = LinkRecord::of(set)?;
-        let terms = Terms::of(topology.link_terms(&name));
-        Some(Linked { name, secret, with: with?, terms })
+        let terms = LinkSettings::of(topology.link_terms(&name));
+        Some(ClusterLink { name, secret, with: with?, terms })
     };
     topology.links().iter().filter_map(link).collect()
 }
 
 /// Returns the addresses and fingerprints by which other clusters reach this cluster's nodes.
-pub fn doors_of(topology: &Topology) -> Vec<LinkDoor> {
-    let door = |member: &Member| LinkDoor {
+pub fn endpoints_of(topology: &Topology) -> Vec<LinkEndpoint> {
+    let door = |member: &Member| LinkEndpoint {
         addr: topology.link_addr(member).to_string(),
         fingerprint: member.fingerprint,
     };
@@ -140,9 +140,15 @@ mod tests {
     #[test]
     fn terms_are_what_was_kept_of_them() {
         let only = vec!["a b".to_owned(), "c".to_owned()];
-        let one_way = Terms { takes: false, is_paused: true, bytes_per_s: Some(7), only, ..Terms::default() };
-        assert_eq!(Terms::of(one_way.to_set().as_ref()), one_way);
-        assert_eq!(Terms::default().to_set(), None);
-        assert_eq!(Terms::of(None), Terms::default());
+        let one_way = LinkSettings {
+            takes: false,
+            is_paused: true,
+            bytes_per_s: Some(7),
+            only,
+            ..LinkSettings::default()
+        };
+        assert_eq!(LinkSettings::of(one_way.to_set().as_ref()), one_way);
+        assert_eq!(LinkSettings::default().to_set(), None);
+        assert_eq!(LinkSettings::of(None), LinkSettings::default());
     }
 }

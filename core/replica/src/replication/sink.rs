@@ -7,8 +7,10 @@
 use super::{
     Carries,
     differences::{Differences, Differing},
-    message::{CellRange, LinkAnswer, LinkAsk, LinkDoor, LinkMap, LinkQuestion, LinkRow, LinkRows, hash_of},
-    record::Terms,
+    message::{
+        CellRange, LinkAnswer, LinkAsk, LinkEndpoint, LinkMap, LinkQuestion, LinkRow, LinkRows, hash_of,
+    },
+    record::LinkSettings,
     scope::{Scope, Travels},
     source::{BYTES_MAX, ROWS_MAX, first_up, layout_of, sums},
     window::Window,
@@ -99,19 +101,19 @@ impl Tally {
 }
 
 /// A client of the remote cluster.
-pub struct Other {
+pub struct LinkClient {
     pub(crate) shared: Arc<Shared>,
     pub(crate) secret: JoinSecret,
     visits: Mutex<BTreeMap<[u8; 32], Arc<Visit>>>,
 }
 
-impl Other {
+impl LinkClient {
     pub fn new(shared: &Arc<Shared>, secret: &JoinSecret) -> Self {
         Self { shared: shared.clone(), secret: secret.clone(), visits: Mutex::default() }
     }
 
     /// Sends a request to one remote node.
-    pub async fn ask(&self, door: &LinkDoor, question: LinkQuestion) -> Result<LinkAnswer, Failure> {
+    pub async fn ask(&self, door: &LinkEndpoint, question: LinkQuestion) -> Result<LinkAnswer, Failure> {
         let deadline = match question {
             LinkQuestion::Map { .. } | LinkQuestion::Sums { .. } => DEADLINE_OF_SUMS,
             LinkQuestion::Rows { .. } => DEADLINE_OF_ROWS,
@@ -125,7 +127,7 @@ impl Other {
     /// Sends one remote node a message whose body has this cluster's lineage and the proof of the secret.
     pub async fn request(
         &self,
-        door: &LinkDoor,
+        door: &LinkEndpoint,
         message: u16,
         deadline: Duration,
         body: impl FnOnce(Lineage, [u8; 32]) -> Bytes,
@@ -159,7 +161,7 @@ impl Other {
     /// Tries the remote nodes in order until one responds.
     pub async fn ask_any(
         &self,
-        doors: &[LinkDoor],
+        doors: &[LinkEndpoint],
         question: impl Fn() -> LinkQuestion,
     ) -> Result<LinkAnswer, Failure> {
         let mut last = Failure::because(FailureCode::Unreachable, "no address of the other cluster is known");
@@ -191,13 +193,13 @@ fn check_family(local: SocketAddr, remote: SocketAddr) -> Result<(), Failure> {
 }
 
 /// Returns the error for a reply that does not match its request.
-pub fn odd() -> Failure {
+pub fn unexpected_reply() -> Failure {
     Failure::because(FailureCode::BadRequest, "unexpected response from the other cluster")
 }
 
 /// This node's sink for one link.
-pub struct Taker {
-    pub other: Other,
+pub struct LinkSink {
+    pub other: LinkClient,
     scope: Scope,
     tally: Arc<Mutex<Tally>>,
     memory: Mutex<Memory>,
@@ -211,7 +213,7 @@ pub struct Taker {
 /// State that is carried from one round to the next.
 struct Memory {
     /// The remote cluster's nodes.
-    doors: Vec<LinkDoor>,
+    doors: Vec<LinkEndpoint>,
     differences: Differences,
     /// When the last round began, if it could compare everything.
     before: Option<Instant>,
@@ -228,8 +230,8 @@ pub(super) struct Brought {
     pub(super) is_whole: bool,
 }
 
-impl Taker {
-    pub fn new(other: Other, scope: Scope, tally: Arc<Mutex<Tally>>) -> Self {
+impl LinkSink {
+    pub fn new(other: LinkClient, scope: Scope, tally: Arc<Mutex<Tally>>) -> Self {
         let differences = Differences::new(other.shared.env.now());
         let memory = Mutex::new(Memory { doors: Vec::new(), differences, before: None, has_differed: false });
         let (window, is_open, pace) = (Window::default(), AtomicBool::new(false), Pace::default());
@@ -237,7 +239,7 @@ impl Taker {
     }
 
     /// Applies the link's committed settings.
-    pub fn keep_to(&self, terms: &Terms) {
+    pub fn apply_settings(&self, terms: &LinkSettings) {
         self.is_open.store(terms.takes && !terms.is_paused, Relaxed);
         self.pace.set(terms.bytes_per_s.unwrap_or(u64::MAX));
     }
@@ -252,13 +254,13 @@ impl Taker {
     }
 
     /// Records zero lag for a link without inbound replication.
-    pub fn takes_nothing(&self) {
+    pub fn report_no_inbound(&self) {
         let mut tally = lock(&self.tally);
         (tally.whole_at, tally.error) = (Some(self.other.shared.env.now()), None);
     }
 
     /// Returns the remote cluster's nodes, as last reported.
-    pub(super) fn doors(&self) -> Vec<LinkDoor> {
+    pub(super) fn doors(&self) -> Vec<LinkEndpoint> {
         lock(&self.memory).doors.clone()
     }
 
@@ -294,7 +296,7 @@ impl Taker {
     async fn compare_all(
         &self,
         topology: &Topology,
-        door: &LinkDoor,
+        door: &LinkEndpoint,
         pieces: &[CellRange],
     ) -> Result<(), Failure> {
         let (services, mut outcome) = (&self.other.shared.master.services, Ok(()));
@@ -311,7 +313,7 @@ impl Taker {
     async fn compare(
         &self,
         topology: &Topology,
-        door: &LinkDoor,
+        door: &LinkEndpoint,
         service: usize,
         pieces: &[CellRange],
     ) -> Result<(), Failure> {
@@ -330,7 +332,7 @@ impl Taker {
     async fn bring_piece(
         &self,
         topology: &Topology,
-        door: &LinkDoor,
+        door: &LinkEndpoint,
         service: usize,
         piece: CellRange,
     ) -> Result<(), Failure> {
@@ -368,7 +370,7 @@ impl Taker {
     async fn differing(
         &self,
         topology: &Topology,
-        door: &LinkDoor,
+        door: &LinkEndpoint,
         service: usize,
         of: &[CellRange],
     ) -> Result<(Differing, bool), Failure> {
@@ -380,7 +382,7 @@ impl Taker {
         let theirs = match self.other.ask(door, question).await? {
             LinkAnswer::Sums(theirs) if theirs.len() == of.len() => theirs,
             LinkAnswer::Done => return Ok((Vec::new(), ours.contains(&None))),
-            _ => return Err(odd()),
+            _ => return Err(unexpected_reply()),
         };
         lock(&self.memory).has_differed = true;
         let (mut differing, mut unknown) = (Vec::new(), false);
@@ -398,7 +400,7 @@ impl Taker {
     async fn fetch(
         &self,
         topology: &Topology,
-        door: &LinkDoor,
+        door: &LinkEndpoint,
         service: usize,
         range: CellRange,
     ) -> Result<Brought, Failure> {
@@ -421,9 +423,11 @@ impl Taker {
                 Err(failure) if failure.code == FailureCode::Expired => turn.was_late(),
                 Err(_) => drop(turn),
             }
-            let LinkAnswer::Rows(LinkRows { upto, unread, rows }) = answer? else { return Err(odd()) };
+            let LinkAnswer::Rows(LinkRows { upto, unread, rows }) = answer? else {
+                return Err(unexpected_reply());
+            };
             if upto < first {
-                return Err(odd());
+                return Err(unexpected_reply());
             }
             let until = asked + BROUGHT_WITHIN;
             let here = |digest: u64| held.contains(&digest);

@@ -2,7 +2,7 @@
 
 use super::{
     message::{CellRange, LinkMap, LinkRow, LinkRows},
-    record::doors_of,
+    record::endpoints_of,
     scope::Scope,
 };
 use crate::{
@@ -63,7 +63,7 @@ pub fn map(shared: &Shared, topology: &Topology, settings: [u8; 32]) -> LinkMap 
     let owners = placement.iter().map(|(at, _)| first_up(shared, topology, at).and_then(door_of));
     LinkMap {
         cluster: topology.cluster.clone(),
-        doors: doors_of(topology),
+        doors: endpoints_of(topology),
         bits: placement.bits.get(),
         owners: owners.collect(),
         settings,

@@ -8,8 +8,8 @@ pub(super) use ring::RingChecks;
 
 use super::{
     holders::Holders,
-    late::{self, Lacking},
-    missed::{self, AllKept},
+    missed::{self, HintReports},
+    replica_lag::{self, Lacking},
 };
 use crate::{
     dispatch::{Reach, Shared},
@@ -47,7 +47,7 @@ pub(super) struct Covers<'a> {
     /// The owners that lack writes, if all possible holders of the partitions are up and have reported.
     lacking: Option<Lacking>,
     /// The members' hints. Requested only if some partition has no owner that can answer alone.
-    kept: Option<Result<AllKept, Failure>>,
+    kept: Option<Result<HintReports, Failure>>,
     unfit: &'a Unfit,
     topology: &'a Topology,
     n: usize,
@@ -67,7 +67,7 @@ impl<'a> Covers<'a> {
         let reach = look();
         let holders = Holders::of(topology, partitions);
         let lacking = match holders.nodes.iter().all(|node| reach.up(*node)) {
-            true => late::ask_all(shared, topology, service, &holders).await,
+            true => replica_lag::ask_all(shared, topology, service, &holders).await,
             false => None,
         };
         let is_durable = shared.master.services[service].is_durable();
@@ -165,10 +165,10 @@ impl<'a> Covers<'a> {
 
     /// Returns whether two nodes are unavailable among those that may hold writes that the asked owners lack: the other
     /// owners and the hint holders.
-    fn are_two_away(&self, kept: &AllKept, asked: &[NodeId], partition: Partition) -> bool {
+    fn are_two_away(&self, kept: &HintReports, asked: &[NodeId], partition: Partition) -> bool {
         let all = self.topology.preference_list(partition).strict(self.n, Use::Read, |_| true);
         let mut away: BTreeSet<NodeId> = all.entries().iter().map(|entry| entry.node).collect();
-        away.retain(|owner| !asked.contains(owner) && !self.reach.knows_nothing_of_it(*owner));
+        away.retain(|owner| !asked.contains(owner) && !self.reach.lacks_service(*owner));
         let lacking: Vec<NodeId> =
             asked.iter().copied().filter(|node| kept.lacks(*node, partition)).collect();
         for node in &lacking {
@@ -181,7 +181,7 @@ impl<'a> Covers<'a> {
     /// Counts the slots whose owners run an earlier release without the service, and so never received its writes.
     fn slots_without_the_service(&self, partition: Partition) -> usize {
         let all = self.topology.preference_list(partition).strict(self.n, Use::Read, |_| true);
-        let without = all.entries().iter().filter(|entry| self.reach.knows_nothing_of_it(entry.node));
+        let without = all.entries().iter().filter(|entry| self.reach.lacks_service(entry.node));
         slots_of(&without.map(|entry| (entry.node, entry.owned)).collect::<Vec<_>>())
     }
 

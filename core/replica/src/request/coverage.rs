@@ -8,7 +8,7 @@ use crate::{
     dispatch::{ResponderFn, Shared, StageId},
     local::{Answer, Responder, Scope},
     reply::{Failure, FailureCode, Outcome},
-    vnode::{Vnode, handle::Listed, master::core_message},
+    vnode::{Vnode, handle::MessageSchema, master::core_message},
 };
 use bytes::Bytes;
 use rondel_proto::{
@@ -99,7 +99,7 @@ impl<V: Vnode> Service<V> {
     /// Call it on every node at startup. The node keeps the responder, so the responder must not hold a
     /// `Cluster` or a [`Service`].
     pub fn coverage<R: Responder<V>>(&self, responder: R) -> CoverageHandle<V, R::Question> {
-        let Listed { id: message, shape, .. } = Listed::of::<R::Question>();
+        let MessageSchema { id: message, shape, .. } = MessageSchema::of::<R::Question>();
         let id = StageId { service: self.shared.master.services[self.index].code, message, shape };
         let responder = Arc::new(responder);
         let respond: Arc<ResponderFn> = Arc::new(move |question, scope| {
@@ -135,7 +135,7 @@ impl<V: Vnode, Q: Message> CoverageHandle<V, Q> {
         if n == 0 || n > replicas {
             return Err(RequestError::TooFewReplicas { n, replicas });
         }
-        let (Listed { id: message, shape, .. }, body) = (Listed::of::<Q>(), question.encode());
+        let (MessageSchema { id: message, shape, .. }, body) = (MessageSchema::of::<Q>(), question.encode());
         let (until, is_tolerant) = (shared.env.now() + options.timeout, options.is_tolerant);
         let scatter = Scatter { shared, service, n, until, patience: PATIENCE, is_tolerant, within: None };
         let gathered = scatter.gather(topology, |node, parts, until| {

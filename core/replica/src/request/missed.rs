@@ -79,9 +79,9 @@ impl KeptForOthers {
 }
 
 /// The reports of the members that were asked, including this node.
-pub struct AllKept(BTreeMap<NodeId, KeptForOthers>);
+pub struct HintReports(BTreeMap<NodeId, KeptForOthers>);
 
-impl AllKept {
+impl HintReports {
     /// Returns the members that hold hints in `partition`.
     pub(crate) fn keepers(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         let keeps =
@@ -213,7 +213,7 @@ pub async fn run(shared: Arc<Shared>) {
         let down = peers.iter().filter(|(_, peer)| !peer.up).map(|(node, peer)| DownMember {
             node: *node,
             since: peer.down_since,
-            may_keep_hints: peer.services.is_none() || peer.keeps_for().any(|owner| owner == shared.me),
+            may_keep_hints: peer.services.is_none() || peer.hinted_nodes().any(|owner| owner == shared.me),
         });
         shared.handoff.missed_writes.heard(round, &answers, &down.collect::<Vec<_>>(), shared.env.now());
         if was_in_doubt && shared.handoff.missed_writes.to_compare().is_some() {
@@ -282,7 +282,7 @@ async fn keeps(
 ///
 /// # Errors
 /// The failure of a member that did not report.
-pub async fn ask_all(shared: &Arc<Shared>, topology: &Topology) -> Result<AllKept, Failure> {
+pub async fn ask_all(shared: &Arc<Shared>, topology: &Topology) -> Result<HintReports, Failure> {
     ask_holders(shared, topology, Holders::all(topology)).await
 }
 
@@ -291,7 +291,7 @@ pub(crate) async fn ask_about(
     shared: &Arc<Shared>,
     topology: &Topology,
     partitions: &[Partition],
-) -> Result<AllKept, Failure> {
+) -> Result<HintReports, Failure> {
     ask_holders(shared, topology, Holders::of(topology, partitions)).await
 }
 
@@ -300,13 +300,13 @@ async fn ask_holders(
     shared: &Arc<Shared>,
     topology: &Topology,
     holders: Holders,
-) -> Result<AllKept, Failure> {
+) -> Result<HintReports, Failure> {
     let peers = shared.peers();
     let up = holders.nodes.iter().filter_map(|node| Some((*node, peers.get(node).filter(|it| it.up)?)));
     let asked = up.map(async |(node, peer)| match ask_for(shared, node, &holders.versions).await {
         // Fall back to gossip for this member.
         Err(failure) if is_of_another_release(&failure) => {
-            let hints = peer.keeps_for().map(|owner| (owner, Arcs::ALL)).collect();
+            let hints = peer.hinted_nodes().map(|owner| (owner, Arcs::ALL)).collect();
             let kept = KeptForOthers {
                 hints,
                 shared: Arcs::ALL,
@@ -323,7 +323,7 @@ async fn ask_holders(
     });
     let mut all = join_all(asked).await.into_iter().collect::<Result<BTreeMap<_, _>, _>>()?;
     all.insert(shared.me, kept_here(shared, topology));
-    Ok(AllKept(all))
+    Ok(HintReports(all))
 }
 
 /// Returns whether a member does not support the request, or replies in another format.

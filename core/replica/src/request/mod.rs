@@ -20,16 +20,12 @@ mod corrupt;
 mod cover;
 #[doc(hidden)]
 pub mod coverage;
-mod fewer;
-mod first;
+mod first_owner;
 pub(crate) mod first_replica;
 #[doc(hidden)]
 pub mod holders;
-#[doc(hidden)]
-pub mod late;
 pub(crate) mod local;
 mod loss;
-mod many;
 #[doc(hidden)]
 pub mod meter;
 #[doc(hidden)]
@@ -45,6 +41,9 @@ pub mod read;
 #[doc(hidden)]
 pub mod register;
 mod releases;
+mod replica_calls;
+#[doc(hidden)]
+pub mod replica_lag;
 #[doc(hidden)]
 pub mod routing;
 mod rows;
@@ -54,6 +53,7 @@ mod scatter;
 mod shedding;
 #[doc(hidden)]
 pub mod stateful;
+mod surplus_replicas;
 #[doc(hidden)]
 pub mod totals;
 mod uncoordinated;
@@ -280,7 +280,7 @@ impl<V: Vnode> Service<V> {
     #[doc(alias = "replication factor")]
     pub async fn reduce_replicas(&self, key: impl AsRef<[u8]>, n: u8) -> Result<bool, RequestError> {
         let plan = self.read(key).n(n).need(Need::Count(1)).plan()?;
-        Ok(fewer::keep(&self.shared, &plan, plan.service).await)
+        Ok(surplus_replicas::keep(&self.shared, &plan, plan.service).await)
     }
 
     /// The earlier name of [`reduce_replicas`](Self::reduce_replicas).
@@ -338,7 +338,7 @@ impl<V: Vnode> Service<V> {
     }
 
     fn topology(&self) -> Result<Arc<Topology>, RequestError> {
-        self.shared.topology_for_requests().map_err(RequestError::NotServing)
+        self.shared.topology_for_requests().map_err(RequestError::not_serving)
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub use crate::limits::DEADLINE_MAX;
 use crate::{
+    dispatch::NotServingError,
     quorum::Unmet,
     reply::{Failure, FailureCode},
 };
@@ -226,6 +227,11 @@ impl Requirement {
 }
 
 impl RequestError {
+    #[doc(hidden)]
+    pub fn not_serving(cause: NotServingError) -> Self {
+        Self::NotServing(cause.to_string())
+    }
+
     /// Returns whether a failed `update` certainly had and will have no effect, so that a retry is safe even if the
     /// update is not idempotent. Otherwise it may have been applied on some or all replicas.
     #[must_use]

@@ -8,7 +8,7 @@
 //! An update goes to no further node once its sender may have given up on it.
 
 use super::{
-    first, meter,
+    first_owner, meter,
     options::RequestError,
     write::{self, WriteSpec, Written},
 };
@@ -95,7 +95,7 @@ async fn ask_each(
         } else {
             // A slow coordinator is better than none, and than this node if it would only refuse.
             let is_last_resort =
-                nodes[index + 1..].iter().all(|next| *next == shared.me && shared.has_stepped_aside());
+                nodes[index + 1..].iter().all(|next| *next == shared.me && shared.refuses_durable_writes());
             Box::pin(ask(shared, topology, node, &spec, message, &body, retry_elsewhere && !is_last_resort))
                 .await
         };
@@ -166,7 +166,7 @@ async fn run_here(
         // The catch-up read also writes, so check admission first.
         let admitted = shared.admits_writes(spec.service, spec.frees_room);
         admitted.map_err(|code| RequestError::of(Failure::new(code)))?;
-        Box::pin(first::catch_up(shared, topology, &spec)).await;
+        Box::pin(first_owner::catch_up(shared, topology, &spec)).await;
     }
     write::coordinate(shared, topology, spec, message, body).await
 }

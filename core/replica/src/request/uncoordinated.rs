@@ -1,6 +1,8 @@
 //! The requests that each replica runs by itself: `one`, `all` and `quorum`. [`many`] sends them.
 
-use super::{All, Merge, OfQuorum, One, Plan, Replica, Request, RequestError, checked, decode, many};
+use super::{
+    All, Merge, OfQuorum, One, Plan, Replica, Request, RequestError, checked, decode, replica_calls,
+};
 use crate::{
     env::BoxFuture,
     reply::{Failure, FailureCode},
@@ -16,8 +18,13 @@ impl<V: Vnode, K> Request<V, K> {
         let reply = match self.is_stateful() {
             true => self.timed(self.command(&plan, message, body)).await,
             false => {
-                self.timed(many::one(&self.service.shared, &plan, (message, self.kind_of(message)), body))
-                    .await
+                self.timed(replica_calls::one(
+                    &self.service.shared,
+                    &plan,
+                    (message, self.kind_of(message)),
+                    body,
+                ))
+                .await
             }
         };
         Ok(decode::<R>(reply?)?.to_owned())
@@ -66,7 +73,7 @@ impl<V: Handle<M>, M: Message> IntoFuture for Request<V, All<M>> {
             self.check_is_registered::<M>()?;
             let plan = self.plan_for_all(M::ID)?;
             let body = checked(self.kind.0.encode())?;
-            let asked = many::all(&self.service.shared, &plan, (M::ID, M::WRITE), body);
+            let asked = replica_calls::all(&self.service.shared, &plan, (M::ID, M::WRITE), body);
             let answers = self.timed(asked).await?;
             let replica = |(node, outcome): (NodeId, Result<Bytes, Failure>)| Replica {
                 node,
@@ -88,7 +95,7 @@ impl<V: Handle<M>, M: Merge> IntoFuture for Request<V, OfQuorum<M>> {
             self.check_is_registered::<M>()?;
             let plan = self.plan_for_all(M::ID)?;
             let body = checked(self.kind.0.encode())?;
-            let asked = many::quorum(&self.service.shared, &plan, (M::ID, M::WRITE), body);
+            let asked = replica_calls::quorum(&self.service.shared, &plan, (M::ID, M::WRITE), body);
             let replies: Result<Vec<_>, _> =
                 self.timed(asked).await?.into_iter().map(decode::<M::Reply>).collect();
             Ok(M::merge(replies?))

@@ -11,7 +11,7 @@ use crate::{
     ring::Partition,
     store::row::{Body, Row},
     vnode::{
-        BoxError, Index, Listed, Merged, Refusal, Registry, Settled, State, Storage, Vnode,
+        BoxError, Index, Merged, MessageSchema, Refusal, Registry, Settled, State, Storage, Vnode,
         ctx::{Call, Content, Ctx, DotSource, RowCell},
         schema::layouts::{ItemLayouts, ItemSchema},
         service::{ErasedService, ErasedVnode},
@@ -147,7 +147,7 @@ pub fn service<E: Entry>(storage: Storage) -> ErasedService {
     let (of_entries, of_core) = (of_entries.copied().collect::<Vec<_>>(), service.table);
     // Mixing the hashes makes nodes incompatible if their programs disagree on whether entries expire.
     let list = move |entry: ItemSchema| {
-        let of_core = of_core.iter().map(|listed| Listed {
+        let of_core = of_core.iter().map(|listed| MessageSchema {
             shape: schema::mix(listed.shape, entry.shape),
             released: schema::mix(listed.released, entry.released),
             ..*listed

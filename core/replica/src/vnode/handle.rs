@@ -140,7 +140,7 @@ pub struct Registry<V: State> {
     pub(crate) scans: FxHashMap<u16, ScanFn>,
     /// In the order of their ids once sorted.
     #[doc(hidden)]
-    pub table: Vec<Listed>,
+    pub table: Vec<MessageSchema>,
     /// The message that a key's timer sends. See [`Entry::wakes_ms`](crate::table::Entry::wakes_ms).
     pub(crate) wake: Option<(u16, Bytes)>,
     pub(crate) deltas: Option<&'static dyn ErasedDeltas>,
@@ -159,7 +159,7 @@ pub struct MessageKind {
 
 /// A message of a service, as advertised to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct MessageSchema {
     pub id: u16,
     pub name: &'static str,
     /// The shape hash of the message and reply.
@@ -173,7 +173,7 @@ pub(crate) struct Handler<V: State> {
     pub(crate) run: HandleFn<V>,
 }
 
-impl Listed {
+impl MessageSchema {
     pub fn of<M: Message>() -> Self {
         Self {
             id: M::ID,
@@ -283,7 +283,7 @@ impl<V: Vnode> Registry<V> {
     }
 
     fn enter<M: Message>(&mut self) {
-        if let Some(Listed { name: other, .. }) = self.table.iter().find(|listed| listed.id == M::ID) {
+        if let Some(MessageSchema { name: other, .. }) = self.table.iter().find(|listed| listed.id == M::ID) {
             panic!(
                 "messages `{}` and `{other}` of service `{}` have the same number {}",
                 M::NAME,
@@ -291,7 +291,7 @@ impl<V: Vnode> Registry<V> {
                 M::ID
             );
         }
-        self.table.push(Listed::of::<M>());
+        self.table.push(MessageSchema::of::<M>());
     }
 }
 

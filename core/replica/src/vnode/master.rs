@@ -23,7 +23,7 @@ use super::{
         hot_keys::{Access, TrafficCounter},
     },
     marks::Marks,
-    notify::{audience::Audience, followers::Followers},
+    notify::{audience::WatchRegistry, followers::Followers},
     schema::former,
     service::{ErasedService, items_table},
     state::Digest,
@@ -493,7 +493,7 @@ impl VnodeMaster {
     }
 
     /// Returns the watch subscriptions.
-    pub fn audience(&self) -> &Audience {
+    pub fn audience(&self) -> &WatchRegistry {
         &self.context.audience
     }
 

@@ -53,7 +53,7 @@ pub use delta::DeltaState;
 pub use entries::Index;
 pub use handle::{BoxError, Handle, Refusal, Registry, Scan, Storage, Vnode};
 #[doc(hidden)]
-pub use handle::{CONTROL, Listed, run_handler, service_code};
+pub use handle::{CONTROL, MessageSchema, run_handler, service_code};
 #[doc(hidden)]
 pub use ledger::{HintLedger, SlotOf};
 pub use lifecycle::{CloseReason, Lifecycle, StateOrigin, VnodeEvent};

@@ -6,7 +6,8 @@ use super::{
     entries::Index,
     garbage::histories::ErasedFolding,
     handle::{
-        BoxError, EventFn, Handler, Listed, MessageKind, Registry, ScanFn, Storage, Vnode, service_code,
+        BoxError, EventFn, Handler, MessageKind, MessageSchema, Registry, ScanFn, Storage, Vnode,
+        service_code,
     },
     index_upkeep::IndexUpkeep,
     lifecycle::VnodeEvent,
@@ -74,7 +75,7 @@ pub fn facts_table(code: u32) -> TableId {
 }
 
 /// Quarantined items: see [`crate::gc::stale_replica`]. A value is N, followed by the item.
-pub fn aside_table(code: u32) -> TableId {
+pub fn quarantine_table(code: u32) -> TableId {
     TableId(code | 5)
 }
 
@@ -116,7 +117,7 @@ type ForgetFn = dyn Fn(&Bytes, &[Dot]) -> Option<Bytes> + Send + Sync;
 type AlikeFn = dyn Fn(&Bytes, &Bytes) -> bool + Send + Sync;
 type ViewFn = dyn Fn(&Bytes, u64) -> Option<Bytes> + Send + Sync;
 /// Lists the messages of a service, given the schema hashes of its items.
-type ListFn = Box<dyn Fn(ItemSchema) -> Vec<Listed> + Send + Sync>;
+type ListFn = Box<dyn Fn(ItemSchema) -> Vec<MessageSchema> + Send + Sync>;
 
 /// A service of a node: what the lanes need of it, with its types erased.
 ///
@@ -164,7 +165,7 @@ pub struct ErasedService {
     pub(crate) n_vals_declared_by: Option<&'static str>,
     pub position: fn(&[u8]) -> Position,
     /// Core's own messages carry items, so the item's schema is theirs.
-    pub table: Vec<Listed>,
+    pub table: Vec<MessageSchema>,
     pub(crate) list: ListFn,
     pub(crate) scans: FxHashMap<u16, ScanFn>,
     /// Merges an incoming item (second) into the local one (first).
@@ -215,13 +216,13 @@ impl ErasedService {
         let stateful = registry.stateful.map(Arc::new);
         let of_state = stateful.as_ref().map(|kind| {
             let shape = stateful::message::shape(kind.shape);
-            Listed { id: core_message::STATE, name: "state", shape, released: shape }
+            MessageSchema { id: core_message::STATE, name: "state", shape, released: shape }
         });
         let list = move |ItemSchema { shape, released }| {
-            let of_core = core_message::ALL.map(|(id, name)| Listed { id, name, shape, released });
+            let of_core = core_message::ALL.map(|(id, name)| MessageSchema { id, name, shape, released });
             let of_deltas = deltas.map(|deltas| {
                 let shape = schema::mix(shape, schema::mix(Interval::SHAPE, deltas.shape()));
-                Listed { id: core_message::DELTAS, name: "deltas", shape, released: shape }
+                MessageSchema { id: core_message::DELTAS, name: "deltas", shape, released: shape }
             });
             messages.iter().copied().chain(of_core).chain(of_deltas).chain(of_state).collect::<Vec<_>>()
         };
@@ -319,7 +320,7 @@ impl ErasedService {
 
         // Only a coordinator with the same current shape can do the conversion.
         let shape = values.shape();
-        self.table.push(Listed { id: MIGRATE, name: "layouts", shape, released: shape });
+        self.table.push(MessageSchema { id: MIGRATE, name: "layouts", shape, released: shape });
         self.values = Some(Arc::new(values));
     }
 

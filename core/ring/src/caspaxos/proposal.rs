@@ -9,7 +9,7 @@ use super::{
 };
 use crate::env::ClockReading;
 use bytes::Bytes;
-use rondel_proto::{Msg, Wire};
+use rondel_proto::{Msg, Wire, message::BadArchive};
 
 /// The number of writes that a row remembers.
 const RECENT_MAX: usize = 16;
@@ -140,7 +140,7 @@ impl Proposal {
 
     /// Evaluates one of core's own operations.
     #[doc(hidden)]
-    pub fn built_in(&self, message: u16, body: &Bytes) -> Result<Alteration, String> {
+    pub fn built_in(&self, message: u16, body: &Bytes) -> Result<Alteration, OperationError> {
         let item = &self.item;
         let (effect, reply) = match message {
             SWAP => {
@@ -165,7 +165,7 @@ impl Proposal {
                     item.payload.is_some() && write.is_some_and(|write| item.recent.contains(&write));
                 (if is_due { Effect::Delete } else { Effect::Resend }, Bytes::new())
             }
-            _ => return Err(format!("the register has no operation {message}: add it in `fn operations`")),
+            _ => return Err(OperationError::Unknown(message)),
         };
         Ok(Alteration { effect, reply, keeps_ttl: false, wants_receipt: false })
     }
@@ -256,8 +256,19 @@ impl Proposal {
     }
 }
 
-pub fn decode<T: Wire>(body: &Bytes) -> Result<T, String> {
-    Ok(Msg::<T>::from_bytes(body.clone()).map_err(|bad| bad.to_string())?.to_owned())
+/// Why an operation on a register can't be evaluated.
+#[derive(Debug, thiserror::Error)]
+pub enum OperationError {
+    /// The operation's body is invalid.
+    #[error(transparent)]
+    Malformed(#[from] BadArchive),
+    /// No operation has this number.
+    #[error("the register has no operation {0}: add it in `fn operations`")]
+    Unknown(u16),
+}
+
+pub fn decode<T: Wire>(body: &Bytes) -> Result<T, BadArchive> {
+    Ok(Msg::<T>::from_bytes(body.clone())?.to_owned())
 }
 
 /// A batch's proposals that some acceptor may have accepted, each with the replies that it would give.

@@ -56,7 +56,8 @@ impl<'a> Coordinator<'a> {
 
     /// Returns the coordinator of a feed that is active or being created.
     pub(crate) fn of_live(shared: &'a Arc<Shared>, feed: &FeedRecord) -> Result<Self, FeedError> {
-        let topology = shared.topology_for_requests().map_err(FeedError::Unavailable)?;
+        let topology =
+            shared.topology_for_requests().map_err(|why| FeedError::Unavailable(why.to_string()))?;
         let current = topology.feeds().iter().find(|current| current.name == feed.name).cloned();
         let current = current.ok_or_else(|| FeedError::NotFound(feed.name.clone()))?;
         check_id(&current, feed.id)?;

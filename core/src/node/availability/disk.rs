@@ -85,7 +85,7 @@ impl Operator<'_> {
     /// Whether this node stores no writes, because its disk hangs. It forwards its clients' requests until the disk recovers.
     #[must_use]
     pub fn has_stepped_aside(self) -> bool {
-        self.0.shared.has_stepped_aside()
+        self.0.shared.refuses_durable_writes()
     }
 }
 

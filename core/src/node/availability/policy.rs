@@ -1,7 +1,7 @@
 //! The operator's settings for automatic replacement, which are a property set of the cluster state.
 
 use crate::{
-    consensus::{DecidedState, FORMAT_OF_FORMERS, PropertySet, Seen},
+    consensus::{DecidedState, FORMAT_OF_FORMERS, ObservedSet, PropertySet},
     node::{ChangeError, Cluster, Operator},
 };
 use bytes::Bytes;
@@ -37,8 +37,8 @@ impl StoredPolicy {
         Self::decode(state.properties(&full_name()))
     }
 
-    pub(in crate::node) fn seen_in(state: &DecidedState) -> Seen {
-        Seen { name: full_name(), hash: state.properties(&full_name()).map(PropertySet::hash) }
+    pub(in crate::node) fn seen_in(state: &DecidedState) -> ObservedSet {
+        ObservedSet { name: full_name(), hash: state.properties(&full_name()).map(PropertySet::hash) }
     }
 
     pub(in crate::node) fn active_delay(self) -> Option<Duration> {

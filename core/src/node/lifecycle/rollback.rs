@@ -11,7 +11,7 @@
 
 use crate::{
     cause::Cause,
-    dispatch::{Reached, Shared},
+    dispatch::{KnownBatchCounts, Shared},
     membership::{DataDir, gossip::BATCHES_UNKNOWN},
     node::{Node, peers::control::control_code},
     overload::fan_out,
@@ -45,7 +45,7 @@ pub(crate) struct AskPast {}
 /// The reply to [`AskPast`].
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct Past {
-    /// The bytes of [`Reached`].
+    /// The bytes of [`KnownBatchCounts`].
     reached: Vec<u8>,
     /// The responder's own store is stale, and its stale replica check is running.
     pub(crate) is_at_gate: bool,
@@ -100,7 +100,9 @@ impl Node {
         let asking = members.into_iter().map(|member| async move {
             let said = self.ask_within(member, &AskPast {}, timeout).await;
             match said {
-                Ok(said) => self.shared.gc.progress.reached().learn(&Reached::from_bytes(&said.reached)),
+                Ok(said) => {
+                    self.shared.gc.progress.reached().learn(&KnownBatchCounts::from_bytes(&said.reached))
+                }
                 // The previous release does not support this request, and gossips its counts instead.
                 Err(failure) if failure.code == FailureCode::Unsupported => {}
                 Err(_) => return None,
@@ -165,7 +167,7 @@ impl Node {
         if !self.health.listens() {
             reached.hear(me, self.data.boot_number(), self.batches());
         }
-        Past { reached: reached.to_bytes().to_vec(), is_at_gate: reaping.is_at_gate() }
+        Past { reached: reached.to_bytes().to_vec(), is_at_gate: reaping.is_in_stale_check() }
     }
 
     /// Marks the whole store as lost, so that it is rebuilt. Returns false if there are no other replicas, or the store
@@ -215,7 +217,7 @@ fn reached_place() -> RowKey {
 /// Loads the members' batch counts from the store.
 pub(crate) async fn take_up_reached(shared: &Shared) -> Result<(), StoreError> {
     if let Some(kept) = shared.durable.read(vec![reached_place()]).await?.pop().flatten() {
-        shared.gc.progress.reached().learn(&Reached::from_bytes(&kept));
+        shared.gc.progress.reached().learn(&KnownBatchCounts::from_bytes(&kept));
     }
     Ok(())
 }

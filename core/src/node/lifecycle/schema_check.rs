@@ -12,7 +12,7 @@ use crate::{
     vnode::{
         BoxError, ErasedService, Storage,
         schema::{former, layout_book::LayoutBook},
-        service::{aside_table, items_table},
+        service::{items_table, quarantine_table},
     },
 };
 use rondel_proto::id::Position;
@@ -91,7 +91,7 @@ pub(crate) async fn forget_others(
 }
 
 async fn is_empty(store: &Arc<dyn Store>, service: &ErasedService) -> Result<bool, StoreError> {
-    for table in [items_table(service.code), aside_table(service.code)] {
+    for table in [items_table(service.code), quarantine_table(service.code)] {
         let (first, last) = (Position(0), Position(u64::MAX));
         let query = RangeQuery { table, first, last, after: None, rows_max: 1, bytes_max: 1 };
         if !read_rows(store, &query).await?.rows.is_empty() {

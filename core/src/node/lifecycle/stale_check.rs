@@ -6,7 +6,7 @@ use crate::{
     cause::Cause,
     dispatch::Counts,
     gc::{
-        stale_replica::{self, Aside},
+        stale_replica::{self, QuarantineAction},
         tombstones,
     },
     node::{Cluster, Node, Operator},
@@ -87,7 +87,7 @@ impl Node {
         };
         // An old data directory may hold items whose tombstones are collected. Serving them would undo the deletes.
         if self.is_older_than(topology, &heard) {
-            self.sift(topology).await;
+            self.quarantine_stale_rows(topology).await;
         }
         // Only after the comparison, so that a crash repeats it. This node may also be the last to know the peers'
         // counts.
@@ -130,7 +130,7 @@ impl Node {
         }
     }
 
-    async fn sift(self: &Arc<Self>, topology: &Topology) {
+    async fn quarantine_stale_rows(self: &Arc<Self>, topology: &Topology) {
         tracing::warn!(
             node = %self.shared.me,
             "this node's data predates a tombstone garbage collection: it is compared with the other replicas before \
@@ -138,10 +138,13 @@ impl Node {
         );
         self.become_unconfirmed().await;
         self.take_for_a_gap(topology).await;
-        self.shared.gc.progress.set_at_gate(true);
-        let Either::Left((aside, _)) =
-            select(pin!(stale_replica::sift(&self.shared)), pin!(self.look_who_else_is_at_the_gate())).await;
-        self.shared.gc.progress.set_at_gate(false);
+        self.shared.gc.progress.set_in_stale_check(true);
+        let Either::Left((aside, _)) = select(
+            pin!(stale_replica::quarantine_stale_rows(&self.shared)),
+            pin!(self.look_who_else_is_at_the_gate()),
+        )
+        .await;
+        self.shared.gc.progress.set_in_stale_check(false);
         if aside > 0 {
             tracing::error!(
                 aside,
@@ -162,7 +165,7 @@ impl Node {
                 said.is_ok_and(|said| said.is_at_gate).then_some(node)
             });
             let at_gate = fan_out(asking).await.into_iter().flatten().collect();
-            self.shared.gc.progress.set_others_at_gate(at_gate);
+            self.shared.gc.progress.set_others_in_stale_check(at_gate);
             self.shared.env.sleep(LOOK_ROUND_EVERY).await;
         }
     }
@@ -202,7 +205,7 @@ impl Node {
     }
 
     pub(crate) fn reaped(&self) -> Reaped {
-        let mut counts = self.shared.gc.progress.counts_to_tell(self.occupant().store);
+        let mut counts = self.shared.gc.progress.counts_to_report(self.occupant().store);
         if let Some(topology) = self.shared.topology() {
             topology.released().iter().for_each(|(store, count)| counts.raise(*store, *count));
         }
@@ -215,7 +218,7 @@ impl Node {
         let mut items = BTreeMap::new();
         for member in &state.topology.members {
             let answer = match member.node {
-                me if me == self.shared.me => self.deal_with_aside(ask).await.ok(),
+                me if me == self.shared.me => self.process_quarantine(ask).await.ok(),
                 other if !peers.get(&other).is_some_and(|peer| peer.up) => None,
                 other => self.ask_within(other, ask, ASIDE_ANSWERED_WITHIN).await.ok(),
             };
@@ -224,20 +227,20 @@ impl Node {
         items
     }
 
-    async fn deal_with_aside(self: &Arc<Self>, ask: &AskAside) -> Result<SetAside, Failure> {
+    async fn process_quarantine(self: &Arc<Self>, ask: &AskAside) -> Result<SetAside, Failure> {
         let what = match (ask.restore, ask.discard) {
-            (true, _) => Aside::Restore,
-            (false, true) => Aside::Discard,
-            (false, false) => Aside::Keep,
+            (true, _) => QuarantineAction::Restore,
+            (false, true) => QuarantineAction::Discard,
+            (false, false) => QuarantineAction::Keep,
         };
         let cluster = &Cluster(self.clone());
         let restore_register = |service, copy| async move {
             Ok(cluster.salvage_register(service, &copy).await? != Some(SalvageOutcome::Unreadable))
         };
-        Ok(SetAside { items: stale_replica::deal_with_aside(&self.shared, what, restore_register).await? })
+        Ok(SetAside { items: stale_replica::process_quarantine(&self.shared, what, restore_register).await? })
     }
 
     pub(crate) async fn on_aside(self: &Arc<Self>, ask: AskAside) -> Outcome {
-        self.deal_with_aside(&ask).await.map(|answer| answer.encode())
+        self.process_quarantine(&ask).await.map(|answer| answer.encode())
     }
 }

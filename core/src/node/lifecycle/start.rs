@@ -10,8 +10,8 @@ use super::{
 use crate::{
     consensus::{DecidedFile, DecidedState, PropertySet, Record, Replica},
     dispatch::{
-        AntiEntropyState, GcState, HandoffState, JobThreads, Parts, RegisterState, RequestState,
-        RoutingState, Shared, Stages,
+        AntiEntropyState, GcState, HandoffState, JobThreads, RegisterState, RequestState, RoutingState,
+        Shared, SharedParts, Stages,
     },
     env::{Env, Pace, WorkLost},
     liveness::Liveness,
@@ -224,7 +224,7 @@ impl Builder {
 
     pub(crate) fn with(mut self, make: impl Fn(&Env) -> ErasedService) -> Self {
         let service = make(&self.env).guarded(&self.env);
-        if service.layouts.has_way_back() {
+        if service.layouts.has_downgrade() {
             self.formers.extend(make(&self.env).into_former().map(|former| former.guarded(&self.env)));
         }
         self.services.push(service);
@@ -347,11 +347,11 @@ impl Builder {
         if services.is_empty() {
             services.push(ErasedService::new::<NoService>((), Storage::Durable));
         }
-        let mut services = former::together(services, formers);
+        let mut services = former::with_formers(services, formers);
         // A new cluster starts with the newest schema versions.
         let new = services.iter().filter(|service| !service.is_former()).map(ErasedService::versioned_type);
         let new =
-            new.filter(|of| of.has_way_back).map(|of| PropertySet::of_layouts(of.commit_name, &[of.shape]));
+            new.filter(|of| of.has_downgrade).map(|of| PropertySet::of_layouts(of.commit_name, &[of.shape]));
         config.founding_properties.extend(new);
         config.founding_properties.extend(services.iter().filter_map(vnodes::listing));
         config.founding_properties.extend(founds_finalized.then(finalizing::marker));
@@ -446,7 +446,7 @@ impl Builder {
             ..Facts::default()
         };
         let (state, root) = (replica.state().clone(), replica.root());
-        let parts = Parts {
+        let parts = SharedParts {
             env: env.clone(),
             me: me.node,
             master,

@@ -8,9 +8,9 @@ use crate::{
     consensus::PropertySet,
     node::{ChangeError, Cluster, Node},
     replication::{
-        message::{LinkAddresses, LinkAnswer, LinkDoor, LinkQuestion},
-        record::{LinkRecord, LinkedCluster, doors_of},
-        sink::Other,
+        message::{LinkAddresses, LinkAnswer, LinkEndpoint, LinkQuestion},
+        record::{LinkRecord, LinkedCluster, endpoints_of},
+        sink::LinkClient,
     },
     reply::{Failure, FailureCode, Outcome},
     topology::{CopyMark, Topology},
@@ -31,15 +31,15 @@ const ORIGINAL_ANSWERS: &str = "this node still answers at its old address";
 
 impl Node {
     /// Announces the addresses over the link `name` whenever they change. Never returns.
-    pub(super) async fn announce_addresses(self: &Arc<Self>, name: &str, other: &Other) {
-        let mut announced: Option<((Lineage, Vec<LinkDoor>), Instant)> = None;
+    pub(super) async fn announce_addresses(self: &Arc<Self>, name: &str, other: &LinkClient) {
+        let mut announced: Option<((Lineage, Vec<LinkEndpoint>), Instant)> = None;
         loop {
             self.shared.env.sleep(LOOK_EVERY).await;
             let speaks = |topology: &Arc<Topology>| {
                 self.speaks_for_links(topology) && self.has_committed_address(topology)
             };
             let Some(topology) = self.shared.topology().filter(speaks) else { continue };
-            let (current, now) = ((topology.lineage, doors_of(&topology)), self.shared.env.now());
+            let (current, now) = ((topology.lineage, endpoints_of(&topology)), self.shared.env.now());
             if announced.as_ref().is_some_and(|(known, at)| *known == current && now < *at + REPEAT_EVERY) {
                 continue;
             }
@@ -95,7 +95,8 @@ impl Node {
         let Some(old) = known.filter(|door| !told.doors.contains(door)) else { return false };
 
         // A process with two addresses gives the new one in its map.
-        let answer = Other::new(&self.shared, &link.secret).ask(old, LinkQuestion::Map { known: 0 }).await;
+        let answer =
+            LinkClient::new(&self.shared, &link.secret).ask(old, LinkQuestion::Map { known: 0 }).await;
         matches!(answer, Ok(LinkAnswer::Map(map)) if map.doors.contains(old))
     }
 

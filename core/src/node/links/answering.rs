@@ -7,7 +7,7 @@ use crate::{
     node::{ChangeError, Node},
     replication::{
         agreeing, live,
-        message::{LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkDoor, LinkQuestion, hash_of},
+        message::{LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkEndpoint, LinkQuestion, hash_of},
         record::{LinkRecord, LinkedCluster},
         scope::Scope,
         source,
@@ -175,7 +175,7 @@ impl Node {
         name: &str,
         lineage: Lineage,
         cluster: &str,
-        doors: &[LinkDoor],
+        doors: &[LinkEndpoint],
     ) -> Result<(), ChangeError> {
         let learn = |held: Option<&PropertySet>| {
             let Some(link) = held.and_then(LinkRecord::of).filter(|link| link.is_with(lineage)) else {

@@ -6,9 +6,9 @@ use crate::{
     membership::JoinToken,
     node::{ChangeError, Node, Operator, peers::control::owned},
     replication::{
-        message::{LinkCheck, LinkChecked, LinkDoor},
+        message::{LinkCheck, LinkChecked, LinkEndpoint},
         record::LinkRecord,
-        sink::Other,
+        sink::LinkClient,
     },
     reply::{Failure, FailureCode, Outcome},
     transport::PeerInfo,
@@ -42,12 +42,16 @@ impl Operator<'_> {
 
 impl Node {
     /// Checks that this cluster's data can be merged with that of the cluster that has issued `token`.
-    pub(super) async fn check_link(&self, token: &JoinToken, doors: &[LinkDoor]) -> Result<(), LinkError> {
+    pub(super) async fn check_link(
+        &self,
+        token: &JoinToken,
+        doors: &[LinkEndpoint],
+    ) -> Result<(), LinkError> {
         let Some(carries) = self.links.carries.get() else { return Ok(()) };
         let unsafe_link = |why: BoxError| LinkError::Change(ChangeError::Refused(why.to_string()));
         let ours = carries.describe_provenance().await.map_err(unsafe_link)?;
         let (other, mut last) =
-            (Other::new(&self.shared, token.secret()), Failure::new(FailureCode::Unreachable));
+            (LinkClient::new(&self.shared, token.secret()), Failure::new(FailureCode::Unreachable));
         let mut has_earlier_release = false;
         for door in doors {
             let check = |_, proof| LinkCheck { proof, provenance: ours.clone() }.encode();

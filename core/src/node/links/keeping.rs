@@ -8,10 +8,10 @@ use crate::{
     node::{ChangeError, Cluster, Node, Operator},
     replication::{
         live,
-        message::{LinkAnswer, LinkDoor, LinkMap, LinkQuestion, hash_of},
-        record::{LinkRecord, LinkedCluster, Terms},
+        message::{LinkAnswer, LinkEndpoint, LinkMap, LinkQuestion, hash_of},
+        record::{LinkRecord, LinkSettings, LinkedCluster},
         scope::Scope,
-        sink::{Other, Taker, Tally, is_ring, odd},
+        sink::{LinkClient, LinkSink, Tally, is_ring, unexpected_reply},
     },
     reply::{Failure, FailureCode},
     ring::REPLICAS_MAX,
@@ -137,7 +137,7 @@ impl Node {
                 return;
             };
             let scope = Scope::new(carries, &self.link_terms(name).only);
-            let taker = Taker::new(Other::new(&self.shared, &link.secret), scope, tally.clone());
+            let taker = LinkSink::new(LinkClient::new(&self.shared, &link.secret), scope, tally.clone());
             let mut known = RemoteCluster::default();
             let rounds = async {
                 let mut backoff = Backoff::new(EVERY_MIN, EVERY_MAX);
@@ -145,7 +145,7 @@ impl Node {
                 loop {
                     let with = self.links().remove(name).and_then(|link| link.with);
                     let terms = self.link_terms(name);
-                    taker.keep_to(&terms);
+                    taker.apply_settings(&terms);
                     let with = with.filter(|_| !terms.is_paused);
                     let mut is_alike = false;
                     if let (Some(topology), Some(with)) =
@@ -179,14 +179,14 @@ impl Node {
         name: &str,
         topology: &Topology,
         with: LinkedCluster,
-        taker: &Taker,
+        taker: &LinkSink,
         known: &mut RemoteCluster,
     ) -> Result<bool, Failure> {
         let mut doors = with.doors.clone();
         let turn = self.shared.random_below(doors.len().max(1) as u64);
         doors.rotate_left(usize::try_from(turn).unwrap_or(0));
         // Try the node that answered last first, since a node that is down costs a timeout.
-        let doors: Vec<LinkDoor> = known.best.take().into_iter().chain(doors).collect();
+        let doors: Vec<LinkEndpoint> = known.best.take().into_iter().chain(doors).collect();
         let (door, map) = map_of(taker, &doors, known.map.take()).await?;
         if self.speaks_for_links(topology) {
             if map.doors != with.doors || map.cluster != with.cluster {
@@ -207,7 +207,7 @@ impl Node {
         let is_alike = match taker.is_open() {
             true => taker.round(topology, &map).await,
             false => {
-                taker.takes_nothing();
+                taker.report_no_inbound();
                 false
             }
         };
@@ -229,12 +229,12 @@ impl Node {
     async fn adopt(
         self: &Arc<Self>,
         topology: &Topology,
-        taker: &Taker,
-        door: &LinkDoor,
+        taker: &LinkSink,
+        door: &LinkEndpoint,
     ) -> Result<(Vec<String>, bool), Failure> {
         let (mut remarks, mut is_complete) = (Vec::new(), true);
         let LinkAnswer::Settings(sets) = taker.other.ask(door, LinkQuestion::Settings).await? else {
-            return Err(odd());
+            return Err(unexpected_reply());
         };
         let Some(carries) = self.links.carries.get() else { return Ok((remarks, true)) };
         for set in sets {
@@ -317,7 +317,7 @@ impl Node {
             }
         }
         let status = |(name, link): (String, LinkRecord)| {
-            let Terms { gives, takes, is_paused, bytes_per_s, only } = self.link_terms(&name);
+            let LinkSettings { gives, takes, is_paused, bytes_per_s, only } = self.link_terms(&name);
             let way = LinkWay::of(gives, takes);
             let lag = Some(Duration::ZERO);
             let mut status =
@@ -367,24 +367,24 @@ struct RemoteCluster {
     /// The hash of the settings that were last synced.
     adopted: [u8; 32],
     /// The remote node that answered last.
-    best: Option<LinkDoor>,
+    best: Option<LinkEndpoint>,
     map: Option<LinkMap>,
 }
 
 /// Fetches the remote cluster's map from the first of `doors` that answers, and returns both.
 async fn map_of(
-    taker: &Taker,
-    doors: &[LinkDoor],
+    taker: &LinkSink,
+    doors: &[LinkEndpoint],
     mut known: Option<LinkMap>,
-) -> Result<(LinkDoor, LinkMap), Failure> {
-    let (mut last, hash) = (odd(), known.as_ref().map_or(0, hash_of));
+) -> Result<(LinkEndpoint, LinkMap), Failure> {
+    let (mut last, hash) = (unexpected_reply(), known.as_ref().map_or(0, hash_of));
     for door in doors {
         match taker.other.ask(door, LinkQuestion::Map { known: hash }).await {
             Ok(LinkAnswer::Map(map)) if is_ring(&map) => return Ok((door.clone(), map)),
             Ok(LinkAnswer::Done) if known.is_some() => {
-                return known.take().map(|map| (door.clone(), map)).ok_or_else(odd);
+                return known.take().map(|map| (door.clone(), map)).ok_or_else(unexpected_reply);
             }
-            Ok(_) => last = odd(),
+            Ok(_) => last = unexpected_reply(),
             Err(failure) if failure.code == FailureCode::Refused => return Err(failure),
             Err(failure) => last = failure,
         }

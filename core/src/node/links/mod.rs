@@ -16,14 +16,14 @@ use crate::{
     consensus::PropertySet,
     membership::{
         JoinToken,
-        token::{DOORS_MAX, Door, JoinSecret, TokenError},
+        token::{DOORS_MAX, JoinSecret, SeedMember, TokenError},
     },
     replication::{
-        Carried, Carries,
-        agreeing::Neighbours,
-        message::{LinkAnswer, LinkDoor, LinkQuestion},
-        record::{LinkRecord, LinkedCluster, Terms, doors_of},
-        sink::{Other, Tally},
+        Carries, LinkPolicySlot,
+        agreeing::LinkConnections,
+        message::{LinkAnswer, LinkEndpoint, LinkQuestion},
+        record::{LinkRecord, LinkSettings, LinkedCluster, endpoints_of},
+        sink::{LinkClient, Tally},
     },
     reply::{Failure, FailureCode},
     topology::{ENDED_LINKS, LINK_HOSTS, LINK_TERMS, LINKS, Topology},
@@ -52,11 +52,11 @@ const TELL_AGAIN: Duration = Duration::from_secs(2);
 /// A node's in-memory state of the replication links.
 #[derive(Default)]
 pub(super) struct Links {
-    carries: Carried,
+    carries: LinkPolicySlot,
     tallies: Mutex<BTreeMap<String, Arc<Mutex<Tally>>>>,
     /// Warnings about settings that differ between the clusters, by link name.
     remarks: Mutex<BTreeMap<String, Vec<String>>>,
-    pub(super) neighbours: Arc<Neighbours>,
+    pub(super) neighbours: Arc<LinkConnections>,
 }
 
 /// Why an operation on a replication link failed.
@@ -112,7 +112,7 @@ pub enum LinkError {
 
 impl LinkError {
     /// The error for a request that the other cluster has refused, or that none of its `doors` has answered.
-    fn of_request(failure: &Failure, doors: &[LinkDoor]) -> Self {
+    fn of_request(failure: &Failure, doors: &[LinkEndpoint]) -> Self {
         if failure.code == FailureCode::Refused {
             return Self::Refused(String::from_utf8_lossy(&failure.detail).into_owned());
         }
@@ -185,10 +185,10 @@ impl LinkWay {
 }
 
 impl LinkOffer {
-    fn terms(&self) -> Terms {
+    fn terms(&self) -> LinkSettings {
         let Self { way, only } = self;
         let (gives, takes) = (*way != LinkWay::Takes, *way != LinkWay::Gives);
-        Terms { gives, takes, only: only.clone(), ..Terms::default() }
+        LinkSettings { gives, takes, only: only.clone(), ..LinkSettings::default() }
     }
 
     /// Encodes the offer and its secret as a token.
@@ -323,8 +323,8 @@ impl Operator<'_> {
         let terms = offer.terms();
         node.all_take_part(&topology, &terms).await?;
         let secret = JoinSecret::draw(&node.shared.env);
-        let doors = doors_of(&topology).into_iter().take(DOORS_MAX);
-        let doors = doors.map(|door| Door { addr: door.addr, fingerprint: door.fingerprint }).collect();
+        let doors = endpoints_of(&topology).into_iter().take(DOORS_MAX);
+        let doors = doors.map(|door| SeedMember { addr: door.addr, fingerprint: door.fingerprint }).collect();
         let token = JoinToken::new(topology.lineage, secret.clone(), doors)?;
         let record = LinkRecord { secret, offered_ms: node.shared.env.unix_ms(), with: None }.to_set();
         let decide = |held: Option<&PropertySet>| match held.and_then(LinkRecord::of) {
@@ -373,8 +373,9 @@ impl Operator<'_> {
         }
         node.all_take_part(&topology, &offer.terms()).await?;
         let doors = token.doors().iter();
-        let doors: Vec<LinkDoor> =
-            doors.map(|door| LinkDoor { addr: door.addr.clone(), fingerprint: door.fingerprint }).collect();
+        let doors: Vec<LinkEndpoint> = doors
+            .map(|door| LinkEndpoint { addr: door.addr.clone(), fingerprint: door.fingerprint })
+            .collect();
         if is_checked {
             node.check_link(&token, &doors).await?;
         }
@@ -393,9 +394,9 @@ impl Operator<'_> {
         let question = || LinkQuestion::Accept {
             secret: secret.clone(),
             cluster: topology.cluster.clone(),
-            doors: doors_of(&topology),
+            doors: endpoints_of(&topology),
         };
-        let answer = Other::new(&node.shared, token.secret()).ask_any(&doors, question).await;
+        let answer = LinkClient::new(&node.shared, token.secret()).ask_any(&doors, question).await;
         let failure = match answer {
             Ok(_) => {
                 let ended = self.cluster().properties_of(ENDED_LINKS);
@@ -421,7 +422,7 @@ impl Operator<'_> {
         let has_heard = match &link.with {
             None => true,
             Some(with) => {
-                let other = Other::new(&node.shared, &link.secret);
+                let other = LinkClient::new(&node.shared, &link.secret);
                 let answer = other.ask_any(&with.doors, || LinkQuestion::End).await;
                 // A refusal means that the remote cluster has no such link.
                 matches!(answer, Ok(LinkAnswer::Done))
@@ -468,7 +469,7 @@ impl Operator<'_> {
 impl Node {
     fn topology_for_links(&self) -> Result<Arc<Topology>, LinkError> {
         let topology = self.shared.topology_for_requests();
-        topology.map_err(|why| LinkError::Change(ChangeError::Undecided(why)))
+        topology.map_err(|why| LinkError::Change(ChangeError::Undecided(why.to_string())))
     }
 
     async fn tell_link_host(self: Arc<Self>, host: Option<IpAddr>) {
@@ -492,18 +493,18 @@ impl Node {
     }
 
     /// Returns a link's settings: direction, filter, pause and rate limit.
-    fn link_terms(self: &Arc<Self>, name: &str) -> Terms {
-        Terms::of(Cluster(self.clone()).properties_of(LINK_TERMS).current().get(name))
+    fn link_terms(self: &Arc<Self>, name: &str) -> LinkSettings {
+        LinkSettings::of(Cluster(self.clone()).properties_of(LINK_TERMS).current().get(name))
     }
 
-    async fn set_link_terms(self: &Arc<Self>, name: &str, terms: &Terms) -> Result<(), ChangeError> {
+    async fn set_link_terms(self: &Arc<Self>, name: &str, terms: &LinkSettings) -> Result<(), ChangeError> {
         let all = Cluster(self.clone()).properties_of(LINK_TERMS);
         all.change(name, |_| Ok::<_, ChangeError>(terms.to_set())).await
     }
 
     async fn drop_link(self: &Arc<Self>, name: &str) -> Result<(), ChangeError> {
         self.link_records().change(name, |_| Ok::<_, ChangeError>(None)).await?;
-        self.set_link_terms(name, &Terms::default()).await
+        self.set_link_terms(name, &LinkSettings::default()).await
     }
 
     /// Drops a link, and records the remote cluster as formerly linked.
@@ -528,9 +529,14 @@ impl Node {
 
     /// Checks that all members support links with these settings. An earlier release would collect tombstones without
     /// replicating, or ignore the settings and replicate everything.
-    async fn all_take_part(self: &Arc<Self>, topology: &Topology, terms: &Terms) -> Result<(), LinkError> {
+    async fn all_take_part(
+        self: &Arc<Self>,
+        topology: &Topology,
+        terms: &LinkSettings,
+    ) -> Result<(), LinkError> {
         for (node, member) in topology.members.iter().filter(|(node, _)| **node != self.shared.me) {
-            let knows_terms = *terms == Terms::default() || self.ask(*node, &AskLinkNotes {}).await.is_ok();
+            let knows_terms =
+                *terms == LinkSettings::default() || self.ask(*node, &AskLinkNotes {}).await.is_ok();
             if !knows_terms || self.ask(*node, &AskLinks {}).await.is_err() {
                 return Err(LinkError::Member(member.name.clone()));
             }
@@ -570,7 +576,7 @@ mod tests {
     #[test]
     fn an_offer_is_read_as_it_was_made_or_not_at_all() {
         let secret = JoinSecret::draw(&Sim::new(1).node_env(0));
-        let door = Door { addr: "[::1]:7001".to_owned(), fingerprint: [7; 32] };
+        let door = SeedMember { addr: "[::1]:7001".to_owned(), fingerprint: [7; 32] };
         let token = JoinToken::new(Lineage(5), secret, vec![door]).unwrap();
         let all = LinkOffer::default();
         let some = LinkOffer { way: LinkWay::Gives, only: vec!["a b/ü".to_owned(), "c".to_owned()] };

@@ -7,7 +7,7 @@ use crate::{
     replication::{
         message::{LinkAnswer, LinkQuestion},
         record::{LinkRecord, linked},
-        sink::Other,
+        sink::LinkClient,
     },
     reply::{Failure, FailureCode},
 };
@@ -26,7 +26,7 @@ impl Operator<'_> {
                 return Err(failed(Failure::because(FailureCode::Refused, "the link is paused")));
             }
 
-            let other = Other::new(&self.0.shared, &link.secret);
+            let other = LinkClient::new(&self.0.shared, &link.secret);
             match other.ask_any(&link.with.doors, || LinkQuestion::Settings).await.map_err(failed)? {
                 LinkAnswer::Settings(sets) => names.extend(sets.into_iter().map(|set| set.name)),
                 _ => return Err(failed(Failure::new(FailureCode::BadRequest))),

@@ -11,7 +11,7 @@ use crate::{
             self, Admission, Candidate, FORMAT_READ, FoundError, InstallError, JoinRefusal, JoinReply,
             JoinRequest,
         },
-        token::{Door, TokenError},
+        token::{SeedMember, TokenError},
     },
     node::{Node, NodeConfig, StartPhase, config::Founding, consensus::finalizing},
     reply::{Failure, FailureCode, Outcome},
@@ -147,7 +147,7 @@ pub(crate) async fn token_of(
 ) -> Result<Option<String>, JoinError> {
     let member = state.member(data.node());
     let Some(member) = member.filter(|_| !state.is_formed()) else { return Ok(None) };
-    let door = Door { addr: member.addr.clone(), fingerprint: member.fingerprint };
+    let door = SeedMember { addr: member.addr.clone(), fingerprint: member.fingerprint };
     let data = data.clone();
     let kept = env.block(move || Durable::<JoinSecret>::open(data.disk(), &secret_path(&data))).await??;
     let Some((_, secret)) = kept else { return Ok(None) };
@@ -205,7 +205,7 @@ impl Joiner<'_> {
     }
 }
 
-async fn knock(door: &Door, request: &Bytes, transport: &Transport) -> Result<JoinReply, String> {
+async fn knock(door: &SeedMember, request: &Bytes, transport: &Transport) -> Result<JoinReply, String> {
     let addr: SocketAddr =
         door.addr.parse().map_err(|_| format!("`{}` is not an IP address and port", door.addr))?;
     let head = crate::node::peers::control::head::<JoinRequest>(JOIN_DEADLINE);

@@ -9,7 +9,7 @@ use crate::{
     },
     reply::FailureCode,
     store::{RangeQuery, StoreError, TableId},
-    vnode::service::{ErasedService, aside_table, hints_table, items_table, state_hints_table},
+    vnode::service::{ErasedService, hints_table, items_table, quarantine_table, state_hints_table},
 };
 use rondel_proto::id::Position;
 use std::{
@@ -143,7 +143,7 @@ impl Node {
     /// Logs the end of a handoff. Returns false if the data directory may still have the last replica of a key.
     async fn report_remaining_data(&self, event: &str) -> bool {
         let node = self.shared.me;
-        let is_empty = self.has_no_rows(|_| true, &[items_table, aside_table]).await.unwrap_or(false);
+        let is_empty = self.has_no_rows(|_| true, &[items_table, quarantine_table]).await.unwrap_or(false);
         if is_empty {
             tracing::info!(%node, "{event}; the data directory can be deleted");
         } else {

@@ -2,10 +2,12 @@
 
 use crate::{
     cause::Cause,
-    consensus::{Change, ChangeId, DecidedState, Delta, Judged, Member, MemberStatus, Plan, Stage, Wish},
+    consensus::{
+        Change, ChangeId, DecidedState, Delta, Member, MemberStatus, Plan, Stage, Wish, WishVerdict,
+    },
     membership::{
         JoinSecret, JoinToken, planning,
-        token::{DOORS_MAX, Door},
+        token::{DOORS_MAX, SeedMember},
     },
     node::{
         ChangeError, Cluster, Node, Operator, PlanObstacle,
@@ -177,10 +179,11 @@ impl Operator<'_> {
     /// [`ChangeError`]; `Refused` also if the change would have no effect.
     pub async fn stage(self, wish: Wish) -> Result<(), ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
-        let judged = self.0.consensus.driver.state().await.judge(&wish).map_err(ChangeError::Refused)?;
+        let state = self.0.consensus.driver.state().await;
+        let judged = state.judge(&wish).map_err(|why| ChangeError::Refused(why.to_string()))?;
         let change = match judged {
-            Judged::Stage => Change::Stage(Stage { id, wish }),
-            Judged::Unstage(earlier) => Change::Unstage(Some(earlier)),
+            WishVerdict::Stage => Change::Stage(Stage { id, wish }),
+            WishVerdict::Unstage(earlier) => Change::Unstage(Some(earlier)),
         };
         self.0.propose(id, vec![change.into()]).await
     }
@@ -309,13 +312,15 @@ impl Operator<'_> {
 
 impl Node {
     /// Returns the addresses for a join token: this node's first, then those of other members that are up.
-    fn doors(&self, state: &DecidedState) -> Vec<Door> {
+    fn doors(&self, state: &DecidedState) -> Vec<SeedMember> {
         let peers = self.shared.peers();
         let itself = |member: &&Member| member.node == self.shared.me;
         let up = |member: &&Member| peers.get(&member.node).is_some_and(|peer| peer.up);
         let members = &state.topology.members;
         let doors = members.iter().filter(itself).chain(members.iter().filter(up)).take(DOORS_MAX);
-        doors.map(|member| Door { addr: member.addr.clone(), fingerprint: member.fingerprint }).collect()
+        doors
+            .map(|member| SeedMember { addr: member.addr.clone(), fingerprint: member.fingerprint })
+            .collect()
     }
 
     /// Returns each member's report, or `None` for a member that does not answer.

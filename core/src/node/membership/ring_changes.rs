@@ -44,7 +44,12 @@ impl Operator<'_> {
     /// As [`Operator::stage_partitions`] and [`Operator::stage_fallbacks`].
     pub async fn stage_ring_change(self, change: RingChange) -> Result<(), ChangeError> {
         let node = self.0;
-        node.consensus.driver.state().await.judge_ring(change).map_err(ChangeError::Refused)?;
+        node.consensus
+            .driver
+            .state()
+            .await
+            .judge_ring(change)
+            .map_err(|why| ChangeError::Refused(why.to_string()))?;
         node.raise_format(FORMAT_OF_SCALE).await?;
         let id = ChangeId(node.shared.env.random_u128());
         node.propose(id, vec![Change::StageRing(change.into()).into()]).await

@@ -17,7 +17,7 @@ use crate::{
         lifecycle::life::MEETING_STEP,
     },
     reply::{Failure, FailureCode, Outcome, ReplyTo},
-    vnode::{CONTROL, Listed, service_code},
+    vnode::{CONTROL, MessageSchema, service_code},
 };
 use bytes::{Buf, Bytes};
 use rondel_proto::{Message, Msg, Wire, frame::Head, id::NodeId};
@@ -35,7 +35,7 @@ pub(crate) fn control_code() -> u32 {
 }
 
 /// The control messages of this release.
-pub(crate) fn messages() -> Vec<Listed> {
+pub(crate) fn messages() -> Vec<MessageSchema> {
     handlers::CONTROL.listed().to_vec()
 }
 

@@ -49,7 +49,7 @@ use crate::{
         },
     },
     replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
-    request::{RequestError, late, missed, pipe, query, scan, totals, watch::listen},
+    request::{RequestError, missed, pipe, query, replica_lag, scan, totals, watch::listen},
     vnode::master::core_message,
 };
 use bytes::Bytes;
@@ -273,7 +273,9 @@ fn client_requests(table: &mut ServiceTable) {
     table.spawned(core_message::FEED_DEFERRAL, "feed-defer", |request| async move {
         request::deferral::serve(&request.shared, request.service, request.body).await
     });
-    table.inline(core_message::LATE, |request| late::serve(&request.shared, &request.topology, request.body));
+    table.inline(core_message::LATE, |request| {
+        replica_lag::serve(&request.shared, &request.topology, request.body)
+    });
     table.inline(core_message::KEPT, |request| {
         missed::serve(&request.shared, &request.topology, request.from, request.body)
     });

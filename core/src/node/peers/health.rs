@@ -359,7 +359,7 @@ impl Machines {
         }
         let lacked = std::mem::replace(&mut peer.lacking, facts.lacking_ppm > 0);
         if peer.lacking && !lacked {
-            shared.handoff.missed_writes.lost_a_keeper();
+            shared.handoff.missed_writes.note_lost_hint_holder();
         }
         peer.hints = facts.hints.iter().copied().collect();
         peer.hear(now);
@@ -428,7 +428,7 @@ impl Machines {
             peer.up = up;
             peer.demoted = liveness.is_slow(*node) || liveness.status(*node) == Some(Status::Suspect);
         }
-        let owed: BTreeSet<NodeId> = peers.values().flat_map(PeerStatus::keeps_for).collect();
+        let owed: BTreeSet<NodeId> = peers.values().flat_map(PeerStatus::hinted_nodes).collect();
         for (node, peer) in peers.iter_mut() {
             peer.behind = owed.contains(node);
             peer.caught_up_at = if peer.behind { peer.caught_up_at } else { Some(now) };

@@ -103,7 +103,7 @@ impl Cluster {
     pub(super) async fn check_members_have(&self, service: &str, feature: &str) -> Result<(), ChangeError> {
         let state = self.0.consensus.driver.state().await;
         let reach = self.shared().reach(service_code(service));
-        let lacking = state.topology.members.iter().filter(|member| reach.knows_nothing_of_it(member.node));
+        let lacking = state.topology.members.iter().filter(|member| reach.lacks_service(member.node));
         let names: Vec<&str> = lacking.map(|member| member.name.as_str()).collect();
 
         if names.is_empty() {

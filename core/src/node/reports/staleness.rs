@@ -210,7 +210,7 @@ impl Operator<'_> {
 
 impl Node {
     fn check_replicas(&self, n: u8) -> Result<(), RequestError> {
-        let replicas = self.shared.topology_for_requests().map_err(RequestError::NotServing)?.replicas();
+        let replicas = self.shared.topology_for_requests().map_err(RequestError::not_serving)?.replicas();
         if n == 0 || n > replicas { Err(RequestError::TooFewReplicas { n, replicas }) } else { Ok(()) }
     }
 

@@ -214,7 +214,7 @@ impl Node {
         let runs: BTreeMap<_, _> =
             stats.into_iter().filter_map(|peer| Some((peer.node, peer.run?))).collect();
         let down = peers.values().filter(|peer| !peer.up);
-        let hinted_on_down: BTreeSet<NodeId> = down.flat_map(PeerStatus::keeps_for).collect();
+        let hinted_on_down: BTreeSet<NodeId> = down.flat_map(PeerStatus::hinted_nodes).collect();
         let of = |member: &crate::topology::Member| {
             let node = member.occupant.node;
             let itself = node == self.shared.me;

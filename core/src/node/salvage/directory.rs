@@ -17,7 +17,7 @@ use crate::{
         BoxError, ErasedService,
         delta::tail::fold_row,
         schema::{layout_book::LayoutBook, layouts::ItemLayouts},
-        service::{aside_table, families},
+        service::{families, quarantine_table},
     },
 };
 use bytes::Bytes;
@@ -86,8 +86,8 @@ impl RemovedDirectory {
         bytes: &Bytes,
     ) -> Option<Copy> {
         let layouts = &self.layouts[index];
-        let (n, item) = if at.table == aside_table(service.code) {
-            layouts.taken_from_aside(bytes)?
+        let (n, item) = if at.table == quarantine_table(service.code) {
+            layouts.decode_quarantined(bytes)?
         } else {
             let row = layouts.convert(fold_row(Row::decode(at, bytes).ok()?, service.deltas).ok()?).ok()?;
             let Body::Item(item) = row.body else { return None };

@@ -14,7 +14,7 @@ use crate::{
     register::{RegisterError, RegisterRecovery, SalvageOutcome},
     reply::{Failure, FailureCode},
     store::{RangeQuery, TableId},
-    vnode::service::{aside_table, items_table},
+    vnode::service::{items_table, quarantine_table},
 };
 use directory::RemovedDirectory;
 use futures_util::future::join_all;
@@ -138,7 +138,7 @@ impl Salvage {
             let code = master.services[service].code;
             for directory in 0..self.directories.len() {
                 self.copy_table(directory, service, items_table(code)).await?;
-                self.copy_table(directory, service, aside_table(code)).await?;
+                self.copy_table(directory, service, quarantine_table(code)).await?;
             }
         }
 
@@ -186,7 +186,7 @@ impl Salvage {
 
             let Some((last, _)) = slice.rows.last().filter(|_| !slice.end) else { return Ok(()) };
             query.after = Some((last.position, last.key.clone()));
-            shared.leave_room(began).await;
+            shared.yield_to_clients(began).await;
         }
     }
 

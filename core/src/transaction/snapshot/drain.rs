@@ -37,7 +37,7 @@ pub(super) async fn drain(cluster: &Cluster, settings: TransactionSettings) -> R
     _ = shared.env.timeout(REQUEST_TIMEOUT, cluster.catch_up()).await;
 
     let deadline = shared.env.now() + DRAIN_WITHIN;
-    let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+    let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
     let records = Record::target(shared, KEY, settings.n, deadline)?.service;
 
     let mut holders = BTreeSet::new();

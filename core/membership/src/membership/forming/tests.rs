@@ -1,7 +1,7 @@
 use super::*;
 use crate::{
     consensus::{Effect, MemberStatus, Replica, Report},
-    membership::token::{Door, JoinSecret},
+    membership::token::{JoinSecret, SeedMember},
     testing::test_disk::{TestDisk, test_env},
 };
 use rondel_proto::id::{NodeId, StoreId};
@@ -35,7 +35,7 @@ impl Cluster {
         let secret = JoinSecret::draw(&test_env(&TestDisk::new(), 5));
         let founding = founding(founders, &secret);
         let state = super::found(Lineage(3), ChangeId(1), founding, &candidate(1), [1; 32]).unwrap();
-        let door = Door { addr: candidate(1).addr, fingerprint: [1; 32] };
+        let door = SeedMember { addr: candidate(1).addr, fingerprint: [1; 32] };
         let token = JoinToken::new(Lineage(3), secret, vec![door]).unwrap();
         let replica = Replica::new(Record::new(state.voters[0], state), 1);
         let mut cluster = Self { replica, token, next_change: 1 };

@@ -70,7 +70,7 @@ pub async fn serve(
         let said = pruning::serve(shared, topology, (service, partition), head, kind, body).await?;
         let told = match kind {
             pruning::ASK => take_part(shared, me).await.map_err(failed)?,
-            _ => shared.gc.progress.counts_to_tell(me).of(me),
+            _ => shared.gc.progress.counts_to_report(me).of(me),
         };
         answer.put_u64_le(told);
         answer.put_slice(&said);
@@ -88,7 +88,7 @@ pub async fn serve(
             answer.extend(said.into_iter().map(u8::from));
         }
         LET_GO => {
-            answer.put_u64_le(shared.gc.progress.counts_to_tell(me).of(me));
+            answer.put_u64_le(shared.gc.progress.counts_to_report(me).of(me));
             let let_go = due.into_iter().map(|due| let_go(shared, topology, service, head, due));
             answer.extend(
                 stream::iter(let_go).buffered(REMOVED_AT_ONCE).map(u8::from).collect::<Vec<u8>>().await,

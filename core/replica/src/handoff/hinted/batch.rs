@@ -146,7 +146,7 @@ impl Delivery {
             let hints = slice.into_iter().filter_map(|(row, value)| walk.hint(row, value));
             let reach = walk.reach();
             // A node whose release lacks this service must still get the hints of the others.
-            if !reach.up(self.node) && !reach.knows_nothing_of_it(self.node) {
+            if !reach.up(self.node) && !reach.lacks_service(self.node) {
                 return Ok(false);
             }
 

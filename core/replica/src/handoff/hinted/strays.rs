@@ -18,7 +18,7 @@
 //!
 //! Scans are postponed while this node streams slots out: see [`pacing`].
 
-use super::{Copy, DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk};
+use super::{DELIVERIES_MAX, DELIVERY_DEADLINE, HintWalk, LocalReplica};
 use crate::{
     anti_entropy::compare::{self, Part, RowPlace, Source},
     dispatch::Reach,
@@ -133,7 +133,7 @@ impl HintWalk {
             let upto = slice.rows.last().map(|(at, _)| (at.position, at.key.clone()));
 
             all_gone &= self.retire_slice(partition, after, slice.rows).await;
-            self.shared.leave_room(begun).await;
+            self.shared.yield_to_clients(begun).await;
             // Every walk repeats a failed scan, and should not pass over all of this node's own rows.
             if slice.end || (has_own_rows && !all_gone) {
                 return Ok(all_gone);
@@ -162,7 +162,7 @@ impl HintWalk {
                 }
                 ScannedRow::Value(bytes) if !Row::decode(&at, &bytes).is_ok_and(|row| is_mine(row.n_val)) => {
                     match self.decode(&at, &bytes) {
-                        Some(Copy { n, digest, .. }) => strays.push(Stray { at, n, digest }),
+                        Some(LocalReplica { n, digest, .. }) => strays.push(Stray { at, n, digest }),
                         None => unreadable.push((at, bytes)),
                     }
                 }
@@ -277,7 +277,7 @@ impl HintWalk {
         &self,
         partition: Partition,
         item: &RowKey,
-        copy: &Copy,
+        copy: &LocalReplica,
     ) -> Result<(), StoreError> {
         let among_own = self.topology.my_slots(partition) != 0 && !self.topology.is_mine(partition, copy.n);
         if among_own {
@@ -335,7 +335,7 @@ impl HintWalk {
     }
 
     /// Quarantines a stray register if the cluster has lost its write. Returns `None` if the row must stay.
-    async fn preserve_if_lost(&self, at: &RowKey, copy: &Copy) -> Option<()> {
+    async fn preserve_if_lost(&self, at: &RowKey, copy: &LocalReplica) -> Option<()> {
         let row = DetachedRegister::decode(self.service, at.clone(), copy.n, copy.item.clone())?;
         let current = row.read_current(&self.shared).await.ok()?;
         if row.is_lost(&self.shared, current.as_ref()) {
@@ -354,7 +354,13 @@ impl HintWalk {
     }
 
     /// Sends a replica to the owners that lack it, and deletes it locally.
-    async fn retire_copy(&self, partition: Partition, at: RowKey, copy: Copy, held: &OwnerDigests) -> bool {
+    async fn retire_copy(
+        &self,
+        partition: Partition,
+        at: RowKey,
+        copy: LocalReplica,
+        held: &OwnerDigests,
+    ) -> bool {
         // The stray may be the only replica of an acknowledged write, so every owner must have it first.
         let mut lacking = self.owners_of(partition, copy.n);
         lacking.retain(|owner| !holds(held, owner, copy.digest));

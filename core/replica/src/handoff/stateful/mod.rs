@@ -73,7 +73,7 @@ pub(super) fn should_abort(shared: &Shared, topology: &Topology, id: SlotId) -> 
         let of = &shared.master.services[service.index];
         let condition = service.board.conditions().get(&id).cloned();
         matches!(condition, Some(SlotCondition::Sealed(until)) if until <= shared.env.now())
-            || condition.is_some() && shared.reach(of.code).knows_nothing_of_it(target)
+            || condition.is_some() && shared.reach(of.code).lacks_service(target)
     })
 }
 

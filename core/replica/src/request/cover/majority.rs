@@ -8,7 +8,7 @@ use crate::{
     caspaxos::Quorums,
     dispatch::{Reach, Shared},
     reply::{Failure, FailureCode},
-    request::late,
+    request::replica_lag,
     ring::{Partition, SlotEntry},
     topology::Topology,
 };
@@ -51,7 +51,9 @@ impl<'a> MajorityCovers<'a> {
 
         let until = shared.env.now() + PATIENCE;
         let answers = to_confirm.into_iter().map(|(node, partitions)| async move {
-            late::confirms_versions(shared, topology, service, node, &partitions, until).await.then_some(node)
+            replica_lag::confirms_versions(shared, topology, service, node, &partitions, until)
+                .await
+                .then_some(node)
         });
         covers.confirmed = join_all(answers).await.into_iter().flatten().collect();
         covers

@@ -60,7 +60,7 @@ impl Covers<'_> {
 
     fn members_down(&self) -> Vec<NodeId> {
         let members = self.topology.members.keys().copied();
-        members.filter(|node| !self.reach.up(*node) && !self.reach.knows_nothing_of_it(*node)).collect()
+        members.filter(|node| !self.reach.up(*node) && !self.reach.lacks_service(*node)).collect()
     }
 
     fn slots_up(&self, partition: Partition) -> usize {

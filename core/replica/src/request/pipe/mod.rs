@@ -15,7 +15,7 @@ use crate::{
     dispatch::{RawInput, RawOutputs, StageFn, StageId},
     pipe::{Input, Loaded, Stage, StageRunner},
     reply::{Failure, FailureCode},
-    vnode::{Refusal, Vnode, handle::Listed},
+    vnode::{Refusal, Vnode, handle::MessageSchema},
 };
 use bytes::Bytes;
 use futures_util::{
@@ -67,7 +67,7 @@ impl<V: Vnode> Service<V> {
     ///
     /// The node keeps the runner, so the runner must not hold a `Cluster` or a [`Service`].
     pub fn stage_with<R: StageRunner<V>>(&self, runner: R) -> StageHandle<V, R::Stage> {
-        let Listed { id: message, shape, .. } = Listed::of::<R::Stage>();
+        let MessageSchema { id: message, shape, .. } = MessageSchema::of::<R::Stage>();
         let id = StageId { service: self.shared.master.services[self.index].code, message, shape };
         let runner = Arc::new(runner);
         let run: Arc<StageFn> = Arc::new(move |stage, inputs, combines| {

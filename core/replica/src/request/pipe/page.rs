@@ -261,7 +261,7 @@ impl Page {
 
 impl Route {
     pub(super) fn topology(&self) -> Result<Arc<Topology>, RequestError> {
-        self.shared.topology_for_requests().map_err(RequestError::NotServing)
+        self.shared.topology_for_requests().map_err(RequestError::not_serving)
     }
 
     /// Reads an input's item with a majority, and retries while a failure may pass.

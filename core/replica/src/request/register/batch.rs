@@ -105,7 +105,7 @@ impl<'a> Batch<'a> {
         let error = loop {
             let topology = match shared.topology_for_requests() {
                 Ok(topology) => topology,
-                Err(why) => break RequestError::NotServing(why).into(),
+                Err(why) => break RequestError::not_serving(why).into(),
             };
             let is_progress = match self.round(&topology).await {
                 Ok(outcomes) => return Ok(outcomes),

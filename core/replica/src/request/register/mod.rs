@@ -125,7 +125,7 @@ pub async fn read_stored(shared: &Arc<Shared>, target: &Target) -> Result<Option
     let started = shared.env.now();
     target.count_arrival(shared);
     let found = async {
-        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
         if let Some(found) = quorum_read::read(shared, &topology, target).await {
             return Ok(found);
         }
@@ -238,7 +238,7 @@ pub fn coordinators(shared: &Shared, topology: &Topology, target: &Target) -> Ve
 async fn route(shared: &Arc<Shared>, target: &Target, operation: &Operation) -> Result<Bytes, RegisterError> {
     let give_up_at = target.deadline.min(shared.env.now() + MAJORITY_WAIT);
     loop {
-        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
         let mut error = RegisterError::Unavailable;
         for node in coordinators(shared, &topology, target) {
             if shared.env.now() >= target.deadline {
@@ -271,13 +271,13 @@ pub fn check_owners_have_type(
     let reach = shared.reach(service.code);
     let quorums = target.quorums(topology);
     if quorums.can_accept(|node| reach.up(node))
-        || !quorums.can_accept(|node| reach.up(node) || reach.knows_nothing_of_it(node))
+        || !quorums.can_accept(|node| reach.up(node) || reach.lacks_service(node))
     {
         return Ok(());
     }
 
     let lacking: Vec<NodeId> =
-        topology.members.keys().copied().filter(|node| reach.knows_nothing_of_it(*node)).collect();
+        topology.members.keys().copied().filter(|node| reach.lacks_service(*node)).collect();
     let cause = NotUpgradedError::TypeLacking { service: service.name, members: topology.names_of(&lacking) };
     Err(RegisterError::not_upgraded(&cause))
 }

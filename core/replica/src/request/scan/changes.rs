@@ -245,7 +245,7 @@ impl Scan {
             let has_failed =
                 partitions.iter().all(|partition| listing.unfit.contains(&(node, partition.index())));
             match filter.since.get(&node) {
-                _ if reach.knows_nothing_of_it(node) => {}
+                _ if reach.lacks_service(node) => {}
                 _ if has_failed || !reach.up(node) => (filter.on_absent)(node),
                 Some(cursor) => requests.push((node, self.request(topology, partitions, listing, *cursor))),
                 None => {

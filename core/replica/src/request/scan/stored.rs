@@ -42,7 +42,7 @@ impl StoredScan {
     /// Starts a scan that finds every row with the replication factor `n`. It also returns the mergeable items with other
     /// factors that it comes across. `service` must be the instance that is in use.
     pub fn start(shared: &Arc<Shared>, service: usize, n: u8) -> Result<Self, RequestError> {
-        let topology = shared.topology_for_requests().map_err(RequestError::NotServing)?;
+        let topology = shared.topology_for_requests().map_err(RequestError::not_serving)?;
         let of = &shared.master.services[service];
         let query = StoredQuery { n, shape: of.layouts.shape() };
 

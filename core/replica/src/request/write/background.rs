@@ -5,7 +5,7 @@ use super::{Answer, Replication};
 use crate::{
     dispatch::Late,
     quorum::{Ask, AskState},
-    request::late::HINT_UNKNOWN_MAX,
+    request::replica_lag::HINT_UNKNOWN_MAX,
     ring::Seat,
     vnode::HintLedger,
 };

@@ -24,7 +24,7 @@ use crate::{
         },
         load::waits::{Wait, WaitKind, Waits},
         marks::{Mark, Marks},
-        notify::{audience::Audience, followers::Followers},
+        notify::{audience::WatchRegistry, followers::Followers},
         service::{ErasedService, entries_table, families, hints_table, items_table},
         state::{Digest, Settled},
         time::{uptime::Uptime, wake::Wake},
@@ -55,7 +55,7 @@ pub(crate) struct Side {
     services: Arc<Vec<ErasedService>>,
     uptime: Arc<Uptime>,
     histories: Arc<Histories>,
-    audience: Arc<Audience>,
+    audience: Arc<WatchRegistry>,
     followers: Arc<Followers>,
     marks: Arc<Marks>,
     /// The keys and values of the feed marks that the current batch writes or removes.

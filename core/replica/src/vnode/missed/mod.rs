@@ -145,7 +145,7 @@ impl MissedWrites {
     }
 
     /// Records that a member may have lost hints for this node.
-    pub fn lost_a_keeper(&self) {
+    pub fn note_lost_hint_holder(&self) {
         let mut known = self.lock();
         known.mark_uncompared();
         self.publish(&mut known);

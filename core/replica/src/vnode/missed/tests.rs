@@ -138,7 +138,7 @@ fn a_node_that_was_marked_down_needs_a_comparison_after_discovery() {
     assert_eq!([is_uncompared(0), is_uncompared(3)], [false, true]);
     missed.compared(missed.to_compare().unwrap(), Arcs::NONE);
     assert!(missed.to_compare().is_none() && missed.lacks(arcs(3), began).is_none());
-    missed.lost_a_keeper();
+    missed.note_lost_hint_holder();
     assert!(is_uncompared(0) && missed.to_compare().is_some(), "there is no doubt");
 }
 

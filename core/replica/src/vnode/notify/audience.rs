@@ -48,7 +48,7 @@ pub(crate) struct Wishes {
 }
 
 #[derive(Default)]
-pub struct Audience(Mutex<Listeners>);
+pub struct WatchRegistry(Mutex<Listeners>);
 
 #[derive(Default)]
 struct Listeners {
@@ -66,7 +66,7 @@ struct Attention {
     asked_at: Instant,
 }
 
-impl Audience {
+impl WatchRegistry {
     /// Applies a subscription change, and returns the `Notify` that signals pending notifications.
     pub(crate) fn listen(&self, who: Listener, wishes: Wishes, now: Instant) -> Result<Arc<Notify>, Failure> {
         let mut listeners = self.lock();
@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn each_listener_hears_once_of_what_it_has_named_however_often_it_was_written() {
-        let (audience, now) = (Audience::default(), now());
+        let (audience, now) = (WatchRegistry::default(), now());
         let write = |keys: &[&str]| {
             let gone = keys.iter().map(|key| (row(key), None)).collect::<Vec<_>>();
             audience.tell(gone.iter().map(|(at, row)| (at, row)));
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn a_new_session_and_a_long_silence_free_what_was_named() {
-        let (audience, now) = (Audience::default(), now());
+        let (audience, now) = (WatchRegistry::default(), now());
         audience.listen(ANN, wishes(7, true, &[(1, "a"), (2, "b")], &[]), now).unwrap();
         // A duplicate request changes nothing.
         audience.listen(ANN, wishes(7, true, &[(1, "a"), (2, "b")], &[]), now).unwrap();
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn nobody_names_more_than_there_is_room_for() {
-        let (audience, now) = (Audience::default(), now());
+        let (audience, now) = (WatchRegistry::default(), now());
         let long = "k".repeat(NAMED_BYTES_MAX / 2 - NAMED_COST_BYTES);
         let more = [(1, long.as_str()), (2, long.as_str()), (3, "one more")];
         let refused = audience.listen(ANN, wishes(7, true, &more, &[]), now).unwrap_err();

@@ -7,7 +7,7 @@
 //! that began with the other is refused, as after an ownership change.
 
 use super::{
-    layouts::{Convert, WayBack},
+    layouts::{Convert, Downgrade},
     values::NotUpgradedError,
 };
 use crate::{
@@ -31,7 +31,7 @@ impl ErasedService {
     /// Returns this service for the previous schema version, or `None` if it declares no rolling upgrade.
     pub fn into_former(self) -> Option<Self> {
         let (layouts, schema) = self.layouts.clone().into_former()?;
-        let (up, WayBack { down, digest, refuses_loss }) = layouts.ways()?;
+        let (up, Downgrade { down, digest, refuses_loss }) = layouts.ways()?;
         let today = Arc::new(self);
         let bad =
             |name| BadArchive { name, reason: "it is not an item of the earlier schema version".to_owned() };
@@ -219,7 +219,7 @@ impl ErasedVnode for FormerVnode {
 }
 
 /// Appends the former instances to the services, and links each pair.
-pub fn together(
+pub fn with_formers(
     mut services: Vec<ErasedService>,
     formers: impl IntoIterator<Item = ErasedService>,
 ) -> Vec<ErasedService> {

@@ -42,12 +42,12 @@ struct Earlier {
     schema: ItemSchema,
     /// Converts an item to the current version.
     up: Convert,
-    back: Option<WayBack>,
+    back: Option<Downgrade>,
 }
 
 /// The downgrade from the current schema version to one that nodes with the previous program understand.
 #[derive(Clone)]
-pub struct WayBack {
+pub struct Downgrade {
     pub down: Convert,
     /// The digest function of the earlier version, unless it is the default hash of the bytes.
     pub(crate) digest: Option<DigestOf>,
@@ -108,7 +108,7 @@ impl<I: Wire> Layouts<I> {
                 "`until_all_upgraded` goes back to the type of the `was` just before it, and stands only once"
             )
         };
-        before.back = Some(WayBack { down: converted(down), digest: None, refuses_loss: false });
+        before.back = Some(Downgrade { down: converted(down), digest: None, refuses_loss: false });
         self
     }
 
@@ -261,7 +261,7 @@ impl ItemLayouts {
         ((earlier.up)(&stored)? == archive).then_some((earlier.shape, stored))
     }
 
-    pub fn has_way_back(&self) -> bool {
+    pub fn has_downgrade(&self) -> bool {
         self.with_way_back().is_some()
     }
 
@@ -278,7 +278,7 @@ impl ItemLayouts {
     }
 
     /// Returns the upgrade and downgrade functions, or `None` if these rows use the current version.
-    pub fn ways(&self) -> Option<(Convert, WayBack)> {
+    pub fn ways(&self) -> Option<(Convert, Downgrade)> {
         let earlier = &self.earlier[self.former?];
         Some((earlier.up.clone(), earlier.back.clone()?))
     }
@@ -436,7 +436,7 @@ impl ItemLayouts {
     }
 
     /// Decodes a quarantined item and its N. Returns `None` if it is unreadable.
-    pub fn taken_from_aside(&self, value: &Bytes) -> Option<(u8, Bytes)> {
+    pub fn decode_quarantined(&self, value: &Bytes) -> Option<(u8, Bytes)> {
         let (&first, rest) = value.split_first()?;
         let n_val = first & !ASIDE_LAYOUT;
         let (layout, item) = match first & ASIDE_LAYOUT {
@@ -603,11 +603,11 @@ mod tests {
         let mut book = LayoutBook { services: vec![ServiceLayouts { name: "accounts".to_owned(), shapes }] };
         let released = Bytes::from([&[3][..], &Second { limit: 7 }.encode()].concat());
         let same = started(second(), &mut book, &[]);
-        assert_eq!(same.taken_from_aside(&released), Some((3, Second { limit: 7 }.encode())));
+        assert_eq!(same.decode_quarantined(&released), Some((3, Second { limit: 7 }.encode())));
         let new = started(third(), &mut book, &[]);
         let converted = (3, Third { limit: 7, balance: 2 }.encode());
-        assert_eq!(new.taken_from_aside(&released), Some(converted.clone()));
-        assert_eq!(new.taken_from_aside(&new.aside(3, &converted.1)), Some(converted));
+        assert_eq!(new.decode_quarantined(&released), Some(converted.clone()));
+        assert_eq!(new.decode_quarantined(&new.aside(3, &converted.1)), Some(converted));
         assert_eq!(same.aside(3, &Second { limit: 7 }.encode()), released, "that release still reads it");
     }
 

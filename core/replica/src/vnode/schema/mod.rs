@@ -15,7 +15,7 @@ pub struct VersionedType<'a> {
     pub commit_name: &'a str,
     pub shape: u64,
     /// Whether the type is stored in an earlier shape until its own is committed.
-    pub has_way_back: bool,
+    pub has_downgrade: bool,
     /// The handshake entry of the peers whose program has the same shape.
     pub handshake_entry: (u32, u16),
 }
@@ -26,13 +26,13 @@ impl ErasedService {
             Some(values) => VersionedType {
                 commit_name: &values.commit_name,
                 shape: values.shape(),
-                has_way_back: values.layouts.has_way_back(),
+                has_downgrade: values.layouts.has_downgrade(),
                 handshake_entry: (self.wire, MIGRATE),
             },
             None => VersionedType {
                 commit_name: self.name,
                 shape: self.layouts.shape(),
-                has_way_back: self.former.is_some(),
+                has_downgrade: self.former.is_some(),
                 handshake_entry: (self.wire, core_message::ABSORB),
             },
         }

@@ -4,7 +4,7 @@
 //! [moves](super::moves), flushes the vnodes that have changed, and then replies.
 
 use super::{
-    Board,
+    LaneStatus,
     commands::{Answer, SlotRequest},
     message::CopyPage,
     role::{SlotId, SlotRecord},
@@ -62,7 +62,7 @@ pub(super) enum Timer {
 pub(super) struct StateLane {
     pub(super) host: Arc<Host>,
     pub(super) number: usize,
-    pub(super) board: Arc<Board>,
+    pub(super) board: Arc<LaneStatus>,
     /// The topology that the slots have followed. `None` until their records have been read.
     pub(super) topology: Option<Arc<Topology>>,
     pub(super) slots: BTreeMap<SlotId, Slot>,
@@ -91,7 +91,7 @@ impl StateLane {
     pub(super) fn new(
         host: Arc<Host>,
         number: usize,
-        board: Arc<Board>,
+        board: Arc<LaneStatus>,
         jobs: mpsc::Receiver<LaneJob>,
     ) -> Self {
         Self {

@@ -52,14 +52,14 @@ const JOBS_MAX: usize = 8_192;
 pub struct StatefulService {
     pub index: usize,
     pub kind: Arc<StateKind>,
-    pub board: Arc<Board>,
+    pub board: Arc<LaneStatus>,
     context: Arc<LaneContext>,
     lanes: Vec<mpsc::Sender<LaneJob>>,
 }
 
 /// What a service's lanes tell the node's other tasks.
 #[derive(Default)]
-pub struct Board {
+pub struct LaneStatus {
     conditions: Mutex<BTreeMap<SlotId, SlotCondition>>,
     pub(crate) hints: HintCounts,
     /// Notified when a slot has begun to wait for a refill.
@@ -92,7 +92,7 @@ impl StatefulService {
         threads: &mut Vec<TaskHandle>,
     ) -> Self {
         let env = &context.env;
-        let board = Arc::<Board>::default();
+        let board = Arc::<LaneStatus>::default();
         let files = Arc::new(files::ServiceFiles::new(env, data_dir, context.services[index].name));
 
         let start_lane = |number| {
@@ -152,7 +152,7 @@ impl StatefulService {
     }
 }
 
-impl Board {
+impl LaneStatus {
     pub fn conditions(&self) -> MutexGuard<'_, BTreeMap<SlotId, SlotCondition>> {
         self.conditions.lock().unwrap_or_else(PoisonError::into_inner)
     }

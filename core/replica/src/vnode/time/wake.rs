@@ -22,18 +22,18 @@ impl Wake {
 
     /// Records a timer whose index entry is now readable.
     pub(crate) fn note(&self, position: Position, ms: u64) {
-        self.look_at(part_of(position), ms);
+        self.schedule_check(part_of(position), ms);
     }
 
     /// Schedules a check of `part` no later than `ms`.
-    pub fn look_at(&self, part: usize, ms: u64) {
+    pub fn schedule_check(&self, part: usize, ms: u64) {
         self.next_ms[part].fetch_min(ms, Ordering::AcqRel);
     }
 
     /// Makes every part due. A worker calls this when it starts, because an earlier run may have taken a part without
     /// scheduling its next check.
-    pub fn look_at_all(&self) {
-        (0..PARTS).for_each(|part| self.look_at(part, 0));
+    pub fn schedule_all_checks(&self) {
+        (0..PARTS).for_each(|part| self.schedule_check(part, 0));
     }
 
     /// Returns whether `part` is due. If so, the caller must check it and schedule the next check.

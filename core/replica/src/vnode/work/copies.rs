@@ -11,7 +11,7 @@ use crate::{
             batch::Put,
             key_rows::{After, KeyRows, Reply, Target, When},
         },
-        service::aside_table,
+        service::quarantine_table,
         state::Digest,
     },
 };
@@ -31,7 +31,7 @@ pub(in crate::vnode) fn remove_stray(family: &mut KeyRows, target: &Target<'_>, 
 /// Removes an item, and quarantines it if `keep` is set.
 pub(in crate::vnode) fn set_aside(family: &mut KeyRows, target: &Target<'_>, keep: bool) -> Reply {
     if let Some((item, n)) = family.held.item() {
-        let aside = RowKey { table: aside_table(target.service.code), ..target.at.clone() };
+        let aside = RowKey { table: quarantine_table(target.service.code), ..target.at.clone() };
         family.beside.extend(keep.then(|| (aside, Some(target.service.layouts.aside(n, item)))));
         family.after = After::Gone;
     }

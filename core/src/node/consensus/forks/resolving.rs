@@ -117,7 +117,9 @@ impl Node {
             root: kept.root(),
             survivors: std::iter::once(self.shared.me).chain(others).collect(),
         };
-        let resolved = Arc::new(kept.resolved(&dropped, &recovery).map_err(ChangeError::Refused)?);
+        let resolved = Arc::new(
+            kept.resolved(&dropped, &recovery).map_err(|why| ChangeError::Refused(why.to_string()))?,
+        );
         let report = |branch: &&DecidedState| {
             let nodes =
                 states.iter().filter(|(_, state)| branch.descends_from(state) && !kept.descends_from(state));

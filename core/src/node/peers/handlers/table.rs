@@ -9,7 +9,7 @@ use crate::{
     reply::{Outcome, ReplyTo},
     topology::Topology,
     transport::PeerInfo,
-    vnode::Listed,
+    vnode::MessageSchema,
 };
 use bytes::Bytes;
 use rondel_proto::{Message, frame::Head, id::NodeId};
@@ -84,7 +84,7 @@ type ServeControl = dyn Fn(Arc<Node>, PeerInfo, Bytes, ReplyTo) + Send + Sync;
 #[derive(Default)]
 pub(crate) struct ControlTable {
     handlers: FxHashMap<u16, ControlHandler>,
-    listed: Vec<Listed>,
+    listed: Vec<MessageSchema>,
 }
 
 impl ControlTable {
@@ -94,7 +94,7 @@ impl ControlTable {
     }
 
     /// Returns the messages as the handshake announces them, in the order of registration.
-    pub(crate) fn listed(&self) -> &[Listed] {
+    pub(crate) fn listed(&self) -> &[MessageSchema] {
         &self.listed
     }
 
@@ -130,7 +130,7 @@ impl ControlTable {
     }
 
     fn add<M: Message>(&mut self, serve: Box<ServeControl>) -> &mut ControlHandler {
-        self.listed.push(Listed::of::<M>());
+        self.listed.push(MessageSchema::of::<M>());
         register(&mut self.handlers, M::ID, ControlHandler { strangers_port: None, serve })
     }
 }
