@@ -27,6 +27,9 @@ use tokio::sync::watch;
 
 /// A plan for more members times partitions than this is computed on a blocking thread, so that it delays no requests.
 const PLANNED_INLINE_MAX: usize = 4_096;
+/// How long a plan waits for the members to agree that a member which answers is up.
+const START_KNOWN_WITHIN: Duration = Duration::from_secs(5);
+const SURVEY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The committed membership of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -247,7 +250,17 @@ impl Operator<'_> {
         let Ok(Ok(change)) = change else { return Vec::new() };
 
         let room = self.0.survey_room().await;
-        self.0.describe(state, room).await.obstacles(&change)
+
+        // A member that has just started answers before gossip has told all others that it serves.
+        let env = &self.0.shared.env;
+        let give_up_at = env.now() + START_KNOWN_WITHIN;
+        loop {
+            let description = self.0.describe(state.clone(), room.clone()).await;
+            if !description.has_running_member_marked_down() || env.now() >= give_up_at {
+                return description.obstacles(&change);
+            }
+            env.sleep(SURVEY_PAUSE).await;
+        }
     }
 
     /// Returns a member that reports too little room for the data that the current plan would give it.

@@ -46,6 +46,15 @@ pub(super) struct MemberDescription {
 }
 
 impl ClusterDescription {
+    /// Whether a member that is in service has answered, although it or another member takes it for down.
+    pub(super) fn has_running_member_marked_down(&self) -> bool {
+        self.members.values().any(|member| {
+            member.fault == Some(ReplicaFault::Down)
+                && member.sees_down.is_some()
+                && !member.is_out_of_service
+        })
+    }
+
     fn name_of(&self, node: NodeId) -> String {
         self.state.member(node).map_or_else(|| node.to_string(), |member| member.name.clone())
     }

@@ -5,11 +5,11 @@
 use super::releases::{assert_says, upgrade, wait};
 use rondel_core::{
     consensus::{RingChange, Wish},
-    node::{Builder, ReplicaFault, UnsafeStopError},
+    node::{Builder, PlanObstacle, ReplicaFault, UnsafeStopError},
     prelude::*,
     register::Register,
     request::Options,
-    testing::{DATA_DIR, Shape, Sim, TestCluster},
+    testing::{DATA_DIR, Link, Shape, Sim, TestCluster},
 };
 use std::{cell::Cell, path::Path, time::Duration};
 
@@ -437,5 +437,24 @@ fn a_salvage_brings_back_a_counter_whose_only_replica_was_removed() {
         node.operator().salvage(vec![cluster.copy_data_dir(owner, 0)]).await.unwrap();
         assert_eq!(node.table::<Tally>().count(key).n(1).await, Ok(1));
         assert_eq!(node.operator().missing_data(), []);
+    });
+}
+
+#[test]
+fn a_plan_calls_a_new_member_down_only_if_it_does_not_run() {
+    run(3, async |cluster, node| {
+        // Node 2 hears last that the new node serves.
+        wait(cluster, 5).await;
+        let latency = Duration::from_millis(80);
+        let link = Link { latency_min: latency, latency_max: latency, ..Link::perfect() };
+        cluster.control().net().set_link(3, 2, link);
+
+        cluster.join(3).await;
+        node.operator().plan().await.unwrap();
+        assert_eq!(node.operator().planned_obstacles().await, []);
+
+        cluster.kill(3);
+        let down = PlanObstacle::MemberDown(TestCluster::name_of(3));
+        assert_eq!(node.operator().planned_obstacles().await, [down]);
     });
 }
