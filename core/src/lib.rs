@@ -147,6 +147,7 @@ mod later;
 // need.
 pub mod lease;
 mod maintenance;
+pub mod merge;
 #[doc(hidden)]
 pub mod mutant;
 pub mod node;
@@ -176,7 +177,7 @@ use rondel_replica::{
     worker_names,
 };
 #[doc(inline)]
-pub use rondel_replica::{local, merge, pipe, request, table};
+pub use rondel_replica::{local, pipe, request, table};
 use rondel_ring::caspaxos;
 #[doc(hidden)]
 pub use rondel_ring::quorum;

@@ -38,7 +38,8 @@ pub mod gc;
 pub mod handoff;
 mod limits;
 pub mod local;
-pub mod merge;
+#[doc(hidden)]
+pub mod mergeable;
 #[doc(hidden)]
 pub mod metrics;
 #[doc(hidden)]

@@ -26,7 +26,8 @@ const CRATES: [(&str, Layers); 5] = [
             &["arrival", "limits", "thread_safe", "worker_names"],
             &["origin"],
             &["metrics"],
-            &["vnode", "merge"],
+            &["mergeable"],
+            &["vnode"],
             &["table"],
             &["dispatch", "overload"],
             &["request", "local", "pipe"],
@@ -40,7 +41,7 @@ const CRATES: [(&str, Layers); 5] = [
         &[
             &["mutant"],
             &["vnode", "later"],
-            &["handler", "maintenance"],
+            &["handler", "maintenance", "merge"],
             // A node starts these services, and each of them adds methods to the node's handle.
             &["node", "cause", "entity", "feed", "lease", "register", "task", "testing", "transaction"],
             &["backup"],

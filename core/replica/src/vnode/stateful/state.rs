@@ -3,7 +3,7 @@
 use super::message::StateEntry;
 use crate::{
     limits::ITEM_BYTES_MAX,
-    merge::Mergeable,
+    mergeable::Mergeable,
     ring::{Partition, REPLICAS_MAX},
     vnode::{
         BoxError, Registry, Storage, Vnode,

@@ -2,8 +2,11 @@
 
 use super::{items::Id, *};
 use proptest::prelude::*;
-use rondel_proto::id::{Dot, Hlc, Incarnation};
-use std::{collections::BTreeSet, fmt::Debug};
+use rondel_proto::id::{Actor, Dot, Hlc, Incarnation};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+};
 
 const REPLICAS: usize = 3;
 
