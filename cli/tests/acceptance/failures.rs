@@ -222,7 +222,8 @@ fn a_node_that_answers_late_is_named_while_clients_wait_for_it() {
                 dev.kv_at("node1", &["put", "b", &format!("new{key}"), "for all", "--w", "all"]);
             }
         });
-        let words = ["node2 is slow", "is read last", "check its disk and its load"];
+        // Freezes can also lengthen the measured round trip, and the remedy then names the network first.
+        let words = ["node2 is slow", "is read last", "its disk and its load"];
         ward.suffers("slow", "node1", &words, &["RondelNodeStalls", "RondelRequestsSlow"]);
     });
     ward.is_well();
@@ -243,7 +244,7 @@ fn a_linked_cluster_that_is_gone_is_missed_until_it_is_back() {
     let words =
         ["the replication lag of node1 behind a linked cluster", "`rondel link` shows what blocks the link"];
     east.suffers("link-lags", "node1", &words, &["RondelLinkLags"]);
-    assert!(said(&east.dev, &["link"]).contains("no connection"));
+    eventually("a lost connection", || said(&east.dev, &["link"]).contains("no connection").then_some(()));
     west.steer("start", "node1").ok();
     eventually("a link that has caught up", || said(&east.dev, &["link"]).contains("equal").then_some(()));
     east.is_well();
