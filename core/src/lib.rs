@@ -120,6 +120,9 @@
 //! * **Lower levels:** [`State`](vnode::State) for custom formats of rows, [`request`] for quorums and deadlines, and
 //!   [`causal`] for version vectors.
 //!
+//! To learn how core works, read the crates below it in this order: `rondel-ring`, `rondel-membership`, `rondel-transport` and
+//! `rondel-replica`. Programs need none of them as a dependency.
+//!
 //! # Testing in the simulator
 //!
 //! The module [`testing`](testing/index.html) runs a whole cluster of your application in one thread, with simulated
@@ -143,8 +146,6 @@ pub mod entity;
 pub mod feed;
 mod handler;
 mod later;
-// Hidden modules stay public because existing programs import them. The documented modules re-export what builders
-// need.
 pub mod lease;
 mod maintenance;
 pub mod merge;
@@ -161,6 +162,8 @@ pub mod testing;
 pub mod transaction;
 pub mod vnode;
 
+// Hidden modules stay public because existing programs import them. The documented modules re-export what builders
+// need.
 /// The earlier name of [`consensus`], for programs that use it.
 #[doc(hidden)]
 pub use consensus as sequence;

@@ -1,5 +1,6 @@
 //! The prelude of common imports: `use rondel_core::prelude::*;`.
 
+#[doc(no_inline)]
 pub use crate::{
     Cluster, entity,
     entity::{EntityError, Turn},

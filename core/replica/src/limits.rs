@@ -7,4 +7,5 @@ pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 /// The maximum size of a message or item, in bytes.
 pub const ITEM_BYTES_MAX: usize = 48 << 20;
 /// The default replication factor.
+#[doc(hidden)]
 pub const N_DEFAULT: u8 = 3;

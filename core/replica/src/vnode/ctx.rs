@@ -32,6 +32,7 @@ use std::{
 
 /// The in-memory counter of a store's incarnation, which supplies births and dots (docs/internals/version-vectors.md).
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct DotSource {
     incarnation: Incarnation,
     counter: AtomicU64,

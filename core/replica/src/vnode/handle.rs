@@ -159,6 +159,7 @@ pub struct MessageKind {
 
 /// A message of a service, as advertised to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
 pub struct MessageSchema {
     pub id: u16,
     pub name: &'static str,
@@ -295,6 +296,7 @@ impl<V: Vnode> Registry<V> {
     }
 }
 
+#[doc(hidden)]
 pub fn run_handler<V: Handle<M>, M: Message>(
     vnode: &mut V,
     body: Bytes,
@@ -317,10 +319,12 @@ fn run_scan<V: Vnode, Q: Scan<V>>(
 }
 
 /// The name of the control-plane service, whose messages maintain the cluster.
+#[doc(hidden)]
 pub const CONTROL: &str = "rondel-control";
 
 /// Returns a service's code on the wire and in the store: the FNV hash of its name, with the low 4 bits free for its
 /// tables.
+#[doc(hidden)]
 pub fn service_code(name: &str) -> u32 {
     let hash = schema::hash_str(name);
     let folded = u32::try_from((hash >> 32) ^ (hash & 0xFFFF_FFFF)).expect("folded to 32 bits");

@@ -20,6 +20,7 @@ use std::{
 };
 
 /// A partition and a slot number.
+#[doc(hidden)]
 pub type SlotOf = (Partition, u8);
 
 #[derive(Debug, Default)]

@@ -122,6 +122,7 @@ type ListFn = Box<dyn Fn(ItemSchema) -> Vec<MessageSchema> + Send + Sync>;
 /// A service of a node: what the lanes need of it, with its types erased.
 ///
 /// During a rolling schema upgrade, a service has two instances that share its rows. See [`super::schema::former`].
+#[doc(hidden)]
 pub struct ErasedService {
     pub name: &'static str,
     /// The service code, which names its tables and advertises it to other nodes.

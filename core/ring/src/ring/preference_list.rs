@@ -155,6 +155,7 @@ impl Eq for PreferenceList {}
 
 /// The members of a cluster, sorted by id. The preference lists of all partitions share it.
 #[derive(Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Roster(Vec<RosterEntry>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

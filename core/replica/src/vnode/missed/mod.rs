@@ -92,6 +92,7 @@ impl HintKnowledge {
 
 /// The staleness report that an owner attaches to a response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct StalenessReport {
     /// The owner is possibly stale: it does not yet know which nodes hold hints for it.
     pub(crate) is_unsure: bool,

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::Notify;
 
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct NodeClock {
     last: AtomicU64,
     /// The latest timestamp that the clock has not kept.

@@ -8,6 +8,7 @@ const PUT_BACK_MAX_MS: u64 = 600_000;
 
 /// The total time that a store has been open, in milliseconds, less what crashes have lost.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Uptime {
     env: Env,
     before_ms: u64,

@@ -20,6 +20,7 @@ use rondel_proto::Msg;
 
 /// What one replica holds for a key of a feed. Everything that it reports is on disk.
 #[derive(Debug, Clone, Default)]
+#[doc(hidden)]
 pub struct ReplicaReport {
     /// `None` if there is no row.
     pub version: Option<u64>,

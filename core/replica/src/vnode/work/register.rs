@@ -25,12 +25,12 @@ use rondel_proto::{Msg, Wire};
 use std::sync::atomic::Ordering::SeqCst;
 
 /// An operation on a register's row.
+#[doc(hidden)]
 pub enum RegisterOp {
     /// A coordinator's request.
     Vote(Action),
     /// Take another owner's row if its ballot is higher. A key without a row takes it only if the acceptor has
     /// `collected` no further tombstone since before the row was read, or a deleted value could return.
-    #[doc(hidden)]
     Copy { item: Item, collected: u64 },
     /// Remove a row that the other owners don't have, unless it has changed or was accepted at this partition version.
     Purge(Digest),
@@ -199,6 +199,7 @@ pub(in crate::vnode) fn read_at_once(
 }
 
 /// The refusal of a node that may have been rolled back.
+#[doc(hidden)]
 pub fn unverified() -> Failure {
     Failure::because(
         FailureCode::NotReady,
