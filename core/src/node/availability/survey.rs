@@ -40,7 +40,7 @@ pub(crate) struct Surroundings {
 }
 
 /// The sizes that members have reported.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(in crate::node) struct RoomSurvey {
     stored_bytes: BTreeMap<NodeId, u64>,
     spare_bytes: BTreeMap<NodeId, u64>,

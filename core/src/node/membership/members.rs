@@ -249,14 +249,13 @@ impl Operator<'_> {
         let change = self.0.shared.env.block(move || MemberChange::of_plan(&basis, plan)).await;
         let Ok(Ok(change)) = change else { return Vec::new() };
 
-        let room = self.0.survey_room().await;
-
         // A member that has just started answers before gossip has told all others that it serves.
         let env = &self.0.shared.env;
         let give_up_at = env.now() + START_KNOWN_WITHIN;
         loop {
-            let description = self.0.describe(state.clone(), room.clone()).await;
-            if !description.has_running_member_marked_down() || env.now() >= give_up_at {
+            let room = self.0.survey_room().await;
+            let description = self.0.describe(state.clone(), room).await;
+            if !description.may_be_outdated() || env.now() >= give_up_at {
                 return description.obstacles(&change);
             }
             env.sleep(SURVEY_PAUSE).await;

@@ -46,13 +46,10 @@ pub(super) struct MemberDescription {
 }
 
 impl ClusterDescription {
-    /// Whether a member that is in service has answered, although it or another member takes it for down.
-    pub(super) fn has_running_member_marked_down(&self) -> bool {
-        self.members.values().any(|member| {
-            member.fault == Some(ReplicaFault::Down)
-                && member.sees_down.is_some()
-                && !member.is_out_of_service
-        })
+    /// Whether a member in service has answered, but is taken for down, or was so when the others were asked for their room.
+    pub(super) fn may_be_outdated(&self) -> bool {
+        let mut running = self.members.values().filter(|it| it.sees_down.is_some() && !it.is_out_of_service);
+        running.any(|member| member.fault == Some(ReplicaFault::Down) || member.spare_bytes.is_none())
     }
 
     fn name_of(&self, node: NodeId) -> String {

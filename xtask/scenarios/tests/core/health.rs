@@ -441,20 +441,22 @@ fn a_salvage_brings_back_a_counter_whose_only_replica_was_removed() {
 }
 
 #[test]
-fn a_plan_calls_a_new_member_down_only_if_it_does_not_run() {
-    run(3, async |cluster, node| {
-        // Node 2 hears last that the new node serves.
-        wait(cluster, 5).await;
-        let latency = Duration::from_millis(80);
-        let link = Link { latency_min: latency, latency_max: latency, ..Link::perfect() };
-        cluster.control().net().set_link(3, 2, link);
+fn a_plan_warns_of_a_new_member_only_if_it_does_not_run() {
+    // This member hears last that the new node serves. Node 0 makes the plan.
+    for distant in [0, 2] {
+        run(3, async |cluster, node| {
+            wait(cluster, 5).await;
+            let latency = Duration::from_millis(80);
+            let link = Link { latency_min: latency, latency_max: latency, ..Link::perfect() };
+            cluster.control().net().set_link(3, distant, link);
 
-        cluster.join(3).await;
-        node.operator().plan().await.unwrap();
-        assert_eq!(node.operator().planned_obstacles().await, []);
+            cluster.join(3).await;
+            node.operator().plan().await.unwrap();
+            assert_eq!(node.operator().planned_obstacles().await, []);
 
-        cluster.kill(3);
-        let down = PlanObstacle::MemberDown(TestCluster::name_of(3));
-        assert_eq!(node.operator().planned_obstacles().await, [down]);
-    });
+            cluster.kill(3);
+            let down = PlanObstacle::MemberDown(TestCluster::name_of(3));
+            assert_eq!(node.operator().planned_obstacles().await, [down]);
+        });
+    }
 }
