@@ -18,6 +18,8 @@ pub mod feeds;
 pub mod gateway;
 mod guard;
 pub mod http;
+#[doc(hidden)]
+pub mod http_client;
 mod impairment;
 pub mod interfaces;
 mod ledger;

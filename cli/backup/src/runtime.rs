@@ -2,10 +2,14 @@
 
 #![expect(clippy::disallowed_methods, reason = "a backup client is no part of a node")]
 
+use rondel_env::Env;
 use std::{
-    io, thread,
+    io,
+    sync::{LazyLock, mpsc},
+    thread,
     time::{Duration, Instant},
 };
+use tokio::runtime::{Builder, Runtime};
 
 pub(crate) fn now() -> Instant {
     Instant::now()
@@ -17,6 +21,26 @@ pub(crate) async fn sleep(delay: Duration) {
 
 pub(crate) fn block_for(delay: Duration) {
     thread::sleep(delay);
+}
+
+/// Runs `work` on the threads of the HTTP client, and blocks until it ends. The caller may itself be a task of a runtime.
+pub(crate) fn run_in_background<F>(work: impl FnOnce(Env) -> F) -> io::Result<F::Output>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    static CLIENT: LazyLock<io::Result<(Runtime, Env)>> = LazyLock::new(|| {
+        let runtime = Builder::new_multi_thread().thread_name("s3-client").enable_all().build()?;
+        let entered = runtime.enter();
+        let env = Env::production();
+        drop(entered);
+        Ok((runtime, env))
+    });
+    let (runtime, env) = CLIENT.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
+
+    let (sender, output) = mpsc::channel();
+    let work = work(env.clone());
+    runtime.spawn(async move { drop(sender.send(work.await)) });
+    output.recv().map_err(|_| io::Error::other("the HTTP client has panicked"))
 }
 
 pub(crate) fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {

@@ -14,14 +14,13 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{
     HeaderMap, Request, Response, StatusCode,
-    body::Incoming,
     header::{self, HeaderValue, InvalidHeaderValue},
 };
-use hyper_util::rt::TokioIo;
 use rondel_client::{
     RateLimitWaiter,
     tls::{self, BadCertificate},
 };
+use rondel_server::http_client::{HttpConnection, ResponseBody};
 use rustls::ClientConfig;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -509,24 +508,16 @@ async fn converse(
     sink: Option<Sink<'_>>,
 ) -> Result<(Answer, HeaderMap), AdminError> {
     let not_http = |source| AdminError::Protocol { address: address.into(), source };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(not_http)?;
-    let mut answered = pin!(async {
-        let response = sender.send_request(request).await.map_err(not_http)?;
-        let headers = response.headers().clone();
-        Ok((read(address, response, sink).await?, headers))
-    });
-    tokio::select! {
-        biased;
-        answer = &mut answered => answer,
-        // The connection may close just before its last response is read.
-        _ = connection => answered.await,
-    }
+    let connection = HttpConnection::over(stream).await.map_err(not_http)?;
+    let response = connection.send(request).await.map_err(not_http)?;
+
+    let headers = response.headers().clone();
+    Ok((read(address, response, sink).await?, headers))
 }
 
 async fn read(
     address: &str,
-    response: Response<Incoming>,
+    response: Response<ResponseBody>,
     sink: Option<Sink<'_>>,
 ) -> Result<Answer, AdminError> {
     let truncated = |source| AdminError::Truncated { address: address.into(), source };

@@ -26,8 +26,6 @@ use std::{
 };
 use throttle::Throttle;
 
-/// How long a target has to accept a connection.
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// Standard Webhooks recommends 15 to 30 seconds.
 const RESPONSE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
 const BATCH_MAX_DEFAULT: usize = 100;

@@ -50,7 +50,7 @@ impl Client {
             Some(token) => Credentials::new_with_token(id, secret, token),
             None => Credentials::new(id, secret),
         };
-        let transport = Transport::new(config, bucket.base_url().scheme() == "https")?;
+        let transport = Transport::new(config, bucket.base_url().as_str())?;
         Ok(Self { transport, bucket, credentials, prefix })
     }
 

@@ -6,11 +6,22 @@
 use super::S3Config;
 use crate::runtime;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::BodyExt as _;
+use hyper::{HeaderMap, Request, Uri, header};
 use md5::{Digest as _, Md5};
 use rondel_client::{Backoff, RateLimitWaiter};
-use rondel_server::s3_error;
+use rondel_env::Env;
+use rondel_server::{
+    http_client::{self, HttpError, HttpPool, TrustError},
+    s3_error,
+};
+use rustls::pki_types::ServerName;
 use rusty_s3::{Method, S3Action};
 use std::{
+    convert::Infallible,
+    error::Error as _,
     fs, io,
     path::Path,
     sync::{
@@ -19,11 +30,7 @@ use std::{
     },
     time::Duration,
 };
-use ureq::{
-    Agent,
-    http::{HeaderMap, Request},
-    tls::{Certificate, PemItem, RootCerts, TlsConfig},
-};
+use tokio_rustls::TlsConnector;
 
 /// The attempts for one request. With the pauses between them, they outlast an outage of a minute.
 const ATTEMPTS_MAX: u32 = 12;
@@ -32,21 +39,42 @@ const FIRST_ATTEMPTS_MAX: u32 = 3;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// The longest wait of one request for a rate limit. Other servers do not say whether theirs is 0.
 const THROTTLED_MAX: Duration = Duration::from_secs(900);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for a single read or write.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The time limit of one attempt, and the lifetime of its signature.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(900);
 /// The largest response body. Files are read in smaller ranges, and the manifest of 20 TB has less than this.
-const BODY_BYTES_MAX: u64 = 64 << 20;
+const BODY_BYTES_MAX: usize = 64 << 20;
+/// The server must take this much of a request's body within [`SILENCE_MAX`].
+const CHUNK_BYTES: usize = 64 << 10;
 const MESSAGE_CHARS_MAX: usize = 300;
 
 /// A pool of connections to one server.
 pub(super) struct Transport {
-    agent: Agent,
+    server: Arc<Server>,
     secrets: Vec<String>,
-    has_answered: AtomicBool,
     waiter: Option<RateLimitWaiter>,
+}
+
+struct Server {
+    pool: HttpPool,
+    tls: Option<TlsConnector>,
+    has_answered: AtomicBool,
+}
+
+/// Why an attempt has no complete response.
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("the request is invalid: {0}")]
+    Request(#[from] hyper::http::Error),
+    #[error("the response exceeds {} MiB", BODY_BYTES_MAX >> 20)]
+    TooLarge,
+    #[error("it has taken over {} s", ATTEMPT_TIMEOUT.as_secs())]
+    TooSlow,
+    #[error(transparent)]
+    Runtime(#[from] io::Error),
 }
 
 /// A complete response.
@@ -85,32 +113,21 @@ impl Reply {
 }
 
 impl Transport {
-    pub(super) fn new(config: &S3Config, is_tls: bool) -> io::Result<Self> {
-        let roots = if is_tls { authorities(config.ca_bundle.as_deref())? } else { Vec::new() };
-        let tls = TlsConfig::builder()
-            .unversioned_rustls_crypto_provider(Arc::new(runtime::crypto()))
-            .root_certs(RootCerts::Specific(Arc::new(roots)))
-            .build();
-        // Without proxies and redirects, only the configured server ever sees a request.
-        let agent = Agent::config_builder()
-            .proxy(None)
-            .max_redirects(0)
-            .http_status_as_error(false)
-            .tls_config(tls)
-            .timeout_connect(Some(CONNECT_TIMEOUT))
-            .timeout_per_read(Some(SILENCE_MAX))
-            .timeout_per_write(Some(SILENCE_MAX))
-            .timeout_global(Some(ATTEMPT_TIMEOUT))
-            .build()
-            .new_agent();
+    /// `endpoint` is any URL on the server.
+    pub(super) fn new(config: &S3Config, endpoint: &str) -> io::Result<Self> {
+        let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "the endpoint has no valid host");
+        let endpoint: Uri = endpoint.parse().map_err(|_| invalid())?;
+        let host = endpoint.host().ok_or_else(invalid)?.trim_matches(['[', ']']);
+        let host = ServerName::try_from(host.to_owned()).map_err(|_| invalid())?;
+
+        let is_tls = endpoint.scheme_str() == Some("https");
+        let tls = is_tls.then(|| tls_connector(config.ca_bundle.as_deref())).transpose()?;
+        let pool = HttpPool::new(host, endpoint.port_u16().unwrap_or(if is_tls { 443 } else { 80 }));
+        let server = Arc::new(Server { pool, tls, has_answered: AtomicBool::new(false) });
+
         let secrets = [config.secret_access_key.clone()].into_iter().chain(config.session_token.clone());
         let secrets = secrets.filter(|secret| !secret.is_empty()).collect();
-        Ok(Self {
-            agent,
-            secrets,
-            has_answered: AtomicBool::new(false),
-            waiter: config.rate_limit_waiter.clone(),
-        })
+        Ok(Self { server, secrets, waiter: config.rate_limit_waiter.clone() })
     }
 
     /// Sends a request until the response is not a transient failure. The request must be idempotent.
@@ -136,12 +153,13 @@ impl Transport {
                 Ok(reply) => return Ok(reply),
                 Err(error) => {
                     // rustls reports an untrusted certificate as invalid data.
-                    let is_final =
-                        matches!(&error, ureq::Error::Io(io) if io.kind() == io::ErrorKind::InvalidData);
-                    let cause = match error {
-                        ureq::Error::Io(error) => error.to_string(),
-                        error => error.to_string(),
-                    };
+                    let is_final = matches!(
+                        &error,
+                        AttemptError::Http(HttpError::Tls(io)) if io.kind() == io::ErrorKind::InvalidData
+                    );
+                    let cause = error
+                        .source()
+                        .map_or_else(|| error.to_string(), |source| format!("{error}: {source}"));
                     let error = io::Error::other(format!(
                         "the request to the S3 server failed: {}",
                         self.redact(&cause)
@@ -153,8 +171,11 @@ impl Transport {
                 }
             };
             attempts += 1;
-            let limit =
-                if self.has_answered.load(Ordering::Relaxed) { ATTEMPTS_MAX } else { FIRST_ATTEMPTS_MAX };
+            let limit = if self.server.has_answered.load(Ordering::Relaxed) {
+                ATTEMPTS_MAX
+            } else {
+                FIRST_ATTEMPTS_MAX
+            };
             if attempts >= limit {
                 return Err(error);
             }
@@ -173,23 +194,31 @@ impl Transport {
         url: &str,
         header: Option<(&str, &str)>,
         body: &[u8],
-    ) -> Result<Reply, ureq::Error> {
-        let mut request = Request::builder().method(method.to_str()).uri(url);
+    ) -> Result<Reply, AttemptError> {
+        let url: Uri = url.parse().map_err(hyper::http::Error::from)?;
+        let mut request = Request::builder()
+            .method(method.to_str())
+            .uri(url.path_and_query().map_or("/", |path| path.as_str()))
+            .header(header::HOST, url.authority().map_or("", |authority| authority.as_str()));
         if let Some((name, value)) = header {
             request = request.header(name, value);
         }
-        let response = match method {
+        if !matches!(method, Method::Get | Method::Head) {
+            // S3 refuses a chunked body.
+            request = request.header(header::CONTENT_LENGTH, body.len());
+        }
+        if method == Method::Put {
             // A signed URL does not cover the body.
-            Method::Put => self
-                .agent
-                .run(request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(body))).body(body)?),
-            Method::Post => self.agent.run(request.body(body)?),
-            Method::Get | Method::Head | Method::Delete => self.agent.run(request.body(())?),
-        };
-        let (parts, body) = response?.into_parts();
-        self.has_answered.store(true, Ordering::Relaxed);
-        let body = body.into_with_config().limit(BODY_BYTES_MAX).read_to_vec()?;
-        Ok(Reply { status: parts.status.as_u16(), headers: parts.headers, body })
+            request = request.header("content-md5", BASE64_STANDARD.encode(Md5::digest(body)));
+        }
+
+        let head = request.body(())?;
+        let body = Bytes::copy_from_slice(body);
+        let server = Arc::clone(&self.server);
+        runtime::run_in_background(move |env| async move {
+            let exchanged = env.timeout(ATTEMPT_TIMEOUT, server.exchange(&env, head, body)).await;
+            exchanged.map_err(|_| AttemptError::TooSlow)?
+        })?
     }
 
     fn failure(&self, reply: &Reply) -> io::Error {
@@ -210,27 +239,45 @@ impl Transport {
     }
 }
 
-fn authorities(bundle: Option<&Path>) -> io::Result<Vec<Certificate<'static>>> {
-    let Some(bundle) = bundle else {
-        let system = rustls_native_certs::load_native_certs().certs;
-        if system.is_empty() {
-            return Err(io::Error::other("this system has no certificate authorities: name a CA bundle"));
+impl Server {
+    async fn exchange(&self, env: &Env, head: Request<()>, body: Bytes) -> Result<Reply, AttemptError> {
+        let chunks = || {
+            let chunks: Vec<_> = body.chunks(CHUNK_BYTES).map(|chunk| body.slice_ref(chunk)).collect();
+            stream::iter(chunks.into_iter().map(Ok::<_, Infallible>))
+        };
+        let response = self.pool.send(env, self.tls.as_ref(), SILENCE_MAX, head, &chunks).await?;
+        self.has_answered.store(true, Ordering::Relaxed);
+
+        let (parts, mut incoming) = response.into_parts();
+        let mut body = Vec::new();
+        loop {
+            let frame = env.timeout(SILENCE_MAX, incoming.frame()).await;
+            let Some(frame) = frame.map_err(|_| HttpError::Stalled(SILENCE_MAX))? else { break };
+            body.extend_from_slice(&frame.map_err(HttpError::from)?.into_data().unwrap_or_default());
+            if body.len() > BODY_BYTES_MAX {
+                return Err(AttemptError::TooLarge);
+            }
         }
-        return Ok(system.iter().map(|der| Certificate::from_der(der).to_owned()).collect());
+
+        self.pool.recycle(env, incoming);
+        Ok(Reply { status: parts.status.as_u16(), headers: parts.headers, body })
+    }
+}
+
+fn tls_connector(bundle: Option<&Path>) -> io::Result<TlsConnector> {
+    let Some(bundle) = bundle else {
+        return http_client::tls_connector(None).map_err(|error| match error {
+            TrustError::NoSystemRoots => {
+                io::Error::other("this system has no certificate authorities: name a CA bundle")
+            }
+            error => io::Error::other(error),
+        });
     };
+
     let unusable =
         |cause: String| io::Error::other(format!("the CA bundle {} is unusable: {cause}", bundle.display()));
-    let (pem, mut certificates) =
-        (fs::read(bundle).map_err(|error| unusable(error.to_string()))?, Vec::new());
-    for item in ureq::tls::parse_pem(&pem) {
-        if let PemItem::Certificate(certificate) = item.map_err(|_| unusable("it is not PEM".to_owned()))? {
-            certificates.push(certificate);
-        }
-    }
-    if certificates.is_empty() {
-        return Err(unusable("it has no certificate".to_owned()));
-    }
-    Ok(certificates)
+    let pem = fs::read(bundle).map_err(|error| unusable(error.to_string()))?;
+    http_client::tls_connector(Some(&pem)).map_err(|error| unusable(error.to_string()))
 }
 
 #[cfg(test)]
@@ -245,7 +292,8 @@ mod tests {
     #[test]
     fn an_error_has_the_server_s_message_unless_that_quotes_a_signed_url_or_a_secret() {
         let transport =
-            Transport::new(&S3Config::new(String::new(), "id".into(), "rosebud".into()), false).unwrap();
+            Transport::new(&S3Config::new(String::new(), "id".into(), "rosebud".into()), "http://s3")
+                .unwrap();
         let error = |message| transport.failure(&reply(403, message)).to_string();
         assert_eq!(error("no\u{1b} entry"), "the S3 server answers 403: Denied: no entry");
         assert_eq!(error("can&apos;t&#27;"), "the S3 server answers 403: Denied: can't");
