@@ -56,6 +56,8 @@ fn check(flags: &Flags, output: Output) -> anyhow::Result<()> {
             "copy the cluster's key file to s3.key_file, or create the first one with `rondel s3 key generate`".into()
         })?;
     }
+
+    config.warnings.iter().for_each(|warning| output.warn(warning));
     Ok(output.report(&CheckReport { ok: true })?)
 }
 

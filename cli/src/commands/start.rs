@@ -112,6 +112,9 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     if let Some(warning) = super::debug_build_warning() {
         tracing::warn!("{warning}");
     }
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
 
     memory::in_small_pages();
     memory::delay_purges();

@@ -168,6 +168,9 @@ impl App {
                 () = hosts.resolve_into(&env, &mut settings.node) => {}
             }
         }
+        if let Some(warning) = &settings.warning {
+            tracing::warn!("{warning}");
+        }
         let dir = settings.node.data_dir.clone();
         let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder.clone());
         let builder = builder.worker("operator-gauges", move |node| gauges::run(node, recorder.clone()));

@@ -51,7 +51,7 @@ const STORE_SETTINGS: [(&str, &str, &str); 2] = [
         "MIB",
         "Memory to size the node's caches for [default: the machine's or container's]",
     ),
-    ("store-runs", "auto|on|off", "Sorted runs; `on` converts existing data permanently [default: auto]"),
+    ("store-runs", "auto|on|off", "Has no effect: older data converts itself to sorted runs"),
 ];
 
 /// A program's resolved settings.
@@ -59,6 +59,8 @@ const STORE_SETTINGS: [(&str, &str, &str); 2] = [
 pub(crate) struct Settings {
     pub(crate) node: NodeConfig,
     pub(crate) store_options: StoreOptions,
+    /// Names a setting that is accepted but has no effect.
+    pub(crate) warning: Option<String>,
     pub(crate) http: Option<SocketAddr>,
     /// `None` if `node` needs no advertised addresses, or has them already.
     pub(crate) advertised: Option<AdvertisedHosts>,
@@ -98,6 +100,7 @@ impl Settings {
         Self {
             node,
             store_options: StoreOptions::default(),
+            warning: None,
             http: None,
             advertised: None,
             seeds: Vec::new(),
@@ -342,13 +345,11 @@ impl Layers {
         settings.node.store = resources.store();
         settings.store_options.pointer_cache_bytes = Some(resources.pointer_cache_bytes());
 
-        settings.store_options.runs = match self
-            .given("store-runs")
-            .filter(|_| offers(own_flags, "store-runs"))
-        {
+        settings.warning = match self.given("store-runs").filter(|_| offers(own_flags, "store-runs")) {
             None | Some(("auto", _)) => None,
-            Some(("on", _)) => Some(true),
-            Some(("off", _)) => Some(false),
+            Some(("on" | "off", place)) => Some(format!(
+                "{place} has no effect, since older data converts itself to sorted runs: remove it"
+            )),
             Some((value, place)) => return Err(format!("{place} is `{value}`: give auto, on or off").into()),
         };
         Ok(())
@@ -493,12 +494,13 @@ mod tests {
     #[test]
     fn store_settings_apply_unless_the_program_has_such_a_flag() {
         let settings = read(&["--store-runs", "on", "--node-memory-mib", "512"]).unwrap();
-        assert_eq!((settings.store_options.runs, settings.node.store.cache_bytes), (Some(true), 32 << 20));
+        assert_eq!(settings.node.store.cache_bytes, 32 << 20);
+        assert!(settings.warning.unwrap().starts_with("--store-runs has no effect"));
         assert!(read(&["--store-runs", "yes"]).unwrap_err().contains("give auto, on or off"));
 
         let own = Flag::new("store-runs", String::new(), "");
         let settings = read_with(&crate::app().flag(&own).flags, &["--store-runs", "on"]).unwrap();
-        assert_eq!((own.get(), settings.store_options.runs), ("on".to_owned(), None));
+        assert_eq!((own.get(), settings.warning), ("on".to_owned(), None));
     }
 
     #[test]

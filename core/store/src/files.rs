@@ -78,11 +78,6 @@ impl StoreFiles {
         }
     }
 
-    /// Returns whether the store's format allows patches.
-    pub(super) fn allows_patches(&self) -> bool {
-        self.setup.allows_patches
-    }
-
     pub(super) fn directory(&self) -> &Path {
         &self.directory
     }
@@ -107,7 +102,7 @@ impl StoreFiles {
         Tables::open(disk, path, &self.setup)
     }
 
-    /// Removes the files of an interrupted compaction.
+    /// Removes the files of an interrupted conversion or salvage.
     pub(super) fn remove_unfinished(&self, disk: &dyn Disk, number: usize) -> Result<(), OpenError> {
         let path = self.successor_path(number);
         for path in [path.with_added_extension("new"), path] {
@@ -131,7 +126,7 @@ impl StoreFiles {
         disk.free_bytes(&self.directory).map_err(failed)
     }
 
-    /// Opens or creates the compaction output for file `number`. Blocks.
+    /// Opens or creates the replacement of file `number`. Blocks.
     pub(super) fn successor(&self, disk: &dyn Disk, number: usize) -> Result<Tables, OpenError> {
         self.open_file(disk, &self.successor_path(number))
     }
@@ -170,7 +165,7 @@ impl StoreFiles {
         Ok(Some(files))
     }
 
-    /// Durably replaces file `number` with its complete compaction output. Blocks.
+    /// Durably replaces file `number` with its complete replacement. Blocks.
     pub(super) fn succeed(
         &self,
         disk: &dyn Disk,

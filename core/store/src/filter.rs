@@ -1,30 +1,22 @@
-//! A blocked Bloom filter over the keys of one data file, so that lookups of absent rows skip the disk.
+//! A blocked Bloom filter over the keys of an unconverted B-tree. It spares lookups of absent rows the disk, and exposes
+//! corrupt keys, which have no checksum in format 4. ([Bloom], [Blocked Bloom])
 //!
 //! A false negative would lose a row. Each key is therefore added before its row commits, and the same transaction
 //! persists the addition: as a list of key hashes per flush, or as the whole bit array once the lists are long. The
-//! persisted filter has a checksum and records the last batch it covers. If it is corrupt or out of date (an older
-//! release wrote rows, or the size changed), it is rebuilt by a scan and rules out no key until then.
-//!
-//! Removed keys stay in the filter, so it is also rebuilt when it is dense and they outnumber the live keys. Its size
-//! is fixed: more keys than it was sized for raise the false positive rate. ([Bloom], [Blocked Bloom])
+//! persisted filter has a checksum and records the last batch it covers. If it is corrupt or out of date, or its
+//! size has changed, the file does without one until it is converted.
 
 mod kept;
 
 pub(super) use kept::KeptFilter;
 
-use std::sync::atomic::{
-    AtomicU64,
-    Ordering::{AcqRel, Acquire, Relaxed, Release},
-    fence,
-};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A block is one cache line, and a lookup touches one block.
 const WORDS_PER_BLOCK: usize = 8;
 const BLOCK_BYTES: usize = WORDS_PER_BLOCK * 8;
 /// Bits set per key. Each probe uses nine bits of the hash.
 const PROBES: u32 = 7;
-/// Above this share of set bits, the false positive rate is about 1% or more.
-const DENSE_FILL: f64 = 0.5;
 
 /// The hash of a key. It is persisted, so neither the hash function nor the probe positions may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,10 +46,6 @@ impl KeyHash {
 #[derive(Debug)]
 struct Filter {
     words: Box<[AtomicU64]>,
-    /// How many of the bits are set.
-    ones: AtomicU64,
-    /// Odd during a rebuild, when the filter rules out no key.
-    generation: AtomicU64,
 }
 
 impl Filter {
@@ -65,29 +53,17 @@ impl Filter {
     fn new(bytes: usize) -> Self {
         let words = bytes.div_ceil(BLOCK_BYTES).max(1) * WORDS_PER_BLOCK;
         let words = (0..words).map(|_| AtomicU64::new(0)).collect();
-        Self { words, ones: AtomicU64::new(0), generation: AtomicU64::new(0) }
+        Self { words }
     }
 
     fn bytes(&self) -> usize {
         self.words.len() * 8
     }
 
-    /// Whether it holds all keys of the file.
-    fn is_complete(&self) -> bool {
-        self.generation.load(Acquire).is_multiple_of(2)
-    }
-
     /// Returns whether the key is certainly absent.
     fn denies(&self, key: KeyHash) -> bool {
-        let generation = self.generation.load(Acquire);
-        if !generation.is_multiple_of(2) {
-            return false;
-        }
         let block = self.block(key);
-        let denied = key.bits().any(|(word, bit)| block[word].load(Relaxed) & bit == 0);
-        // A rebuild may have cleared the bits during the lookup.
-        fence(Acquire);
-        denied && self.generation.load(Relaxed) == generation
+        key.bits().any(|(word, bit)| block[word].load(Relaxed) & bit == 0)
     }
 
     /// Adds a key, and returns whether any bit changed.
@@ -97,43 +73,7 @@ impl Filter {
         for (word, bit) in key.bits() {
             added += u64::from(block[word].fetch_or(bit, Relaxed) & bit == 0);
         }
-        self.ones.fetch_add(added, Relaxed);
         added > 0
-    }
-
-    /// Clears the filter to start a rebuild.
-    fn begin_anew(&self) {
-        if self.is_complete() {
-            self.generation.fetch_add(1, Relaxed);
-        }
-        // A reader that sees a cleared word must also see the new generation.
-        fence(AcqRel);
-        self.words.iter().for_each(|word| word.store(0, Release));
-        self.ones.store(0, Relaxed);
-    }
-
-    /// Ends a rebuild, after all keys have been added.
-    fn finish_anew(&self) {
-        if !self.is_complete() {
-            self.generation.fetch_add(1, Release);
-        }
-    }
-
-    /// The share of its bits that are set.
-    fn fill(&self) -> f64 {
-        self.ones.load(Relaxed) as f64 / (self.bytes() * 8) as f64
-    }
-
-    /// Returns whether the filter is dense and mostly holds removed keys, given `rows` live rows.
-    fn is_stale(&self, rows: u64) -> bool {
-        let fill = self.fill();
-        if fill < DENSE_FILL {
-            return false;
-        }
-        // Estimates the number of keys from the share of unset bits [Bloom].
-        let bits = (self.bytes() * 8) as f64;
-        let keys = -(1.0 - fill.min(0.999_999)).ln() * bits / f64::from(PROBES);
-        keys > 2.0 * rows as f64
     }
 
     /// Serializes chunk `number` of the bit array. Returns `None` past the end, and an empty vector if no bit is set.
@@ -158,9 +98,7 @@ impl Filter {
             return false;
         }
         for (word, kept) in words.iter().zip(kept) {
-            let kept = u64::from_le_bytes(*kept);
-            let before = word.fetch_or(kept, Relaxed);
-            self.ones.fetch_add(u64::from((kept & !before).count_ones()), Relaxed);
+            word.fetch_or(u64::from_le_bytes(*kept), Relaxed);
         }
         true
     }
@@ -196,7 +134,6 @@ mod tests {
                 prop_assert!(copy.restore(number, 1024, &piece));
             }
             prop_assert!(keys.iter().all(|known| !copy.denies(key(*known))));
-            prop_assert_eq!(copy.fill(), filter.fill());
         }
     }
 
@@ -219,28 +156,5 @@ mod tests {
         });
         let mistaken = (1_000_000..1_100_000).filter(|number| !filter.denies(key(*number))).count();
         assert!(mistaken < 2_000, "{mistaken} of 100000");
-    }
-
-    #[test]
-    fn while_it_is_made_anew_it_denies_nothing() {
-        let filter = Filter::new(1024);
-        assert!(filter.denies(key(1)));
-        filter.begin_anew();
-        assert!(!filter.denies(key(1)));
-        filter.add(key(2));
-        filter.finish_anew();
-        assert!(filter.denies(key(1)));
-        assert!(!filter.denies(key(2)));
-    }
-
-    #[test]
-    fn it_is_stale_when_it_is_dense_with_keys_that_are_gone() {
-        let filter = Filter::new(1024);
-        (0..2000).for_each(|number| {
-            filter.add(key(number));
-        });
-        assert!(filter.is_stale(500), "{}", filter.fill());
-        assert!(!filter.is_stale(2000), "{}", filter.fill());
-        assert!(!Filter::new(1024).is_stale(0));
     }
 }

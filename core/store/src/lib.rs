@@ -9,9 +9,9 @@
 //! values as opaque bytes; [`row`] defines their format.
 
 mod cache;
-mod compaction;
 #[cfg(feature = "testing")]
 pub mod conformance;
+mod conversion;
 mod deleted;
 mod descending;
 pub mod durable;
@@ -60,7 +60,11 @@ pub use meters::{FullMergeStats, RunStats, StoreMeters, ValueLogStats};
 #[doc(hidden)]
 #[expect(deprecated, reason = "the name is released")]
 pub use mutant::Mutant;
-pub use options::{Compression, StoreOptions};
+#[expect(deprecated, reason = "the name is released")]
+pub use options::Compression;
+#[cfg(feature = "testing")]
+pub use options::EarlierFormat;
+pub use options::StoreOptions;
 pub use redb_store::RedbStore;
 pub use row_reader::RowReader;
 pub use scan::{ScanSlice, ScannedRow, ValueFilter};

@@ -14,9 +14,9 @@
 //! [`Admission`] control bounds memory and log size. The log itself never waits for a flush.
 
 use super::{
-    Admission, ChangedKeys, Compression, FullMergeStats, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey,
-    RunStats, ScanSlice, SequenceCursor, Slice, Store, StoreConfig, StoreError, StoreOptions, StoreStats,
-    TableId, UntrackedError, ValueFilter, ValueLogStats, Write,
+    Admission, ChangedKeys, FullMergeStats, Lsn, OpenError, Peek, Progress, RangeQuery, RowKey, RunStats,
+    ScanSlice, SequenceCursor, Slice, Store, StoreConfig, StoreError, StoreOptions, StoreStats, TableId,
+    UntrackedError, ValueFilter, ValueLogStats, Write,
     files::StoreFiles,
     gaps::{Gap, Gaps},
     hash_tree::{CellSums, SumChange},
@@ -172,14 +172,10 @@ impl LogStore {
         let began = env.now();
         let disk = env.disk();
         let at = directory.to_owned();
-        let mut with = config;
+        let with = config;
         let new_log = env.random_u128();
         let opened = env.block(move || {
             let mut files = StoreFiles::open(&disk, &at, &with, options)?;
-            if files.layout() != Layout::Runs {
-                with.log.adapt_to_btrees();
-            }
-
             loop {
                 let opened = recover(Arc::clone(&disk), &at.join("log"), &files, &with, new_log).and_then(
                     |recovered| {
@@ -216,8 +212,8 @@ impl LogStore {
 
         serving.view.resume_sequence(sequence_number);
         let left = (!rows.is_empty()).then(|| serving.view.take_back(rows));
-        let compresses = files.layout() != Layout::Plain && options.compression != Compression::Off;
-        let bases = (files.allows_patches() && options.patches != Some(false)).then(Bases::default);
+        let compresses = files.layout() != Layout::Plain;
+        let bases = compresses.then(Bases::default);
         let writer = Writer::new(env.clone(), Arc::clone(&segments), config.log, tail, last, compresses)
             .with_bases(bases.clone());
         let log = Arc::new(Log {

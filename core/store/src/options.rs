@@ -1,21 +1,27 @@
 //! Settings of the log-structured backend that [`StoreConfig`](super::StoreConfig) does not have.
 
+#![expect(deprecated, reason = "the options for earlier formats are released")]
+
 /// Options for [`LogStore::open_with`](super::LogStore::open_with).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoreOptions {
-    /// Whether the data files and small log records are compressed.
+    /// Has no effect.
+    #[deprecated(since = "0.1.6", note = "has no effect: every store is compressed")]
     pub compression: Compression,
     /// Size of the value pointer cache in bytes; 0 disables it. By default it has the size of the row cache, up to
     /// 64 MiB.
     pub pointer_cache_bytes: Option<u64>,
-    /// Whether small changes of large rows are written as patches. By default a new compressed store writes them, and an
-    /// existing one keeps its format. That format includes compression, and release 0.1.3 can't open it.
+    /// Has no effect.
+    #[deprecated(since = "0.1.6", note = "has no effect: every store writes patches")]
     pub patches: Option<bool>,
-    /// Whether the data files keep their rows in sorted runs instead of B-trees. By default a new store does unless
-    /// compression or patches are off, and an existing one keeps its format. `true` converts an existing store in the
-    /// background, permanently: release 0.1.4 can't open it.
+    /// Has no effect.
+    #[deprecated(since = "0.1.6", note = "has no effect: every store converts itself to sorted runs")]
     pub runs: Option<bool>,
+    /// Creates a new store as an earlier release did, and does not begin to convert an existing one.
+    #[cfg(feature = "testing")]
+    #[doc(hidden)]
+    pub earlier_format: Option<EarlierFormat>,
 }
 
 impl StoreOptions {
@@ -25,15 +31,28 @@ impl StoreOptions {
     }
 }
 
-/// The choice of a store's format. Releases without compression can't open a store that has ever used it.
+/// A format with B-trees, for the tests of their readers and their conversion.
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EarlierFormat {
+    /// Format 4, with one entry for each row.
+    Plain,
+    /// Format 6, with compressed blocks and patches.
+    Blocks,
+}
+
+/// The choice of a store's format in earlier releases.
+#[deprecated(since = "0.1.6", note = "has no effect: every store is compressed")]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Compression {
-    /// A new store is compressed, and an existing one keeps its format.
+    /// The default.
     #[default]
     Auto,
-    /// An uncompressed store is converted: its data files in the background, and its values as they are rewritten.
+    /// The same as `Auto`.
     On,
-    /// A new store is uncompressed. A compressed store stops compressing its log, but keeps its format.
+    /// The same as `Auto`.
     Off,
 }

@@ -52,7 +52,6 @@ impl RedbStore {
             families: config.families.clone(),
             writing: writing.clone(),
             layout: Layout::Plain,
-            allows_patches: false,
             run_folder: None,
         };
         let opened = env.block(move || {

@@ -52,7 +52,6 @@ pub(super) use snapshot::{Rows, Snapshot, Value, get, has, neighbors};
 use std::{
     collections::BTreeMap,
     io,
-    ops::Bound,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -66,11 +65,9 @@ const META: TableDefinition<'static, &str, u128> = TableDefinition::new("meta");
 /// Rows written before yielding the CPU; some tens of microseconds of work.
 const ROWS_PER_TURN: usize = 16;
 /// The metadata entry for the file format version. Unknown versions are refused.
-const FORMAT_KEY: &str = "format";
+pub(super) const FORMAT_KEY: &str = "format";
 const FORMAT: u128 = 4;
-/// The format of a store whose data files may have blocks, and whose log may have compressed records.
-const COMPRESSED_FORMAT: u128 = 5;
-/// The format of a compressed store whose log and data files may have patches.
+/// The format of a store with compressed blocks and patches. Format 5 has no patches.
 const PATCHED_FORMAT: u128 = 6;
 /// The format of a store with patches whose data files may have sorted runs.
 const RUNS_FORMAT: u128 = 7;
@@ -95,8 +92,6 @@ pub(super) struct FileSetup {
     pub(super) writing: Writing,
     /// The layout of new files.
     pub(super) layout: Layout,
-    /// Whether the store's format allows patches.
-    pub(super) allows_patches: bool,
     /// `None` in a store that can have no runs.
     pub(super) run_folder: Option<Arc<RunFolder>>,
 }
@@ -106,8 +101,7 @@ impl FileSetup {
     pub(super) fn format(&self) -> u128 {
         match self.layout {
             Layout::Runs => RUNS_FORMAT,
-            _ if self.allows_patches => PATCHED_FORMAT,
-            Layout::Blocks => COMPRESSED_FORMAT,
+            Layout::Blocks => PATCHED_FORMAT,
             Layout::Plain => FORMAT,
         }
     }
@@ -122,10 +116,8 @@ pub(super) struct Tables {
     /// `None` during offline inspection.
     file: Option<RedbFile>,
     filter: Option<Arc<KeptFilter>>,
-    /// Approximate bytes of B-tree entries. If unknown, the scan that rebuilds the Bloom filter counts them.
-    live_bytes: Arc<AtomicI64>,
-    /// Whether `live_bytes` has been counted.
-    is_counted: AtomicBool,
+    /// Approximate bytes of B-tree entries, if the file has recorded them.
+    live_bytes: Option<Arc<AtomicI64>>,
     live_values: Arc<Mutex<LiveValues>>,
     sums: Arc<Mutex<KeptSums>>,
     families: Families,
@@ -265,21 +257,6 @@ impl Tables {
         }
     }
 
-    /// Returns whether the file's format version allows compression.
-    pub(super) fn allows_compression(&self) -> Result<bool, StoreError> {
-        Ok(self.mark(FORMAT_KEY)? >= Some(COMPRESSED_FORMAT))
-    }
-
-    /// Returns whether the file's format version allows patches.
-    pub(super) fn allows_patches(&self) -> Result<bool, StoreError> {
-        Ok(self.mark(FORMAT_KEY)? >= Some(PATCHED_FORMAT))
-    }
-
-    /// Returns whether the file's format version allows sorted runs.
-    pub(super) fn allows_runs(&self) -> Result<bool, StoreError> {
-        Ok(self.mark(FORMAT_KEY)? >= Some(RUNS_FORMAT))
-    }
-
     /// Raises the format version, so that earlier releases refuse the file. Blocks.
     pub(super) fn raise_format(&self, format: u128) -> Result<(), StoreError> {
         if self.mark(FORMAT_KEY)? >= Some(format) {
@@ -307,8 +284,6 @@ impl Tables {
 
     fn of(database: Database, file: Option<RedbFile>) -> Result<Self, redb::Error> {
         let database = Closing::new(database);
-        let is_counted = AtomicBool::new(false);
-        let (live_bytes, live_values, sums) = (Arc::default(), Arc::default(), Arc::default());
         let flaw = file.as_ref().map(RedbFile::flaw).unwrap_or_default();
         let (families, knows_totals) = (Families::default(), Arc::default());
         Ok(Self {
@@ -317,10 +292,9 @@ impl Tables {
             file,
             runs: None,
             filter: None,
-            live_bytes,
-            is_counted,
-            live_values,
-            sums,
+            live_bytes: None,
+            live_values: Arc::default(),
+            sums: Arc::default(),
             families,
             knows_totals,
             flaw,
@@ -343,14 +317,9 @@ impl Tables {
         let mark = self.meta(KeptFilter::MARK)?;
         let is_empty = self.snapshot_table()?.table.is_empty()?;
         let live = self.meta(LIVE_MARK)?.filter(|live| live >> 64 == u128::from(applied));
-        // An empty file has zero live bytes. Otherwise, a missing count comes from the filter rebuild.
         let counted = live.map(|live| i64::try_from(live & u128::from(u64::MAX)).unwrap_or(0));
-        let counted = counted.or(is_empty.then_some(0));
-        self.live_bytes.store(counted.unwrap_or(0), Relaxed);
-        self.is_counted.store(counted.is_some(), Relaxed);
-        let mark = mark.filter(|_| counted.is_some());
-        let filter = KeptFilter::open(&self.database, bytes, applied, mark, is_empty)?;
-        self.filter = Some(Arc::new(filter));
+        self.live_bytes = counted.or(is_empty.then_some(0)).map(|bytes| Arc::new(AtomicI64::new(bytes)));
+        self.filter = KeptFilter::open(&self.database, bytes, applied, mark, is_empty)?.map(Arc::new);
         Ok(self)
     }
 
@@ -376,7 +345,7 @@ impl Tables {
             redb,
             layout: self.layout,
             filter: self.filter.clone(),
-            live_bytes: Arc::clone(&self.live_bytes),
+            live_bytes: self.live_bytes.clone(),
             live_values: Arc::clone(&self.live_values),
             sums: Arc::clone(&self.sums),
             families: self.families.clone(),
@@ -452,49 +421,6 @@ impl Tables {
         self.filter.as_ref()
     }
 
-    /// Adds up to `rows_max` keys after `after` to the Bloom filter. Returns the last key, or `None` at the end.
-    /// Blocks.
-    pub(super) fn add_to_filter(
-        &self,
-        after: Option<&[u8]>,
-        rows_max: usize,
-    ) -> Result<Option<Bytes>, StoreError> {
-        let Some(filter) = &self.filter else { return Ok(None) };
-        let snapshot = self.snapshot()?;
-        let lower = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rows = self.noted(Rows::new(&snapshot, lower, Bound::Unbounded))?;
-        let mut last = None;
-        for _ in 0..rows_max {
-            let Some((key, value)) = self.noted(rows.next())? else { return Ok(None) };
-            filter.add(&key);
-            if !self.is_counted.load(Relaxed) {
-                self.live_bytes.fetch_add(value.entry_bytes(&key), Relaxed);
-            }
-            last = Some(key);
-        }
-        Ok(last)
-    }
-
-    /// Enables and persists the rebuilt Bloom filter. Blocks.
-    pub(super) fn finish_filter(&self) -> Result<(), StoreError> {
-        let Some(filter) = &self.filter else { return Ok(()) };
-        filter.finish();
-        self.is_counted.store(true, Relaxed);
-        if let Some(applied) = self.mark(APPLIED_MARK)? {
-            let transaction = self.begin()?;
-            transaction.mark_applied(applied)?;
-            transaction.commit()?;
-        }
-        Ok(())
-    }
-
-    /// Starts a rebuild of the Bloom filter if it is dense with removed keys. Blocks.
-    pub(super) fn review_filter(&self) -> Result<(), StoreError> {
-        let Some(filter) = &self.filter else { return Ok(()) };
-        filter.give_up_if_stale(self.row_count()?);
-        Ok(())
-    }
-
     /// Returns the number of rows in the B-tree.
     pub(super) fn row_count(&self) -> Result<u64, StoreError> {
         match self.layout {
@@ -510,8 +436,7 @@ impl Tables {
         if let Some(runs) = self.runs() {
             return Some(runs.bytes() - runs.garbage_bytes());
         }
-        let counted = self.filter.is_some() && self.is_counted.load(Relaxed);
-        counted.then(|| u64::try_from(self.live_bytes.load(Relaxed)).unwrap_or(0))
+        self.live_bytes.as_ref().map(|bytes| u64::try_from(bytes.load(Relaxed)).unwrap_or(0))
     }
 
     /// Copies the metadata of `other`, after all its rows have been copied. Blocks.
@@ -609,7 +534,7 @@ pub(super) struct Transaction {
     redb: Closing<redb::WriteTransaction>,
     layout: Layout,
     filter: Option<Arc<KeptFilter>>,
-    live_bytes: Arc<AtomicI64>,
+    live_bytes: Option<Arc<AtomicI64>>,
     live_values: Arc<Mutex<LiveValues>>,
     sums: Arc<Mutex<KeptSums>>,
     families: Families,
@@ -637,7 +562,9 @@ impl Transaction {
                 (key, value)
             });
             let growth = self.layout.write(&self.redb, changes, &mut count)?;
-            self.live_bytes.fetch_add(growth, Relaxed);
+            if let Some(live_bytes) = &self.live_bytes {
+                live_bytes.fetch_add(growth, Relaxed);
+            }
             Ok(())
         }))?;
         self.apply(deltas)
@@ -657,13 +584,16 @@ impl Transaction {
         if self.counts_totals() {
             self.mark(TOTALS_MARK, applied)?;
         }
-        let (Some(filter), Ok(applied)) = (&self.filter, u64::try_from(applied)) else { return Ok(()) };
-        let live_bytes = u64::try_from(self.live_bytes.load(Relaxed)).unwrap_or(0);
-        self.mark(LIVE_MARK, u128::from(applied) << 64 | u128::from(live_bytes))?;
-        match self.flaw.noted(guarded(|| filter.keep(&self.redb, applied)))? {
-            Some(mark) => self.mark(KeptFilter::MARK, mark),
-            None => Ok(()),
+
+        let Ok(applied) = u64::try_from(applied) else { return Ok(()) };
+        if let Some(live_bytes) = &self.live_bytes {
+            let live_bytes = u64::try_from(live_bytes.load(Relaxed)).unwrap_or(0);
+            self.mark(LIVE_MARK, u128::from(applied) << 64 | u128::from(live_bytes))?;
         }
+
+        let Some(filter) = &self.filter else { return Ok(()) };
+        let mark = self.flaw.noted(guarded(|| filter.keep(&self.redb, applied)))?;
+        self.mark(KeptFilter::MARK, mark)
     }
 
     /// Sets the metadata entry `name`.

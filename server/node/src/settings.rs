@@ -105,9 +105,7 @@ mod tests {
     #[test]
     fn unset_sizes_follow_the_memory_and_the_log_follows_the_backlog() {
         let mut layers = Layers::defaults();
-        for setting in
-            ["node.memory_bytes=512MiB", "store.backlog_bytes_max=2GiB", "store.readers=9", "store.runs=on"]
-        {
+        for setting in ["node.memory_bytes=512MiB", "store.backlog_bytes_max=2GiB", "store.readers=9"] {
             layers.assignment(setting);
         }
         let config = Config::from_layers(layers).unwrap();
@@ -116,19 +114,18 @@ mod tests {
         assert_eq!((store.cache_bytes, store.page_cache_bytes), (32 << 20, 64 << 20));
         assert_eq!((config.buffer_bytes_max, config.s3.memory_bytes), (64 << 20, 64 << 20));
         assert_eq!((store.log.log_bytes_max, store.readers_max), (8 << 30, 9));
-        assert_eq!(config.store_options.runs, Some(true));
     }
 
     #[test]
-    fn compression_and_pointer_cache_settings_become_store_options() {
-        use rondel_core::store::Compression::{Auto, Off, On};
-        for (text, compression) in [("auto", Auto), ("on", On), ("off", Off)] {
-            let mut layers = Layers::defaults();
-            layers.assignment(&format!("store.compression={text}"));
-            layers.assignment("store.pointer_cache_bytes=1MiB");
-            let options = Config::from_layers(layers).unwrap().store_options;
-            assert_eq!((options.compression, options.pointer_cache_bytes), (compression, Some(1 << 20)));
+    fn retired_settings_are_accepted_with_a_warning() {
+        let mut layers = Layers::defaults();
+        for setting in ["store.runs=off", "store.patches=auto", "store.pointer_cache_bytes=1MiB"] {
+            layers.assignment(setting);
         }
+        let config = Config::from_layers(layers).unwrap();
+
+        assert_eq!(config.store_options.pointer_cache_bytes, Some(1 << 20));
+        assert!(matches!(&config.warnings[..], [warning] if warning.starts_with("store.runs has no effect")));
     }
 
     #[test]

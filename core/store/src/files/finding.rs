@@ -2,7 +2,7 @@
 
 use super::{ASIDE, COUNT_MARK, FILES_MAX, NUMBER_MARK, StoreFiles, salvaging};
 use crate::{
-    Compression, OpenError, StoreConfig, StoreError, StoreOptions,
+    OpenError, StoreConfig, StoreError, StoreOptions,
     gaps::{ALL_GAPS, GAPS_MARK},
     log::recovery::{LOG_MARK, marks_of},
     runs::{self, RunFolder},
@@ -29,6 +29,10 @@ impl StoreFiles {
         shared_disk: &Arc<dyn Disk>,
         directory: &Path,
         config: &StoreConfig,
+        #[cfg_attr(
+            not(feature = "testing"),
+            expect(unused_variables, reason = "only tests choose a format")
+        )]
         options: StoreOptions,
     ) -> Result<Self, OpenError> {
         let disk = &**shared_disk;
@@ -50,7 +54,11 @@ impl StoreFiles {
             drop(found);
             found = FoundFiles::open(disk, Self::unopened(directory, count, config, &folder), &names)?;
         }
-        found.choose_format(options).map_err(|error| OpenError::from_store(directory, error))?;
+        found.files.setup.layout = Layout::Runs;
+        #[cfg(feature = "testing")]
+        if let Some(format) = options.earlier_format {
+            found.keep_btrees(format).map_err(|error| OpenError::from_store(directory, error))?;
+        }
         found.complete(disk, count as usize, Names::in_directory(disk, directory)?.aside)
     }
 
@@ -206,29 +214,20 @@ impl FoundFiles {
         Ok(Self { files, sound, damaged })
     }
 
-    /// Chooses the format of new files. The file with the newest format decides for the whole store.
-    fn choose_format(&mut self, options: StoreOptions) -> Result<(), StoreError> {
-        let mut compresses = match options.compression {
-            Compression::Auto => self.sound.is_empty(),
-            Compression::On => true,
-            Compression::Off => false,
-        };
-        let mut patches = options.patches.unwrap_or(compresses && self.sound.is_empty());
-        let mut runs = options.runs.unwrap_or(patches && self.sound.is_empty());
+    /// Gives new files the layout of the existing ones, or else that of `format`, unless a conversion has begun.
+    #[cfg(feature = "testing")]
+    fn keep_btrees(&mut self, format: crate::EarlierFormat) -> Result<(), StoreError> {
         for file in self.sound.values() {
-            runs |= file.allows_runs()?;
-            compresses |= file.allows_compression()?;
-            patches |= file.allows_patches()?;
+            if file.mark(crate::tables::FORMAT_KEY)? == Some(crate::FORMAT_MAX) {
+                return Ok(());
+            }
         }
 
-        self.files.setup.layout = if runs {
-            Layout::Runs
-        } else if compresses || patches {
-            Layout::Blocks
-        } else {
-            Layout::Plain
+        self.files.setup.layout = match (self.sound.values().next(), format) {
+            (Some(file), _) => file.layout(),
+            (None, crate::EarlierFormat::Plain) => Layout::Plain,
+            (None, crate::EarlierFormat::Blocks) => Layout::Blocks,
         };
-        self.files.setup.allows_patches = patches || runs;
         Ok(())
     }
 

@@ -50,7 +50,7 @@ impl StoreFiles {
         Ok(Some(file))
     }
 
-    /// Writes the copy in the place of a compaction's output. If there is one, returns the run files that it replaces.
+    /// Writes the copy in the place of a conversion's output. If there is one, returns the run files that it replaces.
     fn copy_readable(
         &self,
         disk: &dyn Disk,

@@ -6,7 +6,7 @@ use std::sync::{
     Mutex, MutexGuard, PoisonError,
     atomic::{
         AtomicBool, AtomicU64,
-        Ordering::{Acquire, Relaxed, Release},
+        Ordering::{Acquire, Relaxed},
     },
 };
 use twox_hash::xxhash3_64;
@@ -39,25 +39,22 @@ impl KeptFilter {
     pub(crate) const MARK: &'static str = "filter";
 
     /// Loads the filter of a file that holds all batches up to `applied`. `mark` is the filter's metadata entry.
+    /// Returns `None` if the file has rows, and no intact filter of this size for them.
     pub(crate) fn open(
         database: &Database,
         bytes: usize,
         applied: u64,
         mark: Option<u128>,
         is_empty: bool,
-    ) -> Result<Self, redb::Error> {
+    ) -> Result<Option<Self>, redb::Error> {
         if let Some(mark) = mark.filter(|mark| mark & u128::from(u64::MAX) == u128::from(applied)) {
             let kept = Self::new(bytes);
             if kept.load(database)? && kept.mark(applied) == mark {
                 kept.whole.store(false, Relaxed);
-                return Ok(kept);
+                return Ok(Some(kept));
             }
         }
-        let kept = Self::new(bytes);
-        if !is_empty {
-            kept.filter.begin_anew();
-        }
-        Ok(kept)
+        Ok(is_empty.then(|| Self::new(bytes)))
     }
 
     fn new(bytes: usize) -> Self {
@@ -114,13 +111,13 @@ impl KeptFilter {
 
     /// Returns whether the key is certainly absent.
     pub(crate) fn denies(&self, key: &[u8]) -> bool {
-        self.filter.is_complete() && self.filter.denies(KeyHash::of(key))
+        self.filter.denies(KeyHash::of(key))
     }
 
     /// Adds the key of a row that is about to be committed.
     pub(crate) fn add(&self, key: &[u8]) {
         let hash = KeyHash::of(key);
-        if self.filter.add(hash) && self.filter.is_complete() && !self.whole.load(Relaxed) {
+        if self.filter.add(hash) && !self.whole.load(Relaxed) {
             self.added().push(hash);
         }
     }
@@ -131,15 +128,8 @@ impl KeptFilter {
 
     /// Persists the added keys in the transaction that commits their rows and `applied`. Returns the metadata entry to
     /// set.
-    pub(crate) fn keep(
-        &self,
-        transaction: &WriteTransaction,
-        applied: u64,
-    ) -> Result<Option<u128>, redb::Error> {
+    pub(crate) fn keep(&self, transaction: &WriteTransaction, applied: u64) -> Result<u128, redb::Error> {
         let added = std::mem::take(&mut *self.added());
-        if !self.filter.is_complete() {
-            return Ok(None);
-        }
         let list_bytes = self.list_bytes.load(Relaxed) + (added.len() * HASH_BYTES) as u64;
         // Rewriting the bits at half the filter's size keeps both lists and bits from dominating a flush's writes.
         if self.whole.load(Acquire) || list_bytes > self.filter.bytes() as u64 / 2 {
@@ -157,7 +147,7 @@ impl KeptFilter {
             }
             self.list_bytes.store(list_bytes, Relaxed);
         }
-        Ok(Some(self.mark(applied)))
+        Ok(self.mark(applied))
     }
 
     fn keep_bits(&self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
@@ -174,24 +164,6 @@ impl KeptFilter {
             }
         }
         Ok(())
-    }
-
-    /// Returns whether the filter needs a rebuild. It rules out no key until then.
-    pub(crate) fn is_wanting(&self) -> bool {
-        !self.filter.is_complete()
-    }
-
-    /// Starts a rebuild if the filter is dense and mostly holds removed keys, given `rows` live rows.
-    pub(crate) fn give_up_if_stale(&self, rows: u64) {
-        if self.filter.is_complete() && self.filter.is_stale(rows) {
-            self.filter.begin_anew();
-        }
-    }
-
-    /// Ends a rebuild, after all keys of the file have been added.
-    pub(crate) fn finish(&self) {
-        self.whole.store(true, Release);
-        self.filter.finish_anew();
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -216,7 +188,7 @@ mod tests {
     fn keep(database: &Database, filter: &KeptFilter, keys: std::ops::Range<u64>, applied: u64) -> u128 {
         keys.for_each(|number| filter.add(&key(number)));
         let transaction = database.begin_write().unwrap();
-        let mark = filter.keep(&transaction, applied).unwrap().unwrap();
+        let mark = filter.keep(&transaction, applied).unwrap();
         transaction.commit().unwrap();
         mark
     }
@@ -254,25 +226,26 @@ mod tests {
         ];
         for (of, (name, how)) in [BITS, ADDED].into_iter().flat_map(|of| hows.map(|how| (of, how))) {
             let database = redb::Builder::new().create_with_backend(InMemoryBackend::new()).unwrap();
-            let filter = KeptFilter::open(&database, BYTES, 0, None, true).unwrap();
+            let filter = KeptFilter::open(&database, BYTES, 0, None, true).unwrap().unwrap();
             keep(&database, &filter, 0..1000, 1);
             keep(&database, &filter, 1000..1100, 2);
             let mark = keep(&database, &filter, 1100..1200, 3);
             rot(&database, of, how);
             let filter = KeptFilter::open(&database, BYTES, 3, Some(mark), false).unwrap();
-            let denied = (0..1200).filter(|number| filter.denies(&key(*number))).count();
+            let denied =
+                (0..1200).filter(|number| filter.as_ref().is_some_and(|it| it.denies(&key(*number)))).count();
             assert_eq!(denied, 0, "{name} of {of}");
-            assert_eq!(filter.is_wanting(), name != "sound", "{name} of {of}");
+            assert_eq!(filter.is_none(), name != "sound", "{name} of {of}");
         }
     }
 
     #[test]
-    fn what_was_kept_without_a_checksum_is_made_anew() {
+    fn what_was_kept_without_a_checksum_is_not_used() {
         let database = redb::Builder::new().create_with_backend(InMemoryBackend::new()).unwrap();
-        let filter = KeptFilter::open(&database, BYTES, 0, None, true).unwrap();
+        let filter = KeptFilter::open(&database, BYTES, 0, None, true).unwrap().unwrap();
         keep(&database, &filter, 0..1000, 1);
         let of_first_builds = (BYTES as u128) << 64 | 1;
         let filter = KeptFilter::open(&database, BYTES, 1, Some(of_first_builds), false).unwrap();
-        assert!(filter.is_wanting());
+        assert!(filter.is_none());
     }
 }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    Compression, LogConfig, LogStore, RedbStore, RowKey, Store, StoreConfig, StoreOptions, TableId, Write,
+    EarlierFormat, LogConfig, LogStore, RedbStore, RowKey, Store, StoreConfig, StoreOptions, TableId, Write,
     conformance::settle,
     row::{Body, Row, RowTag},
 };
@@ -37,20 +37,20 @@ fn config() -> StoreConfig {
 
 /// Creates a store with flushed rows whose values are in the log, and with unflushed rows. The process then ends.
 fn filled(sim: &Sim) -> Env {
-    filled_with(sim, config(), Compression::Auto)
+    filled_with(sim, config(), EarlierFormat::Blocks)
 }
 
-fn filled_with(sim: &Sim, config: StoreConfig, compression: Compression) -> Env {
+fn filled_with(sim: &Sim, config: StoreConfig, format: EarlierFormat) -> Env {
     let config = || config.clone();
     let env = sim.node_env(0);
     sim.run_until(async {
-        let options = StoreOptions { compression, runs: Some(false), ..StoreOptions::default() };
+        let options = StoreOptions { earlier_format: Some(format), ..StoreOptions::default() };
         let store = LogStore::open_with(&env, Path::new("/data/store"), config(), options).await.unwrap();
         for number in 0..ROWS {
             settle(&store, store.apply(vec![row(number)]).unwrap()).await;
         }
         store.close().await.unwrap();
-        let store = LogStore::open(&env, Path::new("/data/store"), config()).await.unwrap();
+        let store = LogStore::open_with(&env, Path::new("/data/store"), config(), options).await.unwrap();
         for number in 0..ROWS {
             let removed = Write { value: None, ..row(number + 1) };
             settle(&store, store.apply(vec![row(number), removed]).unwrap()).await;
@@ -180,7 +180,7 @@ fn a_flipped_bit_is_found_in_every_kind_of_file() {
     };
     let mut config = config();
     config.log.value_bytes_min = usize::MAX;
-    let env = filled_with(&sim, config, Compression::Off);
+    let env = filled_with(&sim, config, EarlierFormat::Plain);
     // Locate a value by the bytes common to all values. Each flip is undone before the next.
     let rows = Path::new("/data/store/rows-001.redb");
     let offset = find(&bytes_of(&env, rows), &[0x5a; 100]) + 50;

@@ -46,10 +46,11 @@ pub struct LogConfig {
     pub store_files: u32,
     /// Bytes of rows written per step of a flush. Default 1 MiB.
     pub flush_slice_bytes: u64,
-    /// Minimum size in bytes of a data file to compact. Default 4 MiB.
+    /// Has no effect.
+    #[deprecated(since = "0.1.6", note = "has no effect: B-trees are converted instead of compacted")]
     pub compact_file_bytes_min: u64,
     /// Values of at least this many bytes stay in the value log, so they are written only once. Shorter values are
-    /// stored inline with their keys. Default 1 KiB, which a store without sorted runs replaces by 64.
+    /// stored inline with their keys. Default 1 KiB, which an unconverted B-tree replaces by 64.
     pub value_bytes_min: usize,
     /// Log garbage collection starts when the dead values exceed both this many bytes and the live values. Default 256
     /// MiB.
@@ -69,17 +70,10 @@ impl LogConfig {
     /// Returns the configuration for the values of a data file. During a conversion, it differs between files.
     pub(crate) fn for_layout(&self, layout: Layout) -> Self {
         let mut config = self.clone();
-        if layout != Layout::Runs {
-            config.adapt_to_btrees();
+        if layout != Layout::Runs && config.value_bytes_min == VALUE_BYTES_MIN {
+            config.value_bytes_min = BTREE_VALUE_BYTES_MIN;
         }
         config
-    }
-
-    /// Adapts the defaults to a store whose rows are in B-trees.
-    pub(crate) fn adapt_to_btrees(&mut self) {
-        if self.value_bytes_min == VALUE_BYTES_MIN {
-            self.value_bytes_min = BTREE_VALUE_BYTES_MIN;
-        }
     }
 }
 
@@ -90,6 +84,7 @@ impl Default for LogConfig {
             log_bytes_max: 1 << 30,
             store_files: 16,
             flush_slice_bytes: 1 << 20,
+            #[expect(deprecated, reason = "the field is released")]
             compact_file_bytes_min: 4 << 20,
             value_bytes_min: VALUE_BYTES_MIN,
             garbage_bytes_min: 256 << 20,

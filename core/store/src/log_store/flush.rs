@@ -122,7 +122,7 @@ impl Log {
         let lacking_bytes = upkeep
             .merges
             .lacking_bytes
-            .max(upkeep.compaction_lacking_bytes)
+            .max(upkeep.conversion_lacking_bytes)
             .max(self.collector.lacking_bytes());
 
         let mut stats = self.run_stats();
@@ -212,7 +212,6 @@ impl Log {
         flushed.into_iter().collect::<Result<(), _>>()?;
         let (view, of, moved) = (Arc::clone(&self.serving.view), Arc::clone(files), Arc::clone(moving));
         let retire = move || {
-            of.all().iter().try_for_each(|file| file.review_filter())?;
             view.retire_folded(&moved, of.snapshots()?);
             Ok(of.bytes())
         };

@@ -94,7 +94,7 @@ impl FullMerges {
         self.with_files(|files| files.contains_key(&number)).unwrap_or(false)
     }
 
-    /// Records that a merge of all runs, or a compaction, has begun. One that began earlier may keep a deleted value.
+    /// Records that a merge of all runs, or a conversion, has begun. One that began earlier may keep a deleted value.
     pub(super) fn note_rewrite_begun(&self, number: usize) {
         self.with_files(|files| files.get_mut(&number).map(|has_begun| *has_begun = true));
     }
@@ -206,7 +206,7 @@ impl Log {
             let is_same = |pass: &&mut Pass| pass.first_clean_segment == Some(first_clean);
             let Some(pass) = state.running.as_mut().filter(is_same) else { return Ok(()) };
             let left = pass.files.get_or_insert_with(|| {
-                upkeep.retry_compactions();
+                upkeep.retry_conversions();
                 (0..files.all().len()).map(|number| (number, false)).collect()
             });
             // A single run hides no rows.

@@ -1,7 +1,7 @@
 //! Idle detection, and the release of memory and spare log files on an idle store.
 
 use super::Log;
-use crate::{StoreError, compaction::policy::Load};
+use crate::StoreError;
 use std::{
     sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
@@ -10,13 +10,20 @@ use std::{
 /// A store is idle if it receives at most this many bytes in `IDLE_AFTER`.
 const IDLE_BYTES_MAX: u64 = 1 << 20;
 const IDLE_AFTER: Duration = Duration::from_secs(30);
-/// A store compacts its grown data files after it has been idle for this long. That leaves time for the flush, which
-/// would undo a compaction, and for the next part of a bulk load.
+/// A store tidies its runs after it has been idle for this long. That leaves time for the flush, which would add a run,
+/// and for the next part of a bulk load.
 const COMPACT_AFTER: Duration = Duration::from_secs(120);
 /// An idle store flushes to free memory if its memtables hold more than `1 / IDLE_MEMTABLE_SHARE` of their limit.
 const IDLE_MEMTABLE_SHARE: u64 = 128;
 /// Free log files that an idle store keeps: just the next one it will need.
 const FREE_MAX_WHEN_IDLE: usize = 1;
+
+/// Whether a store is receiving writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Load {
+    Busy,
+    Idle,
+}
 
 /// A period in which a store has received few writes.
 pub(super) struct QuietPeriod {

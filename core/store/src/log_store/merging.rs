@@ -3,10 +3,9 @@
 //! Each merge step is a task that reads immutable files and writes a new one. The flush task starts the steps and
 //! commits their results between flushes, so it remains the only writer of the data files.
 
-use super::{Log, Taking};
+use super::{Log, Taking, idle::Load};
 use crate::{
     RunStats, StoreError,
-    compaction::policy::Load,
     files::StoreFiles,
     runs::{
         MergeOutput, MergeStep, RunSet,

@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    ByClass, Counts, Families, FamilyOf, LogConfig, TableId, TotalChange,
+    ByClass, Counts, EarlierFormat, Families, FamilyOf, LogConfig, TableId, TotalChange,
     conformance::{self, CrashReport, OpenIn, Script, crash, settle},
     key,
     row::{self, Body, Row, RowTag},
@@ -19,7 +19,6 @@ fn tight(store_files: u32) -> StoreConfig {
         log_bytes_max: 96 << 10,
         store_files,
         flush_slice_bytes: 2 << 10,
-        compact_file_bytes_min: 0,
         garbage_bytes_min: 12 << 10,
         value_bytes_min: 64,
         ..LogConfig::default()
@@ -27,7 +26,7 @@ fn tight(store_files: u32) -> StoreConfig {
     StoreConfig {
         cache_bytes: 64 << 10,
         page_cache_bytes: 1 << 20,
-        // A small filter is persisted in full after a few flushes, and soon becomes stale.
+        // A small filter is persisted in full after a few flushes.
         filter_bytes: 256 << (store_files - 1).min(2),
         backlog_bytes_max: 40 << 10,
         log,
@@ -125,9 +124,9 @@ fn crash_in_every_mode(seeds: Range<u64>) -> CrashReport {
                 let mut config = tight(1 << (seed % 3));
                 config.log.segment_bytes = 12 << 10;
                 config.backlog_bytes_max = 16 << 10;
-                let compression = if seed % 4 == 3 { Compression::Off } else { Compression::Auto };
-                let options =
-                    StoreOptions { compression, runs: Some(seed % 4 < 2), ..StoreOptions::default() };
+                let earlier_format = [None, None, Some(EarlierFormat::Blocks), Some(EarlierFormat::Plain)]
+                    [(seed % 4) as usize];
+                let options = StoreOptions { earlier_format, ..StoreOptions::default() };
                 let store = LogStore::open_with(&env, Path::new("/data"), config, options).await?;
                 assert_eq!(store.recovery().loss, None);
                 Ok(Arc::new(store) as Arc<dyn Store>)
@@ -407,13 +406,13 @@ fn noise(seed: u64, len: usize) -> Vec<u8> {
 }
 
 /// Opens a store that keeps its rows in B-trees, unless it already has runs.
-async fn open_as(env: &Env, config: StoreConfig, compression: Compression) -> LogStore {
-    let options = StoreOptions { compression, runs: Some(false), ..StoreOptions::default() };
+async fn open_as(env: &Env, config: StoreConfig, format: EarlierFormat) -> LogStore {
+    let options = StoreOptions { earlier_format: Some(format), ..StoreOptions::default() };
     LogStore::open_with(env, Path::new("/data"), config, options).await.unwrap()
 }
 
 async fn open_btrees(env: &Env, config: StoreConfig) -> Result<LogStore, OpenError> {
-    let options = StoreOptions { runs: Some(false), ..StoreOptions::default() };
+    let options = StoreOptions { earlier_format: Some(EarlierFormat::Blocks), ..StoreOptions::default() };
     LogStore::open_with(env, Path::new("/data"), config, options).await
 }
 

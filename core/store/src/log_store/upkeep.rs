@@ -1,55 +1,46 @@
-//! Background maintenance between flushes: persists lost ranges, rebuilds Bloom filters, recounts leaf hashes and
-//! compacts data files.
+//! Background maintenance between flushes: persists lost ranges, recounts leaf hashes, and converts B-trees.
 
 use super::{Log, full_merge::Initiator, merging::Merges};
 use crate::{
     StoreError,
-    compaction::{
-        Compaction, CompactionError,
-        policy::{FileSize, Policy},
-    },
+    conversion::{Conversion, ConversionError},
     files::StoreFiles,
     log::io_error,
     memtable::Folded,
-    tables::{Layout, Tables},
+    tables::Layout,
 };
-use bytes::Bytes;
-use std::sync::{Arc, atomic::Ordering::Relaxed};
-
-/// Keys added per step of a Bloom filter rebuild.
-const FILTER_ROWS: usize = 4096;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 /// The progress of background maintenance.
 #[derive(Default)]
 pub(super) struct Upkeep {
-    /// The file whose Bloom filter is being rebuilt, and the last key added.
-    filling: Option<(Arc<Tables>, Bytes)>,
-    compaction: Option<Compaction>,
+    conversion: Option<Conversion>,
     /// The next file to recount.
     counting: Option<usize>,
-    /// The compaction policy of each file.
-    policies: Vec<Policy>,
+    /// The files whose conversion has failed. The next start or full merge tries again.
+    failed_files: BTreeSet<usize>,
     pub(super) merges: Merges,
     pub(super) has_conversion_failed: bool,
-    /// The further free space that a conversion, or the compaction of a full merge, waits for.
-    pub(super) compaction_lacking_bytes: u64,
+    /// The further free space that a conversion waits for.
+    pub(super) conversion_lacking_bytes: u64,
     /// Whether a conversion has left small values in the log.
     has_small_values_in_log: bool,
 }
 
 impl Upkeep {
-    /// Allows compactions again after one has failed.
-    pub(super) fn retry_compactions(&mut self) {
-        if self.policies.iter().any(Policy::is_disabled) {
-            self.policies.clear();
-        }
+    /// Allows conversions again after one has failed.
+    pub(super) fn retry_conversions(&mut self) {
+        self.failed_files.clear();
     }
 
-    /// Abandons maintenance of a lost file, and returns the state for the caller to drop. Any partial compaction output
-    /// is deleted before the next compaction starts.
+    /// Abandons maintenance of a lost file, and returns the state for the caller to drop. Any partial conversion output
+    /// is deleted before the next conversion starts.
     pub(super) fn forget(&mut self, number: usize) -> impl Send + use<> {
-        self.policies.clear();
-        (self.filling.take(), self.compaction.take_if(|compaction| compaction.number == number))
+        self.failed_files.clear();
+        self.conversion.take_if(|conversion| conversion.number == number)
     }
 }
 
@@ -62,37 +53,8 @@ impl Log {
     ) -> Result<bool, StoreError> {
         Ok(self.note_lost(files).await?
             || self.note_filled(files).await?
-            || self.fill_filter(files, &mut upkeep.filling).await?
             || self.count_sums(files, &mut upkeep.counting).await?
-            || self.compact(files, upkeep).await?)
-    }
-
-    /// Performs one step of a Bloom filter rebuild. Returns whether there was work.
-    async fn fill_filter(
-        &self,
-        files: &StoreFiles,
-        filling: &mut Option<(Arc<Tables>, Bytes)>,
-    ) -> Result<bool, StoreError> {
-        let wanting =
-            || files.all().iter().find(|file| file.filter().is_some_and(|filter| filter.is_wanting()));
-        let (file, after) = match filling.take() {
-            Some((file, after)) => (file, Some(after)),
-            None => match wanting() {
-                Some(file) => (Arc::clone(file), None),
-                None => return Ok(false),
-            },
-        };
-        let began = self.serving.env.now();
-        let step = move || {
-            let last = file.add_to_filter(after.as_deref(), FILTER_ROWS)?;
-            if last.is_none() {
-                file.finish_filter()?;
-            }
-            Ok(last.map(|last| (file, last)))
-        };
-        *filling = self.serving.block(step).await?;
-        self.pause(self.serving.env.now() - began, self.room()).await;
-        Ok(true)
+            || self.convert(files, upkeep).await?)
     }
 
     /// Recounts one file's leaf hashes and totals, after each scrubber pass or if they were never counted. Returns
@@ -126,23 +88,20 @@ impl Log {
         Ok(true)
     }
 
-    /// Performs one step of a compaction.
-    async fn compact(&self, files: &mut Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
-        upkeep
-            .policies
-            .resize(files.all().len(), Policy::new(self.serving.config.log.compact_file_bytes_min));
-        let Some(mut compaction) = upkeep.compaction.take() else { return self.begin(files, upkeep).await };
-        let number = compaction.number;
+    /// Performs one step of a conversion.
+    async fn convert(&self, files: &mut Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
+        let Some(mut conversion) = upkeep.conversion.take() else { return self.begin(files, upkeep).await };
+        let number = conversion.number;
         let rows_max = files.part_rows();
         let serving = Arc::clone(&self.serving);
         let began = self.serving.env.now();
         let step = move || {
-            let more = compaction.copy(rows_max, &serving);
-            Ok(more.map(|more| (compaction, more)))
+            let more = conversion.copy(rows_max, &serving);
+            Ok(more.map(|more| (conversion, more)))
         };
         match self.serving.block(step).await? {
-            Ok((compaction, true)) => upkeep.compaction = Some(compaction),
-            Ok((compaction, false)) => self.exchange(files, upkeep, compaction).await?,
+            Ok((conversion, true)) => upkeep.conversion = Some(conversion),
+            Ok((conversion, false)) => self.exchange(files, upkeep, conversion).await?,
             Err(error @ StoreError::Damaged(_)) if files.all()[number].is_damaged() => return Err(error),
             Err(error) => self.give_up(files, upkeep, number, &error.into()).await?,
         }
@@ -150,58 +109,48 @@ impl Log {
         Ok(true)
     }
 
-    /// Starts compacting the first eligible file. Returns whether a compaction started.
+    /// Starts to convert the first B-tree. Returns whether a conversion has started.
     async fn begin(&self, files: &Arc<StoreFiles>, upkeep: &mut Upkeep) -> Result<bool, StoreError> {
-        upkeep.compaction_lacking_bytes = 0;
-        let load = self.load();
-        let is_due = |(number, (policy, file)): (usize, (&mut Policy, &Arc<Tables>))| {
-            let size = |live_bytes| FileSize { file_bytes: file.file_bytes(), live_bytes };
-            let is_needed = file.layout() != files.layout() || self.full_merges.awaits(number);
-            file.layout() != Layout::Runs
-                && (is_needed && !policy.is_disabled()
-                    || file.live_bytes().is_some_and(|live_bytes| policy.is_due(size(live_bytes), load)))
+        upkeep.conversion_lacking_bytes = 0;
+        let is_due = |number: &usize| {
+            files.layout() == Layout::Runs
+                && files.all()[*number].layout() != Layout::Runs
+                && !upkeep.failed_files.contains(number)
         };
-        let Some(number) = upkeep.policies.iter_mut().zip(files.all()).enumerate().position(is_due) else {
-            return Ok(false);
-        };
+        let Some(number) = (0..files.all().len()).find(is_due) else { return Ok(false) };
 
         let disk = self.serving.env.disk();
         let of = Arc::clone(files);
         let reserve = self.serving.config.disk_reserve_bytes;
         let memtable_bytes = self.serving.view.memtable_bytes();
-        let begin = move || Ok(Compaction::begin(&*disk, &of, number, reserve, memtable_bytes));
+        let begin = move || Ok(Conversion::begin(&*disk, &of, number, reserve, memtable_bytes));
         match self.serving.block(begin).await? {
-            Ok(compaction) => {
-                upkeep.compaction = Some(compaction);
+            Ok(conversion) => {
+                upkeep.conversion = Some(conversion);
                 upkeep.has_conversion_failed = false;
                 self.full_merges.note_rewrite_begun(number);
             }
-            Err(CompactionError::NoRoom { lacking_bytes }) => {
-                if files.layout() == Layout::Runs || self.full_merges.awaits(number) {
-                    upkeep.compaction_lacking_bytes = lacking_bytes;
-                }
-            }
+            Err(ConversionError::NoRoom { lacking_bytes }) => upkeep.conversion_lacking_bytes = lacking_bytes,
             Err(error) => self.give_up(files, upkeep, number, &error).await?,
         }
-        Ok(upkeep.compaction.is_some())
+        Ok(upkeep.conversion.is_some())
     }
 
-    /// Replaces the old file with the compacted one.
+    /// Replaces the old file with the manifest of its runs.
     async fn exchange(
         &self,
         files: &mut Arc<StoreFiles>,
         upkeep: &mut Upkeep,
-        compaction: Compaction,
+        conversion: Conversion,
     ) -> Result<(), StoreError> {
-        let number = compaction.number;
-        upkeep.has_small_values_in_log |= compaction.leaves_small_values();
+        let number = conversion.number;
+        upkeep.has_small_values_in_log |= conversion.leaves_small_values();
         let (disk, of) = (self.serving.env.disk(), Arc::clone(files));
-        let finished = self.serving.block(move || Ok(compaction.finish(&*disk, &of))).await?;
+        let finished = self.serving.block(move || Ok(conversion.finish(&*disk, &of))).await?;
         let new = match finished {
             Ok(new) => new,
             Err(error) => return self.give_up(files, upkeep, number, &error).await,
         };
-        let converts = files.all()[number].layout() != new.layout();
         let (before, after) = (files.all()[number].file_bytes(), new.file_bytes());
         let (disk, of, view) = (self.serving.env.disk(), Arc::clone(files), Arc::clone(&self.serving.view));
         // Between the rename and the directory sync, recovery could find either file.
@@ -211,77 +160,70 @@ impl Log {
             Ok(files)
         };
         *files = Arc::new(self.serving.block(exchange).await?);
-        let live_bytes = files.all()[number].live_bytes().unwrap_or(0);
-        upkeep.policies[number].note_compacted(FileSize { file_bytes: after, live_bytes });
+
         let counts = &self.serving.counts;
         counts.compactions.fetch_add(1, Relaxed);
         counts.compacted_bytes.fetch_add(before.saturating_sub(after), Relaxed);
         counts.file_bytes.store(files.bytes(), Relaxed);
         self.full_merges.note_rewrite_done(number);
-        tracing::info!(number, before, after, "compacted a data file");
-        if converts && files.all().iter().all(|file| file.layout() == Layout::Blocks) {
-            tracing::info!("all data files are compressed");
-        }
-        if files.layout() == Layout::Runs {
-            // Small values have left the log, and without writes no flush would free their segments.
-            let live = files.live_values();
-            self.collector.converted(live.clone());
-            self.trim(0, live).await?;
-            self.count_data(files);
-            if self.run_stats().btree_files == 0 {
-                tracing::info!("all data files have sorted runs");
-                // Collection now moves small values into the runs, and frees each segment as it goes.
-                if upkeep.has_small_values_in_log {
-                    self.request_full_merge(Initiator::Store);
-                }
+        tracing::info!(number, before, after, "converted a data file to sorted runs");
+
+        // Small values have left the log, and without writes no flush would free their segments.
+        let live = files.live_values();
+        self.collector.converted(live.clone());
+        self.trim(0, live).await?;
+        self.count_data(files);
+
+        if self.run_stats().btree_files == 0 {
+            tracing::info!("all data files have sorted runs");
+            // Collection now moves small values into the runs, and frees each segment as it goes.
+            if upkeep.has_small_values_in_log {
+                self.request_full_merge(Initiator::Store);
             }
         }
         Ok(())
     }
 
-    /// Applies a flushed memtable to the running compaction's output, which would otherwise bring old rows back.
+    /// Applies a flushed memtable to the running conversion's output, which would otherwise bring old rows back.
     pub(super) async fn follow(
         &self,
         files: &Arc<StoreFiles>,
         upkeep: &mut Upkeep,
         moved: &Arc<Folded>,
     ) -> Result<(), StoreError> {
-        let Some(mut compaction) = upkeep.compaction.take() else { return Ok(()) };
-        let (number, of, moved) = (compaction.number, Arc::clone(files), Arc::clone(moved));
-        let follow = move || Ok(compaction.follow(&of, &moved).map(|()| compaction));
+        let Some(mut conversion) = upkeep.conversion.take() else { return Ok(()) };
+        let (number, of, moved) = (conversion.number, Arc::clone(files), Arc::clone(moved));
+        let follow = move || Ok(conversion.follow(&of, &moved).map(|()| conversion));
         match self.serving.block(follow).await? {
-            Ok(compaction) => upkeep.compaction = Some(compaction),
+            Ok(conversion) => upkeep.conversion = Some(conversion),
             Err(error) => self.give_up(files, upkeep, number, &error.into()).await?,
         }
         Ok(())
     }
 
-    /// Abandons a compaction. Nothing depends on its output, so the only cost is disk space.
+    /// Abandons a conversion. Nothing depends on its output, so the only cost is disk space.
     async fn give_up(
         &self,
         files: &Arc<StoreFiles>,
         upkeep: &mut Upkeep,
         number: usize,
-        error: &CompactionError,
+        error: &ConversionError,
     ) -> Result<(), StoreError> {
-        tracing::warn!(number, %error, "cannot compact a data file; the next start tries again");
-        upkeep.has_conversion_failed = files.layout() == Layout::Runs;
+        tracing::warn!(number, %error, "cannot convert a data file; the next start tries again");
+        upkeep.has_conversion_failed = true;
+        upkeep.failed_files.insert(number);
         self.full_merges.note_rewrite_failed(number);
-        // The policies are reset when another file is lost, which can happen during a compaction.
-        if let Some(policy) = upkeep.policies.get_mut(number) {
-            policy.disable();
-        }
         self.remove_unfinished(files, number, || ()).await
     }
 
-    /// Cancels any running compaction when the store closes.
+    /// Cancels any running conversion when the store closes.
     pub(super) async fn put_down(&self, files: &Arc<StoreFiles>, upkeep: Upkeep) -> Result<(), StoreError> {
-        let Some(compaction) = upkeep.compaction else { return Ok(()) };
+        let Some(conversion) = upkeep.conversion else { return Ok(()) };
         // Closing the new file writes to it.
-        self.remove_unfinished(files, compaction.number, || drop(compaction)).await
+        self.remove_unfinished(files, conversion.number, || drop(conversion)).await
     }
 
-    /// Closes and deletes a partial compaction output.
+    /// Closes and deletes a partial conversion output.
     async fn remove_unfinished(
         &self,
         files: &Arc<StoreFiles>,

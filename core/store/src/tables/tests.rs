@@ -7,6 +7,7 @@ use crate::{
 };
 use rondel_proto::id::Position;
 use rondel_sim::{CrashMode, Sim};
+use std::ops::Bound;
 
 fn setup(page_cache_bytes: usize) -> FileSetup {
     FileSetup { page_cache_bytes, filter_bytes: 1 << 10, ..FileSetup::default() }

@@ -1,23 +1,16 @@
-//! Diagnostic rules for a node's data files: merges, the index cache, and B-trees that have outgrown memory.
+//! Diagnostic rules for a node's data files: merges, conversions and the index cache.
 
-use super::{
-    Finding,
-    Severity::{Note, Warning},
-};
+use super::{Finding, Severity::Warning};
 use crate::api::{status::NodeStatus, vitals::Vitals};
 use indicatif::HumanBytes;
 use rondel_core::store::RunStats;
 
 /// Fewer avoidable disk reads in five minutes do no harm.
 const READS_MIN: u64 = 10_000;
-/// A Bloom filter is full at ten times the rate of false positives that it is sized for.
-const FALSE_POSITIVES_PERCENT: u64 = 10;
-/// About three million small objects, from which sorted runs write less than B-trees.
-const LARGE_BYTES: u64 = 1 << 30;
 
 pub(super) fn findings(node: &NodeStatus) -> Vec<Finding> {
     let Some(vitals) = &node.vitals else { return Vec::new() };
-    let found = [merges, index_cache, unconverted].into_iter().filter_map(|rule| rule(&node.name, vitals));
+    let found = [merges, index_cache].into_iter().filter_map(|rule| rule(&node.name, vitals));
     found.map(|finding| finding.about(&node.name)).collect()
 }
 
@@ -69,26 +62,6 @@ fn index_cache(name: &str, vitals: &Vitals) -> Option<Finding> {
     })
 }
 
-fn unconverted(name: &str, vitals: &Vitals) -> Option<Finding> {
-    let files = Some(vitals.data_files).filter(|files| files.is_unconverted)?;
-    let false_positives = vitals.lately.filter_false_positives;
-    let absent = false_positives.saturating_add(vitals.lately.filter_negatives);
-
-    let what = if false_positives >= READS_MIN.max(absent / 100 * FALSE_POSITIVES_PERCENT) {
-        format!("{name}: the Bloom filter of its B-trees is full")
-    } else if files.bytes >= LARGE_BYTES {
-        format!("{name} keeps {} in B-trees", HumanBytes(files.bytes))
-    } else {
-        return None;
-    };
-    Some(Finding::new(
-        (Note, "store-unconverted"),
-        what,
-        "Sorted runs need less disk space and fewer reads, and their filters grow with the data.",
-        "set `store.runs=on` and restart the node; this rules out a downgrade to 0.1.4",
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,16 +97,5 @@ mod tests {
         assert_eq!(rules(&cache(8), &misses), "index-cache-small");
         assert_eq!(rules(&cache(9), &misses), "");
         assert_eq!(rules(&cache(8), &json!({})), "");
-    }
-
-    #[test]
-    fn large_btrees_or_a_full_filter_call_for_conversion() {
-        let btrees = |bytes: u64| json!({ "is_unconverted": true, "bytes": bytes });
-        let filter =
-            |negatives: u64| json!({ "filter_false_positives": 20_000, "filter_negatives": negatives });
-        assert_eq!(rules(&btrees(1), &filter(2_000_000)), "");
-        assert_eq!(rules(&btrees(1), &filter(20_000)), "store-unconverted");
-        assert_eq!(rules(&btrees(LARGE_BYTES), &json!({})), "store-unconverted");
-        assert_eq!(rules(&json!({ "bytes": LARGE_BYTES }), &filter(0)), "");
     }
 }

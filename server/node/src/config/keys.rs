@@ -43,6 +43,10 @@ impl Key {
 /// The part of a key's name that the operator chooses.
 pub(super) const PLACEHOLDER: &str = "NAME";
 
+/// The help text of the keys that chose the format of the data files.
+pub(super) const RETIRED_FORMAT: &str =
+    "Has no effect. Every data directory converts itself to compressed sorted runs.";
+
 /// All keys, in the order of the documentation.
 pub const KEYS: &[Key] = &[
     Key {
@@ -250,28 +254,19 @@ pub const KEYS: &[Key] = &[
         name: "store.compression",
         kind: Kind::Choice(&["auto", "on", "off"]),
         default: "auto",
-        about: "Compression of the data files and of small values. `auto` compresses a new data directory, and \
-            leaves the format of an existing one alone. `on` converts an existing one permanently. \
-            `off` compresses no values, and creates uncompressed directories. The `redb` \
-            engine ignores it.",
+        about: RETIRED_FORMAT,
     },
     Key {
         name: "store.patches",
         kind: Kind::Choice(&["auto", "on", "off"]),
         default: "auto",
-        about: "Whether a small change of a large set or map writes only the change to disk. `auto` does so in a new, \
-            compressed data directory, and leaves the format of an existing one alone. `on` converts an existing one \
-            permanently, also to compressed data files. `off` writes whole values. The \
-            `redb` engine ignores it.",
+        about: RETIRED_FORMAT,
     },
     Key {
         name: "store.runs",
         kind: Kind::Choice(&["auto", "on", "off"]),
         default: "auto",
-        about: "Whether the data files keep their rows in sorted runs instead of B-trees. `auto` does so in a new data \
-            directory unless compression or patches are off, and leaves the format of an existing one alone. `on` \
-            converts an existing one permanently, in the background. `off` creates directories with B-trees. The \
-            `redb` engine ignores it.",
+        about: RETIRED_FORMAT,
     },
     Key {
         name: "store.readers",
@@ -328,9 +323,8 @@ pub const KEYS: &[Key] = &[
         name: "store.filter_bytes",
         kind: Kind::Bytes { min: 0 },
         default: "",
-        about: "Memory for Bloom filters, which spare the first write of a key a disk read. 1.25 bytes per row \
-            give 1% false positives. \
-            With sorted runs it is added to the page cache. Defaults to 1/32 of the memory, at most 16 MiB.",
+        about: "Memory that is added to the page cache. Until a data directory of 0.1.4 or earlier is converted, its Bloom \
+            filters use as much again. Defaults to 1/32 of the memory, at most 16 MiB.",
     },
     Key {
         name: "store.scrub_bytes_per_s",

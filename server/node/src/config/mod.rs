@@ -23,7 +23,7 @@ use ipnet::IpNet;
 use rondel_admin::{api::security::networks, serve::KeyFile};
 use rondel_core::{
     node::{Host, HostPort, Resources},
-    store::{Backend, Compression, StoreOptions},
+    store::{Backend, StoreOptions},
 };
 use rondel_kv::{PropsChange, SyncOnWrite};
 use rondel_server::{
@@ -100,7 +100,9 @@ pub struct Config {
     pub(crate) said_of_cluster: Vec<(&'static str, serde_json::Value)>,
     /// The storage backend.
     pub(crate) store_backend: Backend,
-    /// Compression, and the size of the value pointer cache.
+    /// A sentence for each setting that is accepted but has no effect.
+    pub warnings: Vec<String>,
+    /// The size of the value pointer cache.
     pub(crate) store_options: StoreOptions,
     /// The number of data files in a new data directory.
     pub(crate) store_files: u32,
@@ -321,6 +323,7 @@ impl Config {
                 Some("redb") => Backend::Redb,
                 _ => Backend::Log,
             },
+            warnings: retired_settings(&layers),
             store_options: store_options(&layers),
             store_readers: number(&layers, "store.readers"),
             store_files: number(&layers, "store.files"),
@@ -533,17 +536,20 @@ pub fn cores() -> usize {
     Resources::detect().threads()
 }
 
-fn store_options(layers: &Layers) -> StoreOptions {
-    let switch = |name| text(layers, name).filter(|choice| choice != "auto").map(|choice| choice == "on");
+fn retired_settings(layers: &Layers) -> Vec<String> {
+    let retired = KEYS.iter().filter(|key| key.about == keys::RETIRED_FORMAT);
+    let set = retired.filter(|key| text(layers, key.name).is_some_and(|value| value != key.default));
+    set.map(|key| {
+        format!(
+            "{} has no effect, since every data directory converts itself to sorted runs: remove it",
+            key.name
+        )
+    })
+    .collect()
+}
 
+fn store_options(layers: &Layers) -> StoreOptions {
     let mut options = StoreOptions::default();
-    options.patches = switch("store.patches");
-    options.runs = switch("store.runs");
-    options.compression = match text(layers, "store.compression").as_deref() {
-        Some("on") => Compression::On,
-        Some("off") => Compression::Off,
-        _ => Compression::Auto,
-    };
     options.pointer_cache_bytes = Some(number(layers, "store.pointer_cache_bytes"));
     options
 }

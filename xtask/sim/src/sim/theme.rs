@@ -4,7 +4,7 @@
 use super::plan::{Mix, Plan, small};
 use rondel_core::{
     env::Rng,
-    store::Compression,
+    store::EarlierFormat,
     testing::{
         CrashMode, Spoil,
         nemesis::{Fault, FaultKind},
@@ -85,7 +85,7 @@ fn items_rotting(plan: &mut Plan, rng: &mut Rng) {
     alone(plan);
     (plan.cache_bytes, plan.page_cache_bytes, plan.backlog_bytes) = (0, 0, 256 << 10);
     // Only an uncompressed file has single corrupt rows. The runs with `--combined` and `--strong` corrupt compressed blocks.
-    plan.store_options.compression = Compression::Off;
+    plan.store_options.earlier_format = Some(EarlierFormat::Plain);
     // Keep values in the data files, where the corruption is injected.
     plan.value_bytes_min = usize::MAX;
     plan.one_for_all = 0.6;

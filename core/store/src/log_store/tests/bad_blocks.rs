@@ -112,7 +112,7 @@ fn a_large_unreadable_block_of_a_retained_segment_costs_only_its_rows() {
 async fn open_plain(env: &Env) -> LogStore {
     let log = LogConfig { segment_bytes: 1 << 20, store_files: 1, ..LogConfig::default() };
     let config = StoreConfig { log, filter_bytes: 1 << 10, ..StoreConfig::default() };
-    open_as(env, config, Compression::Off).await
+    open_as(env, config, EarlierFormat::Plain).await
 }
 
 fn item(number: u64) -> Write {

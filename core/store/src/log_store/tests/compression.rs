@@ -1,4 +1,4 @@
-//! Tests of compression, and of the conversion of uncompressed stores.
+//! Tests of compression, and of the conversion of stores that have B-trees.
 
 use super::*;
 use rondel_env::Rng;
@@ -19,8 +19,8 @@ fn compressible(number: u64) -> Write {
 }
 
 /// Writes all rows, and returns the bytes that compression saved in the log.
-async fn load(env: &Env, compression: Compression) -> u64 {
-    let store = open_as(env, config(), compression).await;
+async fn load(env: &Env, format: EarlierFormat) -> u64 {
+    let store = open_as(env, config(), format).await;
     for first in (0..ROWS).step_by(10) {
         settle(&store, store.apply((first..first + 10).map(compressible).collect()).unwrap()).await;
     }
@@ -33,21 +33,14 @@ async fn wrong_rows(store: &LogStore) -> usize {
     (0..ROWS).zip(rows).filter(|(number, row)| *row != compressible(*number).value).count()
 }
 
-/// Returns the layout of each data file of a closed store, and whether its format allows compression.
-fn formats(env: &Env) -> Vec<(Layout, bool)> {
-    let files =
-        StoreFiles::open(&env.disk(), Path::new("/data"), &config(), StoreOptions::default()).unwrap();
-    files.all().iter().map(|file| (file.layout(), file.allows_compression().unwrap())).collect()
-}
-
 #[test]
 fn compression_halves_the_log_and_leaves_rows_and_quota_totals_unchanged() {
-    let [plain, compressed] = [Compression::Off, Compression::Auto].map(|compression| {
+    let [plain, compressed] = [EarlierFormat::Plain, EarlierFormat::Blocks].map(|format| {
         let sim = Sim::new(1);
         let env = sim.node_env(0);
         sim.run_until(async {
-            let saved_bytes = load(&env, compression).await;
-            let store = open_as(&env, config(), Compression::Off).await;
+            let saved_bytes = load(&env, format).await;
+            let store = open_as(&env, config(), EarlierFormat::Plain).await;
             assert_eq!(wrong_rows(&store).await, 0);
             let totals = store.totals(TableId(0), vec![Bytes::new()]).await.unwrap().unwrap();
             assert_eq!(totals[0].values().map(|total| total.items).sum::<u64>(), ROWS);
@@ -60,21 +53,9 @@ fn compression_halves_the_log_and_leaves_rows_and_quota_totals_unchanged() {
 }
 
 #[test]
-fn an_uncompressed_store_keeps_its_format_by_default() {
-    let sim = Sim::new(2);
-    let env = sim.node_env(0);
-    sim.run_until(async {
-        load(&env, Compression::Off).await;
-        load(&env, Compression::Auto).await;
-        assert_eq!(formats(&env), [(Layout::Plain, false); 2]);
-        assert!(open_as(&env, config(), Compression::Auto).await.stats().value_bytes > ROWS * 300);
-    });
-}
-
-#[test]
-fn a_conversion_survives_power_cuts() {
+fn an_uncompressed_store_converts_itself_through_power_cuts() {
     let sim = Sim::new(3);
-    sim.run_until(load(&sim.node_env(0), Compression::Off));
+    sim.run_until(load(&sim.node_env(0), EarlierFormat::Plain));
     let (uncompressed, mut interrupted) = (sim.disk(0).snapshot(), 0);
     for (step, mode) in (1..24).zip(CrashMode::ALL.iter().cycle()) {
         sim.kill(0);
@@ -82,8 +63,7 @@ fn a_conversion_survives_power_cuts() {
         let env = sim.node_env(0);
         sim.cut_power_after(0, step * step, *mode);
         env.clone().spawn("convert", async move {
-            let options = StoreOptions { compression: Compression::On, ..StoreOptions::default() };
-            let _store = LogStore::open_with(&env, Path::new("/data"), config(), options).await;
+            let _store = LogStore::open(&env, Path::new("/data"), config()).await;
             std::future::pending::<()>().await;
         });
         sim.run_until(async { sim.sleep(Duration::from_secs(5)).await });
@@ -91,14 +71,13 @@ fn a_conversion_survives_power_cuts() {
         sim.cut_power_after(0, u64::MAX, *mode);
         let env = sim.node_env(0);
         sim.run_until(async {
-            let store = open_as(&env, config(), Compression::On).await;
+            let store = LogStore::open(&env, Path::new("/data"), config()).await.unwrap();
             assert_eq!((wrong_rows(&store).await, store.has_gaps()), (0, false));
             sim.sleep(Duration::from_secs(5)).await;
-            assert_eq!(wrong_rows(&store).await, 0);
+            assert_eq!((wrong_rows(&store).await, store.run_stats().btree_files), (0, 0));
             interrupted += u32::from(store.stats().compactions > 0);
             store.close().await.unwrap();
         });
-        assert_eq!(formats(&env), [(Layout::Blocks, true); 2]);
     }
     assert!(interrupted > 5, "{interrupted}");
 }
@@ -109,12 +88,12 @@ fn a_corrupt_record_costs_one_row_and_a_corrupt_copy_of_a_dictionary_none() {
         let sim = Sim::new(4);
         let env = sim.node_env(0);
         sim.run_until(async {
-            load(&env, Compression::Auto).await;
+            load(&env, EarlierFormat::Blocks).await;
             for path in env.disk().list(Path::new("/data/log")).unwrap() {
                 env.disk().open(&path, false).unwrap().write_at(copy_at + 100, b"corrupt").unwrap();
             }
             assert_eq!(sim.disk(0).flip_bits_of(&noise(1_003, 100)[10..90], |_| true), 1);
-            assert_eq!(wrong_rows(&open_as(&env, config(), Compression::Auto).await).await, 1);
+            assert_eq!(wrong_rows(&open_as(&env, config(), EarlierFormat::Blocks).await).await, 1);
         });
     }
 }
@@ -122,7 +101,7 @@ fn a_corrupt_record_costs_one_row_and_a_corrupt_copy_of_a_dictionary_none() {
 #[test]
 fn a_corrupt_block_never_makes_a_row_look_absent() {
     let sim = Sim::new(5);
-    sim.run_until(load(&sim.node_env(0), Compression::Auto));
+    sim.run_until(load(&sim.node_env(0), EarlierFormat::Blocks));
     let (intact, mut rng, mut replaced) = (sim.disk(0).snapshot(), Rng::from_seed(1), 0);
     for _ in 0..10 {
         sim.kill(0);
@@ -131,7 +110,7 @@ fn a_corrupt_block_never_makes_a_row_look_absent() {
         let mut key = || key::encode(&numbered(rng.below(ROWS), None).at);
         while sim.disk(0).flip_bits_of(&key(), |path| path.extension().is_some()) == 0 {}
         sim.run_until(async {
-            let store = open_as(&sim.node_env(0), config(), Compression::Auto).await;
+            let store = open_as(&sim.node_env(0), config(), EarlierFormat::Blocks).await;
             for Write { at, value } in (0..ROWS).map(compressible) {
                 let read = store.read(vec![at.clone()]).await;
                 assert!(read.ok().is_none_or(|rows| rows == [value]) || store.lacks(at.position), "{at:?}");
@@ -149,8 +128,8 @@ fn a_scan_returns_each_value_with_its_key_and_counts_it_at_full_size() {
     let sim = Sim::new(1);
     let env = sim.node_env(0);
     sim.run_until(async {
-        load(&env, Compression::Auto).await;
-        let store = open_as(&env, config(), Compression::Auto).await;
+        load(&env, EarlierFormat::Blocks).await;
+        let store = open_as(&env, config(), EarlierFormat::Blocks).await;
         let rows = (0..ROWS).map(compressible).map(|row| (row.at, row.value.unwrap()));
         let mut expected: Vec<_> = rows.collect();
         expected.sort_by_key(|(at, _)| crate::key::encode(at));

@@ -1,17 +1,6 @@
-//! Bloom filter tests: which reads the filters avoid, and when they are rebuilt.
+//! Bloom filter tests: which reads the filters avoid in an unconverted store.
 
 use super::*;
-
-/// Waits until the Bloom filters are ready.
-async fn until_filters_answer(sim: &Sim, store: &LogStore) {
-    for _ in 0..1000 {
-        if not_denied(store, 1_000_000..1_000_100) < 20 {
-            return;
-        }
-        sim.sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the filters are never filled");
-}
 
 fn with_filter(files: u32, filter_bytes: usize) -> StoreConfig {
     StoreConfig { filter_bytes, cache_bytes: 0, ..tight(files) }
@@ -56,35 +45,7 @@ fn rows_that_were_written_without_the_filter_are_never_denied() {
             }
             let all = usize::try_from((round + 1) * 500).unwrap();
             assert_eq!(not_denied(&store, 0..all as u64), all);
-            if bytes > 0 {
-                until_filters_answer(&sim, &store).await;
-                assert_eq!(not_denied(&store, 0..all as u64), all);
-            }
             store.close().await.unwrap();
         }
-    });
-}
-
-#[test]
-fn a_filter_that_is_dense_with_removed_rows_is_made_anew() {
-    let sim = Sim::new(10);
-    let env = sim.node_env(0);
-    sim.run_until(async {
-        let store = open_btrees(&env, with_filter(1, 1 << 10)).await.unwrap();
-        // Write enough keys to saturate a filter that kept them all. It becomes dense repeatedly.
-        let answers = || not_denied(&store, 1_000_000..1_000_100) < 20;
-        let mut first = 0;
-        while first < 20_000 || (first < 60_000 && !answers()) {
-            let came = (first..first + 50).map(|number| numbered(number, Some("a value")));
-            let went =
-                (first.saturating_sub(100)..first.saturating_sub(50)).map(|number| numbered(number, None));
-            settle(&store, store.apply(came.chain(went).collect()).unwrap()).await;
-            // Filters are rebuilt while no flush is due.
-            sim.sleep(Duration::from_millis(5)).await;
-            first += 50;
-        }
-        assert!(answers(), "it has never been made anew");
-        assert_eq!(not_denied(&store, first - 100..first), 100);
-        store.close().await.unwrap();
     });
 }

@@ -122,11 +122,11 @@ fn a_conversion_refuses_no_write_on_a_disk_without_room_for_a_second_copy_of_the
     const ROWS: u64 = 12_000;
     let sim = Sim::new(3);
     sim.run_until(async {
-        let store = restart_with(&sim, with_many_files(), Some(false)).await;
+        let store = restart_with(&sim, with_many_files(), Some(EarlierFormat::Blocks)).await;
         load(&sim, &store, ROWS, 700).await;
         leave_free(&sim, config().disk_reserve_bytes + ROWS * 700 / 4).await;
 
-        let store = restart_with(&sim, with_many_files(), Some(true)).await;
+        let store = restart_with(&sim, with_many_files(), None).await;
         for _ in 0..12_000 {
             assert_ne!(store.admission(), Admission::DiskFull, "{:?}", store.run_stats());
             sim.sleep(Duration::from_millis(5)).await;
@@ -142,12 +142,12 @@ fn a_conversion_refuses_no_write_on_a_disk_without_room_for_a_second_copy_of_the
 fn a_blocked_conversion_and_refused_writes_name_the_space_that_they_need() {
     let sim = Sim::new(6);
     sim.run_until(async {
-        let store = restart_with(&sim, config(), Some(false)).await;
+        let store = restart_with(&sim, config(), Some(EarlierFormat::Blocks)).await;
         load(&sim, &store, 8_000, 40).await;
         let reserving = StoreConfig { disk_reserve_bytes: 16 << 20, ..config() };
         leave_free(&sim, 2 << 20).await;
 
-        let store = restart_with(&sim, reserving, Some(true)).await;
+        let store = restart_with(&sim, reserving, None).await;
         sim.sleep(Duration::from_secs(60)).await;
         let stats = store.run_stats();
         assert!(stats.is_blocked && stats.btree_files == 1, "{stats:?}");
@@ -170,13 +170,13 @@ fn a_blocked_conversion_and_refused_writes_name_the_space_that_they_need() {
 fn small_values_stay_out_of_the_btrees_that_wait_for_their_conversion() {
     let sim = Sim::new(4);
     sim.run_until(async {
-        restart_with(&sim, config(), Some(false)).await;
+        restart_with(&sim, config(), Some(EarlierFormat::Blocks)).await;
         let without_room = StoreConfig { disk_reserve_bytes: u64::MAX, ..config() };
-        let store = restart_with(&sim, without_room.clone(), Some(true)).await;
+        let store = restart_with(&sim, without_room.clone(), None).await;
         load(&sim, &store, 100, 700).await;
         settle(&store, store.apply((100..200).map(|number| sized(number, 700)).collect()).unwrap()).await;
 
-        let store = restart_with(&sim, without_room, Some(true)).await;
+        let store = restart_with(&sim, without_room, None).await;
         sim.sleep(Duration::from_secs(6)).await;
         assert_eq!(store.run_stats().btree_files, 1);
         assert!(store.stats().value_bytes > 200 * 700, "{:?}", store.stats());

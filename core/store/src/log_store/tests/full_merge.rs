@@ -49,12 +49,15 @@ fn a_full_merge_removes_deleted_values_from_all_files_while_writes_go_on() {
         let mut config = config();
         config.log.store_files = 2;
         sim.run_until(async {
-            let store = restart_with(&sim, config.clone(), Some(has_runs)).await;
+            let store =
+                restart_with(&sim, config.clone(), (!has_runs).then_some(EarlierFormat::Blocks)).await;
             let rows = 600 + rng.below(200);
             for first in (0..rows).step_by(100) {
                 write_each(&store, (first..rows.min(first + 100)).map(mixed)).await;
                 store.settle_sums();
             }
+            // A full merge must also wait for the conversion of B-trees.
+            let store = if has_runs { store } else { restart_with(&sim, config.clone(), None).await };
             // The newest rows are in the log's tail, and in the sample for its next dictionary.
             let deleted = || (0..rows).filter(|number| number % 50 == 1 || number + 4 > rows);
             write_each(&store, deleted().map(|number| numbered(number, None))).await;

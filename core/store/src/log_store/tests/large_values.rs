@@ -14,7 +14,7 @@ fn config() -> StoreConfig {
 fn segments_are_zero_filled_only_while_groups_are_small() {
     let sim = Sim::new(1);
     sim.run_until(async {
-        let store = open_as(&sim.node_env(0), config(), Compression::Auto).await;
+        let store = open_as(&sim.node_env(0), config(), EarlierFormat::Blocks).await;
         let value = Bytes::from(vec![7; VALUE_BYTES]);
         for number in 0..20 {
             let large = Write { value: Some(value.clone()), ..numbered(number, None) };

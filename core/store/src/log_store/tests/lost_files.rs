@@ -190,7 +190,7 @@ fn a_corrupt_key_never_makes_a_row_look_absent() {
     let config =
         StoreConfig { cache_bytes: 0, filter_bytes: 16 << 10, scrub_pause: Duration::ZERO, ..tight(2) };
     sim.run_until(async {
-        let open = async |env: &Env| open_as(env, config.clone(), Compression::Off).await;
+        let open = async |env: &Env| open_as(env, config.clone(), EarlierFormat::Plain).await;
         let store = open(&env).await;
         settle(&store, store.apply((0..400).map(sound).collect()).unwrap()).await;
         store.close().await.unwrap();

@@ -70,7 +70,7 @@ fn totals_of_many_prefixes_follow_the_rows_through_a_conversion_power_cuts_and_o
     let counting = || with_prefixes(|_| NAME_BYTES);
     sim.run_until(async {
         let mut rows = BTreeMap::new();
-        let mut store = restart_with(&sim, counting(), Some(false)).await;
+        let mut store = restart_with(&sim, counting(), Some(EarlierFormat::Blocks)).await;
         for (round, mode) in (1..70_u64).zip(CrashMode::ALL.into_iter().cycle()) {
             let is_uncounted = round == 40;
             if is_uncounted {
@@ -93,7 +93,7 @@ fn totals_of_many_prefixes_follow_the_rows_through_a_conversion_power_cuts_and_o
                 store.settle_sums();
                 sim.sleep(Duration::from_secs(1)).await;
                 sim.cut_power_after(0, u64::MAX, mode);
-                store = restart_with(&sim, counting(), Some(true)).await;
+                store = restart_with(&sim, counting(), None).await;
             } else {
                 flush(&sim, &store, batch).await;
             }

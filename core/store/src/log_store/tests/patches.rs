@@ -23,9 +23,8 @@ fn version(number: u64, version: u64) -> Write {
     Write { value: (!version.is_multiple_of(47)).then_some(value), at }
 }
 
-async fn open(env: &Env, patches: Option<bool>) -> LogStore {
-    let options = StoreOptions { patches, ..StoreOptions::default() };
-    LogStore::open_with(env, Path::new("/data"), config(), options).await.unwrap()
+async fn open(env: &Env) -> LogStore {
+    LogStore::open(env, Path::new("/data"), config()).await.unwrap()
 }
 
 async fn write(store: &LogStore, write: Write) {
@@ -37,34 +36,19 @@ fn a_row_keeps_its_base_in_the_log_and_its_size_in_the_totals() {
     let sim = Sim::new(1);
     let env = sim.node_env(0);
     sim.run_until(async {
-        let store = open(&env, None).await;
+        let store = open(&env).await;
         for next in 1..=19 {
             write(&store, version(0, next)).await;
         }
         assert!(store.log.serving.counts.written_bytes.load(Relaxed) < 13 * BASE_BYTES as u64);
         store.close().await.unwrap();
 
-        let store = open(&env, Some(false)).await;
+        let store = open(&env).await;
         let Write { at, value } = version(0, 19);
         let totals = store.totals(TableId(0), vec![Bytes::new()]).await.unwrap().unwrap();
         assert_eq!(Some((3, totals[0][&3])), weigh(at.key.len(), value.as_ref().unwrap()));
         assert_eq!(store.read(vec![at]).await.unwrap(), [value]);
         assert_eq!(store.give_up_damaged().await.unwrap().rows, 0);
-    });
-}
-
-#[test]
-fn an_existing_store_writes_patches_only_once_asked_to() {
-    let sim = Sim::new(2);
-    let env = sim.node_env(0);
-    sim.run_until(async {
-        for (choice, expected) in
-            [(Some(false), false), (None, false), (Some(true), true), (None, true), (Some(false), false)]
-        {
-            let store = open(&env, choice).await;
-            assert_eq!(store.writes_patches(), expected);
-            store.close().await.unwrap();
-        }
     });
 }
 
@@ -80,7 +64,7 @@ fn patched_rows_survive_garbage_collection_and_power_cuts() {
         for _ in 0..6 {
             let env = sim.node_env(0);
             sim.run_until(async {
-                let store = open(&env, None).await;
+                let store = open(&env).await;
                 assert_eq!((store.recovery().loss, store.recovery().lost_values), (None, 0));
                 let rows = conformance::collect(&store).await.unwrap();
                 for (number, (durable, applied)) in &mut possible {
@@ -125,7 +109,7 @@ fn a_patch_is_lost_with_the_file_that_kept_its_base_alive() {
     };
 
     sim.run_until(async {
-        let store = open(&sim.node_env(0), None).await;
+        let store = open(&sim.node_env(0)).await;
         write(&store, version(0, 1)).await;
         fill(&store).await;
         write(&store, version(0, 2)).await;
@@ -136,7 +120,7 @@ fn a_patch_is_lost_with_the_file_that_kept_its_base_alive() {
     // A row that came back at a later start would have no index entries.
     for _ in 0..2 {
         sim.run_until(async {
-            let store = open(&sim.node_env(0), None).await;
+            let store = open(&sim.node_env(0)).await;
             assert!(store.has_gaps());
             assert_eq!(store.read(vec![version(0, 2).at]).await.unwrap(), [None]);
             store.close().await.unwrap();

@@ -49,13 +49,17 @@ pub(super) fn everything() -> RangeQuery {
     }
 }
 
-pub(super) async fn restart_with(sim: &Sim, config: StoreConfig, runs: Option<bool>) -> LogStore {
+pub(super) async fn restart_with(
+    sim: &Sim,
+    config: StoreConfig,
+    earlier_format: Option<EarlierFormat>,
+) -> LogStore {
     sim.kill(0);
     LogStore::open_with(
         &sim.node_env(0),
         Path::new("/data"),
         config,
-        StoreOptions { runs, ..StoreOptions::default() },
+        StoreOptions { earlier_format, ..StoreOptions::default() },
     )
     .await
     .unwrap()
@@ -84,7 +88,7 @@ fn rows_hashes_and_totals_equal_those_of_plain_redb_through_a_conversion() {
     sim.run_until(async {
         let reference =
             RedbStore::open(&sim.node_env(1), Path::new("/data/store.redb"), config()).await.unwrap();
-        let mut store = restart_with(&sim, config(), Some(false)).await;
+        let mut store = restart_with(&sim, config(), Some(EarlierFormat::Blocks)).await;
         for round in 1..40 {
             let mut batch = versions((0..80).map(|_| rng.below(ROWS)), round);
             batch.iter_mut().step_by(4).for_each(|write| write.value = None);
@@ -101,7 +105,7 @@ fn rows_hashes_and_totals_equal_those_of_plain_redb_through_a_conversion() {
                 reference.range(everything()).await.unwrap().rows
             );
             if round % 14 == 0 {
-                store = restart_with(&sim, config(), Some(true)).await;
+                store = restart_with(&sim, config(), None).await;
             }
         }
         assert!(
@@ -117,7 +121,7 @@ fn a_power_cut_at_any_step_of_a_flush_merge_or_conversion_loses_no_row_and_leaks
     for has_runs in [true, false] {
         let sim = Sim::new(2);
         sim.run_until(async {
-            let store = restart_with(&sim, config(), Some(has_runs)).await;
+            let store = restart_with(&sim, config(), (!has_runs).then_some(EarlierFormat::Blocks)).await;
             flush(&sim, &store, versions(0..200, 1)).await;
             let removals = (0..40).map(|number| numbered(number, None));
             settle(&store, store.apply(removals.chain(versions(100..240, 2)).collect()).unwrap()).await;
@@ -127,7 +131,7 @@ fn a_power_cut_at_any_step_of_a_flush_merge_or_conversion_loses_no_row_and_leaks
             for (operations, mode) in (1..).zip(CrashMode::ALL.into_iter().cycle()) {
                 sim.kill(0);
                 sim.disk(0).restore(&image);
-                let store = restart_with(&sim, config(), Some(true)).await;
+                let store = restart_with(&sim, config(), None).await;
                 sim.cut_power_after(0, operations, mode);
                 sim.sleep(Duration::from_secs(2)).await;
                 if sim.is_running(0) {
@@ -305,10 +309,10 @@ fn removed_rows_free_their_space_on_a_disk_too_full_for_a_copy_of_the_rest() {
 fn a_conversion_moves_small_values_out_of_the_log() {
     let sim = Sim::new(6);
     sim.run_until(async {
-        let store = restart_with(&sim, config(), Some(false)).await;
+        let store = restart_with(&sim, config(), Some(EarlierFormat::Blocks)).await;
         flush(&sim, &store, versions(0..2_000, 1)).await;
         flush(&sim, &store, versions(15..17, 9)).await;
-        let store = restart_with(&sim, config(), Some(true)).await;
+        let store = restart_with(&sim, config(), None).await;
         sim.sleep(Duration::from_secs(7)).await;
 
         assert_eq!(store.range(everything()).await.unwrap().rows.len(), 2_000);

@@ -5,20 +5,20 @@ use crate::inspect::locate_block;
 
 const ROWS: u64 = 1_000;
 const FILE: &str = "/data/rows-000.redb";
-const LAYOUTS: [Compression; 2] = [Compression::Auto, Compression::Off];
+const LAYOUTS: [EarlierFormat; 2] = [EarlierFormat::Blocks, EarlierFormat::Plain];
 
 fn config() -> StoreConfig {
     let log = LogConfig { store_files: 1, segment_bytes: 1 << 20, ..LogConfig::default() };
     StoreConfig { cache_bytes: 0, filter_bytes: 8 << 10, log, ..StoreConfig::default() }
 }
 
-async fn restart(sim: &Sim, compression: Compression) -> LogStore {
+async fn restart(sim: &Sim, format: EarlierFormat) -> LogStore {
     sim.kill(0);
-    open_as(&sim.node_env(0), config(), compression).await
+    open_as(&sim.node_env(0), config(), format).await
 }
 
-async fn load(sim: &Sim, compression: Compression) {
-    let store = restart(sim, compression).await;
+async fn load(sim: &Sim, format: EarlierFormat) {
+    let store = restart(sim, format).await;
     settle(&store, store.apply((0..ROWS).map(sound).collect()).unwrap()).await;
     store.close().await.unwrap();
 }
@@ -67,10 +67,10 @@ fn a_corrupt_block_costs_its_own_rows_whichever_path_finds_it() {
     for path in ["get", "scan", "flush", "scrub"] {
         let sim = Sim::new(1);
         sim.run_until(async {
-            load(&sim, Compression::Auto).await;
+            load(&sim, EarlierFormat::Blocks).await;
             destroy_block(&sim, 7);
 
-            let store = restart(&sim, Compression::Auto).await;
+            let store = restart(&sim, EarlierFormat::Blocks).await;
             let at = sound(7).at;
             match path {
                 "get" => drop(store.read(vec![at]).await.unwrap_err()),
@@ -91,7 +91,7 @@ fn a_corrupt_block_costs_its_own_rows_whichever_path_finds_it() {
             store.close().await.unwrap();
             assert_eq!((store.set_aside().len(), store.stats().damaged_rows), (1, 0), "{path}");
 
-            let lost = lost_rows(&restart(&sim, Compression::Auto).await).await;
+            let lost = lost_rows(&restart(&sim, EarlierFormat::Blocks).await).await;
             assert!((1..=50).contains(&lost.len()), "{path}: {lost:?}");
             assert_eq!(lost.contains(&7), path != "flush");
         });
@@ -102,10 +102,10 @@ fn a_corrupt_block_costs_its_own_rows_whichever_path_finds_it() {
 fn discarding_rows_reports_a_corrupt_block_that_no_read_has_found() {
     let sim = Sim::new(1);
     sim.run_until(async {
-        load(&sim, Compression::Auto).await;
+        load(&sim, EarlierFormat::Blocks).await;
         destroy_block(&sim, 7);
 
-        let store = restart(&sim, Compression::Auto).await;
+        let store = restart(&sim, EarlierFormat::Blocks).await;
         let report = store.give_up_damaged().await.unwrap();
         assert_eq!((report.rows, report.corrupt_files), (0, 1));
         assert!(lost_rows(&store).await.contains(&7));
@@ -114,16 +114,16 @@ fn discarding_rows_reports_a_corrupt_block_that_no_read_has_found() {
 
 #[test]
 fn a_destroyed_page_costs_its_own_rows_and_a_second_one_adds_to_them() {
-    for compression in LAYOUTS {
+    for format in LAYOUTS {
         let sim = Sim::new(2);
         sim.run_until(async {
-            load(&sim, compression).await;
+            load(&sim, format).await;
             let mut before = 0;
             for row in [7, 8] {
                 let page = block_of(&sim, row) / 4096 * 4096;
                 flip(&sim, page..page + 4096);
 
-                let store = restart(&sim, compression).await;
+                let store = restart(&sim, format).await;
                 let lost = lost_rows(&store).await;
                 assert!(lost.contains(&row) && (before + 1..before + 200).contains(&lost.len()), "{lost:?}");
                 before = lost.len();
@@ -135,10 +135,10 @@ fn a_destroyed_page_costs_its_own_rows_and_a_second_one_adds_to_them() {
 
 #[test]
 fn one_flipped_bit_in_a_key_or_page_header_costs_no_row() {
-    for compression in LAYOUTS {
+    for format in LAYOUTS {
         let sim = Sim::new(3);
         sim.run_until(async {
-            load(&sim, compression).await;
+            load(&sim, format).await;
             let intact = sim.disk(0).snapshot();
             let page = block_of(&sim, 7) / 4096 * 4096;
             let first_key = 4 + 8 * u64::from(contents(&sim)[usize::try_from(page).unwrap() + 2]);
@@ -148,8 +148,8 @@ fn one_flipped_bit_in_a_key_or_page_header_costs_no_row() {
                 sim.disk(0).restore(&intact);
                 flip(&sim, [page + offset]);
 
-                let store = restart(&sim, compression).await;
-                assert_eq!(lost_rows(&store).await, [0; 0], "{compression:?} at {offset}");
+                let store = restart(&sim, format).await;
+                assert_eq!(lost_rows(&store).await, [0; 0], "{format:?} at {offset}");
                 assert_eq!((store.has_gaps(), store.set_aside().len()), (false, 1));
             }
         });
@@ -160,10 +160,11 @@ fn one_flipped_bit_in_a_key_or_page_header_costs_no_row() {
 fn a_conversion_salvages_a_file_with_a_corrupt_key() {
     let sim = Sim::new(4);
     sim.run_until(async {
-        load(&sim, Compression::Off).await;
+        load(&sim, EarlierFormat::Plain).await;
         assert!(sim.disk(0).flip_bits_of(&sound(7).at.key, |path| path == Path::new(FILE)) > 0);
 
-        let store = restart(&sim, Compression::On).await;
+        sim.kill(0);
+        let store = LogStore::open(&sim.node_env(0), Path::new("/data"), config()).await.unwrap();
         sim.sleep(Duration::from_secs(5)).await;
         assert_eq!((store.stats().compactions, store.set_aside().len()), (1, 1));
         assert_eq!(lost_rows(&store).await, [0; 0]);
@@ -174,7 +175,7 @@ fn a_conversion_salvages_a_file_with_a_corrupt_key() {
 fn a_power_cut_during_salvage_loses_no_further_row() {
     let sim = Sim::new(5);
     sim.run_until(async {
-        load(&sim, Compression::Auto).await;
+        load(&sim, EarlierFormat::Blocks).await;
         let block = block_of(&sim, 7);
         flip(&sim, [block]);
         let corrupt = sim.disk(0).snapshot();
@@ -182,7 +183,7 @@ fn a_power_cut_during_salvage_loses_no_further_row() {
         for (operations, mode) in (1..).zip(CrashMode::ALL.into_iter().cycle()) {
             sim.kill(0);
             sim.disk(0).restore(&corrupt);
-            let store = restart(&sim, Compression::Auto).await;
+            let store = restart(&sim, EarlierFormat::Blocks).await;
             let read = store.read(vec![sound(7).at]);
             sim.node_env(0).spawn("read", async { drop(read.await) });
             sim.cut_power_after(0, operations, mode);
@@ -192,7 +193,7 @@ fn a_power_cut_during_salvage_loses_no_further_row() {
                 break;
             }
 
-            let store = restart(&sim, Compression::Auto).await;
+            let store = restart(&sim, EarlierFormat::Blocks).await;
             assert_eq!(lost_rows(&store).await, [0; 0], "after {operations} operations");
         }
     });

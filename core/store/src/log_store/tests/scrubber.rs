@@ -11,7 +11,7 @@ fn the_scrubber_finds_a_row_that_has_rotted_and_the_store_goes_on() {
             let base = if in_log { tight(files) } else { with_values_in_files(files) };
             let config = StoreConfig { scrub_pause: Duration::from_secs(1), cache_bytes: 0, ..base };
             // The test finds the row on disk by its text.
-            let store = open_as(&env, config.clone(), Compression::Off).await;
+            let store = open_as(&env, config.clone(), EarlierFormat::Plain).await;
             let row = |number: u64| {
                 let at = numbered(number, None).at;
                 let item =
@@ -29,7 +29,7 @@ fn the_scrubber_finds_a_row_that_has_rotted_and_the_store_goes_on() {
                 }
                 store.stats()
             };
-            let store = LogStore::open(&env, Path::new("/data"), config.clone()).await.unwrap();
+            let store = open_as(&env, config.clone(), EarlierFormat::Plain).await;
             let stats = rounds(&store, 1).await;
             assert_eq!((stats.scrubbed_rows, stats.damaged_rows), (3000, 0));
             store.close().await.unwrap();

@@ -281,8 +281,6 @@ fn clear_full_disk(some_are_unreadable: bool) {
     sim.run_until(async {
         let mut config = StoreConfig { cache_bytes: 0, disk_reserve_bytes: 256 << 10, ..tight(2) };
         config.log.garbage_bytes_min = u64::MAX;
-        // The first flush after a compaction doubles the file, which this tiny reserve can't hold.
-        config.log.compact_file_bytes_min = u64::MAX;
         let store = LogStore::open(&env, Path::new("/data"), config.clone()).await.unwrap();
         let row = |number: u64, round: u64| Write {
             value: Some(Bytes::from(noise(number << 32 | round, 300))),

@@ -7,7 +7,7 @@ use rondel_core::{
     request::Need,
     ring::position_of,
     store::{
-        Compression, StoreOptions,
+        EarlierFormat, StoreOptions,
         row::{Body, Row},
     },
     testing::{RowKind, Shape, Sim, TestCluster},
@@ -24,7 +24,7 @@ fn missing<F: Future<Output = usize>>(nodes: u32, schedule: impl Fn(TestCluster)
     let sim = Sim::new(71);
     // One schedule finds rows on disk by their bytes.
     let mut options = StoreOptions::default();
-    options.compression = Compression::Off;
+    options.earlier_format = Some(EarlierFormat::Plain);
     let cluster = TestCluster::with_config(
         &sim,
         Shape::of(nodes),

@@ -1,4 +1,4 @@
-//! The part of a compaction that is particular to converting a B-tree to sorted runs.
+//! The rows that a conversion has copied, and the runs that they become.
 //!
 //! The copied rows form the oldest run, and each flush during the copy adds a newer one. With enough room, every value is
 //! read once from the log, and a small one moves into the run. That frees nothing until the last data file is converted,

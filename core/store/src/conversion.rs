@@ -1,13 +1,10 @@
-//! Compaction: rewrites a B-tree into a smaller one with full pages. [`policy`] decides when. It also converts
-//! the file to the store's layout.
+//! Conversion: rewrites the B-tree of an earlier format as sorted runs.
 //!
-//! redb reuses the pages of removed rows but seldom releases them. Compaction copies rows in key order, one slice at a
-//! time, between flushes. A flush updates the old file as usual, and also the range already copied to the new file.
-//! When the copy is complete, the new file is synced and renamed over the old one. Until then nothing depends on it,
-//! and the next open deletes whatever a crash left of it.
+//! A conversion copies rows in key order, one slice at a time, between flushes. A flush updates the old file as usual,
+//! and also the range already copied to the new file. When the copy is complete, the new manifest is synced and renamed
+//! over the old file. Until then nothing depends on it, and the next open deletes whatever a crash left of it.
 
-mod conversion;
-pub(super) mod policy;
+mod rows;
 
 use super::{
     OpenError, StoreError,
@@ -15,19 +12,16 @@ use super::{
     memtable::Folded,
     serving::Serving,
     stamp::Stamp,
-    stored::{Encoded, InFile},
-    tables::{Layout, Rows, Tables},
+    stored::InFile,
+    tables::{Rows, Tables},
 };
 use bytes::Bytes;
-use conversion::ConvertedRows;
 use rondel_env::Disk;
+use rows::ConvertedRows;
 use std::{ops::Bound, sync::Arc};
 
-/// Rows occupy at most twice their size: leaves are at least half full, and page sizes are powers of two.
-const PAGES_PER_BYTE_MAX: u64 = 2;
-
-/// A compaction of one data file, in progress.
-pub(super) struct Compaction {
+/// A conversion of one data file, in progress.
+pub(super) struct Conversion {
     /// The number of the data file.
     pub(super) number: usize,
     old: Arc<Tables>,
@@ -37,9 +31,9 @@ pub(super) struct Compaction {
     converted: ConvertedRows,
 }
 
-/// Why a compaction has not begun, or was abandoned.
+/// Why a conversion has not begun, or was abandoned.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CompactionError {
+pub(super) enum ConversionError {
     /// The disk lacks the space for the new file. Nothing was written.
     #[error("{lacking_bytes} more bytes must be free")]
     NoRoom { lacking_bytes: u64 },
@@ -51,7 +45,7 @@ pub(super) enum CompactionError {
     Store(#[from] StoreError),
 }
 
-impl Compaction {
+impl Conversion {
     /// Creates the new file, if it fits beside the reserve and the flush of the memtables. Blocks.
     pub(super) fn begin(
         disk: &dyn Disk,
@@ -59,28 +53,22 @@ impl Compaction {
         number: usize,
         reserve_bytes: u64,
         memtable_bytes: u64,
-    ) -> Result<Self, CompactionError> {
+    ) -> Result<Self, ConversionError> {
         let old = Arc::clone(&files.all()[number]);
-        let converts = files.layout() == Layout::Runs;
-        let new_bytes = match old.live_bytes() {
-            None => old.file_bytes(),
-            Some(live_bytes) if converts => live_bytes,
-            // redb grows a file by doubling it.
-            Some(live_bytes) => 2 * PAGES_PER_BYTE_MAX * live_bytes,
-        };
+        let new_bytes = old.live_bytes().unwrap_or_else(|| old.file_bytes());
 
         let free = files.free_bytes(disk)?;
-        // On a full disk, deletes free space only through compaction, so a nearly empty file may use the reserve.
+        // On a full disk, deletes free space only through conversion, so a nearly empty file may use the reserve.
         let frees_full_disk = free < reserve_bytes && new_bytes <= old.file_bytes() / 4;
         let kept_bytes =
             if frees_full_disk { reserve_bytes / 4 } else { reserve_bytes.saturating_add(memtable_bytes) };
         let lacking_bytes = new_bytes.saturating_add(kept_bytes).saturating_sub(free);
         if lacking_bytes > 0 {
-            return Err(CompactionError::NoRoom { lacking_bytes });
+            return Err(ConversionError::NoRoom { lacking_bytes });
         }
 
         let headroom_bytes = free.saturating_sub(reserve_bytes).saturating_sub(memtable_bytes);
-        let converted = ConvertedRows::new(converts && conversion::can_move_values(files, headroom_bytes)?);
+        let converted = ConvertedRows::new(rows::can_move_values(files, headroom_bytes)?);
         files.remove_unfinished(disk, number)?;
         let new = files.successor(disk, number)?;
         Ok(Self { number, old, new, copied: None, converted })
@@ -94,7 +82,6 @@ impl Compaction {
     /// Copies one slice of rows, and returns whether more may remain. Blocks.
     pub(super) fn copy(&mut self, rows_max: usize, serving: &Serving) -> Result<bool, StoreError> {
         let bytes_max = serving.config.log.flush_slice_bytes;
-        let converts = self.new.layout() == Layout::Runs;
         let snapshot = self.old.snapshot()?;
         let after = self.copied.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut rows = self.old.noted(Rows::new(&snapshot, after, Bound::Unbounded))?;
@@ -108,7 +95,7 @@ impl Compaction {
                     .noted(Err(StoreError::Damaged("it has a key that was never written".to_owned())));
             }
             bytes += (key.len() + value.len()) as u64;
-            if converts && self.converted.moves_values {
+            if self.converted.moves_values {
                 bytes += value
                     .with(|stored| InFile::decode(&key, stored).place())
                     .map_or(0, |place| u64::from(place.bytes));
@@ -121,20 +108,11 @@ impl Compaction {
         // Charge the rate limit without waiting for it, because flushes wait for this task.
         serving.config.background.charge(&serving.env, bytes);
 
-        if converts {
-            self.converted.extend(slice, &serving.view, &serving.config)?;
-            let written_bytes = self.new.runs().unwrap_or_default().bytes();
-            if self.converted.bytes >= self.new.shelf().folder.file_bytes_max(written_bytes) {
-                self.converted.write(&self.new)?;
-            }
-            return Ok(true);
+        self.converted.extend(slice, &serving.view, &serving.config)?;
+        let written_bytes = self.new.runs().unwrap_or_default().bytes();
+        if self.converted.bytes >= self.new.shelf().folder.file_bytes_max(written_bytes) {
+            self.converted.write(&self.new)?;
         }
-
-        let part = self.new.begin_part()?;
-        // Copy verbatim: value pointers stay valid.
-        part.change(slice.iter().map(|(key, stored)| (key, Some(Encoded::Plain(stored)))))?;
-        part.commit()?;
-
         Ok(true)
     }
 
@@ -148,11 +126,11 @@ impl Compaction {
             &|_| Stamp::OLDEST,
             files.part_rows(),
         )?;
-        conversion::merge_followers(&self.new)
+        rows::merge_followers(&self.new)
     }
 
     /// Syncs and truncates the new file, after all rows have been copied. Blocks.
-    pub(super) fn finish(mut self, disk: &dyn Disk, files: &StoreFiles) -> Result<Tables, CompactionError> {
+    pub(super) fn finish(mut self, disk: &dyn Disk, files: &StoreFiles) -> Result<Tables, ConversionError> {
         self.converted.write(&self.new)?;
         self.new.take_marks(&self.old)?;
         // Closing the file truncates its free tail.
