@@ -9,14 +9,10 @@ use crate::{
     targets::{AdminHosts, ByName},
 };
 use clap::{Args, Subcommand};
-use rondel_admin::{
-    api::{
-        bucket_types::{BucketType, BucketTypes, TypeChange, TypeName},
-        status::Status,
-    },
-    releases::downgrade_notice,
+use rondel_admin::api::{
+    bucket_types::{BucketType, BucketTypes, TypeChange, TypeName},
+    status::Status,
 };
-use rondel_core::consensus::FORMAT_OF_SCALE;
 use rondel_kv::PropsChange;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -29,10 +25,7 @@ use std::{
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Create a bucket type; until it is activated it can be created again with other properties
-    #[command(after_help = format!(
-        "With consistent=true, the type's keys are linearizable. {}",
-        downgrade_notice("The first such type, like the first one with a placement,", FORMAT_OF_SCALE)
-    ))]
+    #[command(after_help = "With consistent=true, the type's keys are linearizable.")]
     Create(Create),
     /// Activate a bucket type on all nodes, or cancel its deletion
     Activate(ByName),

@@ -18,7 +18,7 @@ use rondel_admin::{
     client::Answer,
     releases::downgrade_notice,
 };
-use rondel_core::consensus::{FORMAT_OF_DELIVERY, FORMAT_OF_FINALIZE};
+use rondel_core::consensus::FORMAT_OF_FINALIZE;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use std::io::{self, Write};
@@ -66,8 +66,7 @@ pub(crate) enum Command {
     /// Complete an upgrade once all members run this release: the cluster begins to use the new formats
     #[command(after_help = downgrade_notice("Finalizing", FORMAT_OF_FINALIZE))]
     Finalize(Hosts),
-    /// Switch transactions from the protocol of release 0.1.4 to the faster one; all members must be upgraded and up
-    #[command(after_help = downgrade_notice("The switch", FORMAT_OF_DELIVERY))]
+    /// Switch transactions from the protocol of release 0.1.4 to the faster one now. The cluster also does so by itself
     UpgradeTransactions(Hosts),
     #[command(flatten)]
     Availability(super::availability::AvailabilityCommand),
@@ -430,7 +429,6 @@ pub(super) fn unsupported_release(error: anyhow::Error, command: &str) -> anyhow
 }
 
 async fn upgrade_transactions(hosts: &AdminHosts, output: Output) -> anyhow::Result<()> {
-    irreversible::confirm("transactions switch to a protocol that release 0.1.4 lacks", output)?;
     let upgraded = change::<serde_json::Value>(hosts, "/v1/cluster/upgrade-transactions", &json!({})).await;
     upgraded.map_err(|error| unsupported(error, "`cluster upgrade-transactions`"))?;
     Ok(output.report(&Confirmation { done: "transactions use the current protocol" })?)

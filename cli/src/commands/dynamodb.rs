@@ -7,18 +7,13 @@ use super::{
 };
 use crate::{irreversible, output::Output, rt, targets::AdminHosts};
 use clap::Subcommand;
-use rondel_admin::{
-    api::dynamodb::{SetTableOwner, TablesEnabled, TablesOverview},
-    releases::downgrade_notice,
-};
-use rondel_core::consensus::FORMAT_OF_DELIVERY;
+use rondel_admin::api::dynamodb::{SetTableOwner, TablesEnabled, TablesOverview};
 use serde_json::json;
 
 /// The subcommands of `rondel dynamodb`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Enable DynamoDB's API in the cluster. All members must be up. This can't be undone
-    #[command(after_help = downgrade_notice("Enabling DynamoDB's API", FORMAT_OF_DELIVERY))]
     Enable(AdminHosts),
     /// Show the tables, their owners and sizes, and the lag of their streams and global indexes
     Status(AdminHosts),

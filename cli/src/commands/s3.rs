@@ -15,17 +15,13 @@ use crate::{
 use clap::Subcommand;
 use indicatif::HumanBytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rondel_admin::{
-    api::{
-        s3::{
-            BucketNames, CheckPage, Enabled, ForgetLostReport, GcReport, GcRequest, LostFoundReport,
-            LostFoundRequest, Overview, RetentionLimit, SetOwner,
-        },
-        status::Status,
+use rondel_admin::api::{
+    s3::{
+        BucketNames, CheckPage, Enabled, ForgetLostReport, GcReport, GcRequest, LostFoundReport,
+        LostFoundRequest, Overview, RetentionLimit, SetOwner,
     },
-    releases::downgrade_notice,
+    status::Status,
 };
-use rondel_core::consensus::{FORMAT_OF_DELIVERY, FORMAT_OF_REGISTERS};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use std::{
@@ -42,7 +38,6 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Enable S3 in the cluster. This can't be undone
-    #[command(after_help = downgrade_notice("Enabling S3", FORMAT_OF_REGISTERS))]
     Enable(AdminHosts),
     /// Show the buckets, the stored bytes of each user, the backlogs of replication and events, and garbage collection
     Status(AdminHosts),
@@ -81,7 +76,6 @@ pub(crate) enum Command {
         hosts: AdminHosts,
     },
     /// Limit how long any client can lock an object version. Existing retentions stay
-    #[command(after_help = downgrade_notice("Setting a limit", FORMAT_OF_DELIVERY))]
     RetentionLimit {
         /// The longest retention in days, or `off`
         #[arg(value_parser = parse_retention_limit)]
@@ -97,9 +91,6 @@ pub(crate) enum Command {
         hosts: AdminHosts,
     },
     /// Set whether a bucket's replica follows deletes by version id, such as the removal of a delete marker
-    #[command(
-        after_help = downgrade_notice("Here and at the destination, turning it on", FORMAT_OF_DELIVERY)
-    )]
     MirrorDeletes(replication::MirrorOptions),
     /// Make the objects current again that mirrored deletes have set aside
     Reinstate(replication::ReinstateOptions),

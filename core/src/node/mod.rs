@@ -174,6 +174,8 @@ pub(crate) struct Node {
     is_recording_return: AtomicBool,
     /// See [`Builder::rebalance_automatically`].
     rebalances: bool,
+    /// False only in tests that keep the cluster state in an earlier format.
+    leaves_earlier_formats: bool,
     /// Whether [`Cluster::readiness`] has found the node complete since its start.
     was_ready: tokio::sync::Mutex<bool>,
     contexts: context::Contexts,
@@ -205,6 +207,7 @@ thread_safe!(Node {
     member_history,
     is_recording_return,
     rebalances,
+    leaves_earlier_formats,
     was_ready,
     contexts
 });

@@ -5,8 +5,8 @@ use crate::{consensus::FORMAT_OF_DELIVERY, node::Builder, vnode::master::core_me
 
 #[doc(hidden)]
 impl Builder {
-    /// Founds a cluster in the first format, as earlier releases did. It stays so until a feature needs a newer one, or
-    /// until it is [finalized](crate::node::Operator::finalize).
+    /// Founds a cluster in the first format, as earlier releases did. This node leaves it so until a feature needs a newer
+    /// one, or until it is [finalized](crate::node::Operator::finalize).
     #[must_use]
     pub fn unfinalized(mut self) -> Self {
         self.founds_finalized = false;

@@ -1,19 +1,12 @@
-//! The change feeds with which the previous release finds the heads to deliver from, one for each destination.
-//!
-//! That release creates them again while it may be a member. So they are only emptied until the cluster has excluded it.
+//! Deletes the change feeds with which release 0.1.4 found the heads to deliver from, one for each destination.
 
 use super::BucketOrigin;
 use crate::{Error, Owner, Store, head::Head};
-use rondel_core::{
-    feed::{CHANGES_MAX, Feed, FeedError, FeedState, Poll},
-    register::Register as _,
-};
+use rondel_core::{feed::Feed, register::Register as _};
 use serde::Deserialize;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(30);
-/// A busy feed must not keep the others waiting.
-const PAGES_MAX: usize = 1_000;
 
 #[derive(Deserialize)]
 struct FeedMetadata {
@@ -24,10 +17,10 @@ struct FeedMetadata {
 }
 
 impl Store {
-    /// While this node leads the background work, empties the feeds, or deletes them if no release can need them.
+    /// While this node leads the background work, deletes the feeds once the cluster state has excluded that release.
     pub(super) async fn retire_feeds(&self) {
         loop {
-            if self.is_leader() {
+            if self.is_leader() && self.keeps_records() {
                 for (feed, id, origin) in self.earlier_feeds() {
                     let retired = self.retire_feed(&feed, id, origin).await;
                     let retired = retired.map_err(|error| format!("feed {}: {error}", feed.name()));
@@ -57,37 +50,9 @@ impl Store {
     }
 
     async fn retire_feed(&self, feed: &Feed, bucket: u64, origin: BucketOrigin) -> Result<(), Error> {
-        let unavailable = |error: FeedError| Error::Unavailable(error.to_string());
-        if self.keeps_records() {
-            if self.bucket_by_id(bucket).await?.is_none() {
-                self.store_origin(bucket, origin).await?;
-            }
-            return feed.delete().await.map_err(unavailable);
+        if self.bucket_by_id(bucket).await?.is_none() {
+            self.store_origin(bucket, origin).await?;
         }
-        // After a downgrade, the previous release replaces a missing feed with one that starts with all heads.
-        if matches!(feed.state(), FeedState::Expired { .. }) {
-            return feed.delete().await.map_err(unavailable);
-        }
-
-        let mut poll = Poll::default();
-        poll.limit = CHANGES_MAX;
-        for _ in 0..PAGES_MAX {
-            let page = feed.next(&poll).await.map_err(unavailable)?;
-            if page.changes.is_empty() {
-                break;
-            }
-
-            // A head that still has something to deliver stays pending, in case the cluster is downgraded.
-            let is_drained = |head: Option<Head>| head.is_none_or(|head| head.outbox.is_empty());
-            let drained = page.changes.into_iter().filter(|change| {
-                change.register::<Head>().is_ok_and(|found| is_drained(found.map(|found| found.value)))
-            });
-            poll.receipts = drained.map(|change| change.receipt).collect();
-            poll.cursor = Some(page.cursor);
-            if poll.receipts.is_empty() {
-                break;
-            }
-        }
-        Ok(())
+        feed.delete().await.map_err(|error| Error::Unavailable(error.to_string()))
     }
 }

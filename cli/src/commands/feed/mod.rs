@@ -16,16 +16,13 @@ use crate::{
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use reports::{Description, Listing, Outcome};
-use rondel_admin::releases::downgrade_notice;
 use rondel_client::{Error, ErrorCode, Feed, FeedOptions, FeedUpdate};
-use rondel_core::consensus::{FORMAT_OF_DELIVERY, FORMAT_OF_FEEDS};
 use std::{ffi::OsString, time::Duration};
 
 /// What to do with change feeds.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Create a feed of a bucket's changes, unless it exists
-    #[command(after_help = downgrade_notice("The first feed", FORMAT_OF_FEEDS))]
     Create(Box<CreateOptions>),
     /// Print a line for each change, and acknowledge it; if the feed has expired the exit code is 7
     Read(read::Options),
@@ -35,7 +32,6 @@ pub(crate) enum Command {
     /// Show a feed's definition, state, backlog and failing keys
     Status(FeedArgs),
     /// Change a feed's retention, owner, webhook, hook or dead letters, and keep its pending changes
-    #[command(after_help = downgrade_notice("The first change", FORMAT_OF_DELIVERY))]
     Update(Box<UpdateOptions>),
     /// Delete a feed and its pending changes
     Delete(FeedArgs),

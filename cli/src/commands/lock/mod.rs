@@ -21,9 +21,7 @@ use child::Child;
 use clap::{Args, builder::NonEmptyStringValueParser};
 use lease::{Acquisition, Grant, Lease, LeaseError, Loss};
 use nix::sys::signal::Signal;
-use rondel_admin::releases::downgrade_notice;
 use rondel_client::{Client, RetryPolicy};
-use rondel_core::consensus::FORMAT_OF_REGISTERS;
 use serde::Serialize;
 use std::{
     ffi::OsString,
@@ -81,15 +79,12 @@ pub(crate) struct Options {
     admin: Vec<String>,
 }
 
-fn after_help() -> String {
-    format!(
-        "The command gets the lock's name in RONDEL_LOCK_NAME, and a fencing token in RONDEL_LOCK_TOKEN, which is \
-         higher for each new holder. The command's whole process group is ended before the lock is released or \
-         expires, even if `rondel lock` is killed or suspended. A frozen machine cannot do that, so a resource is \
-         safe only if it refuses tokens below the highest that it has seen.\n\n{}\n\nThe exit code is the \
-         command's, or 6 if another process holds the lock, or 5 if the cluster is unavailable.",
-        downgrade_notice("The first lock creates a consistent bucket type, which", FORMAT_OF_REGISTERS)
-    )
+fn after_help() -> &'static str {
+    "The command gets the lock's name in RONDEL_LOCK_NAME, and a fencing token in RONDEL_LOCK_TOKEN, which is \
+     higher for each new holder. The command's whole process group is ended before the lock is released or \
+     expires, even if `rondel lock` is killed or suspended. A frozen machine cannot do that, so a resource is \
+     safe only if it refuses tokens below the highest that it has seen.\n\nThe exit code is the \
+     command's, or 6 if another process holds the lock, or 5 if the cluster is unavailable."
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {

@@ -133,7 +133,7 @@ fn a_cluster_of_a_released_build_opens_whole_and_grows() {
     dev.add();
     dev.settle();
     read_all(&dev, "node4", &expected);
-    convert_to_runs(&mut dev);
+    restart_once_converted(&mut dev);
     dev.steer("kill", "node1").ok();
     read_all(&dev, "node4", &expected);
 }
@@ -147,7 +147,7 @@ fn a_released_cluster_with_a_move_under_way_has_its_data_types_indexes_and_prope
     assert_eq!((values.len(), types.len(), index.len(), gone.len()), (4001, 195, 3, 2));
     dev.settle();
     assert_contents(&dev, "node4", &expected, |_| ());
-    compress(&mut dev);
+    restart_once_converted(&mut dev);
     assert_contents(&dev, "node1", &expected, |_| ());
 }
 
@@ -159,13 +159,11 @@ fn a_cluster_of_cfab08f_opens_with_its_data_users_and_certificates() {
     assert_eq!((expected.values.len(), expected.types.len(), expected.index.len()), (4002, 196, 3));
     dev.settle();
     assert_contents(&dev, "node4", &expected, Vec::dedup);
-    convert_to_runs(&mut dev);
+    restart_once_converted(&mut dev);
     assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
 
-    let lock = || rondel(["lock", "--dir", dev.dir().to_str().unwrap(), "job", "--", "true"]);
-    lock().warns(&["rules out a downgrade to release 0.1.2", "format 6"]);
-    assert_no_warning(lock());
+    assert_no_warning(rondel(["lock", "--dir", dev.dir().to_str().unwrap(), "job", "--", "true"]));
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
 }
 
@@ -179,7 +177,7 @@ fn a_cluster_of_1249768_opens_with_the_data_of_every_service() {
 
     dev.settle();
     assert_contents(&dev, "node4", &expected, Vec::dedup);
-    convert_to_runs(&mut dev);
+    restart_once_converted(&mut dev);
     assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
     assert_login(&dev, &expected.login.unwrap(), &fs::read_to_string(dev.scratch("ca.pem")).unwrap());
@@ -194,7 +192,7 @@ fn a_cluster_of_e978518_opens_with_its_locks_and_the_backlog_of_its_feed() {
 
     dev.settle();
     assert_contents(&dev, "node4", &expected, Vec::dedup);
-    convert_to_runs(&mut dev);
+    restart_once_converted(&mut dev);
     assert_contents(&dev, "node1", &expected, Vec::dedup);
     assert_has_quota(&dev);
     assert_feed_backlog(&dev, &expected.feed.unwrap());
@@ -310,25 +308,18 @@ fn assert_rewinds(dev: &Dev, backup: &str) {
     run(dev, &["backup", "apply", plan]);
 }
 
+/// Waits until three nodes have converted their data files, unasked, and restarts the cluster on the new files.
 #[track_caller]
-fn compress(dev: &mut Dev) {
-    convert(dev, "store.compression=on", "all data files are compressed");
-}
+fn restart_once_converted(dev: &mut Dev) {
+    let is_converted = |name: &str| dev.log(name).contains("all data files have sorted runs");
+    eventually("converted data files", || {
+        ["node1", "node2", "node3"].into_iter().all(is_converted).then_some(())
+    });
 
-#[track_caller]
-fn convert_to_runs(dev: &mut Dev) {
-    convert(dev, "store.runs=on", "all data files have sorted runs");
-}
-
-/// Restarts the cluster with a setting, and waits until three nodes have logged that they have converted their data files.
-#[track_caller]
-fn convert(dev: &mut Dev, setting: &str, message: &str) {
-    let converted = |dev: &Dev| ["node1", "node2", "node3"].map(|name| dev.log(name).contains(message));
     dev.interrupt();
-    assert_eq!(converted(dev), [false; 3]);
-    dev.start_again_with(setting);
-    eventually("converted data files", || (converted(dev) == [true; 3]).then_some(()));
+    dev.start_again_with("store.runs=off");
     dev.settle();
+    assert!(dev.log("node1").contains("store.runs has no effect"));
 }
 
 /// Checks all but the login through one node.

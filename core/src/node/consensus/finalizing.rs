@@ -3,17 +3,36 @@
 //! A cluster is finalized once its state has [`FORMAT_OF_FINALIZE`]. Until then no node writes or sends a format that
 //! the previous release can't read.
 //!
+//! An older state is raised to the previous release's newest format without an operator, since no peer is older than that
+//! release. The protocols of still earlier releases end with that step.
+//!
 //! A new cluster is finalized by the entry that forms it, unless an initial member runs an earlier release. The founder
 //! puts a marker into the first state, and the entry that admits such a member removes it. Earlier releases ignore the
 //! marker, but the first of their nodes is always admitted by a node of this release.
 
 use crate::{
-    consensus::{AnyDelta, Change, DecidedState, Delta, FORMAT_OF_FINALIZE, KeyRouting, PropertySet},
+    consensus::{
+        AnyDelta, Change, DecidedState, Delta, FORMAT_OF_DELIVERY, FORMAT_OF_FINALIZE, KeyRouting,
+        PropertySet,
+    },
     membership::forming::Candidate,
-    node::{ChangeError, Cluster, Operator},
+    node::{ChangeError, Cluster, Node, Operator},
 };
+use std::{sync::Arc, time::Duration};
 
 const MARKER: &str = "rondel-founding/finalize";
+const RAISE_PAUSE: Duration = Duration::from_secs(10);
+
+impl Node {
+    /// Raises the state to the newest format of the previous release, once every member has reported that it reads it.
+    pub(in crate::node) async fn leave_earlier_formats(self: Arc<Self>) {
+        while let Err(error) = self.raise_format(FORMAT_OF_DELIVERY).await {
+            // A member that is down has a finding of its own.
+            tracing::debug!(%error, "cannot raise the format of the cluster state yet");
+            self.shared.env.sleep(RAISE_PAUSE).await;
+        }
+    }
+}
 
 impl Cluster {
     /// Whether this node knows that the cluster is [finalized](Operator::finalize), so that it may use the formats of

@@ -499,6 +499,7 @@ impl Builder {
             member_history: Mutex::default(),
             is_recording_return: AtomicBool::new(false),
             rebalances,
+            leaves_earlier_formats: founds_finalized,
             was_ready: tokio::sync::Mutex::default(),
             contexts,
         });

@@ -6,6 +6,7 @@
 
 use crate::{
     anti_entropy::exchange,
+    consensus::FORMAT_OF_DELIVERY,
     env::{TaskHandle, WorkerPanicError},
     gc::{self, tombstones},
     handoff::{hinted, memory, ownership, refill, stateful},
@@ -64,6 +65,12 @@ impl Node {
         self.start_worker(names::EXPIRY_COUNT, |node| expired::run(node.shared.clone()));
         self.start_worker(names::TIMERS, |node| timers::run(node.shared.clone()));
         self.start_worker(names::SCHEMA_MIGRATION, Self::run_renewing);
+
+        let is_earlier =
+            self.shared.topology().is_some_and(|topology| topology.format() < FORMAT_OF_DELIVERY);
+        if is_earlier && self.leaves_earlier_formats {
+            self.start_worker(names::SCHEMA_MIGRATION, Self::leave_earlier_formats);
+        }
 
         if self.shared.master.register_services().next().is_some() {
             self.start_worker(names::SCHEMA_MIGRATION, Self::run_value_migration);

@@ -147,6 +147,9 @@ pub(super) async fn accept(shared: Arc<Shared>, incoming: Incoming) {
             %error,
             "a non-member tried to connect: check which node it is, and which cluster it belongs to"
         ),
+        Ok(Err(error @ AcceptError::Refused(Refusal::OldRelease))) if shared.may_warn() => {
+            tracing::warn!(class, %addr, %error, "refused a peer");
+        }
         Ok(Err(error)) => tracing::debug!(class, %addr, %error, "a connection was refused"),
         Err(_) => tracing::debug!(class, %addr, "a connection did not greet in time"),
     }

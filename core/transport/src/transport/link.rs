@@ -385,6 +385,9 @@ pub(super) async fn run(
         Err(error) => {
             distrust = error.is_distrust();
             is_other_lineage = matches!(error, DialError::Refused(Refusal::OtherLineage { .. }));
+            if matches!(error, DialError::Refused(Refusal::OldRelease)) && shared.may_warn() {
+                tracing::warn!(class = shared.config.class, addr = %target.addr, %error, "refused a peer");
+            }
             error.to_string()
         }
     };

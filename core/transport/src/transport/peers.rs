@@ -108,6 +108,12 @@ pub(super) enum Refusal {
         /// The node that answered.
         found: NodeId,
     },
+    /// The peer's release is too old to work beside this one.
+    #[error(
+        "the peer runs Rondel 0.1.4 or earlier, and this release works only beside 0.1.5 or later: \
+         upgrade every node to 0.1.5 first, and then to this release"
+    )]
+    OldRelease,
     /// The peer follows another lineage.
     #[error("the peer follows lineage {theirs}, this node {ours}")]
     OtherLineage {
@@ -116,6 +122,12 @@ pub(super) enum Refusal {
         /// The peer's lineage.
         theirs: Lineage,
     },
+}
+
+/// Refuses a peer that can't read the formats of release 0.1.5. A transport without a cluster state reports no format.
+pub(super) fn check_release(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
+    const FORMAT_MIN: u32 = 11;
+    if ours.format >= FORMAT_MIN && theirs.format < FORMAT_MIN { Err(Refusal::OldRelease) } else { Ok(()) }
 }
 
 /// Whether two nodes' lineages are compatible. A node without a lineage is compatible with any.

@@ -7,7 +7,7 @@ use super::{
     close,
     link::{Class, Link, Target},
     lock, mtu_probe,
-    peers::{Peers, Refusal, not_a_member, same_lineage},
+    peers::{Peers, Refusal, check_release, not_a_member, same_lineage},
     quic,
     relay::RelayLimits,
     sweep::Sweep,
@@ -227,6 +227,7 @@ impl Shared {
         certificate: &Fingerprint,
     ) -> Result<Standing, Refusal> {
         self.judge_self(theirs)?;
+        check_release(ours, theirs)?;
         match self.peers.owner_of(certificate) {
             Some(owner) if owner != theirs.node => Err(Refusal::Imposter { claimed: theirs.node }),
             Some(_) if same_lineage(ours, theirs) => Ok(Standing::Member),
@@ -239,6 +240,7 @@ impl Shared {
     /// certificate.
     pub(super) fn judge_server(&self, ours: &Hello, theirs: &Hello, target: Target) -> Result<(), Refusal> {
         self.judge_self(theirs)?;
+        check_release(ours, theirs)?;
         let Some(expected) = target.node else { return Ok(()) };
         if theirs.node != expected {
             return Err(Refusal::OtherNode { expected, found: theirs.node });

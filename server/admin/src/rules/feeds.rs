@@ -64,10 +64,7 @@ fn finding(name: &str, problem: &FeedProblem) -> Option<Finding> {
             (Note, "feed-unlogged"),
             format!("the feed {name} has no call log"),
             "A node that pauses during a delivery can overwrite a newer one, and leave the receiver's copy stale.",
-            format!(
-                "once all members are upgraded and up, run `rondel feed update {name} --retention {retention_s}s`, \
-                 which rules out a downgrade"
-            ),
+            format!("once all members are up, run `rondel feed update {name} --retention {retention_s}s`"),
         ),
         FeedProblem::Unknown => return None,
     })

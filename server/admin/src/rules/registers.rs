@@ -101,7 +101,7 @@ fn earlier_protocol(status: &Status) -> Option<Finding> {
             (Note, "transactions-not-upgraded"),
             "transactions still use the protocol of release 0.1.4".to_owned(),
             "They take more round trips, and abort each other on shared keys.",
-            "run `rondel cluster upgrade-transactions`, which rules out a downgrade",
+            "the cluster switches by itself while all members are up; `rondel cluster upgrade-transactions` says what prevents it",
         )
     })
 }

@@ -76,8 +76,7 @@ fn replication_outdated() -> Finding {
         (Note, "s3-replication-outdated"),
         "S3 buckets still replicate and notify as the previous release did",
         "COMPLETED may be reported for versions that were never sent, and a late delete marker can hide a newer object.",
-        "once all members are upgraded, run `rondel s3 resync BUCKET` for each replicated bucket, or put a notification \
-         configuration that differs; either rules out a downgrade",
+        "start all members, which ends this; then run `rondel s3 resync BUCKET` for each replicated bucket",
     )
 }
 

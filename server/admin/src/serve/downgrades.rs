@@ -8,6 +8,7 @@ use axum::{
     middleware::Next,
     response::Response,
 };
+use rondel_core::consensus::FORMAT_OF_DELIVERY;
 use std::sync::Arc;
 
 /// Serves a request. A failed request gets the warning too, because the format is raised before the change that needs it.
@@ -24,6 +25,8 @@ pub(super) async fn warn(State(node): State<Arc<NodeAdmin>>, request: Request, n
 }
 
 fn warning(before: u32, after: u32) -> Option<String> {
+    // No release before 0.1.5 can join in any case.
+    let before = before.max(FORMAT_OF_DELIVERY);
     let version =
         releases::newest_unable_to_read(after).filter(|release| release.state_format_max >= before)?.version;
     Some(format!(
@@ -36,21 +39,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_warning_names_the_newest_release_that_the_change_excludes() {
-        for (before, after, version) in [
-            (1, 2, "0.1.0"),
-            (2, 5, "0.1.1"),
-            (1, 6, "0.1.2"),
-            (5, 7, "0.1.2"),
-            (5, 8, "0.1.3"),
-            (11, 12, "0.1.5"),
-        ] {
-            assert!(warning(before, after).unwrap().contains(version), "{before} to {after}");
-        }
-    }
-
-    #[test]
-    fn a_change_that_excludes_no_further_release_gives_no_warning() {
-        assert_eq!([warning(1, 1), warning(3, 5), warning(6, 7)], [None, None, None]);
+    fn only_finalizing_gives_a_warning() {
+        assert!(warning(11, 12).unwrap().contains("0.1.5") && warning(3, 12).is_some());
+        assert_eq!([warning(1, 6), warning(8, 11), warning(12, 12)], [None, None, None]);
     }
 }

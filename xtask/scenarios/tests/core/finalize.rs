@@ -2,6 +2,7 @@
 
 use crate::core::counter::Count;
 use rondel_core::{
+    consensus::FORMAT_OF_DELIVERY,
     node::{Builder, ChangeError},
     testing::{Shape, Sim, TestCluster},
     vnode::Storage,
@@ -55,6 +56,20 @@ fn a_cluster_with_an_initial_member_of_the_previous_release_forms_unfinalized() 
             assert_finalized(cluster, false).await;
         });
     }
+}
+
+#[test]
+fn an_earlier_format_ends_by_itself_and_leaves_a_downgrade_possible() {
+    run(3, &[0, 1, 2], async |cluster| {
+        assert!(!cluster.node(1).await.has_format(FORMAT_OF_DELIVERY));
+
+        cluster.upgrade(0, current).await.unwrap();
+        cluster.control().sleep(GOSSIPED * 4).await;
+        assert!(cluster.node(1).await.has_format(FORMAT_OF_DELIVERY));
+
+        cluster.upgrade(0, previous).await.unwrap();
+        assert_finalized(cluster, false).await;
+    });
 }
 
 #[test]

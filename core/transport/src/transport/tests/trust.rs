@@ -76,6 +76,22 @@ async fn removing_a_peer_answers_what_it_has_not() {
 }
 
 #[tokio::test]
+async fn a_peer_before_release_0_1_5_is_refused_in_both_directions_with_the_way_up() {
+    for (format, is_accepted) in [(10, false), (11, true)] {
+        let (new, old) = pair();
+        new.transport.set_hello(Hello { format: 12, ..hello() });
+        old.transport.set_hello(Hello { format, ..hello() });
+
+        let dialled = new.ask(old.at.node, head(ECHO), "").await;
+        let accepted = old.ask(new.at.node, head(ECHO), "").await;
+        assert_eq!([dialled.is_ok(), accepted.is_ok()], [is_accepted; 2]);
+        if let Err(failure) = dialled {
+            assert!(failure.to_string().contains("upgrade every node to 0.1.5 first"), "{failure}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_node_of_another_lineage_is_a_stranger() {
     let (one, two) = pair();
     one.ask(two.at.node, head(ECHO), "").await.unwrap();
