@@ -52,6 +52,9 @@ pub(crate) use lifecycle::background::Role;
 pub use lifecycle::start::{Builder, StartError};
 pub use links::{LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};
 pub use membership::{
+    commands::{
+        CommandError, CommandExecutor, MemberNames, PlanReport, StageOutcome, StagedChange, VotersDown,
+    },
     discovery::PeerDirectory,
     events::{MemberEvent, MemberEvents},
     hosts::{Host, HostPort, ParseHostError},

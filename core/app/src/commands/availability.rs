@@ -1,9 +1,12 @@
 //! The commands for safe restarts and automatic replacement.
 
-use super::execute::find;
 use crate::Result;
 use clap::{Subcommand, ValueEnum};
-use rondel_core::{Cluster, node::UnsafeStopError, proto::id::NodeId};
+use rondel_core::{
+    Cluster,
+    node::{MemberNames, UnsafeStopError},
+    proto::id::NodeId,
+};
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -41,9 +44,8 @@ impl AvailabilityCommand {
     pub(super) async fn run(self, cluster: &Cluster) -> Result<String> {
         match self {
             Self::MayStop { node, wait } => {
-                let node = node.map_or(Ok(cluster.node()), |name| {
-                    find(&cluster.members().borrow().members, &name, "member")
-                })?;
+                let node =
+                    node.map_or(Ok(cluster.node()), |name| MemberNames::of_members(cluster).node(&name))?;
                 return may_stop(cluster, node, wait).await;
             }
             Self::AutoReplace { after: None, off: false } => {}

@@ -16,14 +16,15 @@ pub(crate) use execute::execute;
 
 use crate::program::Program;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, value_parser};
-use rondel_core::consensus::{ChangeId, RingChange};
+use rondel_core::{
+    consensus::{ChangeId, RingChange},
+    node::CommandExecutor,
+};
 
 /// The first word of all commands that are not shortcuts.
 pub(crate) const GROUP: &str = "cluster";
 /// Commands of one word. With more words after them, they are the program's own arguments.
 const SHORTCUTS: [&str; 4] = ["token", "status", "commit", "leave"];
-/// The same bound as in `rondel cluster capacity`.
-const CAPACITY_MAX: i64 = 1_000_000;
 
 /// Send a command to the node that runs on --data
 #[derive(Parser, Debug, PartialEq, Eq)]
@@ -86,7 +87,7 @@ pub(crate) enum ClusterCommand {
         /// The member's name or id
         node: String,
         /// Relative to the others: 200 is twice the default
-        #[arg(value_parser = value_parser!(u32).range(1..=CAPACITY_MAX))]
+        #[arg(value_parser = value_parser!(u32).range(1..=i64::from(CommandExecutor::CAPACITY_MAX)))]
         capacity: u32,
     },
     /// Stage a change of a member's zone

@@ -1,8 +1,10 @@
 //! Text output about registers: their availability, their loss, and the voters that wait for confirmation.
 
-use super::report::{Names, voters_down};
 use crate::program::Program;
-use rondel_core::Cluster;
+use rondel_core::{
+    Cluster,
+    node::{CommandExecutor, MemberNames},
+};
 use std::fmt::Write as _;
 
 /// A line for each problem of the registers that this node knows of.
@@ -21,7 +23,7 @@ pub(super) fn alerts(cluster: &Cluster, program: &Program) -> String {
             text,
             "the registers of partitions {} have no majority: start {}",
             ranges(&status.unavailable),
-            Names::of(cluster).list(&status.missing)
+            MemberNames::of_members(cluster).sorted(&status.missing).join(", ")
         );
     }
     let rebuilding: Vec<u16> = status.rebuilding.into_iter().filter(|it| !status.lost.contains(it)).collect();
@@ -33,7 +35,7 @@ pub(super) fn alerts(cluster: &Cluster, program: &Program) -> String {
 
 /// Returns advice if restarted voters may block consensus, which needs registers and a voter that is down.
 pub(super) fn unconfirmed_voters(cluster: &Cluster, program: &Program) -> Option<String> {
-    let down = voters_down(cluster);
+    let down = CommandExecutor::new(cluster).voters_down().names;
     let may_help = cluster.uses_registers()
         && !cluster.operator().is_rolled_back()
         && cluster.operator().fork().is_none();

@@ -8,41 +8,12 @@ use crate::{
 };
 use rondel_core::{
     Cluster,
-    consensus::Wish,
     env::{WorkerHealth, WorkerStatus},
-    node::{ForkResolution, MemberState, PlanView, Recovered, VnodeStatus},
+    node::{CommandExecutor, ForkResolution, MemberNames, PlanView, Recovered, StagedChange, VnodeStatus},
     proto::id::NodeId,
     vnode::Storage,
 };
 use std::{collections::BTreeMap, fmt::Write as _};
-
-/// The members' names by their ids.
-pub(super) struct Names(BTreeMap<NodeId, String>);
-
-impl Names {
-    pub(super) fn of(cluster: &Cluster) -> Self {
-        Self(
-            cluster
-                .members()
-                .borrow()
-                .members
-                .iter()
-                .map(|member| (member.node, member.name.clone()))
-                .collect(),
-        )
-    }
-
-    /// The names of `nodes`, sorted and separated by commas.
-    pub(super) fn list(&self, nodes: &[NodeId]) -> String {
-        let mut names: Vec<String> = nodes.iter().map(|node| self.get(*node)).collect();
-        names.sort();
-        names.join(", ")
-    }
-
-    fn get(&self, node: NodeId) -> String {
-        self.0.get(&node).cloned().unwrap_or_else(|| node.to_string())
-    }
-}
 
 /// This node's state, and a line for each member.
 pub(super) fn status(cluster: &Cluster, program: &Program) -> String {
@@ -154,11 +125,8 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
         ]
     });
     let head = ["NAME", "STATUS", "STATE", "ZONE", "CAPACITY", "VOTER", "SLOTS", "ARRIVING", "LEAVING"];
-    let (mut text, names) = (table(head, rows.collect()), Names::of(cluster));
-    for staged in cluster.operator().staged().await {
-        let _ = writeln!(text, "staged: {}", wish(&names, &staged));
-    }
-    for staged in cluster.operator().staged_ring_changes().await {
+    let mut text = table(head, rows.collect());
+    for staged in CommandExecutor::new(cluster).staged().await {
         let _ = writeln!(text, "staged: {staged}");
     }
     if let Some(bound) = cluster.operator().fallback_bound() {
@@ -167,7 +135,7 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
             let _ = writeln!(
                 text,
                 "draining, and still queried by all partitions: {}",
-                names.list(&bound.draining)
+                MemberNames::of_members(cluster).sorted(&bound.draining).join(", ")
             );
         }
     }
@@ -183,9 +151,8 @@ pub(super) async fn members(cluster: &Cluster, program: &Program) -> String {
 }
 
 /// Describes the changes and data movement of a plan.
-pub(super) fn plan(cluster: &Cluster, plan: &PlanView) -> String {
-    let names = Names(plan.members.iter().map(|member| (member.node, member.name.clone())).collect());
-    let mut text: String = plan.wishes.iter().map(|staged| wish(&names, staged) + "\n").collect();
+pub(super) fn plan(cluster: &Cluster, plan: &PlanView, changes: &[StagedChange]) -> String {
+    let mut text: String = changes.iter().map(|change| change.to_string() + "\n").collect();
     let rows = plan.members.iter().map(|member| {
         [
             member.name.clone(),
@@ -205,9 +172,13 @@ pub(super) fn plan(cluster: &Cluster, plan: &PlanView) -> String {
             writeln!(text, "warning: {} partitions will have two replicas in one zone", plan.sharing_zones);
     }
 
-    let is_forced =
-        |wish: &Wish| matches!(wish, Wish::Leave { forced: true, .. } | Wish::Replace { forced: true, .. });
-    if plan.wishes.iter().any(is_forced) {
+    let is_forced = |change: &StagedChange| {
+        matches!(
+            change,
+            StagedChange::Leave { forced: true, .. } | StagedChange::Replace { forced: true, .. }
+        )
+    };
+    if changes.iter().any(is_forced) {
         for VnodeStatus { service, .. } in cluster.operator().vnodes().iter().filter(|it| it.n == 1) {
             let _ = writeln!(
                 text,
@@ -218,26 +189,12 @@ pub(super) fn plan(cluster: &Cluster, plan: &PlanView) -> String {
     text
 }
 
-/// A staged change in one line.
-pub(super) fn wish(names: &Names, wish: &Wish) -> String {
-    let how = |forced: &bool| if *forced { ", by force" } else { "" };
-    match wish {
-        Wish::Leave { node, forced } => format!("{} leaves{}", names.get(*node), how(forced)),
-        Wish::Replace { old, new, forced } => {
-            format!("{} replaces {}{}", names.get(*new), names.get(*old), how(forced))
-        }
-        Wish::SetCapacity { node, capacity } => format!("{} has capacity {capacity}", names.get(*node)),
-        Wish::SetZone { node, zone } => format!("{} moves to zone {zone}", names.get(*node)),
-        Wish::SetReplicas { replicas } => format!("the cluster keeps {replicas} replicas"),
-    }
-}
-
 /// The survivors of a recovery, and the commands that remove the other members.
 pub(super) fn recovered(cluster: &Cluster, program: &Program, recovered: &Recovered) -> String {
-    let names = Names::of(cluster);
-    let survivors: Vec<String> = recovered.survivors.iter().map(|node| names.get(*node)).collect();
+    let names = MemberNames::of_members(cluster);
+    let survivors: Vec<String> = recovered.survivors.iter().map(|node| names.of(*node)).collect();
     let mut text = format!("consensus is restored, with {}\n", survivors.join(", "));
-    for lost in recovered.lost.iter().map(|node| names.get(*node)) {
+    for lost in recovered.lost.iter().map(|node| names.of(*node)) {
         let _ =
             writeln!(text, "{lost} did not answer: remove it with `{program} cluster leave {lost} --force`");
     }
@@ -267,29 +224,16 @@ pub(super) fn fork_resolution(kept: &str, is_dry_run: bool, resolution: &ForkRes
 
 /// Returns advice if too few voters are up for consensus.
 pub(super) fn lost_majority(cluster: &Cluster, program: &Program) -> Option<String> {
-    // The missing voters may run on another branch. A recovery would only add a third.
-    if cluster.operator().fork().is_some() || !cluster.operator().on_other_lineage().is_empty() {
-        return None;
-    }
-    let voters = cluster.members().borrow().voters.clone();
-    let down = voters_down(cluster);
-    (!down.is_empty() && 2 * down.len() >= voters.len()).then(|| {
+    let down = CommandExecutor::new(cluster).voters_down();
+    down.is_majority_lost.then(|| {
         format!(
             "{} of {} voters are down ({}), so the members cannot be changed: start them, or, if they are permanently lost, \
              run `{program} cluster recover --unsafe`",
-            down.len(),
-            voters.len(),
-            down.join(", ")
+            down.names.len(),
+            down.voters,
+            down.names.join(", ")
         )
     })
-}
-
-/// Returns the names of the voters that are down.
-pub(super) fn voters_down(cluster: &Cluster) -> Vec<String> {
-    let voters = cluster.members().borrow().voters.clone();
-    let members = cluster.status().members.into_iter();
-    let down = members.filter(|member| member.state == MemberState::Down && voters.contains(&member.node));
-    down.map(|member| member.name).collect()
 }
 
 /// A line for the condition that blocks all changes, if there is one, and for each problem of the registers.

@@ -1,5 +1,6 @@
 //! Membership changes: the API to stage, plan and commit them, and to follow the resulting ownership handoff.
 
+use super::commands::StageOutcome;
 use crate::{
     cause::Cause,
     consensus::{
@@ -181,14 +182,19 @@ impl Operator<'_> {
     /// # Errors
     /// [`ChangeError`]; `Refused` also if the change would have no effect.
     pub async fn stage(self, wish: Wish) -> Result<(), ChangeError> {
+        self.stage_wish(wish).await.map(drop)
+    }
+
+    pub(super) async fn stage_wish(self, wish: Wish) -> Result<StageOutcome, ChangeError> {
         let id = ChangeId(self.0.shared.env.random_u128());
         let state = self.0.consensus.driver.state().await;
         let judged = state.judge(&wish).map_err(|why| ChangeError::Refused(why.to_string()))?;
-        let change = match judged {
-            WishVerdict::Stage => Change::Stage(Stage { id, wish }),
-            WishVerdict::Unstage(earlier) => Change::Unstage(Some(earlier)),
+        let (change, outcome) = match judged {
+            WishVerdict::Stage => (Change::Stage(Stage { id, wish }), StageOutcome::Staged),
+            WishVerdict::Unstage(earlier) => (Change::Unstage(Some(earlier)), StageOutcome::Withdrawn),
         };
-        self.0.propose(id, vec![change.into()]).await
+        self.0.propose(id, vec![change.into()]).await?;
+        Ok(outcome)
     }
 
     /// Discards all staged changes.

@@ -2,6 +2,7 @@
 
 pub(super) mod addresses;
 mod advertised;
+pub(super) mod commands;
 pub(super) mod discovery;
 pub(super) mod draining;
 pub(super) mod events;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The greatest capacity that a member may have.
-pub const CAPACITY_MAX: u32 = 1_000_000;
+pub const CAPACITY_MAX: u32 = rondel_core::node::CommandExecutor::CAPACITY_MAX;
 
 /// A membership change to stage: `POST /v1/cluster/stage`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,9 @@
 
 use super::{
     authorization::{Authorizer, Caller, Resources},
-    capabilities, certificate_status, page,
+    capabilities, certificate_status,
+    methods::{Methods, get},
+    page,
 };
 use crate::api::{
     capabilities::{Capability, CapabilityState},
@@ -18,7 +20,6 @@ use axum::{
     http::{HeaderMap, StatusCode, Uri, header},
     middleware::map_response,
     response::{IntoResponse, Response},
-    routing::get,
     serve::{IncomingStream, Listener},
 };
 use rondel_access::Permission::View;
@@ -103,7 +104,7 @@ pub(crate) fn router<S: AdminService>(authorizer: &Authorizer, service: Arc<S>) 
         .route_for_everybody("/console/{name}", get(page::module))
         .route_for_everybody("/health", get(health::<S>))
         .route_for_everybody("/live", get(live))
-        .route(View, "/v1/status", get(status::<S>).layer(Extension(authorizer.clone())))
+        .route(View, "/v1/status", Methods(get(status::<S>).0.layer(Extension(authorizer.clone()))))
         .merge(Resources::new(authorizer).route(View, "/metrics", get(metrics::<S>)))
         .with_state(service)
         .fallback(unknown)

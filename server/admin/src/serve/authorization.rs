@@ -1,5 +1,6 @@
 //! Authorization on the admin listener. A route can be added only by naming its permission, or by declaring it public.
 
+use super::methods::Methods;
 use super::{
     admission::{DataAdmission, request_kind},
     audit,
@@ -12,7 +13,6 @@ use axum::{
     http::{HeaderValue, Method, StatusCode, header},
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
-    routing::MethodRouter,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -351,19 +351,19 @@ impl<S: Clone + Send + Sync + 'static> Resources<S> {
     }
 
     /// Adds a route that needs a permission.
-    pub(crate) fn route(self, needs: Permission, path: &str, methods: MethodRouter<S>) -> Self {
+    pub(crate) fn route(self, needs: Permission, path: &str, methods: Methods<S>) -> Self {
         self.route_checked(Some(needs), false, path, methods)
     }
 
     /// Adds a route that shows all users the state of the cluster. Its handler must filter what each may see.
-    pub(crate) fn route_for_users(self, path: &str, methods: MethodRouter<S>) -> Self {
+    pub(crate) fn route_for_users(self, path: &str, methods: Methods<S>) -> Self {
         let methods =
-            methods.route_layer(from_fn_with_state(self.authorizer.clone(), super::admission::limit_rate));
-        self.route_checked(None, false, path, methods)
+            methods.0.route_layer(from_fn_with_state(self.authorizer.clone(), super::admission::limit_rate));
+        self.route_checked(None, false, path, Methods(methods))
     }
 
     /// Adds a route that acts on users' data. Its handler must [authorize](super::admission) the request.
-    pub(crate) fn route_for_data(self, path: &str, methods: MethodRouter<S>) -> Self {
+    pub(crate) fn route_for_data(self, path: &str, methods: Methods<S>) -> Self {
         self.route_checked(None, true, path, methods)
     }
 
@@ -372,16 +372,16 @@ impl<S: Clone + Send + Sync + 'static> Resources<S> {
         permission: Option<Permission>,
         is_data: bool,
         path: &str,
-        methods: MethodRouter<S>,
+        methods: Methods<S>,
     ) -> Self {
         let needs = Needs { permission, tells_of_start: self.tells_of_start, is_data };
-        let methods = methods.route_layer(from_fn_with_state((self.authorizer.clone(), needs), check));
+        let methods = methods.0.route_layer(from_fn_with_state((self.authorizer.clone(), needs), check));
         Self { router: self.router.route(path, methods), ..self }
     }
 
     /// Adds a public route.
-    pub(crate) fn route_for_everybody(self, path: &str, methods: MethodRouter<S>) -> Self {
-        Self { router: self.router.route(path, methods), ..self }
+    pub(crate) fn route_for_everybody(self, path: &str, methods: Methods<S>) -> Self {
+        Self { router: self.router.route(path, methods.0), ..self }
     }
 
     pub(crate) fn merge(self, other: Self) -> Self {
@@ -400,9 +400,12 @@ mod tests {
     use crate::{
         client::AdminClient,
         rt,
-        serve::{admin, listener::AdminListener},
+        serve::{
+            admin,
+            listener::AdminListener,
+            methods::{get, post},
+        },
     };
-    use axum::routing::{get, post};
     use metrics::NoopRecorder;
     use rondel_core::node::{Cluster, NodeConfig};
     use rondel_kv::{KvVnode, VnodeConfig};

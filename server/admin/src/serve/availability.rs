@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, Names, running},
+    methods::{get, post},
     node::NodeAdmin,
 };
 use crate::api::availability::{
@@ -12,7 +13,6 @@ use axum::{
     Json,
     extract::{Query, State, rejection::JsonRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::Permission::{Administer, Operate, View};
 use rondel_core::{

@@ -4,6 +4,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    methods::{Methods, get, post},
     node::NodeAdmin,
 };
 use crate::api::backup::{
@@ -16,7 +17,6 @@ use axum::{
     extract::{Query, State, rejection::JsonRejection},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::{MethodRouter, get, post},
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
@@ -62,11 +62,11 @@ pub(crate) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
 /// Returns the routes without authorization, and without those that write to S3 buckets. It is for simulations.
 #[doc(hidden)]
 pub fn unguarded_backup_router(backups: Backups) -> Router {
-    let router = routes().fold(Router::new(), |router, (path, methods)| router.route(path, methods));
+    let router = routes().fold(Router::new(), |router, (path, methods)| router.route(path, methods.0));
     router.with_state(BackupSource(Arc::new(move || Ok(backups.clone()))))
 }
 
-fn routes() -> impl Iterator<Item = (&'static str, MethodRouter<BackupSource>)> {
+fn routes() -> impl Iterator<Item = (&'static str, Methods<BackupSource>)> {
     let own = [
         ("/v1/backup/settings", get(settings).post(adopt)),
         ("/v1/backup/belated", get(belated)),

@@ -4,6 +4,7 @@ use super::{
     authorization::{Authorizer, Resources},
     backup::{BackupSource, REQUEST_BYTES_MAX, backups, unavailable},
     cluster::{Answer, ErrorResponse, running},
+    methods::{Methods, get, post},
     node::NodeAdmin,
 };
 use crate::api::backup::{S3BucketsQuery, S3KeysQuery, S3RestoreQuery, S3VersionsQuery, SkipQuery};
@@ -13,7 +14,6 @@ use axum::{
     extract::{Query, State},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::{MethodRouter, get, post},
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
@@ -55,7 +55,7 @@ pub(super) fn router(authorizer: &Authorizer, node: Arc<NodeAdmin>) -> Router {
         .with_state(node)
 }
 
-pub(super) fn reading_routes() -> [(&'static str, MethodRouter<BackupSource>); 3] {
+pub(super) fn reading_routes() -> [(&'static str, Methods<BackupSource>); 3] {
     [
         ("/v1/backup/s3/buckets", get(buckets)),
         ("/v1/backup/s3/keys", get(keys)),

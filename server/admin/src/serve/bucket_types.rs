@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse},
+    methods::{get, post},
     node::NodeAdmin,
 };
 use crate::api::bucket_types::{BucketType, BucketTypes, TypeChange, TypeName};
@@ -10,7 +11,6 @@ use axum::{
     Extension, Json, Router,
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::{
     DYNAMODB_TYPE, On,

@@ -2,13 +2,14 @@
 
 use super::{
     authorization::{Authorizer, Resources},
+    methods::{get, post},
     node::NodeAdmin,
     registers, warnings,
 };
 use crate::{
     api::cluster::{
-        CAPACITY_MAX, Commit, Finalized, Forget, Limit, Member, Members, Plan, PlannedMember, Recovered,
-        Ring, Slot, Token, Transfer, Transfers, Waiting, Wish,
+        Commit, Finalized, Forget, Limit, Member, Members, Plan, PlannedMember, Recovered, Ring, Slot, Token,
+        Transfer, Transfers, Waiting, Wish,
     },
     api::vitals::History,
 };
@@ -18,18 +19,22 @@ use axum::{
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::{get, post},
 };
 use rondel_access::Permission::{Administer, Operate, View};
 use rondel_core::{
     cause::Cause,
-    consensus::{self, ChangeId, MemberStatus, RingChange},
-    node::{ChangeError, Cluster, PlanObstacle, PlanView, SlotView},
+    consensus::{ChangeId, MemberStatus, RingChange},
+    node::{
+        ChangeError, Cluster, CommandError, CommandExecutor, PlanObstacle, PlanReport, SlotView,
+        StageOutcome, StagedChange,
+    },
     ring::Phase,
 };
 use rondel_proto::id::NodeId;
 use serde_json::json;
 use std::sync::Arc;
+
+pub(super) use rondel_core::node::MemberNames as Names;
 
 /// The advice for a cluster without a majority of its voters.
 const WITHOUT_A_MAJORITY: &str = "start the nodes that are down, and try again; if a majority of the voters is \
@@ -104,6 +109,35 @@ impl From<ChangeError> for ErrorResponse {
     }
 }
 
+impl From<CommandError> for ErrorResponse {
+    fn from(error: CommandError) -> Self {
+        let (status, advice) = match error {
+            CommandError::Change(error) => return error.into(),
+            CommandError::UnknownMember { .. } => {
+                (StatusCode::NOT_FOUND, "`rondel cluster members` lists them")
+            }
+            CommandError::NotRemoved(_) => (
+                StatusCode::NOT_FOUND,
+                "`rondel cluster members` lists the removed nodes that may still hand off data",
+            ),
+            CommandError::Capacity(_) => {
+                (StatusCode::BAD_REQUEST, "`rondel cluster leave` decommissions a node")
+            }
+            CommandError::LosesRegisters { .. } => (
+                StatusCode::CONFLICT,
+                "`rondel cluster plan` shows what would be lost; `rondel cluster clear` discards the plan",
+            ),
+            // After a 503 the client would repeat the commit, and report that as the error.
+            CommandError::LossPending(_) => (
+                StatusCode::CONFLICT,
+                "check the members with `rondel cluster members`, and finish with `rondel cluster accept-loss`",
+            ),
+            _ => (StatusCode::CONFLICT, "`rondel cluster members` shows the current state"),
+        };
+        Self { status, message: error.to_string(), advice }
+    }
+}
+
 impl From<JsonRejection> for ErrorResponse {
     fn from(rejection: JsonRejection) -> Self {
         Self {
@@ -125,7 +159,7 @@ pub(super) fn running(node: &NodeAdmin) -> Result<&Cluster, ErrorResponse> {
 async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
     let cluster = running(&node)?;
     let now = cluster.members().borrow().clone();
-    let names = Names(now.members.clone());
+    let names = Names::of_members(cluster);
     let transfers = cluster.operator().transfers().await;
     let count =
         |of: &std::collections::BTreeMap<NodeId, usize>, node| of.get(&node).copied().unwrap_or(0) as u64;
@@ -145,9 +179,7 @@ async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
         })
         .collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut staged: Vec<Wish> =
-        cluster.operator().staged().await.iter().map(|wish| names.told(wish)).collect();
-    staged.extend(ring_wishes(cluster).await);
+    let staged = wishes(CommandExecutor::new(cluster).staged().await);
     let bound = cluster.operator().fallback_bound();
     let (fallbacks, draining) =
         bound.map_or((None, Vec::new()), |it| (Some(it.count), names.sorted(&it.draining)));
@@ -156,48 +188,14 @@ async fn members(State(node): State<Arc<NodeAdmin>>) -> Answer<Members> {
     Ok(Json(Members { epoch: now.epoch.0, members, staged, removed, trouble, fallbacks, draining }))
 }
 
-/// Returns the staged changes of the ring as a whole.
-async fn ring_wishes(cluster: &Cluster) -> impl Iterator<Item = Wish> + use<> {
-    cluster.operator().staged_ring_changes().await.into_iter().filter_map(|change| match change {
-        RingChange::Partitions(partitions) => Some(Wish::Partitions { partitions }),
-        RingChange::Fallbacks(fallbacks) => Some(Wish::Fallbacks { fallbacks }),
-        _ => None,
-    })
-}
-
-/// A change to stage, in the terms of core.
-enum Staging {
-    Members(consensus::Wish),
-    Ring(RingChange),
-}
-
 async fn stage(
     State(node): State<Arc<NodeAdmin>>,
     wish: Result<Json<Wish>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(wish)) = (running(&node)?, wish?);
-    let names = Names::of_members(cluster);
-    let wish = match names.meant(wish)? {
-        Staging::Members(wish) => wish,
-        Staging::Ring(change) => {
-            explained(&node, cluster, cluster.operator().stage_ring_change(change).await).await?;
-            return Ok(Json(
-                json!({ "withdrawn": !cluster.operator().staged_ring_changes().await.contains(&change) }),
-            ));
-        }
-    };
-    let member = |node: &NodeId| names.0.iter().find(|member| member.node == *node);
-    // A request for the present value succeeds only if it withdraws a staged change of that value.
-    let withdrawn = match &wish {
-        consensus::Wish::SetCapacity { node, capacity } => {
-            member(node).is_some_and(|member| member.capacity == *capacity)
-        }
-        consensus::Wish::SetZone { node, zone } => member(node).is_some_and(|member| member.zone == *zone),
-        consensus::Wish::SetReplicas { replicas } => cluster.status().replicas == *replicas,
-        consensus::Wish::Leave { .. } | consensus::Wish::Replace { .. } => false,
-    };
-    explained(&node, cluster, cluster.operator().stage(wish).await).await?;
-    Ok(Json(json!({ "withdrawn": withdrawn })))
+    let outcome = CommandExecutor::new(cluster).stage(change_of(wish)).await;
+    let outcome = explained(&node, cluster, outcome).await?;
+    Ok(Json(json!({ "withdrawn": outcome == StageOutcome::Withdrawn })))
 }
 
 async fn clear(State(node): State<Arc<NodeAdmin>>) -> Answer<serde_json::Value> {
@@ -208,19 +206,9 @@ async fn clear(State(node): State<Arc<NodeAdmin>>) -> Answer<serde_json::Value> 
 
 async fn plan(State(node): State<Arc<NodeAdmin>>) -> Answer<Plan> {
     let cluster = running(&node)?;
-    let plan = refused(&node, cluster, cluster.operator().plan().await).await?;
-    let register_loss = registers::loss(&node, cluster, cluster.operator().planned_register_loss().await);
-    let names = Names::of_members(cluster);
-    let mut plan = Plan { register_loss, ..names.plan(&plan) };
-    for obstacle in cluster.operator().planned_obstacles().await {
-        if let PlanObstacle::NoRoom(name) = &obstacle {
-            plan.lacks_room.get_or_insert_with(|| name.clone());
-        }
-        let list = if obstacle.stalls() { &mut plan.obstacles } else { &mut plan.risks };
-        list.push(obstacle.to_string());
-    }
-    plan.staged.extend(ring_wishes(cluster).await);
-    Ok(Json(plan))
+    let report = refused(&node, cluster, CommandExecutor::new(cluster).plan().await).await?;
+    let register_loss = registers::loss(&node, cluster, report.register_loss.clone());
+    Ok(Json(Plan { register_loss, ..plan_of(report) }))
 }
 
 async fn commit(
@@ -229,14 +217,7 @@ async fn commit(
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(Commit { plan })) = (running(&node)?, commit?);
     let plan = plan.map(plan_id).transpose()?;
-    match cluster.operator().commit(plan).await {
-        Err(ChangeError::Refused(message)) if Cause::of(&message) == Some(Cause::PlanLosesRegisters) => {
-            let advice =
-                "`rondel cluster plan` shows what would be lost; `rondel cluster clear` discards the plan";
-            return Err(ErrorResponse { status: StatusCode::CONFLICT, message, advice });
-        }
-        outcome => refused(&node, cluster, outcome).await?,
-    }
+    refused(&node, cluster, CommandExecutor::new(cluster).commit(plan).await).await?;
     Ok(Json(json!({})))
 }
 
@@ -252,10 +233,12 @@ pub(super) fn plan_id(text: String) -> Result<ChangeId, ErrorResponse> {
 pub(super) async fn refused<T>(
     node: &NodeAdmin,
     cluster: &Cluster,
-    outcome: Result<T, ChangeError>,
+    outcome: Result<T, impl Into<CommandError>>,
 ) -> Result<T, ErrorResponse> {
-    let outcome =
-        outcome.map_err(|error| warnings::majority_lost(cluster).map_or(error, ChangeError::Undecided));
+    let outcome = outcome.map_err(|error| match (error.into(), warnings::majority_lost(cluster)) {
+        (CommandError::Change(_), Some(warning)) => ChangeError::Undecided(warning).into(),
+        (error, _) => error,
+    });
     explained(node, cluster, outcome).await
 }
 
@@ -263,9 +246,12 @@ pub(super) async fn refused<T>(
 pub(super) async fn explained<T>(
     node: &NodeAdmin,
     cluster: &Cluster,
-    outcome: Result<T, ChangeError>,
+    outcome: Result<T, impl Into<CommandError>>,
 ) -> Result<T, ErrorResponse> {
-    let Err(ChangeError::Undecided(why)) = outcome else { return Ok(outcome?) };
+    let why = match outcome.map_err(Into::into) {
+        Err(CommandError::Change(ChangeError::Undecided(why))) => why,
+        outcome => return Ok(outcome?),
+    };
     Err(match node.consensus_blocked(cluster).await {
         Some(cause) => ErrorResponse {
             status: StatusCode::SERVICE_UNAVAILABLE,
@@ -305,18 +291,7 @@ async fn forget(
     forget: Result<Json<Forget>, JsonRejection>,
 ) -> Answer<serde_json::Value> {
     let (cluster, Json(Forget { node })) = (running(&admin)?, forget?);
-    let mut removed = cluster.operator().forgettable().await;
-    removed.retain(|member| member.name == node || member.node.to_string() == node);
-    removed.first().ok_or_else(|| ErrorResponse {
-        status: StatusCode::NOT_FOUND,
-        message: format!("the cluster is not waiting for a removed node `{node}`"),
-        advice: "`rondel cluster members` lists the removed nodes that may still hand off data",
-    })?;
-
-    // A name stands for several nodes once its disk has been replaced twice.
-    for gone in removed {
-        explained(&admin, cluster, cluster.operator().forget_removed(gone.node).await).await?;
-    }
+    explained(&admin, cluster, CommandExecutor::new(cluster).forget(node).await).await?;
     Ok(Json(json!({})))
 }
 
@@ -383,8 +358,8 @@ async fn transfers(State(node): State<Arc<NodeAdmin>>) -> Answer<Transfers> {
     });
     let count =
         |of: &std::collections::BTreeMap<NodeId, usize>, node| of.get(&node).copied().unwrap_or(0) as u64;
-    let mut waiting: Vec<Waiting> = names
-        .0
+    let members = cluster.members().borrow().members.clone();
+    let mut waiting: Vec<Waiting> = members
         .iter()
         .map(|member| Waiting {
             node: member.name.clone(),
@@ -407,110 +382,72 @@ async fn limit(
     Ok(Json(json!({})))
 }
 
-/// Maps between members' names, which operators use, and their IDs, which core uses.
-pub(super) struct Names(Vec<consensus::Member>);
-
-impl Names {
-    pub(super) fn of_members(cluster: &Cluster) -> Self {
-        Self(cluster.members().borrow().members.clone())
+fn change_of(wish: Wish) -> StagedChange {
+    match wish {
+        Wish::Leave { node, forced } => StagedChange::Leave { node, forced },
+        Wish::Replace { old, new, forced } => StagedChange::Replace { old, new, forced },
+        Wish::Capacity { node, capacity } => StagedChange::Capacity { node, capacity },
+        Wish::Zone { node, zone } => StagedChange::Zone { node, zone },
+        Wish::Replicas { replicas } => StagedChange::Replicas(replicas),
+        Wish::Partitions { partitions } => StagedChange::Ring(RingChange::Partitions(partitions)),
+        Wish::Fallbacks { fallbacks } => StagedChange::Ring(RingChange::Fallbacks(fallbacks)),
     }
+}
 
-    pub(super) fn of(&self, node: NodeId) -> String {
-        let member = self.0.iter().find(|member| member.node == node);
-        member.map_or_else(|| node.to_string(), |member| member.name.clone())
-    }
+fn wishes(changes: Vec<StagedChange>) -> Vec<Wish> {
+    let wish = |change| match change {
+        StagedChange::Leave { node, forced } => Some(Wish::Leave { node, forced }),
+        StagedChange::Replace { old, new, forced } => Some(Wish::Replace { old, new, forced }),
+        StagedChange::Capacity { node, capacity } => Some(Wish::Capacity { node, capacity }),
+        StagedChange::Zone { node, zone } => Some(Wish::Zone { node, zone }),
+        StagedChange::Replicas(replicas) => Some(Wish::Replicas { replicas }),
+        StagedChange::Ring(RingChange::Partitions(partitions)) => Some(Wish::Partitions { partitions }),
+        StagedChange::Ring(RingChange::Fallbacks(fallbacks)) => Some(Wish::Fallbacks { fallbacks }),
+        StagedChange::Ring(_) => None,
+    };
+    changes.into_iter().filter_map(wish).collect()
+}
 
-    pub(super) fn sorted(&self, nodes: &[NodeId]) -> Vec<String> {
-        let mut names: Vec<String> = nodes.iter().map(|node| self.of(*node)).collect();
-        names.sort();
-        names
-    }
-
-    pub(super) fn node(&self, name: &str) -> Result<NodeId, ErrorResponse> {
-        let member = self.0.iter().find(|member| member.name == name || member.node.to_string() == name);
-        member.map(|member| member.node).ok_or_else(|| {
-            let names: Vec<&str> = self.0.iter().map(|member| member.name.as_str()).collect();
-            ErrorResponse {
-                status: StatusCode::NOT_FOUND,
-                message: format!("there is no member `{name}`; there are {}", names.join(", ")),
-                advice: "`rondel cluster members` lists them",
+fn plan_of(PlanReport { view, changes, obstacles, .. }: PlanReport) -> Plan {
+    let mut members: Vec<PlannedMember> = view
+        .members
+        .iter()
+        .map(|member| PlannedMember {
+            name: member.name.clone(),
+            becomes: match member.status {
+                _ if member.leaves => "leaves",
+                MemberStatus::Joining => "joins",
+                MemberStatus::Leaving | MemberStatus::Exiting => "is leaving",
+                MemberStatus::Valid | MemberStatus::Down => "stays",
             }
+            .to_owned(),
+            zone: member.zone.clone(),
+            slots_before: member.slots_before as u64,
+            slots_after: member.slots_after as u64,
         })
-    }
+        .collect();
+    members.sort_by(|a, b| a.name.cmp(&b.name));
 
-    fn meant(&self, wish: Wish) -> Result<Staging, ErrorResponse> {
-        Ok(Staging::Members(match wish {
-            Wish::Partitions { partitions } => return Ok(Staging::Ring(RingChange::Partitions(partitions))),
-            Wish::Fallbacks { fallbacks } => return Ok(Staging::Ring(RingChange::Fallbacks(fallbacks))),
-            Wish::Leave { node, forced } => consensus::Wish::Leave { node: self.node(&node)?, forced },
-            Wish::Replace { old, new, forced } => {
-                consensus::Wish::Replace { old: self.node(&old)?, new: self.node(&new)?, forced }
-            }
-            Wish::Capacity { capacity, .. } if !(1..=CAPACITY_MAX).contains(&capacity) => {
-                return Err(ErrorResponse {
-                    status: StatusCode::BAD_REQUEST,
-                    message: format!("a capacity is a number from 1 to {CAPACITY_MAX}, not {capacity}"),
-                    advice: "`rondel cluster leave` decommissions a node",
-                });
-            }
-            Wish::Capacity { node, capacity } => {
-                consensus::Wish::SetCapacity { node: self.node(&node)?, capacity }
-            }
-            Wish::Zone { node, zone } => consensus::Wish::SetZone { node: self.node(&node)?, zone },
-            Wish::Replicas { replicas } => consensus::Wish::SetReplicas { replicas },
-        }))
-    }
-
-    fn told(&self, wish: &consensus::Wish) -> Wish {
-        match wish {
-            consensus::Wish::Leave { node, forced } => Wish::Leave { node: self.of(*node), forced: *forced },
-            consensus::Wish::Replace { old, new, forced } => {
-                Wish::Replace { old: self.of(*old), new: self.of(*new), forced: *forced }
-            }
-            consensus::Wish::SetCapacity { node, capacity } => {
-                Wish::Capacity { node: self.of(*node), capacity: *capacity }
-            }
-            consensus::Wish::SetZone { node, zone } => {
-                Wish::Zone { node: self.of(*node), zone: zone.clone() }
-            }
-            consensus::Wish::SetReplicas { replicas } => Wish::Replicas { replicas: *replicas },
-        }
-    }
-
-    fn plan(&self, plan: &PlanView) -> Plan {
-        let mut members: Vec<PlannedMember> = plan
-            .members
-            .iter()
-            .map(|member| PlannedMember {
-                name: member.name.clone(),
-                becomes: match member.status {
-                    _ if member.leaves => "leaves",
-                    MemberStatus::Joining => "joins",
-                    MemberStatus::Leaving | MemberStatus::Exiting => "is leaving",
-                    MemberStatus::Valid | MemberStatus::Down => "stays",
-                }
-                .to_owned(),
-                zone: member.zone.clone(),
-                slots_before: member.slots_before as u64,
-                slots_after: member.slots_after as u64,
-            })
-            .collect();
-        members.sort_by(|a, b| a.name.cmp(&b.name));
-        Plan {
-            plan: plan.id.to_string(),
-            staged: plan.wishes.iter().map(|wish| self.told(wish)).collect(),
-            members,
-            moves: plan.moves as u64,
-            bytes: plan.bytes,
-            seconds: plan.seconds,
-            replicas: plan.replicas,
-            under_replicated: plan.under_replicated as u64,
-            sharing_zones: plan.sharing_zones as u64,
-            register_loss: None,
-            lacks_room: None,
-            obstacles: Vec::new(),
-            risks: Vec::new(),
-        }
+    let lacks_room = obstacles.iter().find_map(|obstacle| match obstacle {
+        PlanObstacle::NoRoom(name) => Some(name.clone()),
+        _ => None,
+    });
+    let texts =
+        |stalls| obstacles.iter().filter(|it| it.stalls() == stalls).map(ToString::to_string).collect();
+    Plan {
+        plan: view.id.to_string(),
+        staged: wishes(changes),
+        members,
+        moves: view.moves as u64,
+        bytes: view.bytes,
+        seconds: view.seconds,
+        replicas: view.replicas,
+        under_replicated: view.under_replicated as u64,
+        sharing_zones: view.sharing_zones as u64,
+        register_loss: None,
+        lacks_room,
+        obstacles: texts(true),
+        risks: texts(false),
     }
 }
 

@@ -3,9 +3,10 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::Answer,
+    methods::get,
     node::NodeAdmin,
 };
-use axum::{Json, Router, extract::State, routing::get};
+use axum::{Json, Router, extract::State};
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 /// Returns the route.

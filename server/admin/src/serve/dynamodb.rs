@@ -4,6 +4,7 @@ use super::{
     authorization::{Authorizer, Resources},
     cached_query::CachedQuery,
     cluster::{Answer, ErrorResponse, running},
+    methods::{get, post},
     node::NodeAdmin,
     quotas::unable,
     s3::access_by_any,
@@ -13,12 +14,7 @@ use crate::api::{
     dynamodb::{SetTableOwner, TableSummary, TablesEnabled, TablesOverview, TablesReport},
     quotas::Totals,
 };
-use axum::{
-    Extension, Json, Router,
-    extract::State,
-    http::StatusCode,
-    routing::{get, post},
-};
+use axum::{Extension, Json, Router, extract::State, http::StatusCode};
 use rondel_access::{
     Access, AccessError, DYNAMODB_TYPE, On,
     Permission::{Administer, View},

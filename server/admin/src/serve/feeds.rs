@@ -3,10 +3,11 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, running},
+    methods::get,
     node::NodeAdmin,
 };
 use crate::api::feeds::FeedProblem;
-use axum::{Extension, Json, Router, extract::State, routing::get};
+use axum::{Extension, Json, Router, extract::State};
 use futures_util::future::join_all;
 use rondel_core::{
     Cluster,

@@ -5,6 +5,7 @@ use super::{
     authorization::{Authorizer, Resources},
     bucket_types::client,
     cluster::{Answer, ErrorResponse, running},
+    methods::get,
     node::NodeAdmin,
     status_rpc::{self, AskHookFailures},
 };
@@ -12,7 +13,6 @@ use crate::api::hooks::{FailedCall, FailedCalls, Hook, HookList};
 use axum::{
     Extension, Json, Router,
     extract::{Query, State},
-    routing::get,
 };
 use rondel_access::{On, Permission::Get};
 use rondel_kv::{Bucket, Props, PropsError};

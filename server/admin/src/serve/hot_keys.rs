@@ -4,6 +4,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, Names, running},
+    methods::get,
     node::NodeAdmin,
 };
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     },
     escape::visible,
 };
-use axum::{Json, extract::State, routing::get};
+use axum::{Json, extract::State};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rondel_access::Permission::Administer;
 use rondel_core::{

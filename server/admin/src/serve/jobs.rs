@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    methods::{get, post},
     node::NodeAdmin,
     status_rpc::{self, AskJobs, AskStop},
 };
@@ -11,7 +12,6 @@ use axum::{
     Extension, Json, Router,
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::{On, Permission::Operate};
 use rondel_mapreduce::{JobId, Jobs};

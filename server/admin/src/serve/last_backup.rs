@@ -7,6 +7,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, running},
+    methods::{get, post},
     node::NodeAdmin,
     status_rpc::{self, ShareBackup},
 };
@@ -14,7 +15,6 @@ use crate::api::backup::{BackupHistory, CompletedBackup};
 use axum::{
     Json, Router,
     extract::{State, rejection::JsonRejection},
-    routing::{get, post},
 };
 use rondel_access::Permission::{Administer, View};
 use rondel_core::{

@@ -4,6 +4,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    methods::{get, post},
     node::NodeAdmin,
 };
 use crate::{
@@ -14,7 +15,6 @@ use axum::{
     Json, Router,
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::Permission::{Administer, View};
 use rondel_core::node::{ChangeError, LinkChange, LinkError, LinkOffer, LinkStatus, LinkWay};

@@ -5,6 +5,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    methods::{get, post},
     node::NodeAdmin,
     status_rpc,
 };
@@ -13,7 +14,6 @@ use axum::{
     Json, Router,
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::Permission::{Administer, View};
 use rondel_core::{Cluster, message, vnode::BoxError};

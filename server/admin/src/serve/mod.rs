@@ -36,6 +36,7 @@ mod listener;
 pub(crate) mod local_socket;
 mod logs;
 mod master_keys;
+mod methods;
 mod network;
 mod node;
 mod page;

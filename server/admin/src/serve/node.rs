@@ -374,7 +374,8 @@ impl NodeAdmin {
         metrics::gauge!(SERVING).set(is_true(self.cluster().is_some_and(serves)));
         let Some(cluster) = self.cluster() else { return };
         let (status, members) = (cluster.status(), cluster.members().borrow().clone());
-        metrics::gauge!(VOTERS_DOWN).set(warnings::voters_down(&status, &members.voters).len() as f64);
+        metrics::gauge!(VOTERS_DOWN)
+            .set(rondel_core::node::CommandExecutor::new(cluster).voters_down().names.len() as f64);
         metrics::gauge!(DISK_FULL).set(is_true(status.store.admission == Admission::DiskFull));
         let kept: BTreeMap<NodeId, u64> = status.hints.into_iter().collect();
         let others = members.members.into_iter().filter(|member| member.node != cluster.node());

@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    methods::{get, post},
     node::NodeAdmin,
     security::{Node, bad},
 };
@@ -13,7 +14,6 @@ use axum::{
     Extension, Json, Router,
     extract::{Path, Query, State, rejection::JsonRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;

@@ -5,7 +5,8 @@
 
 use super::{
     authorization::{Authorizer, Resources},
-    cluster::{Answer, ErrorResponse, Names, explained, plan_id, refused, running},
+    cluster::{Answer, Names, explained, plan_id, refused, running},
+    methods::{get, post},
     node::NodeAdmin,
 };
 use crate::api::{
@@ -15,11 +16,9 @@ use crate::api::{
 use axum::{
     Json,
     extract::{State, rejection::JsonRejection},
-    http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::Permission::Operate;
-use rondel_core::{Cluster, node::ChangeError};
+use rondel_core::{Cluster, node::CommandExecutor};
 use std::sync::Arc;
 
 /// Returns the routes.
@@ -106,19 +105,7 @@ async fn commit_accepting_loss(
 ) -> Answer<LossAcceptance> {
     let (cluster, Json(Commit { plan })) = (running(&node)?, commit?);
     let plan = plan.map(plan_id).transpose()?;
-    let was_pending = cluster.operator().planned().await.is_some();
-    let outcome = cluster.operator().commit_accepting_loss(plan).await;
-    // Only the second step has failed. After a 503 the client would repeat the commit, and report that as the error.
-    if let Err(error @ ChangeError::Undecided(_)) = &outcome
-        && was_pending
-        && cluster.operator().planned().await.is_none()
-    {
-        return Err(ErrorResponse {
-            status: StatusCode::CONFLICT,
-            message: format!("the plan is no longer pending, but the loss may not be accepted yet: {error}"),
-            advice: "check the members with `rondel cluster members`, and finish with `rondel cluster accept-loss`",
-        });
-    }
+    let outcome = CommandExecutor::new(cluster).commit_accepting_loss(plan).await;
     let partitions = refused(&node, cluster, outcome).await?;
     Ok(Json(LossAcceptance { dry_run: false, loss: loss(&node, cluster, partitions) }))
 }

@@ -5,6 +5,7 @@ use super::{
     cluster::{Answer, ErrorResponse, running},
     delegations::Inventory,
     master_keys,
+    methods::{get, post},
     node::NodeAdmin,
     quotas::{kept, unable, usage_by_owner, usage_of},
     s3_backlogs, s3_replication,
@@ -22,7 +23,6 @@ use axum::{
     Extension, Json, Router,
     extract::{Query, State, rejection::QueryRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::{
     Access, AccessError, On,

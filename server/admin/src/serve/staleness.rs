@@ -3,6 +3,7 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, Names, running},
+    methods::{get, post},
     node::NodeAdmin,
 };
 use crate::{
@@ -19,7 +20,6 @@ use axum::{
         rejection::{JsonRejection, QueryRejection},
     },
     http::StatusCode,
-    routing::{get, post},
 };
 use bytes::Bytes;
 use rondel_access::Permission::{Operate, View};

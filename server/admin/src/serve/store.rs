@@ -3,15 +3,11 @@
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    methods::{get, post},
     node::NodeAdmin,
 };
 use crate::api::store::FullMerge;
-use axum::{
-    Json,
-    extract::State,
-    http::StatusCode,
-    routing::{get, post},
-};
+use axum::{Json, extract::State, http::StatusCode};
 use rondel_access::Permission::{Operate, View};
 use std::sync::Arc;
 

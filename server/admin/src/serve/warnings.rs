@@ -4,11 +4,7 @@ use crate::{
     api::status::Status,
     rules::{self, Finding, MAJORITY_DOWN, STATE_FORKED, VOTES_UNCONFIRMED},
 };
-use rondel_core::{
-    Cluster,
-    node::{MemberState, NodeStatus},
-    proto::id::NodeId,
-};
+use rondel_core::{Cluster, node::CommandExecutor};
 
 /// Returns the findings about this node, and those that block changes of the cluster, each as a sentence without a full
 /// stop. Findings about other nodes are left to their own health checks.
@@ -27,32 +23,16 @@ pub(super) fn of(told: &Status) -> Vec<String> {
 
 /// Returns the warning for a cluster in which a majority of the voters is down.
 pub(super) fn majority_lost(cluster: &Cluster) -> Option<String> {
-    // The missing voters may run, on another branch. A recovery would only add a third.
-    if cluster.operator().fork().is_some() || !cluster.operator().on_other_lineage().is_empty() {
-        return None;
-    }
-    let (status, voters) = (&cluster.status(), &cluster.members().borrow().voters.clone());
-    let name_of = |node: &NodeId| {
-        let member = status.members.iter().find(|member| member.node == *node);
-        member.map_or_else(|| node.to_string(), |member| member.name.clone())
-    };
-    let mut down: Vec<String> = voters_down(status, voters).iter().map(name_of).collect();
-    down.sort();
-    (!down.is_empty() && 2 * down.len() >= voters.len()).then(|| {
+    let down = CommandExecutor::new(cluster).voters_down();
+    down.is_majority_lost.then(|| {
         format!(
             "{} of the {} voters are down: {}. The cluster state cannot change until they are back; if they are \
              permanently lost, `rondel cluster recover` restores consensus",
-            down.len(),
-            voters.len(),
-            down.join(", ")
+            down.names.len(),
+            down.voters,
+            down.names.join(", ")
         )
     })
-}
-
-/// Returns the voters that are down.
-pub(super) fn voters_down(status: &NodeStatus, voters: &[NodeId]) -> Vec<NodeId> {
-    let down = status.members.iter().filter(|member| member.state == MemberState::Down);
-    down.map(|member| member.node).filter(|node| voters.contains(node)).collect()
 }
 
 #[cfg(test)]

@@ -146,8 +146,8 @@ fn only_a_current_plan_is_committed_and_a_withdrawn_change_is_not_reported_as_st
 fn commands_that_have_nothing_to_do_fail() {
     simulate(3, async |cluster| {
         for (line, error) in [
-            ("cluster leave nobody", "there is no member `nobody`; there are: node-"),
-            ("cluster forget node-1", "there is no removed member `node-1`; there are: none"),
+            ("cluster leave nobody", "there is no member `nobody`; there are node-"),
+            ("cluster forget node-1", "not waiting for a removed node `node-1`"),
             ("cluster capacity node-1 0", "1..=1000000"),
             ("cluster replicas 3", "already"),
             ("cluster recover", "add --unsafe"),

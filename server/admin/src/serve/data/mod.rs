@@ -13,10 +13,11 @@ use super::{
     authorization::{Authorizer, Resources},
     bucket_types::client,
     cluster::ErrorResponse,
+    methods::get,
     node::NodeAdmin,
     security::{Node, bad},
 };
-use axum::{Extension, Router, extract::rejection::QueryRejection, http::StatusCode, routing::get};
+use axum::{Extension, Router, extract::rejection::QueryRejection, http::StatusCode};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use rondel_kv::{Bucket, DEFAULT_TYPE, Props};

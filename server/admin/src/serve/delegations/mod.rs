@@ -9,16 +9,12 @@ pub(super) use removal::{name_reuse_warning, remove_user};
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse},
+    methods::{get, post},
     node::NodeAdmin,
     security::{JsonBody, Node, bad},
 };
 use crate::api::delegations::{DelegatedWork, DelegationList, Reassign, Reassignment};
-use axum::{
-    Extension, Json, Router,
-    extract::State,
-    http::StatusCode,
-    routing::{get, post},
-};
+use axum::{Extension, Json, Router, extract::State, http::StatusCode};
 use futures_util::future::join_all;
 use rondel_access::{AccessError, Permission::Administer, Target};
 use rondel_server::{

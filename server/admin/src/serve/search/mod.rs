@@ -8,16 +8,12 @@ mod query;
 use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
+    methods::{get, post},
     node::NodeAdmin,
     status_rpc::{self, AskShards},
 };
 use crate::api::search::{Index, IndexList, SearchStatus, Shard, Source};
-use axum::{
-    Extension, Json, Router,
-    extract::State,
-    http::StatusCode,
-    routing::{get, post},
-};
+use axum::{Extension, Json, Router, extract::State, http::StatusCode};
 use rondel_access::{
     INDEX_TYPE, On,
     Permission::{self, SearchAdmin, SearchQuery},

@@ -9,6 +9,7 @@ use super::{
     authorization::{Authorizer, Resources},
     cluster::{Answer, ErrorResponse, running},
     delegations::{Inventory, name_reuse_warning, remove_user},
+    methods::{get, post},
     node::NodeAdmin,
 };
 use crate::api::security::{
@@ -18,7 +19,6 @@ use axum::{
     Json, Router,
     extract::{State, rejection::JsonRejection},
     http::StatusCode,
-    routing::{get, post},
 };
 use rondel_access::{Access, AccessError, Change, Permission::Administer, Proof, Security as Is, Target};
 use rondel_server::{Principal, audit::Event};
