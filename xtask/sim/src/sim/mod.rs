@@ -1,11 +1,9 @@
 //! Deterministic simulation of the key-value store and CRDTs under faults: one traced seed, or a sweep over many seeds.
 //!
-//! A run executes production code in virtual time ([`mod@run`]): a cluster, clients ([`client`]), a minute of faults
-//! drawn from the seed ([`plan`]), healing, and then the checks ([`check`], [`tally`]). A failing seed prints its
-//! faults and the command that reproduces it. It then runs again to verify that the simulator is deterministic.
+//! A run executes production code in virtual time, under the faults that its seed draws ([`plan`]). [`pairs`] overlaps two
+//! faults for minutes, and [`combined`] drives every other kind of run. A failing seed prints its faults and the command
+//! that reproduces it. It then runs again to verify that the simulator is deterministic.
 
-mod check;
-mod client;
 mod combined;
 mod history;
 mod log;
@@ -19,7 +17,6 @@ mod scale;
 mod sweep;
 mod tally;
 mod theme;
-mod value;
 
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
@@ -174,7 +171,7 @@ fn one(options: &Options, seed: u64) -> anyhow::Result<()> {
     println!("{plan}\n{}", plan.schedule);
     let timed = sweep::timed(&plan, writer);
     if options.operations {
-        timed.report.operations.iter().for_each(|operation| println!("{operation}"));
+        timed.report.course.operations.iter().for_each(|operation| println!("{operation}"));
         for (key, history) in &timed.report.course.register_histories {
             history.iter().for_each(|operation| println!("key {key}: {operation}"));
         }

@@ -5,12 +5,12 @@ use super::{
     operator::{self, Change, Kind},
     pairs::Pair,
     ring::RingChanges,
-    run::REAP_AFTER,
+    run::{ANTI_ENTROPY_INTERVAL, DEADLINE_MAX, REAP_AFTER},
     theme,
 };
 use rondel_core::{
     env::Rng,
-    node::NodeConfig,
+    node::{Builder, NodeConfig},
     ring::Bits,
     store::StoreOptions,
     testing::{
@@ -18,6 +18,8 @@ use rondel_core::{
         nemesis::{Draw, Schedule},
     },
 };
+use rondel_dt::DtVnode;
+use rondel_kv::{KvVnode, VnodeConfig};
 use std::{fmt, time::Duration};
 
 /// How long faults happen.
@@ -76,7 +78,7 @@ pub(crate) struct Plan {
     pub(crate) theme: &'static str,
     /// The two faults of a pair run.
     pub(crate) pair: Option<Pair>,
-    /// The episodes, in a run with `--combined`, `--links` or `--strong`.
+    /// The episodes, unless the run is on objects alone.
     pub(crate) combined: Option<Scenario>,
 }
 
@@ -177,6 +179,29 @@ impl Plan {
         let is_forced = |change: &Change| matches!(change.kind, Kind::Remove { .. } | Kind::Replace { .. });
         let may_be_late = is_long && self.changes.iter().any(is_forced);
         self.seed % 2 == 1 && self.schedule.destroys().is_empty() && !may_be_late
+    }
+
+    /// Adds the services of a run on objects, or of a pair run.
+    pub(crate) fn add_object_services(&self, builder: Builder) -> Builder {
+        let builder = builder
+            .audit_deltas()
+            .store_options(self.store_options)
+            .service::<KvVnode>(VnodeConfig::default());
+        if self.data_types { builder.service::<DtVnode>(()) } else { builder }
+    }
+
+    /// Configures a node of a run on objects, or of a pair run.
+    pub(crate) fn configure_objects(&self, config: &mut NodeConfig) {
+        config.exchange_every = ANTI_ENTROPY_INTERVAL;
+        if self.reaps() {
+            config.reap_after = REAP_AFTER;
+            config.deadline_max = DEADLINE_MAX;
+        }
+
+        self.configure_store(config);
+        config.store.page_cache_bytes = self.page_cache_bytes;
+        // Small enough for occasional false positives.
+        config.store.filter_bytes = 4 << 10;
     }
 
     /// Applies the store settings that the seed has drawn.

@@ -4,7 +4,7 @@
 //! read from one of the sets. So the other set lists every applied update, and the counter must equal their sum,
 //! whatever responses the clients received.
 
-use super::{check::Violation, client::at_node};
+use super::run::{Violation, at_node};
 use rondel_core::{
     Cluster,
     env::Rng,

@@ -16,9 +16,10 @@ use super::{
     workloads::{KEYS, PLAIN, Workload},
 };
 use crate::sim::{
-    check::Violation,
+    history::Operation,
     pairs::Course,
     plan::{Plan, small},
+    run::Violation,
 };
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
@@ -62,15 +63,13 @@ pub(super) struct Driver {
     pub(super) probes: Probes,
     pub(super) judged: JudgedCounts,
     pub(super) time_counts: TimeCounts,
+    /// The history of a run on objects.
+    pub(super) operations: Vec<Operation>,
 }
 
 /// Performs a run, and returns its first violation, if any.
-pub(in crate::sim) async fn play(
-    sim: &Sim,
-    plan: &Plan,
-    scenario: &Scenario,
-    course: &Mutex<Course>,
-) -> Vec<Violation> {
+pub(in crate::sim) async fn play(sim: &Sim, plan: &Plan, course: &Mutex<Course>) -> Vec<Violation> {
+    let scenario = &plan.combined.clone().unwrap_or_else(|| Scenario::new(Focus::Objects, plan.shape));
     sim.set_time_max(RUN_MAX);
     let run = Arc::new(Run::new(sim.control(), plan, scenario));
     let _remote = if scenario.has_archive { Some(form_remote(&run).await) } else { None };
@@ -78,15 +77,21 @@ pub(in crate::sim) async fn play(
         run: run.clone(),
         control: sim.control(),
         rng: sim.rng("combined"),
-        site: Site::form(&run, scenario.shape, 0).await,
+        site: match scenario.focus {
+            // Its cluster forms on the network that the seed has drawn.
+            Focus::Objects => Site::assemble(&run, scenario.shape, 0),
+            _ => Site::form(&run, scenario.shape, 0).await,
+        },
         backup: None,
         next_node: scenario.shape.nodes,
         probes: Probes::new(sim.control()),
         judged: JudgedCounts::default(),
         time_counts: TimeCounts::default(),
+        operations: Vec::new(),
     };
     let outcome = match &scenario.focus {
         Focus::Product => Box::pin(driver.play(scenario)).await,
+        Focus::Objects => Box::pin(driver.race_on_objects()).await,
         Focus::Replication(plan) => Box::pin(driver.replicate_under_faults(plan)).await,
         Focus::Registers(plan) => Box::pin(driver.race_on_registers(plan)).await,
         Focus::Automation(plan) => Box::pin(driver.leave_to_automation(plan)).await,
@@ -96,6 +101,7 @@ pub(in crate::sim) async fn play(
     let mut course = lock(course);
     course.answers = *lock(&run.answers);
     course.attempts = *lock(&run.attempts.counts);
+    course.operations = std::mem::take(&mut driver.operations);
     course.judged = driver.judged.clone();
     course.time_counts = driver.time_counts.clone();
     course.register_histories = driver.site.ledger().registers.clone();

@@ -86,6 +86,8 @@ pub(crate) struct Scenario {
 enum Focus {
     /// All services, in the scenario's episodes.
     Product,
+    /// Objects and CRDTs under the widest choice of faults and quorums, with checks of the stored rows.
+    Objects,
     /// Objects and CRDTs in linked clusters.
     Replication(ReplicationPlan),
     /// The register API of core.
@@ -190,7 +192,7 @@ impl fmt::Display for Scenario {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} nodes, {} partitions", self.shape.nodes, self.shape.bits.count())?;
         match &self.focus {
-            Focus::Product => {}
+            Focus::Product | Focus::Objects => {}
             Focus::Replication(plan) => return write!(out, ", {} replicas; {plan}", self.shape.replicas),
             Focus::Registers(plan) => return write!(out, ", {} replicas, {plan}", self.shape.replicas),
             Focus::Automation(plan) => return write!(out, ", {plan}"),

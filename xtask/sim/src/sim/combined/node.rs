@@ -41,6 +41,8 @@ impl Node {
                 .transactions()
                 .call_logs()
                 .audit_deltas(),
+            // Its plan adds the services.
+            Focus::Objects => builder,
             Focus::Replication(_) => add_buckets(builder),
             Focus::Automation(_) => add_buckets(builder).rebalance_automatically(true),
             Focus::Registers(_) => builder.register::<Cell>(),

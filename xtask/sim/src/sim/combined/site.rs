@@ -16,13 +16,13 @@ use super::{
 use crate::sim::{
     pairs::Answers,
     plan::Plan,
-    run::{ANTI_ENTROPY_INTERVAL, REAP_AFTER},
+    run::{ANTI_ENTROPY_INTERVAL, DEADLINE_MAX, REAP_AFTER},
 };
 use bytes::Bytes;
 use rondel_core::{
     env::{CallbackFaults, Rng},
     node::{Founding, NodeConfig, Origin},
-    store::StoreOptions,
+    store::{EarlierFormat, StoreOptions},
     testing::{Control, Shape, TestCluster, ip},
 };
 use std::{
@@ -43,8 +43,6 @@ pub(super) const LIVENESS_MAX: Duration = Duration::from_secs(300);
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// How soon after a node's start its services start.
 const SUPERVISE_EVERY: Duration = Duration::from_millis(100);
-/// Must stay below the grace period of tombstones.
-const DEADLINE_MAX: Duration = Duration::from_secs(10);
 
 /// The ports for requests and for bulk transfers, before any change of address.
 const PORTS: [u16; 2] = [7000, 7001];
@@ -116,7 +114,7 @@ impl Run {
             workloads: match scenario.focus {
                 Focus::Product => workloads::all(scenario.has_registers),
                 Focus::Replication(_) => vec![Arc::new(Objects::new(PLAIN, Semantics::Siblings, 3))],
-                Focus::Registers(_) | Focus::Vnodes(_) | Focus::Automation(_) => Vec::new(),
+                Focus::Objects | Focus::Registers(_) | Focus::Vnodes(_) | Focus::Automation(_) => Vec::new(),
             },
             accounts: scenario
                 .has_registers
@@ -177,6 +175,8 @@ impl Run {
                     config.zone = format!("rack-{}", node % 2);
                 }
             }
+            // Its faults give copies of a node other addresses.
+            Focus::Objects => return self.plan.configure_objects(config),
             Focus::Replication(_) | Focus::Vnodes(_) => {}
             Focus::Automation(plan) => config.zone = format!("zone-{}", self.name_number(node) % plan.zones),
             Focus::Registers(registers) => {
@@ -229,6 +229,7 @@ impl Site {
 
     fn machines(run: &Arc<Run>, shape: Shape, first: u32) -> TestCluster {
         let scenario = run.scenario.clone();
+        let plan = run.plan.clone();
         let shared = run.clone();
         let outbox = run.scenario.episodes.contains(&Episode::UpgradeApplication).then(|| run.outbox.clone());
         // In a quarter of the runs, the founders start with B-trees, and convert them at their next start.
@@ -240,9 +241,13 @@ impl Site {
             shape,
             move |builder| {
                 let mut options = StoreOptions::default();
-                options.runs = Some(starts.fetch_add(1, Ordering::Relaxed) >= btree_starts);
-                let builder =
-                    Node::add_vnodes(builder.store_options(options).recorder(recorder.clone()), &scenario);
+                let has_btrees = starts.fetch_add(1, Ordering::Relaxed) < btree_starts;
+                options.earlier_format = has_btrees.then_some(EarlierFormat::Blocks);
+                let builder = builder.store_options(options).recorder(recorder.clone());
+                let builder = match scenario.focus {
+                    Focus::Objects => plan.add_object_services(builder),
+                    _ => Node::add_vnodes(builder, &scenario),
+                };
                 match &outbox {
                     Some(outbox) => Release::First.add_to(builder, outbox),
                     None => builder,
@@ -266,8 +271,8 @@ impl Site {
             panic: OnceLock::new(),
             nodes: Mutex::default(),
         });
-        // Registers and vnodes are part of core, so their runs have no service to start.
-        if !matches!(run.scenario.focus, Focus::Registers(_) | Focus::Vnodes(_)) {
+        // These runs have no service with background work.
+        if !matches!(run.scenario.focus, Focus::Objects | Focus::Registers(_) | Focus::Vnodes(_)) {
             run.control.spawn("supervisor", supervise(run.control.clone(), Arc::downgrade(&site)));
         }
         site

@@ -12,7 +12,7 @@ mod table;
 mod trouble;
 mod work;
 
-pub(super) use play::{Course, play};
+pub(super) use play::{Course, Run, play};
 pub(super) use table::Table;
 pub(crate) use trouble::{Spell, Trouble};
 pub(super) use work::Answers;

@@ -7,10 +7,12 @@ use super::{
     work::{Answers, Phase, Work, bucket, key_of, name_of},
 };
 use crate::sim::{
-    check::Violation,
     combined::{AttemptCounts, JudgedCounts, TimeCounts},
+    history,
     operator::{self, Change},
-    run::Run,
+    plan::Plan,
+    run::Violation,
+    tally::Tally,
 };
 use rondel_core::{
     Cluster,
@@ -18,7 +20,7 @@ use rondel_core::{
     proto::Msg,
     ring::position_of,
     store::row::Body,
-    testing::{RowKind, TestCluster},
+    testing::{Control, RowKind, Sim, TestCluster},
     vnode::Vnode,
 };
 use rondel_kv::{KvVnode, Object, view};
@@ -66,6 +68,8 @@ pub(crate) struct Course {
     /// The faults that overlapped.
     pub(crate) met: BTreeSet<[Trouble; 2]>,
     pub(crate) answers: Answers,
+    /// The operations of a run on objects.
+    pub(crate) operations: Vec<history::Operation>,
     /// The requests of a combined run that had to succeed.
     pub(crate) judged: JudgedCounts,
     pub(crate) time_counts: TimeCounts,
@@ -73,6 +77,28 @@ pub(crate) struct Course {
     /// The outcomes of a run on registers, and each key's operations.
     pub(crate) register_outcomes: Counts,
     pub(crate) register_histories: BTreeMap<u32, Vec<Operation>>,
+}
+
+/// The cluster of a pair run.
+pub(crate) struct Run {
+    control: Control,
+    plan: Arc<Plan>,
+    cluster: TestCluster,
+    tally: Tally,
+}
+
+impl Run {
+    pub(crate) fn new(sim: &Sim, plan: &Plan) -> Self {
+        let plan = Arc::new(plan.clone());
+        let [services, settings] = [(); 2].map(|()| Arc::clone(&plan));
+        let cluster = TestCluster::with_config(
+            sim,
+            plan.shape,
+            move |builder| services.add_object_services(builder),
+            move |_, config| settings.configure_objects(config),
+        );
+        Self { control: sim.control(), plan, cluster, tally: Tally::default() }
+    }
 }
 
 struct Play<'a> {

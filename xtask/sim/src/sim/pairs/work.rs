@@ -4,7 +4,10 @@ use super::{
     book::{Book, Key, ListExpectation, ReadWindow, WriteOutcome},
     few::BitSet,
 };
-use crate::sim::{check::Violation, client::at_node, history::SiblingId};
+use crate::sim::{
+    history::SiblingId,
+    run::{Violation, at_node},
+};
 use futures_util::StreamExt;
 use rondel_core::{
     Cluster,

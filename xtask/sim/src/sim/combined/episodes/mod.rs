@@ -1,6 +1,6 @@
 //! The episodes of a run: faults, and the operator's procedures for them.
 //!
-//! [`automation`], [`registers`] and [`replication`] need clusters of other shapes, so each fills a run of its own.
+//! [`automation`], [`objects`], [`registers`] and [`replication`] need clusters of other shapes, so each fills a run of its own.
 
 mod automation;
 mod backups;
@@ -12,6 +12,7 @@ mod health;
 mod impaired;
 mod links;
 mod majority_loss;
+mod objects;
 mod racks;
 mod registers;
 mod replication;

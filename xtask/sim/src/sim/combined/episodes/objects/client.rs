@@ -1,10 +1,11 @@
 //! Simulated clients. Each sends requests to random nodes, and writes with the causal context of its last read or
 //! without one.
 
-use super::{
+use super::value;
+use crate::sim::{
     history::{Key, Operation, OperationKind, Outcome, SiblingId, WriteId},
     plan::Plan,
-    value,
+    run::at_node,
 };
 use futures_util::StreamExt;
 use rondel_core::{
@@ -22,7 +23,6 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
-use tokio::sync::oneshot;
 
 /// The history of all clients, in order of completion.
 #[derive(Clone, Default)]
@@ -373,25 +373,6 @@ impl Worker {
         let reached = self.cluster.control().net().in_touch(node, began);
         let operation = Operation { client: self.number, node, key, what, began, ended, outcome, reached };
         self.record.note(self.cluster.control(), operation);
-    }
-}
-
-/// Runs work as a task of a node, so that it ends when the node does.
-pub(super) async fn at_node<T: Send + 'static>(
-    control: &Control,
-    node: &Cluster,
-    patience: Duration,
-    work: impl Future<Output = T> + Send + 'static,
-) -> Option<T> {
-    let (sender, answer) = oneshot::channel();
-    node.env().spawn("client", async move {
-        let _ = sender.send(work.await);
-    });
-    let late = control.sleep(patience);
-    tokio::select! {
-        biased;
-        answer = answer => answer.ok(),
-        () = late => None,
     }
 }
 

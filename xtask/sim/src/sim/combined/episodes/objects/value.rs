@@ -1,7 +1,7 @@
 //! Self-verifying values. Every byte derives from the id of the write, so a corrupt value can be told from one that was
 //! never written.
 
-use super::history::{SiblingId, WriteId};
+use crate::sim::history::{SiblingId, WriteId};
 use rondel_core::{env::Rng, proto::id::RequestId};
 use rondel_kv::{Content, Fetched, Sibling};
 

@@ -4,10 +4,11 @@
 //! context or is a delete, it also supersedes the tombstones that it finds. So each set of siblings accounts for a
 //! known set of writes ([`Story::told_by`]), and every acknowledged write must be accounted for.
 
-use super::{
+use super::Watch;
+use crate::sim::{
     history::{Key, Operation, OperationKind, Outcome, SiblingId, WriteId, ids},
     plan::Plan,
-    run::Watch,
+    run::Violation,
 };
 use rondel_core::testing::nemesis::{Fault, FaultKind};
 use rondel_kv::Context;
@@ -16,16 +17,6 @@ use std::{
     fmt,
     time::Duration,
 };
-
-/// A violated invariant, described in one sentence. Further lines give details.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Violation(pub(crate) String);
-
-impl fmt::Display for Violation {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
 
 /// The role in which a node stores a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
