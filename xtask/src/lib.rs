@@ -1,10 +1,12 @@
-//! Process helpers that the packages `xtask`, `xtask-sim` and `xtask-bench` share.
+//! Process helpers that the development tasks and the tests of real processes share.
 
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 pub mod cargo;
 pub mod ends;
+pub mod ports;
+pub mod process;
 
 use std::process::ExitCode;
 

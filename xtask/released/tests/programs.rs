@@ -1,52 +1,23 @@
 //! Runs the programs of earlier releases as real processes, the way their own documentation says.
 
-#[path = "../../../cli/tests/acceptance/harness/ports.rs"]
-mod ports;
-
-use ports::free_ports;
-use std::{io, path::Path, process::Stdio, time::Duration};
+use std::{io, path::Path, process::Command, time::Duration};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines},
+    io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    process::{Child, ChildStdout, Command},
     time::{interval, timeout},
 };
+use xtask::{
+    ports::free_ports,
+    process::{PATIENCE, TestProcess},
+};
 
-/// A program that prints nothing for this long has hung.
-const TIMEOUT: Duration = Duration::from_mins(2);
-
-/// A running program. Dropping it kills the process.
-struct Program {
-    child: Child,
-    stdout: Lines<BufReader<ChildStdout>>,
+fn start(path: &str, dir: &Path, arguments: &[&str]) -> TestProcess {
+    TestProcess::spawn(Command::new(path).args(arguments).current_dir(dir)).unwrap()
 }
 
-impl Program {
-    fn start(path: &str, dir: &Path, arguments: &[&str]) -> Self {
-        let mut command = Command::new(path);
-        command
-            .args(arguments)
-            .current_dir(dir)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true);
-        let mut child = command.spawn().unwrap();
-        let stdout = BufReader::new(child.stdout.take().unwrap()).lines();
-        Self { child, stdout }
-    }
-
-    async fn write_line(&mut self, line: &str) {
-        self.child.stdin.as_mut().unwrap().write_all(format!("{line}\n").as_bytes()).await.unwrap();
-    }
-
-    async fn read_line(&mut self) -> String {
-        timeout(TIMEOUT, self.stdout.next_line()).await.unwrap().unwrap().expect("the program has exited")
-    }
-
-    /// Reads lines until this one comes.
-    async fn read_until(&mut self, wanted: &str) {
-        while self.read_line().await != wanted {}
-    }
+/// Reads lines until this one comes.
+async fn read_until(program: &mut TestProcess, wanted: &str) {
+    while program.line().await != wanted {}
 }
 
 #[tokio::test]
@@ -54,66 +25,66 @@ async fn three_counters_form_a_cluster_and_keep_the_count_when_one_is_killed() {
     const COUNTER: &str = env!("CARGO_BIN_EXE_released-counter");
     let dir = tempfile::tempdir().unwrap();
     let ports = [(); 3].map(|()| free_ports(2).to_string());
-    let mut one = Program::start(COUNTER, dir.path(), &["one", &ports[0]]);
-    let token = one.read_line().await.strip_prefix("token ").unwrap().to_owned();
-    let mut two = Program::start(COUNTER, dir.path(), &["two", &ports[1], &token]);
-    let mut three = Program::start(COUNTER, dir.path(), &["three", &ports[2], &token]);
+    let mut one = start(COUNTER, dir.path(), &["one", &ports[0]]);
+    let token = one.line().await.strip_prefix("token ").unwrap().to_owned();
+    let mut two = start(COUNTER, dir.path(), &["two", &ports[1], &token]);
+    let mut three = start(COUNTER, dir.path(), &["three", &ports[2], &token]);
     for node in [&mut one, &mut two, &mut three] {
-        node.read_until("serving").await;
+        read_until(node, "serving").await;
     }
     for node in [&mut one, &mut two, &mut three] {
-        node.write_line("add visits").await;
-        let answer = node.read_line().await;
+        node.write_line("add visits");
+        let answer = node.line().await;
         assert!(answer.starts_with("Ok("), "{answer}");
     }
-    one.child.kill().await.unwrap();
-    two.write_line("get visits").await;
-    assert_eq!(two.read_line().await, "Ok(3)");
+    one.kill();
+    two.write_line("get visits");
+    assert_eq!(two.line().await, "Ok(3)");
 }
 
 #[tokio::test]
 async fn the_cache_runs_to_its_end_and_its_session_expires() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cache = Program::start(env!("CARGO_BIN_EXE_released-cache"), dir.path(), &[]);
+    let mut cache = start(env!("CARGO_BIN_EXE_released-cache"), dir.path(), &[]);
     // Whether the session is still there in the earlier lines depends on the machine's speed.
     for label in ["fresh", "touched", "at 500ms"] {
-        let line = cache.read_line().await;
+        let line = cache.line().await;
         assert!(line.starts_with(label), "{line}");
     }
-    assert_eq!(cache.read_line().await, "at 1s    None, touch false");
-    assert!(timeout(TIMEOUT, cache.child.wait()).await.unwrap().unwrap().success());
+    assert_eq!(cache.line().await, "at 1s    None, touch false");
+    assert!(cache.wait().success());
 }
 
 #[tokio::test]
 async fn presence_tells_a_watcher_who_enters_and_a_timer_removes_who_times_out() {
     let dir = tempfile::tempdir().unwrap();
     let flags = ["--data", "data", "--port", "0", "--http", "off"];
-    let mut presence = Program::start(env!("CARGO_BIN_EXE_released-presence"), dir.path(), &flags);
-    presence.write_line("watch kitchen").await;
-    presence.write_line("enter kitchen ann 3600").await;
-    presence.read_until(r#"kitchen: ["ann"]"#).await;
-    presence.write_line("enter kitchen bob 1").await;
+    let mut presence = start(env!("CARGO_BIN_EXE_released-presence"), dir.path(), &flags);
+    presence.write_line("watch kitchen");
+    presence.write_line("enter kitchen ann 3600");
+    read_until(&mut presence, r#"kitchen: ["ann"]"#).await;
+    presence.write_line("enter kitchen bob 1");
     let timed_out = async {
         loop {
-            presence.write_line("who kitchen").await;
-            if presence.read_line().await == r#"["ann"], 1 timed out"# {
+            presence.write_line("who kitchen");
+            if presence.line().await == r#"["ann"], 1 timed out"# {
                 break;
             }
         }
     };
-    timeout(TIMEOUT, timed_out).await.unwrap();
+    timeout(PATIENCE, timed_out).await.unwrap();
 }
 
 #[tokio::test]
 async fn scheduler_starts_a_job_in_successive_periods() {
     let dir = tempfile::tempdir().unwrap();
     let flags = ["--data", "data", "--port", "0", "--http", "off"];
-    let mut scheduler = Program::start(env!("CARGO_BIN_EXE_released-scheduler"), dir.path(), &flags);
-    scheduler.write_line("every 1 backup").await;
+    let mut scheduler = start(env!("CARGO_BIN_EXE_released-scheduler"), dir.path(), &flags);
+    scheduler.write_line("every 1 backup");
 
     let mut periods = Vec::new();
     while periods.len() < 2 {
-        let line = scheduler.read_line().await;
+        let line = scheduler.line().await;
         match line.strip_prefix("start backup ") {
             Some(period) => periods.push(period.parse::<u64>().unwrap()),
             None => assert_eq!(line, "scheduled backup"),
@@ -128,7 +99,7 @@ async fn orders_reserves_stock_and_ships_a_paid_order() {
     let dir = tempfile::tempdir().unwrap();
     let api = format!("127.0.0.1:{}", free_ports(1));
     let flags = ["--data", "data", "--port", "0", "--http", "off", "--api", &api];
-    let _orders = Program::start(env!("CARGO_BIN_EXE_released-orders"), dir.path(), &flags);
+    let _orders = start(env!("CARGO_BIN_EXE_released-orders"), dir.path(), &flags);
 
     request_until(&api, "PUT /stock/tea", "3", "200 OK").await;
     request_until(&api, "PUT /accounts/ada", "50", "200 OK").await;
@@ -144,7 +115,7 @@ async fn wallets_counts_a_repeated_deposit_once_and_delivers_a_transfer() {
     let dir = tempfile::tempdir().unwrap();
     let api = format!("127.0.0.1:{}", free_ports(1));
     let flags = ["--data", "data", "--port", "0", "--http", "off", "--api", &api];
-    let _wallets = Program::start(env!("CARGO_BIN_EXE_released-wallets"), dir.path(), &flags);
+    let _wallets = start(env!("CARGO_BIN_EXE_released-wallets"), dir.path(), &flags);
 
     for _ in 0..2 {
         request_until(&api, "PUT /wallets/ada/commands/1", r#"{"do":"deposit","cents":100}"#, "200 OK").await;
@@ -161,12 +132,12 @@ async fn request_until(address: &str, method_and_path: &str, json: &str, wanted:
     let mut attempts = interval(Duration::from_millis(50));
     let started = attempts.tick().await;
     loop {
-        let response = timeout(TIMEOUT, request(address, method_and_path, json)).await.expect("a response");
+        let response = timeout(PATIENCE, request(address, method_and_path, json)).await.expect("a response");
         if response.as_ref().is_ok_and(|response| response.contains(wanted)) {
             return;
         }
 
-        assert!(started.elapsed() < TIMEOUT, "{method_and_path} never gave {wanted}: {response:?}");
+        assert!(started.elapsed() < PATIENCE, "{method_and_path} never gave {wanted}: {response:?}");
         attempts.tick().await;
     }
 }

@@ -332,7 +332,7 @@ impl Dev {
 impl Drop for Dev {
     fn drop(&mut self) {
         // While the supervisor runs, what it says of its children is true.
-        if self.supervisor.as_mut().is_some_and(Running::runs) {
+        if self.supervisor.as_mut().is_some_and(|supervisor| supervisor.runs()) {
             self.kill_nodes();
         }
     }

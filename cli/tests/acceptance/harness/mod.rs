@@ -6,7 +6,6 @@ mod clocks;
 mod dev;
 mod http;
 mod node;
-mod ports;
 mod receiver;
 mod volume;
 
@@ -16,37 +15,29 @@ pub(crate) use clocks::Clocks;
 pub(crate) use dev::Dev;
 pub(crate) use http::{Answer, Http, begin_tls};
 pub(crate) use node::{Node, start};
-pub(crate) use ports::free_ports;
 pub(crate) use receiver::{Post, Receiver};
 pub(crate) use volume::{Volume, on_own_file_system, skipped};
-
-use nix::{
-    sys::signal::{Signal, kill},
-    unistd::Pid,
+pub(crate) use xtask::{
+    ports::free_ports,
+    process::{PATIENCE, look_for, send},
 };
+
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::{
     ffi::OsStr,
-    fs::{self, File},
-    os::{fd::OwnedFd, unix::net::UnixStream},
+    fs,
+    ops::{Deref, DerefMut},
     path::Path,
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant},
+    process::Command,
 };
-use tempfile::TempDir;
+use xtask::process::TestProcess;
 
 /// The binary under test.
 pub(crate) const RONDEL: &str = env!("CARGO_BIN_EXE_rondel");
 
-/// How long a test waits for anything before it fails. A test that needs one of the product's long timers shortens it.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(2);
-/// The admin client's timeout in seconds. Its default of ten is too short for a machine that runs four clusters.
-const ADMIN_TIMEOUT_S: &str = "30";
 /// Shortens the waits that follow from the longest request deadline, such as those of tombstone garbage collection.
 pub(crate) const SHORT_DEADLINES: &str = "cluster.deadline_max_s=10";
-/// The bounds of the pause between polls. Most probes start a process, so frequent polls would starve the nodes.
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(5);
-const POLL_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Polls `probe` until it returns a value.
 #[track_caller]
@@ -57,26 +48,8 @@ pub(crate) fn eventually<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Like `eventually`, but returns `None` on timeout.
-#[expect(clippy::disallowed_methods, reason = "real processes take real time")]
-pub(crate) fn look_for<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
-    let began = Instant::now();
-    loop {
-        match probe() {
-            None if began.elapsed() < PATIENCE => {
-                std::thread::sleep((began.elapsed() / 5).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX));
-            }
-            found => return found,
-        }
-    }
-}
-
 /// A process with its output, ended when it is dropped.
-pub(crate) struct Running {
-    child: Child,
-    input: Option<UnixStream>,
-    output: TempDir,
-}
+pub(crate) struct Running(TestProcess);
 
 /// How a process has ended.
 #[derive(Debug)]
@@ -90,53 +63,9 @@ pub(crate) struct Ended {
 }
 
 impl Running {
-    /// Starts it, with nothing from the environment that would configure it.
+    #[track_caller]
     pub(crate) fn spawn(command: &mut Command) -> Self {
-        let output = tempfile::tempdir().unwrap();
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("RONDEL_") || name == "RUST_BACKTRACE" {
-                command.env_remove(name);
-            }
-        }
-        command.env("RONDEL_ADMIN_TIMEOUT_S", ADMIN_TIMEOUT_S);
-        let (input, end) = UnixStream::pair().unwrap();
-        input.set_write_timeout(Some(PATIENCE)).unwrap();
-        let child = command
-            .stdin(OwnedFd::from(end))
-            .stdout(File::create(output.path().join("out")).unwrap())
-            .stderr(File::create(output.path().join("err")).unwrap())
-            .spawn()
-            .unwrap();
-        // The command would keep its end open: writing to a process that has ended would not fail.
-        command.stdin(Stdio::null());
-        Self { child, input: Some(input), output }
-    }
-
-    /// Standard output so far.
-    pub(crate) fn out(&self) -> String {
-        read(&self.output.path().join("out"))
-    }
-
-    /// Standard error so far.
-    pub(crate) fn err(&self) -> String {
-        read(&self.output.path().join("err"))
-    }
-
-    /// Where its standard input is written, once; a process that does not read it fails the writer.
-    pub(crate) fn stdin(&mut self) -> UnixStream {
-        self.input.take().unwrap()
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    pub(crate) fn runs(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_none()
-    }
-
-    pub(crate) fn signal(&self, signal: Signal) {
-        send(self.pid(), signal);
+        Self(TestProcess::spawn(command).unwrap())
     }
 
     /// Signals it and waits until it has ended.
@@ -149,16 +78,22 @@ impl Running {
     /// Waits until it ends by itself.
     #[track_caller]
     pub(crate) fn ended(mut self) -> Ended {
-        let status = eventually("the end of a process", || self.child.try_wait().unwrap());
+        let status = self.wait();
         Ended { code: status.code(), out: self.out(), err: self.err() }
     }
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended already; then there is nothing to do. One that waits for a broken disk does not end.
-        let _ = self.child.kill();
-        let _ = look_for(|| self.child.try_wait().transpose());
+impl Deref for Running {
+    type Target = TestProcess;
+
+    fn deref(&self) -> &TestProcess {
+        &self.0
+    }
+}
+
+impl DerefMut for Running {
+    fn deref_mut(&mut self) -> &mut TestProcess {
+        &mut self.0
     }
 }
 
@@ -228,12 +163,6 @@ pub(crate) fn finds(flags: &[&str], rule: &str, words: &[&str]) {
 #[track_caller]
 pub(crate) fn member<'a>(status: &'a Value, name: &str) -> &'a Value {
     status["members"].as_array().unwrap().iter().find(|member| member["name"] == name).unwrap()
-}
-
-/// A signal for a process that this test has started, or that its cluster says it has.
-pub(crate) fn send(pid: u32, signal: Signal) {
-    // It may have ended a moment ago.
-    let _ = kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal);
 }
 
 /// Two free addresses, for a node's cluster and bulk listeners.

@@ -5,30 +5,26 @@
 use rondel_core::env::Env;
 use serde_json::Value;
 use std::{
+    fs::File,
     future::Future,
-    net::{TcpListener, UdpSocket},
-    ops::Range,
     path::{Path, PathBuf},
-    process::Stdio,
-    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 use tempfile::TempDir;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines},
+    io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    process::{Child, ChildStdin, ChildStdout, Command},
+    process::Command,
 };
+use xtask::ports::free_ports;
+
+pub(crate) use xtask::process::TestProcess as Node;
 
 /// Timeout of every wait. Generous enough for a loaded machine.
 const DEADLINE: Duration = Duration::from_secs(120);
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Below the ephemeral range, so the kernel gives none of them to another socket, and below the ports of the CLI's tests.
-const PORTS: Range<u16> = 20_000..24_000;
 /// For requests, transfers and HTTP.
 const PORTS_PER_NODE: u16 = 3;
-/// More blocks of ports than all tests of this binary reserve together.
-const BLOCKS_PER_RUN: u32 = 64;
 
 /// How to start and restart one process.
 pub(crate) struct Start {
@@ -38,12 +34,6 @@ pub(crate) struct Start {
     pub(crate) origin: [String; 2],
     /// The program's own arguments.
     pub(crate) words: Vec<String>,
-}
-
-pub(crate) struct Node {
-    pub(crate) child: Child,
-    stdin: ChildStdin,
-    stdout: Lines<BufReader<ChildStdout>>,
 }
 
 /// How many members a node sees up and down, and how many hints it keeps.
@@ -106,23 +96,13 @@ impl Start {
     }
 
     pub(crate) fn node(&self) -> Node {
-        self.node_logging_to(Stdio::inherit())
+        self.node_logging_to(None)
     }
 
-    pub(crate) fn node_logging_to(&self, log: Stdio) -> Node {
-        let mut command = Command::new(built(self.example));
+    pub(crate) fn node_logging_to(&self, log: Option<File>) -> Node {
+        let mut command = std::process::Command::new(built(self.example));
         command.arg("--data").arg(&self.data).args(["--port", &self.port.to_string()]);
-        command
-            .args(&self.origin)
-            .args(&self.words)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(log)
-            .kill_on_drop(true);
-        let mut child = command.spawn().unwrap();
-        let stdin = child.stdin.take().unwrap();
-        let stdout = BufReader::new(child.stdout.take().unwrap()).lines();
-        Node { child, stdin, stdout }
+        Node::spawn_logging_to(command.args(&self.origin).args(&self.words), log).unwrap()
     }
 
     /// The member's name, which is its address.
@@ -192,19 +172,6 @@ impl Start {
     }
 }
 
-impl Node {
-    /// Types a line.
-    pub(crate) async fn type_in(&mut self, line: &str) {
-        self.stdin.write_all(format!("{line}\n").as_bytes()).await.unwrap();
-    }
-
-    /// The next line that the program writes.
-    pub(crate) async fn line(&mut self) -> String {
-        let line = within_deadline("a line", self.stdout.next_line()).await.unwrap();
-        line.expect("the process has ended; what it says of it is above")
-    }
-}
-
 /// Sends an HTTP request, and returns the whole response. Retries until the server listens.
 pub(crate) async fn http(at: &str, request: &str) -> String {
     let connect = async {
@@ -222,23 +189,7 @@ pub(crate) async fn http(at: &str, request: &str) -> String {
     response
 }
 
-/// Returns the first of [`PORTS_PER_NODE`] consecutive ports that no other test of this process gets.
-///
-/// A node must get its ports back after a restart, so it cannot listen on port 0. Ports that another program holds are
-/// skipped.
+/// Returns the first of a node's ports. It must get them back after a restart, so it cannot listen on port 0.
 pub(crate) fn reserve_ports() -> u16 {
-    static TAKEN: AtomicU32 = AtomicU32::new(0);
-    let blocks = (PORTS.end - PORTS.start) / PORTS_PER_NODE;
-    let is_free = |port: u16| {
-        UdpSocket::bind(("127.0.0.1", port)).is_ok() && TcpListener::bind(("127.0.0.1", port)).is_ok()
-    };
-    let mut candidates = (0..blocks).map(|_| {
-        // Concurrent runs of this binary start far apart.
-        let block = std::process::id()
-            .wrapping_mul(BLOCKS_PER_RUN)
-            .wrapping_add(TAKEN.fetch_add(1, Ordering::Relaxed));
-        PORTS.start + u16::try_from(block % u32::from(blocks)).unwrap() * PORTS_PER_NODE
-    });
-    let free = candidates.find(|first| (*first..first + PORTS_PER_NODE).all(is_free));
-    free.unwrap_or_else(|| panic!("no {PORTS_PER_NODE} consecutive ports of {PORTS:?} are free"))
+    free_ports(PORTS_PER_NODE)
 }

@@ -16,9 +16,9 @@ async fn a_program_counts_on_though_each_node_is_killed_once() {
     let dir = tempfile::tempdir().unwrap();
     let (starts, mut nodes) = Start::three("count", &dir, [&[]; 3]).await;
     for killed in 0..3 {
-        nodes[killed].child.kill().await.unwrap();
+        nodes[killed].kill();
         let next = &mut nodes[(killed + 1) % 3];
-        next.type_in("word").await;
+        next.write_line("word");
         assert_eq!(next.line().await, format!("word: {}", killed + 1));
         nodes[killed] = starts[killed].node();
         starts[(killed + 1) % 3].until_all_are_up(3).await;
@@ -31,9 +31,9 @@ async fn a_program_counts_on_though_each_node_is_killed_once() {
     fourth.until_all_are_up(4).await;
     starts[0].say("commit").await;
     assert!(starts[2].say("leave").await.contains("this node stops"));
-    let ended = within_deadline("the node that leaves", nodes[2].child.wait()).await.unwrap();
+    let ended = nodes[2].wait();
     assert!(ended.success());
-    nodes[0].type_in("word").await;
+    nodes[0].write_line("word");
     assert_eq!(nodes[0].line().await, "word: 4");
 }
 
@@ -49,7 +49,7 @@ async fn a_killed_node_gets_every_count_by_hinted_handoff() {
     let mut total = 0;
     count_words(&mut nodes, 4, &mut total).await;
 
-    nodes[2].child.kill().await.unwrap();
+    nodes[2].kill();
     count_words(&mut nodes[..2], 3, &mut total).await;
     // Once both survivors see the node down, each write commits together with its hint.
     for start in &starts[..2] {
@@ -66,7 +66,7 @@ async fn a_killed_node_gets_every_count_by_hinted_handoff() {
         start.until(|status| status == HEALTHY).await;
     }
     for node in &mut nodes[..2] {
-        node.child.kill().await.unwrap();
+        node.kill();
     }
     // The totals now come from the replica that was down, and from no other.
     starts[2].until(|status| status.down == 2).await;
@@ -80,7 +80,7 @@ async fn count_words(nodes: &mut [Node], rounds: usize, total: &mut usize) {
         *total += 1;
         for (at, word) in ["visits", "likes", "stock", "balance"].into_iter().enumerate() {
             let node = &mut nodes[(*total + at) % nodes.len()];
-            node.type_in(word).await;
+            node.write_line(word);
             assert_eq!(node.line().await, format!("{word}: {total}"));
         }
     }
@@ -91,12 +91,12 @@ async fn what_is_said_in_a_room_is_seen_on_every_node_though_one_is_killed() {
     let dir = tempfile::tempdir().unwrap();
     let words: [&[&str]; 3] = [&["kitchen", "ann"], &["kitchen", "bob"], &["kitchen", "eve"]];
     let (starts, mut nodes) = Start::three("chat", &dir, words).await;
-    nodes[0].type_in("hello").await;
+    nodes[0].write_line("hello");
     for node in &mut nodes {
         assert_eq!(node.line().await, "ann: hello");
     }
-    nodes[0].child.kill().await.unwrap();
-    nodes[2].type_in("where is ann?").await;
+    nodes[0].kill();
+    nodes[2].write_line("where is ann?");
     assert_eq!(nodes[1].line().await, "eve: where is ann?");
     nodes[0] = starts[0].node();
     assert_eq!(nodes[0].line().await, "ann: hello", "who comes back sees what was said before");
@@ -110,7 +110,7 @@ async fn a_job_is_done_by_another_node_when_its_worker_is_killed() {
     let (_starts, mut nodes) = Start::three("jobs", &dir, [&[]; 3]).await;
     let [begun, done] = ["begun", "done"].map(|name| dir.path().join(name));
     let job = format!("mkdir {} && exec sleep 60; touch {}", begun.display(), done.display());
-    nodes[0].type_in(&job).await;
+    nodes[0].write_line(&job);
     let [one, two, three] = &mut nodes;
     let worker = tokio::select! {
         _ = one.line() => 0,
@@ -118,7 +118,7 @@ async fn a_job_is_done_by_another_node_when_its_worker_is_killed() {
         _ = three.line() => 2,
     };
     within_deadline("the first worker", until_there(&begun)).await;
-    nodes[worker].child.kill().await.unwrap();
+    nodes[worker].kill();
     within_deadline("the second worker", until_there(&done)).await;
 }
 
@@ -128,12 +128,12 @@ async fn scheduled_tasks_survive_the_kill_of_all_nodes() {
     let (mut starts, mut nodes) = Start::three("scheduler", &dir, [&["--workers", "0"]; 3]).await;
     let mut names: BTreeSet<String> = (0..30).map(|number| number.to_string()).collect();
     for name in &names {
-        nodes[0].type_in(&format!("in 0 {name}")).await;
+        nodes[0].write_line(&format!("in 0 {name}"));
         assert_eq!(nodes[0].line().await, format!("scheduled {name}"));
     }
 
     for node in &mut nodes {
-        node.child.kill().await.unwrap();
+        node.kill();
     }
     // Only this node gets workers.
     starts[1].words.clear();
@@ -159,7 +159,7 @@ async fn a_session_is_there_on_another_node_when_its_own_is_killed() {
     let (_starts, mut nodes) = Start::three("sessions", &dir, [&words[0], &words[1], &words[2]]).await;
     let put = "PUT /9f3a HTTP/1.1\r\nHost: sessions\r\nContent-Length: 3\r\nConnection: close\r\n\r\nann";
     assert!(http(&at[0], put).await.starts_with("HTTP/1.1 200"));
-    nodes[0].child.kill().await.unwrap();
+    nodes[0].kill();
     let get = |id: &str| format!("GET /{id} HTTP/1.1\r\nHost: sessions\r\nConnection: close\r\n\r\n");
     assert!(http(&at[1], &get("9f3a")).await.ends_with("\r\n\r\nann"));
     assert!(http(&at[2], &get("other")).await.starts_with("HTTP/1.1 404"));

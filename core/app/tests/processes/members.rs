@@ -1,17 +1,17 @@
 //! End-to-end tests of membership commands and typo detection.
 
-use crate::harness::{Start, within_deadline};
+use crate::harness::Start;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_node_is_removed_wiped_and_joins_again() {
     let dir = tempfile::tempdir().unwrap();
     let ([founder, _, mut third], mut nodes) = Start::three("count", &dir, [&[]; 3]).await;
-    nodes[0].type_in("word").await;
+    nodes[0].write_line("word");
     assert_eq!(nodes[0].line().await, "word: 1");
     let error = founder.try_say("cluster plan").await.unwrap_err();
     assert!(error.contains("`count cluster leave`") && !error.contains("rondel"), "{error}");
 
-    nodes[2].child.kill().await.unwrap();
+    nodes[2].kill();
     founder.until(|status| status.down == 1).await;
     founder.say(&format!("cluster leave {} --force", third.name())).await;
     let plan = founder.say("cluster plan").await;
@@ -32,7 +32,7 @@ async fn a_killed_node_is_removed_wiped_and_joins_again() {
     nodes[2] = third.node();
     founder.until_all_are_up(3).await;
     founder.say("commit").await;
-    nodes[2].type_in("word").await;
+    nodes[2].write_line("word");
     assert_eq!(nodes[2].line().await, "word: 2");
 }
 
@@ -40,15 +40,15 @@ async fn a_killed_node_is_removed_wiped_and_joins_again() {
 async fn a_node_that_was_removed_while_down_hands_over_before_it_exits() {
     let dir = tempfile::tempdir().unwrap();
     let ([founder, _, third], mut nodes) = Start::three("count", &dir, [&[]; 3]).await;
-    nodes[0].type_in("word").await;
+    nodes[0].write_line("word");
     assert_eq!(nodes[0].line().await, "word: 1");
-    nodes[2].child.kill().await.unwrap();
+    nodes[2].kill();
     founder.say(&format!("cluster leave {} --force", third.name())).await;
     founder.say("commit").await;
     assert!(founder.say("cluster members").await.contains("removed: "));
 
     nodes[2] = third.node();
-    assert!(!within_deadline("the removed node", nodes[2].child.wait()).await.unwrap().success());
+    assert!(!nodes[2].wait().success());
     let members = founder.say("cluster members").await;
     assert!(!members.contains("removed: "), "{members}");
 }

@@ -24,7 +24,7 @@ async fn a_backup_under_load_restores_the_right_total_into_a_new_cluster() {
     get(api, "/fail/charge").await;
     until_says(&old[0], "status", "failed tasks of `jobs`: 1").await;
 
-    nodes[2].child.kill().await.unwrap();
+    nodes[2].kill();
     until_has(api, "/transfer", "true").await;
     let load = async {
         loop {
@@ -194,7 +194,7 @@ impl SingleNode {
     }
 
     async fn restart_after_crash(&mut self) {
-        assert!(!within_deadline("the crash", self.node.child.wait()).await.unwrap().success());
+        assert!(!self.node.wait().success());
         self.node = self.start.node_logging_to(fs::File::create(self.dir.path().join("log")).unwrap().into());
     }
 
@@ -219,10 +219,10 @@ impl SingleNode {
 
     /// Sends SIGTERM, and checks that the program returns by itself.
     async fn stop(&mut self) {
-        let kill = format!("kill {}", self.node.child.id().unwrap());
+        let kill = format!("kill {}", self.node.pid());
         assert!(Command::new("sh").args(["-c", &kill]).status().await.unwrap().success());
 
-        assert!(within_deadline("the exit", self.node.child.wait()).await.unwrap().success());
+        assert!(self.node.wait().success());
         assert!(!self.log().contains("aborting the program"), "{}", self.log());
     }
 }

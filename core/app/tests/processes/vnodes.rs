@@ -53,7 +53,7 @@ impl Members {
     }
 
     async fn crash(&mut self, node: usize) {
-        self.others.remove(&node).unwrap().child.kill().await.unwrap();
+        self.others.remove(&node).unwrap().kill();
         self.start(node).await;
     }
 
@@ -65,16 +65,16 @@ impl Members {
 
     async fn until_exit(&mut self, node: usize) {
         let mut node = self.others.remove(&node).unwrap();
-        assert!(within_deadline("an exit", node.child.wait()).await.unwrap().success());
+        assert!(node.wait().success());
     }
 
     fn signal(&self, node: usize, signal: Signal) {
-        kill(Pid::from_raw(self.others[&node].child.id().unwrap().cast_signed()), signal).unwrap();
+        kill(Pid::from_raw(self.others[&node].pid().cast_signed()), signal).unwrap();
     }
 }
 
 async fn ask(node: &mut Node, line: &str) -> String {
-    node.type_in(line).await;
+    node.write_line(line);
     node.line().await
 }
 

@@ -10,12 +10,13 @@ use nix::{
 };
 use std::{
     fs::{self, File},
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::Stdio,
+    process::Command,
     sync::Arc,
     time::Duration,
 };
-use tokio::process::{Child, Command};
+use xtask::process::TestProcess;
 
 pub(super) const NODES: usize = 5;
 /// The distance between two nodes' first ports, and the offsets of a node's ports.
@@ -40,7 +41,7 @@ pub(super) struct Cluster {
     /// The number of nodes that have joined. They have the lowest indexes.
     pub(super) members: usize,
     pub(super) first_ports: Vec<u16>,
-    processes: [Option<Child>; NODES],
+    processes: [Option<TestProcess>; NODES],
     pub(super) network: Arc<Network>,
 }
 
@@ -89,11 +90,11 @@ impl Cluster {
     }
 
     /// Kills these nodes with SIGKILL, and waits until they have exited.
-    pub(super) async fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+    pub(super) fn kill(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
         self.signal(nodes, Signal::SIGKILL)?;
         for &node in nodes {
             if let Some(mut process) = self.processes[node].take() {
-                process.wait().await?;
+                process.kill();
             }
         }
         Ok(())
@@ -177,10 +178,10 @@ impl Cluster {
     fn pid(&mut self, node: usize) -> anyhow::Result<Pid> {
         let process =
             self.processes[node].as_mut().with_context(|| format!("{} was not started", name(node)))?;
-        if let Some(status) = process.try_wait()? {
+        if let Some(status) = process.status() {
             bail!("{} has exited ({status})", name(node));
         }
-        Ok(Pid::from_raw(i32::try_from(process.id().context("a running process has an id")?)?))
+        Ok(Pid::from_raw(i32::try_from(process.pid())?))
     }
 
     fn spawn(&mut self, node: usize) -> anyhow::Result<()> {
@@ -204,16 +205,13 @@ impl Cluster {
             format!("advertise.host={ADVERTISE}"),
             origin,
         ];
-        let process = Command::new(&self.program)
+        let mut command = Command::new(&self.program);
+        command
             .args(["start", "--until-stdin-closes"])
             .args(settings.iter().flat_map(|setting| ["--set", setting]))
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone()?)
-            .stderr(log)
             // Only this process gets Ctrl-C, and kills the nodes.
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn();
+            .process_group(0);
+        let process = TestProcess::spawn_logging_to(&mut command, Some(log));
         self.processes[node] =
             Some(process.with_context(|| format!("cannot start {}", self.program.display()))?);
         Ok(())

@@ -111,7 +111,7 @@ impl Fault {
     ) -> anyhow::Result<()> {
         match self {
             Self::Kill(_) | Self::Wipe => {
-                cluster.kill(affected).await?;
+                cluster.kill(affected)?;
                 clock::sleep(lasts).await;
                 if self == Self::Wipe {
                     cluster.wipe(affected[0]).await?;

@@ -61,7 +61,7 @@ async fn run(
     // The last audit comes second, since its reads would resolve intents.
     check_clean(&cluster).await?;
     ensure!(auditor.audit().await?, "the accounts are unavailable after the faults");
-    cluster.kill(&Vec::from_iter(0..cluster.members)).await?;
+    cluster.kill(&Vec::from_iter(0..cluster.members))?;
 
     backups.restore_all(ledger).await
 }

@@ -3,6 +3,8 @@
 //! A port cannot stay bound until the process binds it. So each caller gets a range that no other test gets, in this
 //! process or in another one: all advance one cursor, which is kept in a locked file.
 
+#![expect(clippy::unwrap_used, reason = "a test cannot go on without its ports")]
+
 use std::{
     fs::{self, File},
     io::{Read as _, Seek as _, Write as _},
@@ -14,8 +16,9 @@ use std::{
 /// Below the ephemeral ports, and between the ports that the clusters of released builds are bound to.
 const PORTS: Range<u16> = 24_100..31_000;
 
-/// The first of `count` consecutive free ports. No other caller gets them until the cursor has gone round all of [`PORTS`].
-pub(crate) fn free_ports(count: u16) -> u16 {
+/// The first of `count` consecutive free ports. No other caller gets them until the cursor has gone round the whole range.
+#[must_use]
+pub fn free_ports(count: u16) -> u16 {
     // One file for each user: another user's file could not be written.
     let user = fs::metadata(tempfile::tempdir().unwrap().path()).unwrap().uid();
     let path = std::env::temp_dir().join(format!("rondel-test-ports-{user}"));
