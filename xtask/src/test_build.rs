@@ -11,6 +11,7 @@ use std::{
     path::{Path, PathBuf},
     process::Command,
     sync::atomic::{AtomicBool, Ordering},
+    time::SystemTime,
 };
 use xtask::cargo::{cargo, root};
 
@@ -77,6 +78,11 @@ pub(crate) fn command(scope: Scope) -> anyhow::Result<Command> {
     Ok(command)
 }
 
+/// Returns the present time as the file system records it.
+pub(crate) fn file_time() -> anyhow::Result<SystemTime> {
+    Ok(tempfile::tempfile()?.metadata()?.modified()?)
+}
+
 /// The libraries and executables that a cargo command has built.
 pub(crate) struct Artifacts(Vec<Artifact>);
 
@@ -118,6 +124,13 @@ impl Artifacts {
 
     fn parse(messages: &str) -> Self {
         Self(messages.lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
+    }
+
+    /// Whether no test executable was left from a build before `time`.
+    pub(crate) fn has_built_all_tests_since(&self, time: SystemTime) -> bool {
+        let is_new =
+            |path: &PathBuf| path.metadata().and_then(|file| file.modified()).is_ok_and(|at| at >= time);
+        self.0.iter().filter(|artifact| artifact.profile.test).flat_map(|test| &test.executable).all(is_new)
     }
 
     /// The path of a binary target.

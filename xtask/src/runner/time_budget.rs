@@ -1,23 +1,31 @@
-//! The seconds that each step of CI may take, from `xtask/seconds.toml`.
+//! The time that each step of CI may take, from `xtask/seconds.toml`.
 //!
-//! Machines differ by a factor of two, so an excess is marked in the report and fails no run. A step without a budget
-//! does fail it, so that nobody adds one unmeasured.
+//! Machines differ by a factor of two, so an excess of seconds is only marked in the report. A step of the first tier also
+//! has a limit on its CPU time relative to the build's, which depends far less on the machine. A step without a budget
+//! fails the run, so that nobody adds one unmeasured.
 
 use anyhow::{Context, ensure};
+use serde::Deserialize;
 use std::{collections::BTreeMap, fs, time::Duration};
 use xtask::cargo::root;
 
 const FILE: &str = "xtask/seconds.toml";
 /// Short steps vary by more than any percentage.
 const TOLERANCE_MIN: Duration = Duration::from_secs(10);
+/// The same for a share of the build's CPU time.
+const TOLERANCE_MIN_PERCENT: f64 = 3.0;
 
-#[derive(Clone, Default)]
-pub(crate) struct TimeBudget(BTreeMap<String, u64>);
+#[derive(Clone, Default, Deserialize)]
+pub(crate) struct TimeBudget {
+    cpu_percent_of_build: BTreeMap<String, f64>,
+    #[serde(flatten)]
+    seconds: BTreeMap<String, u64>,
+}
 
 impl TimeBudget {
     pub(crate) fn load() -> anyhow::Result<Self> {
         let text = fs::read_to_string(root()?.join(FILE)).context(FILE)?;
-        Ok(Self(toml::from_str(&text).context(FILE)?))
+        toml::from_str(&text).context(FILE)
     }
 
     pub(crate) fn check_covers<'a>(&self, steps: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
@@ -33,12 +41,25 @@ impl TimeBudget {
     /// Returns a step's budget. The replayed schedules share one entry, because the soak adds them.
     pub(super) fn of(&self, step: &str) -> Option<Duration> {
         let entry = if step.starts_with("replay-") { "replay" } else { step };
-        self.0.get(entry).copied().map(Duration::from_secs)
+        self.seconds.get(entry).copied().map(Duration::from_secs)
     }
 
     /// Whether `cost` exceeds the step's budget by more than a quarter.
     pub(super) fn is_exceeded(&self, step: &str, cost: Duration) -> bool {
         self.of(step).is_some_and(|budget| cost > budget + TOLERANCE_MIN.max(budget / 4))
+    }
+
+    /// Checks that a step's CPU time, relative to that of a complete build of the tests, has grown by at most a fifth.
+    pub(super) fn check_cpu(&self, step: &str, cpu: Duration, build_cpu: Duration) -> anyhow::Result<()> {
+        let Some(budget) = self.cpu_percent_of_build.get(step) else { return Ok(()) };
+        let percent = 100.0 * cpu.div_duration_f64(build_cpu);
+
+        ensure!(
+            percent <= budget + TOLERANCE_MIN_PERCENT.max(budget / 5.0),
+            "its CPU time is {percent:.0} % of the build's, and {FILE} has {budget} %: make the step faster, \
+             move tests to xtask/slow-tests.txt, or raise the figure"
+        );
+        Ok(())
     }
 }
 
@@ -46,9 +67,21 @@ impl TimeBudget {
 mod tests {
     use super::*;
 
+    fn budget() -> TimeBudget {
+        toml::from_str("tests = 100\nreplay = 5\n[cpu_percent_of_build]\ntests = 50").unwrap()
+    }
+
+    #[test]
+    fn cpu_time_may_grow_by_a_fifth_on_a_machine_of_any_speed() {
+        for unit in [Duration::from_secs(1), Duration::from_secs(3)] {
+            let passes = |cpu: u32| budget().check_cpu("tests", unit * cpu, unit * 200).is_ok();
+            assert_eq!([119, 121].map(passes), [true, false]);
+        }
+    }
+
     #[test]
     fn a_step_needs_a_budget_and_may_exceed_it_by_a_quarter() {
-        let budget = TimeBudget([("tests".into(), 100), ("replay".into(), 5)].into());
+        let budget = budget();
         let is_exceeded = |seconds| budget.is_exceeded("tests", Duration::from_secs(seconds));
         assert_eq!([125, 126].map(is_exceeded), [false, true]);
 
