@@ -21,7 +21,7 @@ pub enum StagedChange {
     Leave {
         /// The member.
         node: String,
-        /// Whether it is lost for good, and hands off nothing.
+        /// Whether it is permanently lost, and hands off nothing.
         forced: bool,
     },
     /// A member takes over the slots of another.
@@ -30,7 +30,7 @@ pub enum StagedChange {
         old: String,
         /// The member that takes its place.
         new: String,
-        /// Whether `old` is lost for good, and hands off nothing.
+        /// Whether `old` is permanently lost, and hands off nothing.
         forced: bool,
     },
     /// A member's share of the data changes.

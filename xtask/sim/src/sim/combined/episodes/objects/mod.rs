@@ -1,6 +1,6 @@
 //! The episode on objects: clients with every kind of quorum, a minute of faults, and the checks of the stored rows.
 //!
-//! Its faults may destroy disks, and leave nodes out of service for good. The other episodes end with all members running.
+//! Its faults may destroy disks, and take nodes out of service permanently. The other episodes end with all members running.
 
 mod check;
 mod client;
