@@ -1,4 +1,4 @@
-//! Models of transactions, entities and vnodes (see their pages in docs/internals), checked exhaustively with `stateright`.
+//! Models of registers, transactions, entities, indexes and vnodes (see their pages in docs/internals), checked exhaustively with `stateright`.
 //!
 //! Registers are linearizable, so each access is one step. No step has to happen, which covers pauses and crashes.
 //! Each model has a `Rule` enum, and the checker must find a failure without any one of the rules.
@@ -6,8 +6,11 @@
 #![cfg(test)]
 
 mod commit;
+mod deltas;
 mod entity_backups;
 mod generations;
+mod outboxes;
+mod pointers;
 mod queues;
 mod sends;
 mod snapshots;
