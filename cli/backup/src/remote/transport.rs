@@ -277,7 +277,22 @@ fn tls_connector(bundle: Option<&Path>) -> io::Result<TlsConnector> {
     let unusable =
         |cause: String| io::Error::other(format!("the CA bundle {} is unusable: {cause}", bundle.display()));
     let pem = fs::read(bundle).map_err(|error| unusable(error.to_string()))?;
-    http_client::tls_connector(Some(&pem)).map_err(|error| unusable(error.to_string()))
+    http_client::tls_connector(Some(&pem)).or_else(|error| {
+        let usable = usable_certificates(&String::from_utf8_lossy(&pem));
+        http_client::tls_connector(Some(usable.as_bytes())).map_err(|_| unusable(error.to_string()))
+    })
+}
+
+/// Returns the blocks of a bundle that can be trusted. A system's bundle may have others, which do no harm.
+fn usable_certificates(pem: &str) -> String {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+
+    let blocks = pem
+        .split(BEGIN)
+        .skip(1)
+        .filter_map(|rest| Some(format!("{BEGIN}{}{END}\n", rest.split_once(END)?.0)));
+    blocks.filter(|block| http_client::tls_connector(Some(block.as_bytes())).is_ok()).collect()
 }
 
 #[cfg(test)]
@@ -287,6 +302,22 @@ mod tests {
     fn reply(status: u16, message: &str) -> Reply {
         let body = format!("<Error><Code>Denied</Code><Message>{message}</Message><Url>u</Url></Error>");
         Reply { status, headers: HeaderMap::new(), body: body.into_bytes() }
+    }
+
+    #[test]
+    fn the_other_blocks_of_a_bundle_are_left_out() {
+        let authority = "-----BEGIN CERTIFICATE-----\n\
+            MIIBMDCB46ADAgECAhRb/R42k4h0/vI6pTloacj6WrDSXTAFBgMrZXAwDTELMAkG\n\
+            A1UEAwwCczMwIBcNMjcwMTAzMDIzMzE0WhgPMjEyNjEyMTAwMjMzMTRaMA0xCzAJ\n\
+            BgNVBAMMAnMzMCowBQYDK2VwAyEArxalUq0/ApNoaFZjcnlOFoVtc1pGeoJ1DUs7\n\
+            sXbuKGejUzBRMB0GA1UdDgQWBBTtmoafYf+GLScwulNHBIc0cUc5zjAfBgNVHSME\n\
+            GDAWgBTtmoafYf+GLScwulNHBIc0cUc5zjAPBgNVHRMBAf8EBTADAQH/MAUGAytl\n\
+            cANBAIsrs27IpqcJtmrhY4TGyZvzxNN6/yPVnx29ugnHU9v4N0I8k1AR0uprLeka\n\
+            w/B5iI24VC5HuFSuqOSoZmsbLgo=\n\
+            -----END CERTIFICATE-----\n";
+        let others =
+            "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n-----BEGIN X509 CRL-----\n?\n";
+        assert_eq!(usable_certificates(&format!("{others}{authority}")), authority);
     }
 
     #[test]
