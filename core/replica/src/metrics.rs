@@ -87,6 +87,7 @@ pub struct RegisterMetrics {
     pub(crate) unknowns: Counter,
     pub(crate) rounds: Counter,
     pub(crate) preempted: Counter,
+    pub(crate) refused_deltas: Counter,
     pub unavailable_partitions: Gauge,
     pub rebuilding_partitions: Gauge,
 }
@@ -316,6 +317,11 @@ fn of_registers() -> RegisterMetrics {
     );
     describe_counter!("rondel_core_register_rounds_total", count, "proposals that this node has coordinated");
     describe_counter!("rondel_core_register_preempted_total", count, "rounds lost to a higher ballot");
+    describe_counter!(
+        "rondel_core_register_refused_deltas_total",
+        count,
+        "proposals sent again whole, to a replica that was behind"
+    );
     describe_gauge!(
         "rondel_core_register_unavailable_partitions",
         count,
@@ -334,6 +340,7 @@ fn of_registers() -> RegisterMetrics {
         unknowns: requests("unknown"),
         rounds: counter!("rondel_core_register_rounds_total"),
         preempted: counter!("rondel_core_register_preempted_total"),
+        refused_deltas: counter!("rondel_core_register_refused_deltas_total"),
         unavailable_partitions: gauge!("rondel_core_register_unavailable_partitions"),
         rebuilding_partitions: gauge!("rondel_core_register_rebuilding_partitions"),
     }

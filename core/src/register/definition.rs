@@ -321,7 +321,7 @@ fn run<R: Register, M: Alter<R>>(body: &Bytes, snapshot: Snapshot<'_>) -> Result
     })
 }
 
-pub(super) fn payload<R: Register>(value: &R) -> Payload {
+pub(crate) fn payload<R: Register>(value: &R) -> Payload {
     let ttl_ms = value.ttl().map(|ttl| u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
     let DowngradedValue { schema, bytes } = value.downgrade().unwrap_or_else(|| DowngradedValue::new(value));
     Payload { schema, ttl_ms, bytes: bytes.into() }

@@ -42,11 +42,13 @@ mod salvage;
 pub(crate) mod scan;
 mod service;
 
+#[doc(hidden)]
+pub use crate::caspaxos::delta;
 pub use crate::{
     caspaxos::Receipt, request::register::RegisterError, vnode::schema::earlier_value::EarlierValue,
 };
-pub(crate) use definition::decode_value;
 pub use definition::{Alter, DowngradedValue, Draft, Operations, Register};
+pub(crate) use definition::{decode_value, payload};
 pub(crate) use recovery::RegisterRecovery;
 pub use salvage::{LostWrite, SalvageOutcome};
 pub use scan::RegisterScan;
@@ -56,7 +58,7 @@ pub(crate) use service::{erased, service_of};
 
 use crate::{
     Cluster,
-    caspaxos::{Expectation, Item, Payload, Swap, message},
+    caspaxos::{DeltaSwap, Expectation, Item, Payload, Swap, message},
     request::{
         self, CandidatePage, DEADLINE_DEFAULT, ITEM_BYTES_MAX, IndexPage, IndexQuery, RequestError, Service,
         Total, Watch,
@@ -336,6 +338,27 @@ impl<R: Register> Registers<R> {
         let operation =
             Operation { message: message::SWAP, body: Swap { expected, payload }.encode(), frees_room };
         self.update::<Option<u64>>(key, operation).await?.ok_or(RegisterError::Conflict)
+    }
+
+    /// Replaces the value that has `token` and the bytes `base`, and sends only their difference if that is smaller.
+    pub(crate) async fn replace_payload(
+        &self,
+        key: &[u8],
+        token: u64,
+        base: &[u8],
+        payload: &Payload,
+        frees_room: bool,
+    ) -> Result<u64, RegisterError> {
+        if let Some(bytes) = delta::diff(base, &payload.bytes) {
+            let swap = DeltaSwap { token, payload: Payload { bytes, ..*payload } };
+            let operation = Operation { message: message::SWAP_DELTA, body: swap.encode(), frees_room };
+            if let Some(token) = self.update::<Option<u64>>(key, operation).await? {
+                return Ok(token);
+            }
+        }
+
+        // A migration changes a value's bytes and keeps its token, so a refused delta need not be a conflict.
+        self.swap_payload(key, Expectation::Token(token), Some(payload.clone()), frees_room).await
     }
 
     async fn update<T: Wire>(&self, key: &[u8], operation: Operation) -> Result<T, RegisterError> {

@@ -17,7 +17,7 @@ use std::{
     hash::BuildHasher as _,
     sync::{
         Mutex, MutexGuard, OnceLock, PoisonError,
-        atomic::{AtomicU64, Ordering::SeqCst},
+        atomic::{AtomicU16, AtomicU64, Ordering::SeqCst},
     },
     time::Instant,
 };
@@ -28,6 +28,8 @@ const QUEUED_MAX: usize = 1_024;
 const BATCH_MAX: usize = 64;
 /// The number of entries of the ballot cache: 4 MiB, allocated on first use.
 const CACHED_BALLOTS: usize = 1 << 18;
+/// The groups of keys whose lagging acceptors are noted together.
+const LAGGING_GROUPS: usize = 256;
 /// The most corrupt rows that wait for repair. The scrubber finds the others again.
 const CORRUPT_MAX: usize = 4_096;
 
@@ -81,6 +83,8 @@ pub struct RegisterState {
     /// Held while this node runs a task that may have ended earlier processes.
     pub suspect_turn: tokio::sync::Mutex<()>,
     ballots: OnceLock<Box<[CachedBallot]>>,
+    /// The slots that have refused a delta since the last proposal, by the hash of the key.
+    lagging: [AtomicU16; LAGGING_GROUPS],
     /// The coordinators that are late with a reply, and until when new operations avoid them.
     silent: Mutex<FxHashMap<NodeId, Instant>>,
     repairs: Mutex<Repairs>,
@@ -119,6 +123,7 @@ impl RegisterState {
             intents,
             suspect_turn: tokio::sync::Mutex::default(),
             ballots: OnceLock::new(),
+            lagging: [const { AtomicU16::new(0) }; LAGGING_GROUPS],
             silent: Mutex::default(),
             repairs: Mutex::default(),
         }
@@ -153,6 +158,19 @@ impl RegisterState {
         let step =
             ballot.step.checked_add(1).filter(|_| is_kept && ballot.round > cached.preempted.load(SeqCst))?;
         Some(Ballot { step, ..ballot })
+    }
+
+    pub(crate) fn note_lagging(&self, at: &RowKey, slots: u16) {
+        self.lagging_of(at).fetch_or(slots, SeqCst);
+    }
+
+    /// Returns the slots that should get a key's next proposal whole.
+    pub(crate) fn take_lagging(&self, at: &RowKey) -> u16 {
+        self.lagging_of(at).swap(0, SeqCst)
+    }
+
+    fn lagging_of(&self, at: &RowKey) -> &AtomicU16 {
+        &self.lagging[usize::try_from(FxBuildHasher.hash_one(at) % LAGGING_GROUPS as u64).unwrap_or_default()]
     }
 
     fn cached(&self, at: &RowKey) -> &CachedBallot {

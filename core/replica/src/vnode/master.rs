@@ -223,8 +223,8 @@ impl VnodeMaster {
         }
         let reply = match head.flags & flags::REPAIR {
             0 => {
-                let is_write =
-                    core_message::is_replica_write(head.message) || head.message == caspaxos::message::ACCEPT;
+                let is_write = core_message::is_replica_write(head.message)
+                    || caspaxos::message::is_accept(head.message);
                 let (service, position) = (self.services[service].name, head.position);
                 let access = Access { service, position, key: &key, is_write, bytes: body.len() };
                 self.traffic.count(&self.context.env, &access, reply)
@@ -299,6 +299,15 @@ impl VnodeMaster {
     /// Handles a coordinator's request to a register's acceptor. It has passed the fence.
     fn register_request(&self, topology: &Topology, service: usize, request: RowRequest) {
         let RowRequest { head, key, body, deadline, reply } = request;
+        if head.message == caspaxos::message::ACCEPT_DELTA && head.slots != 0 {
+            let Ok(caspaxos::DeltaAccept { n, base, item }) = caspaxos::decode(&body) else {
+                return reply.fail(FailureCode::BadRequest);
+            };
+            let at = self.row(service, head.position, key);
+            let op = RegisterOp::AcceptDelta { base, item };
+            return self.register_job(topology, (service, at, n), op, deadline, reply);
+        }
+
         let is_known =
             matches!(head.message, caspaxos::message::ASK | caspaxos::message::ACCEPT) && head.slots != 0;
         let Some(request) = Msg::<caspaxos::Request>::from_bytes(body).ok().filter(|_| is_known) else {

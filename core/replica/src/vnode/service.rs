@@ -2,7 +2,7 @@
 
 use super::{
     ctx::{Absorbed, Call, Ctx, DotSource, RowCell, merge},
-    delta::{ErasedDeltas, interval::Interval, tail::fold_row},
+    delta::{ErasedDeltas, interval::Interval},
     entries::Index,
     garbage::histories::ErasedFolding,
     handle::{
@@ -429,7 +429,7 @@ impl ErasedService {
     /// Decodes a row, folds its tail in, and converts it to this instance's schema version. All row reads pass through
     /// here. A `trusted` row came from memory, so its checksum is not verified again.
     pub fn row(&self, at: &RowKey, bytes: &Bytes, trusted: bool) -> Result<Row, RowError> {
-        fold_row(self.unfolded_row(at, bytes, trusted)?, self.deltas)
+        self.fold(self.unfolded_row(at, bytes, trusted)?)
     }
 
     /// As [`ErasedService::row`], but a row with a tail keeps it.

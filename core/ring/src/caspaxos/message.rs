@@ -23,6 +23,12 @@ pub const RELEASE: u16 = 0xFF46;
 pub const CHECK: u16 = 0xFF47;
 /// In a [`Prepare`]: asks for the key's turn, for a number of milliseconds. It stores nothing, and a discard ends it.
 pub const TURN: u16 = 0xFF48;
+/// To an acceptor of a finalized cluster: a [`DeltaAccept`]. The reply is an [`Answer`].
+pub const ACCEPT_DELTA: u16 = 0xFF49;
+/// The detail of the refusal of a [`DeltaAccept`] whose base the acceptor does not hold.
+pub const LACKS_BASE: &[u8] = b"\xffbase";
+/// To a coordinator of a finalized cluster: a [`DeltaSwap`]. The reply is the new token, or `None` if the base differs.
+pub const SWAP_DELTA: u16 = 0xFF4A;
 /// The body of a [`GET`] that only asks whether operations wait for the key's locks. It succeeds at once if they do.
 pub const QUEUE_PROBE: &[u8] = b"queue";
 /// To a coordinator: converts the value to its current shape, and keeps its token. The body and the reply are empty.
@@ -32,7 +38,12 @@ const CORE_MESSAGES_MIN: u16 = 0xFF00;
 
 /// Whether a message changes a value for a caller, who may give up on it. The others serve core's own protocols.
 pub fn is_callers_write(message: u16) -> bool {
-    message == SWAP || message < CORE_MESSAGES_MIN
+    matches!(message, SWAP | SWAP_DELTA) || message < CORE_MESSAGES_MIN
+}
+
+/// Whether a message asks an acceptor to store a proposal.
+pub fn is_accept(message: u16) -> bool {
+    matches!(message, ACCEPT | ACCEPT_DELTA)
 }
 
 /// Returns the application's operation inside a forwarded request, whose body starts with the replication factor.
@@ -47,7 +58,7 @@ pub fn wrapped_operation(message: u16, body: &Bytes) -> Option<u16> {
 }
 
 /// Returns each message's id, name and schema hash.
-pub fn all() -> [(u16, &'static str, u64); 7] {
+pub fn all() -> [(u16, &'static str, u64); 9] {
     let of_acceptor = mix(Request::SHAPE, Answer::SHAPE);
     [
         (SWAP, "swap", mix(Swap::SHAPE, Option::<u64>::SHAPE)),
@@ -57,6 +68,8 @@ pub fn all() -> [(u16, &'static str, u64); 7] {
         (EXPIRE, "expire", Option::<u64>::SHAPE),
         (PREPARE, "prepare", mix(mix(Prepare::SHAPE, Vote::SHAPE), Envelope::SHAPE)),
         (RELEASE, "release", Release::SHAPE),
+        (ACCEPT_DELTA, "accept-delta", mix(DeltaAccept::SHAPE, Answer::SHAPE)),
+        (SWAP_DELTA, "swap-delta", mix(DeltaSwap::SHAPE, Option::<u64>::SHAPE)),
     ]
 }
 
@@ -66,6 +79,21 @@ pub struct Swap {
     pub expected: Expectation,
     /// The new value, or `None` to delete.
     pub payload: Option<Payload>,
+}
+
+/// A compare-and-set whose payload holds a [delta](super::delta) against the value with `token`.
+#[wire(crate = rondel_proto, released = none)]
+pub struct DeltaSwap {
+    pub token: u64,
+    pub payload: Payload,
+}
+
+/// Paxos phase 2 for an item whose payload holds a [delta](super::delta) against that of the ballot `base`.
+#[wire(crate = rondel_proto, released = none)]
+pub struct DeltaAccept {
+    pub n: u8,
+    pub base: Ballot,
+    pub item: Item,
 }
 
 /// The condition of a [`Swap`].

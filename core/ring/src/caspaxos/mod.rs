@@ -5,6 +5,7 @@
 
 mod acceptor;
 mod annex;
+pub mod delta;
 mod envelope;
 mod item;
 mod locking;
@@ -19,6 +20,6 @@ pub use envelope::{AttemptId, Envelope, Holder, SharedEnvelope};
 pub use item::{Ballot, Item, Payload};
 pub use locking::READ_BYTES_MAX;
 pub use locking::{Prepare, Release, Vote};
-pub use message::{Action, Answer, Expectation, Report, Request, RowHeader, Swap};
+pub use message::{Action, Answer, DeltaAccept, DeltaSwap, Expectation, Report, Request, RowHeader, Swap};
 pub use proposal::{Alteration, Attempts, Effect, OperationFn, Proposal, Resolution, Snapshot, decode};
 pub use quorums::Quorums;

@@ -1,11 +1,12 @@
 //! Proposals: applying a batch of operations to a register's newest value, and resolving earlier attempts.
 
 use super::{
-    CallAttempt, Expectation, Item, Payload, Receipt, Swap,
+    CallAttempt, DeltaSwap, Expectation, Item, Payload, Receipt, Swap,
     annex::{self, Annex},
+    delta,
     envelope::{Attachments, Holder, Version},
     item::Stamp,
-    message::{CHECK, EXPIRE, GET, SWAP},
+    message::{CHECK, EXPIRE, GET, SWAP, SWAP_DELTA},
 };
 use crate::env::ClockReading;
 use bytes::Bytes;
@@ -148,6 +149,13 @@ impl Proposal {
                 let holds = self.meets(expected);
                 let effect = if holds { payload.map_or(Effect::Delete, Effect::Set) } else { Effect::Cancel };
                 (effect, holds.then(|| self.next_token()).encode())
+            }
+            SWAP_DELTA => {
+                let DeltaSwap { token, payload } = decode(body)?;
+                let base = item.payload.as_ref().filter(|_| item.token == token);
+                let bytes = base.and_then(|base| delta::apply(&base.bytes, &payload.bytes));
+                let reply = bytes.is_some().then(|| self.next_token()).encode();
+                (bytes.map_or(Effect::Cancel, |bytes| Effect::Set(Payload { bytes, ..payload })), reply)
             }
             CHECK => {
                 let holds = self.meets(decode(body)?);

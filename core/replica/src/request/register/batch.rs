@@ -4,6 +4,7 @@
 
 use super::{
     MAJORITY_WAIT, RETRY_PAUSE, RegisterError, Target,
+    accept::DeltaBase,
     evaluation::{Evaluator, RoundOperation, Verdict},
     large_prepares::LARGE_BYTES,
     lock_queue::{GrantedTurn, LockState},
@@ -153,6 +154,7 @@ impl<'a> Batch<'a> {
             None => self.prepare(topology).await?,
         };
         let previous = newest.as_ref().map(|item| item.ballot);
+        let base = newest.as_ref().and_then(|item| DeltaBase::of(topology, item));
         // An earlier attempt may have been chosen although its replies were lost. A blind retry would apply it twice.
         let applied = match self.attempts.resolve(newest.as_ref()) {
             Resolution::Applied(outcomes) => Some(outcomes.clone()),
@@ -200,7 +202,7 @@ impl<'a> Batch<'a> {
         let sent_at = shared.env.now();
         let mut phase = Phase::new(shared, topology, self.target);
         shared.metrics.registers.rounds.increment(1);
-        phase.send(&quorums.acceptors(), &Encoded::new(self.target.n, Action::Accept(item), frees_room));
+        phase.propose(&quorums.acceptors(), item, base.as_ref(), frees_room);
         // A moving slot accepts only through both of its sides, or the next owner could lack a chosen value.
         if phase.reach(|has| quorums.can_accept(has)).await {
             shared.registers.locks.observe_write(shared.env.now() - sent_at);

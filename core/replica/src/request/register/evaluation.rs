@@ -226,7 +226,8 @@ impl Evaluator<'_> {
 
         let function = service.registers.as_ref().and_then(|functions| functions.get(&message));
         let altered = match function.zip(service.handlers.get(&message)) {
-            Some((function, callback)) if service.runs_application() => {
+            // The operations on an entity's record are core's own.
+            Some((function, callback)) if service.runs_application() && !service.holds_entities => {
                 let subject = self.key.escape_ascii().to_string();
                 // Clients and transactions repeat an operation whose coordinator has vanished.
                 callback.check_quarantine(&self.shared.env, &subject).map_err(boundary::refusal)?;

@@ -3,6 +3,7 @@
 //! The coordinator is the first owner that is up, reachable and not avoiding coordination. Two coordinators for one key
 //! cost time, but never correctness.
 
+mod accept;
 mod batch;
 mod coordinator;
 mod error;

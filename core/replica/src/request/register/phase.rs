@@ -25,22 +25,22 @@ const PHASE_MAX: Duration = Duration::from_secs(10);
 /// How long a phase still waits once an acceptor has asked for a retry. The missing ones may be down.
 const WAIT_AFTER_REFUSAL: Duration = Duration::from_millis(20);
 
-type Response = (NodeId, Result<Answer, Failure>);
+pub(super) type Response = (NodeId, Result<Answer, Failure>);
 
 /// An encoded request for acceptors.
 pub(crate) struct Encoded {
     message: u16,
     flags: u8,
-    body: Bytes,
+    pub(super) body: Bytes,
 }
 
 pub(crate) struct Phase<'a> {
-    shared: &'a Arc<Shared>,
+    pub(super) shared: &'a Arc<Shared>,
     topology: &'a Topology,
-    target: &'a Target,
-    sender: mpsc::UnboundedSender<Response>,
+    pub(super) target: &'a Target,
+    pub(super) sender: mpsc::UnboundedSender<Response>,
     receiver: mpsc::UnboundedReceiver<Response>,
-    deadline: Instant,
+    pub(super) deadline: Instant,
     /// The nodes that have not answered yet.
     pending: Vec<NodeId>,
     pub(crate) reports: Vec<(NodeId, Report)>,
@@ -60,11 +60,11 @@ impl Encoded {
     /// `frees_room` admits a proposal on a full disk.
     pub(crate) fn new(n: u8, action: Action, frees_room: bool) -> Self {
         let message = if matches!(action, Action::Accept(_)) { message::ACCEPT } else { message::ASK };
-        Self {
-            message,
-            flags: if frees_room { flags::FREES_ROOM } else { 0 },
-            body: Request { n, action }.encode(),
-        }
+        Self::of(message, Request { n, action }.encode(), frees_room)
+    }
+
+    pub(super) fn of(message: u16, body: Bytes, frees_room: bool) -> Self {
+        Self { message, flags: if frees_room { flags::FREES_ROOM } else { 0 }, body }
     }
 }
 
@@ -91,6 +91,16 @@ impl<'a> Phase<'a> {
 
     /// Sends a request to those of the nodes that are up. Each is addressed with its slots.
     pub(crate) fn send(&mut self, nodes: &[(NodeId, u16)], request: &Encoded) {
+        self.send_with(nodes, request, |_, _, reply| reply);
+    }
+
+    /// As [`Phase::send`], with a function that wraps the responder of each request.
+    pub(super) fn send_with(
+        &mut self,
+        nodes: &[(NodeId, u16)],
+        request: &Encoded,
+        wrap: impl Fn(&Self, Head, ReplyTo) -> ReplyTo,
+    ) {
         let (shared, Target { service, at, .. }) = (self.shared, self.target);
         let reach = shared.reach(shared.master.services[*service].code);
         let ver = self.topology.ver(self.topology.partition(at.position));
@@ -102,9 +112,9 @@ impl<'a> Phase<'a> {
         };
         for &(node, slots) in nodes.iter().filter(|(node, _)| reach.up(*node)) {
             self.pending.push(node);
-            let reply = self.responder(node);
+            let reply = wrap(self, Head { slots, ..head }, self.responder(node));
             // Only requests from other nodes pass admission control on arrival.
-            let is_local_write = node == shared.me && request.message == message::ACCEPT;
+            let is_local_write = node == shared.me && message::is_accept(request.message);
             if is_local_write && let Err(code) = shared.admits_writes(*service, request.flags != 0) {
                 reply.fail(code);
                 continue;

@@ -5,6 +5,7 @@
 
 pub(crate) mod interval;
 pub(super) mod journal;
+pub(crate) mod register_tail;
 pub mod tail;
 
 use super::state::{Digest, State};

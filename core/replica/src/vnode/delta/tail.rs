@@ -1,9 +1,12 @@
 //! Rows that store an item as a base and a tail of deltas. While the base is unchanged, the store writes only the tail.
 //!
-//! A tail is a sequence of `length (4, little-endian) | delta`.
+//! A tail is a sequence of `length (4, little-endian) | delta`. Registers have [their own](super::register_tail).
 
-use super::ErasedDeltas;
-use crate::store::row::{Body, Row, RowError, RowTag};
+use super::{ErasedDeltas, register_tail};
+use crate::{
+    store::row::{Body, Row, RowError, RowTag},
+    vnode::ErasedService,
+};
 use bytes::{Buf, BufMut, Bytes};
 
 /// Each write repeats the tail, so a longer one would cost more than rewriting the base of a typical item.
@@ -61,13 +64,29 @@ impl TailedItem {
     }
 }
 
-/// Replaces a row's base and tail, if it has them, by its item.
-pub fn fold_row(row: Row, codec: Option<&dyn ErasedDeltas>) -> Result<Row, RowError> {
+impl ErasedService {
+    /// Replaces a row's base and tail, if it has them, by its item.
+    pub fn fold(&self, row: Row) -> Result<Row, RowError> {
+        match self.holds_registers() {
+            true => fold_with(row, register_tail::fold),
+            false => fold_row(row, self.deltas),
+        }
+    }
+}
+
+/// As [`ErasedService::fold`], for a service without registers.
+pub(crate) fn fold_row(row: Row, codec: Option<&dyn ErasedDeltas>) -> Result<Row, RowError> {
+    if row.tag == RowTag::ITEM_WITH_TAIL && codec.is_none() {
+        return Err(RowError::UnknownTag(row.tag.number()));
+    }
+    fold_with(row, |body| body.fold(codec?))
+}
+
+fn fold_with(row: Row, fold: impl FnOnce(TailedItem) -> Option<Bytes>) -> Result<Row, RowError> {
     if row.tag != RowTag::ITEM_WITH_TAIL {
         return Ok(row);
     }
 
-    let codec = codec.ok_or(RowError::UnknownTag(row.tag.number()))?;
-    let item = TailedItem::of(&row).and_then(|body| body.fold(codec)).ok_or(RowError::Corrupt)?;
+    let item = TailedItem::of(&row).and_then(fold).ok_or(RowError::Corrupt)?;
     Ok(Row { tag: RowTag::ITEM, body: Body::Item(item), ..row })
 }

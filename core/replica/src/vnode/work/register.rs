@@ -3,7 +3,9 @@
 //! No reply reports a row before it is durable, since a coordinator may take the reply as proof that a value is chosen.
 
 use crate::{
-    caspaxos::{Acceptor, Action, Answer, Ballot, Item, Quorums, Report, RowHeader},
+    caspaxos::{
+        Acceptor, Action, Answer, Ballot, Item, Quorums, Report, RowHeader, delta, message::LACKS_BASE,
+    },
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::Partition,
     store::{Peek, RowKey},
@@ -12,6 +14,7 @@ use crate::{
         Digest, ErasedService,
         acceptors::{Abstention, bounds_row},
         ctx::Content,
+        delta::register_tail,
         lane::{
             Lane,
             batch::Put,
@@ -29,6 +32,8 @@ use std::sync::atomic::Ordering::SeqCst;
 pub enum RegisterOp {
     /// A coordinator's request.
     Vote(Action),
+    /// Accept an item whose payload holds a delta against the ballot `base`, if the row has that ballot.
+    AcceptDelta { base: Ballot, item: Item },
     /// Take another owner's row if its ballot is higher. A key without a row takes it only if the acceptor has
     /// `collected` no further tombstone since before the row was read, or a deleted value could return.
     Copy { item: Item, collected: u64 },
@@ -49,13 +54,14 @@ impl Lane {
     ) -> Result<Reply, Failure> {
         let context = &*self.context;
         let topology = target.topology.ok_or_else(|| Failure::new(FailureCode::NotServing))?;
-        let (shared, is_copy) =
-            (context.acceptors.of(target.service, target.partition), !matches!(op, RegisterOp::Vote(_)));
+        let shared = context.acceptors.of(target.service, target.partition);
+        let is_copy = !matches!(op, RegisterOp::Vote(_) | RegisterOp::AcceptDelta { .. });
         let mut acceptor = shared.lock();
         let bounds = acceptor.bounds();
         let mut row = RegisterRow { context, topology, target, rows: &mut *rows };
         let body = match op {
             RegisterOp::Vote(action) => row.vote(&mut acceptor, action)?.encode(),
+            RegisterOp::AcceptDelta { base, item } => row.accept_delta(&mut acceptor, base, item)?.encode(),
             RegisterOp::Copy { item, collected } => row.copy(item, collected == acceptor.collected())?,
             RegisterOp::Purge(digest) => row.purge(digest)?,
             RegisterOp::Repair(item) => row.repair(item),
@@ -133,6 +139,31 @@ impl RegisterRow<'_> {
             }
         };
         Ok(voted.unwrap_or_else(|round| Answer::Preempted { round }))
+    }
+
+    fn accept_delta(
+        &mut self,
+        acceptor: &mut Acceptor,
+        base: Ballot,
+        mut item: Item,
+    ) -> Result<Answer, Failure> {
+        // A ballot identifies its value, so the result is the item that the coordinator would have sent.
+        let held = self.held().ok().flatten().filter(|(held, _)| Item::ballot_of(held) == base);
+        let expanded = held.zip(item.payload.as_mut()).and_then(|((held, _), payload)| {
+            payload.bytes = delta::apply(&held.payload.as_ref()?.bytes, &payload.bytes)?;
+            Some(())
+        });
+        expanded.ok_or(Failure { code: FailureCode::Refused, detail: Bytes::from_static(LACKS_BASE) })?;
+
+        let answer = self.vote(acceptor, Action::Accept(item))?;
+        if let After::Item(put) = &self.rows.after
+            && put.item.len() >= register_tail::ITEM_BYTES_MIN
+            && !self.rows.held.is_partial()
+            && self.context.durable.writes_patches()
+        {
+            self.rows.form.tailed = Some(register_tail::body_for(self.rows.stored.as_ref(), &put.item));
+        }
+        Ok(answer)
     }
 
     fn copy(&mut self, item: Item, may_create: bool) -> Result<Bytes, Failure> {
