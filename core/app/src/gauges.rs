@@ -1,8 +1,8 @@
-//! The gauges for an operator's alerts: failed tasks, and the age of the last backup. Each describes the whole cluster.
+//! The gauges for an operator's alerts: failed tasks, the backlogs of entities, and the age of the last backup.
 
 use metrics::{describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusRecorder;
-use rondel_core::Cluster;
+use rondel_core::{Cluster, entity::EntityBacklog};
 use std::{sync::Arc, time::Duration};
 
 /// Failed tasks of one type are counted up to this number, which one index query returns.
@@ -11,6 +11,10 @@ pub(crate) const FAILED_TASKS_MAX: usize = 1000;
 const COUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 const FAILED_TASKS: &str = "rondel_failed_tasks";
+const STATE_BYTES: &str = "rondel_entity_state_bytes";
+const OUTBOX_SENDS: &str = "rondel_entity_outbox_sends";
+const OUTBOX_AGE: &str = "rondel_entity_outbox_age_seconds";
+const MISSING_METHODS: &str = "rondel_entity_missing_methods";
 /// The `rondel` binary has the same gauge, so that one alert serves both.
 const BACKUP_AGE: &str = "rondel_backup_age_seconds";
 
@@ -29,11 +33,45 @@ pub(crate) async fn run(node: Cluster, recorder: Arc<PrometheusRecorder>) {
                 }),
                 Err(error) => tracing::debug!(task = tasks.name(), %error, "cannot count the failed tasks"),
             }
+            match tasks.backlog().await {
+                Ok(Some(backlog)) => with_local_recorder(&recorder, || set_backlog(tasks.name(), &backlog)),
+                Ok(None) => {}
+                Err(error) => tracing::debug!(entity = tasks.name(), %error, "cannot measure the outboxes"),
+            }
         }
 
         // Histograms keep every sample until this runs, and nobody may be scraping.
         recorder.handle().run_upkeep();
         node.env().sleep(COUNT_INTERVAL).await;
+    }
+}
+
+fn set_backlog(kind: &'static str, backlog: &EntityBacklog) {
+    describe_gauge!(STATE_BYTES, "size of the largest state that is live on this node");
+    describe_gauge!(
+        OUTBOX_SENDS,
+        "length of the longest outbox that is live on this node, or stalled anywhere"
+    );
+    describe_gauge!(OUTBOX_AGE, "age of the oldest send in these outboxes");
+    describe_gauge!(MISSING_METHODS, "methods that stored sends name, and that this node's release lacks");
+
+    let counts = [
+        (STATE_BYTES, backlog.state_bytes),
+        (OUTBOX_SENDS, backlog.sends),
+        (MISSING_METHODS, backlog.missing_methods.len()),
+    ];
+    for (name, count) in counts {
+        gauge!(name, "type" => kind).set(u32::try_from(count).unwrap_or(u32::MAX));
+    }
+    gauge!(OUTBOX_AGE, "type" => kind).set(backlog.send_age);
+
+    for missing in &backlog.missing_methods {
+        tracing::warn!(
+            entity = missing.entity,
+            call = missing.number,
+            sender = format!("{kind}/{}", missing.sender.escape_debug()),
+            "this release lacks a method that stored sends name: deploy one that has it, or cancel the sends"
+        );
     }
 }
 

@@ -53,6 +53,7 @@ impl Cluster {
             of_kind(ServiceKind::Registers).into_iter().partition(|service| service.of.holds_entities);
         backup.save_entities(&entities).await?;
 
+        // The pages of replies are among these registers. They come second, so that the saved entities link to no newer one.
         let snapshot = self.snapshot().await?;
         for service in registers {
             backup.save_registers(service, Some(&snapshot)).await?;

@@ -27,7 +27,7 @@ pub use error::{BackupError, FormatError, RestoreError};
 pub use format::{BackupSummary, ServiceKind, ServiceSummary, verify};
 pub use restore::{BackupSource, RestoreOutcome};
 
-use crate::{Cluster, lease::LEASES, vnode::ErasedService};
+use crate::{Cluster, entity::REPLY_PAGES, lease::LEASES, vnode::ErasedService};
 
 /// A service of this node whose rows belong in a backup.
 #[derive(Clone, Copy)]
@@ -43,7 +43,11 @@ impl<'a> SavedService<'a> {
         let shared = cluster.shared();
         let services = &shared.master.services;
         let is_saved = |of: &ErasedService| {
-            of.is_durable() && !of.is_former() && !of.is_listed_on_first_use() && of.name != LEASES
+            let is_data = match of.name {
+                REPLY_PAGES => cluster.is_finalized(),
+                name => name != LEASES && !of.is_listed_on_first_use(),
+            };
+            is_data && of.is_durable() && !of.is_former()
         };
 
         let in_use =

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     Cluster,
     consensus::{RestoreState, TRANSACTIONS},
+    entity::REPLY_PAGES,
     register::{RegisterError, scan::ItemScan},
     request::{RequestError, scan::stored::StoredScan},
 };
@@ -108,6 +109,7 @@ struct CheckedBackup {
     summary: BackupSummary,
     highest_token: u64,
     uses_transactions: bool,
+    has_reply_pages: bool,
     register_n_vals: BTreeSet<u8>,
 }
 
@@ -131,12 +133,14 @@ impl<'a> Restore<'a> {
         }
 
         let mut register_n_vals = BTreeSet::new();
+        let mut has_reply_pages = false;
         while let Some((kind, batch)) = reader.next().await? {
             let Some(service) = self.service(&batch.service, kind)? else { continue };
             for row in batch.rows {
                 if row.n > replicas {
                     return Err(RestoreError::TooFewReplicas { n: row.n, replicas });
                 }
+                has_reply_pages |= service.of.name == REPLY_PAGES;
                 register_n_vals.extend(service.of.holds_registers().then_some(row.n));
                 match &service.of.stateful {
                     Some(kind) => drop(vnodes::entry_of(self.cluster, service, kind, row)?),
@@ -150,6 +154,7 @@ impl<'a> Restore<'a> {
             summary: reader.summary,
             highest_token: reader.highest_token,
             uses_transactions: reader.header.uses_transactions,
+            has_reply_pages,
             register_n_vals,
         })
     }
@@ -184,6 +189,9 @@ impl<'a> Restore<'a> {
         self.cluster.prepare_registers().await?;
         for n in &checked.register_n_vals {
             self.cluster.enable_registers(*n).await?;
+        }
+        if checked.has_reply_pages {
+            self.cluster.enable_register_types(&[REPLY_PAGES], "pages of replies").await?;
         }
         // Left to the first transaction, this would need all members again, and end any snapshot that is being read.
         if checked.uses_transactions && self.cluster.has_service(TRANSACTIONS) {

@@ -17,7 +17,6 @@ use crate::{
     transaction::SnapshotError,
 };
 use futures_util::future::{try_join, try_join_all};
-use rondel_proto::Wire as _;
 use std::{
     sync::Mutex,
     time::{Duration, Instant},
@@ -61,7 +60,11 @@ impl EntityRecord {
     /// Saves the record's image unless the running backup has one, and drops that of an earlier backup.
     pub(super) fn keep_image_for(&mut self, backup: Option<u64>) {
         let kept = self.image.take().filter(|image| Some(image.backup) == backup);
-        self.image = kept.or_else(|| Some(BackupImage { backup: backup?, record: self.encode().into() }));
+        self.image = kept.or_else(|| {
+            let backup = backup?;
+            let Payload { schema, bytes, .. } = self.to_payload();
+            Some(BackupImage { backup, schema, record: bytes })
+        });
     }
 }
 
@@ -69,7 +72,7 @@ impl EntityRecord {
 pub(crate) fn at_cut(payload: &Payload, backup: u64) -> Result<Option<Payload>, RegisterError> {
     let mut record = EntityRecord::parse(payload.schema, &payload.bytes)?;
     if let Some(image) = record.image.take().filter(|image| image.backup == backup) {
-        record = EntityRecord::parse(payload.schema, &image.record)?;
+        record = EntityRecord::parse(image.schema, &image.record)?;
     }
     Ok((!record.is_vacant()).then(|| record.to_payload()))
 }

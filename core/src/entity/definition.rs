@@ -7,11 +7,12 @@ use super::{
 };
 use crate::{
     env::{BoxFuture, Callback, Env},
+    handler::shortened,
     register::RegisterError,
     vnode::{BoxError, Index, Layouts},
 };
 use bytes::Bytes;
-use rondel_proto::{Message, Msg, Schema as _, Wire};
+use rondel_proto::{Message, Msg, Schema as _, Wire, schema};
 use std::{collections::BTreeMap, fmt, marker::PhantomData, pin::Pin, sync::Arc, time::Duration};
 
 /// The state of an entity. [`#[entity]`](macro@crate::entity) implements this trait, and takes its items from the `impl` block.
@@ -26,8 +27,11 @@ pub trait Entity: Wire + Default {
     /// How long an instance stays in memory after its last turn.
     const IDLE: Duration = Duration::from_mins(2);
 
-    /// After this many failed attempts, the entity's timer, or one of its sends, waits for an operator.
+    /// After this many failed attempts, one of the entity's timers or sends waits for an operator.
     const ATTEMPTS: u32 = 20;
+
+    /// How long the entity at least remembers a [request id](super::Call::request_id).
+    const REQUEST_ID_RETENTION: Duration = Duration::from_mins(10);
 
     /// The optional version of `fn index`, like [`Register::INDEX_VERSION`](crate::register::Register::INDEX_VERSION).
     const INDEX_VERSION: u32 = 0;
@@ -66,10 +70,20 @@ pub(super) struct EntityKind {
     pub(super) name: &'static str,
     pub(super) idle: Duration,
     pub(super) attempts_max: u32,
+    pub(super) request_id_retention: Duration,
+    /// A hash of all calls and their types, which tells one release of the type from another.
+    pub(super) release: u32,
     pub(super) wake: Option<Method>,
     pub(super) activate: Option<Method>,
-    /// The methods and the shapes of their replies, by their numbers and the shapes of their arguments.
-    calls: BTreeMap<(u16, u64), (Method, u64)>,
+    /// The calls, by their numbers and the shapes of their arguments.
+    calls: BTreeMap<(u16, u64), CallMethod>,
+}
+
+struct CallMethod {
+    method: Method,
+    reply_shape: u64,
+    /// Formats the message that holds the arguments.
+    debug: fn(&[u8]) -> Option<String>,
 }
 
 pub(super) struct Method {
@@ -102,7 +116,14 @@ impl<E: Entity> Methods<E> {
                 Ok(MethodReply { bytes: reply.encode().into(), rejection: rejection(&reply) })
             })
         });
-        self.kind.calls.insert((M::ID, M::SHAPE), (self.erased(name, is_async, body), M::Reply::SHAPE));
+        let call = CallMethod {
+            method: self.erased(name, is_async, body),
+            reply_shape: M::Reply::SHAPE,
+            debug: |arguments| {
+                Some(format!("{:?}", *Msg::<M>::from_bytes(Bytes::copy_from_slice(arguments)).ok()?))
+            },
+        };
+        self.kind.calls.insert((M::ID, M::SHAPE), call);
     }
 
     /// Registers the `#[wake]` method.
@@ -114,7 +135,7 @@ impl<E: Entity> Methods<E> {
     ) {
         let body: MethodBody<E> = Arc::new(move |state, _, turn| {
             // The timer ends with this turn, unless the method sets it again.
-            turn.cancel_wake();
+            turn.end_fired_timer();
             Box::pin(async move { run(state, turn).await.map(|()| MethodReply::default()) })
         });
         self.kind.wake = Some(self.erased(name, is_async, body));
@@ -154,13 +175,39 @@ impl EntityKind {
             name: E::NAME,
             idle: E::IDLE,
             attempts_max: E::ATTEMPTS,
+            request_id_retention: E::REQUEST_ID_RETENTION,
+            release: 0,
             wake: None,
             activate: None,
             calls: BTreeMap::new(),
         };
         let mut methods = Methods { env: env.clone(), kind, of: PhantomData };
         E::methods(&mut methods);
-        methods.kind
+
+        let shapes = methods
+            .kind
+            .calls
+            .iter()
+            .flat_map(|((number, shape), call)| [(*number).into(), *shape, call.reply_shape]);
+        let hash = shapes.fold(0, schema::mix) % u64::from(u32::MAX);
+        Self { release: u32::try_from(hash).unwrap_or(0) + 1, ..methods.kind }
+    }
+
+    pub(super) fn has_method(&self, number: u16, shape: u64) -> bool {
+        self.calls.contains_key(&(number, shape))
+    }
+
+    /// Returns the number of each call, with the shape of its reply.
+    pub(super) fn reply_shapes(&self) -> impl Iterator<Item = (u16, u64)> {
+        self.calls.iter().map(|((number, _), call)| (*number, call.reply_shape))
+    }
+
+    /// Returns the name of the invoked method and its arguments, for an operator.
+    pub(super) fn describe(&self, invocation: &Invocation) -> Option<String> {
+        let call = self.calls.get(&(invocation.method, invocation.shape))?;
+        let message = (call.debug)(&invocation.arguments)?;
+        let fields = message.split_once(" { ").and_then(|(_, fields)| fields.strip_suffix(" }"));
+        Some(shortened(&format!("{}({})", call.method.name, fields.unwrap_or_default())))
     }
 
     /// Returns the invoked method, if this program has it with the same types. A send expects no reply.
@@ -170,10 +217,10 @@ impl EntityKind {
         reply_shape: Option<u64>,
     ) -> Result<&Method, RegisterError> {
         match self.calls.get(&(invocation.method, invocation.shape)) {
-            Some((method, own)) if reply_shape.is_none_or(|expected| expected == *own) => Ok(method),
+            Some(call) if reply_shape.is_none_or(|expected| expected == call.reply_shape) => Ok(&call.method),
             _ => Err(RegisterError::NotUpgraded(format!(
-                "the entity's node has no `#[call({})]` of `{}` with these types: finish the rolling upgrade, and give \
-                 a changed method a new number",
+                "the release on the entity's node has no `#[call({})]` of `{}` with these types: finish the rolling upgrade if one \
+                 is under way, and otherwise deploy a release that has the method",
                 invocation.method, self.name
             ))),
         }

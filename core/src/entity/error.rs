@@ -15,8 +15,10 @@ pub enum EntityError {
         "the entity has no majority of replicas, or waits for the lease of another node; nothing was changed"
     )]
     Unavailable,
-    /// The entity's mailbox or its node's memory is full.
-    #[error("too many requests wait for the entity or its node; nothing was changed")]
+    /// The entity's mailbox, its outbox, its store of request ids or its node's memory is full.
+    #[error(
+        "the entity or its node has too many waiting requests, undelivered sends or request ids; nothing was changed"
+    )]
     Overloaded,
     /// The method has returned a `BoxError`, panicked, run for 60 s or exceeded a limit.
     #[error("{0}")]
@@ -30,6 +32,11 @@ pub enum EntityError {
     /// An earlier call with this request id had another method or other arguments.
     #[error("the request id was used for a different call on this entity; nothing was changed")]
     RequestIdReused,
+    /// The call has run before, as a method of another release, whose reply this one can't return. Don't make it again.
+    #[error(
+        "the call with this request id has already run, as a method of another release; read the entity for its result"
+    )]
+    AlreadyRan,
     /// A request for the entity's register has failed for another reason.
     #[error(transparent)]
     Register(RegisterError),

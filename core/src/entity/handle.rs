@@ -3,6 +3,7 @@
 use super::{
     CALL_BYTES_MAX, Entity, EntityError, EntityStates, cycles,
     error::check_limit,
+    host::EntityHost,
     message::{CallRequest, EntityAction, HostReply},
     record::{Address, EntityRecord, Invocation},
     route::{self, TIMEOUT_DEFAULT},
@@ -93,10 +94,15 @@ impl<R: Wire> Call<R> {
 
     /// Makes the call safe to repeat: the entity stores its reply, and returns that for a later call with this id.
     ///
-    /// An entity keeps its last 64 replies, of at most 16 KiB each. Of the last five minutes it keeps up to 1,024, within
-    /// 64 KiB.
+    /// A reply has at most 16 KiB. The entity keeps it for [ten minutes](Entity::REQUEST_ID_RETENTION), and its last 64 at
+    /// any age. While it holds 64 MiB of them, it refuses new ids with [`EntityError::Overloaded`].
+    ///
+    /// An empty id counts as none, so calls that lack an HTTP header are not taken for repeats of each other.
     #[doc(alias = "idempotency key")]
     pub fn request_id(mut self, id: impl AsRef<[u8]>) -> Self {
+        if id.as_ref().is_empty() {
+            return self;
+        }
         self.request.invocation.id = call_id(&self.address, id.as_ref());
         self.request.has_request_id = true;
         self
@@ -185,10 +191,12 @@ async fn call(
 
     let waiting = cycles::WaitingTurn::enter(node, &address);
     request.caller = waiting.as_ref().map(cycles::WaitingTurn::address);
-    match route::ask(node, address, EntityAction::Call(request), timeout).await? {
+    let release = EntityHost::kind(node, &address.kind)?.release;
+    match route::ask(node, address, EntityAction::Call(request), release.into(), timeout).await? {
         HostReply::Returned(reply) => Ok(reply.into()),
         HostReply::Cycle(path) => Err(EntityError::Cycle(path)),
         HostReply::RequestIdReused => Err(EntityError::RequestIdReused),
+        HostReply::Acted(true) => Err(EntityError::AlreadyRan),
         _ => Err(EntityError::Unknown),
     }
 }

@@ -5,7 +5,7 @@ use super::{
     definition::EntityKind,
     lock,
     mailbox::{EntityMailbox, QueuedRequest},
-    message::{EntityAction, HostOutcome, HostReply, HostRequest},
+    message::{ActionDetail, EntityAction, HostOutcome, HostReply, HostRequest},
     record::Address,
     shard::{self, EntityShard},
 };
@@ -38,6 +38,7 @@ pub(super) struct EntityHost {
     pub(super) memory_bytes: AtomicUsize,
     pub(super) shards: Vec<Arc<EntityShard>>,
     pub(super) loads: Semaphore,
+    pub(super) enabling_pages: Arc<Semaphore>,
     waiting_bytes: Arc<Semaphore>,
     evicted: Mutex<Vec<Weak<EntityMailbox>>>,
 }
@@ -52,6 +53,7 @@ impl Default for EntityHost {
             shards: (0..shard::SHARDS).map(|index| Arc::new(EntityShard::new(index))).collect(),
             evicted: Mutex::default(),
             loads: Semaphore::new(LOADS_MAX),
+            enabling_pages: Arc::new(Semaphore::new(1)),
             waiting_bytes: Arc::new(Semaphore::new(WAITING_BYTES_MAX)),
         }
     }
@@ -118,19 +120,24 @@ impl EntityHost {
 
 /// Answers a peer's [`HostRequest`].
 pub(crate) fn serve(node: Cluster, request: RowRequest) {
-    let RowRequest { body, deadline, reply, .. } = request;
+    let RowRequest { head, body, deadline, reply, .. } = request;
     let Ok(request) = decode(&body) else { return reply.fail(FailureCode::BadRequest) };
 
     node.env().clone().spawn("entity-request", async move {
-        let outcome = handle(&node, request, deadline).await;
+        let outcome = handle(&node, request, head.request_id.0, deadline).await;
         reply.send(outcome.map(|reply| reply.encode()).map_err(RegisterError::into_failure));
     });
 }
 
 /// Runs a request on this node, if it holds the shard's lease or can take it.
 #[boxed]
-pub(super) async fn handle(node: &Cluster, request: HostRequest, deadline: Instant) -> HostOutcome {
-    let outcome = match node.env().timeout_at(deadline, admit(node, request, deadline)).await {
+pub(super) async fn handle(
+    node: &Cluster,
+    request: HostRequest,
+    detail: ActionDetail,
+    deadline: Instant,
+) -> HostOutcome {
+    let outcome = match node.env().timeout_at(deadline, admit(node, request, detail, deadline)).await {
         Ok(Ok(Admission::Queued(answer))) => {
             let answer = node.env().timeout_at(deadline, answer).await;
             answer.ok().and_then(Result::ok).unwrap_or(Err(RegisterError::Unknown))
@@ -151,12 +158,18 @@ enum Admission {
     Queued(oneshot::Receiver<HostOutcome>),
 }
 
-async fn admit(node: &Cluster, request: HostRequest, deadline: Instant) -> Result<Admission, RegisterError> {
+async fn admit(
+    node: &Cluster,
+    request: HostRequest,
+    detail: ActionDetail,
+    deadline: Instant,
+) -> Result<Admission, RegisterError> {
     let HostRequest { address, may_acquire, action } = request;
     let kind = EntityHost::kind(node, &address.kind)?;
     let host = node.entity_host();
     let shard = host.shard(&address);
-    if node.is_stopping() || node.awaits_restore() || node.shared().topology_for_requests().is_err() {
+    let has_stopped = node.is_stopping() && !shard.is_hosting();
+    if has_stopped || node.awaits_restore() || node.shared().topology_for_requests().is_err() {
         return Err(RegisterError::Unavailable);
     }
 
@@ -184,6 +197,6 @@ async fn admit(node: &Cluster, request: HostRequest, deadline: Instant) -> Resul
 
     host.make_room(node);
     let (reply, answer) = oneshot::channel();
-    shard.post(node, kind, address, QueuedRequest { action, deadline, reply, permit });
+    shard.post(node, kind, address, QueuedRequest { action, detail, deadline, reply, permit });
     Ok(Admission::Queued(answer))
 }

@@ -1,9 +1,10 @@
 //! The mailbox of an instance: the requests that wait for it, and the outcomes of its deliveries.
 
 use super::{
+    backlog::RecordSizes,
     definition::EntityKind,
     lock,
-    message::{AwaitedCall, EntityAction, HostOutcome, HostReply},
+    message::{ActionDetail, AwaitedCall, EntityAction, HostOutcome, HostReply},
     record::Address,
 };
 use crate::request::RequestError;
@@ -24,6 +25,7 @@ pub(super) struct EntityMailbox {
     pub(super) kind: Arc<EntityKind>,
     /// The calls that the running turn waits for.
     pub(super) awaited: Mutex<Vec<AwaitedCall>>,
+    pub(super) sizes: Mutex<RecordSizes>,
     pub(super) changed: Notify,
     state: Mutex<MailboxState>,
 }
@@ -45,6 +47,7 @@ pub(super) struct MailBatch {
 
 pub(super) struct QueuedRequest {
     pub(super) action: EntityAction,
+    pub(super) detail: ActionDetail,
     pub(super) deadline: Instant,
     pub(super) reply: oneshot::Sender<HostOutcome>,
     pub(super) permit: OwnedSemaphorePermit,
@@ -52,7 +55,14 @@ pub(super) struct QueuedRequest {
 
 impl EntityMailbox {
     pub(super) fn new(address: Address, kind: Arc<EntityKind>) -> Self {
-        Self { address, kind, awaited: Mutex::default(), changed: Notify::new(), state: Mutex::default() }
+        Self {
+            address,
+            kind,
+            awaited: Mutex::default(),
+            sizes: Mutex::default(),
+            changed: Notify::new(),
+            state: Mutex::default(),
+        }
     }
 
     /// Queues a request, or answers it if the mailbox is closed or full.
@@ -85,12 +95,13 @@ impl EntityMailbox {
     }
 
     /// Takes the work that may share a write. If there is none, the instance counts as idle from `idle_since`.
-    pub(super) fn take_batch(&self, idle_since: Option<Instant>) -> Option<MailBatch> {
+    /// A timer that is due is work too.
+    pub(super) fn take_batch(&self, idle_since: Option<Instant>, has_due_timer: bool) -> Option<MailBatch> {
         let mut state = lock(&self.state);
         let mut batch = std::mem::take(&mut state.waiting);
         if batch.requests.is_empty() && batch.deliveries.is_empty() {
-            state.idle_since = idle_since;
-            return None;
+            state.idle_since = idle_since.filter(|_| !has_due_timer);
+            return has_due_timer.then_some(batch);
         }
 
         // A call that needs a write of its own stays here, where a move can still redirect it.

@@ -7,6 +7,15 @@ use rondel_proto::{id::NodeId, wire};
 /// The message number of a [`HostRequest`], in the service of its entity's type.
 pub(crate) const REQUEST: u16 = 0xFF50;
 
+/// What a request's head adds to its action, in place of a request id. Release 0.1.5 sends 0, and ignores it.
+///
+/// | action | detail |
+/// |---|---|
+/// | `Call` | the caller's release of the entity's type |
+/// | `Receive` | the load of the sender's outbox |
+/// | `Retry`, `Cancel` | the id of a single timer or send |
+pub(super) type ActionDetail = u128;
+
 /// The outcome of a [`HostRequest`]. After [`RegisterError::Unavailable`], the sender asks the next node.
 pub(super) type HostOutcome = Result<HostReply, RegisterError>;
 
@@ -25,9 +34,9 @@ pub(super) enum EntityAction {
     Receive(Address),
     /// Do the work that is due.
     Wake,
-    /// Make the timer and the sends due whose last attempt has failed.
+    /// Make the timers and the sends due whose last attempt has failed.
     Retry,
-    /// Drop the timer and the sends whose last attempt has failed, and optionally the sends that wait behind them.
+    /// Drop the timers and the sends that have failed, and optionally the sends that wait behind them.
     Cancel {
         with_backlog: bool,
     },
@@ -72,6 +81,11 @@ pub(super) struct FailedAttempt {
     pub(super) error: String,
     /// Whether the cause lies outside the method, as in an unfinished upgrade.
     pub(super) is_external: bool,
+}
+
+impl HostReply {
+    /// The reply to a call that another release has made before. Release 0.1.5 takes it for an unknown outcome.
+    pub(super) const ALREADY_RAN: Self = Self::Acted(true);
 }
 
 impl From<RegisterError> for FailedAttempt {

@@ -35,6 +35,7 @@
 //! Add the type to every node with [`Builder::entity`]. Each entity is a [register](crate::register), so it is
 //! unavailable without a majority of its replicas. The protocol is in docs/internals/entities.md.
 
+pub(crate) mod backlog;
 pub(crate) mod backup;
 mod cycles;
 mod definition;
@@ -45,15 +46,19 @@ mod instance;
 mod mailbox;
 mod message;
 pub(crate) mod operator;
+mod outbox;
 mod record;
+mod record_v1;
 mod replies;
 mod route;
 mod service;
 mod shard;
 mod states;
-mod timers;
+mod timer;
 mod turn;
+mod waking;
 
+pub use backlog::{EntityBacklog, MissingMethod};
 pub use definition::Entity;
 #[doc(hidden)]
 pub use definition::{MethodFuture, Methods, PlainReply, ReplyProbe};
@@ -61,6 +66,8 @@ pub use error::EntityError;
 pub use handle::{Call, Entities, EntityRead};
 pub(crate) use host::serve;
 pub(crate) use message::REQUEST;
+pub use operator::{PendingWork, WorkKind};
+pub(crate) use replies::REPLY_PAGES;
 pub(crate) use states::versioned;
 pub use states::{EntityScan, EntityStates};
 pub use turn::{Recipient, Turn};
@@ -76,7 +83,7 @@ use std::{
     time::Duration,
 };
 
-/// The maximum size of an encoded state. Each commit rewrites it.
+/// The maximum size of an encoded state.
 pub const STATE_BYTES_MAX: usize = 256 << 10;
 /// The maximum size of a call's encoded arguments, and of its reply.
 pub const CALL_BYTES_MAX: usize = 1 << 20;
@@ -90,9 +97,12 @@ impl Builder {
         let kind = EntityKind::of::<E>(self.env());
         self.context_or_default::<EntityHost>().kinds.push(Arc::new(kind));
 
+        if !self.has_service(REPLY_PAGES) {
+            self = self.register::<replies::ReplyPage>();
+        }
         self.leases()
             .with(service::of::<E>)
-            .worker_as(Role::Plain, E::NAME, |node| timers::run(node, E::NAME))
+            .worker_as(Role::Plain, E::NAME, |node| waking::run(node, E::NAME))
     }
 
     /// Sets how long this node's entities are unavailable after it has crashed. With a short lease, a brief overload or

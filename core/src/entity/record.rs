@@ -4,21 +4,22 @@ use super::{
     KEY_BYTES_MAX,
     error::{check_limit, refused},
     millis,
+    outbox::{ReadOutbox, SendQueue},
+    record_v1,
     replies::StoredReplies,
-    timers::is_doubtful,
+    timer::EntityTimer,
+    waking::is_doubtful,
 };
 use crate::{
     caspaxos::{Payload, decode},
     env::{Backoff, ClockReading, Env},
     handler::{backoff, shortened},
-    register::{Register, RegisterError},
+    register::{DowngradedValue, EarlierValue, Operations, Register, RegisterError},
 };
 use bytes::Bytes;
-use rondel_proto::{Message, Schema as _, Wire as _, wire};
+use rondel_proto::{Message, Msg, Schema as _, wire};
 use std::{fmt, time::Duration};
 
-const OUTBOX_SENDS_MAX: usize = 1024;
-const OUTBOX_BYTES_MAX: usize = 256 << 10;
 /// How long a delivery may run before the timer index reminds the sender, whose instance may be gone.
 const REMINDER_MS: u64 = 5_000;
 /// The pause between attempts to drop receipts and the image for a backup.
@@ -31,11 +32,13 @@ const DEFERRAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), DEFERRAL_
 #[wire(crate = rondel_proto, released = none)]
 #[derive(Default)]
 pub(super) struct EntityRecord {
+    /// Whether a finalized cluster has written the record. Until then it is stored as [`record_v1`].
+    pub(super) is_finalized: bool,
     /// The token of the lease under which the record was written.
     pub(super) term: u64,
     /// `None` stands for the default state.
     pub(super) state: Option<Payload>,
-    pub(super) timer: Option<EntityTimer>,
+    pub(super) timers: Vec<EntityTimer>,
     pub(super) outbox: Vec<SendQueue>,
     pub(super) receipts: Vec<SendReceipt>,
     pub(super) replies: StoredReplies,
@@ -65,21 +68,6 @@ pub(super) struct Invocation {
     pub(super) arguments: Vec<u8>,
 }
 
-#[wire(crate = rondel_proto, released = none)]
-pub(super) struct EntityTimer {
-    pub(super) id: u128,
-    pub(super) retry: RetryState,
-}
-
-/// The undelivered sends to one receiver, oldest first. Only a prefix is ever removed.
-#[wire(crate = rondel_proto, released = none)]
-pub(super) struct SendQueue {
-    pub(super) receiver: Address,
-    pub(super) sends: Vec<Invocation>,
-    /// The attempts at the first send.
-    pub(super) retry: RetryState,
-}
-
 /// The last applied send of a sender that may still have it in its outbox.
 #[wire(crate = rondel_proto, released = none)]
 pub(super) struct SendReceipt {
@@ -101,6 +89,7 @@ pub(super) struct RetryState {
 #[wire(crate = rondel_proto, released = none)]
 pub(super) struct BackupImage {
     pub(super) backup: u64,
+    pub(super) schema: u64,
     pub(super) record: Vec<u8>,
 }
 
@@ -108,20 +97,40 @@ impl Register for EntityRecord {
     /// A placeholder: each type of entity has its own service.
     const NAME: &'static str = "entities";
     const IS_BUILT_IN: bool = true;
+
+    fn operations(on: &mut Operations<Self>) {
+        on.add::<ReadOutbox>();
+    }
+
+    fn migrate(earlier: &EarlierValue<'_>) -> Option<Self> {
+        earlier.decode::<record_v1::EntityRecord>().map(Self::from)
+    }
+
+    fn downgrade(&self) -> Option<DowngradedValue> {
+        (!self.is_finalized).then(|| DowngradedValue::new(&record_v1::EntityRecord::from(self.clone())))
+    }
 }
 
 impl EntityRecord {
     pub(super) fn parse(schema: u64, bytes: &[u8]) -> Result<Self, RegisterError> {
-        if schema != Self::SHAPE {
-            return Err(refused(
-                "the stored value is not an entity: a register or task type has had the same name",
-            ));
+        if schema == Self::SHAPE {
+            return decode(&Bytes::copy_from_slice(bytes)).map_err(refused);
         }
-        decode(&Bytes::copy_from_slice(bytes)).map_err(refused)
+        Self::migrate(&EarlierValue::new(schema, bytes)).ok_or_else(|| {
+            refused("the stored value is not an entity: a register or task type has had the same name")
+        })
+    }
+
+    /// As [`Self::parse`], for reading a part of the record in place.
+    pub(super) fn view(schema: u64, bytes: &[u8]) -> Result<Msg<Self>, RegisterError> {
+        match schema == Self::SHAPE {
+            true => Msg::from_bytes(Bytes::copy_from_slice(bytes)).map_err(refused),
+            false => Ok(Msg::new(&Self::parse(schema, bytes)?)),
+        }
     }
 
     pub(super) fn to_payload(&self) -> Payload {
-        Payload { schema: Self::SHAPE, ttl_ms: None, bytes: self.encode().into() }
+        crate::register::payload(self)
     }
 
     /// Calls `visit` on the application's value in the payload of an entity's register.
@@ -134,7 +143,7 @@ impl EntityRecord {
 
     /// Whether the record holds more than what a deleted entity leaves for a while.
     pub(super) fn exists(&self) -> bool {
-        self.state.is_some() || self.timer.is_some()
+        self.state.is_some() || !self.timers.is_empty()
     }
 
     /// Whether the record means the same as none.
@@ -146,27 +155,31 @@ impl EntityRecord {
             && self.image.is_none()
     }
 
-    /// Returns the attempts at the timer, and at the first send to each receiver.
+    /// Returns the attempts at each timer, and at the first send to each receiver.
     pub(super) fn retries(&self) -> impl Iterator<Item = &RetryState> {
-        self.timer.iter().map(|timer| &timer.retry).chain(self.outbox.iter().map(|queue| &queue.retry))
+        self.timers.iter().map(|timer| &timer.retry).chain(self.outbox.iter().map(|queue| &queue.retry))
     }
 
     /// Sets the time at which the entity needs an instance again.
-    pub(super) fn schedule(&mut self, time: ClockReading) {
+    pub(super) fn schedule(&mut self, time: ClockReading, reply_retention: Duration) {
         let now_ms = time.now_ms;
         let cleanup_in_ms = if !self.receipts.is_empty() || self.image.is_some() || self.is_vacant() {
             Some(CLEANUP_INTERVAL_MS)
         } else {
-            (!self.exists() && !self.replies.is_empty()).then_some(StoredReplies::RETENTION_MS)
+            let newest_ms = self.replies.newest_ms().filter(|_| !self.exists());
+            let left_ms =
+                |newest_ms| millis(reply_retention).saturating_sub(now_ms.saturating_sub(newest_ms));
+            newest_ms.map(|newest_ms| left_ms(newest_ms).saturating_add(CLEANUP_INTERVAL_MS))
         };
-        self.cleanup_ms = cleanup_in_ms.map(|in_ms| self.cleanup_ms.unwrap_or(u64::MAX).min(now_ms + in_ms));
+        self.cleanup_ms =
+            cleanup_in_ms.map(|in_ms| self.cleanup_ms.unwrap_or(u64::MAX).min(now_ms.saturating_add(in_ms)));
 
-        let timer_ms = self.timer.as_ref().and_then(|timer| timer.retry.at_ms);
+        let timers_ms = self.timers.iter().filter_map(|timer| timer.retry.at_ms);
         let sends_ms = self.outbox.iter().filter_map(|queue| match queue.retry.is_due(now_ms) {
             true => Some(now_ms + REMINDER_MS),
             false => queue.retry.at_ms,
         });
-        self.due_ms = sends_ms.chain(timer_ms).chain(self.cleanup_ms).min();
+        self.due_ms = sends_ms.chain(timers_ms).chain(self.cleanup_ms).min();
 
         let has_own_work = !self.outbox.is_empty()
             || self.cleanup_ms.is_some()
@@ -180,27 +193,12 @@ impl EntityRecord {
             || self.has_doubtful_time && !is_doubtful(time)
     }
 
-    /// Appends all of a turn's sends to the outbox, or none.
-    pub(super) fn push_sends(&mut self, sends: Vec<(Address, Invocation)>) -> Result<(), RegisterError> {
-        if sends.is_empty() {
-            return Ok(());
-        }
-
-        let held =
-            self.outbox.iter().flat_map(|queue| queue.sends.iter().map(|send| (&queue.receiver, send)));
-        let all = held.chain(sends.iter().map(|(receiver, send)| (receiver, send)));
-        let bytes = all.clone().map(|(receiver, send)| receiver.key.len() + send.arguments.len()).sum();
-        sends.iter().try_for_each(|(receiver, _)| receiver.check())?;
-        check_limit("the undelivered sends of an entity", all.count(), OUTBOX_SENDS_MAX)?;
-        check_limit("the bytes of an entity's undelivered sends", bytes, OUTBOX_BYTES_MAX)?;
-
-        for (receiver, send) in sends {
-            match self.outbox.iter_mut().find(|queue| queue.receiver == receiver) {
-                Some(queue) => queue.sends.push(send),
-                None => self.outbox.push(SendQueue { receiver, sends: vec![send], retry: RetryState::at(0) }),
-            }
-        }
-        Ok(())
+    /// Returns when a timer is due next, or a send's backoff ends.
+    pub(super) fn next_attempt_ms(&self, now_ms: u64) -> Option<u64> {
+        let timers_ms = self.timers.iter().filter_map(|timer| timer.retry.at_ms);
+        let sends_ms =
+            self.outbox.iter().filter_map(|queue| queue.retry.at_ms).filter(|at_ms| *at_ms > now_ms);
+        timers_ms.chain(sends_ms).min()
     }
 }
 
@@ -221,22 +219,30 @@ impl fmt::Display for Address {
 }
 
 impl Invocation {
+    /// The number of a send that only keeps its place in a queue. No `#[call]` can have it.
+    pub(super) const CANCELLED: u16 = u16::MAX;
+
     pub(super) fn new<M: Message>(id: u128, message: &M) -> Self {
         Self { id, method: M::ID, shape: M::SHAPE, arguments: message.encode().into() }
     }
-}
 
-impl SendQueue {
-    /// Removes the first `count` sends. The next one gets all its attempts.
-    pub(super) fn remove_prefix(&mut self, count: usize) {
-        self.sends.drain(..count);
-        self.retry = RetryState::at(0);
+    pub(super) fn cancel(&mut self) {
+        *self = Self { id: self.id, method: Self::CANCELLED, shape: 0, arguments: Vec::new() };
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.method == Self::CANCELLED
     }
 }
 
 impl RetryState {
     pub(super) fn at(at_ms: u64) -> Self {
         Self { at_ms: Some(at_ms), attempts: 0, deferrals: 0, error: None }
+    }
+
+    /// Sets the time of the next attempt. The failed ones still count.
+    pub(super) fn move_to(&mut self, at_ms: u64) {
+        *self = Self { attempts: self.attempts, ..Self::at(at_ms) };
     }
 
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
@@ -264,4 +270,8 @@ impl RetryState {
 }
 
 // Stored records name their shape, so another layout needs a conversion.
-const _: () = assert!(EntityRecord::SHAPE == 0x197d_f7aa_007c_84b0);
+#[test]
+fn the_stored_shapes_stay_as_they_are() {
+    let shapes = [EntityRecord::SHAPE, super::replies::ReplyPage::SHAPE];
+    assert_eq!(shapes.map(|shape| format!("{shape:016x}")), ["459e56701d3fa04d", "5ce49fdabe9e96d4"]);
+}

@@ -2,7 +2,7 @@
 
 use super::{
     host::{self, EntityHost},
-    message::{EntityAction, HostOutcome, HostReply, HostRequest, REQUEST},
+    message::{ActionDetail, EntityAction, HostOutcome, HostReply, HostRequest, REQUEST},
     record::{Address, EntityRecord},
 };
 use crate::{
@@ -14,7 +14,11 @@ use crate::{
     request::{RequestError, register::Target},
     vnode::schema::values::NotUpgradedError,
 };
-use rondel_proto::{Wire as _, boxed, frame::Head, id::NodeId};
+use rondel_proto::{
+    Wire as _, boxed,
+    frame::Head,
+    id::{NodeId, RequestId},
+};
 use std::time::{Duration, Instant};
 
 /// Longer than a turn may take, so that the caller of a method that hangs learns a certain outcome.
@@ -29,10 +33,11 @@ pub(super) async fn ask(
     node: &Cluster,
     address: Address,
     action: EntityAction,
+    detail: ActionDetail,
     timeout: Duration,
 ) -> HostOutcome {
     let env = node.env();
-    let mut route = Route::new(node, address, action, timeout)?;
+    let mut route = Route { detail, ..Route::new(node, address, action, timeout)? };
     let mut failing_since = None;
 
     loop {
@@ -66,6 +71,7 @@ struct Route<'a> {
     /// The entity's register.
     target: Target,
     request: HostRequest,
+    detail: ActionDetail,
     deadline: Instant,
 }
 
@@ -81,6 +87,7 @@ impl<'a> Route<'a> {
             node,
             target: node.registers_named::<EntityRecord>(kind.name).target(address.key.as_bytes())?,
             request: HostRequest { address, may_acquire: true, action },
+            detail: 0,
             deadline: node.env().now() + timeout,
         })
     }
@@ -124,11 +131,12 @@ impl<'a> Route<'a> {
         let shared = self.node.shared();
         self.request.may_acquire = may_acquire;
         if to == shared.me {
-            return host::handle(self.node, self.request.clone(), self.deadline).await;
+            return host::handle(self.node, self.request.clone(), self.detail, self.deadline).await;
         }
 
         let head = Head {
             position: self.target.at.position,
+            request_id: RequestId(self.detail),
             deadline_us: micros_until(self.deadline, shared.env.now()),
             ..shared.head(self.target.service, REQUEST)
         };

@@ -1,12 +1,12 @@
 //! The service behind a type of entity: registers of [`EntityRecord`]s, with the schema and the index of the state.
 
 use super::{
-    Entity,
+    Entity, backlog,
     message::{HostReply, HostRequest, REQUEST},
     operator::FAILED,
     record::EntityRecord,
     states::decode_state,
-    timers::DOUBTFUL,
+    waking::DOUBTFUL,
 };
 use crate::{
     Cluster,
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use rondel_proto::{Msg, Schema as _, schema};
+use rondel_proto::{Msg, Schema as _, Wire as _, schema};
 use std::sync::Arc;
 
 type IndexStateFn = fn(&str, &Payload, &mut Index);
@@ -64,19 +64,22 @@ fn erased(
 
 fn index_record(key: &[u8], row: &Bytes, index_state: IndexStateFn, out: &mut Index) {
     let Ok(item) = Msg::<Item>::from_bytes(row.clone()) else { return };
-    let Some(Ok(record)) = Item::read_value(&item, EntityRecord::parse) else { return };
+    let Some(Ok(record)) = Item::read_value(&item, EntityRecord::view) else { return };
 
-    if let Some(due_ms) = record.due_ms {
-        out.wakes_at(due_ms);
+    if let Some(due_ms) = record.due_ms.as_ref() {
+        out.wakes_at(due_ms.to_native());
     }
-    if record.retries().any(|retry| retry.at_ms.is_none()) {
+    let mut retries =
+        record.timers.iter().map(|timer| &timer.retry).chain(record.outbox.iter().map(|queue| &queue.retry));
+    if retries.any(|retry| retry.at_ms.is_none()) {
         out.add(FAILED, b"");
     }
     if record.has_doubtful_time {
         out.add(DOUBTFUL, b"");
     }
-    if let Some(state) = &record.state {
-        out.extend_with(|out| index_state(&String::from_utf8_lossy(key), state, out));
+    backlog::index(&record, out);
+    if let Some(state) = record.state.as_ref() {
+        out.extend_with(|out| index_state(&String::from_utf8_lossy(key), &Payload::decode(state), out));
     }
 }
 

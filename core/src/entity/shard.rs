@@ -6,7 +6,7 @@
 use super::{
     backup::BackupMarker,
     definition::EntityKind,
-    instance::EntityInstance,
+    instance::{EntityInstance, TURN_MAX},
     lock,
     mailbox::{EntityMailbox, QueuedRequest},
     message::{AwaitedCall, HostReply},
@@ -27,7 +27,10 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashMap;
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -43,7 +46,9 @@ const LINGER: Duration = Duration::from_secs(30);
 const MOVE_AFTER: Duration = Duration::from_secs(3);
 /// How long a move waits for a moment without asynchronous turns.
 const MOVE_AFTER_MAX: Duration = Duration::from_secs(65);
-/// How long running turns may finish. The release must still fit into the delay of a shutdown.
+/// How often a host that gives up a shard looks whether its asynchronous turns have ended.
+const TURN_POLL: Duration = Duration::from_millis(20);
+/// How long the last commits may take. The release must still fit into the delay of a shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(3);
 /// The pause between attempts to take a lease.
 const ACQUIRE_PAUSE: Duration = Duration::from_millis(100);
@@ -54,6 +59,8 @@ pub(super) struct EntityShard {
     pub(super) marker: BackupMarker,
     /// Each asynchronous turn holds a clone.
     pub(super) async_turns: Arc<()>,
+    /// The host is about to give up the shard, and waits for the asynchronous turns.
+    is_leaving: AtomicBool,
     state: Mutex<ShardState>,
     phase_changed: Notify,
     instance_added: Notify,
@@ -106,6 +113,7 @@ impl EntityShard {
             lease,
             marker: BackupMarker::new(lease_name("rondel-entities-backup", index)),
             async_turns: Arc::default(),
+            is_leaving: AtomicBool::new(false),
             state: Mutex::default(),
             phase_changed: Notify::new(),
             instance_added: Notify::new(),
@@ -182,6 +190,22 @@ impl EntityShard {
         lock(&self.state).mailboxes.len()
     }
 
+    pub(super) fn is_hosting(&self) -> bool {
+        matches!(lock(&self.state).phase, ShardPhase::Hosting { .. })
+    }
+
+    pub(super) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Relaxed)
+    }
+
+    pub(super) fn mailboxes(&self) -> Vec<Arc<EntityMailbox>> {
+        lock(&self.state).mailboxes.values().cloned().collect()
+    }
+
+    fn has_async_turns(&self) -> bool {
+        Arc::strong_count(&self.async_turns) > 1
+    }
+
     pub(super) fn idle_mailboxes(&self) -> Vec<(Instant, Arc<EntityMailbox>)> {
         lock(&self.state)
             .mailboxes
@@ -254,13 +278,18 @@ impl ShardTenure {
     /// Runs the instances until the node should release the lease.
     async fn host(&self, term: u64) {
         let mut instances = FuturesUnordered::new();
-        let mut review = Box::pin(self.node.unless_stopping(self.review()));
+        let mut review = Box::pin(async {
+            let _delay = self.node.delay_shutdown_for_turns();
+            self.node.unless_stopping(self.review()).await;
+            self.finish_turns().await;
+        });
+        self.shard.is_leaving.store(false, Relaxed);
         self.shard.enter(ShardPhase::Hosting { term });
 
         loop {
             tokio::select! {
                 biased;
-                _ = &mut review => break,
+                () = &mut review => break,
                 () = self.shard.instance_added.notified() => {
                     instances.extend(self.shard.take_starting().into_iter().map(EntityInstance::run));
                 }
@@ -270,6 +299,18 @@ impl ShardTenure {
 
         self.shard.close();
         _ = self.node.env().timeout(DRAIN_MAX, instances.count()).await;
+    }
+
+    /// Waits for the asynchronous turns. The shard still serves meanwhile, since they may call its other entities.
+    async fn finish_turns(&self) {
+        let env = self.node.env();
+        let give_up_at = env.now() + TURN_MAX;
+        self.shard.is_leaving.store(true, Relaxed);
+
+        let can_commit = || self.node.shared().topology_for_requests().is_ok();
+        while self.shard.has_async_turns() && can_commit() && env.now() < give_up_at {
+            env.sleep(TURN_POLL).await;
+        }
     }
 
     /// Drops idle instances. Returns once the shard is unused, or should move.
@@ -288,8 +329,7 @@ impl ShardTenure {
                 best_at = now;
             }
 
-            let move_after =
-                if Arc::strong_count(&self.shard.async_turns) > 1 { MOVE_AFTER_MAX } else { MOVE_AFTER };
+            let move_after = if self.shard.has_async_turns() { MOVE_AFTER_MAX } else { MOVE_AFTER };
             if now >= used_at + LINGER || now > best_at + move_after {
                 return;
             }

@@ -11,7 +11,7 @@ use crate::{
     request::{IndexPage, IndexQuery, IndexRange, RequestError, register},
     vnode::schema::values::NotUpgradedError,
 };
-use rondel_proto::Msg;
+use rondel_proto::{Msg, Wire as _};
 use std::{fmt, marker::PhantomData};
 
 /// The stored states of one type of entity: see [`Entities::states`](super::Entities::states).
@@ -101,7 +101,8 @@ impl<E: Entity> fmt::Debug for EntityScan<E> {
 /// Returns the state in the item of an entity's register.
 pub(crate) fn versioned<E: Entity>(item: &Item) -> Result<Option<Versioned<E>>, RegisterError> {
     let Some(payload) = &item.payload else { return Ok(None) };
-    let Some(state) = EntityRecord::parse(payload.schema, &payload.bytes)?.state else { return Ok(None) };
+    let record = EntityRecord::view(payload.schema, &payload.bytes)?;
+    let Some(state) = record.state.as_ref().map(Payload::decode) else { return Ok(None) };
     Ok(Some(Versioned { value: decode_state::<E>(&state)?.to_owned(), token: item.token }))
 }
 

@@ -7,6 +7,7 @@ use super::{
     millis,
     record::{Address, Invocation},
     states::decode_state,
+    timer::{TimerChange, TimerChanges},
 };
 use crate::{
     Cluster, caspaxos::Payload, env::Callback, register::RegisterError, request::RequestError, vnode::Index,
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use rondel_proto::{Message, Msg};
 use std::{any::Any, fmt, marker::PhantomData, time::Duration};
 
-/// The context of an entity's method. Its timer and sends commit together with the state, or not at all.
+/// The context of an entity's method. Its timers and sends commit together with the state, or not at all.
 pub struct Turn<E> {
     input: TurnInput,
     effects: TurnEffects,
@@ -39,6 +40,9 @@ pub(super) struct TurnInput {
     pub(super) call_id: u128,
     pub(super) term: u64,
     pub(super) state: Option<Payload>,
+    /// The names and deadlines of the timers before the turn.
+    pub(super) timers: Vec<(String, u64)>,
+    pub(super) fired_timer: Option<String>,
     pub(super) arguments: Bytes,
     pub(super) live: Option<LiveState>,
 }
@@ -47,14 +51,9 @@ pub(super) struct TurnInput {
 pub(super) struct TurnEffects {
     /// The new state, if it differs from the old one.
     pub(super) state: Option<Payload>,
-    pub(super) timer: Option<TimerChange>,
+    pub(super) timers: TimerChanges,
     pub(super) sends: Vec<(Address, Invocation)>,
     pub(super) is_deleted: bool,
-}
-
-pub(super) enum TimerChange {
-    Set { at_ms: u64 },
-    Cancel,
 }
 
 pub(super) struct FinishedTurn {
@@ -103,22 +102,72 @@ impl<E: Entity> Turn<E> {
         live.expect("an entity has live state only after its `fn activate` has returned")
     }
 
-    /// Sets the entity's timer, which calls its `#[wake]` method after `delay`. It replaces an earlier timer.
+    /// Returns whether the cluster stores states in this program's shape. Until then, it refuses a state that the
+    /// [earlier type](Entity::layouts) can't hold.
+    #[must_use]
+    pub fn all_upgraded(&self) -> bool {
+        let shared = self.node().shared();
+        let service = &shared.master.services[self.input.service];
+        shared.topology().is_some_and(|topology| shared.uses_current_shape(&topology, service))
+    }
+
+    /// Sets the timer without a name, which calls the `#[wake]` method after `delay`. It replaces an earlier one.
     pub fn wake_in(&mut self, delay: Duration) {
-        self.wake_at(self.node().env().unix_ms().saturating_add(millis(delay)));
+        self.set_timer_in("", delay);
     }
 
-    /// As [`Turn::wake_in`], for a time in Unix milliseconds. A past time means now.
+    /// As [`Turn::wake_in`], for a time in Unix milliseconds. A past time means now. Setting the same time again changes
+    /// nothing.
     pub fn wake_at(&mut self, at_ms: u64) {
-        self.effects.timer = Some(TimerChange::Set { at_ms });
+        self.set_timer("", at_ms);
     }
 
-    /// Removes the entity's timer.
+    /// Removes the timer without a name.
     pub fn cancel_wake(&mut self) {
-        self.effects.timer = Some(TimerChange::Cancel);
+        self.cancel_timer("");
     }
 
-    /// Deletes the entity's state, timer and live state at the end of this turn. Its sends are still delivered.
+    /// Sets or moves the timer `name`, which calls the `#[wake]` method at a time in Unix milliseconds. The timer keeps its
+    /// [call id](Turn::call_id) until that method succeeds. The empty name stands for the timer of [`Turn::wake_at`].
+    ///
+    /// The turn fails if the entity would have more than 256 timers, or the name has more than 256 bytes.
+    #[doc(alias = "reminder")]
+    #[doc(alias = "alarm")]
+    pub fn set_timer(&mut self, name: impl Into<String>, at_ms: u64) {
+        self.effects.timers.entry(name.into()).or_default().deadline_ms = Some(at_ms);
+    }
+
+    /// As [`Turn::set_timer`], after `delay`.
+    pub fn set_timer_in(&mut self, name: impl Into<String>, delay: Duration) {
+        self.set_timer(name, self.node().env().unix_ms().saturating_add(millis(delay)));
+    }
+
+    /// Removes the timer `name`, if it is set.
+    pub fn cancel_timer(&mut self, name: impl Into<String>) {
+        self.effects.timers.insert(name.into(), TimerChange { ends: true, deadline_ms: None });
+    }
+
+    /// Returns the time of the timer `name` in Unix milliseconds, with the changes of this turn.
+    #[must_use]
+    pub fn timer(&self, name: &str) -> Option<u64> {
+        self.timers().find_map(|(own, at_ms)| (own == name).then_some(at_ms))
+    }
+
+    /// Returns the names and times of all timers, with the changes of this turn.
+    pub fn timers(&self) -> impl Iterator<Item = (&str, u64)> {
+        let changes = &self.effects.timers;
+        let untouched = self.input.timers.iter().filter(|(name, _)| !changes.contains_key(name));
+        let changed = changes.iter().filter_map(|(name, change)| Some((name.as_str(), change.deadline_ms?)));
+        untouched.map(|(name, at_ms)| (name.as_str(), *at_ms)).chain(changed)
+    }
+
+    /// In the `#[wake]` method, returns the name of the timer that runs it. That timer ends with the turn.
+    #[must_use]
+    pub fn fired_timer(&self) -> Option<&str> {
+        self.input.fired_timer.as_deref()
+    }
+
+    /// Deletes the entity's state, timers and live state at the end of this turn. Its sends are still delivered.
     pub fn delete(&mut self) {
         self.effects.is_deleted = true;
     }
@@ -135,6 +184,12 @@ impl<E: Entity> Turn<E> {
             id: self.node().env().random_u128(),
             sends: &mut self.effects.sends,
             of: PhantomData,
+        }
+    }
+
+    pub(super) fn end_fired_timer(&mut self) {
+        if let Some(name) = self.input.fired_timer.clone() {
+            self.cancel_timer(name);
         }
     }
 

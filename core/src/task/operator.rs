@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Cluster,
     caspaxos::Item,
-    entity,
+    entity::{self, EntityBacklog, PendingWork},
     register::{RegisterError, Registers, scan::ItemScan, versioned},
     request::{IndexEntry, IndexPage, IndexQuery, register},
 };
@@ -126,19 +126,20 @@ impl UntypedTasks {
     #[boxed]
     pub async fn retry(&self, name: &str) -> Result<bool, RegisterError> {
         if self.holds_entities() {
-            return entity::operator::retry(&self.records.cluster, self.name, name).await;
+            return entity::operator::retry(&self.records.cluster, self.name, name, None).await;
         }
         self.records.alter(name, &RetryNow {}).await
     }
 
-    /// As [`Tasks::cancel`]. An entity keeps its state, and drops only the timer and sends whose last attempt has failed.
+    /// As [`Tasks::cancel`]. An entity keeps its state, and drops the timers and sends that have used all their attempts.
+    /// Without any, it drops the one whose error [`UntypedTasks::list`] shows.
     ///
     /// # Errors
     /// [`RegisterError`].
     #[boxed]
     pub async fn cancel(&self, name: &str) -> Result<bool, RegisterError> {
         if self.holds_entities() {
-            return entity::operator::cancel(&self.records.cluster, self.name, name, false).await;
+            return entity::operator::cancel(&self.records.cluster, self.name, name, None, false).await;
         }
         self.records.delete(name).await
     }
@@ -150,8 +151,53 @@ impl UntypedTasks {
     #[boxed]
     pub async fn cancel_with_backlog(&self, name: &str) -> Result<bool, RegisterError> {
         match self.holds_entities() {
-            true => entity::operator::cancel(&self.records.cluster, self.name, name, true).await,
+            true => entity::operator::cancel(&self.records.cluster, self.name, name, None, true).await,
             false => self.cancel(name).await,
+        }
+    }
+
+    /// Lists the timers and the undelivered sends of an entity. A type of task has none.
+    ///
+    /// # Errors
+    /// [`RegisterError`].
+    #[boxed]
+    pub async fn pending(&self, key: &str) -> Result<Vec<PendingWork>, RegisterError> {
+        let item =
+            register::read(&self.records.service.shared, &self.records.target(key.as_bytes())?).await?;
+        let payload = item.and_then(|item| item.payload).filter(|_| self.holds_entities());
+        payload.map_or(Ok(Vec::new()), |payload| entity::operator::pending(&self.records.cluster, &payload))
+    }
+
+    /// Makes one [timer or send](Self::pending) of an entity due, with all its attempts. Returns whether it was failing.
+    ///
+    /// # Errors
+    /// [`RegisterError::NotUpgraded`] in a cluster that is not finalized.
+    #[boxed]
+    pub async fn retry_work(&self, key: &str, id: u128) -> Result<bool, RegisterError> {
+        Ok(self.holds_entities()
+            && entity::operator::retry(&self.records.cluster, self.name, key, Some(id)).await?)
+    }
+
+    /// Drops one [timer or send](Self::pending) of an entity, and `with_backlog` the later sends to the same receiver. Returns
+    /// whether the entity had it. An attempt that is under way may still succeed.
+    ///
+    /// # Errors
+    /// As [`UntypedTasks::retry_work`].
+    #[boxed]
+    pub async fn cancel_work(&self, key: &str, id: u128, with_backlog: bool) -> Result<bool, RegisterError> {
+        let cancel = entity::operator::cancel(&self.records.cluster, self.name, key, Some(id), with_backlog);
+        Ok(self.holds_entities() && cancel.await?)
+    }
+
+    /// Measures the states and outboxes of a type of entity, in an index query. Returns `None` for a type of task.
+    ///
+    /// # Errors
+    /// As [`Tasks::list`].
+    #[boxed]
+    pub async fn backlog(&self) -> Result<Option<EntityBacklog>, RegisterError> {
+        match self.holds_entities() {
+            true => entity::backlog::survey(&self.records.cluster, self.name).await.map(Some),
+            false => Ok(None),
         }
     }
 

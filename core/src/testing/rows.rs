@@ -10,7 +10,6 @@ use crate::{
         row::{Body, Row, RowError},
     },
     vnode::{
-        delta::tail::fold_row,
         entries::item_of,
         lane::batch::has_entry,
         service::{entries_table, hints_table, items_table, marks_table},
@@ -100,7 +99,7 @@ impl Cluster {
         for service in shared.master.services.iter().filter(|service| !service.is_former()) {
             let store = shared.store(service.storage);
             for (at, bytes) in walk(store, items_table(service.code)).await? {
-                let row = Row::decode(&at, &bytes).and_then(|row| fold_row(row, service.deltas));
+                let row = Row::decode(&at, &bytes).and_then(|row| service.fold(row));
                 let n = row.as_ref().map_or(u8::MAX, |row| row.n_val);
                 let kind = RowKind::Item { owned: owns(shared, at.position, n), row };
                 rows.push(StoredRow { service: service.name, key: at.key, position: at.position, kind });

@@ -3,9 +3,10 @@
 use super::report;
 use crate::{Result, escape::escape_controls, gauges::FAILED_TASKS_MAX, program::Program};
 use clap::{Subcommand, ValueEnum};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join, join_all, try_join_all};
 use rondel_core::{
     Cluster,
+    entity::{MissingMethod, PendingWork},
     node::NodeState,
     task::{TaskFilter, TaskState, TaskStatus, UntypedTasks},
 };
@@ -13,6 +14,7 @@ use std::{fmt::Write as _, time::Duration};
 
 /// `status` must answer promptly in a cluster that has no majority.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
+const SHOWN_MAX: usize = 1_000;
 
 #[derive(Subcommand, Debug, PartialEq, Eq)]
 pub(crate) enum TaskCommand {
@@ -29,6 +31,14 @@ pub(crate) enum TaskCommand {
         #[arg(long, value_name = "NAME", requires = "kind")]
         after: Option<String>,
     },
+    /// List the timers and undelivered sends of an entity, with their ids and arguments
+    Show {
+        /// The type of entity
+        #[arg(value_name = "TYPE")]
+        kind: String,
+        /// The entity's key
+        key: String,
+    },
     /// Run a failed task, timer or send again with all its attempts, or end the backoff of one that has attempts left
     Retry {
         /// The type of task or entity
@@ -40,9 +50,12 @@ pub(crate) enum TaskCommand {
         /// Retry all failed tasks of the type
         #[arg(long, conflicts_with = "name")]
         all: bool,
+        /// Retry only the entity's timer or send with this id, from `task show`
+        #[arg(long, value_parser = parse_id, conflicts_with = "all")]
+        id: Option<u128>,
     },
-    /// Delete a task, and drop its run in progress. Of an entity, drop only the timer or sends whose last attempt has
-    /// failed, and keep its state
+    /// Delete a task, and drop its run in progress. Of an entity, drop only the timers and sends that have failed, and
+    /// keep its state
     Cancel {
         /// The type of task or entity
         #[arg(value_name = "TYPE")]
@@ -52,6 +65,9 @@ pub(crate) enum TaskCommand {
         /// Also drop the sends that wait behind a failed one, for the same receiver
         #[arg(long)]
         backlog: bool,
+        /// Drop only the entity's timer or send with this id, from `task show`, even if it has not failed
+        #[arg(long, value_parser = parse_id)]
+        id: Option<u128>,
     },
 }
 
@@ -73,29 +89,81 @@ impl TaskCommand {
                 list(cluster, &types, state, after.as_deref()).await
             }
             Self::Retry { kind, name: None, .. } => retry_all(&cluster.task_type(&kind)?).await,
-            Self::Retry { kind, name: Some(name), .. } => {
-                if !cluster.task_type(&kind)?.retry(&name).await? {
-                    return Err(not_found("failed task, timer or send", &kind, &name).into());
+            Self::Show { kind, key } => show(cluster, &cluster.task_type(&kind)?, &key).await,
+            Self::Retry { kind, name: Some(name), id, .. } => {
+                let tasks = cluster.task_type(&kind)?;
+                let is_found = match id {
+                    Some(id) => tasks.retry_work(&name, id).await?,
+                    None => tasks.retry(&name).await?,
+                };
+                if !is_found {
+                    return Err(not_found("failed task, timer or send", &kind, &name, id).into());
                 }
                 Ok(format!("the task `{}` is due again\n", escape_controls(&name)))
             }
-            Self::Cancel { kind, name, backlog } => {
-                let tasks = cluster.task_type(&kind)?;
-                let is_found = if backlog {
-                    tasks.cancel_with_backlog(&name).await?
-                } else {
-                    tasks.cancel(&name).await?
-                };
-                if !is_found {
-                    return Err(not_found("task, failed timer or failed send", &kind, &name).into());
-                }
-                Ok(format!("cancelled the task `{}`\n", escape_controls(&name)))
+            Self::Cancel { kind, name, backlog, id } => {
+                cancel(&cluster.task_type(&kind)?, &name, id, backlog).await
             }
         }
     }
 }
 
-/// Returns a line for each type that has failed tasks, or may have some.
+async fn show(cluster: &Cluster, tasks: &UntypedTasks, key: &str) -> Result<String> {
+    let mut pending = tasks.pending(key).await?;
+    if pending.is_empty() {
+        return Ok(format!("`{}` has no timer or send under `{}`\n", tasks.name(), escape_controls(key)));
+    }
+    pending.sort_by_key(|work| work.error.is_none());
+
+    let now_ms = cluster.env().unix_ms();
+    let rows = pending.iter().take(SHOWN_MAX).map(|work| {
+        let state = work.state.map_or_else(|| "queued".into(), |state| state_text(state, now_ms));
+        let error = escape_controls(work.error.as_deref().unwrap_or_default());
+        [
+            format!("{:032x}", work.id),
+            state,
+            work.attempts.to_string(),
+            escape_controls(&work.kind.to_string()),
+            error,
+        ]
+    });
+    let table = report::table(["ID", "STATE", "ATTEMPTS", "WORK", "LAST ERROR"], rows.collect());
+    Ok(table + &omitted(pending.len()))
+}
+
+async fn cancel(tasks: &UntypedTasks, name: &str, id: Option<u128>, with_backlog: bool) -> Result<String> {
+    let before = tasks.pending(name).await?;
+    let is_found = match id {
+        Some(id) => tasks.cancel_work(name, id, with_backlog).await?,
+        None if with_backlog => tasks.cancel_with_backlog(name).await?,
+        None => tasks.cancel(name).await?,
+    };
+    if !is_found {
+        let what = if id.is_some() { "timer or send" } else { "task, failed timer or failed send" };
+        return Err(not_found(what, tasks.name(), name, id).into());
+    }
+
+    // The output may be the only record of a dropped send's arguments.
+    let mut out = format!("cancelled the task `{}`\n", escape_controls(name));
+    let is_chosen =
+        |work: &&PendingWork| id.map_or(work.state == Some(TaskState::Failed), |id| work.id == id);
+    let dropped: Vec<_> = before.iter().filter(is_chosen).collect();
+    let suffix = if with_backlog { ", and all that waited behind it" } else { "" };
+    for work in dropped.iter().take(SHOWN_MAX) {
+        writeln!(out, "dropped the {}{suffix}", escape_controls(&work.kind.to_string()))?;
+    }
+    Ok(out + &omitted(dropped.len()))
+}
+
+fn omitted(count: usize) -> String {
+    if count > SHOWN_MAX { format!("and {} more\n", count - SHOWN_MAX) } else { String::new() }
+}
+
+fn parse_id(text: &str) -> std::result::Result<u128, &'static str> {
+    u128::from_str_radix(text, 16).map_err(|_| "expected the hexadecimal id that `task show` prints")
+}
+
+/// Returns a line for each type that has failed tasks, or may have some, and for each method that only stored sends have.
 pub(super) async fn alerts(cluster: &Cluster, program: &Program) -> String {
     if !cluster.uses_registers() || *cluster.state().borrow() != NodeState::Serving {
         return String::new();
@@ -113,7 +181,27 @@ pub(super) async fn alerts(cluster: &Cluster, program: &Program) -> String {
             "failed tasks of `{kind}`: {count}; see `{program} cluster task list {kind} --state failed`\n"
         )
     });
-    join_all(lines).await.concat()
+    let missing = cluster.task_types().into_iter().map(|tasks| async move {
+        let Ok(Ok(Some(backlog))) = cluster.env().timeout(COUNT_TIMEOUT, tasks.backlog()).await else {
+            return String::new();
+        };
+        let line = |MissingMethod { entity, number, sender, .. }: &MissingMethod| {
+            format!(
+                "this release lacks `#[call({number})]` of `{entity}`, which stored sends name; see `{program} cluster task show {} {}`\n",
+                tasks.name(),
+                quoted(sender)
+            )
+        };
+        backlog.missing_methods.iter().map(line).collect()
+    });
+
+    let lines = join(join_all(lines), join_all(missing)).await;
+    lines.0.concat() + &lines.1.concat()
+}
+
+/// Quotes a name for a shell, since the operator will paste one that a user may have chosen.
+fn quoted(name: &str) -> String {
+    format!("'{}'", escape_controls(name).replace('\'', r"'\''"))
 }
 
 async fn list(
@@ -136,9 +224,11 @@ async fn list(
         let page = tasks.list(filter, after).await?;
         rows.extend(page.tasks.iter().map(|task| row(kind, task, cluster.env().unix_ms())));
         if let Some(next) = page.next {
-            // Quoted for a shell, since the operator will paste a name that a user may have chosen.
-            let next = escape_controls(&next).replace('\'', r"'\''");
-            writeln!(continuations, "there are more: repeat the command with {kind} --after='{next}'")?;
+            writeln!(
+                continuations,
+                "there are more: repeat the command with {kind} --after={}",
+                quoted(&next)
+            )?;
         }
     }
 
@@ -149,14 +239,23 @@ async fn list(
 }
 
 fn row(kind: &str, task: &TaskStatus<()>, now_ms: u64) -> [String; 5] {
-    let state = match task.state {
+    let error = escape_controls(task.error.as_deref().unwrap_or_default());
+    [
+        kind.into(),
+        escape_controls(&task.name),
+        state_text(task.state, now_ms),
+        task.attempts.to_string(),
+        error,
+    ]
+}
+
+fn state_text(state: TaskState, now_ms: u64) -> String {
+    match state {
         TaskState::Scheduled(at_ms) if at_ms > now_ms => format!("due in {}", report::span(at_ms - now_ms)),
         TaskState::Running => "running".into(),
         TaskState::Failed => "failed".into(),
         _ => "due".into(),
-    };
-    let error = escape_controls(task.error.as_deref().unwrap_or_default());
-    [kind.into(), escape_controls(&task.name), state, task.attempts.to_string(), error]
+    }
 }
 
 /// Goes through the names once, so that it ends even if the tasks fail again at once.
@@ -178,6 +277,13 @@ async fn retry_all(tasks: &UntypedTasks) -> Result<String> {
     }
 }
 
-fn not_found(what: &str, kind: &str, name: &str) -> String {
-    format!("`{kind}` has no {what} under `{}`: see `rondel cluster task list {kind}`", escape_controls(name))
+fn not_found(what: &str, kind: &str, name: &str, id: Option<u128>) -> String {
+    let shown = escape_controls(name);
+    match id {
+        Some(_) => format!(
+            "`{shown}` has no {what} with this id: see `rondel cluster task show {kind} {}`",
+            quoted(name)
+        ),
+        None => format!("`{kind}` has no {what} under `{shown}`: see `rondel cluster task list {kind}`"),
+    }
 }

@@ -3,8 +3,10 @@
 #[path = "mod.rs"]
 mod bank;
 mod bugs;
+mod cards;
 
 use bank::{Job, Visits, VisitsCalls as _};
+use cards::{Card, CardCalls as _};
 use futures_util::{StreamExt as _, stream};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use rondel_app::{
@@ -28,6 +30,7 @@ fn main() -> ExitCode {
     let own_recorder = Flag::switch("own-recorder", "Install a global recorder, and show it at /own");
     let importer = Flag::switch("importer", "Start background work that panics");
     let has_bugs = Flag::switch("bugs", "Add handlers that block or crash");
+    let has_cards = Flag::switch("cards", "Add an entity whose sends fail");
     // The flag's value is needed before `run` reads it.
     let is_impatient = std::env::args().any(|arg| arg == "--impatient");
     let impatient = Flag::switch("impatient", "Wait for no request at a stop");
@@ -39,7 +42,9 @@ fn main() -> ExitCode {
         .http_grace(if is_impatient { Duration::ZERO } else { Duration::from_hours(1) })
         .flag(&importer)
         .flag(&has_bugs)
+        .flag(&has_cards)
         .with(bank::add_services)
+        .with(move |node| if has_cards.get() { node.entity::<Card>() } else { node })
         .with(move |node| if has_bugs.get() { bugs::add(node) } else { node })
         .with(move |node| if importer.get() { node.background("importer", |_| bug()) } else { node })
         .run(async |node| {
@@ -61,6 +66,8 @@ fn routes() -> Router<Running> {
         .route("/fail/{name}", get(schedule))
         .route("/visits/{name}", get(visits))
         .route("/visit/{name}", get(visit))
+        .route("/pay", get(async |node: Node| format!("{:?}", node.entities::<Card>().pay_bob("ada").await)))
+        .route("/bob", get(async |node: Node| format!("{:?}", node.entities::<Card>().cents("bob").await)))
         .route("/block", get(async |node: Node| format!("{:?}", bugs::block(&node).await)))
         .route("/overflow", get(async |node: Node| format!("{:?}", bugs::overflow_stack(&node).await)))
         .route("/isolated", get(async |node: Node| node.0.isolate("socket", bug()).await))

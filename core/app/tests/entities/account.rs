@@ -8,12 +8,15 @@ use std::{
 
 /// The entry that a timer books.
 pub(super) const WOKE: i64 = 777;
+/// The key whose activation sets the timer, to later than its instance lives.
+pub(super) const PERIODIC: &str = "periodic";
 
 #[wire]
 #[derive(Default)]
 pub(super) struct Account {
     pub(super) entries: Vec<i64>,
     padding: String,
+    ticks: u64,
 }
 
 #[wire]
@@ -27,6 +30,12 @@ pub(super) enum Step {
     Mail(u32),
     /// Pads the state with this many bytes.
     Pad(u32),
+    PadWithNoise(u32),
+    /// Sends a call to this account, which answers with an entry.
+    Volley(String),
+    SetTimer(String, u64),
+    SetTimerIn(String, u64),
+    CancelTimer(String),
     WakeInSecs(u64),
     WakeAt(u64),
     CancelWake,
@@ -47,6 +56,10 @@ impl Account {
     fn activate(&self, cx: &mut Turn<Self>) -> Result<Arc<()>, BoxError> {
         if cx.key() == "offline" {
             return Err("no connection".into());
+        }
+
+        if cx.key() == PERIODIC {
+            cx.wake_in(2 * Self::IDLE);
         }
 
         let live = Arc::new(());
@@ -77,6 +90,18 @@ impl Account {
                 Step::Deposit(entry) => cx.send::<Vault>("vault").deposit(entry),
                 Step::Mail(bytes) => cx.send::<Self>("mail").repeat(text(bytes), 0),
                 Step::Pad(bytes) => self.padding = text(bytes),
+                Step::PadWithNoise(bytes) => {
+                    let mut rng = cx.node().env().rng();
+                    self.padding =
+                        (0..bytes / 16).map(|_| format!("{:016x}", rng.u64())).collect::<Vec<_>>().concat();
+                }
+                Step::Volley(to) => {
+                    let from = cx.key().to_owned();
+                    cx.send::<Self>(to).volley(from);
+                }
+                Step::SetTimer(name, unix_ms) => cx.set_timer(name, unix_ms),
+                Step::SetTimerIn(name, delay_ms) => cx.set_timer_in(name, Duration::from_millis(delay_ms)),
+                Step::CancelTimer(name) => cx.cancel_timer(name),
                 Step::WakeInSecs(delay) => cx.wake_in(Duration::from_secs(delay)),
                 Step::WakeAt(unix_ms) => cx.wake_at(unix_ms),
                 Step::CancelWake => cx.cancel_wake(),
@@ -134,8 +159,37 @@ impl Account {
         Ok(cx.node().entities::<Self>().entries(cx.key()).await? == self.entries)
     }
 
+    #[call(8)]
+    fn volley(&mut self, from: String, cx: &mut Turn<Self>) {
+        self.entries.push(0);
+        cx.send::<Self>(from).credit(0);
+    }
+
+    /// Books an entry, and returns the number of entries in a text of at least this length.
+    #[call(9)]
+    pub(super) fn count(&mut self, bytes: u16) -> String {
+        self.entries.push(0);
+        format!("{:1$}", self.entries.len(), bytes.into())
+    }
+
+    #[call(10)]
+    pub(super) fn tick(&mut self) -> String {
+        self.ticks += 1;
+        self.ticks.to_string()
+    }
+
+    /// Returns the timers, the earliest first.
+    #[call(11)]
+    pub(super) fn timers(&self, cx: &mut Turn<Self>) -> Vec<(String, u64)> {
+        let mut timers = Vec::from_iter(cx.timers().map(|(name, at_ms)| (name.to_owned(), at_ms)));
+        timers.sort_by_key(|(_, at_ms)| *at_ms);
+        timers
+    }
+
     #[wake]
     fn wake(&mut self, cx: &mut Turn<Self>) -> Result<(), BoxError> {
+        let name = cx.fired_timer().unwrap_or_default().to_owned();
+        world(cx.node()).fired.push((name, cx.node().env().unix_ms()));
         self.credit(WOKE, cx)
     }
 
@@ -170,6 +224,8 @@ pub(super) struct World {
     pub(super) declined: Vec<i64>,
     /// The entry and the call id of each attempt at a credit.
     pub(super) attempts: Vec<(i64, u128)>,
+    /// The name of each timer that has run, and the time of its turn.
+    pub(super) fired: Vec<(String, u64)>,
     pub(super) instances: Vec<Instance>,
     /// How often an instance has started while its key had another.
     pub(super) overlaps: usize,

@@ -70,6 +70,24 @@ fn a_stopped_node_hands_its_entities_over_without_waiting_for_the_lease() {
 }
 
 #[test]
+fn a_stopping_node_finishes_a_slow_turn_and_its_calls_to_other_entities() {
+    simulate(async |bank| {
+        bank.run("ada", &[]).await;
+        let host = bank.host("ada");
+        // One of these keys is likely to be in the shard of the first.
+        let path = Vec::from_iter((0..100).map(|key| key.to_string()));
+        let call = bank.accounts_at(host + 1).relay("ada", path);
+
+        let stopping = async {
+            bank.until(true, async || bank.world().arrivals > 0).await;
+            bank.cluster.stop(host).await;
+        };
+        let slow = bank.at_gate(call, bank.sim.sleep(MOMENT * 40));
+        assert_eq!(join(slow, stopping).await.0, Ok(None));
+    });
+}
+
+#[test]
 fn a_paused_instance_has_a_lower_token_and_neither_commits_nor_answers_from_old_state() {
     for script in [vec![Book(9), credit("ada", 9)], vec![]] {
         simulate(async |bank| {

@@ -59,8 +59,8 @@ fn a_turn_that_exceeds_a_size_limit_fails_without_an_effect() {
         let accounts = bank.accounts();
         let too_much = [
             vec![Pad(257 << 10)],
-            vec![Mail(129 << 10); 2],
-            vec![credit("bob", 1); 1025],
+            vec![Mail(2 << 20); 2],
+            vec![credit("bob", 1); 16_385],
             vec![credit(&text(1025), 1)],
         ];
         for script in too_much {

@@ -4,10 +4,14 @@
 
 mod account;
 mod calls;
+mod costs;
 mod instances;
 mod limits;
 mod operating;
+mod outboxes;
+mod request_ids;
 mod sends;
+mod timers;
 
 use account::{Account, AccountCalls as _, Rejected, Step, Step::*, WOKE, World, text};
 use futures_util::future::{LocalBoxFuture, join, join_all};
@@ -103,6 +107,10 @@ impl Bank {
         self.metrics.render().lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse().unwrap()
     }
 
+    fn bytes_sent(&self) -> u64 {
+        (0..3).map(|node| self.sim.net().sent(node).bytes).sum()
+    }
+
     async fn run(&self, key: &str, script: &[Step]) -> u64 {
         self.accounts().run(key, script.to_vec()).await.unwrap().unwrap()
     }
@@ -196,4 +204,11 @@ fn credit(to: &str, entry: i64) -> Step {
 fn assert_fails<T>(reply: Result<T, EntityError>, reason: &str) {
     let error = reply.err();
     assert!(matches!(&error, Some(EntityError::Failed(why)) if why.contains(reason)), "{error:?}");
+}
+
+/// Counts the consecutive attempts at these entries that share a call id.
+fn attempts_by_call_id(bank: &Bank, entries: &[i64]) -> Vec<usize> {
+    let mut attempts = bank.world().attempts.clone();
+    attempts.retain(|(entry, _)| entries.contains(entry));
+    attempts.chunk_by(|one, next| one.1 == next.1).map(<[_]>::len).collect()
 }

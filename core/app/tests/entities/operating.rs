@@ -40,15 +40,15 @@ fn a_watch_an_index_and_a_change_handler_follow_the_state() {
 }
 
 /// The next release of [`Account`], with another field and another method.
-mod next {
+pub(super) mod next {
     use super::{Account, WOKE};
     use rondel_core::prelude::*;
 
     #[wire]
     #[derive(Default)]
-    pub(super) struct Savings {
-        pub(super) earlier: Account,
-        pub(super) rate: u32,
+    pub(in super::super) struct Savings {
+        pub(in super::super) earlier: Account,
+        pub(in super::super) rate: u32,
     }
 
     #[entity("accounts")]
@@ -58,13 +58,21 @@ mod next {
         }
 
         #[call(3)]
-        pub(super) fn credit(&mut self, entry: i64) {
+        pub(in super::super) fn credit(&mut self, entry: i64) {
             self.earlier.entries.push(entry);
         }
 
         #[call(7)]
-        pub(super) fn set_rate(&mut self, rate: u32) {
+        pub(in super::super) fn set_rate(&mut self, rate: u32) {
             self.rate = rate;
+        }
+
+        /// The successor of `credit`, which fills the new field once it may.
+        #[call(12)]
+        pub(in super::super) fn credit_and_count(&mut self, entry: i64, cx: &mut Turn<Self>) -> u64 {
+            self.credit(entry);
+            self.rate += u32::from(cx.all_upgraded());
+            self.earlier.entries.len() as u64
         }
 
         #[wake]

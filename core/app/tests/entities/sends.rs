@@ -139,6 +139,7 @@ fn a_deleted_entity_delivers_its_sends_and_then_leaves_no_record() {
         assert!(bank.accounts().states().scan().next().await.unwrap().is_none());
         assert!(bank.world().hosts("bob").is_empty());
 
+        bank.sim.skip_time(Account::REQUEST_ID_RETENTION);
         bank.until(vec![], async || bank.stored_keys().await).await;
         assert!(bank.node().stray_entries().await.unwrap().is_empty());
 
@@ -185,11 +186,4 @@ async fn await_failure(bank: &Bank) {
     let task = bank.tasks(TaskFilter::Failed).await.remove(0);
     assert_eq!((&*task.name, task.attempts), ("ada", Account::ATTEMPTS));
     assert!(task.error.unwrap().contains("declined"));
-}
-
-/// Counts the consecutive attempts at these entries that share a call id.
-fn attempts_by_call_id(bank: &Bank, entries: &[i64]) -> Vec<usize> {
-    let mut attempts = bank.world().attempts.clone();
-    attempts.retain(|(entry, _)| entries.contains(entry));
-    attempts.chunk_by(|one, next| one.1 == next.1).map(<[_]>::len).collect()
 }

@@ -85,6 +85,29 @@ async fn failed_work_is_shown_and_a_task_can_be_retried_and_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn single_sends_are_shown_retried_and_cancelled() {
+    let bank = SingleNode::start(&["--cards"]).await;
+    let start = &bank.start;
+    until_has(bank.api, "/pay", "Ok(())").await;
+    until_says(start, "cluster task show cards ada", "unlucky").await;
+    until_has(start.port + 2, "/metrics", "rondel_entity_outbox_sends{type=\"cards\"} 3").await;
+
+    let shown = start.say("cluster task show cards ada").await;
+    assert_has(&shown, "timer `statement`");
+    let id_of = |cents: &str| {
+        let is_send = |line: &&str| line.contains("cards/bob: credit") && line[32..].contains(cents);
+        &shown.lines().rfind(is_send).expect(&shown)[..32]
+    };
+
+    start.say(&format!("cluster task retry cards ada --id {}", id_of("unlucky"))).await;
+    assert_has(&start.say(&format!("cluster task cancel cards ada --id {}", id_of("300"))).await, "300");
+    let cancel = format!("cluster task cancel cards ada --id {}", id_of("unlucky"));
+    start.say(&cancel).await;
+    until_has(bank.api, "/bob", "Ok(20)").await;
+    assert_has(&start.try_say(&cancel).await.unwrap_err(), "has no timer or send with this id");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_program_can_install_its_own_recorder_after_the_node_has_started() {
     let bank = SingleNode::start(&["--own-recorder"]).await;
     get(bank.api, "/fail/charge").await;

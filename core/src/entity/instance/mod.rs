@@ -4,11 +4,16 @@
 //! can neither write nor answer, whatever has become of its lease.
 
 mod receiving;
+mod request_ids;
 mod sending;
 mod turns;
 
+pub(super) use turns::TURN_MAX;
+
 use super::{
+    backlog::RecordSizes,
     error::refused,
+    lock,
     mailbox::{EntityMailbox, MailBatch, QueuedRequest},
     message::{EntityAction, HostOutcome, HostReply},
     record::{Address, EntityRecord},
@@ -19,9 +24,10 @@ use crate::{
     Cluster,
     caspaxos::{Expectation, Payload, message::MIGRATE},
     env::TaskGuard,
-    register::{RegisterError, Registers},
+    register::{RegisterError, Registers, delta},
     request::{RequestError, register},
 };
+use request_ids::PageIndex;
 use rondel_proto::boxed;
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -31,6 +37,8 @@ use std::{
 /// The memory of an instance and its mailbox, without key and record.
 const INSTANCE_BYTES: usize = 1536;
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
+/// An instance leaves a later timer to the timer index.
+const OWN_WAIT_MS_MAX: u64 = 86_400_000;
 
 pub(super) struct EntityInstance {
     node: Cluster,
@@ -41,6 +49,9 @@ pub(super) struct EntityInstance {
     record: Box<EntityRecord>,
     /// The version that `record` is based on, or `None` before it is loaded.
     stored: Option<StoredVersion>,
+    /// The encoded record of that version, if it is large enough for a delta.
+    delta_base: Option<Vec<u8>>,
+    page_index: PageIndex,
     is_changed: bool,
     /// The outcomes that rest on `record`, and wait for its commit.
     uncommitted: Vec<(QueuedRequest, HostOutcome)>,
@@ -81,6 +92,8 @@ impl EntityInstance {
             term,
             record: Box::default(),
             stored: None,
+            delta_base: None,
+            page_index: PageIndex::default(),
             is_changed: false,
             uncommitted: Vec::new(),
             live: None,
@@ -94,14 +107,25 @@ impl EntityInstance {
 
     pub(super) async fn run(mut self) {
         while !self.mailbox.is_closed() {
+            let now_ms = self.node.env().unix_ms();
+            let attempt_ms = self.record.next_attempt_ms(now_ms);
+            self.start_deliveries();
+
             let idle_since = self.deliveries.is_empty().then(|| self.node.env().now());
-            match self.mailbox.take_batch(idle_since) {
+            match self.mailbox.take_batch(idle_since, attempt_ms.is_some_and(|at_ms| at_ms <= now_ms)) {
                 Some(batch) => self.serve(batch).await,
 
                 None if self.live.is_none() && self.record.is_vacant() => return,
                 None => {
                     self.node.entity_host().make_room(&self.node);
-                    self.mailbox.changed.notified().await;
+                    let changed = self.mailbox.changed.notified();
+                    match attempt_ms.map(|at_ms| at_ms - now_ms).filter(|wait_ms| *wait_ms <= OWN_WAIT_MS_MAX)
+                    {
+                        Some(wait_ms) => {
+                            _ = self.node.env().timeout(Duration::from_millis(wait_ms), changed).await
+                        }
+                        None => changed.await,
+                    }
                 }
             }
         }
@@ -132,6 +156,7 @@ impl EntityInstance {
         if self.stored.is_none() {
             self.load().await.map_err(InstanceError)?;
         }
+        self.record.is_finalized |= self.node.is_finalized();
         let is_due = self.record.is_due(self.node.env().read_clock());
 
         let mut senders = self.observe_others(batch).await?;
@@ -139,18 +164,19 @@ impl EntityInstance {
             self.finish_delivery(&receiver, outcome);
         }
         // A call that comes after a deadline must find it passed, however late the timer index is.
-        self.fire_timer().await?;
+        self.fire_timers().await?;
 
         // A request stays in the batch until its turn is over, since the failure of an earlier commit does not concern it.
         while let Some(request) = batch.requests.front() {
+            let work_id = Some(request.detail).filter(|id| *id != 0);
             let outcome = match &request.action {
                 _ if request.deadline <= self.node.env().now() => Err(RegisterError::Unavailable),
-                EntityAction::Call(call) => self.call(call).await?,
+                EntityAction::Call(call) => self.call(call, request.detail).await?,
                 EntityAction::Receive(sender) => self.receive(sender, &mut senders).await?,
                 EntityAction::Wake => Ok(HostReply::Acted(is_due)),
-                EntityAction::Retry => Ok(self.operate(EntityRecord::retry_failing)),
+                EntityAction::Retry => Ok(self.operate(|record| record.retry_failing(work_id))),
                 EntityAction::Cancel { with_backlog } => {
-                    Ok(self.operate(|record| record.cancel_failing(*with_backlog)))
+                    Ok(self.operate(|record| record.cancel_work(work_id, *with_backlog)))
                 }
                 EntityAction::ListAwaited => Ok(HostReply::Awaited(Vec::new())),
             };
@@ -172,7 +198,7 @@ impl EntityInstance {
         let node = self.node.clone();
         let _permit = node.entity_host().loads.acquire().await;
         let Some((token, payload)) = self.read().await? else {
-            self.set_stored(None, 0);
+            self.set_stored(None);
             return Ok(());
         };
 
@@ -186,7 +212,7 @@ impl EntityInstance {
             // A successor has committed while this process was paused.
             return Err(RegisterError::Unavailable);
         }
-        self.set_stored(Some(token), payload.bytes.len());
+        self.set_stored(Some((token, payload)));
         Ok(())
     }
 
@@ -213,9 +239,8 @@ impl EntityInstance {
             return Ok(false);
         }
 
+        self.shed_replies().await;
         let time = self.node.env().read_clock();
-        let exists = self.record.exists();
-        self.record.replies.trim(exists, time.passed_ms);
         let payload = match if_vacant == IfVacant::Remove && self.record.is_vacant() {
             true if self.token().is_none() => return Ok(false),
             true => {
@@ -224,7 +249,7 @@ impl EntityInstance {
             }
             false => {
                 self.record.term = self.term;
-                self.record.schedule(time);
+                self.record.schedule(time, self.mailbox.kind.request_id_retention);
                 Some(self.payload()?)
             }
         };
@@ -233,11 +258,16 @@ impl EntityInstance {
         let frees_room = self.stored.is_some_and(|stored| bytes < stored.bytes);
         let expected = self.token().map_or(Expectation::Absent, Expectation::Token);
         let records = self.records();
-        let token =
-            records.swap_payload(self.mailbox.address.key.as_bytes(), expected, payload, frees_room).await?;
+        let key = self.mailbox.address.key.as_bytes();
+        let token = match (self.token(), &self.delta_base, &payload) {
+            (Some(token), Some(base), Some(payload)) => {
+                records.replace_payload(key, token, base, payload, frees_room).await?
+            }
+            _ => records.swap_payload(key, expected, payload.clone(), frees_room).await?,
+        };
 
         self.node.shared().metrics.entities.commits.increment(1);
-        self.set_stored((bytes > 0).then_some(token), bytes);
+        self.set_stored(payload.map(|payload| (token, payload)));
         Ok(true)
     }
 
@@ -270,9 +300,16 @@ impl EntityInstance {
         self.stored?.token
     }
 
-    fn set_stored(&mut self, token: Option<u64>, bytes: usize) {
+    fn set_stored(&mut self, stored: Option<(u64, Payload)>) {
+        let token = stored.as_ref().map(|(token, _)| *token);
+        let encoded = stored.map(|(_, payload)| payload.bytes).unwrap_or_default();
+        let bytes = encoded.len();
         self.stored = Some(StoredVersion { token, bytes });
-        self.charge(INSTANCE_BYTES + 2 * self.mailbox.address.key.len() + bytes);
+        self.delta_base = (self.record.is_finalized && bytes >= delta::VALUE_BYTES_MIN).then_some(encoded);
+        *lock(&self.mailbox.sizes) = RecordSizes::of(&self.record);
+
+        let caches = self.delta_base.as_ref().map_or(0, Vec::len) + self.page_index.bytes();
+        self.charge(INSTANCE_BYTES + 2 * self.mailbox.address.key.len() + bytes + caches);
     }
 
     /// Sets this instance's share of the node's memory for entities.

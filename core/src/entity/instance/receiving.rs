@@ -3,7 +3,10 @@
 //! A notice carries no send, so a late one can repeat nothing. A receipt is therefore needed only while its send is in the
 //! outbox, and no clock decides when to drop it.
 
-use super::{EntityInstance, IfVacant, InstanceError, turns::TurnCause};
+use super::{
+    EntityInstance, IfVacant, InstanceError,
+    turns::{TurnCause, TurnKind},
+};
 use crate::{
     Cluster,
     entity::{
@@ -11,6 +14,7 @@ use crate::{
         host::EntityHost,
         mailbox::MailBatch,
         message::{DeliveryReport, EntityAction, FailedAttempt, HostOutcome, HostReply},
+        outbox::{LOAD_LARGE, OutboxView, ReadOutbox},
         record::{Address, EntityRecord, Invocation, SendReceipt},
     },
     register::RegisterError,
@@ -31,7 +35,7 @@ const TIME_SLICE: Duration = Duration::from_secs(1);
 /// The sends for this entity that a batch has found in the outboxes of its senders.
 #[derive(Default)]
 pub(super) struct ObservedSenders {
-    outboxes: Vec<(Address, Result<Vec<Invocation>, RegisterError>)>,
+    outboxes: Vec<(Address, Result<OutboxView, RegisterError>)>,
     first_send_at: Option<Instant>,
 }
 
@@ -64,8 +68,14 @@ impl EntityInstance {
         // Of two reads of one sender, the later could drop the receipt that the earlier needs.
         senders.sort_unstable_by(|a, b| (&a.kind, &a.key).cmp(&(&b.kind, &b.key)));
         senders.dedup();
-        let reads: Vec<_> =
-            senders.iter().map(|sender| read_sends(&self.node, sender, &self.mailbox.address)).collect();
+        let is_small = |sender: &Address| {
+            batch.requests.iter().any(|request| {
+                matches!(&request.action, EntityAction::Receive(own) if own == sender)
+                    && request.detail < LOAD_LARGE.into()
+            })
+        };
+        let read = |sender| read_outbox(&self.node, sender, &self.mailbox.address, is_small(sender));
+        let reads: Vec<_> = senders.iter().map(read).collect();
         let found = join_all(reads).await;
         let outboxes: Vec<_> = senders.into_iter().zip(found).collect();
 
@@ -73,8 +83,8 @@ impl EntityInstance {
         let backup = self.shard.marker.running_backup(&self.node).await.map_err(InstanceError)?;
         self.record.keep_image_for(backup);
 
-        for (sender, sends) in &outboxes {
-            let Ok(sends) = sends else { continue };
+        for (sender, outbox) in &outboxes {
+            let Ok(OutboxView { sends, .. }) = outbox else { continue };
             let is_needed = |receipt: &SendReceipt| sends.iter().any(|send| send.id == receipt.id);
             self.record.receipts.retain(|receipt| receipt.sender != *sender || is_needed(receipt));
         }
@@ -91,8 +101,9 @@ impl EntityInstance {
         sender: &Address,
         observed: &mut ObservedSenders,
     ) -> Result<HostOutcome, InstanceError> {
-        let sends = match observed.outboxes.iter().find(|(address, _)| address == sender) {
-            Some((_, Ok(sends))) => sends,
+        let OutboxView { sends, load } = match observed.outboxes.iter().find(|(address, _)| address == sender)
+        {
+            Some((_, Ok(outbox))) => outbox,
             Some((_, Err(error))) => return Ok(Err(error.clone())),
             None => return Ok(Err(RegisterError::Unavailable)),
         };
@@ -113,9 +124,16 @@ impl EntityInstance {
                 }
                 break;
             }
-            if let Some(error) = self.apply_send(send).await? {
-                report.failed = Some((send.id, error));
-                break;
+            match self.apply_send(send, *load).await? {
+                Ok(()) => {}
+                // This entity's outbox is full. The sender waits without using an attempt, once it has removed what has run.
+                Err(None) if first == 0 && report.applied == applied => {
+                    return Ok(Err(RequestError::Overloaded.into()));
+                }
+                Err(failure) => {
+                    report.failed = failure.map(|failure| (send.id, failure));
+                    break;
+                }
             }
 
             self.record.receipts.retain(|receipt| receipt.sender != *sender);
@@ -126,46 +144,64 @@ impl EntityInstance {
         Ok(Ok(HostReply::Received(report)))
     }
 
-    /// Returns the error of a send that has failed.
-    async fn apply_send(&mut self, send: &Invocation) -> Result<Option<FailedAttempt>, InstanceError> {
+    /// Runs a send. An error without a failed attempt means that its turn has found no room in the outbox.
+    async fn apply_send(
+        &mut self,
+        send: &Invocation,
+        sender_load: u64,
+    ) -> Result<Result<(), Option<FailedAttempt>>, InstanceError> {
+        if send.is_cancelled() {
+            return Ok(Ok(()));
+        }
         let kind = self.mailbox.kind.clone();
         let method = match kind.method(send, None) {
             Ok(method) => method,
-            Err(error) => return Ok(Some(error.into())),
+            Err(error) => return Ok(Err(Some(error.into()))),
         };
 
-        let cause = TurnCause { id: send.id, arguments: &send.arguments, stores_reply: false };
-        let error =
-            self.take_turn(method, cause).await?.map_or_else(Some, |reply| reply.rejection.map(refused));
-        let failure = error.map(FailedAttempt::from);
-        Ok(failure.map(|failure| FailedAttempt {
+        let cause =
+            TurnCause { id: send.id, arguments: &send.arguments, kind: TurnKind::Send { sender_load } };
+        let failure = match self.take_turn(method, cause).await?.map(|reply| reply.rejection) {
+            Ok(None) => return Ok(Ok(())),
+            Err(RegisterError::Request(RequestError::Overloaded)) => return Ok(Err(None)),
+            Ok(Some(rejection)) => FailedAttempt::from(refused(rejection)),
+            Err(error) => FailedAttempt::from(error),
+        };
+        Ok(Err(Some(FailedAttempt {
             error: format!("`{}` failed: {}", method.name, failure.error),
             ..failure
-        }))
+        })))
     }
 }
 
 /// Returns the sends for `receiver` in the sender's committed outbox.
-async fn read_sends(
+async fn read_outbox(
     node: &Cluster,
     sender: &Address,
     receiver: &Address,
-) -> Result<Vec<Invocation>, RegisterError> {
+    is_small: bool,
+) -> Result<OutboxView, RegisterError> {
     let shared = node.shared();
-    let records = node.registers_named::<EntityRecord>(EntityHost::kind(node, &sender.kind)?.name);
-    let target = records.timeout(SENDER_TIMEOUT).target(sender.key.as_bytes())?;
+    let records = node
+        .registers_named::<EntityRecord>(EntityHost::kind(node, &sender.kind)?.name)
+        .timeout(SENDER_TIMEOUT);
+    let target = records.target(sender.key.as_bytes())?;
     if !shared.topology().is_some_and(|topology| target.has_majority(shared, &topology)) {
         return Err(RegisterError::Unavailable);
     }
 
+    // The coordinator costs a further hop, but spares each receiver of a fan-out the sends of all the others.
     let _permit = node.entity_host().loads.acquire().await;
+    if !is_small && node.is_finalized() {
+        return match records.frees_room().alter(&sender.key, &ReadOutbox { receiver: receiver.clone() }).await
+        {
+            Err(RegisterError::Unknown) => Err(RegisterError::Unavailable),
+            read => read,
+        };
+    }
+
     let Some(payload) = register::read(shared, &target).await?.and_then(|item| item.payload) else {
-        return Ok(Vec::new());
+        return Ok(OutboxView::default());
     };
-    let outbox = EntityRecord::parse(payload.schema, &payload.bytes)?.outbox;
-    Ok(outbox
-        .into_iter()
-        .find(|queue| queue.receiver == *receiver)
-        .map(|queue| queue.sends)
-        .unwrap_or_default())
+    Ok(OutboxView::of(&EntityRecord::view(payload.schema, &payload.bytes)?, receiver))
 }

@@ -17,6 +17,7 @@ impl EntityInstance {
     /// Notifies the receivers of the sends that are due. The record must be committed.
     pub(super) fn start_deliveries(&mut self) {
         let now_ms = self.node.env().unix_ms();
+        let mut load = None;
         for queue in self.record.outbox.iter().filter(|queue| queue.retry.is_due(now_ms)) {
             if self.deliveries.len() >= DELIVERIES_MAX {
                 return;
@@ -29,9 +30,10 @@ impl EntityInstance {
             let node = self.node.clone();
             let mailbox = self.mailbox.clone();
             let receiver = queue.receiver.clone();
+            let load = *load.get_or_insert_with(|| self.record.outbox_load());
             let delivery = self.node.env().spawn("entity-send", async move {
                 let notice = EntityAction::Receive(mailbox.address.clone());
-                let outcome = route::ask(&node, receiver.clone(), notice, TIMEOUT_DEFAULT).await;
+                let outcome = route::ask(&node, receiver.clone(), notice, load.into(), TIMEOUT_DEFAULT).await;
                 mailbox.post_delivery(receiver, outcome);
             });
             self.deliveries.push((queue.receiver.clone(), delivery.abort_on_drop()));
@@ -48,12 +50,10 @@ impl EntityInstance {
         let work = || format!("send to {receiver}");
         match outcome {
             Ok(HostReply::Received(DeliveryReport { applied, failed })) => {
-                if let Some(last) = queue.sends.iter().position(|send| Some(send.id) == applied) {
+                if let Some(last) = applied.and_then(|id| queue.position(id)) {
                     queue.remove_prefix(last + 1);
                 }
-                if let Some((_, failure)) =
-                    failed.filter(|(id, _)| queue.sends.first().is_some_and(|send| send.id == *id))
-                {
+                if let Some((_, failure)) = failed.filter(|(id, _)| queue.position(*id) == Some(0)) {
                     count_failure(&self.node, &self.mailbox, &mut queue.retry, &work(), &failure);
                 }
             }

@@ -8,41 +8,59 @@ use crate::{
         definition::{Method, MethodReply},
         error::{check_limit, refused},
         mailbox::EntityMailbox,
-        message::{CallRequest, FailedAttempt, HostOutcome, HostReply},
-        record::{EntityTimer, RetryState},
-        replies::StoredReplies,
-        turn::{TimerChange, TurnEffects, TurnInput},
+        message::{ActionDetail, CallRequest, FailedAttempt, HostOutcome, HostReply},
+        record::RetryState,
+        replies::{IdentifiedCall, RELEASE_UNKNOWN, StoredReplies},
+        turn::{TurnEffects, TurnInput},
     },
     register::RegisterError,
+    request::RequestError,
 };
 use bytes::Bytes;
 use rondel_proto::boxed;
 use std::time::Duration;
 
-const TURN_MAX: Duration = Duration::from_secs(60);
+pub(in crate::entity) const TURN_MAX: Duration = Duration::from_secs(60);
 /// Outlasts a rolling upgrade of an hour, however few attempts the type has. A method that never comes still gets an alert.
 const EXTERNAL_ATTEMPTS_MIN: u32 = 25;
 
 /// What a method is run for.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct TurnCause<'a> {
     pub(super) id: u128,
     pub(super) arguments: &'a [u8],
-    pub(super) stores_reply: bool,
+    pub(super) kind: TurnKind<'a>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum TurnKind<'a> {
+    Call { stores_reply: bool, is_from_turn: bool },
+    Send { sender_load: u64 },
+    Timer { name: &'a str },
+    Activation,
 }
 
 type TurnOutcome = Result<MethodReply, RegisterError>;
 
 impl EntityInstance {
-    pub(super) async fn call(&mut self, call: &CallRequest) -> Result<HostOutcome, InstanceError> {
-        let CallRequest { invocation, reply_shape, has_request_id, .. } = call;
-        if *has_request_id && let Some(stored) = self.record.replies.get(invocation, *reply_shape) {
-            return Ok(Ok(stored));
+    pub(super) async fn call(
+        &mut self,
+        call: &CallRequest,
+        release: ActionDetail,
+    ) -> Result<HostOutcome, InstanceError> {
+        let CallRequest { invocation, reply_shape, has_request_id, caller } = call;
+        let kind = self.mailbox.kind.clone();
+        let release = release.try_into().unwrap_or(RELEASE_UNKNOWN);
+        let identified = IdentifiedCall { invocation, reply_shape: *reply_shape, release };
+        if *has_request_id && let Some(stored) = self.stored_reply(invocation.id).await.transpose() {
+            return Ok(stored.map(|stored| stored.answer(identified, &kind)));
         }
 
-        let kind = self.mailbox.kind.clone();
-        let cause =
-            TurnCause { id: invocation.id, arguments: &invocation.arguments, stores_reply: *has_request_id };
+        let cause = TurnCause {
+            id: invocation.id,
+            arguments: &invocation.arguments,
+            kind: TurnKind::Call { stores_reply: *has_request_id, is_from_turn: caller.is_some() },
+        };
         let outcome = match kind.method(invocation, Some(*reply_shape)) {
             Ok(method) => self.take_turn(method, cause).await?,
             Err(error) => Err(error),
@@ -50,42 +68,51 @@ impl EntityInstance {
 
         // A rejection is stored too, or a delayed copy of the call could succeed after its caller was told otherwise.
         if *has_request_id && let Ok(reply) = &outcome {
-            self.record.replies.push(
-                invocation,
-                *reply_shape,
-                reply.bytes.clone(),
-                self.node.env().unix_ms(),
-            );
+            self.record.replies.push(identified, reply.bytes.clone(), self.node.env().unix_ms());
             self.is_changed = true;
         }
         Ok(outcome.map(|reply| HostReply::Returned(reply.bytes)))
     }
 
-    pub(super) async fn fire_timer(&mut self) -> Result<(), InstanceError> {
+    /// Runs the timers that are due, in the order of their deadlines. Those that they set wait for the next batch.
+    pub(super) async fn fire_timers(&mut self) -> Result<(), InstanceError> {
         let now_ms = self.node.env().unix_ms();
-        let Some(id) =
-            self.record.timer.as_ref().filter(|timer| timer.retry.is_due(now_ms)).map(|timer| timer.id)
-        else {
-            return Ok(());
-        };
+        let due = self.record.timers.iter().filter(|timer| timer.retry.is_due(now_ms));
+        let mut due: Vec<_> = due.map(|timer| (timer.deadline_ms, timer.name.clone(), timer.id)).collect();
+        due.sort_unstable();
 
+        for (_, name, id) in due {
+            self.fire_timer(&name, id, now_ms).await?;
+        }
+        Ok(())
+    }
+
+    #[boxed]
+    async fn fire_timer(&mut self, name: &str, id: u128, now_ms: u64) -> Result<(), InstanceError> {
         let kind = self.mailbox.kind.clone();
-        let outcome = match (self.activate().await?, &kind.wake) {
+        let activated = self.activate().await?;
+        // The activation or an earlier timer may have cancelled or moved it.
+        if !self.record.timer(name).is_some_and(|timer| timer.id == id && timer.retry.is_due(now_ms)) {
+            return Ok(());
+        }
+
+        let cause = TurnCause { id, arguments: &[], kind: TurnKind::Timer { name } };
+        let outcome = match (activated, &kind.wake) {
             (Err(error), _) => Err(error),
-            // The activation has replaced or cancelled the timer.
-            _ if self.record.timer.as_ref().is_none_or(|timer| timer.id != id) => return Ok(()),
-            (Ok(()), Some(wake)) => {
-                self.run_on_safe_state(wake, TurnCause { id, ..TurnCause::default() }).await?
-            }
+            (Ok(()), Some(wake)) => self.run_on_safe_state(wake, cause).await?,
             (Ok(()), None) => Err(self.no_wake_method()),
         };
 
-        if let Some((error, timer)) =
-            outcome.err().zip(self.record.timer.as_mut().filter(|timer| timer.id == id))
-        {
-            count_failure(&self.node, &self.mailbox, &mut timer.retry, "timer", &error.into());
-            self.is_changed = true;
+        let timer = self.record.timers.iter_mut().find(|timer| timer.id == id);
+        let Some((error, timer)) = outcome.err().zip(timer) else { return Ok(()) };
+        let work = if name.is_empty() { "timer".into() } else { format!("timer `{}`", name.escape_debug()) };
+        match error {
+            RegisterError::Request(RequestError::Overloaded) => {
+                timer.retry.defer(self.node.env(), &format!("{work}: the outbox is full"));
+            }
+            error => count_failure(&self.node, &self.mailbox, &mut timer.retry, &work, &error.into()),
         }
+        self.is_changed = true;
         Ok(())
     }
 
@@ -108,7 +135,8 @@ impl EntityInstance {
             return Ok(Ok(()));
         };
 
-        let cause = TurnCause { id: self.node.env().random_u128(), ..TurnCause::default() };
+        let cause =
+            TurnCause { id: self.node.env().random_u128(), arguments: &[], kind: TurnKind::Activation };
         let outcome = self.run_on_safe_state(activate, cause).await?;
         self.live.take_if(|_| outcome.is_err());
         Ok(outcome.map(drop))
@@ -122,6 +150,13 @@ impl EntityInstance {
         // An asynchronous method may show the state to other systems, or wait for a caller that still lacks its reply.
         if method.is_async {
             self.commit(IfVacant::Keep).await?;
+
+            // A host that waits for its turns to end leaves new ones to its successor, unless a turn may need them.
+            let is_needed =
+                matches!(cause.kind, TurnKind::Activation | TurnKind::Call { is_from_turn: true, .. });
+            if self.shard.is_leaving() && !is_needed {
+                return Err(InstanceError(RegisterError::Conflict));
+            }
         }
 
         let outcome = self.run_method(method, cause).await;
@@ -145,6 +180,8 @@ impl EntityInstance {
             call_id: cause.id,
             term: self.term,
             state: self.record.state.clone(),
+            timers: self.record.timers.iter().map(|timer| (timer.name.clone(), timer.deadline_ms)).collect(),
+            fired_timer: if let TurnKind::Timer { name } = cause.kind { Some(name.into()) } else { None },
             arguments: Bytes::copy_from_slice(cause.arguments),
             live: self.live.take(),
         });
@@ -160,41 +197,51 @@ impl EntityInstance {
         let finished = finished.map_err(refused)?;
         self.live = finished.live;
         let (reply, effects) = finished.outcome?;
-        if cause.stores_reply {
+        if matches!(cause.kind, TurnKind::Call { stores_reply: true, .. }) {
             check_limit(
                 "the bytes of a reply with a request id",
                 reply.bytes.len(),
                 StoredReplies::REPLY_BYTES_MAX,
             )?;
         }
-        self.apply(effects)?;
+        self.apply(effects, cause.kind)?;
         Ok(reply)
     }
 
     /// Applies all effects of a turn, or none.
-    fn apply(&mut self, effects: TurnEffects) -> Result<(), RegisterError> {
-        let TurnEffects { state, timer, sends, is_deleted } = effects;
-        if matches!(timer, Some(TimerChange::Set { .. })) && self.mailbox.kind.wake.is_none() {
+    fn apply(&mut self, effects: TurnEffects, kind: TurnKind<'_>) -> Result<(), RegisterError> {
+        let TurnEffects { state, mut timers, sends, is_deleted } = effects;
+        let now_ms = self.node.env().unix_ms();
+        if matches!(kind, TurnKind::Activation) {
+            // An activation that starts a periodic timer would otherwise postpone it each time that it wakes the entity.
+            let is_due =
+                |name: &str| self.record.timer(name).is_some_and(|timer| timer.deadline_ms <= now_ms);
+            timers.retain(|name, change| change.deadline_ms.is_none() || !is_due(name));
+        }
+        if timers.values().any(|change| change.deadline_ms.is_some()) && self.mailbox.kind.wake.is_none() {
             return Err(self.no_wake_method());
         }
-        let has_effect = state.is_some() || timer.is_some() || !sends.is_empty() || is_deleted;
-        self.record.push_sends(sends)?;
+        self.record.check_timers(&timers)?;
+
+        let has_effect = state.is_some() || !timers.is_empty() || !sends.is_empty() || is_deleted;
+        let sender_load = match kind {
+            TurnKind::Call { .. } => None,
+            TurnKind::Send { sender_load } => Some(sender_load),
+            // Calls must not starve a timer of room.
+            TurnKind::Timer { .. } => Some(0),
+            // A send that would make room needs the activation first.
+            TurnKind::Activation => Some(u64::MAX / 2),
+        };
+        self.record.push_sends(sends, sender_load, now_ms)?;
         self.is_changed |= has_effect;
 
         if state.is_some() {
             self.record.state = state;
         }
-        match timer {
-            Some(TimerChange::Set { at_ms }) => {
-                self.record.timer =
-                    Some(EntityTimer { id: self.node.env().random_u128(), retry: RetryState::at(at_ms) });
-            }
-            Some(TimerChange::Cancel) => self.record.timer = None,
-            None => {}
-        }
+        self.record.change_timers(self.node.env(), timers);
         if is_deleted {
             self.record.state = None;
-            self.record.timer = None;
+            self.record.timers.clear();
             self.live = None;
         }
         Ok(())

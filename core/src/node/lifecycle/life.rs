@@ -35,6 +35,8 @@ const LOOK_BACK_EVERY: Duration = Duration::from_secs(1);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// How long shutdown waits for tasks to finish and for singletons to release their leases.
 const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(5);
+/// How long shutdown first waits for the turns of entities, which may take a minute.
+const TURNS_DELAY_MAX: Duration = Duration::from_secs(62);
 
 /// The inputs of the lifecycle task. All of them are monotonic.
 #[derive(Default)]
@@ -53,6 +55,8 @@ pub(crate) struct Life {
     stops: watch::Sender<bool>,
     /// Has a receiver for each piece of work that shutdown waits for.
     delays: watch::Sender<()>,
+    /// Has a receiver for each shard whose entities may have running turns.
+    turn_delays: watch::Sender<()>,
     /// Shutdown is complete.
     ended: watch::Sender<bool>,
 }
@@ -101,6 +105,11 @@ impl crate::node::Cluster {
     /// Keeps the node serving after a request to shut down, until the result is dropped or [`SHUTDOWN_DELAY_MAX`] has passed.
     pub(crate) fn delay_shutdown(&self) -> watch::Receiver<()> {
         self.0.life.delays.subscribe()
+    }
+
+    /// As [`Self::delay_shutdown`], for up to [`TURNS_DELAY_MAX`] before that delay begins.
+    pub(crate) fn delay_shutdown_for_turns(&self) -> watch::Receiver<()> {
+        self.0.life.turn_delays.subscribe()
     }
 
     /// Whether the node is shutting down, out of service or decommissioned.
@@ -205,6 +214,9 @@ impl Node {
         let stops = until(&node.life.stops, |stops| *stops);
         if let Either::Right(_) = select(pin!(stops), pin!(node.live())).await {
             return;
+        }
+        if !node.life.turn_delays.is_closed() {
+            let _ = node.shared.env.timeout(TURNS_DELAY_MAX, node.life.turn_delays.closed()).await;
         }
         if !node.life.delays.is_closed() {
             let _ = node.shared.env.timeout(SHUTDOWN_DELAY_MAX, node.life.delays.closed()).await;

@@ -92,7 +92,8 @@ impl<'a> ShapeScan<'a> {
         loop {
             let slice = read_rows(self.store, &query).await?;
             for (at, bytes) in &slice.rows {
-                let Ok(Row { body: Body::Item(item), .. }) = Row::decode(at, bytes) else { continue };
+                let row = Row::decode(at, bytes).and_then(|row| self.service.fold(row));
+                let Ok(Row { body: Body::Item(item), .. }) = row else { continue };
                 for shape in self.values.shapes_in_row(&item) {
                     if is_wanted(shape) {
                         return Ok(Some(at.key.clone()));

@@ -223,7 +223,8 @@ impl Node {
         }
         let write = coordinate
             || core_message::is_replica_write(head.message)
-            || matches!(head.message, core_message::ABSORB_BATCH | caspaxos::message::ACCEPT);
+            || head.message == core_message::ABSORB_BATCH
+            || caspaxos::message::is_accept(head.message);
         if write && let Err(code) = self.shared.admits_writes(service, head.flags & flags::FREES_ROOM != 0) {
             request.reply.send(Err(Failure::new(code)));
             return;

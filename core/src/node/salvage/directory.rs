@@ -15,7 +15,6 @@ use crate::{
     },
     vnode::{
         BoxError, ErasedService,
-        delta::tail::fold_row,
         schema::{layout_book::LayoutBook, layouts::ItemLayouts},
         service::{families, quarantine_table},
     },
@@ -89,7 +88,7 @@ impl RemovedDirectory {
         let (n, item) = if at.table == quarantine_table(service.code) {
             layouts.decode_quarantined(bytes)?
         } else {
-            let row = layouts.convert(fold_row(Row::decode(at, bytes).ok()?, service.deltas).ok()?).ok()?;
+            let row = layouts.convert(service.fold(Row::decode(at, bytes).ok()?).ok()?).ok()?;
             let Body::Item(item) = row.body else { return None };
             (row.n_val, item)
         };

@@ -52,7 +52,7 @@ pub(super) fn take_all(block: &mut ItemImpl, of: &Ident) -> Result<Vec<Method>> 
                 format!("`{}` has this number already: give each call its own", other.name)
             }
             (MethodKind::Wake, Some(other)) => {
-                format!("an entity has one timer: let `{}` look at the state for what is due", other.name)
+                format!("all timers run one method: let `{}` look at `cx.fired_timer()`", other.name)
             }
             (MethodKind::Call(_) | MethodKind::Read, _) if RESERVED_NAMES.contains(&&*method.label()) => {
                 format!("`Entities::{}` would hide this method: rename it", method.name)

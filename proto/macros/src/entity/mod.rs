@@ -65,7 +65,7 @@ fn optional_item(item: &ImplItem, methods: &[Method]) -> Option<TokenStream> {
     };
 
     Some(match own.to_string().as_str() {
-        "IDLE" => quote! { const IDLE: ::core::time::Duration = Self::#own; },
+        "IDLE" | "REQUEST_ID_RETENTION" => quote! { const #own: ::core::time::Duration = Self::#own; },
         "ATTEMPTS" | "INDEX_VERSION" => quote! { const #own: u32 = Self::#own; },
         "index" => quote! {
             const INDEX: ::core::option::Option<fn(&Self, &str, &mut ::rondel_core::vnode::Index)> =
@@ -253,7 +253,7 @@ mod tests {
             (quote! { #[read] fn total(&self, cx: &mut Turn<Self>) {} }, "has no turn"),
             (quote! { #[wake] fn expire(&mut self, at: u64) {} }, "keep this value in the state"),
             (quote! { #[wake] fn expire(&mut self) -> u8 {} }, "return nothing"),
-            (quote! { #[wake] fn expire(&self) {} #[wake(2)] fn remind(&self) {} }, "has one timer"),
+            (quote! { #[wake] fn expire(&self) {} #[wake(2)] fn remind(&self) {} }, "`cx.fired_timer()`"),
             (quote! { fn activate(&mut self) {} }, "take `&self`"),
         ] {
             let error = expand(&items).expect_err(fix).to_string();

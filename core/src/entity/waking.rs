@@ -1,4 +1,5 @@
 //! Wakes the entities that are due in this node's timer index. The owners take turns, as for tasks.
+//! A live instance does not wait for this.
 
 use super::{
     message::{EntityAction, HostReply},
