@@ -142,6 +142,8 @@
 pub mod backup;
 #[doc(hidden)]
 pub mod cause;
+#[doc(hidden)]
+pub mod courier;
 pub mod entity;
 pub mod feed;
 mod handler;

@@ -262,7 +262,7 @@ impl Execute {
 
         // A head with one version and nothing else is always within the limit.
         let entries = head.versions.len() + head.uploads.len() + head.garbage.len();
-        if may_grow && entries > 1 && head.encode().len() > HEAD_BYTES_MAX {
+        if may_grow && entries > 1 && exceeds_limit(&mut head) {
             let why = format!(
                 "the metadata of the key's versions and uploads exceeds {HEAD_BYTES_MAX} bytes: delete some"
             );
@@ -316,4 +316,12 @@ impl Head {
             }
         }
     }
+}
+
+/// The outbox does not count. It has bounds of its own, and no client can empty it.
+fn exceeds_limit(head: &mut Head) -> bool {
+    let outbox = std::mem::take(&mut head.outbox);
+    let bytes = head.encode().len();
+    head.outbox = outbox;
+    bytes > HEAD_BYTES_MAX
 }

@@ -2,16 +2,10 @@
 //!
 //! Buckets that share a webhook or a remote wait in one line for it, each with one key, and so take turns.
 
-use super::{
-    OutboxTransport,
-    destination::Destination,
-    lock,
-    queue::{DeliveryOutcome, KeyQueue, QueueStep},
-    service::Parcel,
-};
+use super::{OutboxTransport, destination::Destination, lock};
 use crate::{Error, Store, head::HeadKey};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use rondel_core::env::TaskHandle;
+use rondel_core::courier::{self, Deliveries, DeliveryOutcome, QueueStep};
 use std::{
     collections::BTreeMap,
     pin::pin,
@@ -19,9 +13,9 @@ use std::{
         Arc, Mutex, Weak,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most requests with events or small versions that a node has in flight to one target.
 const SMALL_REQUESTS_MAX: usize = 16;
@@ -31,84 +25,12 @@ const LARGE_REQUESTS_MAX: usize = 4;
 const OPEN_KEYS_MAX: usize = 512;
 /// The pause between the probes of a target's buckets, while they fail.
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-/// The waiting keys of one destination, and roughly those of all together.
-const QUEUE_KEYS_MAX: usize = 1_024;
-const QUEUE_KEYS_MIN: usize = 4;
-const KEYS_MAX: usize = 65_536;
-const DESTINATIONS_MAX: usize = KEYS_MAX / QUEUE_KEYS_MIN;
-/// The most errors in a report, and the length of each.
-const ERRORS_MAX: usize = 1_000;
+/// The length of an error in a report.
 const ERROR_CHARS_MAX: usize = 1_000;
 
-/// The keys that a node has been given. The vnodes add them, and [`Store::run_courier`] delivers them.
-#[derive(Default)]
-pub(crate) struct Inbox {
-    queues: Mutex<BTreeMap<Destination, DestinationQueue>>,
-    /// Signals a queue without a task.
-    changed: Notify,
-}
-
-#[derive(Default)]
-struct DestinationQueue {
-    keys: KeyQueue,
-    bucket_name: Option<String>,
-    has_task: bool,
-    arrived: Arc<Notify>,
-}
-
-impl Inbox {
-    /// Queues keys, and returns the destinations that had no room for all although they make progress.
-    pub(super) fn receive(&self, parcels: Vec<Parcel>, is_hint: bool) -> Vec<Destination> {
-        let mut queues = lock(&self.queues);
-        let mut crowded = Vec::new();
-        for Parcel { destination, bucket_name, keys } in parcels {
-            if queues.len() >= DESTINATIONS_MAX && !queues.contains_key(&destination) {
-                continue;
-            }
-
-            let capacity = capacity(queues.len());
-            let queue = queues.entry(destination.clone()).or_default();
-            queue.bucket_name = bucket_name.or(queue.bucket_name.take());
-            let refused =
-                keys.into_iter().map(|key| queue.keys.offer(key, is_hint, capacity)).filter(|taken| !taken);
-            if refused.count() > 0 && !queue.keys.is_in_outage() {
-                crowded.push(destination);
-            }
-
-            if queue.has_task { queue.arrived.notify_one() } else { self.changed.notify_one() }
-        }
-        crowded
-    }
-
-    pub(super) fn errors(&self) -> Vec<(Destination, String)> {
-        let queues = lock(&self.queues);
-        let errors =
-            queues.iter().filter_map(|(to, queue)| Some((to.clone(), queue.keys.error()?.to_owned())));
-        errors.take(ERRORS_MAX).collect()
-    }
-
-    /// Returns a destination's next step, and removes its queue if that is empty.
-    fn step(&self, destination: &Destination, now: Instant) -> QueueStep {
-        let mut queues = lock(&self.queues);
-        let step = queues.get_mut(destination).map_or(QueueStep::Empty, |queue| queue.keys.step(now));
-        if step == QueueStep::Empty {
-            queues.remove(destination);
-        }
-        step
-    }
-
-    fn finish(&self, destination: &Destination, key: String, outcome: DeliveryOutcome, now: Instant) {
-        let mut queues = lock(&self.queues);
-        let capacity = capacity(queues.len());
-        if let Some(queue) = queues.get_mut(destination) {
-            queue.keys.finish(key, outcome, capacity, now);
-        }
-    }
-}
-
-fn capacity(destinations: usize) -> usize {
-    (KEYS_MAX / destinations.max(1)).clamp(QUEUE_KEYS_MIN, QUEUE_KEYS_MAX)
-}
+/// The keys that a node has been given, with the names of their buckets. The vnodes add them, and [`Store::run_courier`]
+/// delivers them.
+pub(super) type Inbox = courier::Inbox<Destination, String, Option<String>>;
 
 /// One node's limits for one webhook or remote.
 pub(super) struct TargetLimits {
@@ -135,70 +57,26 @@ struct Worker {
     store: Store,
     transport: Arc<dyn OutboxTransport>,
     targets: Arc<Targets>,
-    destination: Destination,
-    arrived: Arc<Notify>,
-    has_run: AtomicBool,
-}
-
-/// Stops the tasks when it is dropped, and forgets their keys.
-struct Workers<'a> {
-    inbox: &'a Inbox,
-    tasks: BTreeMap<Destination, TaskHandle>,
-}
-
-impl Drop for Workers<'_> {
-    fn drop(&mut self) {
-        self.tasks.values().for_each(TaskHandle::abort);
-        lock(&self.inbox.queues).clear();
-    }
+    queue: Arc<Deliveries<Destination, String, Option<String>>>,
 }
 
 impl Store {
     pub(super) async fn run_courier(&self, transport: Arc<dyn OutboxTransport>) {
-        let inbox = &**self.0.outbox.couriers.config();
+        let store = self.clone();
         let targets = Arc::new(Targets::default());
-        let mut workers = Workers { inbox, tasks: BTreeMap::new() };
-        loop {
-            let mut new = Vec::new();
-            {
-                let mut queues = lock(&inbox.queues);
-                workers.tasks.retain(|destination, _| queues.contains_key(destination));
-                for (destination, queue) in queues.iter_mut().filter(|(_, queue)| !queue.has_task) {
-                    queue.has_task = true;
-                    new.push((destination.clone(), queue.bucket_name.take(), queue.arrived.clone()));
-                }
-            }
-
-            for (destination, bucket_name, arrived) in new {
-                if let Some(name) = bucket_name {
-                    self.0.outbox.remember_name(destination.bucket, &name);
-                }
-                let worker = Worker {
-                    store: self.clone(),
-                    transport: transport.clone(),
-                    targets: targets.clone(),
-                    destination: destination.clone(),
-                    arrived,
-                    has_run: AtomicBool::new(false),
-                };
-                let task = self.env().worker("s3-courier").spawn(Arc::new(worker), Worker::run);
-                workers.tasks.insert(destination, task);
-            }
-            inbox.changed.notified().await;
-        }
+        let deliver = move |queue| {
+            Worker { store: store.clone(), transport: transport.clone(), targets: targets.clone(), queue }
+                .run()
+        };
+        self.0.outbox.couriers.config().inbox.run(self.env(), "s3-courier", deliver).await;
     }
 }
 
 impl Worker {
-    async fn run(self: Arc<Self>) {
+    async fn run(self) {
         let env = self.store.env();
-        let inbox = self.store.0.outbox.couriers.config();
-
-        // The deliveries of a run that has panicked never finish. The scan finds their keys again.
-        if self.has_run.swap(true, Ordering::Relaxed)
-            && let Some(queue) = lock(&inbox.queues).get_mut(&self.destination)
-        {
-            queue.keys = KeyQueue::default();
+        if let Some(name) = self.queue.with_note(Option::take).flatten() {
+            self.store.0.outbox.remember_name(self.queue.destination().bucket, &name);
         }
 
         let mut deliveries = FuturesUnordered::new();
@@ -206,11 +84,11 @@ impl Worker {
         let mut last_limits = None;
 
         loop {
-            match inbox.step(&self.destination, env.now()) {
+            match self.queue.step(env.now()) {
                 QueueStep::Empty => return,
                 QueueStep::Wait(until) => tokio::select! { biased;
                     Some(()) = deliveries.next() => {}
-                    () = self.arrived.notified() => {}
+                    () = self.queue.arrived() => {}
                     () = env.sleep_until(until.unwrap_or_else(|| env.now())), if until.is_some() => {}
                 },
                 QueueStep::Deliver { key, is_probe } => {
@@ -233,8 +111,8 @@ impl Worker {
         &self,
         is_probe: bool,
     ) -> Result<(Arc<TargetLimits>, Option<OwnedSemaphorePermit>), Error> {
-        let bucket = self.store.bucket_by_id(self.destination.bucket).await?;
-        let limits = self.limits_of(self.destination.target(bucket.as_deref()).unwrap_or_default());
+        let bucket = self.store.bucket_by_id(self.queue.destination().bucket).await?;
+        let limits = self.limits_of(self.queue.destination().target(bucket.as_deref()).unwrap_or_default());
 
         if is_probe {
             let _turn = limits.probes.lock().await;
@@ -248,7 +126,7 @@ impl Worker {
 
     fn limits_of(&self, target: String) -> Arc<TargetLimits> {
         let mut targets = lock(&self.targets);
-        let name = (self.destination.webhook.is_none(), target);
+        let name = (self.queue.destination().webhook.is_none(), target);
         if let Some(limits) = targets.get(&name).and_then(Weak::upgrade) {
             return limits;
         }
@@ -276,10 +154,10 @@ impl Worker {
             let courier = Courier {
                 store: &self.store,
                 transport: &*self.transport,
-                destination: &self.destination,
+                destination: self.queue.destination(),
                 limits,
             };
-            let drained = courier.drain(&HeadKey::new(self.destination.bucket, &key)?).await;
+            let drained = courier.drain(&HeadKey::new(self.queue.destination().bucket, &key)?).await;
             if is_probe {
                 courier.limits.has_probe_failed.store(drained.is_err(), Ordering::Relaxed);
             }
@@ -293,7 +171,7 @@ impl Worker {
         if matches!(outcome, DeliveryOutcome::Failed(_)) {
             self.store.0.metrics.delivery_failures.increment(1);
         }
-        self.store.0.outbox.couriers.config().finish(&self.destination, key, outcome, self.store.env().now());
+        self.queue.finish(key, outcome, self.store.env().now());
     }
 }
 

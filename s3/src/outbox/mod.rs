@@ -11,7 +11,6 @@ mod earlier_feeds;
 mod event;
 mod hints;
 mod notify;
-mod queue;
 mod replicate;
 mod scan;
 mod service;

@@ -1,11 +1,12 @@
 //! The source's side of replication: sends the versions in a head's pending ranges, newest first.
 
-use super::{courier::Courier, queue::DeliveryOutcome};
+use super::courier::Courier;
 use crate::{
     Bucket, Error, ListRequest, PassPage, Replication, Store, Version,
     head::{Command, Context, Field, Head, HeadKey, OutboxChange, PendingRange, RANGES_MAX, ReplicationStep},
     settings::{replicates, replicates_markers},
 };
+use rondel_core::courier::DeliveryOutcome;
 use rondel_core::{env::Env, proto::boxed};
 use std::time::{Duration, Instant};
 

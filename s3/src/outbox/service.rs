@@ -17,7 +17,12 @@ const SHARDS: u8 = 16;
 /// A courier that does not answer holds up the keys of others for this long.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) struct CourierVnode(Arc<Inbox>);
+pub(crate) struct CourierVnode(CourierConfig);
+
+#[derive(Clone, Default)]
+pub(crate) struct CourierConfig {
+    pub(super) inbox: Arc<Inbox>,
+}
 
 /// Keys that may have something to deliver. The reply lists the destinations of which the courier could take more soon.
 #[message(id = 1, reply = Vec<Destination>, released = none)]
@@ -44,10 +49,10 @@ impl Stateless for CourierVnode {}
 impl Vnode for CourierVnode {
     const NAME: &'static str = "s3-couriers";
 
-    type Config = Arc<Inbox>;
+    type Config = CourierConfig;
 
-    fn open(inbox: &Arc<Inbox>, _: Partition) -> Result<Self, BoxError> {
-        Ok(Self(inbox.clone()))
+    fn open(config: &CourierConfig, _: Partition) -> Result<Self, BoxError> {
+        Ok(Self(config.clone()))
     }
 
     fn messages(on: &mut Registry<Self>) {
@@ -63,7 +68,14 @@ impl Vnode for CourierVnode {
 impl Handle<Deliver> for CourierVnode {
     fn handle(&mut self, deliver: &Msg<Deliver>, _: &mut Ctx<'_, ()>) -> Result<Vec<Destination>, Refusal> {
         let Deliver { parcels, is_hint } = deliver.to_owned();
-        Ok(self.0.receive(parcels, is_hint))
+        let mut crowded = Vec::new();
+        for Parcel { destination, bucket_name, keys } in parcels {
+            let note_name = |known: &mut Option<String>| *known = bucket_name.or(known.take());
+            if self.0.inbox.offer(destination.clone(), keys, is_hint, note_name).is_crowded {
+                crowded.push(destination);
+            }
+        }
+        Ok(crowded)
     }
 }
 
@@ -73,7 +85,7 @@ impl Handle<AskErrors> for CourierVnode {
         _: &Msg<AskErrors>,
         _: &mut Ctx<'_, ()>,
     ) -> Result<Vec<(Destination, String)>, Refusal> {
-        Ok(self.0.errors())
+        Ok(self.0.inbox.errors())
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A key has at most one delivery at a time. Keys that fail wait apart, so they hold up no others.
 
-use rondel_core::env::Backoff;
+use crate::env::Backoff;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
@@ -17,10 +17,10 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
-pub(super) struct KeyQueue {
-    keys: BTreeMap<String, QueuedKey>,
-    waiting: VecDeque<String>,
-    backing_off: BTreeSet<(Instant, String)>,
+pub(super) struct KeyQueue<K> {
+    keys: BTreeMap<K, QueuedKey>,
+    waiting: VecDeque<K>,
+    backing_off: BTreeSet<(Instant, K)>,
     running: usize,
     failures_in_a_row: u32,
     next_probe: Option<Instant>,
@@ -37,7 +37,8 @@ struct QueuedKey {
 
 /// How the delivery of a key has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum DeliveryOutcome {
+#[expect(clippy::exhaustive_enums, reason = "shared only within Rondel")]
+pub enum DeliveryOutcome {
     Drained,
     /// It has made progress, and more is left.
     Unfinished,
@@ -47,9 +48,10 @@ pub(super) enum DeliveryOutcome {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum QueueStep {
+#[expect(clippy::exhaustive_enums, reason = "shared only within Rondel")]
+pub enum QueueStep<K> {
     Deliver {
-        key: String,
+        key: K,
         is_probe: bool,
     },
     /// Nothing is due before this time, unless a key arrives or a delivery ends.
@@ -57,7 +59,12 @@ pub(super) enum QueueStep {
     Empty,
 }
 
-impl KeyQueue {
+impl<K: Ord + Clone> KeyQueue<K> {
+    /// Returns the number of keys that are due, and wait for their turn.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(super) fn is_in_outage(&self) -> bool {
         self.failures_in_a_row >= OUTAGE_FAILURES
     }
@@ -68,7 +75,7 @@ impl KeyQueue {
     }
 
     /// Adds a key, unless `capacity` keys wait already. Returns whether the queue has it.
-    pub(super) fn offer(&mut self, key: String, is_hint: bool, capacity: usize) -> bool {
+    pub(super) fn offer(&mut self, key: K, is_hint: bool, capacity: usize) -> bool {
         if let Some(known) = self.keys.get_mut(&key) {
             known.is_changed |= is_hint;
             return true;
@@ -90,7 +97,7 @@ impl KeyQueue {
         true
     }
 
-    pub(super) fn step(&mut self, now: Instant) -> QueueStep {
+    pub(super) fn step(&mut self, now: Instant) -> QueueStep<K> {
         while self.backing_off.first().is_some_and(|(due, _)| *due <= now) {
             self.waiting.extend(self.backing_off.pop_first().map(|(_, key)| key));
         }
@@ -113,7 +120,7 @@ impl KeyQueue {
     }
 
     /// Ends a delivery. A failed key is forgotten if the queue has `capacity` others, and comes again with a scan.
-    pub(super) fn finish(&mut self, key: String, outcome: DeliveryOutcome, capacity: usize, now: Instant) {
+    pub(super) fn finish(&mut self, key: K, outcome: DeliveryOutcome, capacity: usize, now: Instant) {
         self.running -= 1;
         let earlier = self.keys.remove(&key).unwrap_or_default();
 
@@ -151,13 +158,13 @@ mod tests {
 
     const CAPACITY: usize = 100;
 
-    fn next_key(queue: &mut KeyQueue, now: Instant) -> Option<String> {
+    fn next_key(queue: &mut KeyQueue<String>, now: Instant) -> Option<String> {
         if let QueueStep::Deliver { key, .. } = queue.step(now) { Some(key) } else { None }
     }
 
     #[test]
     fn a_key_that_is_written_during_its_delivery_is_delivered_again_afterwards() {
-        let mut queue = KeyQueue::default();
+        let mut queue = KeyQueue::<String>::default();
         let now = Instant::now();
         queue.offer("key".into(), true, CAPACITY);
 
@@ -172,7 +179,7 @@ mod tests {
 
     #[test]
     fn an_outage_allows_one_probe_a_second_and_a_new_key_goes_first() {
-        let mut queue = KeyQueue::default();
+        let mut queue = KeyQueue::<String>::default();
         let now = Instant::now();
         assert_eq!((0..200).filter(|key| queue.offer(key.to_string(), false, CAPACITY)).count(), CAPACITY);
 
