@@ -1,7 +1,7 @@
 //! An item's row: its attributes, its index terms, and the outbox of what the stream and the global indexes still lack.
 
 use crate::{
-    TableError,
+    TableError, images,
     keys::{self, BY_KEY, ID_BYTES},
     model::{self, EncodedItem, Item},
     streams::StoredChange,
@@ -14,6 +14,7 @@ use rondel_core::{
     vnode::{Index, Refusal},
     wire,
 };
+use std::ops::Range;
 
 /// The index field of the terms of all local indexes.
 pub(crate) const LOCAL: &[u8] = b"local";
@@ -22,10 +23,12 @@ pub(crate) const EXPIRING: &[u8] = b"expiring";
 /// The index field of the items with an outbox. The term is the table's id and the time of the oldest entry.
 pub(crate) const PENDING: &[u8] = b"pending";
 
-/// Each write rewrites the outbox, so an item whose outbox has reached one of these bounds takes no more.
-const RECORDS_MAX: usize = 64;
+/// Each write decodes the outbox, so an item whose outbox has reached one of these bounds takes no more.
+const RECORDS_MAX: usize = 128;
 const NOTES_MAX: usize = 256;
 const RECORD_BYTES_MAX: usize = 2 << 20;
+/// The bound until the cluster is finalized, on which the publishers of 0.1.5 rely.
+const EARLIER_RECORDS_MAX: usize = 64;
 
 #[wire(released = none)]
 #[derive(Default, PartialEq)]
@@ -80,20 +83,62 @@ impl ItemRow {
         Ok(self.attributes.map(EncodedItem::new).transpose()?)
     }
 
-    /// Gives the latest record its own new image, before the attributes change or the record leaves the row.
-    pub(crate) fn unshare_new_image(&mut self) {
+    /// Makes the records independent of the attributes, before these change or the records leave the row.
+    pub(crate) fn detach_images(&mut self) -> Result<(), TableError> {
+        if let Some(last) = self.records.iter().rposition(|record| record.change.has_image()) {
+            self.unpack_images(last..last + 1)?;
+        }
         if let Some(record) = self.records.last_mut().filter(|record| record.shares_new_image) {
             record.change.new.clone_from(&self.attributes);
             record.shares_new_image = false;
         }
+        Ok(())
+    }
+
+    pub(crate) fn pack_images(&mut self) {
+        if !self.records.is_empty() {
+            images::pack(
+                self.records.iter_mut().map(|record| &mut record.change),
+                self.attributes.as_deref(),
+            );
+        }
+    }
+
+    /// Returns the records of one stream, which no longer refer to the row.
+    pub(crate) fn into_records(mut self, stream: u64) -> Result<Vec<PendingRecord>, TableError> {
+        self.detach_images()?;
+        if let Some(last) = self.records.iter().rposition(|record| record.stream == stream) {
+            self.unpack_images(last..last + 1)?;
+        }
+        self.records.retain(|record| record.stream == stream);
+        Ok(self.records)
+    }
+
+    /// Removes a stream's records up to a token, and returns their number.
+    fn trim_records(&mut self, stream: u64, token: u64) -> Result<usize, TableError> {
+        let is_trimmed = |record: &PendingRecord| record.stream == stream && record.token <= token;
+        // The records of an earlier stream may refer to these.
+        let first = self.records.iter().position(is_trimmed).unwrap_or(0);
+        if let Some(last) = self.records[..first].iter().rposition(|record| record.change.has_image()) {
+            self.unpack_images(last..last + 1)?;
+        }
+        Ok(self.records.extract_if(.., |record| is_trimmed(record)).count())
+    }
+
+    fn unpack_images(&mut self, records: Range<usize>) -> Result<(), TableError> {
+        images::unpack(
+            self.records.iter_mut().map(|record| &mut record.change),
+            records,
+            self.attributes.as_deref(),
+        )
     }
 
     pub(crate) fn has_outbox(&self) -> bool {
         !self.notes.is_empty() || !self.records.is_empty()
     }
 
-    pub(crate) fn is_outbox_full(&self) -> bool {
-        self.records.len() >= RECORDS_MAX
+    pub(crate) fn is_outbox_full(&self, is_finalized: bool) -> bool {
+        self.records.len() >= if is_finalized { RECORDS_MAX } else { EARLIER_RECORDS_MAX }
             || self.notes.len() >= NOTES_MAX
             || self.records.iter().map(|record| record.change.bytes()).sum::<usize>() >= RECORD_BYTES_MAX
     }
@@ -152,7 +197,7 @@ impl Alter<ItemRow> for TrimOutbox {
 
         let trimmed = match stream {
             Some(stream) => {
-                row.records.extract_if(.., |record| record.stream == stream && record.token <= token).count()
+                row.trim_records(stream, token).map_err(|error| Refusal::Because(error.to_string()))?
             }
             None => row.notes.extract_if(.., |note| note.token <= token).count(),
         };

@@ -35,7 +35,7 @@ pub enum WriteAction {
     Put(Item),
     /// As `Put`, but accepts invalid index keys, which an item that is older than its index may have.
     Restore(Item),
-    /// Changes the item with this key, or creates it.
+    /// Changes the item with this key, or creates it unless the update only removes.
     Update(Item, Update),
     /// Deletes the item with this key.
     Delete(Item),
@@ -221,6 +221,7 @@ impl TableStore {
         let mut table = table;
         for _ in 0..ATTEMPTS_MAX {
             let key = write.validate(table)?;
+            self.pause(self.write_delay(&key)?).await;
             let message = write.to_message(table);
             match self.rows_for(&message)?.alter(&key, &message).await.map_err(TableError::from)? {
                 WriteReply::Stale => reloaded = self.reload(table).await?,

@@ -97,6 +97,11 @@ pub(crate) fn behind_pointer(pointer: &[u8]) -> &[u8] {
     &rest[rest.len().saturating_sub(u16::from_be_bytes(*len).into())..]
 }
 
+/// Whether two pointers are in the same index, and have the same hash of their partition keys.
+pub(crate) fn share_collection(pointer: &[u8], other: &[u8]) -> bool {
+    pointer.get(..2 * ID_BYTES + HASH_BYTES) == other.get(..2 * ID_BYTES + HASH_BYTES)
+}
+
 /// Returns a row's entry in [`BY_KEY`].
 pub(crate) fn entry(key: Vec<u8>) -> IndexEntry {
     let key = Bytes::from(key);

@@ -7,6 +7,7 @@ mod backup;
 mod cache;
 mod catalog;
 mod error;
+mod images;
 mod item_row;
 mod items;
 mod keys;

@@ -6,6 +6,7 @@ use metrics::{
 
 const OUTBOX_LAG_SECONDS: &str = "rondel_dynamodb_outbox_lag_seconds";
 const OUTBOX_FULL: &str = "rondel_dynamodb_outbox_full_total";
+const SLOWED_WRITES: &str = "rondel_dynamodb_slowed_writes_total";
 const STREAM_RECORDS: &str = "rondel_dynamodb_stream_records_total";
 const BACKFILLED: &str = "rondel_dynamodb_backfilled_items_total";
 const EXPIRED: &str = "rondel_dynamodb_expired_items_total";
@@ -13,6 +14,7 @@ const EXPIRED: &str = "rondel_dynamodb_expired_items_total";
 pub(crate) struct TableMetrics {
     pub(crate) outbox_lag_seconds: Gauge,
     pub(crate) outbox_full: Counter,
+    pub(crate) slowed_writes: Counter,
     pub(crate) stream_records: Counter,
     pub(crate) backfilled: Counter,
     pub(crate) expired: Counter,
@@ -26,6 +28,10 @@ impl TableMetrics {
                 "Age of the oldest change that a stream or a global index lacks; one node reports it"
             );
             describe_counter!(OUTBOX_FULL, "Writes that were throttled because their item's outbox was full");
+            describe_counter!(
+                SLOWED_WRITES,
+                "Writes that were delayed or throttled because of their table's backlog"
+            );
             describe_counter!(STREAM_RECORDS, "Stream records that this node has published");
             describe_counter!(
                 BACKFILLED,
@@ -35,6 +41,7 @@ impl TableMetrics {
             Self {
                 outbox_lag_seconds: gauge!(OUTBOX_LAG_SECONDS),
                 outbox_full: counter!(OUTBOX_FULL),
+                slowed_writes: counter!(SLOWED_WRITES),
                 stream_records: counter!(STREAM_RECORDS),
                 backfilled: counter!(BACKFILLED),
                 expired: counter!(EXPIRED),

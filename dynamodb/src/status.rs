@@ -33,6 +33,8 @@ pub struct TableUsage {
     pub indexes: BTreeMap<String, Total>,
     /// The stored bytes of items, pointers and streams together.
     pub bytes: u64,
+    /// The share of the streams in [`Self::bytes`].
+    pub stream_bytes: u64,
 }
 
 /// The changes that a table's stream or global indexes still lack.
@@ -90,6 +92,7 @@ impl TableStore {
                 items,
                 indexes: BTreeMap::new(),
                 bytes: items.bytes + streams.bytes,
+                stream_bytes: streams.bytes,
             })
             .collect();
 

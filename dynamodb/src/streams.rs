@@ -1,7 +1,7 @@
 //! Reading streams. A shard is a sequence of numbered batches: the newest is in its head, and the others are segments.
 
 use crate::{
-    Table, TableError, TableStore, TableStream,
+    Table, TableError, TableStore, TableStream, images,
     model::{self, EncodedItem, Item},
     outbox::{ShardAddress, ShardRow},
 };
@@ -203,7 +203,7 @@ impl TableStore {
         let mut records = Vec::new();
         let mut bytes = 0;
         while next.batch <= head.number && (records.is_empty() || self.env().now() < until) {
-            let changes = match next.batch == head.number && !head.changes.is_empty() {
+            let mut changes = match next.batch == head.number && !head.changes.is_empty() {
                 true => std::mem::take(&mut head.changes),
                 false => {
                     self.rows::<ShardRow>()?
@@ -214,7 +214,12 @@ impl TableStore {
                         .changes
                 }
             };
-            for change in changes.iter().skip(next.offset.into()) {
+            let first = usize::from(next.offset);
+            let wanted =
+                fitting(changes.get(first..).unwrap_or_default(), limit.saturating_sub(records.len()), bytes);
+            images::unpack(changes.iter_mut(), first..first + wanted, None)?;
+
+            for change in changes.iter().skip(first) {
                 if records.len() >= limit || bytes >= PAGE_BYTES {
                     return Ok(EncodedStreamPage { records, next: Some(next) });
                 }
@@ -229,4 +234,14 @@ impl TableStore {
             next: (next.batch <= head.number || !head.is_closed).then_some(next),
         })
     }
+}
+
+/// Returns how many changes, up to `limit`, a page takes that has `bytes` already.
+fn fitting(changes: &[StoredChange], limit: usize, mut bytes: usize) -> usize {
+    let fits = |change: &&StoredChange| {
+        let has_room = bytes < PAGE_BYTES;
+        bytes += change.unpacked_bytes();
+        has_room
+    };
+    changes.iter().take(limit).take_while(fits).count()
 }

@@ -13,7 +13,10 @@ use rondel_core::{
     register::RegisterError,
     transaction::{Cancellation, Committed, READ_BYTES_MAX, Step, TransactionError},
 };
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+/// What DynamoDB allows for the items of a transaction.
+const ITEMS_BYTES_MAX: usize = 4 << 20;
 
 /// A write in one attempt at a transaction.
 struct WriteStep {
@@ -48,6 +51,12 @@ impl TableStore {
         writes: &[(Arc<Table>, ItemWrite)],
         idempotency: Option<(&[u8], &[u8])>,
     ) -> Result<Option<Vec<EncodedWrite>>, WriteError> {
+        let mut delay = Duration::ZERO;
+        for (table, write) in writes {
+            delay = delay.max(self.write_delay(&write.validate(table)?)?);
+        }
+        self.pause(delay).await;
+
         for _ in 0..ATTEMPTS_MAX {
             let mut transaction = self.cluster().transaction().timeout(REQUEST_TIMEOUT);
             if let Some((token, fingerprint)) = idempotency {
@@ -162,19 +171,29 @@ impl TableStore {
         Ok(WriteError { error: TableError::Cancelled(reasons), items })
     }
 
-    /// Outboxes count towards the bytes that a transaction may lock. If the items have any, a later retry can succeed.
+    /// Outboxes count towards the bytes that a transaction may lock. If the items alone fit, a later retry can succeed.
     async fn explain(&self, error: TransactionError, keys: Vec<Vec<u8>>) -> TableError {
-        if matches!(error, TransactionError::TooLarge { max: READ_BYTES_MAX, .. })
-            && let Ok(rows) = self.rows::<ItemRow>()
-        {
-            for key in keys {
-                if rows.get(key).await.is_ok_and(|row| row.is_some_and(|row| row.value.has_outbox())) {
-                    return TableError::Throttled(
-                        "the items' earlier changes have not reached their stream yet",
-                    );
-                }
-            }
+        if !matches!(error, TransactionError::TooLarge { max: READ_BYTES_MAX, .. }) {
+            return error.into();
         }
-        error.into()
+
+        // An outbox may be gone by now, so its absence proves nothing.
+        match self.may_fit(keys).await {
+            Ok(true) => TableError::Throttled("the items' earlier changes have not reached their stream yet"),
+            Ok(false) => error.into(),
+            Err(unreadable) => unreadable,
+        }
+    }
+
+    async fn may_fit(&self, keys: Vec<Vec<u8>>) -> Result<bool, TableError> {
+        let mut bytes = 0;
+        for key in keys {
+            let Some(row) = self.rows::<ItemRow>()?.get(key).await? else { continue };
+            if row.value.has_outbox() {
+                return Ok(true);
+            }
+            bytes += row.value.attributes.map_or(0, |attributes| attributes.len());
+        }
+        Ok(bytes <= ITEMS_BYTES_MAX)
     }
 }

@@ -136,19 +136,24 @@ impl WriteItem {
         let old_terms = old.map(|old| self.indexed_part(&old));
         let new_terms = new.as_ref().map(|new| self.indexed_part(new));
         if let Some(kind) = kind {
-            if row.is_outbox_full() {
+            if row.is_outbox_full(draft.is_finalized()) {
                 return Ok(WriteReply::OutboxFull);
             }
             row.changed_token = draft.next_token();
-            row.unshare_new_image();
+            row.detach_images()?;
             let before = std::mem::replace(&mut row.attributes, new.map(EncodedItem::into_bytes));
             self.record(&mut row, kind, before, new_terms.as_ref().or(old_terms.as_ref()), draft);
+            if draft.is_finalized() {
+                row.pack_images();
+            }
         }
         if kind.is_some() || matches!(self.change, ItemChange::Upgrade) && row.version < self.version {
             self.set_terms(&mut row, new_terms.as_ref(), draft);
             row.store(draft);
         }
 
+        // An update that leaves its item absent must not look like a repeat.
+        let kind = kind.or(row.attributes.is_none().then_some(ChangeKind::Remove));
         let has_outbox = row.has_outbox();
         Ok(WriteReply::Done {
             old: old_bytes,
@@ -190,6 +195,10 @@ impl WriteItem {
             ItemChange::Check | ItemChange::Upgrade => return Ok(old.cloned()),
             ItemChange::Update { key, update } => (EncodedItem::new(key.clone())?, Update::decode(update)?),
         };
+
+        if old.is_none() && update.only_removes() {
+            return Ok(None);
+        }
 
         let base = old.unwrap_or(&key);
         let is_needed = |name: &str| update.mentions(name) || self.schema.is_indexed(name);

@@ -183,7 +183,10 @@ impl Usage {
             .retain(|table| scopes.iter().any(|scope| scope.covers(table.name(), table.definition.owner.id)));
 
         let usages = store.usage(&Vec::from_iter(&tables)).await.map_err(unavailable)?;
-        let totals = usages.into_iter().map(|usage| Total { items: usage.items.items, bytes: usage.bytes });
+        // A tenant can't shrink a stream, to which even deletes add.
+        let totals = usages
+            .into_iter()
+            .map(|usage| Total { items: usage.items.items, bytes: usage.bytes - usage.stream_bytes });
         Ok(tables.into_iter().zip(totals).collect())
     }
 

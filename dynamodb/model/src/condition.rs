@@ -201,7 +201,7 @@ fn equals(left: &Tested<'_>, right: &Tested<'_>) -> bool {
     }
 }
 
-fn length(value: &AttributeValue) -> Option<i64> {
+pub(crate) fn length(value: &AttributeValue) -> Option<i64> {
     let length = match value {
         AttributeValue::String(text) if text.is_ascii() => text.len(),
         AttributeValue::String(text) => text.encode_utf16().count(),

@@ -4,7 +4,7 @@
 
 use crate::{
     AttributePath, AttributeValue, ITEM_BYTES_MAX, Item, LEVELS_MAX, PathStep, Projection, UpdateError,
-    ValueError, path,
+    ValueError,
 };
 use std::sync::Arc;
 
@@ -63,6 +63,13 @@ impl Update {
         Ok(new)
     }
 
+    /// Whether it has actions, and all of them remove something. Such an update creates no item.
+    pub fn only_removes(&self) -> bool {
+        let removes =
+            |action: &UpdateAction| matches!(action, UpdateAction::Remove | UpdateAction::Delete(_));
+        !self.actions.is_empty() && self.actions.iter().all(|(_, action)| removes(action))
+    }
+
     /// Whether the top-level attribute `name`, or a part of it, is a target.
     pub fn touches(&self, name: &str) -> bool {
         self.actions.iter().any(|(path, _)| *path.name == *name)
@@ -89,20 +96,15 @@ impl Update {
         Projection::new(self.actions.iter().map(|(path, _)| path.clone()).collect()).apply(old)
     }
 
-    /// `UPDATED_NEW`: the values that [`Self::apply`] writes to `old`, which is the key if the item did not exist.
-    ///
-    /// They can't be read from the new item, in which list elements may have moved.
+    /// `UPDATED_NEW`: what the targets hold after [`Self::apply`] on `old`, which is the key if the item did not exist. In a
+    /// list, that may be an element that has moved there.
     pub fn updated_new(&self, old: &Item) -> Item {
-        let changes = self.changes(old).unwrap_or_default();
-        let parts: Vec<_> =
-            changes.iter().filter_map(|(path, value)| Some((*path, value.as_ref()?))).collect();
-        path::assemble(&parts)
+        self.apply(old).map(|new| self.updated_old(&new)).unwrap_or_default()
     }
 
-    /// As [`Self::updated_new`], from the item that the update has produced. Returns `None` if it writes into a list.
+    /// As [`Self::updated_new`], from the item that the update has produced. It is never `None`.
     pub fn updated_in(&self, new: &Item) -> Option<Item> {
-        let mut steps = self.actions.iter().flat_map(|(path, _)| &path.steps);
-        steps.all(|step| matches!(step, crate::PathStep::Key(_))).then(|| self.updated_old(new))
+        Some(self.updated_old(new))
     }
 
     /// The new value of each target, or `None` for a removal, sorted by path.

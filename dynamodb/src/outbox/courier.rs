@@ -1,30 +1,28 @@
 //! Couriers: one node for each shard delivers the outboxes, so that records share batches and publishers rarely compete.
+//! Each table has its own queue and task there.
 
 use crate::{
-    STREAM_SHARDS, TableError, TableStore,
+    TableError, TableStore,
     item_row::{ItemRow, PENDING},
-    keys, lock,
+    keys,
     store::OUTBOX_WORKER,
 };
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use rondel_core::{
+    courier::{self, DeliveryOutcome, QueueStep},
     message,
     proto::{Msg, boxed, id::Position},
     request::{IndexEntry, IndexRange},
     ring::Partition,
     vnode::{BoxError, Ctx, Handle, Refusal, Registry, Stateless, Vnode},
 };
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-use tokio::sync::Notify;
+use std::{sync::Arc, time::Duration};
 
-/// The keys that wait in one queue. A scan finds further ones again.
-const QUEUED_MAX: usize = 2_048;
-const BATCH_KEYS: usize = 256;
+const BATCH_KEYS: usize = 128;
+/// A courier is behind if a batch of at least this many keys has taken this long.
+const SLOW_BATCH_KEYS: usize = 16;
+const SLOW_BATCH: Duration = Duration::from_millis(500);
 /// The pause after a batch that was not full, in which the next one gathers.
 const GATHER_PAUSE: Duration = Duration::from_millis(100);
 const HINT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,43 +31,47 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// How often one node asks majorities, for the outboxes that a first owner has missed.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The keys of items that may have an outbox, by shard.
-#[derive(Default)]
-pub(crate) struct KeyQueues([KeyQueue; STREAM_SHARDS as usize]);
+/// The keys of items that may have an outbox. The note says that the courier is behind.
+pub(crate) type Inbox = courier::Inbox<Destination, Bytes, bool>;
+type Deliveries = courier::Deliveries<Destination, Bytes, bool>;
 
-#[derive(Default)]
-struct KeyQueue {
-    /// The distinct keys, in their order of arrival.
-    keys: Mutex<(VecDeque<Bytes>, BTreeSet<Bytes>)>,
-    added: Notify,
+/// The items of one table in one shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Destination {
+    table: u64,
+    shard: u8,
 }
 
 /// Receives hints. Its key is the number of a shard.
-pub(crate) struct CourierVnode(Arc<KeyQueues>);
+pub(crate) struct CourierVnode(Arc<Inbox>);
 
 #[message(id = 1, reply = (), released = none)]
 struct Hint {
     keys: Vec<Vec<u8>>,
 }
 
-impl KeyQueues {
-    pub(super) fn push(&self, key: Bytes) {
-        let queue = &self.0[usize::from(keys::shard_of(&key))];
-        let (order, distinct) = &mut *lock(&queue.keys);
-        if order.len() < QUEUED_MAX && distinct.insert(key.clone()) {
-            order.push_back(key);
-            queue.added.notify_one();
-        }
+/// As [`Hint`], in a finalized cluster. The reply is the number of keys that wait, if the courier is behind.
+#[message(id = 2, reply = u32, released = none)]
+struct Deliver {
+    keys: Vec<Vec<u8>>,
+}
+
+impl Destination {
+    pub(super) fn of(item_key: &[u8]) -> Self {
+        Self { table: keys::leading_number(item_key), shard: keys::shard_of(item_key) }
     }
+}
 
-    async fn next_batch(&self, shard: u8) -> Vec<Bytes> {
-        let queue = &self.0[usize::from(shard)];
-        while lock(&queue.keys).0.is_empty() {
-            queue.added.notified().await;
+impl CourierVnode {
+    /// Queues keys, and returns the backlog at the last one.
+    fn receive(&self, keys: Vec<Vec<u8>>) -> u32 {
+        let mut backlog = 0;
+        for key in keys {
+            let mut is_behind = false;
+            let load = self.0.offer(Destination::of(&key), [key.into()], true, |note| is_behind = *note);
+            backlog = if is_behind { u32::try_from(load.waiting).unwrap_or(u32::MAX) } else { 0 };
         }
-
-        let (order, distinct) = &mut *lock(&queue.keys);
-        order.drain(..order.len().min(BATCH_KEYS)).inspect(|key| _ = distinct.remove(key)).collect()
+        backlog
     }
 }
 
@@ -78,14 +80,14 @@ impl Stateless for CourierVnode {}
 impl Vnode for CourierVnode {
     const NAME: &'static str = "ddb-couriers";
 
-    type Config = Arc<KeyQueues>;
+    type Config = Arc<Inbox>;
 
-    fn open(inbox: &Arc<KeyQueues>, _: Partition) -> Result<Self, BoxError> {
+    fn open(inbox: &Arc<Inbox>, _: Partition) -> Result<Self, BoxError> {
         Ok(Self(inbox.clone()))
     }
 
     fn messages(on: &mut Registry<Self>) {
-        on.on::<Hint>();
+        on.on::<Hint>().on::<Deliver>();
     }
 
     fn position(key: &[u8]) -> Position {
@@ -95,8 +97,14 @@ impl Vnode for CourierVnode {
 
 impl Handle<Hint> for CourierVnode {
     fn handle(&mut self, hint: &Msg<Hint>, _: &mut Ctx<'_, ()>) -> Result<(), Refusal> {
-        hint.keys.iter().for_each(|key| self.0.push(Bytes::copy_from_slice(key)));
+        self.receive(hint.to_owned().keys);
         Ok(())
+    }
+}
+
+impl Handle<Deliver> for CourierVnode {
+    fn handle(&mut self, deliver: &Msg<Deliver>, _: &mut Ctx<'_, ()>) -> Result<u32, Refusal> {
+        Ok(self.receive(deliver.to_owned().keys))
     }
 }
 
@@ -104,9 +112,14 @@ impl TableStore {
     /// Sends this node's hints, and delivers the outboxes that it is told of.
     #[boxed]
     pub(crate) async fn run_couriers(&self) {
-        let shards: Vec<_> =
-            (0..STREAM_SHARDS).map(|shard| join(self.send_hints(shard), self.run_courier(shard))).collect();
-        join_all(shards).await;
+        let couriers = self.cluster().service::<CourierVnode>();
+        let sender = self.clone();
+        let courier = self.clone();
+        join(
+            self.0.outbox.hints.run(self.env(), OUTBOX_WORKER, move |queue| sender.clone().send_hints(queue)),
+            couriers.config().run(self.env(), OUTBOX_WORKER, move |queue| courier.clone().run_courier(queue)),
+        )
+        .await;
     }
 
     /// Finds the outboxes whose hints were lost, or whose delivery has failed.
@@ -129,29 +142,66 @@ impl TableStore {
         join(own, survey).await;
     }
 
-    async fn send_hints(&self, shard: u8) {
+    async fn send_hints(self, queue: Arc<Deliveries>) {
         let couriers = self.cluster().service::<CourierVnode>();
-        loop {
-            let keys = self.0.outbox.hints.next_batch(shard).await;
-            let hint = Hint { keys: keys.iter().map(|key| key.to_vec()).collect() };
-            if couriers.one([shard], hint).n(1).deadline(HINT_TIMEOUT).await.is_err() {
-                keys.iter().for_each(|key| couriers.config().push(key.clone()));
+        let destination = *queue.destination();
+        while let Some(batch) = self.next_batch(&queue).await {
+            let keys = batch.iter().map(|key| key.to_vec()).collect();
+            let shard = [destination.shard];
+            let backlog = match self.cluster().is_finalized() {
+                true => couriers
+                    .one(shard, Deliver { keys })
+                    .n(1)
+                    .deadline(HINT_TIMEOUT)
+                    .await
+                    .map(|reply| reply.to_owned()),
+                false => couriers.one(shard, Hint { keys }).n(1).deadline(HINT_TIMEOUT).await.map(|_| 0),
+            };
+
+            match backlog {
+                Ok(backlog) => self.0.outbox.backlogs.report(destination, backlog, self.env().now()),
+                Err(_) => _ = couriers.config().offer(destination, batch.clone(), true, |_| ()),
             }
-            if keys.len() < BATCH_KEYS {
-                self.env().sleep(GATHER_PAUSE / 2).await;
+            self.end_batch(&queue, batch, GATHER_PAUSE / 2).await;
+        }
+    }
+
+    async fn run_courier(self, queue: Arc<Deliveries>) {
+        while let Some(batch) = self.next_batch(&queue).await {
+            let began = self.env().now();
+            let delivered = self.deliver(&batch).await;
+            self.env().worker(OUTBOX_WORKER).report(&delivered);
+
+            // An index that is unavailable must not make its table so.
+            let is_slow = batch.len() >= SLOW_BATCH_KEYS && self.env().now() > began + SLOW_BATCH;
+            queue.with_note(|is_behind| *is_behind = is_slow && delivered.is_ok());
+            self.end_batch(&queue, batch, GATHER_PAUSE).await;
+            if delivered.is_err() {
+                self.env().sleep(GATHER_PAUSE).await;
             }
         }
     }
 
-    async fn run_courier(&self, shard: u8) {
-        let couriers = self.cluster().service::<CourierVnode>();
-        loop {
-            let keys = couriers.config().next_batch(shard).await;
-            let delivered = self.deliver(&keys).await;
-            self.env().worker(OUTBOX_WORKER).report(&delivered);
-            if keys.len() < BATCH_KEYS || delivered.is_err() {
-                self.env().sleep(GATHER_PAUSE).await;
+    /// Returns the keys that wait, or `None` if the task must end.
+    async fn next_batch(&self, queue: &Deliveries) -> Option<Vec<Bytes>> {
+        let mut batch = Vec::new();
+        while batch.len() < BATCH_KEYS {
+            match queue.step(self.env().now()) {
+                QueueStep::Deliver { key, .. } => batch.push(key),
+                QueueStep::Wait(_) if batch.is_empty() => queue.arrived().await,
+                QueueStep::Wait(_) => break,
+                QueueStep::Empty => return None,
             }
+        }
+        Some(batch)
+    }
+
+    /// A batch does not tell which of its keys have failed, so the scan brings those again.
+    async fn end_batch(&self, queue: &Deliveries, batch: Vec<Bytes>, pause: Duration) {
+        let is_full = batch.len() == BATCH_KEYS;
+        batch.into_iter().for_each(|key| queue.finish(key, DeliveryOutcome::Drained, self.env().now()));
+        if !is_full {
+            self.env().sleep(pause).await;
         }
     }
 

@@ -5,10 +5,13 @@
 
 mod courier;
 mod pointers;
+mod pressure;
 mod publisher;
 
 pub(crate) use courier::CourierVnode;
-pub(crate) use pointers::PointerRow;
+#[cfg(test)]
+pub(crate) use pointers::SetPointer;
+pub(crate) use pointers::{POINTER_LINGER, PointerRow};
 pub(crate) use publisher::{AGING, ShardAddress, ShardRow};
 
 use crate::{REQUESTS_AT_ONCE, STREAM_SHARDS, Table, TableError, TableStore, item_row::ItemRow, keys, lock};
@@ -31,7 +34,8 @@ const CLEANUPS_MAX: usize = 16;
 
 pub(crate) struct OutboxState {
     /// The keys that this node has yet to pass to their couriers.
-    hints: courier::KeyQueues,
+    hints: Arc<courier::Inbox>,
+    backlogs: pressure::Backlogs,
     own_writes: [Mutex<VecDeque<OwnWrite>>; STREAM_SHARDS as usize],
     cleanups: Arc<Semaphore>,
 }
@@ -45,6 +49,7 @@ impl Default for OutboxState {
     fn default() -> Self {
         Self {
             hints: <_>::default(),
+            backlogs: <_>::default(),
             own_writes: <_>::default(),
             cleanups: Arc::new(Semaphore::new(CLEANUPS_MAX)),
         }
@@ -54,7 +59,7 @@ impl Default for OutboxState {
 impl TableStore {
     /// Tells an item's courier soon that it has an outbox.
     pub(crate) fn hint(&self, key: &[u8]) {
-        self.0.outbox.hints.push(Bytes::copy_from_slice(key));
+        self.0.outbox.hints.offer(courier::Destination::of(key), [Bytes::copy_from_slice(key)], true, |_| ());
     }
 
     /// As [`TableStore::hint`], for a client's write.

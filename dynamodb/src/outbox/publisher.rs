@@ -4,7 +4,7 @@
 //! So a record that it finds in an outbox is in no earlier batch.
 
 use crate::{
-    REQUESTS_AT_ONCE, TableError, TableStore,
+    REQUESTS_AT_ONCE, TableError, TableStore, images,
     item_row::{ItemRow, TrimOutbox},
     keys::{self, BY_KEY, ID_BYTES},
     streams::StoredChange,
@@ -25,7 +25,7 @@ pub(crate) const AGING: &[u8] = b"aging";
 const HEAD_KEY_BYTES: usize = 2 * ID_BYTES + 1;
 /// A batch ends with the item that reaches either bound. With that item's records it stays below 1,000.
 const BATCH_BYTES: usize = 1 << 20;
-const BATCH_RECORDS: usize = 900;
+const BATCH_RECORDS: usize = 870;
 const CONFLICTS_MAX: usize = 16;
 const CONTENDED: TableError = TableError::Throttled("other nodes keep changing the stream's shard");
 
@@ -218,11 +218,14 @@ impl TableStore {
                     return Ok(taken);
                 }
                 taken += 1;
-                let Ok(Some(mut row)) = row.map_err(|error| *outcome = Err(error.into())) else { continue };
+                let records = row
+                    .map_err(TableError::from)
+                    .and_then(|row| row.map(|row| row.value.into_records(address.stream)).transpose());
+                let Ok(Some(mut records)) = records.map_err(|error| *outcome = Err(error)) else { continue };
 
-                row.value.unshare_new_image();
-                let mut records = row.value.records;
-                records.retain(|record| record.stream == address.stream);
+                if self.cluster().is_finalized() {
+                    images::pack(records.iter_mut().map(|record| &mut record.change), None);
+                }
                 head.sources.extend(records.last().map(|last| (key.to_vec(), last.token)));
                 bytes += records.iter().map(|record| record.change.bytes()).sum::<usize>();
                 head.changes.extend(records.into_iter().map(|record| record.change));

@@ -1,7 +1,10 @@
 //! No late courier, cleanup or write leaves an item out of a global index.
 
 use super::*;
-use crate::{outbox::PointerRow, write::WriteReply};
+use crate::{
+    outbox::{PointerRow, SetPointer},
+    write::WriteReply,
+};
 
 #[test]
 fn old_versions_that_are_delivered_late_remove_no_current_pointer_or_note() {
@@ -35,6 +38,11 @@ fn cleanup_spares_a_pointer_that_its_item_regains_at_any_step() {
 
         for steps in 1.. {
             it.put(0, 2).await;
+            it.deliver().await;
+            // A courier's late addition leaves a surplus pointer.
+            let late = SetPointer { is_present: true, item_token: it.row(0).await.token };
+            it.store.rows::<PointerRow>().unwrap().alter(pointer.clone(), &late).await.unwrap();
+
             let mut cleanup = pin!(it.store.remove_if_surplus(&pointer));
             if it.advance(cleanup.as_mut(), steps).await {
                 assert!(steps > 3, "a cleanup sends three requests");

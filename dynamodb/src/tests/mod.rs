@@ -1,5 +1,6 @@
 //! The engine on simulated clusters. No worker runs unless a test starts it, so each test decides the order of the steps.
 
+mod busy;
 mod formats;
 mod indexes;
 mod queries;

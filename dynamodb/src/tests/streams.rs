@@ -68,10 +68,13 @@ fn publisher_that_is_interrupted_at_any_step_loses_and_repeats_nothing() {
 #[test]
 fn full_outbox_throttles_its_item_until_it_is_delivered() {
     simulate(indexed(), async |it| {
-        for (id, padding, capacity) in [(0, 1, 64), (1, ITEM_BYTES_MAX - 100, 4)] {
+        for (id, padding, capacity) in [(0, 1, 128), (1, ITEM_BYTES_MAX - 100, 7)] {
             let put = async |value| {
+                // Images that share nothing take their full size.
+                let mut rng = it.cluster.control().rng(&format!("padding {value}"));
+                let noise = (0..padding).map(|_| rng.u64().to_le_bytes()[0]).collect();
                 let mut item = item(id, value);
-                item.insert("padding".into(), AttributeValue::Binary(vec![1; padding]));
+                item.insert("padding".into(), AttributeValue::Binary(noise));
                 it.write(WriteAction::Put(item)).await
             };
             for value in 0..capacity {

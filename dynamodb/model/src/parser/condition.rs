@@ -5,11 +5,13 @@
 //! conjunction = term { "AND" term }
 //! term        = "NOT" term | "(" condition ")" | function "(" operands ")" | comparison
 //! comparison  = operand ( comparator operand | "BETWEEN" operand "AND" operand | "IN" "(" operands ")" )
-//! operand     = path | value | "size" "(" path ")" | "(" operand ")"
+//! operand     = path | value | "size" "(" ( path | value ) ")" | "(" operand ")"
 //! ```
 
 use super::cursor::{Cursor, Parsed, check_type, path_required, unknown_function};
-use crate::{AttributePath, AttributeValue, Comparator, Condition, Operand, error::excerpt};
+use crate::{
+    AttributePath, AttributeValue, Comparator, Condition, Operand, condition::length, error::excerpt,
+};
 use std::cmp::Ordering;
 
 impl Cursor<'_> {
@@ -45,6 +47,11 @@ impl Cursor<'_> {
         match function {
             "attribute_type" => {
                 check_operands(function, &[&right], &["S"])?;
+                if !matches!(right, Operand::Value(_)) {
+                    return Err(format!(
+                        "The type must be an expression attribute value; operator or function: {function}"
+                    ));
+                }
                 check_type_code(&right)?;
                 Ok(Condition::HasType(left, right))
             }
@@ -96,7 +103,7 @@ impl Cursor<'_> {
 
     fn operand(&mut self) -> Parsed<Operand> {
         match self.function() {
-            Some(function @ "size") => self.path_argument(function).map(Operand::Size),
+            Some(function @ "size") => self.size(function),
             Some(function @ ("if_not_exists" | "list_append")) => {
                 Err(format!("The function is not allowed in a condition expression; function: {function}"))
             }
@@ -105,6 +112,17 @@ impl Cursor<'_> {
             None if self.peek(0) == "(" => self.group(Self::operand),
             None if self.is_at_value() => self.value().map(Operand::Value),
             None => self.path().map(Operand::Path),
+        }
+    }
+
+    fn size(&mut self, function: &str) -> Parsed<Operand> {
+        match self.arguments(Self::operand)? {
+            [Operand::Path(path)] => Ok(Operand::Size(path)),
+            [Operand::Value(value)] => {
+                check_type(function, value.type_code(), &["S", "B", "L", "M", "SS", "NS", "BS"])?;
+                Ok(Operand::Value(AttributeValue::Number(length(&value).unwrap_or(0).into()).into()))
+            }
+            _ => Err(path_required(function)),
         }
     }
 
@@ -128,7 +146,7 @@ fn follows_operand(token: &str) -> bool {
         .any(|word| word.eq_ignore_ascii_case(token))
 }
 
-fn misplaced(function: &str) -> String {
+pub(super) fn misplaced(function: &str) -> String {
     format!("The function is not allowed to be used this way in an expression; function: {function}")
 }
 

@@ -7,7 +7,7 @@
 //! ```
 
 use super::{
-    condition::PREDICATES,
+    condition::{PREDICATES, misplaced},
     cursor::{Cursor, Parsed, check_disjoint, check_type, path_required, unknown_function},
 };
 use crate::{AttributePath, AttributeValue, Update, UpdateAction, UpdateOperand};
@@ -82,6 +82,10 @@ impl Cursor<'_> {
             },
             Some(function @ "list_append") => {
                 let [left, right] = self.arguments(Self::update_operand)?;
+                if [&left, &right].into_iter().any(|operand| matches!(operand, UpdateOperand::ListAppend(..)))
+                {
+                    return Err(misplaced(function));
+                }
                 Ok(UpdateOperand::ListAppend(typed(function, left, "L")?, typed(function, right, "L")?))
             }
             Some(function) if function == "size" || PREDICATES.contains(&function) => {

@@ -156,7 +156,7 @@ fn the_deepest_expressions_decode_and_deeper_ones_are_refused() {
     let condition =
         parser().condition(&nest("x=y OR x<>y AND(", "x=y OR x<>y AND n<:1", NESTING_MAX)).unwrap();
     assert!(Condition::decode(&condition.encode()).unwrap().holds(&sample()));
-    let update = parser().update(&format!("SET l={}", nest("list_append(l,", "l", NESTING_MAX))).unwrap();
+    let update = parser().update(&format!("SET l={}", nest("if_not_exists(x,", "l", NESTING_MAX))).unwrap();
     assert!(Update::decode(&update.encode()).unwrap().apply(&sample()).is_ok());
 
     for open in ["(", "NOT ", "size("] {

@@ -1,14 +1,16 @@
 //! Query and Scan: a range read on an index, and then a read of each item, which decides whether its entry still counts.
 
+mod page;
+
 use crate::{
     KeyError, KeySchema, REQUESTS_AT_ONCE, SecondaryIndex, Table, TableError, TableStore,
     item_row::{ItemRow, LOCAL},
     keys::{self, BY_KEY},
     model::{AttributeValue, EncodedItem, Item},
-    outbox::PointerRow,
 };
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
+use page::PageReader;
 use rondel_core::{
     proto::boxed,
     register::RegisterError,
@@ -16,7 +18,6 @@ use rondel_core::{
     ring::position_of,
     transaction::Snapshot,
 };
-use std::collections::BTreeMap;
 
 const PAGE_BYTES: usize = 1 << 20;
 const ENTRIES_AT_ONCE: usize = 1000;
@@ -122,7 +123,8 @@ impl ItemQuery {
 }
 
 impl TableStore {
-    /// Returns a page of current items. Except on a global index, it lacks none that was acknowledged before the call.
+    /// Returns a page of current items. It lacks none that was acknowledged before the call, except that a global index may
+    /// lack an item that has only just entered the range.
     ///
     /// # Errors
     /// [`TableError::Invalid`] if the index can't be read, or a value or the start key does not fit. A retry is always safe.
@@ -146,57 +148,8 @@ impl TableStore {
             .is_some_and(|index| table.is_backfilling(index));
         let reloaded = if is_backfilling { Some(self.reload(table).await?) } else { None };
         let path = AccessPath::new(reloaded.as_deref().unwrap_or(table), query.index.as_deref())?;
-        let range = path.range(query)?;
-        let limit = query.limit.max(1);
-
-        let mut found = BTreeMap::<Bytes, (IndexEntry, EncodedItem)>::new();
-        let mut bytes: usize = 0;
-        let mut cursor = range.query.after.clone();
-        let mut wanted = limit.min(ENTRIES_AT_ONCE);
-        loop {
-            let rest = range.clone().after(cursor.clone()).limit(wanted);
-            let page = match path.is_global() {
-                true => self.rows::<PointerRow>()?.range_candidates(&rest).await?,
-                false => self.rows::<ItemRow>()?.range_candidates(&rest).await?,
-            };
-
-            let mut unread = &page.candidates[..];
-            while !unread.is_empty() {
-                let count = self.0.item_sizes.reads_for(table.id, PAGE_BYTES.saturating_sub(bytes));
-                let candidates;
-                (candidates, unread) = unread.split_at(count.min(unread.len()));
-
-                let reads: Vec<_> =
-                    candidates.iter().map(|candidate| self.resolve(path, &candidate.entry)).collect();
-                let read = Vec::from_iter(try_join_all(reads).await?.into_iter().flatten());
-                if let Some(largest) = read.iter().map(|(_, item)| item.size()).max() {
-                    self.0.item_sizes.observe(table.id, largest);
-                }
-
-                for (entry, item) in read {
-                    if covers(&range, &entry) {
-                        bytes += item.size();
-                        found.insert(Bytes::copy_from_slice(path.item_key(&entry)), (entry, item));
-                    }
-                }
-                cursor = candidates.last().map(|candidate| candidate.entry.clone());
-
-                // An item that has moved beyond the cursor belongs to a later page.
-                let is_reached =
-                    |entry: &IndexEntry| range.direction.compare(&Some(entry), &cursor.as_ref()).is_le();
-                let needed = if bytes >= PAGE_BYTES { 1 } else { limit };
-                if found.len() >= needed
-                    && found.values().filter(|(entry, _)| is_reached(entry)).count() >= needed
-                {
-                    let reached = found.into_values().filter(|(entry, _)| is_reached(entry)).collect();
-                    return Ok(path.page(reached, &range, limit, true));
-                }
-            }
-            if !page.more {
-                return Ok(path.page(found.into_values().collect(), &range, limit, false));
-            }
-            wanted = (2 * wanted).min(ENTRIES_AT_ONCE);
-        }
+        let is_collection = matches!(query.selection, ItemSelection::Collection { .. });
+        PageReader::new(self, path, path.range(query)?, query.limit.max(1)).read(is_collection).await
     }
 
     /// Returns about 1 MiB of a table's items as of a snapshot.
@@ -241,22 +194,6 @@ impl TableStore {
         // A sweep does not respect snapshots, so the page of a deleted table may be incomplete.
         self.current(table).await?;
         Ok(SnapshotPage { items, damaged, next: cursor.map(|entry| entry.key.into()) })
-    }
-
-    /// Reads the item behind an entry, and returns it with the entry that it has now.
-    async fn resolve(
-        &self,
-        path: AccessPath<'_>,
-        listed: &IndexEntry,
-    ) -> Result<Option<(IndexEntry, EncodedItem)>, TableError> {
-        let item = self.read_item(path.table, path.item_key(listed)).await?;
-        let found = item.and_then(|item| Some((path.entry_of(&path.keys_of(&item))?, item)));
-
-        if path.is_global() && found.as_ref().is_none_or(|(entry, _)| entry != listed) {
-            self.clean_up_pointer(listed.key.clone());
-            return Ok(None);
-        }
-        Ok(found)
     }
 }
 
@@ -385,29 +322,6 @@ impl<'a> AccessPath<'a> {
                 range.prefix(with(value, AttributeValue::encode_key_prefix)?.from)
             }
         })
-    }
-
-    /// Sorts the items by their current entries, and cuts them to a page.
-    fn page(
-        self,
-        mut found: Vec<(IndexEntry, EncodedItem)>,
-        range: &IndexRange,
-        limit: usize,
-        mut has_more: bool,
-    ) -> EncodedPage {
-        found.sort_by(|a, b| range.direction.compare(&a.0, &b.0));
-
-        let mut items = Vec::new();
-        let mut bytes = 0;
-        for (_, item) in found {
-            bytes += item.size();
-            items.push(item);
-            if items.len() == limit || bytes >= PAGE_BYTES {
-                has_more = true;
-                break;
-            }
-        }
-        EncodedPage { last_key: items.last().filter(|_| has_more).map(|last| self.keys_of(last)), items }
     }
 }
 
