@@ -8,6 +8,7 @@ use crate::{
 };
 use futures_util::{TryFutureExt as _, future::BoxFuture};
 use rondel_buckets::Bucket;
+use rondel_core::node::NodeState;
 use rondel_dynamodb::TableStore;
 use rondel_server::{
     admission::{AdmissionError, ReadWindows, RequestKind},
@@ -37,6 +38,10 @@ impl TableApi {
     pub(crate) fn new(context: &ListenerContext<'_>, store: TableStore) -> Self {
         let windows = ReadWindows::new(context.node.cluster.env());
         Self { gateway: Gateway::from_context(context), store, windows }
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        self.store.is_enabled() && *self.store.cluster().state().borrow() == NodeState::Serving
     }
 
     /// Counts a request against its user's rate limits. It is billed when the context is dropped.

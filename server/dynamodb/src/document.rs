@@ -12,6 +12,11 @@ impl Document {
         Self(b"{}".into())
     }
 
+    /// The response of an operation that has no result.
+    pub(crate) fn nothing() -> Self {
+        Self(Vec::new())
+    }
+
     /// Adds a member to an object.
     pub(crate) fn with(mut self, name: &str, member: impl Into<Self>) -> Self {
         let text = &mut self.0;

@@ -4,6 +4,7 @@
 //! `operations`, which validates it, asks `context` for authorization, and calls the store.
 
 mod body;
+mod compression;
 mod context;
 mod dispatch;
 mod document;

@@ -2,6 +2,7 @@
 
 use crate::{
     body,
+    compression::{ContentEncoding, UNREADABLE},
     context::{ACCESS_DENIED, ApiContext, Caller, log_in},
     dispatch::{Operation, THROTTLING, TableApi, unknown_operation},
     document::Document,
@@ -36,6 +37,8 @@ use std::{
 };
 
 const BODY_BYTES_MAX: usize = 16 << 20;
+/// The limit of the request line, and of all headers together.
+const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The memory for bodies in transit, and again for parsed requests.
 const MEMORY_BYTES: usize = 128 << 20;
 /// The longest wait for memory, and for a small body.
@@ -102,6 +105,10 @@ impl TableListener {
     async fn respond(self: Arc<Self>, guest: Principal, request: Request<Incoming>) -> Response<HandlerBody> {
         let started = self.env.now();
         let (head, body) = request.into_parts();
+        if head.method == Method::GET && head.uri == "/" {
+            return self.health(&head.headers);
+        }
+
         let routed = route(&head);
         let operation = routed.as_ref().ok().copied();
         let kind = operation.map_or(RequestKind::Other, Operation::kind);
@@ -134,6 +141,22 @@ impl TableListener {
         self.metrics.clients.record(kind, outcome, latency);
         observed.finish(outcome, latency, error.map(|error| error.kind));
         response
+    }
+
+    /// Answers the health check of a load balancer.
+    fn health(&self, headers: &HeaderMap) -> Response<HandlerBody> {
+        let is_serving = self.api.is_serving();
+        let text = format!(
+            "{}: {}\n",
+            if is_serving { "healthy" } else { "unhealthy" },
+            header_text(headers, "host")
+        );
+        Response::builder()
+            .status(if is_serving { 200 } else { 503 })
+            .header(header::CONTENT_TYPE, "text/plain")
+            .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+            .body(full_body(text.into()))
+            .expect("the status and the headers are valid")
     }
 
     /// Returns the response to an admitted request, and the error that it reports, if any.
@@ -175,6 +198,10 @@ impl TableListener {
         cx.request.count_received(received);
 
         let parsed_memory = self.memory(&cx.caller.who, &self.parsed);
+        let text = match ContentEncoding::parse(header_text(headers, "content-encoding"))? {
+            Some(encoding) => inflate(encoding, &text, &cx, &body_memory).await?,
+            None => text,
+        };
         let parsed = parse(text, &parsed_memory).await?;
         drop(body_memory);
 
@@ -299,6 +326,7 @@ impl RequestProgress {
             // Admission has checked the user's rate limits, so the remaining cause is the cluster's load.
             THROTTLING if self.is_admitted && !error.is_rate_limit => Outcome::Failed,
             THROTTLING | ACCESS_DENIED => Outcome::Refused,
+            UNREADABLE => Outcome::ClientError,
             _ if self.is_login_refused => Outcome::Refused,
             _ if error.status >= 500 => Outcome::Failed,
             _ => Outcome::ClientError,
@@ -317,6 +345,15 @@ impl From<UploadError> for ApiError {
 }
 
 fn route(head: &Parts) -> Result<&'static Operation, ApiError> {
+    let line_bytes = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let header_bytes: usize =
+        head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    if line_bytes.max(header_bytes) > HEAD_BYTES_MAX {
+        return Err(ApiError::validation(format!(
+            "The request line or the headers exceed {HEAD_BYTES_MAX} bytes"
+        )));
+    }
+
     if head.method != Method::POST || head.uri.path() != "/" || head.uri.query().is_some() {
         return Err(
             ApiError::new("UnknownOperationException", "DynamoDB's requests are POSTs to /").with_status(404)
@@ -331,7 +368,28 @@ fn route(head: &Parts) -> Result<&'static Operation, ApiError> {
 async fn parse(text: Vec<u8>, memory: &RequestMemory) -> Result<Value, ApiError> {
     let bytes = body::parsed_bytes(&text)?;
     memory.reserve(bytes).await.map_err(ApiError::unavailable)?;
-    serde_json::from_slice(&text).map_err(|error| ApiError::new("SerializationException", error.to_string()))
+    let parsed = serde_json::from_slice(&text).map(Value::Object);
+    parsed.map_err(|error| ApiError::new("SerializationException", error.to_string()))
+}
+
+async fn inflate(
+    encoding: ContentEncoding,
+    body: &[u8],
+    cx: &ApiContext,
+    memory: &RequestMemory,
+) -> Result<Vec<u8>, ApiError> {
+    memory
+        .reserve(ContentEncoding::inflated_bytes_max(body, BODY_BYTES_MAX))
+        .await
+        .map_err(ApiError::unavailable)?;
+    let inflated = encoding.inflate(body, BODY_BYTES_MAX);
+
+    // Rate limits count the work, also if it has ended at the limit.
+    let bytes = inflated
+        .as_ref()
+        .map_or_else(|_| ContentEncoding::inflated_bytes_max(body, BODY_BYTES_MAX), Vec::len);
+    cx.request.count_received(bytes.saturating_sub(body.len()) as u64);
+    inflated
 }
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {

@@ -120,7 +120,12 @@ fn combine(request: &mut Fields<'_>, conditions: Vec<Condition>) -> Option<Condi
     }
 
     match request.one_of("ConditionalOperator", &["OR", "AND"]) {
-        _ if conditions.is_empty() => None,
+        None if conditions.is_empty() => None,
+        Some(_) if conditions.is_empty() => {
+            request
+                .refuse(ApiError::invalid_parameter("ConditionalOperator can only be used with conditions"));
+            None
+        }
         Some("OR") => Some(Condition::Or(conditions)),
         _ => Some(Condition::And(conditions)),
     }

@@ -65,7 +65,16 @@ pub(crate) async fn query(cx: &ApiContext, body: &Value) -> Result<Document, Api
         )));
     }
 
-    let page = request.read_page(cx, &table).await?;
+    // Such a collection has at most one item, so it has no second page.
+    let is_single = index.is_none() && keys.sort.is_empty();
+    if is_single && request.query.start_after.is_some() {
+        return Err(ApiError::validation(
+            "A query on a table without a sort key can't have an ExclusiveStartKey",
+        ));
+    }
+
+    let mut page = request.read_page(cx, &table).await?;
+    page.last_key.take_if(|_| is_single);
     Ok(request.respond(&table, index, page))
 }
 

@@ -2,6 +2,7 @@
 
 use crate::{
     context::{ApiContext, TableAccess},
+    document::Document,
     error::ApiError,
     reader::{Field, Fields, read_request},
 };
@@ -15,15 +16,18 @@ const TAGS_MAX: usize = 50;
 
 type Tags = BTreeMap<String, String>;
 
-pub(crate) async fn tag_resource(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn tag_resource(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (arn, tags) = read_request(body, |fields| (read_arn(fields), read_tags(&fields.required("Tags"))))?;
+    if tags.is_empty() {
+        return Err(ApiError::invalid_parameter("At least one Tag must be provided"));
+    }
     let table = cx.table(arn, &[TableAccess::Administer]).await?;
 
     cx.store().update_table(&table, |definition| add_tags(definition, &tags)).await?;
-    Ok(json!({}))
+    Ok(Document::nothing())
 }
 
-pub(crate) async fn untag_resource(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
+pub(crate) async fn untag_resource(cx: &ApiContext, body: &Value) -> Result<Document, ApiError> {
     let (arn, keys) = read_request(body, |fields| {
         let keys = fields.required("TagKeys").list(0..=TAGS_MAX).map(|key| key.length(1..=128).string());
         (read_arn(fields), Vec::from_iter(keys))
@@ -35,7 +39,7 @@ pub(crate) async fn untag_resource(cx: &ApiContext, body: &Value) -> Result<Valu
         Ok::<_, ApiError>(())
     };
     cx.store().update_table(&table, remove).await?;
-    Ok(json!({}))
+    Ok(Document::nothing())
 }
 
 pub(crate) async fn list_tags_of_resource(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
@@ -53,6 +57,13 @@ pub(super) fn read_tags(list: &Field<'_>) -> Tags {
         member.object(|fields| {
             let key = fields.required("Key").length(1..=128).string();
             let value = fields.required("Value").length(0..=256).string();
+            let is_allowed =
+                |char: char| char.is_alphanumeric() || char.is_whitespace() || "+-=._:/@".contains(char);
+            if !key.chars().chain(value.chars()).all(is_allowed) {
+                fields.refuse(ApiError::invalid_parameter(
+                    "A tag can only have letters, digits, spaces and + - = . _ : / @",
+                ));
+            }
             if key.starts_with("rondel:") && key != SPREAD_TAG {
                 fields.refuse(ApiError::invalid_parameter(format!(
                     "The only tag with the prefix rondel: is {SPREAD_TAG}"

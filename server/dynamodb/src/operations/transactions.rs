@@ -114,12 +114,12 @@ fn read_write<'a>(action: &mut Fields<'a>) -> Option<WriteRequest<'a>> {
     })
 }
 
-/// Refuses invalid actions, and two on one item. A key that does not fit its schema is reported as a cancellation.
+/// Refuses invalid actions, and two on one item. The first key that does not fit its schema is reported as a cancellation.
 fn check_keys(keys: Vec<Result<Vec<u8>, TableError>>) -> Result<(), ApiError> {
     let mut seen = BTreeSet::new();
     let mut reasons = Vec::new();
     for key in keys {
-        reasons.push(match key.map(|key| seen.insert(key)) {
+        let reason = match key.map(|key| seen.insert(key)) {
             Ok(true) => None,
             Ok(false) => {
                 return Err(ApiError::validation(
@@ -131,9 +131,10 @@ fn check_keys(keys: Vec<Result<Vec<u8>, TableError>>) -> Result<(), ApiError> {
                 | KeyError::Missing(_)
                 | KeyError::WrongType(..)
                 | KeyError::WrongIndexType(..)),
-            )) => Some(CancellationReason::Invalid(error.to_string())),
+            )) => reasons.iter().all(Option::is_none).then(|| CancellationReason::Invalid(error.to_string())),
             Err(error) => return Err(error.into()),
-        });
+        };
+        reasons.push(reason);
     }
     if reasons.iter().all(Option::is_none) { Ok(()) } else { Err(TableError::Cancelled(reasons).into()) }
 }

@@ -28,6 +28,10 @@ pub(super) fn describe(cx: &ApiContext, table: &Table, usage: &TableUsage, statu
         "DeletionProtectionEnabled": table.definition.is_protected,
     });
     settings.throughput.describe(&mut description);
+    if !settings.throughput.is_provisioned() {
+        description["BillingModeSummary"]["LastUpdateToPayPerRequestDateTime"] =
+            epoch_seconds(table.created_ms).into();
+    }
     if let Some(class) = &settings.class {
         description["TableClassSummary"] = json!({ "TableClass": class });
     }

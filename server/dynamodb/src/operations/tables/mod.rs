@@ -26,6 +26,14 @@ use update::TableUpdate;
 const LISTED_MAX: u8 = 100;
 /// Clients describe a table before they use it, so a slow member must not hold them up.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// What the description of a deleted table lacks.
+const GONE_WITH_TABLE: [&str; 5] = [
+    "CreationDateTime",
+    "KeySchema",
+    "AttributeDefinitions",
+    "GlobalSecondaryIndexes",
+    "LocalSecondaryIndexes",
+];
 
 pub(crate) async fn create_table(cx: &ApiContext, body: &Value) -> Result<Value, ApiError> {
     let mut definition = create::read_definition(body, cx.user())?;
@@ -62,7 +70,10 @@ pub(crate) async fn delete_table(cx: &ApiContext, body: &Value) -> Result<Value,
     let table = cx.table(name, &[TableAccess::Administer]).await?;
 
     // The deletion removes the grants that decide what the response shows.
-    let response = changed_table(cx, &table, &TableUsage::default(), "DELETING");
+    let mut response = changed_table(cx, &table, &TableUsage::default(), "DELETING");
+    if let Some(description) = response["TableDescription"].as_object_mut() {
+        description.retain(|member, _| !GONE_WITH_TABLE.contains(&member.as_str()));
+    }
     cx.delete_table(&table).await?;
     Ok(response)
 }

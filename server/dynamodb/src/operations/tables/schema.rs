@@ -187,9 +187,13 @@ fn resolve_keys(
 
 fn read_projection(fields: &mut Fields<'_>) -> IndexProjection {
     let kind = fields.required("ProjectionType").one_of(&["ALL", "INCLUDE", "KEYS_ONLY"]);
-    let names = fields.optional("NonKeyAttributes").map(|list| {
+    let names: Option<Vec<String>> = fields.optional("NonKeyAttributes").map(|list| {
         list.list(1..=PROJECTED_MAX).map(|name| name.length(1..=255).string().to_owned()).collect()
     });
+    let mut seen = BTreeSet::new();
+    if let Some(name) = names.iter().flatten().find(|name| !seen.insert(*name)) {
+        fields.refuse(ApiError::invalid_parameter(format!("Duplicate value in NonKeyAttributes: {name}")));
+    }
 
     match (kind, names) {
         ("ALL", None) => IndexProjection::All,

@@ -54,8 +54,14 @@ impl<'a> TableUpdate<'a> {
             }
         })?;
 
-        if body.as_object().is_some_and(|fields| fields.len() == 1) {
-            return Err(ApiError::validation("At least one parameter besides TableName is required"));
+        let is_change = |value: &Value| value.as_array().is_none_or(|list| !list.is_empty());
+        if body
+            .as_object()
+            .is_some_and(|fields| fields.values().filter(|value| is_change(value)).count() == 1)
+        {
+            return Err(ApiError::validation(
+                "At least one parameter of UpdateTable besides TableName is required",
+            ));
         }
         Ok(update)
     }
