@@ -17,6 +17,15 @@ impl Cluster<'_> {
         self.get(&format!("{TABLES_PATH}?name={}", query_value(name))).await
     }
 
+    /// Returns the names of the attributes in a table's primary key. A node of release 0.1.5 names none.
+    ///
+    /// # Errors
+    /// [`ClusterError`].
+    pub async fn key_attributes(&self, table: &str) -> Result<Vec<String>, ClusterError> {
+        let names = self.get(&format!("{TABLES_PATH}?name={}&keys=true", query_value(table))).await?;
+        Ok(serde_json::from_value(names).unwrap_or_default())
+    }
+
     /// Stores a few MiB of [items](Row::of_table_item), in any order. Existing items stay unless `replace` is set.
     ///
     /// # Errors

@@ -139,6 +139,20 @@ impl Backups {
         }
     }
 
+    /// Returns the names of the attributes in a table's primary key, or none if there is no such table.
+    ///
+    /// # Errors
+    /// As [`Backups::has_table`].
+    pub async fn key_attributes(&self, name: &str) -> Result<Vec<String>, TableError> {
+        let Some(store) = self.registry.tables() else { return Ok(Vec::new()) };
+        let table = find_table(store, name).await?;
+        Ok(table
+            .iter()
+            .flat_map(|table| table.schema().keys.attributes())
+            .map(|key| key.name.clone())
+            .collect())
+    }
+
     /// Enables tables and creates this one, unless its name is taken. It must precede the table's items.
     ///
     /// A table of another owner is refused, because that user could read the restored items. `replace` overrides this if the

@@ -65,6 +65,8 @@ pub(crate) struct TablesQuery {
     /// Whether the client can store tables. Clients of earlier releases can't.
     pub(crate) tables: bool,
     pub(crate) name: Option<String>,
+    /// Asks for the names of the table's key attributes.
+    pub(crate) keys: bool,
     /// As [`S3RestoreQuery::unnamed`].
     pub(crate) unnamed: bool,
 }

@@ -262,8 +262,16 @@ async fn check_client_stores_tables(node: &BackupSource, stores_tables: bool) ->
     })
 }
 
-async fn has_table(State(node): State<BackupSource>, Query(query): Query<TablesQuery>) -> Answer<bool> {
-    Ok(Json(node.get()?.has_table(query.name.as_deref()).await.map_err(unavailable)?))
+async fn has_table(
+    State(node): State<BackupSource>,
+    Query(query): Query<TablesQuery>,
+) -> Answer<serde_json::Value> {
+    let backups = node.get()?;
+    let answer = match query.name.as_deref() {
+        Some(name) if query.keys => backups.key_attributes(name).await.map(Into::into),
+        name => backups.has_table(name).await.map(Into::into),
+    };
+    Ok(Json(answer.map_err(unavailable)?))
 }
 
 async fn restore_table(

@@ -3,6 +3,7 @@
 mod files;
 mod item;
 mod records;
+mod repeats;
 
 use super::{cluster, errors::cluster_failure};
 use crate::{
@@ -16,6 +17,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use files::{ExportFile, MANIFEST};
 use records::{JsonRecord, JsonRecords};
+use repeats::SeenKeys;
 use rondel_server::backup::Row;
 use serde::Serialize;
 use std::{
@@ -76,11 +78,17 @@ impl TableImport {
             ));
         }
 
+        let mut seen = SeenKeys::new(runtime.block_on(cluster.key_attributes(&self.table)).map_err(failed)?);
         let progress = Progress::new("items", None, output.is_json());
         let row_prefix = format!("dynamodb/{}/", self.table);
         let mut report = ImportedItems::default();
         let outcome = files.iter().flatten().try_for_each(|file| {
-            let is_partial_scan = file.read(&self.table, &mut |batch| {
+            let is_partial_scan = file.read(&self.table, &mut |mut batch| {
+                batch.rows.retain(|row| {
+                    let Some(why) = seen.check(&row.item) else { return true };
+                    batch.errors.push(format!("{}: {why}", row.told()));
+                    false
+                });
                 let taken =
                     runtime.block_on(cluster.import_items(batch.rows, self.replace)).map_err(failed)?;
                 report.imported += taken.tally.restored;
