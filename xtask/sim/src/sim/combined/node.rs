@@ -4,7 +4,10 @@ use super::{
     Focus, Scenario,
     episodes::{Cell, vnodes},
     tasks::Probe,
-    workloads::{Failure, entities::Journal},
+    workloads::{
+        Failure,
+        entities::{Journal, Player},
+    },
 };
 use metrics::NoopRecorder;
 use rondel_core::{Cluster, node::Builder};
@@ -38,6 +41,7 @@ impl Node {
             Focus::Product => rondel_s3::add_services(add_buckets(builder).register::<ConsistentObject>())
                 .task::<Probe>()
                 .entity::<Journal>()
+                .entity::<Player>()
                 .transactions()
                 .call_logs()
                 .audit_deltas(),

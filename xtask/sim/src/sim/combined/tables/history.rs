@@ -26,6 +26,10 @@ pub(in crate::sim::combined) struct TableHistory {
     pub(super) base: Contents,
     pub(super) requests: Vec<Transaction>,
     pub(super) records: Vec<StreamRecord>,
+    /// The items that a request may have deleted since the last check.
+    pub(super) deleted: BTreeSet<usize>,
+    /// What a query of a global index has lacked. Only a loss excuses that.
+    pub(super) omission: Option<String>,
     /// Where to continue, by stream and shard.
     pub(super) positions: BTreeMap<(u64, u8), StreamPosition>,
     /// An item that the background client leaves alone in this episode.
@@ -37,6 +41,8 @@ impl TableHistory {
         self.base = base;
         self.requests.clear();
         self.records.clear();
+        self.deleted.clear();
+        self.omission = None;
     }
 
     pub(super) fn uncertain_keys(&self) -> BTreeSet<usize> {
@@ -46,6 +52,7 @@ impl TableHistory {
 
     /// Checks that the stream has each write once, and that one order of all requests leads to `contents`.
     pub(super) fn check(&self, contents: &Contents, now: Duration) -> CheckResult {
+        self.omission.clone().map_or(Ok(()), Err)?;
         self.check_replay(contents)?;
 
         let mut requests = self.requests.clone();

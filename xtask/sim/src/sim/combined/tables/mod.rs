@@ -25,6 +25,8 @@ use std::{cell::Cell, sync::Arc, time::Duration};
 use xtask_history::transactions::{Condition, Item as Access};
 
 const TABLE: &str = "orders";
+/// A global index in which each write moves its item within its collection.
+const RANKING: &str = "ranking";
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The table of one cluster.
@@ -130,6 +132,12 @@ impl TableClient<'_> {
             indexes: vec![
                 index("local".into(), IndexScope::Local),
                 index("global".into(), IndexScope::Global),
+                SecondaryIndex::new(
+                    RANKING.into(),
+                    key_schema("group", "value"),
+                    IndexScope::Global,
+                    IndexProjection::All,
+                ),
             ],
             stream: Some(StreamView::NewAndOldImages),
             ..TableSchema::new(key_schema("group", "id"))

@@ -1,7 +1,7 @@
 //! The requests of the table's clients. Each goes through a random node, and is added to the history.
 
 use super::{
-    TABLE, TableClient,
+    RANKING, TABLE, TableClient,
     history::{KEYS, contents_of, value_of},
 };
 use crate::sim::combined::{
@@ -23,6 +23,8 @@ use xtask_history::transactions::{Condition, Effect, Item as Access, Outcome, Tr
 
 /// The number of item collections.
 const GROUPS: usize = 2;
+/// About the time in which a write reaches the global indexes.
+const COURIER_LAG: Duration = Duration::from_millis(200);
 
 impl TableClient<'_> {
     pub(super) async fn step(self, keys: &[usize], rng: &mut Rng) -> CheckResult {
@@ -38,18 +40,24 @@ impl TableClient<'_> {
         }
 
         let is_race = rng.chance(0.3);
+        let ranking = self.check_ranking(accesses[0].key % GROUPS, rng.between(Duration::ZERO, COURIER_LAG));
         let mut write = || {
             for access in &mut accesses {
                 access.effect = if rng.chance(0.2) { Effect::Delete } else { Effect::Put(self.new_value()) };
             }
             self.write(accesses.clone(), rng.chance(0.5))
         };
-        if is_race { try_join(write(), write()).await.map(drop) } else { write().await.map(drop) }
+        let writes = async {
+            if is_race { try_join(write(), write()).await.map(drop) } else { write().await.map(drop) }
+        };
+        try_join(writes, ranking).await.map(drop)
     }
 
     /// Writes one item, or several in a transaction.
     pub(super) async fn write(self, accesses: Vec<Access>, is_update: bool) -> Checked {
         let invoked = self.site.run.control.elapsed();
+        let deleted = accesses.iter().filter(|access| access.effect == Effect::Delete);
+        lock(&self.site.table).deleted.extend(deleted.map(|access| access.key));
         let writes = Vec::from_iter(accesses.iter().map(|access| to_write(access, is_update)));
         let request = move |store: TableStore, table: Arc<Table>| async move {
             let writes = Vec::from_iter(writes.into_iter().map(|write| (table.clone(), write)));
@@ -85,7 +93,7 @@ impl TableClient<'_> {
         self.send(move |store, table| async move {
             let changed = store.update_table(&table, |definition| {
                 if definition.schema.index(&index.name).is_none() {
-                    definition.schema.indexes.truncate(2);
+                    definition.schema.indexes.truncate(3);
                     definition.schema.indexes.push(index.clone());
                 }
                 Ok(())
@@ -131,6 +139,26 @@ impl TableClient<'_> {
         let found = contents_of(page.items)?;
         for key in (group..KEYS).step_by(GROUPS) {
             self.record(invoked, vec![Access::check(key, found.get(&key).map(value_of))], Outcome::Committed);
+        }
+        Ok(())
+    }
+
+    /// Notes the items that a global index lacks, although they have been in their collection since the last check.
+    async fn check_ranking(self, group: usize, after: Duration) -> CheckResult {
+        self.site.run.control.sleep(after).await;
+        let selection = ItemSelection::Collection { equal: vec![number(group as u64)], range: None };
+        let query = ItemQuery { index: Some(RANKING.into()), selection, ..ItemQuery::scan() };
+        let response = self.send(move |store, table| async move { store.query(&table, &query).await });
+        let Ok(page) = response.await? else { return Ok(()) };
+        let found = contents_of(page.items)?;
+
+        let mut history = lock(&self.site.table);
+        let mut staying =
+            history.base.keys().filter(|key| *key % GROUPS == group && !history.deleted.contains(key));
+        if let Some(key) = staying.find(|key| !found.contains_key(key)) {
+            let now = self.site.run.control.elapsed();
+            history.omission =
+                Some(format!("at {now:?} a global index lacked item {key}, which had stayed in its range"));
         }
         Ok(())
     }

@@ -5,8 +5,10 @@
 
 mod history;
 mod journal;
+mod rally;
 
 pub(in crate::sim::combined) use journal::Journal;
+pub(in crate::sim::combined) use rally::Player;
 
 use super::Failure;
 use crate::sim::combined::{
@@ -18,6 +20,7 @@ use crate::sim::combined::{
 use futures_util::future::{try_join, try_join_all};
 use history::JournalHistory;
 use journal::{Append, JournalCalls as _, KEYS};
+use rally::Rally;
 use rondel_core::{
     entity::{Entities, Entity as _, EntityError},
     env::Rng,
@@ -68,10 +71,14 @@ impl Site {
 
         let began = self.run.control.elapsed();
         let is_over = Cell::new(false);
+        let rally = Rally::new(self);
         let clients = (0..CLIENTS).map(async |_| {
             let mut rng = lock(&self.run.entity_rng).fork();
             while !is_over.get() {
                 self.journal(KEYS[rng.index(KEYS.len())]).step(&mut rng).await?.ok();
+                if rng.chance(0.02) {
+                    rally.serve(self).await;
+                }
                 self.run.control.sleep(rng.between(Duration::ZERO, PAUSE_MAX)).await;
             }
             Ok(())
@@ -85,6 +92,7 @@ impl Site {
         self.on_each_journal(async |client| client.append(Append::default(), false, 1).await).await?;
         self.drain_entities(had_wrong_clock).await?;
 
+        rally.check(self).await?;
         self.on_each_journal(async |client| Ok(client.read(false).await?.map(drop))).await?;
         let harmed =
             Vec::from_iter(KEYS.into_iter().filter(|key| self.is_harmed(Journal::NAME, key.as_bytes())));
@@ -273,9 +281,10 @@ impl JournalClient<'_> {
 impl From<EntityError> for Failure {
     fn from(error: EntityError) -> Self {
         match error {
-            EntityError::Cycle(_) | EntityError::NotUpgraded(_) | EntityError::RequestIdReused => {
-                Self::wrong(error)
-            }
+            EntityError::Cycle(_)
+            | EntityError::NotUpgraded(_)
+            | EntityError::RequestIdReused
+            | EntityError::AlreadyRan => Self::wrong(error),
             _ if error.nothing_was_done() => Self::refused(error),
             _ => Self::Unknown(error.to_string()),
         }
