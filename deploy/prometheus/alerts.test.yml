@@ -670,6 +670,24 @@ tests:
           - { labels: '{alertname="RondelEntitiesOverloaded", instance="a"}', value: 1 }
           - { labels: '{alertname="RondelEntityLeasesLost", instance="a"}', value: 1 }
 
+  - name: the entities of one type have old sends, a missing method and a large state
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'rondel_entity_outbox_age_seconds{job="rondel", instance="a", type="banks"}', values: 0+60x30 }
+      - { series: 'rondel_entity_outbox_age_seconds{job="rondel", instance="a", type="games"}', values: 5x30 }
+      - { series: 'rondel_entity_missing_methods{job="rondel", instance="a", type="banks"}', values: 1x30 }
+      - { series: 'rondel_entity_missing_methods{job="rondel", instance="a", type="games"}', values: 0x20 1x10 }
+      - { series: 'rondel_entity_state_bytes{job="rondel", instance="a", type="banks"}', values: 200000x30 }
+      - { series: 'rondel_entity_state_bytes{job="rondel", instance="a", type="games"}', values: 100000x30 }
+    promql_expr_test:
+      - expr: count by (alertname, type) (ALERTS{alertstate="firing"})
+        eval_time: 28m
+        exp_samples:
+          - { labels: '{alertname="RondelEntitySendsLag", type="banks"}', value: 1 }
+          - { labels: '{alertname="RondelEntityMethodMissing", type="banks"}', value: 1 }
+          - { labels: '{alertname="RondelEntityStateLarge", type="banks"}', value: 1 }
+
   - name: a callback panics once
     interval: 1m
     input_series:

@@ -593,8 +593,35 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: Entities keep refusing calls.
-          description: "{{ $labels.instance }} refuses {{ $value | humanize }} calls a second, because too many are waiting."
+          description: "{{ $labels.instance }} refuses {{ $value | humanize }} calls a second, for lack of room."
           runbook: docs/building/operating.md#entities-refuse-calls
+
+      - alert: RondelEntitySendsLag
+        expr: max by (job, type) (rondel_entity_outbox_age_seconds) > 600
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: A send of an entity does not arrive.
+          description: "A send of {{ $labels.type }} has waited for {{ $value | humanizeDuration }}."
+          runbook: docs/building/operating.md#sends-are-stuck
+
+      - alert: RondelEntityMethodMissing
+        expr: max by (job, type) (rondel_entity_missing_methods) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Stored sends name a method that a release lacks.
+          description: "Sends of {{ $labels.type }} wait for a release that has their method."
+          runbook: docs/building/operating.md#sends-are-stuck
+
+      - alert: RondelEntityStateLarge
+        expr: max by (job, type) (rondel_entity_state_bytes) > 196608
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: An entity's state nears its limit.
+          description: "A state of {{ $labels.type }} has {{ $value | humanize1024 }}B of 256 KiB."
+          runbook: docs/building/operating.md#a-state-nears-its-limit
 
       - alert: RondelEntityLeasesLost
         # One stall loses many leases at once, so only losses that recur count.
