@@ -11,7 +11,7 @@ use crate::request::RequestError;
 use std::{
     collections::VecDeque,
     sync::{Arc, Mutex},
-    time::Instant,
+    time::{Duration, Instant},
 };
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 
@@ -19,6 +19,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The most requests that share a write.
 pub(super) const BATCH_MAX: usize = 64;
+/// How long notices are refused after a send has found no room in the outbox.
+const REFUSAL_TIME: Duration = Duration::from_millis(200);
 
 pub(super) struct EntityMailbox {
     pub(super) address: Address,
@@ -36,6 +38,20 @@ struct MailboxState {
     /// Set while the instance has no work and no delivery in flight.
     idle_since: Option<Instant>,
     is_closed: bool,
+    refusal: Option<NoticeRefusal>,
+}
+
+#[derive(Clone, Copy)]
+struct NoticeRefusal {
+    /// A sender with a longer outbox may still find room, and a cycle relies on that.
+    sender_load_max: u64,
+    until: Instant,
+}
+
+impl NoticeRefusal {
+    fn covers(self, request: &QueuedRequest) -> bool {
+        matches!(request.action, EntityAction::Receive(_)) && request.detail <= self.sender_load_max.into()
+    }
 }
 
 #[derive(Default)]
@@ -66,10 +82,14 @@ impl EntityMailbox {
     }
 
     /// Queues a request, or answers it if the mailbox is closed or full.
-    pub(super) fn post(&self, request: QueuedRequest) {
+    pub(super) fn post(&self, request: QueuedRequest, now: Instant) {
         let mut state = lock(&self.state);
         if state.is_closed {
             return request.redirect();
+        }
+
+        if state.refusal.is_some_and(|refusal| now < refusal.until && refusal.covers(&request)) {
+            return request.answer(Err(RequestError::Overloaded.into()));
         }
 
         // Senders retry by themselves, so they leave room for callers.
@@ -87,6 +107,22 @@ impl EntityMailbox {
         state.waiting.requests.push_back(request);
         state.idle_since = None;
         self.changed.notify_one();
+    }
+
+    /// Refuses the waiting notices, and for a moment the new ones, unless their senders have a higher load.
+    ///
+    /// To learn that a send finds no room costs a read and a turn. Thousands of senders would leave no time for anything else.
+    pub(super) fn refuse_notices(&self, sender_load_max: u64, now: Instant) {
+        let refusal = NoticeRefusal { sender_load_max, until: now + REFUSAL_TIME };
+        let mut state = lock(&self.state);
+        state.refusal = Some(refusal);
+
+        for request in std::mem::take(&mut state.waiting.requests) {
+            match refusal.covers(&request) {
+                true => request.answer(Err(RequestError::Overloaded.into())),
+                false => state.waiting.requests.push_back(request),
+            }
+        }
     }
 
     pub(super) fn post_delivery(&self, receiver: Address, outcome: HostOutcome) {

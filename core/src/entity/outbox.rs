@@ -18,7 +18,7 @@ use rustc_hash::FxHashMap;
 
 /// The least that a send counts for, so that 1,024 fill an outbox.
 const SEND_LOAD_MIN: u64 = 256;
-const LOAD_FULL: u64 = 256 << 10;
+pub(super) const LOAD_FULL: u64 = 256 << 10;
 /// How far a send's turn may fill an outbox beyond that of its sender.
 const LOAD_SLACK: u64 = LOAD_FULL / 4;
 /// Only sends that keep multiplying reach this.

@@ -240,9 +240,10 @@ impl RetryState {
         Self { at_ms: Some(at_ms), attempts: 0, deferrals: 0, error: None }
     }
 
-    /// Sets the time of the next attempt. The failed ones still count.
+    /// Sets the time of the next attempt. The failed ones still count, unless the work had used them all.
     pub(super) fn move_to(&mut self, at_ms: u64) {
-        *self = Self { attempts: self.attempts, ..Self::at(at_ms) };
+        let attempts = self.at_ms.map_or(0, |_| self.attempts);
+        *self = Self { attempts, ..Self::at(at_ms) };
     }
 
     pub(super) fn is_due(&self, now_ms: u64) -> bool {

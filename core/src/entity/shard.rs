@@ -168,14 +168,14 @@ impl EntityShard {
         let mut state = lock(&self.state);
         let ShardPhase::Hosting { term } = state.phase else { return request.redirect() };
         if let Some(mailbox) = state.mailboxes.get(&address) {
-            return mailbox.post(request);
+            return mailbox.post(request, node.env().now());
         }
         if node.entity_host().is_full() {
             return request.answer(Err(RequestError::Overloaded.into()));
         }
 
         let mailbox = Arc::new(EntityMailbox::new(address.clone(), kind.clone()));
-        mailbox.post(request);
+        mailbox.post(request, node.env().now());
         state.starting.push(EntityInstance::new(node, self.clone(), mailbox.clone(), term));
         state.mailboxes.insert(address, mailbox);
         self.instance_added.notify_one();

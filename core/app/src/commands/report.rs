@@ -278,6 +278,11 @@ pub(super) fn span(ms: u64) -> String {
 /// Aligns `rows` under `head`, sorted by their first column.
 pub(super) fn table<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) -> String {
     rows.sort();
+    table_in_order(head, rows)
+}
+
+/// Aligns `rows` under `head`.
+pub(super) fn table_in_order<const N: usize>(head: [&str; N], mut rows: Vec<[String; N]>) -> String {
     rows.insert(0, head.map(str::to_owned));
     let widths: [usize; N] =
         std::array::from_fn(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0));

@@ -127,7 +127,7 @@ async fn show(cluster: &Cluster, tasks: &UntypedTasks, key: &str) -> Result<Stri
             error,
         ]
     });
-    let table = report::table(["ID", "STATE", "ATTEMPTS", "WORK", "LAST ERROR"], rows.collect());
+    let table = report::table_in_order(["ID", "STATE", "ATTEMPTS", "WORK", "LAST ERROR"], rows.collect());
     Ok(table + &omitted(pending.len()))
 }
 
@@ -144,15 +144,27 @@ async fn cancel(tasks: &UntypedTasks, name: &str, id: Option<u128>, with_backlog
     }
 
     // The output may be the only record of a dropped send's arguments.
-    let mut out = format!("cancelled the task `{}`\n", escape_controls(name));
+    let mut out = match id {
+        Some(_) => String::new(),
+        None => format!("cancelled the task `{}`\n", escape_controls(name)),
+    };
     let is_chosen =
         |work: &&PendingWork| id.map_or(work.state == Some(TaskState::Failed), |id| work.id == id);
     let dropped: Vec<_> = before.iter().filter(is_chosen).collect();
-    let suffix = if with_backlog { ", and all that waited behind it" } else { "" };
     for work in dropped.iter().take(SHOWN_MAX) {
-        writeln!(out, "dropped the {}{suffix}", escape_controls(&work.kind.to_string()))?;
+        write!(out, "dropped the {}", escape_controls(&work.kind.to_string()))?;
+        if with_backlog {
+            write!(out, ", and the {} behind it", sends_behind(work, &before))?;
+        }
+        writeln!(out)?;
     }
     Ok(out + &omitted(dropped.len()))
+}
+
+fn sends_behind(work: &PendingWork, all: &[PendingWork]) -> usize {
+    // Only the first send for each receiver has a state.
+    let later = all.iter().skip_while(|other| other.id != work.id).skip(1);
+    later.take_while(|other| other.state.is_none()).count()
 }
 
 fn omitted(count: usize) -> String {

@@ -33,6 +33,8 @@ pub(super) enum Step {
     PadWithNoise(u32),
     /// Sends a call to this account, which answers with an entry.
     Volley(String),
+    /// Sends a call to this account, and the two pass it back and forth this many times.
+    Rally(String, u8),
     SetTimer(String, u64),
     SetTimerIn(String, u64),
     CancelTimer(String),
@@ -98,6 +100,10 @@ impl Account {
                 Step::Volley(to) => {
                     let from = cx.key().to_owned();
                     cx.send::<Self>(to).volley(from);
+                }
+                Step::Rally(to, returns) => {
+                    let from = cx.key().to_owned();
+                    cx.send::<Self>(to).rally(from, returns, 1);
                 }
                 Step::SetTimer(name, unix_ms) => cx.set_timer(name, unix_ms),
                 Step::SetTimerIn(name, delay_ms) => cx.set_timer_in(name, Duration::from_millis(delay_ms)),
@@ -170,6 +176,17 @@ impl Account {
     pub(super) fn count(&mut self, bytes: u16) -> String {
         self.entries.push(0);
         format!("{:1$}", self.entries.len(), bytes.into())
+    }
+
+    /// Returns the call `copies` times.
+    #[call(20)]
+    fn rally(&mut self, from: String, returns: u8, copies: u8, cx: &mut Turn<Self>) {
+        self.ticks += 1;
+        let Some(returns) = returns.checked_sub(1) else { return };
+        for _ in 0..copies {
+            let key = cx.key().to_owned();
+            cx.send::<Self>(&from).rally(key, returns, if from == "greedy" { 4 } else { 1 });
+        }
     }
 
     #[call(10)]

@@ -60,6 +60,27 @@ fn a_fan_out_costs_each_receiver_no_more_than_a_small_one_does() {
 }
 
 #[test]
+fn a_hub_confirms_the_answers_to_its_fan_out_while_it_serves_calls() {
+    // The greedy hub confirms each answer four times, so its outbox has no room for all.
+    for hub in ["hub", "greedy"] {
+        simulate(async |bank| {
+            let script = Vec::from_iter((0..1_400).map(|key| Rally(format!("leaf/{key}"), 2)));
+            bank.run(hub, &script).await;
+
+            let own_ticks = std::cell::Cell::new(0);
+            let answers = async || {
+                own_ticks.set(own_ticks.get() + 1);
+                bank.accounts().tick(hub).await.unwrap().parse::<u64>().unwrap() - own_ticks.get()
+            };
+            bank.until(1_400, answers).await;
+
+            let discarded = bank.count("turns_total{outcome=\"failed\"}");
+            assert!(if hub == "hub" { discarded == 0 } else { (1..700).contains(&discarded) }, "{discarded}");
+        });
+    }
+}
+
+#[test]
 fn an_operator_lists_retries_and_cancels_single_sends() {
     simulate(async |bank| {
         let tasks = bank.node().task_type(Account::NAME).unwrap();

@@ -94,6 +94,9 @@ async fn single_sends_are_shown_retried_and_cancelled() {
 
     let shown = start.say("cluster task show cards ada").await;
     assert_has(&shown, "timer `statement`");
+    let sends =
+        Vec::from_iter(shown.lines().filter_map(|line| line.split_once("arg0: ")?.1.split(')').next()));
+    assert_eq!(sends, ["13", "20", "300"]);
     let id_of = |cents: &str| {
         let is_send = |line: &&str| line.contains("cards/bob: credit") && line[32..].contains(cents);
         &shown.lines().rfind(is_send).expect(&shown)[..32]

@@ -53,6 +53,10 @@ pub(super) struct EntityInstance {
     delta_base: Option<Vec<u8>>,
     page_index: PageIndex,
     is_changed: bool,
+    /// The drained queues that the stored outbox still has.
+    unstored_removals: usize,
+    /// The load of the outbox after the last turn that has found room in it, or when it was loaded.
+    filled_load: u64,
     /// The outcomes that rest on `record`, and wait for its commit.
     uncommitted: Vec<(QueuedRequest, HostOutcome)>,
     live: Option<LiveState>,
@@ -95,6 +99,8 @@ impl EntityInstance {
             delta_base: None,
             page_index: PageIndex::default(),
             is_changed: false,
+            unstored_removals: 0,
+            filled_load: 0,
             uncommitted: Vec::new(),
             live: None,
             deliveries: Vec::new(),
@@ -212,6 +218,7 @@ impl EntityInstance {
             // A successor has committed while this process was paused.
             return Err(RegisterError::Unavailable);
         }
+        self.filled_load = self.record.outbox_load();
         self.set_stored(Some((token, payload)));
         Ok(())
     }
@@ -239,6 +246,7 @@ impl EntityInstance {
             return Ok(false);
         }
 
+        self.unstored_removals = 0;
         self.shed_replies().await;
         let time = self.node.env().read_clock();
         let payload = match if_vacant == IfVacant::Remove && self.record.is_vacant() {

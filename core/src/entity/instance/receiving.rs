@@ -163,7 +163,10 @@ impl EntityInstance {
             TurnCause { id: send.id, arguments: &send.arguments, kind: TurnKind::Send { sender_load } };
         let failure = match self.take_turn(method, cause).await?.map(|reply| reply.rejection) {
             Ok(None) => return Ok(Ok(())),
-            Err(RegisterError::Request(RequestError::Overloaded)) => return Ok(Err(None)),
+            Err(RegisterError::Request(RequestError::Overloaded)) => {
+                self.mailbox.refuse_notices(sender_load, self.node.env().now());
+                return Ok(Err(None));
+            }
             Ok(Some(rejection)) => FailedAttempt::from(refused(rejection)),
             Err(error) => FailedAttempt::from(error),
         };

@@ -12,6 +12,8 @@ use crate::{
 
 /// The receivers that one entity notifies at once.
 const DELIVERIES_MAX: usize = 64;
+/// A long outbox is stored once it has lost a queue for every this many that remain.
+const REMOVED_SHARE: usize = 4;
 
 impl EntityInstance {
     /// Notifies the receivers of the sends that are due. The record must be committed.
@@ -66,10 +68,16 @@ impl EntityInstance {
             Err(error) => queue.retry.defer(self.node.env(), &format!("{}: {error}", work())),
         }
 
-        if !queue.sends.is_empty() {
+        let is_drained = queue.sends.is_empty();
+        if !is_drained {
             outbox.push(queue);
         }
         outbox.shrink_to(2 * outbox.len());
-        self.is_changed = true;
+
+        // A removal changes the encoding of all other queues, so a long outbox is stored only as it shrinks by a share.
+        // Until then the receipts keep the sends from running again.
+        self.unstored_removals += 1;
+        let is_long = outbox.len() > DELIVERIES_MAX.max(self.unstored_removals * REMOVED_SHARE);
+        self.is_changed |= !(is_drained && is_long);
     }
 }

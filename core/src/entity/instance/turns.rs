@@ -9,6 +9,7 @@ use crate::{
         error::{check_limit, refused},
         mailbox::EntityMailbox,
         message::{ActionDetail, CallRequest, FailedAttempt, HostOutcome, HostReply},
+        outbox::LOAD_FULL,
         record::RetryState,
         replies::{IdentifiedCall, RELEASE_UNKNOWN, StoredReplies},
         turn::{TurnEffects, TurnInput},
@@ -226,13 +227,18 @@ impl EntityInstance {
         let has_effect = state.is_some() || !timers.is_empty() || !sends.is_empty() || is_deleted;
         let sender_load = match kind {
             TurnKind::Call { .. } => None,
-            TurnKind::Send { sender_load } => Some(sender_load),
+            // The answers to a fan-out may take the room that its sends have left.
+            TurnKind::Send { sender_load } => Some(sender_load.max(self.filled_load)),
             // Calls must not starve a timer of room.
             TurnKind::Timer { .. } => Some(0),
             // A send that would make room needs the activation first.
             TurnKind::Activation => Some(u64::MAX / 2),
         };
+        let may_fill = !sends.is_empty() && self.record.outbox_load() < LOAD_FULL;
         self.record.push_sends(sends, sender_load, now_ms)?;
+        if may_fill {
+            self.filled_load = self.record.outbox_load();
+        }
         self.is_changed |= has_effect;
 
         if state.is_some() {
