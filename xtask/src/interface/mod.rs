@@ -91,7 +91,7 @@ impl Listing {
             let mut words = line.split([' ', '(']).skip(1);
             matches!(words.next(), Some("struct" | "enum" | "type")) && words.next() == Some(name)
         };
-        if of_trait == "Default" {
+        if matches!(of_trait, "Default" | "Drop") {
             // Only the type's own crate can implement it, so this also covers a private type that has been renamed.
             return !released.iter().filter(|line| line.starts_with(&format!("{of}: "))).any(declares);
         }
