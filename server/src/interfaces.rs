@@ -45,6 +45,8 @@ pub struct ListenerContext<'a> {
     pub buffer_bytes_max: usize,
     /// Answers the DynamoDB requests that reach the S3 listener, so that one endpoint serves both APIs.
     pub dynamodb: Option<RequestHandler>,
+    /// The recorder's tap, if it has one. It spares the listeners the calls of `read_metrics`.
+    pub metrics_tap: Option<Arc<crate::snapshot::MetricsTap>>,
 }
 
 impl<'a> ListenerContext<'a> {
@@ -55,7 +57,15 @@ impl<'a> ListenerContext<'a> {
         read_metrics: Arc<dyn Fn() -> String + Send + Sync>,
         connections_max: usize,
     ) -> Self {
-        Self { node, recorder, read_metrics, connections_max, buffer_bytes_max: usize::MAX, dynamodb: None }
+        Self {
+            node,
+            recorder,
+            read_metrics,
+            connections_max,
+            buffer_bytes_max: usize::MAX,
+            dynamodb: None,
+            metrics_tap: None,
+        }
     }
 }
 

@@ -138,7 +138,7 @@ impl Rates {
                     }
                 }
                 drop(rates);
-                env.sleep(TELL_EVERY).await;
+                env.sleep_to_tick(TELL_EVERY).await;
             }
         });
     }

@@ -34,7 +34,7 @@ impl DeliveryTargets {
         env.worker("target-file-reload").spawn(context, |(targets, env, failing)| async move {
             let mut logged = Vec::new();
             loop {
-                env.sleep(RELOAD_INTERVAL).await;
+                env.sleep_to_tick(RELOAD_INTERVAL).await;
                 let targets = targets.clone();
                 let reloaded = env.block(move || targets.reload_files()).await;
                 let errors = reloaded.unwrap_or_else(|lost| vec![lost.to_string()]);

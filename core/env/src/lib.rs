@@ -55,7 +55,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::Poll,
     time::{Duration, Instant},
 };
@@ -183,6 +183,9 @@ pub struct InterfaceAddress {
 #[derive(Clone)]
 pub struct Env(Arc<EnvParts>);
 
+/// The period of the tick that periodic jobs share.
+const TICK: Duration = Duration::from_millis(250);
+
 struct EnvParts {
     backend: Arc<dyn Backend>,
     clock: Arc<ClusterClock>,
@@ -190,6 +193,7 @@ struct EnvParts {
     callbacks: Arc<CallbackRegistry>,
     stalls: Arc<StallDetector>,
     lag: Arc<SchedulerLag>,
+    first_tick: OnceLock<Instant>,
 }
 
 impl fmt::Debug for Env {
@@ -205,6 +209,7 @@ impl Env {
         let clock = Arc::new(ClusterClock::new());
         let stalls = Arc::new(StallDetector::new(backend.has_threads()));
         Self(Arc::new(EnvParts {
+            first_tick: OnceLock::new(),
             backend,
             clock,
             workers: Arc::default(),
@@ -254,6 +259,7 @@ impl Env {
                 callbacks: self.0.callbacks.clone(),
                 stalls: self.0.stalls.clone(),
                 lag: self.0.lag.clone(),
+                first_tick: self.0.first_tick.clone(),
             })),
             None => self.clone(),
         }
@@ -319,6 +325,25 @@ impl Env {
     /// Completes after `delay`.
     pub fn sleep(&self, delay: Duration) -> BoxFuture {
         self.0.backend.sleep_until(self.0.backend.now() + delay)
+    }
+
+    /// Returns the node's future tick that is nearest to `delay` from now. Ticks are 250 ms apart.
+    ///
+    /// Periodic jobs wait for ticks, so that an idle node wakes once for all of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tick_after(&self, delay: Duration) -> Instant {
+        let now = self.now();
+        let first_tick = *self.0.first_tick.get_or_init(|| now);
+        let earliest = now + delay.saturating_sub(TICK / 2);
+        let past_tick_ns = earliest.saturating_duration_since(first_tick).as_nanos() % TICK.as_nanos();
+        earliest + TICK - Duration::from_nanos(u64::try_from(past_tick_ns).unwrap_or_default())
+    }
+
+    /// Completes at [`Env::tick_after`].
+    #[doc(hidden)]
+    pub fn sleep_to_tick(&self, delay: Duration) -> BoxFuture {
+        self.sleep_until(self.tick_after(delay))
     }
 
     /// Awaits `future` until the deadline `at`.

@@ -5,7 +5,7 @@ use crate::{
     caspaxos::Quorums,
     consensus::FORMAT_OF_FEEDS,
     feed::{
-        Feed, FeedError, FeedState,
+        Feed, FeedError, FeedState, Feeds,
         mark_upkeep::{scan, sweep},
         request::owner::{Owner, store_failed},
     },
@@ -99,8 +99,20 @@ impl Cluster {
         let mut feeds = self.feeds();
         let mut known = None;
         loop {
-            self.env().worker(worker_names::FEED_MARKS).report(&self.update_marks(&mut known).await);
-            let _ = self.env().timeout(TICK, feeds.changed()).await;
+            let updated = self.update_marks(&mut known).await;
+            self.env().worker(worker_names::FEED_MARKS).report(&updated);
+            self.until_next_pass(
+                &mut feeds,
+                updated.is_ok() && self.shared().master.marks().all().is_empty(),
+            )
+            .await;
+        }
+    }
+
+    async fn until_next_pass(&self, feeds: &mut Feeds, is_idle: bool) {
+        match is_idle {
+            true => feeds.changed().await,
+            false => _ = self.env().timeout(TICK, feeds.changed()).await,
         }
     }
 
@@ -149,7 +161,7 @@ impl Cluster {
             }
 
             self.publish_feed_metrics(&all);
-            let _ = self.env().timeout(TICK, feeds.changed()).await;
+            self.until_next_pass(&mut feeds, all.is_empty()).await;
         }
     }
 

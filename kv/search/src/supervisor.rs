@@ -126,7 +126,7 @@ async fn supervise(cluster: &Cluster, specs: &Specs, context: &Arc<Context>) {
         tokio::select! {
             biased;
             _ = properties.changed() => {}
-            () = context.env.sleep(METRICS_PERIOD) => {}
+            () = context.env.sleep_to_tick(METRICS_PERIOD) => {}
             Some(stem) = indexers.next() => drop(running.remove(&stem)),
         }
     }

@@ -5,12 +5,12 @@ use crate::{
     config::{Config, ReadText},
     origin::origin,
 };
-use metrics_exporter_prometheus::PrometheusRecorder;
 use rondel_core::{
     node::{Host, NodeConfig, Resources},
     store::{LogConfig, StoreConfig},
 };
 use rondel_kv::Props;
+use rondel_server::snapshot::MetricsTap;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// Returns the settings of core, with the cluster to bootstrap or join.
@@ -65,7 +65,7 @@ pub(crate) fn kv_config(config: &Config) -> rondel_kv::Config {
 }
 
 /// Returns the settings of object storage.
-pub(crate) fn s3_config(config: &Config, recorder: Arc<PrometheusRecorder>) -> rondel_s3::Config {
+pub(crate) fn s3_config(config: &Config, recorder: Arc<MetricsTap>) -> rondel_s3::Config {
     rondel_s3::Config {
         memory_bytes: config.s3.memory_bytes,
         keep_replaced: Duration::from_secs(config.s3.keep_replaced_s),

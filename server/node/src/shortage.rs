@@ -19,7 +19,7 @@ pub(crate) async fn can_go_on(cluster: &Cluster, config: &Config) {
     }
     tracing::warn!("the node is out of disk space or file descriptors, and resumes once some are free");
     loop {
-        env.sleep(LOOK_EVERY).await;
+        env.sleep_to_tick(LOOK_EVERY).await;
         let free = env.disk().free_bytes(&config.dir);
         // Reading the directory tests that a file descriptor is available.
         if free.is_ok_and(|free| free > config.store_disk_reserve_bytes) && fs::read_dir(&config.dir).is_ok()

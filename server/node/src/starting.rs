@@ -14,7 +14,7 @@ use crate::{
     origin::guesses,
     peers::{AdminPeers, JoinLogin},
     probe,
-    recorder::recorder,
+    recorder::{LATENCY_BOUNDS, recorder},
     retirement, services,
     settings::{node_config, s3_api_config, s3_config},
 };
@@ -35,6 +35,7 @@ use rondel_dynamodb_api::TableListener;
 use rondel_mapreduce::{Launcher, MapReduce, Scripts};
 use rondel_s3::Store;
 use rondel_search::Search;
+use rondel_server::snapshot::MetricsTap;
 use rondel_server::{
     DeliveryTargets, Guard, NodeServices,
     admission::SlowLog,
@@ -64,7 +65,8 @@ pub struct StartingNode {
     status: StatusCache,
     interfaces: Vec<BoundInterface>,
     connections_max: usize,
-    recorder: Arc<PrometheusRecorder>,
+    exporter: Arc<PrometheusRecorder>,
+    recorder: Arc<MetricsTap>,
     tls: Tls,
     audit: Audit,
     targets: DeliveryTargets,
@@ -85,7 +87,8 @@ impl StartingNode {
     pub fn new(env: &Env, config: Config, read_text: ReadText) -> Result<Self, NodeError> {
         let (admin_listener, admin_address) = listen(env, "listen.admin", config.admin)?;
         let interfaces = listen_for_clients(env, &config.clients)?;
-        let recorder = Arc::new(recorder());
+        let exporter = Arc::new(recorder());
+        let recorder = Arc::new(MetricsTap::new(exporter.clone(), &LATENCY_BOUNDS));
         let connections_max = connections_max(interfaces.len());
         let tls = Tls::new(env, config.tls.clone(), certificate_names(&config, &interfaces), &*recorder);
         tls.check().map_err(NodeError::Tls)?;
@@ -105,9 +108,10 @@ impl StartingNode {
             admin_listener,
             tls.clone(),
             builder.phase(),
-            recorder.clone(),
+            exporter.clone(),
             config.security_required,
-        );
+        )
+        .with_metrics_tap(recorder.clone());
         let env = env.clone();
         Ok(Self {
             env,
@@ -118,6 +122,7 @@ impl StartingNode {
             status,
             interfaces,
             connections_max,
+            exporter,
             recorder,
             tls,
             audit,
@@ -157,7 +162,7 @@ impl StartingNode {
     /// Returns the recorder of the node's metrics, for those of the program.
     #[must_use]
     pub fn recorder(&self) -> &PrometheusRecorder {
-        &self.recorder
+        &self.exporter
     }
 
     /// Returns a receiver that follows the progress of [`start`](Self::start).
@@ -272,6 +277,7 @@ impl StartingNode {
 
         let mut context =
             ListenerContext::new(node, &*self.recorder, admin.metrics_reader(), self.connections_max);
+        context.metrics_tap = Some(self.recorder.clone());
         context.buffer_bytes_max = config.buffer_bytes_max;
         let serves_tables = self.interfaces.iter().any(|bound| bound.key == DYNAMODB_LISTENER);
         let table_listener = serves_tables.then(|| TableListener::new(&context, tables));

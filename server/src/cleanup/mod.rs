@@ -60,7 +60,7 @@ async fn run_deletions(registry: ServiceRegistry, access: Access) {
     let env = registry.cluster().env();
     let mut deletions = TypeDeletions::default();
     loop {
-        env.sleep(DELETION_INTERVAL).await;
+        env.sleep_to_tick(DELETION_INTERVAL).await;
         env.worker(DELETION_WORKER).report(&deletions.advance(&registry, &access).await);
     }
 }

@@ -57,6 +57,7 @@ use super::{
     impairment::ImpairmentCache,
     interfaces::{ListenerContext, Node, Serve},
     operations::Server,
+    snapshot::MetricsSource,
 };
 use bytes::Bytes;
 use rondel_core::{
@@ -116,9 +117,12 @@ pub fn open_with(context: &ListenerContext<'_>) -> Serve {
     limits.bodies_bytes_max = limits.bodies_bytes_max.min(context.buffer_bytes_max);
 
     let metrics = HttpMetrics::new(context.recorder);
-    let read_metrics = Arc::clone(&context.read_metrics);
+    let source = context
+        .metrics_tap
+        .clone()
+        .map_or_else(|| MetricsSource::Text(context.read_metrics.clone()), MetricsSource::Tap);
 
-    let http = Http::from_services(context.node.clone(), move || read_metrics(), limits, metrics);
+    let http = Http::with_source(context.node.clone(), source, limits, metrics);
     Box::new(move |listener, stop| Box::pin(http.serve(listener, stop)))
 }
 
@@ -152,12 +156,21 @@ impl Http {
         limits: HttpLimits,
         metrics: HttpMetrics,
     ) -> Self {
+        Self::with_source(node, MetricsSource::Text(Arc::new(read_metrics)), limits, metrics)
+    }
+
+    fn with_source(
+        node: Arc<NodeServices>,
+        source: MetricsSource,
+        limits: HttpLimits,
+        metrics: HttpMetrics,
+    ) -> Self {
         let env = node.cluster.env().clone();
         Self {
             cluster: node.cluster.clone(),
             guard: node.guard.clone(),
             budget: node.budget(limits.bodies_bytes_max.max(limits.body_bytes_max)),
-            stats: stats::Stats::new(&env, Box::new(read_metrics)),
+            stats: stats::Stats::new(&env, source),
             server: Server::new(node),
             reads: ReadWindows::new(&env),
             impairment: ImpairmentCache::default(),

@@ -11,7 +11,7 @@ use crate::{
     accept,
     operations::Error,
     riak::SERVER_VERSION,
-    snapshot::{MetricsSnapshot, RequestHistogram},
+    snapshot::{MetricsSnapshot, MetricsSource, RequestHistogram},
 };
 use axum::response::Response;
 use rondel_core::{env::Env, vnode::Vnode as _};
@@ -28,12 +28,9 @@ const NOTE_EVERY: Duration = Duration::from_secs(5);
 /// The window of Riak's statistics.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Renders the node's metrics in Prometheus' text format.
-pub(super) type ReadMetrics = Box<dyn Fn() -> String + Send + Sync>;
-
 /// The metrics of the last minute.
 pub(super) struct Stats {
-    read: ReadMetrics,
+    source: MetricsSource,
     notes: Mutex<VecDeque<(Instant, Note)>>,
 }
 
@@ -58,15 +55,15 @@ struct Times {
 
 impl Stats {
     /// Starts sampling the metrics.
-    pub(super) fn new(env: &Env, read: ReadMetrics) -> Arc<Self> {
-        let stats = Arc::new(Self { read, notes: Mutex::default() });
+    pub(super) fn new(env: &Env, source: MetricsSource) -> Arc<Self> {
+        let stats = Arc::new(Self { source, notes: Mutex::default() });
         let context = (env.clone(), Arc::downgrade(&stats));
         env.worker("riak-stats").spawn(context, |(env_of_task, noting)| async move {
             while let Some(stats) = noting.upgrade() {
-                let note = Note::read(&(stats.read)());
+                let note = stats.source.read(Note::of);
                 stats.note(env_of_task.now(), note);
                 drop(stats);
-                env_of_task.sleep(NOTE_EVERY).await;
+                env_of_task.sleep_to_tick(NOTE_EVERY).await;
             }
         });
         stats
@@ -83,7 +80,7 @@ impl Stats {
 
     /// The metrics now and about a minute ago.
     fn last_minute(&self) -> (Note, Note) {
-        let now = Note::read(&(self.read)());
+        let now = self.source.read(Note::of);
         let notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
         let before = notes.front().map(|(_, note)| note.clone()).unwrap_or_default();
         (before, now)
@@ -150,9 +147,7 @@ fn whole(figure: f64) -> u64 {
 }
 
 impl Note {
-    /// Takes a sample from Prometheus' text format.
-    fn read(metrics: &str) -> Self {
-        let snapshot = MetricsSnapshot::parse(metrics);
+    fn of(snapshot: &MetricsSnapshot<'_>) -> Self {
         Self {
             gets: Times::of(&snapshot.reads(Some(KvVnode::NAME))),
             puts: Times::of(&snapshot.writes(Some(KvVnode::NAME))),
@@ -211,8 +206,8 @@ mod tests {
 
     #[test]
     fn figures_are_of_the_last_minute_and_totals_since_the_start() {
-        let (before, now) =
-            (Note::read(&metrics([10, 10, 10], 0.01)), Note::read(&metrics([12, 18, 20], 0.03)));
+        let before = Note::of(&MetricsSnapshot::parse(&metrics([10, 10, 10], 0.01)));
+        let now = Note::of(&MetricsSnapshot::parse(&metrics([12, 18, 20], 0.03)));
         let mut figures = Map::new();
         put_figures(&mut figures, &before, &now);
         let figure = |name: &str| figures[name].as_u64().unwrap();

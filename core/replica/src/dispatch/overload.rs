@@ -68,9 +68,16 @@ impl OverloadState {
     }
 
     pub fn tick(&self, now: Instant) {
-        for shedder in [&self.small_writes, &self.large_writes, &self.local_reads, &self.remote_reads] {
-            shedder.tick(now);
-        }
+        self.shedders().into_iter().for_each(|shedder| shedder.tick(now));
+    }
+
+    /// Returns whether reads or writes have started on this node lately.
+    pub fn has_recent_requests(&self) -> bool {
+        self.shedders().into_iter().any(LoadShedder::has_recent_requests)
+    }
+
+    fn shedders(&self) -> [&LoadShedder; 4] {
+        [&self.small_writes, &self.large_writes, &self.local_reads, &self.remote_reads]
     }
 }
 

@@ -71,7 +71,7 @@ pub async fn run(shared: Arc<Shared>) {
         tokio::select! { biased;
             Some(fetched) = moving.fetching.next(), if !moving.fetching.is_empty() => moving.take(fetched),
             changed = topologies.changed() => if changed.is_err() { return },
-            () = shared.env.sleep(LOOK_EVERY) => {}
+            () = shared.env.sleep_to_tick(LOOK_EVERY) => {}
         }
     }
 }

@@ -88,7 +88,7 @@ pub async fn run(shared: Arc<Shared>, catalog: watch::Receiver<Arc<Vec<PropertyS
                 continue;
             }
         }
-        refill.shared.env.sleep(LOOK_EVERY).await;
+        refill.shared.env.sleep_to_tick(LOOK_EVERY).await;
     }
 }
 

@@ -2,7 +2,11 @@
 
 use super::SharedRecorder;
 use crate::env::{Env, WorkerHealth};
-use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
+use metrics::{Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 const HEALTHY: &str = "rondel_core_worker_healthy";
 const PANICS: &str = "rondel_core_worker_panics_total";
@@ -11,7 +15,11 @@ const CALLBACK_FAULTS: &str = "rondel_core_callback_faults_total";
 
 /// Workers start throughout the node's life, so their series are registered when they are published.
 #[derive(Clone)]
-pub struct WorkerMetrics(SharedRecorder);
+pub struct WorkerMetrics {
+    recorder: SharedRecorder,
+    /// The gauge of each worker. Registering it again would allocate.
+    healthy: Arc<Mutex<BTreeMap<&'static str, Gauge>>>,
+}
 
 impl WorkerMetrics {
     /// Describes the metrics to the thread's current recorder, which is `recorder`.
@@ -27,14 +35,16 @@ impl WorkerMetrics {
             Unit::Count,
             "calls of a callback that have panicked, blocked or crashed"
         );
-        Self(recorder.clone())
+        Self { recorder: recorder.clone(), healthy: Arc::default() }
     }
 
     pub fn publish(&self, env: &Env) {
-        metrics::with_local_recorder(&*self.0, || {
+        let mut healthy = self.healthy.lock().unwrap_or_else(PoisonError::into_inner);
+        metrics::with_local_recorder(&*self.recorder, || {
             for worker in env.workers() {
-                gauge!(HEALTHY, "worker" => worker.name)
-                    .set(u8::from(worker.health == WorkerHealth::Healthy));
+                let gauge =
+                    healthy.entry(worker.name).or_insert_with(|| gauge!(HEALTHY, "worker" => worker.name));
+                gauge.set(u8::from(worker.health == WorkerHealth::Healthy));
 
                 // Most workers never fail, and their counters would only enlarge each scrape.
                 if worker.failure.is_some() {

@@ -106,6 +106,11 @@ impl LoadShedder {
         load.began = Some(now);
     }
 
+    pub(crate) fn has_recent_requests(&self) -> bool {
+        let load = self.load();
+        load.requests_in_flight > 0 || load.cohorts.range(..RECENT).any(|cohort| cohort.admitted > 0)
+    }
+
     fn load(&self) -> MutexGuard<'_, Load> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -181,7 +181,8 @@ pub async fn run(shared: Arc<Shared>) {
     loop {
         let Some((mut round, topology)) = shared.handoff.missed_writes.round().zip(shared.topology()) else {
             // Without a topology there are no members to ask. The node stays possibly stale until it has one.
-            let _ = shared.env.timeout(HANDED_OVER, shared.handoff.missed_writes.doubted.notified()).await;
+            let doubted = shared.handoff.missed_writes.doubted.notified();
+            let _ = shared.env.timeout_at(shared.env.tick_after(HANDED_OVER), doubted).await;
             continue;
         };
         let is_resumed = unfinished.as_ref().is_some_and(|(earlier, _)| round.continues(*earlier));

@@ -275,3 +275,21 @@ fn the_log_tells_what_happened() {
     assert_eq!(log.len(), 3);
     assert!(log[0].contains("two") && log[2].contains("four"), "{log:?}");
 }
+
+#[test]
+fn periodic_jobs_share_their_ticks_and_keep_their_periods() {
+    let sim = Sim::new(1);
+    let env = sim.node_env(0);
+    let first_tick = env.tick_after(Duration::ZERO);
+
+    for (offset_ms, delay_ms, expected_ms) in
+        [(0, 0, 250), (0, 250, 250), (3, 1_000, 1_000), (130, 1_000, 1_250)]
+    {
+        let tick = env.tick_after(Duration::ZERO);
+        sim.run_for(tick - env.now() + Duration::from_millis(offset_ms));
+
+        let due = env.tick_after(Duration::from_millis(delay_ms));
+        assert_eq!(due - tick, Duration::from_millis(expected_ms), "{delay_ms} ms from {offset_ms} ms");
+        assert_eq!((due - first_tick).as_nanos() % 250_000_000, 0);
+    }
+}

@@ -131,7 +131,7 @@ impl Node {
             if shared.lifecycle.store.send_replace(condition) != condition {
                 shared.peers.gossip_due.notify_one();
             }
-            shared.env.sleep(SAMPLE_EVERY).await;
+            shared.env.sleep_to_tick(SAMPLE_EVERY).await;
         }
     }
 
@@ -139,7 +139,7 @@ impl Node {
     pub(in crate::node) async fn run_disk_probe(self: Arc<Self>) {
         let env = &self.shared.env;
         loop {
-            env.sleep(PROBE_EVERY).await;
+            env.sleep_to_tick(PROBE_EVERY).await;
             self.disk.probes.watch(self.restore_state_files()).await;
             self.disk.probes.watch(self.shared.durable.read_progress()).await;
         }

@@ -338,7 +338,7 @@ impl Node {
     pub(crate) async fn run_voters(self: Arc<Self>) {
         let mut away_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
         loop {
-            self.shared.env.sleep(VOTERS_EVERY).await;
+            self.shared.env.sleep_to_tick(VOTERS_EVERY).await;
             let state = self.consensus.driver.state().await;
             let now = self.shared.env.now();
             let (peers, facts) = (self.shared.peers(), self.health.facts());

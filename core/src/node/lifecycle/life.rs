@@ -363,8 +363,10 @@ impl Node {
                 return why;
             }
             self.look_back_again(&mut past).await;
-            let pause = if self.shared.gc.progress.is_in_doubt() { ASK_AGAIN } else { LOOK_BACK_EVERY };
-            self.shared.env.sleep(pause).await;
+            match self.shared.gc.progress.is_in_doubt() {
+                true => self.shared.env.sleep(ASK_AGAIN).await,
+                false => self.shared.env.sleep_to_tick(LOOK_BACK_EVERY).await,
+            }
         }
     }
 

@@ -1,7 +1,8 @@
 //! Decommissioning: a leaving member hands off all its data, has itself removed, and shuts down.
 
 use crate::{
-    consensus::{Change, ChangeId, DecidedState, MemberStatus},
+    consensus::{Change, ChangeId, DecidedState, Member, MemberStatus},
+    env::wake_in_order,
     handoff::hinted,
     node::{
         Node, Operator,
@@ -61,10 +62,18 @@ impl Operator<'_> {
 
 impl Node {
     pub(crate) async fn run_leaving(self: Arc<Self>) {
+        let mut topologies = self.shared.topologies();
         loop {
+            topologies.mark_unchanged();
             self.shared.env.sleep(LOOK_EVERY).await;
             let state = self.consensus.driver.state().await;
-            let Some(me) = state.member(self.shared.me) else { continue };
+            let is_going = |me: &&Member| matches!(me.status, MemberStatus::Leaving | MemberStatus::Exiting);
+            let Some(me) = state.member(self.shared.me).filter(is_going) else {
+                // The node owns the sender.
+                let _ = wake_in_order(topologies.changed()).await;
+                continue;
+            };
+
             let id = ChangeId(self.shared.env.random_u128());
             match me.status {
                 MemberStatus::Leaving if self.has_nothing_to_own(&state) => {

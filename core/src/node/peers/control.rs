@@ -83,6 +83,7 @@ impl Node {
 
     /// Sends the state machines' messages, handles identity clashes, and pulls log entries from a peer that is ahead.
     pub(crate) fn carry_out(self: &Arc<Self>, wanted: HealthEffects) {
+        self.health.wake_if_due_earlier();
         for node in wanted.started {
             self.follow_gossiped_address(node);
         }
@@ -166,26 +167,6 @@ impl Node {
         owned::<M::Reply>(body)
     }
 
-    /// Runs the failure detector until the node stops.
-    pub(crate) async fn run_liveness(self: Arc<Self>) {
-        let mut due = self.shared.env.now();
-        loop {
-            let now = self.shared.env.now();
-            self.shared.env.lag().record(now.saturating_duration_since(due));
-            self.shared.overload.tick(now);
-            self.shared.handoff.missed_writes.tick(now);
-            let period = self.shared.env.stalls().tick(now);
-            self.shared.metrics.retries.stalls.absolute(period.stalls());
-
-            self.carry_out(self.health.tick(&self.shared));
-            let until = self.health.deadline();
-            // An incoming message may move the deadline forward, so the sleep is bounded.
-            let now = self.shared.env.now();
-            due = until.clamp(now, now + LIVENESS_STEP);
-            self.shared.env.sleep_until(due).await;
-        }
-    }
-
     /// Gossips with other members until the node stops.
     pub(crate) async fn run_gossip(self: Arc<Self>) {
         loop {
@@ -196,9 +177,12 @@ impl Node {
             }
             self.publish_metrics();
             let meeting = matches!(self.shared.state(), NodeState::Meeting { .. });
-            let period =
-                if meeting { MEETING_STEP } else { GOSSIP_PERIOD } * self.shared.env.lag().slowdown();
-            let _ = self.shared.env.timeout(period, self.shared.peers.gossip_due.notified()).await;
+            let env = &self.shared.env;
+            let next_round = match meeting {
+                true => env.now() + MEETING_STEP * env.lag().slowdown(),
+                false => env.tick_after(GOSSIP_PERIOD * env.lag().slowdown()),
+            };
+            let _ = env.timeout_at(next_round, self.shared.peers.gossip_due.notified()).await;
         }
     }
 
@@ -261,8 +245,6 @@ impl Node {
 
 /// A slower round trip gives no usable estimate of a peer's clock offset.
 const CLOCK_READ_MAX: Duration = Duration::from_millis(500);
-/// The longest sleep between two ticks of the failure detector.
-const LIVENESS_STEP: Duration = Duration::from_millis(50);
 
 pub(crate) fn owned<T: Wire>(body: Bytes) -> Result<T, Failure> {
     let msg = Msg::<T>::from_bytes(body).map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?;

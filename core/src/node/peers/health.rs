@@ -20,6 +20,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
+use tokio::sync::Notify;
 
 /// The longest time that a connection to an exited process can remain open.
 const PASSED_MAX: Duration = Duration::from_secs(10);
@@ -29,7 +30,11 @@ const HANDSHAKES_MAX: Duration = Duration::from_secs(2);
 /// The most additional gossip partners per round among the members that have come back and not reported since.
 const RETURNED_PARTNERS_MAX: usize = 2;
 
-pub(crate) struct Health(Mutex<Machines>);
+pub(crate) struct Health {
+    machines: Mutex<Machines>,
+    /// Notified if the failure detector needs a tick before the planned one.
+    pub(super) due_earlier: Notify,
+}
 
 struct Machines {
     liveness: Liveness,
@@ -45,6 +50,7 @@ struct Machines {
     passed: BTreeMap<NodeId, Instant>,
     /// The failure detector's generation at the last check. It rises when peers suspect this node or mark it down.
     accusations: Generation,
+    planned_tick: Option<Instant>,
 }
 
 /// The effects of one step of the state machines.
@@ -65,9 +71,19 @@ impl Health {
         let (peers, members, accusations) = (BTreeMap::new(), Vec::new(), liveness.generation());
         let (answers, passed) = (BTreeMap::new(), BTreeMap::new());
         let names = BTreeMap::new();
-        let machines =
-            Machines { liveness, gossip, rng, peers, members, names, answers, passed, accusations };
-        Self(Mutex::new(machines))
+        let machines = Machines {
+            liveness,
+            gossip,
+            rng,
+            peers,
+            members,
+            names,
+            answers,
+            passed,
+            accusations,
+            planned_tick: None,
+        };
+        Self { machines: Mutex::new(machines), due_earlier: Notify::new() }
     }
 
     pub(crate) fn set_members(&self, shared: &Shared, members: &[Member]) {
@@ -92,8 +108,20 @@ impl Health {
         }
     }
 
-    pub(crate) fn deadline(&self) -> Instant {
-        self.lock().liveness.deadline()
+    /// Returns the time of the next tick, which is no later than `latest`.
+    pub(super) fn plan_tick(&self, latest: Instant) -> Instant {
+        let mut machines = self.lock();
+        let at = machines.liveness.deadline().min(latest);
+        *machines.planned_tick.insert(at)
+    }
+
+    /// Call this after a message or a failure has reached the failure detector.
+    pub(super) fn wake_if_due_earlier(&self) {
+        let mut machines = self.lock();
+        let deadline = machines.liveness.deadline();
+        if machines.planned_tick.take_if(|planned| deadline < *planned).is_some() {
+            self.due_earlier.notify_one();
+        }
     }
 
     pub(crate) fn denied_probes(&self) -> u64 {
@@ -271,7 +299,7 @@ impl Health {
     }
 
     fn lock(&self) -> MutexGuard<'_, Machines> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod control;
 pub(super) mod handlers;
 pub(super) mod health;
+mod heartbeat;
 pub(super) mod inbound;
 pub(super) mod reluctance;
 pub(super) mod time;

@@ -221,7 +221,7 @@ impl Node {
             let pause = if is_conclusive { interval } else { backoff.next_pause() };
             let has_jumped = || !is_close(wall, wall_offset(env));
             while Duration::from_millis(env.boot_ms().abs_diff(polled_at)) < pause && !has_jumped() {
-                env.sleep(Duration::from_millis(TICK_MS)).await;
+                env.sleep_to_tick(Duration::from_millis(TICK_MS)).await;
             }
             if is_conclusive || has_jumped() {
                 backoff.reset();

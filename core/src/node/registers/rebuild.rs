@@ -37,7 +37,7 @@ impl Node {
     pub(in crate::node) async fn run_register_rebuild(self: Arc<Self>) {
         let mut fenced = Fenced::default();
         loop {
-            self.shared.env.sleep(LOOK_EVERY).await;
+            self.shared.env.sleep_to_tick(LOOK_EVERY).await;
             // This comes before the topology, which may predate the use of registers if the node was rolled back.
             let is_rolled_back = self.consensus.safeguards.current().is_unconfirmed;
             let Some(topology) = self.shared.topology().filter(|_| self.answers_members()) else { continue };

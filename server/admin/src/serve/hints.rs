@@ -29,7 +29,7 @@ impl Rates {
         let env = cluster.env().clone();
         loop {
             self.note(env.now(), cluster.hints().into_iter().collect());
-            env.sleep(COUNT_EVERY).await;
+            env.sleep_to_tick(COUNT_EVERY).await;
         }
     }
 

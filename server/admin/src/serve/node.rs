@@ -44,6 +44,7 @@ use rondel_mapreduce::Scripts;
 use rondel_proto::id::NodeId;
 use rondel_s3::Store;
 use rondel_search::Search;
+use rondel_server::snapshot::{MetricsSource, MetricsTap};
 use rondel_server::{Guard, NodeServices, delegation::Delegations, services::ServiceRegistry};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -94,6 +95,7 @@ pub(crate) struct NodeAdmin {
     hinted: Mutex<BTreeSet<String>>,
     recorder: Arc<PrometheusRecorder>,
     metrics: PrometheusHandle,
+    pub(super) metrics_tap: OnceLock<Arc<MetricsTap>>,
     process: metrics_process::Collector,
 }
 
@@ -148,6 +150,7 @@ impl NodeAdmin {
             hinted: Mutex::default(),
             recorder,
             metrics,
+            metrics_tap: OnceLock::new(),
             process,
         }
     }
@@ -230,7 +233,12 @@ impl NodeAdmin {
         env.worker("backup-record")
             .spawn((record.clone(), cluster.clone()), |(record, cluster)| record.gossip(cluster));
 
-        let sampler = (self.watch.clone(), cluster.clone(), self.metrics.clone(), dir);
+        let exporter = self.metrics.clone();
+        let source = match self.metrics_tap.get() {
+            Some(tap) => MetricsSource::Tap(tap.clone()),
+            None => MetricsSource::Text(Arc::new(move || exporter.render())),
+        };
+        let sampler = (self.watch.clone(), cluster.clone(), source, dir);
         env.worker("metrics-sampler").spawn(sampler, move |(watch, cluster, metrics, dir)| {
             watch.keep(cluster, metrics, dir, link_lag_max_s)
         });
@@ -489,7 +497,7 @@ fn with_exact_cpu(metrics: &str) -> String {
 
 async fn keep_up(env: Env, metrics: PrometheusHandle) {
     loop {
-        env.sleep(UPKEEP_EVERY).await;
+        env.sleep_to_tick(UPKEEP_EVERY).await;
         metrics.run_upkeep();
     }
 }

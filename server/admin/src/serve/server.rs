@@ -161,6 +161,14 @@ impl AdminServer {
         Self { node, authorizer, routes, log_filter, s3_policy, stop }
     }
 
+    /// Lets the node read its own metrics from `tap`, instead of rendering all of them every few seconds. The node's
+    /// services must record through it. Call this before [`Self::attach`].
+    #[must_use]
+    pub fn with_metrics_tap(self, tap: Arc<rondel_server::snapshot::MetricsTap>) -> Self {
+        self.node.metrics_tap.get_or_init(|| tap);
+        self
+    }
+
     /// Enables the routes that need the node, and opens the local socket for the machine's owner. Call it once.
     pub fn attach(&self, started: StartedNode) {
         let services = started.services();

@@ -298,7 +298,7 @@ impl StatusCache {
             if let Some(store) = node.s3().filter(|_| repeats_sweep) {
                 cluster.env().spawn("s3-sweep", s3::repeat_stopped_sweep(store.clone()));
             }
-            cluster.env().sleep(PREPARE_EVERY).await;
+            cluster.env().sleep_to_tick(PREPARE_EVERY).await;
         }
     }
 

@@ -4,7 +4,6 @@ use crate::{
     api::vitals::{DataFiles, NodeHistory, RecentEvents, ReplicaLoad, Vitals},
     rates::{Rate, Sample},
 };
-use metrics_exporter_prometheus::PrometheusHandle;
 use nix::{
     sys::resource::{Resource, getrlimit},
     time::{ClockId, clock_gettime},
@@ -12,7 +11,7 @@ use nix::{
 use rondel_core::{Cluster, node::Resources};
 use rondel_server::{
     admission::{Api, RequestKind},
-    snapshot::MetricsSnapshot,
+    snapshot::{MetricsSnapshot, MetricsSource},
 };
 use std::{
     collections::VecDeque,
@@ -128,7 +127,7 @@ impl Watch {
     pub(super) async fn keep(
         self,
         cluster: Cluster,
-        metrics: PrometheusHandle,
+        metrics: MetricsSource,
         dir: PathBuf,
         link_lag_max_s: u64,
     ) {
@@ -137,7 +136,6 @@ impl Watch {
         let (began, started_often) = (env.now(), cluster.was_started_often());
         for look in 1.. {
             cluster.refresh_metrics();
-            let text = metrics.render();
             let now = env.now();
             let place = dir.clone();
             let disk = env.block(move || space(&place)).await.unwrap_or_default();
@@ -146,13 +144,19 @@ impl Watch {
             let hottest = super::hot_keys::shares(&cluster);
             let running = now.saturating_duration_since(began);
             let point_at_ms = (look % LOOKS_PER_POINT == 0).then(|| env.unix_ms());
-            {
+            if let MetricsSource::Tap(tap) = &metrics {
+                // Riak's `/stats` reports it, and nobody may be scraping.
+                metrics::with_local_recorder(&**tap, || {
+                    metrics::gauge!("process_resident_memory_bytes").set(machine.memory_bytes as f64);
+                });
+            }
+            metrics.read(|snapshot| {
                 let mut seen = self.lock();
-                seen.look(&MetricsSnapshot::parse(&text), (now, running), hints, &machine, point_at_ms);
+                seen.look(snapshot, (now, running), hints, &machine, point_at_ms);
                 seen.vitals.started_often = started_often && running < STARTS_TOLD;
                 seen.vitals.hottest = hottest;
-            }
-            env.sleep(LOOK_EVERY).await;
+            });
+            env.sleep_to_tick(LOOK_EVERY).await;
         }
     }
 

@@ -130,7 +130,8 @@ impl Node {
         let env = &self.shared.env;
         let (mut laggards, mut surveyed) = (Laggards::new(), None::<(Evidence, Instant)>);
         loop {
-            let _ = env.timeout(COMPARE_EVERY, self.consensus.forks.noticed.notified()).await;
+            let _ =
+                env.timeout_at(env.tick_after(COMPARE_EVERY), self.consensus.forks.noticed.notified()).await;
             let state = self.consensus.driver.state().await;
             if !state.is_formed() {
                 continue;
