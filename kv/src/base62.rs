@@ -4,13 +4,14 @@ const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnop
 
 /// A number in base 62, at most 22 digits.
 pub(crate) fn base62(mut number: u128) -> String {
-    let mut digits = Vec::with_capacity(22);
+    let mut digits = [0; 22];
+    let mut first = digits.len();
     loop {
-        let digit = usize::try_from(number % 62).expect("below 62");
-        digits.push(char::from(DIGITS[digit]));
+        first -= 1;
+        digits[first] = DIGITS[usize::try_from(number % 62).expect("below 62")];
         number /= 62;
         if number == 0 {
-            return digits.iter().rev().collect();
+            return digits[first..].iter().copied().map(char::from).collect();
         }
     }
 }

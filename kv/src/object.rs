@@ -14,6 +14,7 @@ use rondel_core::{
     vnode::{Digest, Merged, Settled},
     wire,
 };
+use smallvec::SmallVec;
 
 /// Everything stored under a key: one value, or several siblings, and their version vector.
 #[wire(released = 0x5a50_bb9f_7bc6_ce4c)]
@@ -133,7 +134,8 @@ impl Object {
         };
         let has_lost = !keep_siblings && held.iter().filter(stays).any(is_newer);
 
-        let mut siblings: Vec<Sibling> = held.iter().filter(stays).map(Sibling::decode).collect();
+        let mut siblings = Vec::with_capacity(1);
+        siblings.extend(held.iter().filter(stays).map(Sibling::decode));
         if !has_lost {
             let place = siblings.partition_point(|other| other.dot < sibling.dot);
             siblings.insert(place, sibling);
@@ -259,12 +261,12 @@ fn dots(object: &Msg<Object>) -> Vec<Dot> {
 
 /// Hashes an object independently of its encoding.
 pub(crate) fn digest(key: &[u8], object: &Msg<Object>) -> Digest {
-    let mut vector = Vec::with_capacity(object.vector.count() * 24);
+    let mut vector = DigestPart::with_capacity(object.vector.count() * 24);
     for index in 0..object.vector.count() {
         let (actor, counter) = object.vector.entry(index);
         put_dot(&mut vector, Dot { actor, counter });
     }
-    let mut siblings = Vec::with_capacity(object.siblings.len() * 40);
+    let mut siblings = DigestPart::with_capacity(object.siblings.len() * 40);
     for sibling in object.siblings.iter() {
         put_dot(&mut siblings, sibling.dot());
         siblings.extend_from_slice(&sibling.content_hash);
@@ -272,7 +274,9 @@ pub(crate) fn digest(key: &[u8], object: &Msg<Object>) -> Digest {
     Digest::of(&[key, &vector, &siblings])
 }
 
-fn put_dot(out: &mut Vec<u8>, dot: Dot) {
+type DigestPart = SmallVec<[u8; 256]>;
+
+fn put_dot(out: &mut DigestPart, dot: Dot) {
     for number in [dot.actor.incarnation.0, dot.actor.birth, dot.counter] {
         out.extend_from_slice(&number.to_le_bytes());
     }

@@ -64,7 +64,7 @@ pub trait Wire: Schema + Sized + Send + Sync + 'static {
 /// The initial buffer size, which holds most messages without reallocation.
 const ARCHIVE_BYTES: usize = 128;
 
-/// The output of [`Wire::encode`]. It grows by a sixteenth more than a write needs, because an archive's root follows its
+/// The output of [`Wire::encode`]. It grows by somewhat more than a write needs, because an archive's root follows its
 /// data: a plain vector would copy a large value again to append the root.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl<E> Writer<E> for ArchiveBuffer {
     #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), E> {
         if bytes.len() > self.0.capacity() - self.0.len() {
-            self.0.reserve(bytes.len() + bytes.len() / 16);
+            self.0.reserve(bytes.len() + (bytes.len() / 16).max(2 * ARCHIVE_BYTES));
         }
         self.0.extend_from_slice(bytes);
         Ok(())

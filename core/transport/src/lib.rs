@@ -11,7 +11,7 @@
 //!
 //! # Reading order
 //!
-//! 1. `reply.rs`: outcomes, failure codes, and the channel that carries one reply.
+//! 1. `reply/`: outcomes, failure codes, and the channel that carries one reply.
 //! 2. `transport/mod.rs`: the interface for sending and receiving.
 //! 3. `transport/dial.rs`, `tls.rs` and `identify.rs`: connections, and how nodes recognise each other.
 //! 4. `transport/link.rs` and `caller.rs`: an outbound and an inbound connection.

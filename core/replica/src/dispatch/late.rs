@@ -4,6 +4,7 @@ use super::{MAP_SHARDS, Shared};
 use dashmap::DashMap;
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxBuildHasher;
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// A 256th of the ring, whatever the number of partitions.
@@ -41,11 +42,11 @@ impl LateWrites {
 pub(crate) struct Late {
     shared: Arc<Shared>,
     at: Arc256,
-    owners: Vec<NodeId>,
+    owners: SmallVec<[NodeId; 2]>,
 }
 
 impl Late {
-    pub(crate) fn new(shared: &Arc<Shared>, position: Position, owners: Vec<NodeId>) -> Self {
+    pub(crate) fn new(shared: &Arc<Shared>, position: Position, owners: SmallVec<[NodeId; 2]>) -> Self {
         for owner in &owners {
             *shared.requests.late_writes.0.entry((*owner, arc_of(position))).or_default() += 1;
         }
@@ -58,8 +59,10 @@ impl Late {
 
     /// Stops counting the write against owners for which `is_left` is false.
     pub(crate) fn retain(&mut self, is_left: impl Fn(NodeId) -> bool) {
-        let reached = self.owners.extract_if(.., |owner| !is_left(*owner));
-        reached.for_each(|owner| self.shared.requests.late_writes.arrived((owner, self.at)));
+        for owner in self.owners.iter().filter(|owner| !is_left(**owner)) {
+            self.shared.requests.late_writes.arrived((*owner, self.at));
+        }
+        self.owners.retain(|owner| is_left(*owner));
     }
 }
 

@@ -175,7 +175,7 @@ pub async fn serve(
     }
 
     let mut stored = vec![0; count];
-    for (index, is_stored) in answers.until(|all| (all.len() == count).then(|| mem::take(all))).await {
+    for (index, is_stored) in answers.until(|all| (all.len() == count).then(|| all.to_vec())).await {
         stored[index] = u8::from(is_stored);
     }
     Ok(stored.into())

@@ -16,7 +16,7 @@ use super::{
     options::RequestError,
 };
 use crate::{
-    dispatch::{Inbox, Outgoing, Reach, Shared},
+    dispatch::{Inbox, InboxItem, Outgoing, Reach, Shared},
     quorum::{Absence, Achieved, Answer, Ask, AskId, Quorum, ReadRule, ReadTally, ReadVerdict, Unmet},
     reply::{Failure, FailureCode, Outcome, ReplyTo},
     ring::{ActiveList, Use},
@@ -247,6 +247,12 @@ enum Incoming {
     Consulted(NodeId, Outcome),
 }
 
+impl InboxItem for Incoming {
+    fn response(index: usize, outcome: Outcome) -> Self {
+        Self::Answer(index, outcome)
+    }
+}
+
 impl Reading {
     fn new(shared: &Arc<Shared>, topology: &Arc<Topology>, spec: ReadSpec) -> Result<Self, RequestError> {
         let reach = shared.reach(shared.master.services[spec.service].code);
@@ -462,8 +468,7 @@ impl Reading {
 
     fn fetch(&self, index: usize, item: bool) {
         let ReplicaRequest { node, owned, .. } = self.asked[index];
-        let answers = self.answers.clone();
-        let reply = ReplyTo::new(move |outcome| answers.push(Incoming::Answer(index, outcome)));
+        let reply = self.answers.reply_to(index);
         self.send_fetch(node, owned, if item { 0 } else { flags::DIGEST }, reply);
     }
 

@@ -32,6 +32,7 @@ use rondel_proto::{
     frame::{Head, flags},
     id::NodeId,
 };
+use smallvec::SmallVec;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -210,7 +211,7 @@ pub fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> V
     let reach = shared.reach(shared.master.services[spec.service].code);
     let preferences = topology.preference_list(topology.partition(spec.at.position));
     let list = preferences.active(usize::from(spec.quorum.n), Use::Write, |node| reach.up(node));
-    let mut entries: Vec<Serving> = list.entries().to_vec();
+    let mut entries = SmallVec::<[Serving; 4]>::from_slice(list.entries());
     entries.sort_by_key(|entry| {
         let node = entry.node;
         let unwilling = reach.reluctant(node) || reach.lacking(node);
@@ -220,7 +221,7 @@ pub fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> V
         // The first owner follows slot order, on which all nodes agree.
         (entry.owned == 0, arrives, (!spec.by_first_owner).then_some(is_worse))
     });
-    entries.into_iter().map(|entry| entry.node).collect()
+    entries.iter().map(|entry| entry.node).collect()
 }
 
 fn arrives(topology: &Topology, spec: &WriteSpec, node: NodeId) -> bool {

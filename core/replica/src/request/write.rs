@@ -40,6 +40,7 @@ use rondel_proto::{
     frame::{Head, flags},
     id::{Hlc, NodeId, RequestId, Ver},
 };
+use smallvec::SmallVec;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -242,7 +243,7 @@ struct Replication {
     spec: WriteSpec,
     list: ActiveList,
     tally: Tally,
-    sent: Vec<Sent>,
+    sent: SmallVec<[Sent; 4]>,
     item: Bytes,
     body: Bytes,
     /// The deltas that are offered to each replica before `body`.
@@ -297,7 +298,7 @@ impl Replication {
             spec,
             list,
             tally,
-            sent: Vec::new(),
+            sent: SmallVec::new(),
             item: Bytes::new(),
             body: Bytes::new(),
             deltas: None,
@@ -335,8 +336,7 @@ impl Replication {
             let answers = self.answers.clone();
             Box::new(move || answers.push((index, None))) as Accepted
         });
-        let answers = self.answers.clone();
-        let reply = ReplyTo::new(move |outcome| answers.push((index, Some(outcome)))).or_accepted(accepted);
+        let reply = self.answers.reply_to(index).or_accepted(accepted);
         match &self.trace {
             Some(trace) => trace.observe(self.tally.ask(ask), reply),
             None => reply,
@@ -349,8 +349,8 @@ impl Replication {
         }
         (self.item, self.body) = (item.clone(), absorb_body(self.spec.quorum.n, item));
         offer_to_links(&self.shared, &self.spec, item);
-        let unsent: Vec<AskId> = self.tally.unsent().map(|(id, _)| id).collect();
-        self.send_unless_backlogged(unsent);
+        let unsent: SmallVec<[AskId; 4]> = self.tally.unsent().map(|(id, _)| id).collect();
+        self.send_unless_backlogged(&unsent);
     }
 
     fn send(&mut self, id: AskId) {

@@ -177,11 +177,12 @@ impl Index {
         }
         sort_and_dedup(&mut self.made);
 
-        let row = |(mut at, until): (Vec<u8>, u64)| {
+        let row = |(at, until): (Vec<u8>, u64)| {
             let shadowed_from = unshadowed.as_ref().map_or(until, |entries| {
                 entries.binary_search_by(|(other, _)| other.cmp(&at)).map_or(0, |place| entries[place].1)
             });
-            at.extend_from_slice(&item.key);
+            // A vector without spare capacity becomes `Bytes` without a further allocation.
+            let at = [&at[..], &item.key].concat();
 
             let mut value = BytesMut::with_capacity(VALUE_BYTES);
             value.put_u8(n);

@@ -3,6 +3,7 @@
 use super::{Achieved, Quorum, Unmet};
 use crate::ring::{ActiveList, Occupant, Seat, Serving};
 use rondel_proto::id::NodeId;
+use smallvec::SmallVec;
 
 /// Maximum requests per operation, because sets of nodes are 128-bit masks.
 const ASKS_MAX: usize = 128;
@@ -64,8 +65,8 @@ pub enum Verdict {
 #[derive(Debug, Clone)]
 pub struct Tally {
     quorum: Quorum,
-    seats: Vec<Seat>,
-    asks: Vec<Ask>,
+    seats: SmallVec<[Seat; 3]>,
+    asks: SmallVec<[Ask; 3]>,
     /// Number of distinct nodes in the active list, which caps the number of nodes required.
     nodes_listed: u8,
 }
@@ -77,7 +78,7 @@ impl Tally {
     /// [`Unmet`] if the list can't satisfy the quorum even if all its nodes respond; `have` is the most that it could
     /// give.
     pub fn new(quorum: Quorum, list: &ActiveList) -> Result<Self, Unmet> {
-        let mut tally = Self { quorum, seats: Vec::new(), asks: Vec::new(), nodes_listed: 0 };
+        let mut tally = Self { quorum, seats: SmallVec::new(), asks: SmallVec::new(), nodes_listed: 0 };
         tally.follow(list)?;
         Ok(tally)
     }
@@ -90,7 +91,7 @@ impl Tally {
     /// # Errors
     /// [`Unmet`] if the new list can't satisfy the quorum any more; `have` is what it could give.
     pub fn follow(&mut self, list: &ActiveList) -> Result<(), Unmet> {
-        let before = std::mem::replace(&mut self.seats, list.seats().to_vec());
+        let before = std::mem::replace(&mut self.seats, list.seats().into());
         for ask in &mut self.asks {
             let stood = bits(ask.stands_for).map(|seat| before[seat]);
             ask.stands_for = stood.fold(0, |mask, seat| mask | mask_of(&self.seats, |other| *other == seat));
@@ -317,7 +318,7 @@ impl Tally {
 }
 
 /// Returns one unsent request per entry of the list.
-fn asks_of(list: &ActiveList) -> Vec<Ask> {
+fn asks_of(list: &ActiveList) -> SmallVec<[Ask; 3]> {
     let serves = |node, seat: &Seat| {
         seat.member.node == node && list.entry(node).is_some_and(|entry| entry.owned >> seat.slot & 1 == 1)
     };

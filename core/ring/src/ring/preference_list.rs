@@ -10,6 +10,7 @@
 
 use super::{Occupant, Partition, PartitionSlots, REPLICAS_MAX, SlotEntry, position::leading_u64};
 use rondel_proto::id::{NodeId, Ver};
+use smallvec::SmallVec;
 use std::sync::{Arc, OnceLock};
 
 /// A member of the cluster, as far as preference lists need it.
@@ -67,8 +68,8 @@ pub struct ActiveList {
     partition: Partition,
     ver: Ver,
     n: u8,
-    seats: Vec<Seat>,
-    entries: Vec<Serving>,
+    seats: SmallVec<[Seat; 3]>,
+    entries: SmallVec<[Serving; 3]>,
 }
 
 impl ActiveList {
@@ -250,7 +251,8 @@ impl PreferenceList {
     #[must_use]
     pub fn strict(&self, n: usize, use_: Use, up: impl Fn(NodeId) -> bool) -> ActiveList {
         let (seats, n) = self.seats(n, use_);
-        let mut list = ActiveList { partition: self.partition, ver: self.ver, n, seats, entries: Vec::new() };
+        let mut list =
+            ActiveList { partition: self.partition, ver: self.ver, n, seats, entries: SmallVec::new() };
         for at in 0..list.seats.len() {
             let seat = list.seats[at];
             if up(seat.member.node) {
@@ -280,7 +282,7 @@ impl PreferenceList {
         })
     }
 
-    fn seats(&self, n: usize, use_: Use) -> (Vec<Seat>, u8) {
+    fn seats(&self, n: usize, use_: Use) -> (SmallVec<[Seat; 3]>, u8) {
         let slots = (0u8..).zip(self.slots.iter().take(n.min(REPLICAS_MAX)));
         let count = slots.clone().count();
         let seats = slots.flat_map(|(slot, entry)| {

@@ -18,6 +18,8 @@ use tokio::{io::AsyncReadExt as _, sync::Notify};
 
 /// A batch is written once it reaches this size.
 const WRITE_BYTES: usize = 128 << 10;
+/// Small batches share a buffer of this size, which is reused once QUIC has released them.
+const GATHER_BYTES: usize = 4 << 10;
 /// How often the writer yields to let a batch grow.
 const YIELDS_MAX: usize = 3;
 /// Longer bodies are not copied into a write.
@@ -161,13 +163,19 @@ pub(super) async fn write_lane<T>(
     mut encode: impl FnMut(&T, Instant, &mut Outgoing),
 ) -> Result<(), WriteError> {
     let (mut batch, mut item_bytes) = (Vec::new(), 0);
+    let mut out = Outgoing::default();
     while lane.drain(&mut batch).await {
         let mut now = env.now();
-        let mut out = Outgoing::default();
         // The previous batch predicts the size. A buffer that grows would be copied several times.
-        out.gathered.reserve((batch.len() * item_bytes).min(WRITE_BYTES));
+        let expected_bytes = (batch.len() * item_bytes).min(WRITE_BYTES);
+        if !out.gathered.try_reclaim(expected_bytes) {
+            out.gathered = BytesMut::with_capacity(expected_bytes.max(GATHER_BYTES));
+        }
+        let mut is_large = expected_bytes > GATHER_BYTES;
+
         for item in &batch {
             encode(item, now, &mut out);
+            is_large |= out.len() > GATHER_BYTES;
             if out.len() >= WRITE_BYTES {
                 out.write(stream, traffic).await?;
                 now = env.now();
@@ -176,6 +184,11 @@ pub(super) async fn write_lane<T>(
         item_bytes = out.gathered.len().div_ceil(batch.len());
         out.write(stream, traffic).await?;
         batch.clear();
+
+        // An idle lane must not keep a large buffer.
+        if is_large {
+            out.gathered = BytesMut::new();
+        }
     }
     Ok(())
 }

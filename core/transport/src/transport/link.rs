@@ -32,6 +32,7 @@ use rondel_proto::{
     hello::Hello,
     id::NodeId,
 };
+use smallvec::SmallVec;
 use std::{
     net::SocketAddr,
     sync::{
@@ -83,7 +84,7 @@ pub(super) enum Class {
 struct Ask {
     correlation: u64,
     head: Head,
-    key: Bytes,
+    key: SmallVec<[u8; 64]>,
     body: Bytes,
     deadline: Instant,
     _held: Reservation,
@@ -176,7 +177,7 @@ impl Link {
         if let Some(progress) = self.progress() {
             progress.note_use();
         }
-        let key = Bytes::copy_from_slice(key);
+        let key = SmallVec::from_slice(key);
         let ask = Ask { correlation, head, key, body, deadline, _held: held };
         // If the link has ended meanwhile, `end` has failed this request and the lane drops it.
         if frame_bytes > FRAME_INLINE_BYTES_MAX {

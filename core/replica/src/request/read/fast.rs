@@ -8,20 +8,20 @@ use super::{Incoming, RawFound, ReadSpec, Reading, ReplicaRequest, rank_of};
 use crate::{
     dispatch::{Inbox, Reach, Shared},
     quorum::{Achieved, Quorum},
-    reply::ReplyTo,
     ring::Partition,
     topology::Topology,
     vnode::{Digest, fetch},
 };
 use bytes::Bytes;
 use rondel_proto::{frame::flags, id::NodeId};
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use smallvec::SmallVec;
+use std::{sync::Arc, time::Instant};
 
 /// A read whose requests have been sent.
 pub(super) struct FastRead {
     partition: Partition,
     /// The owners that were asked, each with the mask of its slot. The first returns the item, and the others digests.
-    owners: Vec<(NodeId, u16)>,
+    owners: SmallVec<[(NodeId, u16); 2]>,
     sent_at: Instant,
     answers: Inbox<Incoming>,
 }
@@ -39,7 +39,7 @@ impl FastRead {
             return None;
         }
         let (partition, sent_at) = (topology.partition(spec.at.position), shared.env.now());
-        let mut ranked = Vec::with_capacity(n.into());
+        let mut ranked = SmallVec::<[_; 4]>::new();
         for (slot, entry) in topology.slots(partition).slots.get(..n.into())?.iter().enumerate() {
             let node = entry.owner.node;
             if !entry.is_stable() || !reach.up(node) || ranked.iter().any(|(_, _, other)| *other == node) {
@@ -54,8 +54,8 @@ impl FastRead {
             return None;
         }
         for (index, (node, slots)) in read.owners.iter().copied().enumerate() {
-            let (answers, flags) = (read.answers.clone(), if index == 0 { 0 } else { flags::DIGEST });
-            let reply = ReplyTo::new(move |outcome| answers.push(Incoming::Answer(index, outcome)));
+            let flags = if index == 0 { 0 } else { flags::DIGEST };
+            let reply = read.answers.reply_to(index);
             shared.send(node, spec.service, spec.fetch(shared, topology.ver(partition), slots, flags), reply);
         }
         Some(read)
@@ -107,7 +107,7 @@ enum Responses {
 }
 
 /// Classifies the responses to `asked` requests. Returns `None` while that depends on those still missing.
-fn inspect(answers: &VecDeque<Incoming>, asked: usize) -> Option<Responses> {
+fn inspect(answers: &[Incoming], asked: usize) -> Option<Responses> {
     let (mut item, mut of_others) = (None, None);
     for answer in answers {
         let Incoming::Answer(index, Ok(body)) = answer else { return Some(Responses::Irregular) };
@@ -141,9 +141,9 @@ mod tests {
 
     #[test]
     fn equal_responses_count_only_once_all_have_arrived() {
-        let mut answers = VecDeque::from([digest(2, 7), response(0, fetch::ITEM, b"item")]);
+        let mut answers = Vec::from([digest(2, 7), response(0, fetch::ITEM, b"item")]);
         assert_eq!(inspect(&answers, 3), None);
-        answers.push_back(digest(1, 7));
+        answers.push(digest(1, 7));
         let regular = Responses::Regular { item: "item".into(), of_others: Some(Digest(7)) };
         assert_eq!(inspect(&answers, 3), Some(regular));
     }
@@ -161,7 +161,7 @@ mod tests {
             Incoming::Answer(1, Ok(Bytes::new())),
             Incoming::Answer(1, Err(Failure::new(FailureCode::Stale))),
         ] {
-            assert_eq!(inspect(&VecDeque::from([digest(2, 7), other]), 3), Some(Responses::Irregular));
+            assert_eq!(inspect(&[digest(2, 7), other], 3), Some(Responses::Irregular));
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     vnode::HintLedger,
 };
 use rondel_proto::id::NodeId;
+use smallvec::SmallVec;
 use std::{sync::Arc, time::Duration};
 
 /// The minimum time for a slot to receive an acknowledged write or a hint. It exceeds the hedge delays, however short the
@@ -114,7 +115,7 @@ impl Replication {
     }
 
     /// Returns the owners that have not acknowledged the item, even in memory.
-    fn not_there(&self) -> Vec<NodeId> {
+    fn not_there(&self) -> SmallVec<[NodeId; 2]> {
         let has = |seat: &Seat| {
             let mut asks = self.tally.asks().map(|(_, ask)| ask);
             asks.any(|ask| {

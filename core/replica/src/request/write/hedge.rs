@@ -183,10 +183,10 @@ impl Replication {
 
     /// Sends the item to the replicas that have not been asked. One with a backlog gets a hint instead where that is possible,
     /// since a further copy would lengthen its queue and then be repeated as a hint.
-    pub(super) fn send_unless_backlogged(&mut self, asks: Vec<AskId>) {
+    pub(super) fn send_unless_backlogged(&mut self, asks: &[AskId]) {
         let Quorum { n, need, durable, owners, nodes, .. } = self.spec.quorum;
         let mut replicas = n;
-        for ask in asks {
+        for &ask in asks {
             let index = self.sent.len();
             let reply = self.reply_to(ask);
             let is_skipped = replicas > owners.max(2)

@@ -323,11 +323,16 @@ impl Side {
         let is_uncounted = after.as_ref().is_some_and(|(index, _)| index.is_uncounted);
         let [before, after] =
             [index(before), after].map(|of| of.map(|(index, n)| index.into_rows(at, n)).unwrap_or_default());
+        let settles = after.iter().any(|(place, _)| is_due_entry(place));
+
         let stays = |place: &Bytes| after.binary_search_by(|(other, _)| other.cmp(place)).is_ok();
-        let gone = before.iter().filter(|(place, _)| !stays(place)).map(|(place, _)| (place.clone(), None));
-        let new = after.iter().filter(|row| may_be_lost || before.binary_search(row).is_err());
-        let new = new.map(|(place, value)| (place.clone(), Some(value.clone())));
-        for (place, value) in gone.chain(new) {
+        let gone: Vec<_> = before
+            .iter()
+            .filter(|(place, _)| !stays(place))
+            .map(|(place, _)| (place.clone(), None))
+            .collect();
+        let new = after.into_iter().filter(|row| may_be_lost || before.binary_search(row).is_err());
+        for (place, value) in gone.into_iter().chain(new.map(|(place, value)| (place, Some(value)))) {
             if let Some((wake, ms)) = service.wake.as_ref().zip(wakes_ms(&place)).filter(|_| value.is_some())
             {
                 self.wakes.push((wake.clone(), at.position, ms));
@@ -335,7 +340,7 @@ impl Side {
             let at = row_key(entries_table(service.code), self.shards, at.position, place);
             self.batch.push(Write { at, value });
         }
-        IndexedItem { settles: after.iter().any(|(place, _)| is_due_entry(place)), is_uncounted }
+        IndexedItem { settles, is_uncounted }
     }
 
     /// Removes the index entry `place` unless the item has it.

@@ -1,10 +1,16 @@
 //! Replies and failure codes. Every request gets exactly one reply, even if its responder is dropped.
 
+mod inbox;
+
+#[doc(hidden)]
+pub use inbox::{Inbox, InboxItem};
+
 use crate::env::Env;
 use bytes::Bytes;
 use std::{
     fmt,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Instant,
 };
@@ -147,16 +153,26 @@ pub type Accepted = Box<dyn FnOnce() + Send>;
 
 /// The responder for one request. If dropped unanswered, it replies [`FailureCode::Dropped`] at once.
 pub struct ReplyTo {
-    answer: Option<Box<dyn FnOnce(Outcome) + Send>>,
+    recipient: Option<Recipient>,
     /// Set only for writes whose quorum counts in-memory acknowledgements.
     accepted: Option<Accepted>,
+}
+
+enum Recipient {
+    Callback(Box<dyn FnOnce(Outcome) + Send>),
+    Collector(Arc<dyn ResponseCollector>, usize),
+}
+
+/// Receives the responses to the numbered requests of one coordinator. It is called on any thread, and must not block.
+trait ResponseCollector: Send + Sync {
+    fn collect(&self, index: usize, outcome: Outcome);
 }
 
 impl ReplyTo {
     /// Creates a responder that calls `answer`. The callback can run on any thread and must not block.
     #[must_use]
     pub fn new(answer: impl FnOnce(Outcome) + Send + 'static) -> Self {
-        Self { answer: Some(Box::new(answer)), accepted: None }
+        Self { recipient: Some(Recipient::Callback(Box::new(answer))), accepted: None }
     }
 
     /// Returns a responder to pass along with a request, and the future of its answer.
@@ -190,8 +206,8 @@ impl ReplyTo {
 
     /// Sends the answer to the requester.
     pub fn send(mut self, outcome: Outcome) {
-        if let Some(answer) = self.answer.take() {
-            answer(outcome);
+        if let Some(recipient) = self.recipient.take() {
+            recipient.receive(outcome);
         }
     }
 
@@ -203,8 +219,17 @@ impl ReplyTo {
 
 impl Drop for ReplyTo {
     fn drop(&mut self) {
-        if let Some(answer) = self.answer.take() {
-            answer(Err(Failure::new(FailureCode::Dropped)));
+        if let Some(recipient) = self.recipient.take() {
+            recipient.receive(Err(Failure::new(FailureCode::Dropped)));
+        }
+    }
+}
+
+impl Recipient {
+    fn receive(self, outcome: Outcome) {
+        match self {
+            Self::Callback(callback) => callback(outcome),
+            Self::Collector(collector, index) => collector.collect(index, outcome),
         }
     }
 }
