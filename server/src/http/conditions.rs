@@ -63,7 +63,13 @@ impl Conditions {
 
     /// Evaluates the preconditions of a read. A future date does not advance with writes, so it can't show that a copy
     /// is current.
-    pub(super) fn judge_read(mut self, validators: &Validators, now_ms: u64) -> Verdict {
+    pub(super) fn judge_read(mut self, validators: impl FnOnce() -> Validators, now_ms: u64) -> Verdict {
+        // Most reads have no condition, and an entity tag costs a hash.
+        if self == Self::default() {
+            return Verdict::Holds;
+        }
+
+        let validators = &validators();
         if validators.is_future(now_ms) {
             self.modified_since = None;
         }

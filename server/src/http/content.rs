@@ -28,6 +28,8 @@ const LINE_BYTES_MAX: usize = 60 << 10;
 const INDEX_BYTES_MAX: usize = 2 << 20;
 /// The most header lines of a response. A `HeaderMap` panics beyond 24,576 names, and callers add a few.
 const ANSWER_LINES_MAX: usize = 20_000;
+/// The headers of a response with a plain object.
+const USUAL_HEADERS: usize = 10;
 
 /// Parses an object's metadata from the request headers. The value is left empty.
 pub(super) fn read(headers: &HeaderMap) -> Result<Content, Refusal> {
@@ -141,17 +143,15 @@ fn index_terms(field: &str, value: &[u8]) -> Result<Vec<Vec<u8>>, Refusal> {
 
 /// Returns the headers for a response, or a multipart part, whose body is this value.
 pub(super) fn write(content: &Content, path: &BucketPath) -> Result<HeaderMap, Refusal> {
-    let mut headers = HeaderMap::new();
-    let stated = |field: &Option<Vec<u8>>| field.clone().filter(|text| !text.is_empty());
-    let mut media_type =
-        stated(&content.content_type).unwrap_or_else(|| b"application/octet-stream".to_vec());
-    if let Some(charset) = stated(&content.charset) {
-        media_type.extend(b"; charset=");
-        media_type.extend(charset);
-    }
-    headers.insert(header::CONTENT_TYPE, value(&media_type));
-    if let Some(encoding) = stated(&content.content_encoding) {
-        headers.insert(header::CONTENT_ENCODING, value(&encoding));
+    let mut headers = HeaderMap::with_capacity(USUAL_HEADERS);
+    let media_type = non_empty(content.content_type.as_deref()).unwrap_or(b"application/octet-stream");
+    let content_type = match non_empty(content.charset.as_deref()) {
+        Some(charset) => value(&[media_type, b"; charset=", charset].concat()),
+        None => value(media_type),
+    };
+    headers.insert(header::CONTENT_TYPE, content_type);
+    if let Some(encoding) = non_empty(content.content_encoding.as_deref()) {
+        headers.insert(header::CONTENT_ENCODING, value(encoding));
     }
     for line in lines(Link::write_each(&links(content), path)) {
         headers.append(header::LINK, line);
@@ -191,6 +191,10 @@ pub(super) fn write(content: &Content, path: &BucketPath) -> Result<HeaderMap, R
         }
     }
     if headers.len() > ANSWER_LINES_MAX { Err(too_many_headers()) } else { Ok(headers) }
+}
+
+fn non_empty(field: Option<&[u8]>) -> Option<&[u8]> {
+    field.filter(|text| !text.is_empty())
 }
 
 fn too_many_headers() -> Refusal {

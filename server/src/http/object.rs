@@ -53,7 +53,6 @@ async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result
     let get = Get { bucket: bucket(path)?, key, reads: asked.query.reads()?, head: false };
     let (fetched, meter) = fetch(asked, path, get).await?;
     let mut fetched = fetched.ok_or_else(Refusal::not_found)?;
-    let validators = siblings::validators(&fetched);
     let now_ms = asked.http.env.unix_ms();
     if let Some(vtag) = asked.query.get("vtag") {
         let place = fetched.siblings.iter().position(|sibling| sibling.vtag() == vtag);
@@ -66,12 +65,17 @@ async fn get(asked: &ParsedRequest<'_>, path: &BucketPath, key: Bytes) -> Result
             .with(DELETED, HeaderValue::from_static("true"))
             .with(VCLOCK, vclock));
     }
-    match Conditions::read(&asked.headers).judge_read(&validators, now_ms) {
+    match Conditions::read(&asked.headers).judge_read(|| siblings::validators(&fetched), now_ms) {
         Verdict::Holds => siblings::all(asked, fetched, path, Several::Tags, meter),
         Verdict::Fails => Err(Refusal::condition_failed()),
         Verdict::NotModified => {
             let mut response = StatusCode::NOT_MODIFIED.into_response();
-            siblings::describe(response.headers_mut(), &validators, &fetched.context, now_ms);
+            siblings::describe(
+                response.headers_mut(),
+                &siblings::validators(&fetched),
+                &fetched.context,
+                now_ms,
+            );
             Ok(response)
         }
     }

@@ -119,7 +119,8 @@ fn path_of(uri: &Uri) -> Cow<'_, str> {
 
     let path: Cow<'_, str> =
         match uri.path().strip_prefix("/v1").filter(|rest| rest.is_empty() || rest.starts_with('/')) {
-            Some(rest) => rest.replace('+', "%2B").into(),
+            Some(rest) if rest.contains('+') => rest.replace('+', "%2B").into(),
+            Some(rest) => rest.into(),
             None => uri.path().into(),
         };
     if !uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "dots=escaped")) {

@@ -98,7 +98,7 @@ pub(super) fn all(
 
 /// Adds the headers that every response with an object has.
 pub(super) fn describe(headers: &mut HeaderMap, validators: &Validators, context: &Context, now_ms: u64) {
-    headers.insert(header::ETAG, content::value(format!("\"{}\"", validators.tag).as_bytes()));
+    headers.insert(header::ETAG, content::value(&[b"\"", validators.tag.as_bytes(), b"\""].concat()));
     headers.insert(header::LAST_MODIFIED, content::date(validators.last_modified(now_ms)));
     headers.insert(content::VCLOCK, vclock(context));
     if let Some(token) = context.token() {

@@ -13,6 +13,7 @@ pub use path::{BucketPath, Form, Resource};
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode, percent_encode};
+use std::borrow::Cow;
 
 /// The default port of Riak's HTTP interface.
 pub const PORT: u16 = 8098;
@@ -35,7 +36,7 @@ pub fn decoded(text: &str) -> Bytes {
 /// As `decoded`, but `+` is literal.
 #[must_use]
 pub fn unescaped(text: &str) -> Bytes {
-    percent_decode(text.as_bytes()).collect()
+    Bytes::copy_from_slice(&Cow::from(percent_decode(text.as_bytes())))
 }
 
 #[cfg(test)]

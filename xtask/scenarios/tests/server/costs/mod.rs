@@ -2,11 +2,13 @@
 //!
 //! Nothing here may depend on the machine or on real time. See "Request costs" in docs/internals/testing.md.
 
+mod http;
 mod limits;
 
 use super::{PORT, ask, connect};
 use crate::allocator::Allocated;
 use bytes::Bytes;
+use http::HttpClients;
 use limits::{Costs, Counts};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use rondel_access::Access;
@@ -25,7 +27,7 @@ use rondel_server::{
     Guard, NodeServices,
     admission::SlowLog,
     audit::Audit,
-    interfaces::ListenerContext,
+    interfaces::{ListenerContext, Serve},
     links::CarriesBuckets,
     tls::{Tls, TlsFiles},
 };
@@ -47,7 +49,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn gets_puts_and_an_idle_minute_stay_within_the_budget() {
     // Random rounds of anti-entropy would blur the short phases, so only the idle cluster has them.
     let mut costs = simulate(Duration::MAX, count_requests);
-    let idle = simulate(NodeConfig::new("", "").exchange_every, async |cluster| {
+    let idle = simulate(NodeConfig::new("", "").exchange_every, async |cluster, _| {
         count(cluster, cluster.control().sleep(MINUTE)).await
     });
 
@@ -56,7 +58,10 @@ fn gets_puts_and_an_idle_minute_stay_within_the_budget() {
 }
 
 /// Runs a scenario on an empty cluster that has finished the work of its start.
-fn simulate<T>(anti_entropy_interval: Duration, scenario: impl AsyncFnOnce(&TestCluster) -> T) -> T {
+fn simulate<T>(
+    anti_entropy_interval: Duration,
+    scenario: impl AsyncFnOnce(&TestCluster, &[ListenerContext<'_>]) -> T,
+) -> T {
     let sim = Sim::new(1);
     sim.net().set_links(Link::perfect());
     let recorder = Arc::new(PrometheusBuilder::new().build_recorder());
@@ -70,20 +75,21 @@ fn simulate<T>(anti_entropy_interval: Duration, scenario: impl AsyncFnOnce(&Test
 
     sim.run_until(async {
         cluster.form().await;
+        let mut contexts = Vec::new();
         for node in cluster.nodes() {
             // Random stalls of a disk would change how much background work falls into a phase.
             sim.disk(node).set_slowness(0.01);
-            serve(&cluster.node(node).await, &recorder);
+            contexts.push(serve(&cluster.node(node).await, &recorder));
         }
 
         // The phases then begin and end between two runs of the jobs that run once a minute.
         sim.sleep(MINUTE * 3 / 2).await;
-        scenario(&cluster).await
+        scenario(&cluster, &contexts).await
     })
 }
 
 /// The phases follow each other at once, so that they end before the stores flush.
-async fn count_requests(cluster: &TestCluster) -> Costs {
+async fn count_requests(cluster: &TestCluster, contexts: &[ListenerContext<'_>]) -> Costs {
     let mut clients = Clients::connect(cluster);
     for is_owned in [true, false] {
         let keys = keys(cluster, "warm", is_owned, WARM_UP_REQUESTS_PER_NODE);
@@ -102,6 +108,16 @@ async fn count_requests(cluster: &TestCluster) -> Costs {
     }
 
     costs.insert("gets".into(), count(cluster, clients.get_all(&owned)).await);
+
+    contexts.iter().for_each(|context| listen(context, http::PORT, rondel_server::http::open_with(context)));
+    let mut clients = HttpClients::connect(cluster, clients.value);
+    let warm = keys(cluster, "heat", true, WARM_UP_REQUESTS_PER_NODE);
+    clients.put_all(&warm).await;
+    clients.get_all(&warm).await;
+
+    let owned = keys(cluster, "http", true, REQUESTS_PER_NODE);
+    costs.insert("http_puts".into(), count(cluster, clients.put_all(&owned)).await);
+    costs.insert("http_gets".into(), count(cluster, clients.get_all(&owned)).await);
     costs
 }
 
@@ -210,7 +226,7 @@ fn add_vnodes(builder: Builder) -> Builder {
 }
 
 /// Starts the services and the Protocol Buffers listener as `rondel-node` does, with its metrics and its slow log.
-fn serve(cluster: &Cluster, recorder: &Arc<PrometheusRecorder>) {
+fn serve<'a>(cluster: &Cluster, recorder: &'a Arc<PrometheusRecorder>) -> ListenerContext<'a> {
     let env = cluster.env();
     let access = Access::new(cluster, false);
     let tls = Tls::new(env, TlsFiles::default(), Vec::new(), &**recorder);
@@ -231,8 +247,13 @@ fn serve(cluster: &Cluster, recorder: &Arc<PrometheusRecorder>) {
     cluster.keep_links(Arc::new(CarriesBuckets::from_registry(&node.registry).with_access(access)));
 
     let context = ListenerContext::new(Arc::new(node), &**recorder, Arc::new(String::new), 100);
-    let serve = rondel_server::pbc::open_with(&context);
-    let listener = env.listen(([0, 0, 0, 0], PORT).into()).unwrap();
+    listen(&context, PORT, rondel_server::pbc::open_with(&context));
+    context
+}
+
+fn listen(context: &ListenerContext<'_>, port: u16, serve: Serve) {
+    let env = context.node.cluster.env();
+    let listener = env.listen(([0, 0, 0, 0], port).into()).unwrap();
     env.spawn("clients", async move {
         let (_stop, stopped) = watch::channel(false);
         serve(listener, stopped).await;
