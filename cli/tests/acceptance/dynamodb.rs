@@ -179,8 +179,13 @@ fn item_operations_work(owner: &TableClient) {
 fn table_operations_work(owner: &TableClient, table: &Value) {
     let arn = &table["TableArn"];
     let tags = json!([{ "Key": "a", "Value": "1" }, { "Key": "b", "Value": "2" }]);
-    owner.ok("TagResource", json!({ "ResourceArn": arn, "Tags": tags }));
-    owner.ok("UntagResource", json!({ "ResourceArn": arn, "TagKeys": ["a"] }));
+    for (operation, request) in [
+        ("TagResource", json!({ "ResourceArn": arn, "Tags": tags })),
+        ("UntagResource", json!({ "ResourceArn": arn, "TagKeys": ["a"] })),
+    ] {
+        let answer = owner.send(operation, &request.to_string());
+        assert_eq!((answer.status, &*answer.text()), (200, ""), "{operation}");
+    }
     assert_eq!(owner.ok("ListTagsOfResource", json!({ "ResourceArn": arn }))["Tags"], json!([tags[1]]));
 
     let expiry = json!({ "TimeToLiveSpecification": { "Enabled": true, "AttributeName": "until" } });
