@@ -49,7 +49,11 @@ fn a_fan_out_costs_each_receiver_no_more_than_a_small_one_does() {
         };
 
         bytes_per_send("leases", 300).await;
-        let small = bytes_per_send("small", 25).await;
+        // One small fan-out costs half as much as another, depending on where its entities live.
+        let mut small = 0;
+        for hub in 0..16 {
+            small += bytes_per_send(&format!("small{hub}"), 25).await / 16;
+        }
         let receivers = std::env::var("ENTITY_RECEIVERS").map_or(1_100, |count| count.parse().unwrap());
         let large = bytes_per_send("large", receivers).await;
         assert!(
