@@ -236,16 +236,14 @@ pub(crate) fn forget(object: &Msg<Object>, history: &[Dot]) -> Option<Object> {
 
 /// Merges two replicas. Values are copied only if the result differs from both.
 pub(crate) fn merge(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Object> {
-    let (ours, theirs) = (dots(held), dots(incoming));
-    let kept = kept((&held.vector, &ours), (&incoming.vector, &theirs));
-    if kept.right.is_empty() && kept.left.len() == ours.len() && held.vector.descends(&incoming.vector) {
+    if includes(held, incoming) {
         return Merged::Held;
     }
-    let all_theirs = kept.left.iter().all(|&place| theirs.binary_search(&ours[place]).is_ok());
-    let none_lost = kept.left.len() + kept.right.len() == theirs.len();
-    if all_theirs && none_lost && incoming.vector.descends(&held.vector) {
+    if includes(incoming, held) {
         return Merged::Incoming;
     }
+
+    let kept = kept((&held.vector, &dots(held)), (&incoming.vector, &dots(incoming)));
     let left = kept.left.iter().map(|&place| &held.siblings[place]);
     let right = kept.right.iter().map(|&place| &incoming.siblings[place]);
     let mut siblings: Vec<Sibling> = left.chain(right).map(Sibling::decode).collect();
@@ -253,6 +251,13 @@ pub(crate) fn merge(held: &Msg<Object>, incoming: &Msg<Object>) -> Merged<Object
     let mut vector = held.vector.to_vector();
     vector.merge(&incoming.vector);
     Merged::Both(Object { vector, siblings })
+}
+
+/// Whether `object` has seen all writes of `other`, and has no sibling that `other` has superseded.
+fn includes(object: &Msg<Object>, other: &Msg<Object>) -> bool {
+    let other_has = |dot: Dot| other.siblings.binary_search_by_key(&dot, ArchivedSibling::dot).is_ok();
+    let survives = |dot: Dot| !other.vector.covers(dot) || other_has(dot);
+    object.vector.descends(&other.vector) && object.siblings.iter().map(ArchivedSibling::dot).all(survives)
 }
 
 fn dots(object: &Msg<Object>) -> Vec<Dot> {

@@ -174,11 +174,11 @@ fn bounded(seen: Hlc, unix_ms: u64) -> Hlc {
 }
 
 fn check_condition(put: &ArchivedPut, held: Option<&Msg<Object>>, now_ms: u64) -> Result<(), PutRefusal> {
-    let live = held.filter(|held| !ObjectView::of(held).reads_as_deleted(now_ms, put.allow_mult));
-    match (Condition::decode(&put.condition), live) {
-        (Condition::Absent, Some(_)) => Err(PutRefusal::MatchFound),
+    let is_live = |held| !ObjectView::of(held).reads_as_deleted(now_ms, put.allow_mult);
+    match Condition::decode(&put.condition) {
+        Condition::Absent if held.is_some_and(is_live) => Err(PutRefusal::MatchFound),
         // This replica may lag behind the quorum read, but must hold no write that the context lacks.
-        (Condition::Unchanged, _)
+        Condition::Unchanged
             if held.is_some_and(|held| !fence::covers_writes(&put.context, &held.vector)) =>
         {
             Err(PutRefusal::Modified)
