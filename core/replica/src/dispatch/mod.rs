@@ -475,7 +475,7 @@ impl Shared {
         let Outgoing { head, key, body, deadline } = message;
         match self.topology() {
             Some(topology) => {
-                self.master.request(&topology, service, RowRequest { head, key, body, deadline, reply });
+                self.master.own_request(&topology, service, RowRequest { head, key, body, deadline, reply });
             }
             None => reply.fail(FailureCode::NotServing),
         }

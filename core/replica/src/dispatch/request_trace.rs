@@ -10,6 +10,7 @@ use crate::{
 };
 use bytes::Bytes;
 use rondel_proto::id::{NodeId, Position};
+use smallvec::SmallVec;
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
@@ -27,7 +28,7 @@ pub struct RequestTrace(Option<Arc<Mutex<Timeline>>>);
 pub struct Timeline {
     /// The time in the listener's queues.
     pub queued: Duration,
-    pub calls: Vec<Call>,
+    pub calls: SmallVec<[Call; 3]>,
     in_flight: usize,
     /// Since when a call has been in flight without a break.
     calling_since: Option<Instant>,

@@ -64,8 +64,16 @@ pub async fn update(
         // Once the update has run, no error can promise that it had no effect. So reject an impossible quorum first.
         refuse_if_unsatisfiable(shared, topology, &spec)?;
     }
-    let nodes = coordinators(shared, topology, &spec);
-    let mut outcome = ask_each(shared, topology, spec, (message, body), nodes, retry_elsewhere).await;
+    let mut nodes = coordinators(shared, topology, &spec);
+    if spec.yields_to_backlogs() && !spec.by_first_owner && nodes.len() > 2 {
+        // A forwarded write would wait behind this node's overdue copies, and lengthen their queue.
+        nodes.retain(|node| !shared.overload.backlogs.has_backlog(*node, SizeClass::of(&body)));
+        if nodes.is_empty() {
+            shared.metrics.overload.shed_requests.increment(1);
+            return Err(RequestError::Overloaded);
+        }
+    }
+    let mut outcome = ask_each(shared, topology, spec, (message, body), &nodes, retry_elsewhere).await;
 
     // A remote coordinator reports only counts, and a replica's refusal names neither the node nor its disk.
     if let Err(RequestError::Unmet { failures, .. }) = &mut outcome {
@@ -82,7 +90,7 @@ async fn ask_each(
     topology: &Arc<Topology>,
     mut spec: WriteSpec,
     (message, body): (u16, Bytes),
-    nodes: Vec<NodeId>,
+    nodes: &[NodeId],
     retry_elsewhere: bool,
 ) -> Result<Written, RequestError> {
     let mut last = RequestError::NotServing("no node that could coordinate the write is up".into());
@@ -207,7 +215,7 @@ fn refuse_if_disks_are_sick(shared: &Shared, topology: &Topology, need: usize) -
 }
 
 /// The nodes that may coordinate an update, best first.
-pub fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> Vec<NodeId> {
+pub fn coordinators(shared: &Shared, topology: &Topology, spec: &WriteSpec) -> SmallVec<[NodeId; 4]> {
     let reach = shared.reach(shared.master.services[spec.service].code);
     let preferences = topology.preference_list(topology.partition(spec.at.position));
     let list = preferences.active(usize::from(spec.quorum.n), Use::Write, |node| reach.up(node));
@@ -391,7 +399,7 @@ pub async fn serve(
         true => {
             let until_me = nodes.iter().position(|node| *node == shared.me).map_or(nodes.len(), |me| me + 1);
             nodes.truncate(until_me);
-            ask_each(&shared, &topology, spec, (head.message, body), nodes, false).await
+            ask_each(&shared, &topology, spec, (head.message, body), &nodes, false).await
         }
         false => run_here(&shared, &topology, spec, head.message, body).await,
     };

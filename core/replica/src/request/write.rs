@@ -5,6 +5,12 @@
 //! If a slot's owner is down, refuses, disconnects or is slow, a fallback takes the write and stores a hint
 //! (docs/internals/replication.md). This continues after the reply to the client, until every slot has the write or a hint on
 //! disk, whatever durability the client asked for.
+//!
+//! A [`QuorumWrite`] holds all state of one write, and takes it through three steps:
+//!
+//! 1. `execute`: this node's vnode runs the message.
+//! 2. `until_met`: the item has gone to the other replicas, and their responses count towards the quorum.
+//! 3. `finish`: the client has its reply, and late replicas get the item or a hint.
 
 mod background;
 mod bulk;
@@ -29,7 +35,7 @@ use crate::{
     topology::Topology,
     vnode::{
         fence::{Fence, newer_ver},
-        lane::job::{Early, Executed, Job, Op, Run},
+        lane::job::{Early, Executed, ExecutionResult, Job, Op, Run},
         load::hot_keys::Access,
         master::{absorb_body, core_message},
         schema::former,
@@ -83,6 +89,14 @@ impl WriteSpec {
     pub(super) fn needs_more_than_majority(&self) -> bool {
         let Quorum { n, need, durable, owners, nodes, .. } = self.quorum;
         need.max(durable).max(owners).max(nodes) > n / 2 + 1
+    }
+
+    /// Whether this is a new write whose latency would cause no load shedding: it waits for no other node, or is exempt
+    /// because it waits for all.
+    pub(super) fn yields_to_backlogs(&self) -> bool {
+        let Quorum { need, durable, .. } = self.quorum;
+        let is_unchecked = need.max(durable) <= 1 || self.needs_more_than_majority();
+        is_unchecked && !self.retry && !self.bulk
     }
 }
 
@@ -149,6 +163,7 @@ pub(crate) async fn coordinate(
     }
 }
 
+/// Makes one attempt, with the owners of `topology`.
 async fn run(
     shared: &Arc<Shared>,
     topology: &Arc<Topology>,
@@ -157,19 +172,14 @@ async fn run(
     body: Bytes,
 ) -> Result<Ran, RequestError> {
     // Boxed, like the rare steps of a write, because every future that holds it is copied several times.
-    let mut replication = Box::new(Replication::new(shared, topology, spec)?);
-    if replication.would_add_to_backlogs(SizeClass::of(&body)) {
+    let mut write = Box::new(QuorumWrite::new(shared, topology, spec)?);
+    if write.would_add_to_backlogs(SizeClass::of(&body)) {
         shared.metrics.overload.shed_requests.increment(1);
         return Err(RequestError::Overloaded);
     }
 
-    let (early, executed) = oneshot::channel();
-    let early = Box::new(move |executed| drop(early.send(executed)));
-    let own_part = replication.take_own_part();
-    submit(shared, topology, &replication.spec, (message, body), own_part, early);
-
     // A lane that drops a job has stopped, and may have run it before.
-    let executed = executed.await.map_err(|_| RequestError::Unknown)?;
+    let executed = write.execute(message, body).await.map_err(|_| RequestError::Unknown)?;
     if let Some(ver) = executed.as_ref().err().and_then(newer_ver) {
         return Ok(Ran::Overtaken(ver));
     }
@@ -179,9 +189,9 @@ async fn run(
     };
 
     // A repeated request is replicated like a new one, since its first attempt may not have reached a quorum.
-    replication.deltas = deltas;
-    replication.send_to_others(&item);
-    replication.complete(reply).await
+    write.deltas = deltas;
+    write.send_to_others(&item);
+    write.complete(reply).await
 }
 
 /// Queues a message on this node's vnode, which passes the result to `early` before it is durable.
@@ -235,8 +245,8 @@ struct OwnPart {
     reply: ReplyTo,
 }
 
-/// The replication of one item to every slot of its key.
-struct Replication {
+/// The coordinator's state for one write.
+struct QuorumWrite {
     shared: Arc<Shared>,
     topology: Arc<Topology>,
     reach: Reach,
@@ -280,7 +290,7 @@ struct Sent {
 /// An index into `sent`, and the response. `None` is an in-memory acknowledgement.
 type Answer = (usize, Option<Outcome>);
 
-impl Replication {
+impl QuorumWrite {
     fn new(shared: &Arc<Shared>, topology: &Arc<Topology>, spec: WriteSpec) -> Result<Self, RequestError> {
         let reach = shared.reach(shared.master.services[spec.service].code);
         let list = list_of(topology, &spec, &reach);
@@ -312,21 +322,28 @@ impl Replication {
         })
     }
 
-    fn take_own_part(&mut self) -> OwnPart {
+    /// Queues the message on this node's vnode, and returns the receiver of its result.
+    fn execute(&mut self, message: u16, body: Bytes) -> oneshot::Receiver<ExecutionResult> {
         let own = self.tally.unsent().find(|(_, ask)| ask.node == self.shared.me).map(|(id, ask)| (id, *ask));
-        match own {
-            Some((id, Ask { owned, stand_in, .. })) => OwnPart { owned, stand_in, reply: self.reply_to(id) },
+        let own_part = match own {
+            Some((id, Ask { owned, stand_in, .. })) => {
+                OwnPart { owned, stand_in, reply: self.reply_to(id, self.shared.env.now()) }
+            }
             // This node is not on the preference list, so its row does not count towards the quorum.
             None => OwnPart { owned: 0, stand_in: 0, reply: ReplyTo::new(drop) },
-        }
+        };
+
+        let (early, executed) = oneshot::channel();
+        submit(&self.shared, &self.topology, &self.spec, (message, body), own_part, Early::Channel(early));
+        executed
     }
 
-    fn reply_to(&mut self, ask: AskId) -> ReplyTo {
+    fn reply_to(&mut self, ask: AskId, now: Instant) -> ReplyTo {
         self.tally.sent(ask);
         let index = self.sent.len();
         self.sent.push(Sent {
             ask,
-            at: self.shared.env.now(),
+            at: now,
             answered: false,
             hedged: false,
             postponed_until: None,
@@ -354,7 +371,7 @@ impl Replication {
     }
 
     fn send(&mut self, id: AskId) {
-        let reply = self.reply_to(id);
+        let reply = self.reply_to(id, self.shared.env.now());
         self.send_with(id, reply);
     }
 

@@ -3,12 +3,12 @@
 //! A fetch changes nothing and runs no handler, so a cached row is served on the thread that received the request. Only
 //! rows that must be loaded from disk go through their lane.
 
-use super::{StalenessReport, ctx::Content, service::ErasedService};
+use super::{Digest, StalenessReport, ctx::Content, service::ErasedService};
 use crate::{
     reply::{Failure, FailureCode, Outcome},
     store::{
         RowKey,
-        row::{Body, Row},
+        row::{Body, Notes, Row},
     },
 };
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -93,21 +93,37 @@ pub(crate) fn take_lack(answer: &mut Bytes) -> Result<StalenessReport, Failure> 
     Ok(StalenessReport { is_unsure, is_uncompared, keepers, is_alone })
 }
 
+/// The row that a fetch has found.
+pub(crate) struct FetchedRow<'a> {
+    /// The row as the store has it.
+    pub(crate) stored: Option<&'a Bytes>,
+    pub(crate) content: &'a Content,
+    pub(crate) in_gap: bool,
+}
+
+impl FetchedRow<'_> {
+    /// Returns the digest in the row's header, unless the item has been converted from another schema version.
+    fn stored_digest(&self, service: &ErasedService) -> Option<Digest> {
+        let stored = self.stored?;
+        let layout = Row::decode_sound(stored).ok()?.tag.layout();
+        Notes::of(stored).digest.filter(|_| layout == service.layouts.tag().layout()).map(Digest)
+    }
+}
+
 /// Encodes a response: [`ABSENT`], [`ITEM`] and the item, or [`DIGEST`] and the digest, or their variants for a lost
 /// range.
 pub(crate) fn answer(
     service: &ErasedService,
     at: &RowKey,
-    content: &Content,
+    row: &FetchedRow<'_>,
     wanted: FetchOptions,
-    in_gap: bool,
 ) -> Outcome {
-    let in_gap = in_gap || content.is_partial();
-    match content {
+    let in_gap = row.in_gap || row.content.is_partial();
+    match row.content {
         Content::Absent => Ok(Bytes::from_static(if in_gap { &[ABSENT_IN_GAP] } else { &[ABSENT] })),
         Content::Row(Row { body: Body::Item(item), .. }) if wanted.digest => {
-            let digest =
-                (service.digest)(&at.key, item).map_err(|bad| Failure::because(FailureCode::Corrupt, bad))?;
+            let digest = row.stored_digest(service).map_or_else(|| (service.digest)(&at.key, item), Ok);
+            let digest = digest.map_err(|bad| Failure::because(FailureCode::Corrupt, bad))?;
             let mut out = BytesMut::with_capacity(9);
             out.put_u8(if in_gap { DIGEST_IN_GAP } else { DIGEST });
             out.put_u64_le(digest.0);

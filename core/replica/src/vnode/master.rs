@@ -9,7 +9,7 @@ use super::{
     ctx::Content,
     delta::interval::Interval,
     fence::Fence,
-    fetch::{self, FetchOptions},
+    fetch::{self, FetchOptions, FetchedRow},
     garbage::{expiry::ExpiryTallies, histories::Histories},
     lane::{
         Lane,
@@ -191,21 +191,23 @@ impl VnodeMaster {
 
     /// Handles another node's request for a row. Scans and forwarded updates are handled elsewhere.
     pub fn request(&self, topology: &Topology, service: usize, request: RowRequest) {
+        let of = &self.services[service];
+        let message = request.head.message;
+        let is_keyless = || {
+            message == core_message::STATE || of.messages.get(&message).is_some_and(|it| it.is_for_partition)
+        };
+        if (of.position)(&request.key) != request.head.position && !is_keyless() {
+            let why = "the key does not hash to the requested position";
+            return request.reply.send(Err(Failure::because(FailureCode::BadRequest, why)));
+        }
+        self.own_request(topology, service, request);
+    }
+
+    /// Handles a request of this node, which has hashed the key already.
+    pub(crate) fn own_request(&self, topology: &Topology, service: usize, request: RowRequest) {
         let RowRequest { head, key, mut body, deadline, reply } = request;
         if head.flags & (flags::REPAIR | flags::LAZY) == 0 {
             self.demand.note();
-        }
-        let of = &self.services[service];
-        let is_keyless = || {
-            head.message == core_message::STATE
-                || of.messages.get(&head.message).is_some_and(|it| it.is_for_partition)
-        };
-        if (of.position)(&key) != head.position && !is_keyless() {
-            reply.send(Err(Failure::because(
-                FailureCode::BadRequest,
-                "the key does not hash to the requested position",
-            )));
-            return;
         }
         let partition = topology.partition(head.position);
         let service = match self.admit(topology, service, &head) {
@@ -270,14 +272,14 @@ impl VnodeMaster {
             let store = self.context.store(service.storage);
             let lacked = store.lacks(at.position) || (head.slots != 0 && topology.is_arriving(partition));
             let known = match store.peek(&at) {
-                Peek::Known(row) => Some(Content::of(service, &at, row.as_ref(), true)),
+                Peek::Known(row) => Some((Content::of(service, &at, row.as_ref(), true), row)),
                 // Leave unreadable rows to the lane.
                 Peek::Unknown => store
                     .look(&at)
-                    .map(|row| Content::of(service, &at, row.as_ref(), false))
-                    .filter(|content| !matches!(content, Content::Unreadable | Content::Newer)),
+                    .map(|row| (Content::of(service, &at, row.as_ref(), false), row))
+                    .filter(|(content, _)| !matches!(content, Content::Unreadable | Content::Newer)),
             };
-            if let Some(mut content) = known {
+            if let Some((mut content, stored)) = known {
                 if content.is_partial() {
                     store.note_damaged(at.clone());
                 }
@@ -287,7 +289,8 @@ impl VnodeMaster {
                 if in_gap && !wanted.heedful {
                     content = content.where_rows_are_lacking();
                 }
-                let answer = fetch::answer(service, &at, &content, wanted, in_gap);
+                let row = FetchedRow { stored: stored.as_ref(), content: &content, in_gap };
+                let answer = fetch::answer(service, &at, &row, wanted);
                 reply.send(self.context.with_lack(wanted, &at, answer));
                 return;
             }

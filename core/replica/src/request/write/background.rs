@@ -1,7 +1,7 @@
 //! The part of a quorum write that follows the reply to the client: replication continues until every slot has the item
 //! or a hint on disk. Meanwhile the hint ledger counts the write as owed to the owners that lack it.
 
-use super::{Answer, Replication};
+use super::{Answer, QuorumWrite};
 use crate::{
     dispatch::Late,
     quorum::{Ask, AskState},
@@ -44,7 +44,7 @@ impl Drop for Owed {
     }
 }
 
-impl Replication {
+impl QuorumWrite {
     /// Continues after the reply to the client, until every slot has the item or a hint.
     pub(super) fn finish_in_background(mut self: Box<Self>) {
         // The last response often arrives together with the one that completes the quorum, and then needs no task.

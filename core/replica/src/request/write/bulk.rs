@@ -1,20 +1,23 @@
 //! Bulk writes: the coordinator runs the message as usual, and replicates the item in a batch with others.
 //!
 //! An item that every owner has on disk meets any quorum, and needs no tally, timer or hint. In every other case the
-//! write continues as an ordinary [`Replication`] of the same item, so its message never runs twice
+//! write continues as an ordinary [`QuorumWrite`] of the same item, so its message never runs twice
 //! (docs/internals/replication.md).
 
-use super::{OwnPart, Ran, Replication, WriteSpec, Written, offer_to_links, submit};
+use super::{OwnPart, QuorumWrite, Ran, WriteSpec, Written, offer_to_links, submit};
 use crate::{
     dispatch::{
         Shared,
         write_batches::{BATCH_TIMEOUT, BatchedWrite},
     },
     quorum::{Achieved, AskId},
-    reply::{Failure, ReplyTo},
+    reply::ReplyTo,
     request::RequestError,
     topology::Topology,
-    vnode::{fence::newer_ver, lane::job::Executed},
+    vnode::{
+        fence::newer_ver,
+        lane::job::{Early, Executed, ExecutionResult},
+    },
 };
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -43,7 +46,7 @@ pub(super) async fn run(
     let owned = slots.written_slots(topology.me(), spec.quorum.n.into());
     let (reply, mut own_write) = ReplyTo::channel();
     let (done, replicated) = oneshot::channel();
-    let early = Box::new(batch_item(shared.clone(), topology.clone(), spec.clone(), done));
+    let early = Early::Callback(Box::new(batch_item(shared.clone(), topology.clone(), spec.clone(), done)));
     submit(shared, topology, spec, (message, body), OwnPart { owned, stand_in: 0, reply }, early);
 
     // A lane that drops a job has stopped, and may have run it before.
@@ -68,9 +71,9 @@ pub(super) async fn run(
 
     if !are_all(durable_slots) {
         shared.metrics.unbatched_bulk_writes.increment(1);
-        let mut replication = Box::new(Replication::new(shared, topology, spec.clone())?);
-        replication.resume(&item, durable_slots);
-        return Box::pin(replication.complete(reply)).await;
+        let mut write = Box::new(QuorumWrite::new(shared, topology, spec.clone())?);
+        write.resume(&item, durable_slots);
+        return Box::pin(write.complete(reply)).await;
     }
     shared.metrics.batched_bulk_writes.increment(1);
     offer_to_links(shared, spec, &item);
@@ -100,8 +103,8 @@ fn batch_item(
     shared: Arc<Shared>,
     topology: Arc<Topology>,
     spec: WriteSpec,
-    done: oneshot::Sender<(Result<Executed, Failure>, u16)>,
-) -> impl FnOnce(Result<Executed, Failure>) {
+    done: oneshot::Sender<(ExecutionResult, u16)>,
+) -> impl FnOnce(ExecutionResult) {
     let WriteSpec { service, at, quorum, deadline, .. } = spec;
     move |executed| {
         let item = executed.as_ref().ok().and_then(|executed| executed.item.clone());
@@ -125,7 +128,7 @@ fn batch_item(
     }
 }
 
-impl Replication {
+impl QuorumWrite {
     /// Counts the owners of `durable_slots` as acknowledged, and sends the item to the other replicas, which may include
     /// this node.
     fn resume(&mut self, item: &Bytes, durable_slots: u16) {

@@ -3,7 +3,7 @@
 //! The slot gets a fallback while the hedge budget lasts. Beyond it the coordinator waits, and keeps the hint itself if the
 //! copy fails. A replica that is down or full has taken no copy, so its fallback needs no budget.
 
-use super::{Replication, Sent};
+use super::{QuorumWrite, Sent};
 use crate::{
     dispatch::SizeClass,
     env::Priority,
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// A copy is overdue after this long, or after the hedge delay of a large write.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-impl Replication {
+impl QuorumWrite {
     /// Returns when the next pending request is due for a hedge.
     pub(super) fn next_hedge(&self, needed: bool) -> Option<Instant> {
         if self.spec.quorum.strict {
@@ -185,10 +185,11 @@ impl Replication {
     /// since a further copy would lengthen its queue and then be repeated as a hint.
     pub(super) fn send_unless_backlogged(&mut self, asks: &[AskId]) {
         let Quorum { n, need, durable, owners, nodes, .. } = self.spec.quorum;
+        let now = self.shared.env.now();
         let mut replicas = n;
         for &ask in asks {
             let index = self.sent.len();
-            let reply = self.reply_to(ask);
+            let reply = self.reply_to(ask, now);
             let is_skipped = replicas > owners.max(2)
                 && self.is_only_behind(self.tally.ask(ask).node)
                 && (replicas > need.max(durable).max(nodes) || self.hedge_to_other_node(index));
@@ -221,13 +222,9 @@ impl Replication {
         has_others && self.hedge_within_budget(index, Priority::High)
     }
 
-    /// Whether all other replicas have backlogs, and the write's latency would cause no load shedding: it waits for no other
-    /// node, or is exempt because it waits for all.
+    /// Whether all other replicas have backlogs, and only a refusal can slow the write's client.
     pub(super) fn would_add_to_backlogs(&self, class: SizeClass) -> bool {
-        let Quorum { need, durable, .. } = self.spec.quorum;
-        let is_unchecked = need.max(durable) <= 1 || self.spec.needs_more_than_majority();
-        let is_new = !self.spec.retry && !self.spec.bulk;
-        is_unchecked && is_new && self.list.entries().len() > 2 && self.all_have_backlogs(class)
+        self.spec.yields_to_backlogs() && self.list.entries().len() > 2 && self.all_have_backlogs(class)
     }
 
     fn all_have_backlogs(&self, class: SizeClass) -> bool {

@@ -4,6 +4,7 @@
 //! incoming replicas and causal contexts, so that they don't return.
 
 use crate::{
+    env::Env,
     store::RowKey,
     vnode::{State, service::ErasedService},
 };
@@ -102,13 +103,13 @@ impl Histories {
         service: &ErasedService,
         at: &RowKey,
         item: Bytes,
-        now: Instant,
+        env: &Env,
     ) -> Bytes {
         if !self.is_any_forgotten.load(Relaxed) {
             return item;
         }
         let forgotten = self.forgotten.lock().unwrap_or_else(PoisonError::into_inner);
-        let lately = forgotten.get(at).filter(|(then, _)| *then + FORGOTTEN_FOR > now);
+        let lately = forgotten.get(at).filter(|(then, _)| *then + FORGOTTEN_FOR > env.now());
         lately.and_then(|(_, history)| (service.forget)(&item, history)).unwrap_or(item)
     }
 }

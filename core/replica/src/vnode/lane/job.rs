@@ -18,6 +18,7 @@ use rondel_proto::{
     id::{Dot, Hlc, Position, RequestId},
 };
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 
 /// One operation on one row.
 pub struct Job {
@@ -62,8 +63,24 @@ pub struct Run {
     pub(crate) arrival: Option<Arrival>,
 }
 
-/// Callback for the result of a coordinated message, before it is durable.
-pub(crate) type Early = Box<dyn FnOnce(Result<Executed, Failure>) + Send>;
+pub(crate) type ExecutionResult = Result<Executed, Failure>;
+
+/// The recipient of a coordinated message's result, before it is durable.
+pub enum Early {
+    Channel(oneshot::Sender<ExecutionResult>),
+    /// Runs on the lane, and so wakes no task.
+    Callback(Box<dyn FnOnce(ExecutionResult) + Send>),
+}
+
+impl Early {
+    pub(crate) fn send(self, result: ExecutionResult) {
+        match self {
+            // The coordinator may have stopped waiting.
+            Self::Channel(channel) => drop(channel.send(result)),
+            Self::Callback(callback) => callback(result),
+        }
+    }
+}
 
 pub enum Op {
     /// Run a handler.
@@ -184,7 +201,7 @@ impl Job {
     /// Answers with a failure; nothing was done.
     pub(crate) fn fail(self, failure: Failure) {
         if let Op::Coordinate { early, .. } = self.op {
-            early(Err(failure.clone()));
+            early.send(Err(failure.clone()));
         }
         self.reply.send(Err(failure));
     }

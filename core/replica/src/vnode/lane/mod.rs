@@ -22,7 +22,7 @@ pub(super) mod parked;
 use super::{
     ctx::{Call, Content},
     delta::journal::Journals,
-    fetch::{self, FetchOptions},
+    fetch::{self, FetchOptions, FetchedRow},
     garbage::settled::LatelySettled,
     handle::Storage,
     load::waits::{WaitKind, Waits},
@@ -349,7 +349,7 @@ impl Lane {
                     family.beside.extend(target.stray_mark());
                 }
                 let failed = executed.as_ref().err().cloned();
-                early(executed);
+                early.send(executed);
                 failed.map_or_else(|| Ok(Reply::written(Bytes::new(), lazy)), Err)
             }
             Op::Absorb { item, stand_in, lazy } => {
@@ -430,7 +430,8 @@ impl Lane {
 
     /// A replica's answer to a read. An unreadable row is not reported as absent, which would count towards a quorum.
     fn fetch(&self, family: &KeyRows, target: &Target<'_>, wanted: FetchOptions) -> Outcome {
-        let answer = fetch::answer(target.service, target.at, &family.held, wanted, family.in_gap);
+        let row = FetchedRow { stored: family.stored.as_ref(), content: &family.held, in_gap: family.in_gap };
+        let answer = fetch::answer(target.service, target.at, &row, wanted);
         self.context.with_lack(wanted, target.at, answer)
     }
 

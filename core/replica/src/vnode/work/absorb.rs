@@ -33,7 +33,7 @@ impl Lane {
     ) -> Result<Reply, Failure> {
         let (service, at) = (target.service, target.at);
         let bad = |bad: BadArchive| Failure::because(FailureCode::BadRequest, bad);
-        let item = self.context.histories.without_forgotten(service, at, item, self.context.env.now());
+        let item = self.context.histories.without_forgotten(service, at, item, &self.context.env);
         let (merged, changes, n_val) = match family.held.item() {
             Some((held, n_val)) => match (service.merge)(held, &item).map_err(bad)? {
                 // In a lost range, write even an unchanged item: the cached row may come from the lost file. Also write

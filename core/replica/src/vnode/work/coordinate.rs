@@ -81,11 +81,10 @@ impl Lane {
             return Ok(Executed { reply, item: None, deltas: None, later_write: None });
         };
 
-        let now = self.context.env.now();
-        let item = self.context.histories.without_forgotten(service, at, item, now);
+        let item = self.context.histories.without_forgotten(service, at, item, &self.context.env);
         let mine = actor.or(family.mine);
         if let Some(actor) = actor {
-            self.window.remember(request_id, actor, reply.clone(), now);
+            self.window.remember(request_id, actor, reply.clone(), self.context.env.now());
         }
 
         let change = self.change_to(family, target, &item);
