@@ -11,7 +11,7 @@ permissions:
 jobs:
   dist:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     # On a newer system, the binary would need a newer C library.
     container: rust:1.95-bookworm
     steps:
@@ -22,6 +22,7 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Check that the tag is the workspace's version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: rustup component add llvm-tools
       - name: Build the packages
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}

@@ -34,7 +34,7 @@ services:
     build:
       context: ../..
       dockerfile: deploy/container/Containerfile
-      args: [SOURCE_COMMIT]
+      args: [SOURCE_COMMIT, DIST_FLAGS=--no-pgo]
     hostname: rondel-0
     ports: ["127.0.0.1:8087:8087", "127.0.0.1:8098:8098", "127.0.0.1:8093:8093"]
     volumes: ["data-0:/var/lib/rondel"]

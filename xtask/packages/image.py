@@ -1,6 +1,6 @@
 """Builds the unchanged Containerfile with buildah, and runs the image without a container engine.
 
-Both base images are replaced by a bootstrapped Debian, and `cargo` by a script that copies the binary. A
+Both base images are replaced by a bootstrapped Debian, and `cargo` by a script that packs the binary. A
 container is a chroot in new namespaces, with the image's user, variables, command and health check.
 """
 
@@ -32,7 +32,11 @@ from packages.hosts import (
 
 CONTAINERFILE = sandbox.REPOSITORY / "deploy/container/Containerfile"
 WORK = CACHE / "image"
-FAKE_CARGO = "#!/bin/sh\ninstall -D /prebuilt target/dist/rondel\n"
+FAKE_CARGO = """#!/bin/sh -e
+install -D /prebuilt target/tree/usr/bin/rondel
+mkdir target/dist
+tar --create --gzip --file target/dist/rondel_0_any.tar.gz --directory target/tree usr
+"""
 
 LOGIN = {"RONDEL_USER": "joiner", "RONDEL_PASSWORD_FILE": "/secrets/password", "RONDEL_CA": "/secrets/ca.crt"}
 CERTIFICATE = {"RONDEL_TLS_CERT": "/secrets/node.crt", "RONDEL_TLS_KEY": "/secrets/node.key"}
@@ -81,6 +85,7 @@ def _build(program: Path) -> Image:
     container = _buildah("from", "scratch")
     _buildah("add", container, bootstrap(release, "--include=binutils"), "/")
     _buildah("copy", container, cargo, "/usr/bin/cargo")
+    _buildah("copy", container, "/bin/true", "/usr/bin/rustup")
     _buildah("copy", container, program, "/prebuilt")
     _buildah("commit", "--rm", container, builder)
 

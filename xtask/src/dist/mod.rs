@@ -27,17 +27,23 @@ const MAINTAINER: (&str, &str) = ("The Rondel maintainers", "maintainers@rondel.
 /// What to package.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// A program that is built already; without it, a release is built
+    /// A program that is built already; without it, a release is built, trained on a local cluster, and built again
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Build a static program for this target, as in `x86_64-unknown-linux-musl`, and make an archive for any Linux
     #[arg(long, value_name = "TRIPLE", conflicts_with_all = ["program", "check"])]
     target: Option<String>,
-    /// Use profile-guided optimisation: build twice, and train on a local cluster in between; needs `llvm-profdata`
-    #[arg(long, conflicts_with_all = ["program", "target"])]
+    /// Build with this stored profile instead of training a new one, to reproduce a release
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["program", "no_pgo"])]
+    profile_data: Option<PathBuf>,
+    /// Build once, without profile-guided optimisation
+    #[arg(long)]
+    no_pgo: bool,
+    /// Has no effect, since it is the default
+    #[arg(long, hide = true, conflicts_with_all = ["program", "no_pgo"])]
     pgo: bool,
     /// The first port of the training cluster
-    #[arg(long, default_value_t = 18_900, requires = "pgo")]
+    #[arg(long, default_value_t = 18_900)]
     base_port: u16,
     /// Which package of the same version this is
     #[arg(long, default_value_t = 1)]
@@ -63,15 +69,17 @@ struct Package {
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     // A static program gets no package.
     needs(if options.target.is_some() { &TOOLS[3..] } else { &TOOLS })?;
-    let program = match (&options.target, &options.program) {
-        (Some(target), _) => Program::for_target(target)?,
-        (None, Some(program)) => Program::at(program)?,
-        (None, None) if options.pgo => pgo::build(options.base_port)?,
-        (None, None) => Program::build()?,
-    };
     let dist: PathBuf = root()?.join(&options.output);
     fs::create_dir_all(&dist).with_context(|| format!("cannot make {}", dist.display()))?;
-    let package: PathBuf = build(&program, options.revision, &dist)?;
+
+    let target = options.target.as_deref();
+    let profile = profile(options)?;
+    let program = match (&options.program, &profile) {
+        (Some(program), _) => Program::at(program)?,
+        (None, Some(profile)) => pgo::build(target, profile)?,
+        (None, None) => Program::build(target, None)?,
+    };
+    let package: PathBuf = build(&program, profile.as_deref(), options.revision, &dist)?;
     if options.check {
         let mut check = Command::new(root()?.join("xtask/packages/check"));
         check.arg(program.path()).arg(&package);
@@ -79,6 +87,23 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
     }
     println!("\npackages are in {}", dist.display());
     Ok(())
+}
+
+/// Returns the profile that guides the build, if any does.
+fn profile(options: &Options) -> anyhow::Result<Option<Vec<u8>>> {
+    if let Some(path) = &options.profile_data {
+        return fs::read(path).map(Some).with_context(|| format!("cannot read {}", path.display()));
+    }
+    if options.no_pgo || options.program.is_some() {
+        return Ok(None);
+    }
+
+    let target = options.target.as_deref();
+    if target.is_some_and(|target| !program::runner(target).is_empty()) {
+        eprintln!("warning: the training can't run under an emulator, so the binary is not profile-guided");
+        return Ok(None);
+    }
+    pgo::train(target, options.base_port).map(Some)
 }
 
 /// Fails with the name of the package to install if a tool is missing.
@@ -91,9 +116,9 @@ fn needs(tools: &[(&str, &str)]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Builds the package, the archive and their checksums in `to`. Returns the package's path, or the archive's if there
-/// is no package.
-fn build(program: &Program, revision: u32, to: &Path) -> anyhow::Result<PathBuf> {
+/// Puts the package, the archive, the profile and their checksums into `to`. Returns the package's path, or the archive's if
+/// there is no package.
+fn build(program: &Program, profile: Option<&[u8]>, revision: u32, to: &Path) -> anyhow::Result<PathBuf> {
     let package = Package::of(program, revision)?;
     let work = tempfile::tempdir_in(to)?;
     let tree: PathBuf = work.path().join("tree");
@@ -114,7 +139,13 @@ fn build(program: &Program, revision: u32, to: &Path) -> anyhow::Result<PathBuf>
         .args([&tree, Path::new("etc"), Path::new("usr")])
         .current_dir(to);
     show_and_run(pack)?;
+
+    let profile_name = format!("{name}.profdata");
+    if let Some(profile) = profile {
+        fs::write(to.join(&profile_name), profile)?;
+    }
     let sum = |files: &[&String]| -> anyhow::Result<()> {
+        let files = files.iter().copied().chain(profile.map(|_| &profile_name));
         let sums: String = answer(Command::new("sha256sum").args(files).current_dir(to))?;
         Ok(fs::write(to.join(format!("{name}.sha256")), sums + "\n")?)
     };

@@ -1,67 +1,71 @@
-//! Profile-guided optimisation: builds an instrumented binary, trains it, and builds again with the merged profile.
+//! Profile-guided optimisation: trains an instrumented binary, and builds again with its profile.
+//!
+//! No two trainings give the same profile, so a release keeps its profile beside its packages.
 
-use super::{
-    answer, needs,
-    program::{Program, dist_build},
-    training,
-};
+use super::{answer, needs, program::Program, training};
 use anyhow::{Context, ensure};
 use std::{
     env, fs,
+    hash::{DefaultHasher, Hasher},
     path::{Path, PathBuf},
     process::Command,
 };
 use xtask::cargo::{root, run as show_and_run, target_dir};
 
-/// Builds the optimised binary for this machine. The training cluster's ports begin at `base_port`.
-pub(super) fn build(base_port: u16) -> anyhow::Result<Program> {
+/// The first bytes of an indexed LLVM profile.
+const PROFILE_MAGIC: &[u8] = b"\xfflprofi\x81";
+
+/// Builds an instrumented binary, trains it, and returns its profile. The cluster's ports begin at `base_port`.
+pub(super) fn train(static_target: Option<&str>, base_port: u16) -> anyhow::Result<Vec<u8>> {
     needs(&[("curl", "curl")])?;
     let profdata = find_profdata()?;
+    let instrumented = Program::build(static_target, Some("-Cprofile-generate"))?;
 
-    // The profile's path is new in each run, so cargo cannot reuse a crate that was built with an older profile.
     let work = tempfile::Builder::new().prefix("pgo-").tempdir_in(target_dir()?)?;
     let raw = work.path().join("raw");
-    let merged = work.path().join("merged.profdata");
     fs::create_dir(&raw)?;
-
-    let instrumented = build_with("-Cprofile-generate")?;
     training::run(instrumented.path(), work.path(), &raw, base_port).context("the training failed")?;
 
+    let merged = work.path().join("merged.profdata");
     let mut merge = Command::new(profdata);
     merge.args(["merge", "--output"]).args([&merged, &raw]);
     show_and_run(merge)?;
-
-    build_with(&format!("-Cprofile-use={}", merged.display()))
+    Ok(fs::read(merged)?)
 }
 
-/// Builds the binary with a flag for rustc, in addition to `RUSTFLAGS`.
-fn build_with(flag: &str) -> anyhow::Result<Program> {
-    let host = rustc(&["--print", "host-tuple"])?;
-    let inherited = env::var("RUSTFLAGS").unwrap_or_default();
-    let flags: Vec<&str> = inherited.split_whitespace().chain([flag]).collect();
+/// Builds the binary that `profile` guides.
+pub(super) fn build(static_target: Option<&str>, profile: &[u8]) -> anyhow::Result<Program> {
+    // LLVM only warns about a file that it can't read, and then builds without a profile.
+    ensure!(profile.starts_with(PROFILE_MAGIC), "the file is no profile: pass the `.profdata` of a release");
 
-    // An explicit target keeps the flags away from build scripts and macros.
-    let mut build = dist_build()?;
-    build.args(["--target", &host]).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
-    show_and_run(build)?;
-    Program::at(&target_dir()?.join(host).join("dist/rondel"))
+    // The name follows from the content, so cargo reuses exactly the crates that were built with this profile.
+    let mut hasher = DefaultHasher::new();
+    hasher.write(profile);
+    let path = target_dir()?.join(format!("pgo-{:016x}.profdata", hasher.finish()));
+    if fs::read(&path).ok().as_deref() != Some(profile) {
+        fs::write(&path, profile).with_context(|| format!("cannot write {}", path.display()))?;
+    }
+
+    Program::build(static_target, Some(&format!("-Cprofile-use={}", path.display())))
 }
 
 /// Finds `llvm-profdata` in the toolchain or on the `PATH`. The format of raw profiles changes with LLVM's major version.
 fn find_profdata() -> anyhow::Result<PathBuf> {
     let wanted = llvm_major(&rustc(&["-vV"])?).context("`rustc -vV` names no LLVM version")?;
-    let remedy = format!("run `rustup component add llvm-tools`, or put LLVM {wanted} first on the PATH");
+    let remedy = format!(
+        "run `rustup component add llvm-tools`, put LLVM {wanted} first on the PATH, or pass `--no-pgo`"
+    );
 
     let bundled = Path::new(&rustc(&["--print", "target-libdir"])?).with_file_name("bin/llvm-profdata");
     let profdata = if bundled.exists() { bundled } else { PathBuf::from("llvm-profdata") };
     let version = answer(Command::new(&profdata).args(["merge", "--version"]))
-        .with_context(|| format!("`--pgo` needs `llvm-profdata`: {remedy}"))?;
+        .with_context(|| format!("profile-guided optimisation needs `llvm-profdata`: {remedy}"))?;
     let found = llvm_major(&version).context("`llvm-profdata` names no LLVM version")?;
     ensure!(found == wanted, "`llvm-profdata` is from LLVM {found}, but rustc uses LLVM {wanted}: {remedy}");
     Ok(profdata)
 }
 
-fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
+pub(super) fn rustc(arguments: &[&str]) -> anyhow::Result<String> {
     let program = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     answer(Command::new(program).args(arguments).current_dir(root()?))
 }
@@ -74,6 +78,12 @@ fn llvm_major(version: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_is_no_profile_is_refused_before_the_build() {
+        let error = build(None, b"\x1f\x8b an archive").err().unwrap();
+        assert!(error.to_string().contains("no profile"), "{error}");
+    }
 
     #[test]
     fn llvm_version_is_read_from_rustc_and_from_profdata() {

@@ -1,6 +1,6 @@
 //! Builds the binary to package: native, or static for a given target.
 
-use super::answer;
+use super::{answer, pgo::rustc};
 use anyhow::Context;
 use std::{
     env, fs,
@@ -28,29 +28,31 @@ impl Program {
         Ok(Self { path, target: None, runner: Vec::new() })
     }
 
-    pub(super) fn build() -> anyhow::Result<Self> {
-        show_and_run(dist_build()?)?;
-        Self::at(&target_dir()?.join("dist/rondel"))
-    }
-
-    /// Builds a static binary. For another architecture, cargo's variables must name the linker and the runner, which
-    /// is needed to generate the man pages.
-    pub(super) fn for_target(target: &str) -> anyhow::Result<Self> {
-        let variable =
-            |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
-        let mut build = dist_build()?;
+    /// Builds the binary for this machine, or a static one for `static_target`, with a further flag for rustc.
+    pub(super) fn build(static_target: Option<&str>, flag: Option<&str>) -> anyhow::Result<Self> {
+        let host = rustc(&["--print", "host-tuple"])?;
+        let target = static_target.unwrap_or(&host);
+        let mut build =
+            cargo(["build", "--profile", "dist", "--locked", "--package", "rondel", "--bin", "rondel"])?;
+        // An explicit target keeps the flags away from build scripts and macros.
         build.args(["--target", target]);
-        // Strip now, since no tool for the target can do it later. Keep the symbols, which backtraces need.
-        build.env("CARGO_PROFILE_DIST_STRIP", "debuginfo");
-        // Cargo would take these in place of the target's.
-        build.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
-        let flags = env::var(variable("RUSTFLAGS")).unwrap_or_default();
-        build.env(variable("RUSTFLAGS"), format!("{flags} -C target-feature=+crt-static").trim_start());
+
+        let inherited = match static_target {
+            Some(target) => target_setting(target, "RUSTFLAGS"),
+            None => env::var("RUSTFLAGS").unwrap_or_default(),
+        };
+        let mut flags: Vec<&str> = inherited.split_whitespace().chain(flag).collect();
+        if static_target.is_some() {
+            flags.push("-Ctarget-feature=+crt-static");
+            // Strip now, since no tool for the target can do it later. Keep the symbols, which backtraces need.
+            build.env("CARGO_PROFILE_DIST_STRIP", "debuginfo");
+        }
+        build.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
         show_and_run(build)?;
-        let runner = env::var(variable("RUNNER")).unwrap_or_default();
+
         Ok(Self {
-            runner: runner.split_whitespace().map(str::to_owned).collect(),
-            target: Some(target.to_owned()),
+            runner: static_target.map(runner).unwrap_or_default(),
+            target: static_target.map(str::to_owned),
             ..Self::at(&target_dir()?.join(target).join("dist/rondel"))?
         })
     }
@@ -86,6 +88,12 @@ impl Program {
     }
 }
 
-pub(super) fn dist_build() -> anyhow::Result<Command> {
-    cargo(["build", "--profile", "dist", "--locked", "--package", "rondel", "--bin", "rondel"])
+/// Returns the emulator command for another architecture, which is needed to generate the man pages.
+pub(super) fn runner(target: &str) -> Vec<String> {
+    target_setting(target, "RUNNER").split_whitespace().map(str::to_owned).collect()
+}
+
+/// Returns one of cargo's variables for a target.
+fn target_setting(target: &str, name: &str) -> String {
+    env::var(format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"))).unwrap_or_default()
 }

@@ -210,10 +210,22 @@ pub(crate) fn found(program: &Path) -> anyhow::Result<PathBuf> {
     fs::canonicalize(program).with_context(|| format!("there is no {}", program.display()))
 }
 
-/// Builds the release binary.
+/// Builds the binary that a release ships.
 pub(crate) fn build() -> anyhow::Result<PathBuf> {
-    run_cargo(cargo(["build", "--profile", "dist", "--locked", "--package", "rondel"])?)?;
-    Ok(target_dir()?.join("dist/rondel"))
+    let output = tempfile::tempdir_in(target_dir()?)?;
+    let mut dist = cargo(["xtask", "dist", "--output"])?;
+    dist.arg(output.path());
+    run_cargo(dist)?;
+
+    let files =
+        fs::read_dir(output.path())?.map(|file| Ok(file?.path())).collect::<anyhow::Result<Vec<_>>>()?;
+    let archive = files.iter().find(|file| file.extension().is_some_and(|extension| extension == "gz"));
+    let mut unpack = std::process::Command::new("tar");
+    unpack.args(["--extract", "--transform", "s,.*,rondel-shipped,", "--file"]);
+    unpack.arg(archive.context("`cargo xtask dist` has made no archive")?);
+    unpack.arg("--directory").arg(target_dir()?).arg("usr/bin/rondel");
+    run_cargo(unpack)?;
+    Ok(target_dir()?.join("rondel-shipped"))
 }
 
 /// Runs every row in every round. Clusters of different sizes do not run at the same time.
