@@ -230,3 +230,7 @@ mod vnodes {}
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/building/wire-types.md")]
 mod wire_types {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../README.md")]
+mod readme {}
