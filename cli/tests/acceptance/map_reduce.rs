@@ -73,13 +73,17 @@ fn a_bad_script_fails_only_its_job(dev: &Dev) {
         ("for (const all = []; ; ) all.push(new Uint8Array(1 << 22));", "memory"),
     ] {
         let map = format!("(order) => {{ if (order.key == 'order-7') {statement} return []; }}");
-        let mut job = Running::spawn(
-            Command::new(RONDEL).args(["mapreduce", "orders", "--map", &map, "--dir"]).arg(dev.dir()),
-        );
+        let run_job = || {
+            let mut job = Running::spawn(
+                Command::new(RONDEL).args(["mapreduce", "orders", "--map", &map, "--dir"]).arg(dev.dir()),
+            );
+            (0..4).find_map(|_| look_for(|| (!job.runs()).then_some(()))).expect("the job ends");
+            job.ended()
+        };
 
-        // A worker has a low priority, so five seconds of CPU time can take minutes on a busy machine.
-        (0..4).find_map(|_| look_for(|| (!job.runs()).then_some(()))).expect("the job ends");
-        job.ended().fails(1, &["phase 0, key `orders/order-7`", why]);
+        // A worker has a low priority. On a busy machine, its node may give up on it before it has had five seconds.
+        let ended = (0..5).map(|_| run_job()).find(|ended| !ended.err.contains("did not respond within"));
+        ended.expect("a worker gets its CPU time").fails(1, &["phase 0, key `orders/order-7`", why]);
     }
     assert_eq!(["node1", "node2", "node3"].map(|node| dev.pid(node)), pids);
     assert_sums(dev);

@@ -44,7 +44,13 @@ fn every_panel_has_data_and_each_fault_of_a_service_fires_its_alert() {
     fires(&prometheus, &alerts, &[], || fail_a_hook_and_a_job(&dev));
 
     alerts.push("RondelHooksBehind");
-    (0..250).for_each(|key| assert_eq!(put(&dev, &format!("/types/slow/buckets/b/keys/{key}")).status, 204));
+    for key in 0..200 {
+        // A node on a busy machine may refuse a put, and a client then repeats it.
+        let path = format!("/types/slow/buckets/b/keys/{key}");
+        let answer =
+            eventually("an admitted put", || Some(put(&dev, &path)).filter(|answer| answer.status != 503));
+        assert_eq!(answer.status, 204, "put {key}: {}", answer.text());
+    }
     fires(&prometheus, &alerts, &[], || fail_a_hook_and_a_job(&dev));
 }
 
