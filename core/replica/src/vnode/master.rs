@@ -43,7 +43,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rondel_proto::{
     Msg, Wire,
     frame::{Head, flags},
-    id::{Dot, Position, RequestId, Ver},
+    id::{Dot, Position, Ver},
 };
 use rustc_hash::FxHashMap;
 use std::{
@@ -344,17 +344,7 @@ impl VnodeMaster {
 
         let partition = topology.partition(at.position);
         let fence = Fence { ver: topology.ver(partition), slots: topology.my_slots(partition) };
-        self.submit(Job {
-            service,
-            partition,
-            at,
-            op,
-            fence,
-            request_id: RequestId::default(),
-            n,
-            deadline,
-            reply,
-        });
+        self.submit(Job { fence, n, ..Job::local((service, partition, at), op, deadline, reply) });
     }
 
     /// Rewrites a readable row, whatever its state on disk. A partial row is rewritten, as complete, only if
@@ -368,15 +358,12 @@ impl VnodeMaster {
         deadline: Instant,
         reply: ReplyTo,
     ) {
-        let (op, request_id) = (Op::Rewrite { asked_all }, Default::default());
-        let fence = Fence::default();
-        self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
+        self.submit(Job::local((service, partition, at), Op::Rewrite { asked_all }, deadline, reply));
     }
 
     /// Adds the digest to a row that lacks it. See [`Op::Sum`].
     pub fn sum(&self, service: usize, partition: Partition, at: RowKey, deadline: Instant, reply: ReplyTo) {
-        let (op, request_id, fence) = (Op::Sum, Default::default(), Fence::default());
-        self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
+        self.submit(Job::local((service, partition, at), Op::Sum, deadline, reply));
     }
 
     /// Rewrites a row's index entries, and removes a stale one. See [`Op::Index`].
@@ -389,8 +376,7 @@ impl VnodeMaster {
         deadline: Instant,
         reply: ReplyTo,
     ) {
-        let (op, request_id, fence) = (Op::Index { stray }, Default::default(), Fence::default());
-        self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
+        self.submit(Job::local((service, partition, at), Op::Index { stray }, deadline, reply));
     }
 
     /// Completes once all jobs admitted earlier for `partition` are durable or refused.
@@ -402,17 +388,8 @@ impl VnodeMaster {
             .flat_map(|service| parts().map(move |part| (service, part)))
             .map(|(service, part)| {
                 let (reply, answer) = ReplyTo::channel();
-                self.submit(Job {
-                    service,
-                    partition,
-                    at: self.row(service, part.first(), Bytes::new()),
-                    op: Op::Pass,
-                    fence: Fence::default(),
-                    request_id: Default::default(),
-                    n: 0,
-                    deadline,
-                    reply,
-                });
+                let at = self.row(service, part.first(), Bytes::new());
+                self.submit(Job::local((service, partition, at), Op::Pass, deadline, reply));
                 answer
             })
             .collect();
@@ -426,17 +403,7 @@ impl VnodeMaster {
     pub(crate) fn remove_hint(&self, removal: HintRemoval) {
         let HintRemoval { service, partition, at, expected, deadline, reply } = removal;
         let op = Op::RemoveHint { expected };
-        self.submit(Job {
-            service,
-            partition,
-            at,
-            op,
-            fence: Fence::default(),
-            request_id: Default::default(),
-            n: 0,
-            deadline,
-            reply,
-        });
+        self.submit(Job::local((service, partition, at), op, deadline, reply));
     }
 
     /// Removes a stray replica, under the condition of docs/internals/ownership-handoff.md.
@@ -444,17 +411,8 @@ impl VnodeMaster {
         let StrayRemoval { service, partition, at, digest, n, ver, replicas, deadline, reply } = removal;
         let hints = super::lane::job::hint_rows(&self.services[service], &at, replicas);
         let op = Op::RemoveStray { digest, hints };
-        self.submit(Job {
-            service,
-            partition,
-            at,
-            op,
-            fence: Fence { ver, slots: 0 },
-            request_id: Default::default(),
-            n,
-            deadline,
-            reply,
-        });
+        let fence = Fence { ver, slots: 0 };
+        self.submit(Job { fence, n, ..Job::local((service, partition, at), op, deadline, reply) });
     }
 
     /// Removes an item, and quarantines it if `keep` is set.
@@ -467,8 +425,7 @@ impl VnodeMaster {
         deadline: Instant,
         reply: ReplyTo,
     ) {
-        let (op, request_id, fence) = (Op::SetAside { keep }, RequestId::default(), Fence::default());
-        self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
+        self.submit(Job::local((service, partition, at), Op::SetAside { keep }, deadline, reply));
     }
 
     /// Garbage-collects an item. See [`Op::Settle`].
@@ -478,8 +435,7 @@ impl VnodeMaster {
         blockers.extend(self.marks().keys_of(&at));
 
         let op = Op::Settle { digest, age, blockers };
-        let request_id = RequestId::default();
-        self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
+        self.submit(Job { fence, ..Job::local((service, partition, at), op, deadline, reply) });
     }
 
     /// Prunes an item's version vector up to these dots. See [`Op::Forget`].
@@ -491,8 +447,8 @@ impl VnodeMaster {
         deadline: Instant,
         reply: ReplyTo,
     ) {
-        let (op, request_id) = (Op::Forget { history }, RequestId::default());
-        self.submit(Job { service, partition, at, op, fence, request_id, n: 0, deadline, reply });
+        let op = Op::Forget { history };
+        self.submit(Job { fence, ..Job::local((service, partition, at), op, deadline, reply) });
     }
 
     /// Returns the candidates for version vector pruning.

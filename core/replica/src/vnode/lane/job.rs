@@ -178,6 +178,17 @@ impl Op {
 }
 
 impl Job {
+    /// Creates a job that belongs to no request, and addresses no slot.
+    pub(crate) fn local(
+        (service, partition, at): (usize, Partition, RowKey),
+        op: Op,
+        deadline: Instant,
+        reply: ReplyTo,
+    ) -> Self {
+        let request_id = RequestId::default();
+        Self { service, partition, at, op, fence: Fence::default(), request_id, n: 0, deadline, reply }
+    }
+
     /// Returns the position that selects the job's lane.
     pub(crate) fn position(&self) -> Position {
         match self.op {

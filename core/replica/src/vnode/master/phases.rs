@@ -8,12 +8,11 @@ use crate::{
     ring::{Bits, Partition},
     vnode::{
         deferred::NodeHandle,
-        fence::Fence,
         lane::job::{Job, Op},
     },
 };
 use bytes::Bytes;
-use rondel_proto::id::{Position, RequestId};
+use rondel_proto::id::Position;
 use std::sync::atomic::Ordering;
 
 impl VnodeMaster {
@@ -56,17 +55,10 @@ impl VnodeMaster {
     fn wake_lanes(&self) -> Vec<PendingReply> {
         let wake = |lane: &super::Mailbox| {
             let (reply, woken) = ReplyTo::channel();
-            lane.post(Job {
-                service: 0,
-                partition: Partition::of(Position(0), Bits::SMALLEST),
-                at: self.row(0, Position(0), Bytes::new()),
-                op: Op::Wake,
-                fence: Fence::default(),
-                request_id: RequestId::default(),
-                n: 0,
-                deadline: self.context.env.now() + DEADLINE_MAX,
-                reply,
-            });
+            let partition = Partition::of(Position(0), Bits::SMALLEST);
+            let at = self.row(0, Position(0), Bytes::new());
+            let deadline = self.context.env.now() + DEADLINE_MAX;
+            lane.post(Job::local((0, partition, at), Op::Wake, deadline, reply));
             woken
         };
         self.lanes.iter().map(wake).collect()
