@@ -29,7 +29,7 @@ jobs:
           DEBEMAIL: ${{ vars.DEBEMAIL }}
         run: |
           : "${DEBFULLNAME:?set this repository variable}" "${DEBEMAIL:?set this repository variable}"
-          cargo xtask dist
+          cargo xtask dist --pgo
       - name: Check that the archive runs on the oldest supported glibc
         run: |
           tar --extract --file target/dist/rondel_*.tar.gz --directory "$RUNNER_TEMP" usr/bin/rondel

@@ -39,8 +39,8 @@ pub(crate) struct Options {
     /// Build once, without profile-guided optimisation
     #[arg(long)]
     no_pgo: bool,
-    /// Has no effect, since it is the default
-    #[arg(long, hide = true, conflicts_with_all = ["program", "no_pgo"])]
+    /// Fail, rather than warn, if this machine can't train a profile
+    #[arg(long, conflicts_with_all = ["program", "no_pgo"])]
     pgo: bool,
     /// The first port of the training cluster
     #[arg(long, default_value_t = 18_900)]
@@ -99,11 +99,14 @@ fn profile(options: &Options) -> anyhow::Result<Option<Vec<u8>>> {
     }
 
     let target = options.target.as_deref();
-    if target.is_some_and(|target| !program::runner(target).is_empty()) {
-        eprintln!("warning: the training can't run under an emulator, so the binary is not profile-guided");
-        return Ok(None);
+    match pgo::check_tools(target) {
+        Ok(profdata) => pgo::train(&profdata, target, options.base_port).map(Some),
+        Err(error) if options.pgo => Err(error),
+        Err(error) => {
+            eprintln!("warning: the binary is not profile-guided: {error:#}");
+            Ok(None)
+        }
     }
-    pgo::train(target, options.base_port).map(Some)
 }
 
 /// Fails with the name of the package to install if a tool is missing.

@@ -2,7 +2,11 @@
 //!
 //! No two trainings give the same profile, so a release keeps its profile beside its packages.
 
-use super::{answer, needs, program::Program, training};
+use super::{
+    answer, needs,
+    program::{Program, runner},
+    training,
+};
 use anyhow::{Context, ensure};
 use std::{
     env, fs,
@@ -15,10 +19,16 @@ use xtask::cargo::{root, run as show_and_run, target_dir};
 /// The first bytes of an indexed LLVM profile.
 const PROFILE_MAGIC: &[u8] = b"\xfflprofi\x81";
 
-/// Builds an instrumented binary, trains it, and returns its profile. The cluster's ports begin at `base_port`.
-pub(super) fn train(static_target: Option<&str>, base_port: u16) -> anyhow::Result<Vec<u8>> {
+/// Checks that this machine can train a profile, and returns the path of `llvm-profdata`.
+pub(super) fn check_tools(static_target: Option<&str>) -> anyhow::Result<PathBuf> {
+    let is_native = static_target.is_none_or(|target| runner(target).is_empty());
+    ensure!(is_native, "the training can't run under an emulator");
     needs(&[("curl", "curl")])?;
-    let profdata = find_profdata()?;
+    find_profdata()
+}
+
+/// Builds an instrumented binary, trains it, and returns its profile. The cluster's ports begin at `base_port`.
+pub(super) fn train(profdata: &Path, static_target: Option<&str>, base_port: u16) -> anyhow::Result<Vec<u8>> {
     let instrumented = Program::build(static_target, Some("-Cprofile-generate"))?;
 
     let work = tempfile::Builder::new().prefix("pgo-").tempdir_in(target_dir()?)?;
@@ -52,9 +62,7 @@ pub(super) fn build(static_target: Option<&str>, profile: &[u8]) -> anyhow::Resu
 /// Finds `llvm-profdata` in the toolchain or on the `PATH`. The format of raw profiles changes with LLVM's major version.
 fn find_profdata() -> anyhow::Result<PathBuf> {
     let wanted = llvm_major(&rustc(&["-vV"])?).context("`rustc -vV` names no LLVM version")?;
-    let remedy = format!(
-        "run `rustup component add llvm-tools`, put LLVM {wanted} first on the PATH, or pass `--no-pgo`"
-    );
+    let remedy = format!("run `rustup component add llvm-tools`, or put LLVM {wanted} first on the PATH");
 
     let bundled = Path::new(&rustc(&["--print", "target-libdir"])?).with_file_name("bin/llvm-profdata");
     let profdata = if bundled.exists() { bundled } else { PathBuf::from("llvm-profdata") };
