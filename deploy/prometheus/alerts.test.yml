@@ -888,6 +888,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="RondelHooksBehind"}', value: 1 }
 
+  - name: the audit log drops one event
+    interval: 1m
+    input_series:
+      - *scraped
+      - { series: 'rondel_cli_audit_lost_total{job="rondel", instance="a"}', values: 0x9 1x80 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="RondelAuditEventsLost"}', value: 1 }
+
   - name: one job of five times out
     interval: 15s
     input_series:

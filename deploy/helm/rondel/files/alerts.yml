@@ -573,6 +573,14 @@ groups:
           description: "{{ $value }} writes on {{ $labels.instance }} wait for their post-commit hooks."
           runbook: docs/operating/monitoring.md#hooks-fail-or-are-behind
 
+      - alert: RondelAuditEventsLost
+        expr: increase(rondel_cli_audit_lost_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The audit log is incomplete.
+          description: "{{ $labels.instance }} has dropped about {{ $value | humanize }} audit events in the last hour."
+          runbook: docs/operating/audit-log.md#lost-events
+
       - alert: RondelJobsFail
         expr: |
           sum by (job) (rate(rondel_mapreduce_jobs_total{outcome=~"failed|timeout|refused"}[5m]))
