@@ -43,15 +43,8 @@ fn every_panel_has_data_and_each_fault_of_a_service_fires_its_alert() {
     alerts.extend(pending);
     fires(&prometheus, &alerts, &[], || fail_a_hook_and_a_job(&dev));
 
-    alerts.push("RondelHooksBehind");
-    for key in 0..200 {
-        // A node on a busy machine may refuse a put, and a client then repeats it.
-        let path = format!("/types/slow/buckets/b/keys/{key}");
-        let answer =
-            eventually("an admitted put", || Some(put(&dev, &path)).filter(|answer| answer.status != 503));
-        assert_eq!(answer.status, 204, "put {key}: {}", answer.text());
-    }
-    fires(&prometheus, &alerts, &[], || fail_a_hook_and_a_job(&dev));
+    // The backlog occupies the script workers, so the other faults can't be kept up beside it.
+    fires(&prometheus, &["RondelHooksBehind"], &alerts, || refill_hook_backlog(&dev));
 }
 
 #[test]
@@ -198,6 +191,21 @@ fn use_every_service(dev: &Dev) {
 fn fail_a_hook_and_a_job(dev: &Dev) {
     assert_eq!(put(dev, "/types/broken/buckets/b/keys/k").status, 403);
     assert_eq!(job(dev, "(object) => object.value.data").status, 500);
+}
+
+/// Replaces the calls that have ended, so that the backlog stays between the alert's threshold and the bucket's limit.
+fn refill_hook_backlog(dev: &Dev) {
+    const BACKLOG: usize = 200;
+
+    let metrics = Http::connect(&dev.address("node1", "admin")).get("/metrics").text();
+    let gauge = metrics.lines().find_map(|line| line.strip_prefix("rondel_script_hook_backlog_writes "));
+    let backlog: usize = gauge.unwrap().parse().unwrap();
+
+    for key in backlog..BACKLOG {
+        // A node on a busy machine may shed a put. The next refill makes up for it.
+        let answer = put(dev, &format!("/types/slow/buckets/b/keys/{key}"));
+        assert!(matches!(answer.status, 204 | 503), "put {key}: {}", answer.text());
+    }
 }
 
 fn promtool_accepts_the_metrics(dev: &Dev) {
