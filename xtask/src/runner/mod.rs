@@ -1,7 +1,7 @@
 //! Runs the steps of a tier of checks, and reports how long each one took.
 //!
-//! A stage has two lanes that run side by side. The foreground lane has the tests, which often wait for real processes.
-//! The background lane has work that only computes, at the lowest priority, so it uses the idle CPU time.
+//! A stage has three lanes that run side by side. The foreground and parallel lanes have the tests, which often wait for real
+//! processes. The background lane has work that only computes, at the lowest priority, so it uses the idle CPU time.
 //! A failed step does not stop the others, and no step is retried.
 
 mod console;
@@ -48,7 +48,7 @@ pub(crate) struct Step {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StepLane {
     Foreground,
-    /// The background lane, at normal priority.
+    /// A second lane at normal priority.
     Parallel,
     Background,
 }
@@ -123,13 +123,17 @@ impl Runner {
     /// # Errors
     /// A signal has interrupted the run, or a log cannot be written.
     pub(crate) fn stage(&mut self, steps: Vec<Step>, timeout: Duration) -> anyhow::Result<bool> {
-        let (background, foreground) = steps.into_iter().partition(|step| step.lane != StepLane::Foreground);
+        let (foreground, others): (_, Vec<_>) =
+            steps.into_iter().partition(|step| step.lane == StepLane::Foreground);
+        let (parallel, background) = others.into_iter().partition(|step| step.lane == StepLane::Parallel);
+
         self.take_cpu_time()?;
         let console = RefCell::new(Console::default());
-        let (foreground, background) = self.runtime.block_on(async {
+        let (foreground, parallel, background) = self.runtime.block_on(async {
             let lanes = async {
                 tokio::join!(
                     self.lane(foreground, timeout, &console),
+                    self.lane(parallel, timeout, &console),
                     self.lane(background, timeout, &console)
                 )
             };
@@ -139,7 +143,7 @@ impl Runner {
             }
         });
         console.borrow_mut().print_new_output();
-        let outcomes: Vec<Outcome> = foreground?.into_iter().chain(background?).collect();
+        let outcomes: Vec<Outcome> = foreground?.into_iter().chain(parallel?).chain(background?).collect();
         let passed = outcomes.iter().all(|outcome| outcome.result.is_ok());
         self.report.extend(outcomes);
         Ok(passed)
@@ -260,11 +264,20 @@ mod tests {
     }
 
     #[test]
-    fn the_background_lane_runs_beside_the_foreground_with_the_step_s_environment() {
+    fn the_lanes_run_side_by_side_with_the_step_s_environment() {
         let waits = "touch began; until test -e hello; do sleep 0.01; done";
-        let answers = "until test -e began; do sleep 0.01; done; touch \"$GREETING\"";
-        let (failed, _) =
-            run(|step| vec![step("waits", waits), step("answers", answers).in_background()], LONG);
+        let relays = "until test -e began; do sleep 0.01; done; touch relayed; until test -e hello; do sleep 0.01; done";
+        let answers = "until test -e relayed; do sleep 0.01; done; touch \"$GREETING\"";
+        let (failed, _) = run(
+            |step| {
+                vec![
+                    step("waits", waits),
+                    step("relays", relays).in_parallel(),
+                    step("answers", answers).in_background(),
+                ]
+            },
+            LONG,
+        );
         assert_eq!(failed, [""; 0]);
     }
 
