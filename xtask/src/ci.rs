@@ -112,7 +112,7 @@ pub(crate) fn run_stages(scope: Scope, stages: &[Stage], options: &Options) -> a
 /// The remaining checks of the Rust code for every change.
 fn rust_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut processes = test::process_tests(built)?;
-    let others = test::MAIN_PROCESS_TESTS.into_iter().chain(slow_tests::processes());
+    let others = test::MAIN_PROCESS_TESTS.into_iter().chain(slow_tests::of(test::PROCESS_TESTS));
     processes.args(others.flat_map(|name| ["--skip", name]));
     let mut programs = test_build::cargo_test(Scope::All)?;
     programs.arg("--no-fail-fast").args(built.program_tests());
@@ -123,25 +123,27 @@ fn rust_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         Step::new("programs", programs).expecting(TestCount::AtLeastOne),
         Step::new("processes", processes).expecting(TestCount::AtLeastOne),
     ];
-    for (name, arguments) in seeds::replays()? {
-        steps.push(test::simulation(&format!("replay-{name}"), built, arguments)?);
-    }
     steps.extend(lints(&["--workspace"])?.into_iter().map(Step::in_background));
-    for (kind, count, _) in SEEDS.into_iter().filter(|(_, count, _)| *count > 0) {
-        steps.push(sweep("seeds", built, kind, 0..count)?);
-    }
     Ok(steps)
 }
 
-/// The checks of everything that is not Rust. They mostly wait for their clusters, so two run at a time.
+/// The checks of everything that is not Rust. They mostly wait for their clusters, so two run at a time, and the
+/// seeds take the CPU time that is left.
 fn client_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
-    Ok(vec![
+    let mut steps = vec![
         script("python", built, "client/python/check", &[])?,
         script("manual", built, "docs/check", &[])?,
         script("workflows", built, ".ci/check-workflows", &[])?,
         script("typescript", built, "client/typescript/check", &[])?.in_parallel(),
         script("console", built, "server/admin/console/check", &[])?.in_parallel(),
-    ])
+    ];
+    for (name, arguments) in seeds::replays()? {
+        steps.push(test::simulation(&format!("replay-{name}"), built, arguments)?);
+    }
+    for (kind, count, _) in SEEDS.into_iter().filter(|(_, count, _)| *count > 0) {
+        steps.push(sweep("seeds", built, kind, 0..count)?);
+    }
+    Ok(steps)
 }
 
 /// The tests of `netns` allow no failed request, so they get the machine to themselves.
@@ -153,12 +155,11 @@ fn network_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
 /// The steps that `--full` adds.
 fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut processes = test::process_tests(built)?;
-    processes.args(slow_tests::processes());
-    let mut scenarios = Command::new(built.test("scenarios")?);
-    scenarios.arg("--exact").args(slow_tests::scenarios()).current_dir(root()?.join("xtask/scenarios"));
+    processes.args(slow_tests::of(test::PROCESS_TESTS));
+    let process_count = TestCount::Exactly(slow_tests::of(test::PROCESS_TESTS).count());
 
     let mut steps = vec![
-        Step::new("slow-processes", processes).expecting(TestCount::Exactly(slow_tests::processes().count())),
+        Step::new("slow-processes", processes).expecting(process_count),
         script("openapi", built, "xtask/openapi-check", &[])?,
         script("go-client", built, "xtask/openapi/check-go", &[])?,
         script("kubernetes", built, "xtask/kubernetes/check", &[])?,
@@ -166,7 +167,8 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         script("python-newest", built, "client/python/check", &["--newest"])?,
         script("typescript-runtimes", built, "client/typescript/check", &["--runtimes"])?,
         script("web", built, "xtask/web/check", &[])?,
-        Step::new("slow-scenarios", scenarios).expecting(TestCount::Exactly(slow_tests::scenarios().count())),
+        slow_step("slow-store", built, test::STORE_TESTS, "core/store")?,
+        slow_step("slow-scenarios", built, test::SCENARIOS, "xtask/scenarios")?,
         Step::new("docs", doc::command(&["--workspace"])?).in_background(),
         Step::new("package", outside::packaging()?).in_background(),
     ];
@@ -174,6 +176,13 @@ fn full_steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
         steps.push(sweep("more-seeds", built, kind, done..count)?);
     }
     Ok(steps)
+}
+
+/// Runs the slow tests of a test binary in the folder of its package.
+fn slow_step(name: &str, built: &Artifacts, binary: &str, folder: &str) -> anyhow::Result<Step> {
+    let mut command = Command::new(built.test(binary)?);
+    command.arg("--exact").args(slow_tests::of(binary)).current_dir(root()?.join(folder));
+    Ok(Step::new(name, command).expecting(TestCount::Exactly(slow_tests::of(binary).count())))
 }
 
 /// Packages the test build, and runs the Debian package and the container image.

@@ -2,12 +2,8 @@
 
 const LIST: &str = include_str!("../slow-tests.txt");
 
-/// The full names of the slow process tests.
-pub(crate) fn processes() -> impl Iterator<Item = &'static str> {
-    LIST.lines().filter_map(|line| line.strip_prefix("acceptance "))
-}
-
-/// The full names of the slow scenarios.
-pub(crate) fn scenarios() -> impl Iterator<Item = &'static str> {
-    LIST.lines().filter_map(|line| line.strip_prefix("scenarios "))
+/// The full names of the slow tests of a test binary.
+pub(crate) fn of(binary: &str) -> impl Iterator<Item = &'static str> {
+    let entries = LIST.lines().filter_map(|line| line.split_once(' '));
+    entries.filter(move |(listed, _)| *listed == binary).map(|(_, test)| test)
 }

@@ -12,7 +12,13 @@ use std::process::Command;
 use xtask::cargo::{cargo, root, run as run_cargo};
 
 /// The integration test of `cli` that runs the binary as users do.
-const PROCESS_TESTS: &str = "acceptance";
+pub(crate) const PROCESS_TESTS: &str = "acceptance";
+
+/// The test binary of the scripted simulations.
+pub(crate) const SCENARIOS: &str = "scenarios";
+
+/// The test binary of the storage engine.
+pub(crate) const STORE_TESTS: &str = "rondel_store";
 
 /// Process tests mostly wait, so more of them run at once than there are cores.
 const PROCESS_TEST_THREADS: usize = 4;
@@ -60,7 +66,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
 pub(crate) fn steps(built: &Artifacts) -> anyhow::Result<Vec<Step>> {
     let mut unit = test_build::cargo_test(Scope::FirstTier)?;
     unit.arg("--no-fail-fast").args(built.first_tier_tests_except(PROCESS_TESTS));
-    unit.args(["--", "--exact"]).args(slow_tests::scenarios().flat_map(|name| ["--skip", name]));
+    let slow = slow_tests::of(SCENARIOS).chain(slow_tests::of(STORE_TESTS));
+    unit.args(["--", "--exact"]).args(slow.flat_map(|name| ["--skip", name]));
     let mut doc = test_build::cargo_test(Scope::FirstTier)?;
     doc.args(["--no-fail-fast", "--doc"]);
     let mut processes = process_tests(built)?;
