@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from feeds import cpu_us
-from search import running, wait_until
+from search import production_threads, running, wait_until
 
 CONNECTIONS = 64
 REQUESTS = 6400
@@ -142,7 +142,7 @@ def main() -> None:
         def command(line: str) -> None:
             subprocess.run(words(line), check=True, capture_output=True)
 
-        with running(words("dev --nodes 3 --dynamodb --base-port 27000")):
+        with running(words("dev --nodes 3 --dynamodb --base-port 27000") + production_threads()):
             cluster_file = Path(directory, "cluster.json")
             wait_until(lambda: "s3_access_key" in cluster_file.read_text())
             cluster = json.loads(cluster_file.read_text())

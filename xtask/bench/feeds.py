@@ -21,7 +21,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from search import call, running, wait_until
+from search import call, production_threads, running, wait_until
 
 ROUNDS = 3
 LOAD_SECONDS = 5
@@ -48,7 +48,8 @@ def run_rondel(program: str, directory: Path) -> None:
         words = [program, *line.split(), "--dir", str(directory)]
         return subprocess.run(words, check=True, capture_output=True).stdout
 
-    with running([program, "dev", "--nodes", "3", "--dir", str(directory), "--base-port", "27000"]):
+    dev = [program, "dev", "--nodes", "3", "--dir", str(directory), "--base-port", "27000"]
+    with running(dev + production_threads()):
         wait_until(lambda: command("kv set ready ready 1") is not None)
         nodes = json.loads((directory / "cluster.json").read_text())["nodes"]
 

@@ -10,6 +10,7 @@ import contextlib
 import gzip
 import http.client
 import json
+import os
 import random
 import re
 import statistics
@@ -157,6 +158,11 @@ def wait_until(is_done: Callable[[], bool], seconds: int = 60) -> None:
                 return
         time.sleep(1)
     raise TimeoutError(f"no progress in {seconds} s")
+
+
+def production_threads() -> list[str]:
+    """Returns the flags that give each node of `rondel dev` a thread for every core, as it has in production."""
+    return [f"--set=node.{key}={len(os.sched_getaffinity(0))}" for key in ("workers", "lanes")]
 
 
 @contextlib.contextmanager

@@ -146,9 +146,15 @@ pub(crate) async fn administer(program: &Path, admin: &str, words: &[&str]) -> a
 }
 
 fn spawn(plan: &Plan, flags: &[&str], folder: &Path) -> anyhow::Result<(Child, ChildStdout)> {
+    // `rondel dev` divides the cores among its nodes. In production each node has a thread for every core, which costs more.
+    let cores = std::thread::available_parallelism().context("cannot count the cores")?;
+    let threads = ["node.workers", "node.lanes"].map(|key| format!("--set={key}={cores}"));
+
     let mut command = Command::new(&plan.program);
     command
-        .args(["--format", "json", "dev", "--dir"])
+        .args(["--format", "json", "dev"])
+        .args(threads)
+        .arg("--dir")
         .arg(folder.join("dev"))
         .arg(format!("--nodes={}", plan.nodes))
         .arg(format!("--base-port={}", plan.base_port))
@@ -275,6 +281,15 @@ mod tests {
         let (done, said) = run::<()>(&dev(), async |_| bail!("the work fails"));
         assert_eq!(done.unwrap_err().to_string(), "the work fails");
         assert!(said.ends_with("ended\n"), "{said}");
+    }
+
+    #[test]
+    fn nodes_get_a_thread_for_each_core_unless_a_setting_overrides_it() {
+        let cores = std::thread::available_parallelism().unwrap();
+        let (_, said) = run(&dev(), async |_| Ok(()));
+
+        let (defaults, _) = said.split_once("--set a=b").unwrap();
+        assert!(defaults.contains(&format!("--set=node.workers={cores} --set=node.lanes={cores}")), "{said}");
     }
 
     #[test]
