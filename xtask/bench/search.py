@@ -161,7 +161,7 @@ def wait_until(is_done: Callable[[], bool], seconds: int = 60) -> None:
 
 
 def production_threads() -> list[str]:
-    """Returns the flags that give each node of `rondel dev` a thread for every core, as it has in production."""
+    """Returns the flags that give each node of `rondel dev` a thread for every core, as in production."""
     return [f"--set=node.{key}={len(os.sched_getaffinity(0))}" for key in ("workers", "lanes")]
 
 
