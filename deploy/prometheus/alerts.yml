@@ -93,7 +93,7 @@ groups:
         annotations:
           summary: Linked clusters, S3 remotes and webhooks receive nothing.
           description: "{{ $labels.job }} waits for `rondel cluster confirm-move` or `rondel cluster confirm-copy`."
-          runbook: docs/operating/copies.md#when-the-cluster-asks
+          runbook: docs/operating/members.md#when-the-cluster-asks
 
       - alert: RondelMemberReplaced
         expr: sum by (job) (increase(rondel_core_members_replaced_total[6h])) > 0
@@ -314,7 +314,7 @@ groups:
         annotations:
           summary: One node will refuse writes once its disk is full.
           description: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is free."
-          runbook: docs/operating/monitoring.md#a-disk-is-nearly-full
+          runbook: docs/operating/operations.md#the-disk-is-full
 
       - alert: RondelMergeLacksSpace
         expr: rondel_core_store_merge_lacking_bytes > 0 unless on (job, instance) rondel_disk_full == 1
@@ -406,7 +406,7 @@ groups:
         annotations:
           summary: Two members can't reach each other, and depend on a third that relays between them.
           description: "{{ $value }} connections of {{ $labels.instance }} go through a relay."
-          runbook: docs/operating/operations.md#members-cannot-reach-each-other
+          runbook: docs/operating/networks.md#cut-links
 
       # A member without data has nothing to compare, and anti-entropy skips a member whose disk is full.
       - alert: RondelCopiesNotCompared
@@ -512,7 +512,7 @@ groups:
         annotations:
           summary: New definitions are refused once a fixed capacity is full.
           description: "{{ $labels.capacity }} of {{ $labels.job }} is {{ $value | humanizePercentage }} used."
-          runbook: docs/operating/ageing.md#a-capacity-is-nearly-full
+          runbook: docs/operating/operations.md#a-capacity-is-nearly-full
 
       - alert: RondelCollectionBlocked
         expr: max by (job) (rondel_collection_blocked) == 1
@@ -521,7 +521,7 @@ groups:
         annotations:
           summary: Tombstones and expired values pile up while garbage collection waits for a node.
           description: "`rondel doctor` names the node that {{ $labels.job }} waits for."
-          runbook: docs/operating/ageing.md#garbage-collection-is-blocked
+          runbook: docs/operating/operations.md#garbage-collection-is-blocked
 
       - alert: RondelQuotaNearlyFull
         expr: max by (job, scope) (rondel_quota_used_ratio) >= 0.9

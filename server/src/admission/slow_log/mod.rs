@@ -1,6 +1,6 @@
 //! The slow request log: explains slow and failed requests at a bounded rate, and keeps the latest entries.
 //!
-//! A request is explained in a task of its own, so its client never waits for that (docs/operating/slow-requests.md).
+//! A request is explained in a task of its own, so its client never waits for that (docs/operating/logs.md).
 
 mod entry;
 
