@@ -25,9 +25,9 @@ def run_examples(page: str, cluster: DevCluster) -> tuple[list[str], list[str]]:
 @pytest.mark.parametrize(
     "page",
     [
+        "docs/using/clients.md",
         "docs/using/python.md",
-        "docs/using/python-recipes.md",
-        "docs/using/sessions.md",
+        "docs/using/recipes.md",
         "docs/using/transactions.md",
         "README.md",
     ],

@@ -15,7 +15,7 @@ async function assertPrintsComments(path: string, cwd = directory): Promise<void
 describe("examples", () => {
   before(() => rondel("bucket-type", "create", "timelines", "placement=prefix", "--activate"));
 
-  for (const page of ["typescript.md", "typescript-recipes.md", "sessions.md", "transactions.md"]) {
+  for (const page of ["clients.md", "typescript.md", "recipes.md", "transactions.md"]) {
     it(`the examples of ${page} print what their comments say`, async () => {
       const blocks = [...readFileSync(join(dirname(manualPath), page), "utf8").matchAll(/^```js\n(.*?)^```/gms)];
       writeFileSync(new URL("manual-examples.js", import.meta.url), blocks.map(([, code]) => code).join("\n"));
