@@ -60,8 +60,3 @@ pub use facts::Facts;
 pub use key::{BadKey, KEY_PARTS_BYTES_MAX, Key};
 pub use kinds::{Change, Field, Kind, MapChange, PRECISION_DEFAULT, PRECISION_MAX, PRECISION_MIN, Value};
 pub use vnode::DtVnode;
-
-/// Compiles the example of the manual.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/using/data-types.md")]
-mod data_types {}

@@ -96,5 +96,5 @@ pub use vnode::{KvVnode, VnodeConfig};
 
 /// Compiles the example of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/using/bucket-types.md")]
-mod bucket_types {}
+#[doc = include_str!("../../docs/using/hooks.md")]
+mod commit_hooks {}

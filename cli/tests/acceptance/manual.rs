@@ -2,7 +2,7 @@
 
 use crate::{
     backup_undo::quiet_second,
-    harness::{Dev, Node, RONDEL, eventually, rondel, skipped},
+    harness::{Dev, Node, RONDEL, Running, eventually, free_ports, rondel, skipped},
     python_client,
 };
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
@@ -19,7 +19,6 @@ const PAGES: [&str; 17] = [
     include_str!("../../../docs/using/quorums.md"),
     include_str!("../../../docs/using/siblings.md"),
     include_str!("../../../docs/using/data-types.md"),
-    include_str!("../../../docs/using/indexes.md"),
     include_str!("../../../docs/using/ranges.md"),
     include_str!("../../../docs/using/search.md"),
     include_str!("../../../docs/using/search-facets.md"),
@@ -30,6 +29,15 @@ const PAGES: [&str; 17] = [
     include_str!("../../../docs/using/consistency.md"),
     include_str!("../../../docs/using/import-and-export.md"),
     include_str!("../../../docs/using/search-schemas.md"),
+    include_str!("../../../docs/using/hooks.md"),
+];
+
+/// The pages that continue in the cluster of the S3 page, with its bucket and its access key.
+const S3_PAGES: [&str; 4] = [
+    include_str!("../../../docs/using/s3-access.md"),
+    include_str!("../../../docs/using/s3-encryption.md"),
+    include_str!("../../../docs/using/s3-object-lock.md"),
+    include_str!("../../../docs/using/s3-events.md"),
 ];
 
 #[test]
@@ -92,21 +100,94 @@ fn the_examples_for_security_are_true() {
     are_true(page, folder.path(), &preamble(node.http(), Path::new("false")), &environment);
 }
 
-/// It needs a cluster with S3, and the AWS CLI, which gets its endpoint from the page's first command.
+/// One node plays all the machines that these pages name.
+#[test]
+fn the_examples_that_name_a_cluster_are_true() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(&folder.path().join("data"), &[]);
+    node.serves();
+    // The page saves a profile, which must not be the user's.
+    let environment = [("XDG_CONFIG_HOME", folder.path().to_str().unwrap())];
+
+    let pages =
+        [include_str!("../../../docs/using/tutorial.md"), include_str!("../../../docs/using/commands.md")];
+    for page in pages {
+        let mut page = page.to_owned();
+        for host in ["db1", "db2", "192.0.2.1", "192.0.2.2", "192.0.2.3"] {
+            page = page.replace(&format!("{host}:8098"), node.http());
+        }
+        are_true(&page, folder.path(), "", &environment);
+    }
+}
+
+/// The page's receiver accepts the signature of a node, and prints what the page shows.
+#[test]
+fn the_examples_for_webhooks_are_true() {
+    if Command::new("python3").arg("--version").output().is_err() {
+        return skipped("RONDEL_TEST_PYTHON", "python3 can't be run");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let port = free_ports(1);
+    let page = include_str!("../../../docs/using/webhooks.md").replace("9000", &port.to_string());
+    let (setup, rest) = page.split_once("Start the receiver").unwrap();
+    are_true(setup, folder.path(), "", &[]);
+
+    let receiver = Running::spawn(Command::new("python3").arg("receiver.py").current_dir(folder.path()));
+    let [url, secret] = webhook_settings(port, folder.path());
+    let cluster = Dev::with(1, &[url.as_str(), secret.as_str()]);
+    symlink(cluster.dir(), folder.path().join("rondel-dev")).unwrap();
+    are_true(rest, folder.path(), "", &[]);
+
+    let shown = rest.split("```text\n").nth(1).unwrap().lines().next().unwrap();
+    let is_printed = || receiver.out().lines().any(|printed| line_fits(shown, printed)).then_some(());
+    eventually("the change in the receiver's output", is_printed);
+}
+
+/// The pages need a cluster with S3 and the webhook target `shop`. They cause no event, so nothing listens there.
 #[test]
 fn the_examples_for_s3_are_true() {
     if Command::new("aws").arg("--version").output().is_err() {
         return skipped("RONDEL_TEST_AWS", "the AWS CLI can't be run");
     }
-    let cluster = Dev::with_s3(3, &[]);
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("shop.secret"), format!("{}=", "A".repeat(43))).unwrap();
+    let [url, secret] = webhook_settings(free_ports(1), folder.path());
+    let cluster = Dev::with_s3(3, &[url.as_str(), secret.as_str()]);
+    symlink(cluster.dir(), folder.path().join("rondel-dev")).unwrap();
+
+    are_true_with_aws(include_str!("../../../docs/using/s3.md"), folder.path(), "");
+    for page in S3_PAGES {
+        are_true_with_aws(page, folder.path(), ". rondel-dev/s3.env");
+    }
+}
+
+#[test]
+fn the_examples_for_s3_replication_are_true() {
+    if Command::new("aws").arg("--version").output().is_err() {
+        return skipped("RONDEL_TEST_AWS", "the AWS CLI can't be run");
+    }
+    let west = Dev::with_s3(1, &[]);
+    let urls = format!("s3_remotes.west.urls=http://{}", west.address("node1", "s3"));
+    let key = format!("s3_remotes.west.credentials_file={}", west.dir().join("s3.env").display());
+    let source = Dev::with_s3(1, &[urls.as_str(), key.as_str()]);
+    let folder = tempfile::tempdir().unwrap();
+    symlink(west.dir(), folder.path().join("west")).unwrap();
+    symlink(source.dir(), folder.path().join("rondel-dev")).unwrap();
+
+    are_true_with_aws(include_str!("../../../docs/using/s3-replication.md"), folder.path(), "");
+}
+
+/// The Python client's tests run the page's programs, because they have boto3.
+#[test]
+fn the_examples_for_dynamodb_are_true() {
+    if Command::new("aws").arg("--version").output().is_err() {
+        return skipped("RONDEL_TEST_AWS", "the AWS CLI can't be run");
+    }
+    let cluster = Dev::with_flags(1, &["--s3", "--dynamodb"], &[], Vec::new());
     let folder = tempfile::tempdir().unwrap();
     symlink(cluster.dir(), folder.path().join("rondel-dev")).unwrap();
-    // The CLI must not fall back to Amazon, or to the profile of the user who runs the test.
-    let preamble = "unset AWS_PROFILE AWS_SESSION_TOKEN AWS_ENDPOINT_URL AWS_ENDPOINT_URL_S3
-        aws() { command aws --endpoint-url \"${AWS_ENDPOINT_URL:?}\" \"$@\"; }\n";
-    let environment =
-        [("AWS_EC2_METADATA_DISABLED", "true"), ("AWS_CONFIG_FILE", "/dev/null"), ("NO_PROXY", "127.0.0.1")];
-    are_true(include_str!("../../../docs/using/s3.md"), folder.path(), preamble, &environment);
+
+    are_true_with_aws(include_str!("../../../docs/using/dynamodb.md"), folder.path(), "");
 }
 
 #[test]
@@ -181,6 +262,25 @@ fn are_true_with_python(page: &str) {
     are_true(page, folder.path(), &preamble(node.http(), &python), &environment);
 }
 
+/// With the AWS CLI, which gets its endpoint from the command `setup`, or from the page itself.
+#[track_caller]
+fn are_true_with_aws(page: &str, folder: &Path, setup: &str) {
+    // The CLI must not fall back to Amazon, or to the profile of the user who runs the test.
+    let preamble = "unset AWS_PROFILE AWS_SESSION_TOKEN AWS_ENDPOINT_URL AWS_ENDPOINT_URL_S3
+        aws() { command aws --endpoint-url \"${AWS_ENDPOINT_URL:?}\" \"$@\"; }\n";
+    let environment =
+        [("AWS_EC2_METADATA_DISABLED", "true"), ("AWS_CONFIG_FILE", "/dev/null"), ("NO_PROXY", "127.0.0.1")];
+    are_true(page, folder, &format!("{preamble}{setup}\n"), &environment);
+}
+
+/// The settings of the webhook target `shop`, whose secret is in `folder`.
+fn webhook_settings(port: u16, folder: &Path) -> [String; 2] {
+    [
+        format!("webhooks.shop.url=http://127.0.0.1:{port}/"),
+        format!("webhooks.shop.secret_file={}", folder.join("shop.secret").display()),
+    ]
+}
+
 /// The pages name the ports that a node has by default, and Python as it is called in its environment.
 fn preamble(http: &str, python: &Path) -> String {
     format!(
@@ -201,12 +301,25 @@ pub(crate) fn save_programs(page: &str, pb: &str, folder: &Path) {
     }
 }
 
+/// Saves each block that the page introduces with "Save it as `NAME`".
+fn save_files(page: &str, folder: &Path) {
+    for rest in page.split("Save it as `").skip(1) {
+        let (name, rest) = rest.split_once('`').unwrap();
+        let (_language, content) = rest.split("```").nth(1).unwrap().split_once('\n').unwrap();
+        fs::write(folder.join(name), content).unwrap();
+    }
+}
+
 /// Types all commands of a page into one shell, after a `preamble`, and compares what they print.
 #[track_caller]
 fn are_true(page: &str, folder: &Path, preamble: &str, environment: &[(&str, &str)]) {
     let examples = examples(page);
     assert!(!examples.is_empty());
+    save_files(page, folder);
+
     let mut script = format!("rondel() {{ '{RONDEL}' \"$@\"; }}\n{preamble}");
+    // A loop that waits in vain must end the shell, and so fail the test.
+    script.push_str("sleep() { [ $((sleeps += 1)) -le 60 ] || exit; command sleep \"$@\"; }\n");
     for Example { command, .. } in &examples {
         script.extend(["{ ", command, "\n} 2>&1\nprintf '\\0'\n"]);
     }
@@ -228,7 +341,7 @@ struct Example {
     shown: String,
 }
 
-/// The commands of all blocks that show a console.
+/// The commands of all blocks that show a console. Indented lines directly below a command continue it.
 fn examples(page: &str) -> Vec<Example> {
     let blocks = page.split("```console\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let mut examples: Vec<Example> = Vec::new();
@@ -237,8 +350,11 @@ fn examples(page: &str) -> Vec<Example> {
             Some(command) => examples.push(Example { command: command.to_owned(), shown: String::new() }),
             None => {
                 let example = examples.last_mut().expect("a block begins with a command");
-                example.shown.push_str(line.trim_end());
-                example.shown.push('\n');
+                if example.shown.is_empty() && line.starts_with("    ") {
+                    example.command.extend(["\n", line]);
+                } else {
+                    example.shown.extend([line.trim_end(), "\n"]);
+                }
             }
         }
     }
