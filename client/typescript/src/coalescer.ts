@@ -10,7 +10,7 @@
  */
 
 import { performance } from "node:perf_hooks";
-import { setImmediate } from "node:timers";
+import { scheduler } from "node:timers/promises";
 import type { WriteAttempts } from "./attempts.js";
 import { ASK_AGAIN, type BatchItem, type BatchRoute, type ItemResult } from "./batch.js";
 import { onAbort, type Deadline } from "./deadline.js";
@@ -61,21 +61,22 @@ export class Coalescer {
     if (!group || group.calls.length === CALLS_MAX || group.characters + item.json.length > CHARACTERS_MAX) {
       group = { route, calls: [], characters: 0 };
       this.#open.set(route.target, group);
-      setImmediate(this.#flush, group);
+      // The same moment as `setImmediate`, but fake timers do not replace it.
+      void scheduler.yield().then(this.#flush.bind(this, group));
     }
 
     group.characters += item.json.length;
     return new Promise((resolve, reject) => group.calls.push({ item, deadline, resolve, reject }));
   }
 
-  readonly #flush = ({ route, calls }: Group): void => {
+  #flush({ route, calls }: Group): void {
     this.#open.delete(route.target);
 
     const { item, deadline, resolve, reject } = calls[0] as Call;
     if (calls.length === 1)
       sendAlone(this.#transport, route, item, deadline, route.newAttempts()).then(resolve, reject);
     else void new SharedRequest(this.#transport, route, calls).run();
-  };
+  }
 }
 
 class SharedRequest {

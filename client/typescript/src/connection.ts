@@ -30,35 +30,41 @@ export type Connector = (origin: string, isBackground: boolean) => Connection;
 export class UndiciConnection implements Connection {
   mayHaveSent = false;
   readonly #origin: string;
-  readonly #dispatcher: Dispatcher;
+  readonly #newDispatcher: () => Dispatcher;
+  #dispatcher: Dispatcher;
   #socket: Socket | undefined;
   #awaitsResponse = false;
 
   constructor(origin: string, isBackground: boolean, secureContext?: SecureContext, proxy?: string) {
     this.#origin = origin;
-    if (proxy !== undefined) {
-      this.#dispatcher = new ProxyAgent({
-        uri: proxy,
-        connections: 1,
-        proxyTunnel: false,
-        requestTls: { secureContext },
-      });
-      return;
-    }
+    this.#newDispatcher = () => {
+      if (proxy !== undefined) {
+        return new ProxyAgent({ uri: proxy, connections: 1, proxyTunnel: false, requestTls: { secureContext } });
+      }
 
-    // undici's types omit that a connector returns its socket.
-    const open = buildConnector({ secureContext }) as (...args: Parameters<buildConnector.connector>) => Socket;
-    this.#dispatcher = new Client(origin, {
-      keepAliveTimeout: IDLE_TIMEOUT_MS,
-      connect: (options, callback) => {
-        this.#socket = open(options, callback);
-        if (isBackground) this.#socket.unref();
-      },
-    });
+      // undici's types omit that a connector returns its socket.
+      const open = buildConnector({ secureContext }) as (...args: Parameters<buildConnector.connector>) => Socket;
+      return new Client(origin, {
+        keepAliveTimeout: IDLE_TIMEOUT_MS,
+        connect: (options, callback) => {
+          this.#socket = open(options, callback);
+          if (isBackground) this.#socket.unref();
+        },
+      });
+    };
+    this.#dispatcher = this.#newDispatcher();
   }
 
   send({ method, path, headers, body }: RawRequest): Promise<RawResponse> {
     const options = { origin: this.#origin, method, path, headers, body, headersTimeout: 0, bodyTimeout: 0 };
+
+    // undici waits for the global `setImmediate` before it reuses a socket, so under fake timers each serves once.
+    if (isImmediateFaked()) {
+      this.#dispatcher.destroy(() => undefined);
+      this.#dispatcher = this.#newDispatcher();
+      Object.assign(options, { reset: true });
+    }
+
     this.mayHaveSent = false;
 
     return new Promise((resolve, reject) => {
@@ -120,6 +126,18 @@ export class FetchConnection implements Connection {
   close(): void {
     this.#attempt?.abort();
   }
+}
+
+let probed: { setImmediate: unknown; isFaked: boolean } | undefined;
+
+/** Judges by what `setImmediate` returns, since tracing libraries also replace it, but still call the real one. */
+function isImmediateFaked(): boolean {
+  if (probed?.setImmediate !== setImmediate) {
+    const immediate = setImmediate(() => undefined);
+    clearImmediate(immediate);
+    probed = { setImmediate, isFaked: (immediate as object | undefined)?.constructor.name !== "Immediate" };
+  }
+  return probed.isFaked;
 }
 
 /** Looks in a list of alternating names and values. Most responses never need their headers decoded. */

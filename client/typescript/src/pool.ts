@@ -32,7 +32,8 @@ export class ConnectionPool {
 
     this.#free += 1;
     // Not at once: the signal that has freed this connection may be about to abort the waiting requests too.
-    if (this.#waiting.size > 0) queueMicrotask(this.#serveWaiting);
+    // Fake timers replace `queueMicrotask`, but not promises.
+    if (this.#waiting.size > 0) void Promise.resolve().then(this.#serveWaiting);
   }
 
   readonly #serveWaiting = (): void => {

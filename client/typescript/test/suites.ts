@@ -6,6 +6,7 @@ import "./retries.js";
 import "./transport.js";
 import "./nodes.js";
 import "./javascript.js";
+import "./fake-timers.js";
 import "./cases.js";
 import "./objects.js";
 import "./codecs.js";
