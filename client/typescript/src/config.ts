@@ -1,4 +1,9 @@
-/** Finds the nodes, in the options or else where the `rondel` command looks, and chooses how to connect to them. */
+/**
+ * Finds the nodes, and chooses how to connect to them.
+ *
+ * The arguments come first, then `RONDEL_URL`, `RONDEL_PROFILE`, `./rondel-dev`, the default profile and
+ * `127.0.0.1:8098`. The `rondel` command differs: it prefers the default profile to `./rondel-dev`.
+ */
 
 import { existsSync, readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
