@@ -661,7 +661,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: Background work has panicked, or keeps failing.
+          summary: Background work has panicked, hangs, or keeps failing.
           description: "The worker {{ $labels.worker }} of {{ $labels.instance }} is unhealthy."
           runbook: docs/operating/workers.md#responding-to-an-unhealthy-worker
 
