@@ -56,7 +56,7 @@ pub use registers::{Caller, Operation, QueuedOperation, RegisterState};
 pub(crate) use score::SizeClass;
 pub use stages::{RawInput, RawOutputs, ResponderFn, StageFn, StageId, Stages};
 pub use state::NodeState;
-pub use store_condition::{SUBSTITUTES_MIN, StoreCondition};
+pub use store_condition::StoreCondition;
 pub use subsystems::{AntiEntropyState, GcState, HandoffState, RequestState, RoutingState};
 pub(crate) use watches::{Due, Followed, Teller, WatchedValue, Watches, What};
 pub use write_samples::{AskClock, WriteSamples, WriteTrace};

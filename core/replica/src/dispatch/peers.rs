@@ -202,6 +202,13 @@ impl Reach {
         !self.withdrawn && (node == self.me || other())
     }
 
+    /// Counts the peers that are up and whose disks do not hang, up to `limit`.
+    pub(crate) fn peers_without_hung_disks(&self, limit: u8) -> u8 {
+        let peers = self.peers.iter().filter(|(_, peer)| peer.up && peer.serves(self.service));
+        let able = peers.filter(|(_, peer)| !peer.store.is_hung);
+        able.take(limit.into()).map(|_| 1).sum()
+    }
+
     /// Whether the node runs a release without the service, and so has none of its data. A node that is not ready yet
     /// lists no services.
     pub fn lacks_service(&self, node: NodeId) -> bool {

@@ -1,8 +1,9 @@
 //! The condition of each member's store, and its effect on writes (docs/internals/health.md).
 
-use super::Shared;
+use super::{Reach, Shared};
 use crate::{
     membership::gossip::Address,
+    quorum::Quorum,
     reply::{Failure, FailureCode},
     topology::Topology,
 };
@@ -11,9 +12,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The shape of the gossiped facts is fixed, so each condition travels as the address of this listener.
 const LISTENER: &str = "store-condition";
-
-/// A node with a hung disk steps aside only if this many peers can store writes: a default quorum.
-pub const SUBSTITUTES_MIN: usize = 2;
 
 /// What a member tells the others about its store.
 #[wire(crate = rondel_proto, released = none)]
@@ -64,9 +62,25 @@ impl StoreCondition {
 }
 
 impl Shared {
-    /// Whether this node refuses durable writes because its disk hangs. Without enough substitutes, they rather wait for it.
+    /// Whether this node refuses durable writes because its disk hangs. If no peer can store them, they rather wait for it.
     pub fn refuses_durable_writes(&self) -> bool {
-        self.lifecycle.is_disk_hung.load(Relaxed) && self.writable_peers(SUBSTITUTES_MIN) == SUBSTITUTES_MIN
+        self.lifecycle.is_disk_hung.load(Relaxed) && self.writable_peers(1) == 1
+    }
+
+    /// Returns the most distinct nodes that a write must reach. A sloppy quorum of up to a majority counts a member whose
+    /// disk hangs as down.
+    pub(crate) fn nodes_to_reach(&self, service: usize, quorum: Quorum, reach: &Reach) -> u8 {
+        let need = quorum.need.max(quorum.durable);
+        if quorum.strict || need > quorum.n / 2 + 1 || !self.master.services[service].is_durable() {
+            return need;
+        }
+
+        let own = u8::from(!self.lifecycle.is_disk_hung.load(Relaxed));
+        match own + reach.peers_without_hung_disks(need) {
+            // No node has stepped aside, so the write waits for all of them.
+            0 => need,
+            able => need.min(able),
+        }
     }
 
     /// Counts the peers that can store writes, up to `limit`.

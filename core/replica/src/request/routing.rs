@@ -15,7 +15,7 @@ use super::{
 use crate::{
     arrival::{self, Arrival},
     dispatch::{
-        Outgoing, RECONNECT_PAUSE, SUBSTITUTES_MIN, Shared, SizeClass,
+        Outgoing, RECONNECT_PAUSE, Shared, SizeClass,
         forwarding::{self, STALL_RESENDS_MAX},
     },
     env::Priority,
@@ -191,7 +191,8 @@ fn refuse_if_unsatisfiable(
     tally.map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
 
     let needs_disks = shared.master.services[spec.service].is_durable() && !spec.frees_room && !spec.retry;
-    if needs_disks { refuse_if_disks_are_sick(shared, topology, spec.quorum.need.into()) } else { Ok(()) }
+    let need = spec.quorum.need.min(shared.nodes_to_reach(spec.service, spec.quorum, &reach));
+    if needs_disks { refuse_if_disks_are_sick(shared, topology, need.into()) } else { Ok(()) }
 }
 
 /// Refuses an update that a coordinator would run, but that too few nodes can store.
@@ -203,9 +204,7 @@ fn refuse_if_disks_are_sick(shared: &Shared, topology: &Topology, need: usize) -
 
     let writable = writable_peers + usize::from(shared.lifecycle.store.borrow().accepts_writes());
     let failures = shared.disk_failures(topology);
-    let refuses =
-        |(_, failure): &(NodeId, Failure)| failure.code == FailureCode::NoRoom || writable >= SUBSTITUTES_MIN;
-    if writable == 0 || writable >= need || !failures.iter().any(refuses) {
+    if writable == 0 || writable >= need || failures.is_empty() {
         return Ok(());
     }
 

@@ -295,7 +295,9 @@ impl QuorumWrite {
         let reach = shared.reach(shared.master.services[spec.service].code);
         let list = list_of(topology, &spec, &reach);
         let without = Without::new(shared, absent(&list, &reach));
-        let tally = Tally::new(spec.quorum, &list).map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
+        let mut tally =
+            Tally::new(spec.quorum, &list).map_err(|unmet| RequestError::unmet(unmet, Vec::new()))?;
+        tally.limit_nodes(shared.nodes_to_reach(spec.service, spec.quorum, &reach));
         // The disk acknowledges a lazy write late, so its times say nothing about other quorums.
         let trace = spec.quorum.waits_for_a_disk().then(|| {
             let service = shared.master.services[spec.service].home;
@@ -494,6 +496,7 @@ impl QuorumWrite {
     fn go_on_with(&mut self, reach: Reach) -> Result<(), RequestError> {
         (self.list, self.reach) = (list_of(&self.topology, &self.spec, &reach), reach);
         self.without.add(absent(&self.list, &self.reach));
+        self.tally.limit_nodes(self.shared.nodes_to_reach(self.spec.service, self.spec.quorum, &self.reach));
         let followed = self.tally.follow(&self.list);
         // Send to every replica on the list, even if they are too few for the quorum.
         let unsent: Vec<AskId> = self.tally.unsent().map(|(id, _)| id).collect();

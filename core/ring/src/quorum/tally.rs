@@ -69,6 +69,8 @@ pub struct Tally {
     asks: SmallVec<[Ask; 3]>,
     /// Number of distinct nodes in the active list, which caps the number of nodes required.
     nodes_listed: u8,
+    /// A further cap on the number of nodes required.
+    nodes_able: u8,
 }
 
 impl Tally {
@@ -78,7 +80,13 @@ impl Tally {
     /// [`Unmet`] if the list can't satisfy the quorum even if all its nodes respond; `have` is the most that it could
     /// give.
     pub fn new(quorum: Quorum, list: &ActiveList) -> Result<Self, Unmet> {
-        let mut tally = Self { quorum, seats: SmallVec::new(), asks: SmallVec::new(), nodes_listed: 0 };
+        let mut tally = Self {
+            quorum,
+            seats: SmallVec::new(),
+            asks: SmallVec::new(),
+            nodes_listed: 0,
+            nodes_able: u8::MAX,
+        };
         tally.follow(list)?;
         Ok(tally)
     }
@@ -104,6 +112,13 @@ impl Tally {
             }
         }
         self.hopeless().map_or(Ok(()), Err)
+    }
+
+    /// Requires at most `count` distinct nodes for R, W and DW, as if all others were down. Every slot must still be
+    /// covered, and PW and `node_confirms` stay strict.
+    #[doc(hidden)]
+    pub fn limit_nodes(&mut self, count: u8) {
+        self.nodes_able = count;
     }
 
     /// Returns the part of a request that no pending or successful request to the same node covers.
@@ -294,7 +309,8 @@ impl Tally {
 
     fn missing(&self, have: Achieved, durable: Achieved) -> Option<Unmet> {
         let Quorum { need, durable: durably, owners, nodes, .. } = self.quorum;
-        let lacks = |have: Achieved, need: u8| have.slots < need || have.nodes < need.min(self.nodes_listed);
+        let nodes_max = self.nodes_listed.min(self.nodes_able);
+        let lacks = |have: Achieved, need: u8| have.slots < need || have.nodes < need.min(nodes_max);
         if durable.owners < owners {
             Some(Unmet::Owners { need: owners, have: durable.owners })
         } else if durable.nodes < nodes {

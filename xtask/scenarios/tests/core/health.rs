@@ -127,6 +127,34 @@ fn a_node_whose_disk_hangs_steps_aside_and_returns() {
 }
 
 #[test]
+fn the_last_node_with_a_working_disk_stores_the_writes_of_all() {
+    run(3, async |cluster, node| {
+        let sick = cluster.node(1).await;
+        cluster.control().disk(1).set_sync_delay(Duration::from_secs(60));
+        node.table::<Tally>().add("first").await.unwrap();
+        cluster.kill(2);
+        wait(cluster, 15).await;
+
+        assert!(sick.operator().has_stepped_aside());
+        for number in 0..KEYS {
+            assert_eq!(node.table::<Tally>().add([number]).await, Ok(2));
+            assert_eq!(sick.table::<Tally>().add([number]).await, Ok(3));
+        }
+        let all = node.table::<Tally>().add("all").need(Need::All).await;
+        assert_says(&all.unwrap_err(), "the disk of node-1 hangs");
+
+        cluster.control().disk(1).set_sync_delay(Duration::ZERO);
+        cluster.start(2);
+        wait(cluster, 90).await;
+        cluster.kill(0);
+        wait(cluster, 15).await;
+        for number in 0..KEYS {
+            assert_eq!(sick.table::<Tally>().count([number]).await, Ok(3));
+        }
+    });
+}
+
+#[test]
 fn a_paused_process_is_no_hung_disk_and_a_single_node_waits_for_its_disk() {
     run(1, async |cluster, node| {
         cluster.pause(0);
