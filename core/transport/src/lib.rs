@@ -21,6 +21,8 @@
 pub mod reply;
 #[doc(hidden)]
 pub mod transport;
+#[doc(hidden)]
+pub mod window;
 
 use rondel_env as env;
 #[cfg(test)]

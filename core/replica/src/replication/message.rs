@@ -77,6 +77,23 @@ pub struct LinkAddresses {
     pub doors: Vec<LinkEndpoint>,
 }
 
+/// Asks whether the responding node still has the rows of a reply that has arrived late.
+#[message(id = 57, reply = LinkAgreed, crate = rondel_proto, released = none)]
+pub struct LinkConfirm {
+    /// See [`JoinSecret::proof`].
+    pub proof: [u8; 32],
+    pub service: u32,
+    pub layout: u64,
+    pub rows: Vec<RowDigest>,
+}
+
+/// Identifies one state of a row.
+#[wire(crate = rondel_proto, released = none)]
+pub struct RowDigest {
+    pub(crate) key: Vec<u8>,
+    pub(crate) digest: u64,
+}
+
 /// A deleted or expired item.
 #[wire(crate = rondel_proto, released = none)]
 pub(crate) struct OverItem {

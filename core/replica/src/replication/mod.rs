@@ -17,7 +17,6 @@ pub mod record;
 pub mod scope;
 pub mod sink;
 pub mod source;
-mod window;
 
 pub use scope::Travels;
 

@@ -8,12 +8,12 @@ use super::{
     Carries,
     differences::{Differences, Differing},
     message::{
-        CellRange, LinkAnswer, LinkAsk, LinkEndpoint, LinkMap, LinkQuestion, LinkRow, LinkRows, hash_of,
+        CellRange, LinkAgreed, LinkAnswer, LinkAsk, LinkConfirm, LinkEndpoint, LinkMap, LinkQuestion,
+        LinkRow, LinkRows, RowDigest, hash_of,
     },
     record::LinkSettings,
     scope::{Scope, Travels},
     source::{BYTES_MAX, ROWS_MAX, first_up, layout_of, sums},
-    window::Window,
 };
 use crate::{
     anti_entropy::compare::digest_of,
@@ -41,6 +41,7 @@ use rondel_proto::{
     frame::{Head, flags},
     id::{Lineage, Position},
 };
+use rondel_transport::window::Window;
 use rustc_hash::FxHashSet;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,8 +55,13 @@ use std::{
 
 /// Default request timeout.
 const DEADLINE: Duration = Duration::from_secs(15);
-/// Timeout for a reply with rows: up to a megabyte, or one large item.
-const DEADLINE_OF_ROWS: Duration = Duration::from_secs(120);
+/// Timeout for a reply with rows: up to a megabyte, and one large item. The largest needs about 120 kbit/s.
+const DEADLINE_OF_ROWS: Duration = Duration::from_hours(1);
+/// A reply that takes longer shrinks the window, and its rows must be confirmed.
+const LATE_AFTER: Duration = Duration::from_secs(120);
+/// Maximum size of the rows' keys and digests in a confirmation. A request from a non-member is limited to 64 KiB.
+const CONFIRMED_BYTES_MAX: usize = 60 << 10;
+const DIGEST_BYTES: usize = 32;
 /// Timeout for a reply from memory. It is short, so that a dead node does not delay the others.
 const DEADLINE_OF_SUMS: Duration = Duration::from_secs(3);
 /// Partitions fetched concurrently from one remote node.
@@ -65,8 +71,8 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(10);
 const WRITTEN_AT_ONCE: usize = 64;
 /// How long this node waits for its store to admit background writes.
 const ROOM_WITHIN: Duration = Duration::from_secs(10);
-/// A row that is not written this long after it was requested is skipped until a later round, because all clusters may
-/// have collected it by then (`gc::tombstones`).
+/// A row that is not written this long after it was requested or confirmed is skipped until a later round, because all
+/// clusters may have collected it by then (`gc::tombstones`).
 pub(super) const BROUGHT_WITHIN: Duration = Duration::from_secs(130);
 /// Maximum ranges per request. A request from a non-member is limited to 64 KiB.
 const RANGES_MAX: usize = 4_096;
@@ -122,6 +128,37 @@ impl LinkClient {
         let body = |lineage, proof| LinkAsk { lineage, proof, question }.encode();
         let answer = Msg::<LinkAnswer>::from_bytes(self.request(door, LinkAsk::ID, deadline, body).await?);
         Ok(answer.map_err(|bad| Failure::because(FailureCode::BadRequest, bad))?.to_owned())
+    }
+
+    /// Returns those rows of a late reply that the remote node still has, which makes them as fresh as a new reply.
+    async fn confirmed(
+        &self,
+        door: &LinkEndpoint,
+        service: usize,
+        rows: Vec<LinkRow>,
+    ) -> Result<Vec<LinkRow>, Failure> {
+        let of = &self.shared.master.services[service];
+        let layout = layout_of(&self.shared, service);
+
+        // A reply ends with its large item. The rows that do not fit are fetched again without it.
+        let mut bytes = 0;
+        let fits = |row: &LinkRow| {
+            bytes += row.key.len() + DIGEST_BYTES;
+            bytes <= CONFIRMED_BYTES_MAX
+        };
+        let rows: Vec<LinkRow> = rows.into_iter().rev().take_while(fits).collect();
+
+        let digests = rows.iter().map(|row| {
+            let digest =
+                (of.digest)(&row.key, &Bytes::copy_from_slice(&row.item)).map_or(0, |digest| digest.0);
+            RowDigest { key: row.key.clone(), digest }
+        });
+        let digests = digests.collect();
+        let body = |_, proof| LinkConfirm { proof, service: of.code, layout, rows: digests }.encode();
+        let answer =
+            Msg::<LinkAgreed>::from_bytes(self.request(door, LinkConfirm::ID, LATE_AFTER, body).await?);
+        let LinkAgreed { yes } = answer.map_err(|_| unexpected_reply())?.to_owned();
+        Ok(rows.into_iter().zip(yes).filter_map(|(row, is_held)| is_held.then_some(row)).collect())
     }
 
     /// Sends one remote node a message whose body has this cluster's lineage and the proof of the secret.
@@ -347,7 +384,10 @@ impl LinkSink {
             let brought = match self.fetch(topology, door, service, range).await {
                 Ok(brought) => brought,
                 // Other ranges may be small enough to arrive in time.
-                Err(failure) if failure.code == FailureCode::Expired => {
+                Err(failure)
+                    if failure.code == FailureCode::Expired
+                        || self.other.shared.env.now() >= began + LATE_AFTER =>
+                {
                     outcome = Err(failure);
                     continue;
                 }
@@ -416,19 +456,29 @@ impl LinkSink {
             let held: FxHashSet<u64> = digests.iter().copied().collect();
             let question = LinkQuestion::Rows { service: code, layout, first, last: upto, digests };
             let turn = self.window.enter().await;
-            let asked = shared.env.now();
+            let mut asked = shared.env.now();
             let answer = self.other.ask(door, question).await;
+            let is_late = shared.env.now() >= asked + LATE_AFTER;
             match &answer {
+                _ if is_late => turn.was_late(),
                 Ok(_) => turn.was_in_time(),
-                Err(failure) if failure.code == FailureCode::Expired => turn.was_late(),
                 Err(_) => drop(turn),
             }
-            let LinkAnswer::Rows(LinkRows { upto, unread, rows }) = answer? else {
+            let LinkAnswer::Rows(LinkRows { upto, unread, mut rows }) = answer? else {
                 return Err(unexpected_reply());
             };
             if upto < first {
                 return Err(unexpected_reply());
             }
+
+            // Meanwhile a row may have been deleted, and its tombstone collected.
+            if is_late && !rows.is_empty() {
+                let received = rows.len();
+                asked = shared.env.now();
+                rows = self.other.confirmed(door, service, rows).await?;
+                brought.is_whole &= rows.len() == received;
+            }
+
             let until = asked + BROUGHT_WITHIN;
             let here = |digest: u64| held.contains(&digest);
             let page =

@@ -1,7 +1,7 @@
 //! The source of cross-cluster replication: serves this node's part of the ring to the other cluster. It only reads.
 
 use super::{
-    message::{CellRange, LinkMap, LinkRow, LinkRows},
+    message::{CellRange, LinkMap, LinkRow, LinkRows, RowDigest},
     record::endpoints_of,
     scope::Scope,
 };
@@ -11,7 +11,7 @@ use crate::{
     reply::{Failure, FailureCode},
     ring::{Partition, REPLICAS_MAX},
     store::{
-        CellSums, RangeQuery, range_of_cell,
+        CellSums, RangeQuery, RowKey, StoreError, range_of_cell,
         row::{Body, Row},
     },
     topology::Topology,
@@ -19,10 +19,13 @@ use crate::{
 };
 use rondel_proto::id::{NodeId, Position};
 use rustc_hash::FxHashSet;
+use std::time::Duration;
 
 /// Maximum rows per read, and bytes per reply.
 pub(super) const ROWS_MAX: usize = 4_096;
 pub(super) const BYTES_MAX: usize = 1 << 20;
+/// The sink waits long for a reply that may be on its way, so a hung disk must fail the request here.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Rows processed between yields.
 const ROWS_PER_TURN: usize = 32;
 
@@ -129,8 +132,7 @@ pub async fn rows(
             rows_max: ROWS_MAX,
             bytes_max: BYTES_MAX,
         };
-        let slice = shared.store(of.storage).range(query).await;
-        let slice = slice.map_err(|error| Failure::because(FailureCode::StoreFailed, error))?;
+        let slice = read_in_time(shared, shared.store(of.storage).range(query)).await?;
         after = slice.rows.last().map(|(at, _)| (at.position, at.key.clone()));
         for (number, (at, row)) in slice.rows.into_iter().enumerate() {
             if number % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
@@ -158,4 +160,38 @@ pub async fn rows(
             return Ok(found);
         }
     }
+}
+
+/// Returns for each row whether [`rows`] would send it now, with the same digest.
+pub async fn confirm(
+    shared: &Shared,
+    topology: &Topology,
+    service: usize,
+    rows: Vec<RowDigest>,
+    scope: &Scope,
+) -> Result<Vec<bool>, Failure> {
+    let of = &shared.master.services[service];
+    let mut confirmed = Vec::new();
+    for RowDigest { key, digest } in rows {
+        let at = RowKey { table: items_table(of.code), position: (of.position)(&key), key: key.into() };
+        let is_served = comparable(shared, topology, service, topology.partition(at.position).index())
+            .is_some()
+            && scope.of(of.name, &at.key).compared;
+
+        let row =
+            read_in_time(shared, shared.store(of.storage).read(vec![at.clone()])).await?.pop().flatten();
+        let held = row.and_then(|row| digest_of(of, &at, &row));
+        confirmed.push(is_served && held.is_some_and(|held| held.0 == digest));
+    }
+    Ok(confirmed)
+}
+
+async fn read_in_time<T>(
+    shared: &Shared,
+    read: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, Failure> {
+    let read = shared.env.timeout(READ_TIMEOUT, read).await;
+    let read =
+        read.map_err(|_| Failure::because(FailureCode::StoreFailed, "the other cluster's disk hangs"))?;
+    read.map_err(|error| Failure::because(FailureCode::StoreFailed, error))
 }

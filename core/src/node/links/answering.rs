@@ -7,7 +7,9 @@ use crate::{
     node::{ChangeError, Node},
     replication::{
         agreeing, live,
-        message::{LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkEndpoint, LinkQuestion, hash_of},
+        message::{
+            LinkAgree, LinkAgreed, LinkAnswer, LinkAsk, LinkConfirm, LinkEndpoint, LinkQuestion, hash_of,
+        },
         record::{LinkRecord, LinkedCluster},
         scope::Scope,
         source,
@@ -62,6 +64,30 @@ impl Node {
             return Err(refused("the link is paused there"));
         }
         let yes = agreeing::serve(&self.shared, &topology, &self.links.neighbours, name, ask).await?;
+        Ok(LinkAgreed { yes }.encode())
+    }
+
+    /// Tells a remote cluster which rows of a late reply this node would still send.
+    pub(in crate::node) async fn on_link_confirm(
+        self: &Arc<Self>,
+        from: &PeerInfo,
+        ask: LinkConfirm,
+    ) -> Outcome {
+        self.check_answers_links()?;
+        let proves =
+            |link: &LinkRecord| link.with.is_some() && link.secret.is_proved(&ask.proof, &from.fingerprint);
+        let link = self.links().into_iter().find(|(_, link)| proves(link));
+        let (name, _) = link.ok_or_else(|| refused("it has no such link, or has ended it"))?;
+        let terms = self.link_terms(&name);
+        if terms.is_paused || !terms.gives {
+            return Err(refused("it sends no data over this link now"));
+        }
+
+        let not_serving = || Failure::new(FailureCode::NotServing);
+        let scope = Scope::new(self.links.carries.get().ok_or_else(not_serving)?, &terms.only);
+        let topology = self.shared.topology().ok_or_else(not_serving)?;
+        let service = source::service(&self.shared, ask.service, ask.layout)?;
+        let yes = source::confirm(&self.shared, &topology, service, ask.rows, &scope).await?;
         Ok(LinkAgreed { yes }.encode())
     }
 

@@ -48,7 +48,7 @@ use crate::{
             transfers::AskReport,
         },
     },
-    replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck},
+    replication::message::{LinkAddresses, LinkAgree, LinkAsk, LinkCheck, LinkConfirm},
     request::{RequestError, missed, pipe, query, replica_lag, scan, totals, watch::listen},
     vnode::master::core_message,
 };
@@ -201,6 +201,11 @@ fn replication(table: &mut ControlTable) {
             node.on_link_addresses(&from, owned(body)?).await
         })
         .open_to_strangers(Port::Bulk);
+    table
+        .spawned::<LinkConfirm, _>("link-confirm", |node, from, body| async move {
+            node.on_link_confirm(&from, owned(body)?).await
+        })
+        .open_to_strangers(Port::Bulk);
 }
 
 fn registers(table: &mut ControlTable) {
@@ -333,6 +338,9 @@ mod tests {
     fn strangers_may_send_only_requests_that_authenticate_themselves() {
         let open = |port| CONTROL.open_to_strangers(port).collect::<Vec<_>>();
         assert_eq!(open(Port::Requests), [JoinRequest::ID, AskState::ID]);
-        assert_eq!(open(Port::Bulk), [LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID]);
+        assert_eq!(
+            open(Port::Bulk),
+            [LinkAsk::ID, LinkAgree::ID, LinkCheck::ID, LinkAddresses::ID, LinkConfirm::ID]
+        );
     }
 }

@@ -53,8 +53,10 @@ const LANES_MAX: usize = 16;
 const DETAIL_BYTES_MAX: usize = 4 << 10;
 /// How long a non-member's connection stays open after a forbidden request, so that the refusal is delivered.
 const STRANGER_LINGER: Duration = Duration::from_secs(1);
-/// Maximum lifetime of a non-member's connection.
+/// How long a non-member's connection stays open. It gets another such period while it waits for a reply.
 const STRANGER_STAY: Duration = Duration::from_secs(120);
+/// Two hours in all, so that a linked cluster can fetch a large object over a slow network.
+const STRANGER_STAYS_MAX: usize = 60;
 
 /// A queued reply.
 struct Answer {
@@ -296,7 +298,12 @@ impl Caller {
         if !self.member() {
             let caller = self.clone();
             env.spawn("transport stranger", async move {
-                caller.shared.env.sleep(STRANGER_STAY).await;
+                for _ in 0..STRANGER_STAYS_MAX {
+                    caller.shared.env.sleep(STRANGER_STAY).await;
+                    if caller.member() || !caller.owes_replies() {
+                        break;
+                    }
+                }
                 if !caller.member() {
                     caller.close(close::NOT_ALLOWED, "strangers may not stay");
                 }
@@ -309,6 +316,12 @@ impl Caller {
             env.spawn("transport stream", async move { caller.serve_stream(sender, receiver).await });
         }
         self.shared.remove_caller(&self);
+    }
+
+    /// Whether the connection is open, and a request holds credit: it does until its reply has been sent.
+    fn owes_replies(&self) -> bool {
+        let free = self.credit.available_permits() + self.control_credit.available_permits();
+        free < CREDIT_BYTES + CONTROL_CREDIT_BYTES && self.connection.close_reason().is_none()
     }
 
     async fn serve_stream(self: Arc<Self>, sender: SendStream, mut receiver: RecvStream) {

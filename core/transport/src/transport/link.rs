@@ -41,7 +41,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 /// First byte of a stream that carries many requests.
 pub(super) const STREAM_LANE: u8 = 1;
@@ -52,6 +52,8 @@ pub(super) const STREAM_TUNNEL: u8 = 3;
 
 /// How long a frame on a stream of its own may take from its first byte to its last.
 pub(super) const LARGE_FRAME_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same for a reply from a non-member, such as a linked cluster behind a slow network.
+const VISIT_FRAME_TIMEOUT: Duration = Duration::from_hours(1);
 /// Set in the correlation ids of control requests, so that a reply identifies its in-flight table.
 const CONTROL_BIT: u64 = 1 << 63;
 /// Maximum control requests in flight to one peer, and their maximum queued bytes.
@@ -379,7 +381,7 @@ pub(super) async fn run(
             spawn_for_link(link, "transport large", send_large(link.clone(), connection.clone()));
             tokio::select! {
                 biased;
-                why = receive_large(shared, link, &connection) => why,
+                why = receive_large(shared, link, &connection, target) => why,
                 Some(_) = OptionFuture::from(tunnel_closed) => "the connection to the relay has ended".to_owned(),
             }
         }
@@ -576,7 +578,12 @@ async fn ask_alone(link: Arc<Link>, (mut sender, receiver): Stream, ask: Ask) {
 }
 
 /// Receives large replies, each on its own stream, until the connection closes. Returns the reason.
-async fn receive_large(shared: &Arc<Shared>, link: &Arc<Link>, connection: &Connection) -> String {
+async fn receive_large(
+    shared: &Arc<Shared>,
+    link: &Arc<Link>,
+    connection: &Connection,
+    target: Target,
+) -> String {
     loop {
         let stream = match connection.accept_uni().await {
             Ok(stream) => stream,
@@ -584,8 +591,11 @@ async fn receive_large(shared: &Arc<Shared>, link: &Arc<Link>, connection: &Conn
         };
         let (shared, link, connection) = (shared.clone(), link.clone(), connection.clone());
         link.env.clone().spawn("transport large reply", async move {
-            let received =
-                shared.env.timeout(LARGE_FRAME_TIMEOUT, receive_alone(&shared, &link, stream)).await;
+            let is_visit = target.node.is_none();
+            let timeout = if is_visit { VISIT_FRAME_TIMEOUT } else { LARGE_FRAME_TIMEOUT };
+            let credit = if is_visit { &shared.visit_reply_credit } else { &shared.reply_credit };
+
+            let received = shared.env.timeout(timeout, receive_alone(credit, &link, stream)).await;
             // A reply that is late fails only its own request, at its deadline.
             if let Ok(Err(why)) = received {
                 connection.close(close::FRAME.into(), why.as_bytes());
@@ -594,12 +604,12 @@ async fn receive_large(shared: &Arc<Shared>, link: &Arc<Link>, connection: &Conn
     }
 }
 
-async fn receive_alone(shared: &Shared, link: &Link, stream: RecvStream) -> Result<(), String> {
+async fn receive_alone(credit: &Semaphore, link: &Link, stream: RecvStream) -> Result<(), String> {
     let mut frames = FrameReader::new(&link.env, stream, FRAME_BYTES_MAX, link.traffic.clone());
     let say = |error: ReadFailure| error.to_string();
     let len = frames.announced(&link.env).await.map_err(say)?;
     let len = u32::try_from(len).unwrap_or(u32::MAX);
-    let Ok(_credit) = shared.reply_credit.acquire_many(len).await else { return Ok(()) };
+    let Ok(_credit) = credit.acquire_many(len).await else { return Ok(()) };
     match frames.next(&link.env).await.map_err(say)? {
         Some(frame) if !matches!(frame, Frame::Accepted { .. }) => {
             link.answered(frame).map(drop).map_err(str::to_owned)

@@ -72,6 +72,8 @@ pub(super) struct Shared {
     pub(super) replies_queued: Arc<Budget>,
     pub(super) request_credit: Semaphore,
     pub(super) reply_credit: Semaphore,
+    /// A reply from a non-member may hold its credit for an hour, so it must not take that of the members.
+    pub(super) visit_reply_credit: Semaphore,
     pub(super) detours: RetryBudget,
     /// The handshakes that this transport has begun.
     pub(super) handshakes: AtomicU64,
@@ -103,6 +105,7 @@ impl Shared {
             replies_queued: Budget::new(config.node_bytes_max),
             request_credit: Semaphore::new(credit_bytes),
             reply_credit: Semaphore::new(credit_bytes),
+            visit_reply_credit: Semaphore::new(credit_bytes),
             detours: RetryBudget::new(BudgetLimits::DETOURS),
             handshakes: AtomicU64::new(0),
             mtu_probes: Arc::new(Semaphore::new(mtu_probe::PROBES_MAX)),

@@ -27,6 +27,7 @@ mod schedules;
 mod shapes;
 mod single;
 mod slow_handoff;
+mod slow_links;
 mod splits;
 mod three;
 mod totals;

@@ -7,7 +7,8 @@ use tokio::sync::Notify;
 const FIRST: u32 = 4;
 const MOST: u32 = 16;
 
-pub(super) struct Window {
+/// The requests that may be in flight.
+pub struct Window {
     state: Mutex<State>,
     has_room: Notify,
 }
@@ -20,7 +21,7 @@ struct State {
 }
 
 /// A permit for one request, released on drop.
-pub(super) struct Turn<'a>(&'a Window);
+pub struct Turn<'a>(&'a Window);
 
 impl Default for Window {
     fn default() -> Self {
@@ -30,7 +31,7 @@ impl Default for Window {
 
 impl Window {
     /// Waits until the window has room for another request.
-    pub(super) async fn enter(&self) -> Turn<'_> {
+    pub async fn enter(&self) -> Turn<'_> {
         loop {
             if let Some(turn) = self.try_enter() {
                 return turn;
@@ -53,7 +54,7 @@ impl Window {
 
 impl Turn<'_> {
     /// Records a timely reply. A full window of them grows the window by one.
-    pub(super) fn was_in_time(self) {
+    pub fn was_in_time(self) {
         let mut state = self.0.state();
         state.in_time += 1;
         if state.in_time >= state.size && state.size < MOST {
@@ -64,7 +65,7 @@ impl Turn<'_> {
     }
 
     /// Records a timeout, which halves the window.
-    pub(super) fn was_late(self) {
+    pub fn was_late(self) {
         let mut state = self.0.state();
         (state.size, state.in_time) = ((state.size / 2).max(1), 0);
     }

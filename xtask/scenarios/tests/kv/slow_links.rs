@@ -1,0 +1,63 @@
+//! Objects that take longer to cross a link than a row may stay in transit.
+
+use crate::kv::{
+    harness::{FAR, Nodes, with_clusters},
+    links::{delete, keep, link, put, set_up, texts},
+};
+use rondel_core::testing::{Link, Shape};
+use std::time::Duration;
+
+/// 128 kbit/s.
+const BYTES_PER_S: u64 = 16_000;
+
+/// Runs a test once west has begun to fetch an object that needs `transfer` to arrive.
+fn during_transfer(transfer: Duration, test: impl AsyncFnOnce(&Nodes, &Nodes, String)) {
+    with_clusters(1, [Shape::of(1), Shape::of(1)], set_up, |[east, west]| async move {
+        let large = "x".repeat((transfer.as_secs() * BYTES_PER_S).try_into().unwrap());
+        put(&east, 0, "large", &large).await;
+        let slow =
+            Link { bandwidth: Some(BYTES_PER_S), queue_max: Duration::from_millis(500), ..Link::perfect() };
+        east.control().net().set_link(0, FAR, slow);
+        link([&east, &west], ["west", "east"]).await;
+
+        east.control().sleep(Duration::from_mins(1)).await;
+        assert!(texts(&west, FAR, "large").await.is_empty());
+        test(&east, &west, large).await;
+    });
+}
+
+#[test]
+fn an_object_that_takes_minutes_crosses_the_link() {
+    during_transfer(Duration::from_mins(5), async |east, west, large| {
+        east.control().sleep(Duration::from_mins(8)).await;
+        assert!(texts(west, FAR, "large").await == [large]);
+    });
+}
+
+#[test]
+fn a_transfer_starts_again_when_its_source_restarts() {
+    during_transfer(Duration::from_mins(3), async |east, west, large| {
+        east.kill(0);
+        east.start(0);
+        keep(east, 0).await;
+
+        east.control().sleep(Duration::from_mins(8)).await;
+        assert!(texts(west, FAR, "large").await == [large]);
+    });
+}
+
+#[test]
+fn an_object_that_is_deleted_and_collected_in_transit_does_not_return() {
+    during_transfer(Duration::from_mins(11), async |east, west, _| {
+        delete(east, 0, "large").await;
+        east.control().sleep(Duration::from_mins(9)).await;
+        for (nodes, node) in [(east, 0), (west, FAR)] {
+            let rows = nodes.rows(node).await.unwrap();
+            assert!(!rows.iter().any(|row| row.key.ends_with(b"large")), "node {node} has the tombstone");
+        }
+
+        east.control().sleep(Duration::from_mins(9)).await;
+        assert!(texts(west, FAR, "large").await.is_empty());
+        assert!(texts(east, 0, "large").await.is_empty());
+    });
+}
