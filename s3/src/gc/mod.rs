@@ -60,6 +60,8 @@ struct Progress {
     unfinished: BTreeMap<Heads, UnfinishedPass>,
     /// The buckets whose garbage the next pass collects without delay.
     urgent: BTreeSet<u64>,
+    /// When a write has last named a retention whose date had passed, and the name of its bucket.
+    ended_retention: Option<(Instant, String)>,
 }
 
 struct UnfinishedPass {
@@ -83,6 +85,20 @@ impl Store {
     /// downloads of these objects may fail.
     pub fn expedite(&self, bucket: u64) {
         self.progress().urgent.insert(bucket);
+    }
+
+    /// Records that a write has named a retention whose date had passed.
+    #[doc(hidden)]
+    pub fn note_ended_retention(&self, bucket: &crate::Bucket) {
+        self.progress().ended_retention = Some((self.env().now(), bucket.name.clone()));
+    }
+
+    /// Returns the bucket of the latest such write, if that was within `period`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ended_retention_within(&self, period: Duration) -> Option<String> {
+        let (at, bucket) = self.progress().ended_retention.clone()?;
+        (self.env().now() < at + period).then_some(bucket)
     }
 
     pub(crate) fn note_missing_chunk(&self, head: &HeadKey) {
@@ -138,11 +154,12 @@ impl Store {
             self.progress().status.last_sweep = None;
             return false;
         }
-        let expired = self.apply_lifecycle().await.map(drop);
-        let swept = self.sweep(false).await.map(drop);
+        let worker = self.env().worker(WORKER);
+        let expired = worker.watch(self.apply_lifecycle()).await.map(drop);
+        let swept = worker.watch(self.sweep(false)).await.map(drop);
         let outcome = expired.and(swept);
 
-        self.env().worker(WORKER).report(&outcome);
+        worker.report(&outcome);
         outcome.is_ok()
     }
 }

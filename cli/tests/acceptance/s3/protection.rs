@@ -86,9 +86,17 @@ fn bypasses_only_governance_and_only_by_name(owner: &S3, bob: &S3) {
     let compliant = version_target(upload_in_parts(bob, "/vault/k", &lock("COMPLIANCE")));
     assert_eq!(ok(bob.get(&governed)).header(UNTIL), FUTURE);
 
-    // A copy may bring a retention that has ended, but no request can set one.
+    // A copy may bring a retention that has ended, and gets a warning, but no request can set one.
     let ended = [(MODE, "COMPLIANCE"), (UNTIL, "2020-01-01T00:00:00Z")];
-    ok(owner.send("PUT", "/vault/ended", &ended, b""));
+    let copy = [ended[0], ended[1], ("x-amz-copy-source", "/vault/ended")];
+    for (method, target, headers) in [
+        ("PUT", "/vault/ended", &ended[..]),
+        ("POST", "/vault/parts?uploads", &ended),
+        ("PUT", "/vault/copied", &copy),
+    ] {
+        let written = ok(owner.send(method, target, headers, b""));
+        assert!(written.header("rondel-warning").contains("retention was not applied"), "{target}");
+    }
     let xml = b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>2020-01-01T00:00:00Z</RetainUntilDate></Retention>";
     fails(owner.put("/vault/ended?retention", xml), 400, "InvalidArgument");
 

@@ -124,6 +124,9 @@ pub struct NodeReport {
     /// Whether buckets replicate with the guarantees of the previous release, which the cluster has not excluded yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub replicates_as_previous_release: bool,
+    /// The bucket of the last day's latest write that has named a retention whose date had passed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_retention_bucket: Option<String>,
 }
 
 /// The result of a sweep for unreferenced data.

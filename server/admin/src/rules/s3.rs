@@ -25,7 +25,12 @@ const AFTER_LOSS: &str = "run `rondel repair salvage DIRECTORY` on the data dire
 
 pub(super) fn findings(nodes: &[&NodeStatus]) -> Vec<Finding> {
     let of_report = |report: &NodeReport| {
-        let found = [chunks_missing(report), sweep_stopped(report), collector_behind(report)];
+        let found = [
+            chunks_missing(report),
+            sweep_stopped(report),
+            collector_behind(report),
+            retention_ended(report),
+        ];
         found.map(|finding| Some(finding?.about(&report.node)))
     };
     let reports = || nodes.iter().filter_map(|node| node.s3.as_ref());
@@ -69,6 +74,17 @@ fn delivery_behind(backlog: &Backlog) -> Option<Finding> {
     };
     let what = format!("{subject} to {} {verb} {} behind", backlog.target, HumanDuration(lag));
     Some(Finding::new(rule, what, why, remedy))
+}
+
+/// Only a note: copying an old bucket is harmless, and no client should be able to change the doctor's exit code.
+fn retention_ended(report: &NodeReport) -> Option<Finding> {
+    let bucket = report.ended_retention_bucket.as_ref()?;
+    Some(Finding::new(
+        (Note, "s3-retention-ended"),
+        format!("a write to the bucket {bucket} has asked for a retention whose date had passed"),
+        "Its object has only the bucket's default retention, if there is one.",
+        "unless a tool has copied old objects, correct the client's clock or its date, and set the retention again",
+    ))
 }
 
 fn replication_outdated() -> Finding {

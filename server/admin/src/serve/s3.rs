@@ -72,6 +72,7 @@ pub(super) fn report(node: &NodeAdmin, cluster: &Cluster, store: &Store) -> Node
         is_gc_paused: store.is_gc_paused(),
         master_keys: Some(master_keys::report(node, store)),
         replicates_as_previous_release: store.delivers_as_previous_release(),
+        ended_retention_bucket: store.ended_retention_within(std::time::Duration::from_hours(24)),
     }
 }
 

@@ -198,10 +198,10 @@ pub(super) async fn copy_object(
             ..Default::default()
         })
     };
-    amend::keep_alive(&operations.env, work.boxed(), early, |output| {
+    let response = amend::keep_alive(&operations.env, work.boxed(), early, |output| {
         output.copy_object_result.unwrap_or_default()
-    })
-    .await
+    });
+    Ok(super::lock::with_warning(response.await?, scope.has_ended_retention))
 }
 
 /// Writes the copy. Within one key the data stays in place, unless encryption or another checksum needs a pass over it.

@@ -172,21 +172,39 @@ pub(super) async fn put_object_legal_hold(
     Ok(S3Response::new(PutObjectLegalHoldOutput::default()))
 }
 
+/// What a write asks for.
+pub(super) struct RequestedLock {
+    pub(super) lock: Lock,
+    /// Whether the write has named a retention whose date has passed, which `lock` omits.
+    pub(super) has_ended_retention: bool,
+}
+
+/// Adds a warning to the response of a write whose retention has had no effect.
+pub(super) fn with_warning<T>(mut response: S3Response<T>, has_ended_retention: bool) -> S3Response<T> {
+    if has_ended_retention {
+        let warning = "the retention was not applied, because its date has passed";
+        response.headers.insert("rondel-warning", http::HeaderValue::from_static(warning));
+    }
+    response
+}
+
 /// Returns the lock that a write asks for, and adds it to the request's context.
 pub(super) fn requested<T>(
     operations: &Operations,
     request: &S3Request<T>,
     context: &mut Context,
-) -> S3Result<Lock> {
+) -> S3Result<RequestedLock> {
     let until = dto::field(request, UNTIL)?.map(|text| Timestamp::parse(TimestampFormat::DateTime, text));
     let until = until.transpose().map_err(|_| invalid("the retention's date must follow RFC 3339"))?;
     let retention = parse_retention(operations, context, dto::field(request, MODE)?, until, invalid)?;
     // Tools that copy a bucket send each object's retention. One that has ended protects nothing, and counts as none.
-    let retention = retention.filter(|retention| !has_ended(operations, *retention));
+    let has_ended_retention = retention.is_some_and(|retention| has_ended(operations, retention));
+    let retention = retention.filter(|_| !has_ended_retention);
 
     let status = dto::field(request, LEGAL_HOLD)?;
     context.add(Key::LegalHold, status);
-    Ok(Lock { retention, has_legal_hold: status.map_or(Ok(false), parse_legal_hold).map_err(invalid)? })
+    let has_legal_hold = status.map_or(Ok(false), parse_legal_hold).map_err(invalid)?;
+    Ok(RequestedLock { lock: Lock { retention, has_legal_hold }, has_ended_retention })
 }
 
 /// Returns the headers that describe a version's lock, as far as the caller may read it.

@@ -40,7 +40,7 @@ pub(super) async fn create_multipart_upload(
     operations.gate.check_room(&scope.bucket)?;
     let id = store.create_upload(&scope.bucket, key, attributes).await.map_err(to_s3)?;
     let (abort_date, abort_rule_id) = lifecycle::abort(&scope.bucket, key, operations.env.unix_ms());
-    Ok(S3Response::new(CreateMultipartUploadOutput {
+    let response = S3Response::new(CreateMultipartUploadOutput {
         abort_date,
         abort_rule_id,
         bucket: Some(input.bucket.clone()),
@@ -50,7 +50,8 @@ pub(super) async fn create_multipart_upload(
         server_side_encryption: encryption::algorithm(encrypts),
         upload_id: Some(id.to_string()),
         ..Default::default()
-    }))
+    });
+    Ok(super::lock::with_warning(response, scope.has_ended_retention))
 }
 
 pub(super) async fn upload_part(

@@ -66,7 +66,7 @@ pub(super) async fn put_object(
     if let Some(form) = form {
         describe_form_upload(&mut response, form, input, &location::form_object_url(&request, key)?)?;
     }
-    Ok(response)
+    Ok(super::lock::with_warning(response, scope.has_ended_retention))
 }
 
 /// Completes the response to a form, for which `s3s` sends no headers, and only a path as the location.

@@ -26,6 +26,8 @@ pub(super) struct Scope<'a> {
     operations: &'a Operations,
     caller: Caller,
     pub(super) bucket: Arc<Bucket>,
+    /// Whether an authorized creation has named a retention whose date has passed.
+    pub(super) has_ended_retention: bool,
 }
 
 /// The action on a key's latest version, and its counterpart for requests with a version id.
@@ -55,8 +57,8 @@ impl Operations {
         let referer = request.headers.get(REFERER).map(|value| String::from_utf8_lossy(value.as_bytes()));
         caller.context.add(Key::Referer, referer.as_deref().map(bounded));
 
-        let scope =
-            Scope { operations: self, caller, bucket: self.store.bucket(bucket).await.map_err(to_s3)? };
+        let bucket = self.store.bucket(bucket).await.map_err(to_s3)?;
+        let scope = Scope { operations: self, caller, bucket, has_ended_retention: false };
         scope.expect_owner(dto::header(&request.headers, "x-amz-expected-bucket-owner")?)?;
         Ok(scope)
     }
@@ -103,7 +105,12 @@ impl Scope<'_> {
     /// Returns the same caller at another bucket.
     pub(super) async fn at(&self, bucket: &str) -> S3Result<Self> {
         let bucket = self.operations.store.bucket(bucket).await.map_err(to_s3)?;
-        Ok(Self { operations: self.operations, caller: self.caller.clone(), bucket })
+        Ok(Self {
+            operations: self.operations,
+            caller: self.caller.clone(),
+            bucket,
+            has_ended_retention: false,
+        })
     }
 
     /// Returns the values that later authorizations show to the conditions of a policy.
@@ -202,7 +209,8 @@ impl Scope<'_> {
         kind: EventKind,
     ) -> S3Result<Store> {
         let context = &mut self.caller.context;
-        let lock = lock::requested(self.operations, request, context)?;
+        let lock::RequestedLock { lock, has_ended_retention } =
+            lock::requested(self.operations, request, context)?;
         context.add(Key::Acl, acl::canned(request)?);
         context.add(Key::Encryption, dto::field(request, encryption::HEADER)?.map(bounded));
         context.add_request_tags(&attributes.tags);
@@ -227,6 +235,11 @@ impl Scope<'_> {
         options.encrypts = encryption::is_requested(request)?;
         options.lock = lock;
         options.created_by = kind;
+
+        self.has_ended_retention = has_ended_retention;
+        if has_ended_retention {
+            self.operations.store.note_ended_retention(&self.bucket);
+        }
 
         // A public ACL is audited before the upload, which may still fail.
         if attributes.is_public {
