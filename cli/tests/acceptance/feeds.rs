@@ -14,6 +14,9 @@ fn feeds_are_read_through_every_interface_and_survive_a_node_failure() {
     run(&dev, "feed read missing").fails(4, &["no feed `missing`"]);
     run(&dev, "bucket-type create sets datatype=set --activate").ok();
     run(&dev, "kv set orders first 1").ok();
+    run(&dev, "kv set sessions ann 1 --ttl 1h").ok();
+    run(&dev, "feed create logins sessions").warns(&["values in this bucket expire", "--expiries"]);
+    run(&dev, "feed delete logins").ok();
     run(&dev, "feed create abandoned orders --retention 1s").ok();
 
     http_names_the_invalid_field(&dev);

@@ -16,8 +16,12 @@ use crate::{
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser};
 use reports::{Description, Listing, Outcome};
-use rondel_client::{Error, ErrorCode, Feed, FeedOptions, FeedUpdate};
+use rondel_client::{Bucket, Client, Error, ErrorCode, Feed, FeedOptions, FeedUpdate};
+use rondel_proto::riak::messages::{RpbGetBucketReq, RpbGetBucketResp};
 use std::{ffi::OsString, time::Duration};
+
+/// How many objects a new feed's bucket is searched for TTLs.
+const SAMPLED_OBJECTS: u32 = 20;
 
 /// What to do with change feeds.
 #[derive(Subcommand, Debug)]
@@ -192,6 +196,8 @@ async fn create(options: CreateOptions, output: Output) -> anyhow::Result<()> {
     let client = connection.client()?;
     let bucket_name = options.bucket.name()?;
     let bucket = client.typed_bucket(options.bucket_type.clone(), bucket_name.clone());
+    let properties =
+        RpbGetBucketReq { bucket: bucket_name.clone(), r#type: Some(options.bucket_type.clone().into()) };
 
     let mut settings = FeedOptions::default();
     settings.prefix = options.prefix.bytes()?;
@@ -212,7 +218,25 @@ async fn create(options: CreateOptions, output: Output) -> anyhow::Result<()> {
             options.bucket_type
         ));
     }
+    if created && !options.expiries && has_unreported_expiries(&client, &bucket, &properties).await {
+        output.warn(
+            "values in this bucket expire, and the feed will not report that: expire your copy at each value's \
+             `expires_at_ms`, or create the feed with --expiries",
+        );
+    }
     Ok(output.report(&Outcome::Create { name, created })?)
+}
+
+/// Whether the bucket's first values have a TTL. A feed always reports the expiry of a consistent key.
+async fn has_unreported_expiries(client: &Client, bucket: &Bucket, properties: &RpbGetBucketReq) -> bool {
+    let Ok(page) = bucket.range().objects(SAMPLED_OBJECTS).await else { return false };
+    let mut values = page.items.iter().flat_map(|(_, object)| &object.values);
+    if !values.any(|value| value.expires_at.is_some()) {
+        return false;
+    }
+
+    let found = client.call::<RpbGetBucketResp>(properties).await;
+    found.is_ok_and(|found| found.props.consistent != Some(true))
 }
 
 async fn update(options: UpdateOptions, output: Output) -> anyhow::Result<()> {
