@@ -50,6 +50,8 @@ struct ImportedItems {
     imported: u64,
     kept: u64,
     failed: u64,
+    #[serde(skip)]
+    replaces: bool,
 }
 
 #[derive(Default)]
@@ -81,7 +83,7 @@ impl TableImport {
         let mut seen = SeenKeys::new(runtime.block_on(cluster.key_attributes(&self.table)).map_err(failed)?);
         let progress = Progress::new("items", None, output.is_json());
         let row_prefix = format!("dynamodb/{}/", self.table);
-        let mut report = ImportedItems::default();
+        let mut report = ImportedItems { replaces: self.replace, ..ImportedItems::default() };
         let outcome = files.iter().flatten().try_for_each(|file| {
             let is_partial_scan = file.read(&self.table, &mut |mut batch| {
                 batch.rows.retain(|row| {
@@ -125,7 +127,8 @@ impl Report for ImportedItems {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "imported {}", counted(self.imported, "item"))?;
         if self.kept > 0 {
-            writeln!(out, "kept {}; --replace overwrites them", counted(self.kept, "existing item"))?;
+            let why = if self.replaces { "" } else { "; --replace overwrites them" };
+            writeln!(out, "kept {}{why}", counted(self.kept, "existing item"))?;
         }
         Ok(())
     }
