@@ -230,7 +230,7 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "cluster.replicas",
-        kind: Kind::Count { min: 1, max: 7 },
+        kind: Kind::Count { min: 1, max: rondel_core::ring::REPLICAS_MAX as u64 },
         default: "3",
         about: "The replication factor of a new cluster: replicas per partition. Only used by the node that \
             starts it.",

@@ -339,7 +339,7 @@ mod tests {
         let layers = with_file("[cluster]\nreplicas = \"3\"\n");
         assert_eq!(
             only_problem(&layers),
-            "r.toml:2: cluster.replicas is a TOML string; give a number without quotes (number from 1 to 7)"
+            "r.toml:2: cluster.replicas is a TOML string; give a number without quotes (number from 1 to 16)"
         );
         assert!(only_problem(&with_file("[node]\nname = 3\n")).contains("a string in quotes"));
     }
