@@ -44,7 +44,7 @@ pub(crate) struct Status {
     pub(crate) hints: u64,
 }
 
-fn built(example: &str) -> PathBuf {
+pub(crate) fn built(example: &str) -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let built = test.parent().and_then(Path::parent).unwrap().join("examples").join(example);
     assert!(
