@@ -356,6 +356,12 @@ impl Guard {
         }
     }
 
+    /// Whether the audit log has dropped an event within `period`.
+    #[must_use]
+    pub fn has_lost_audit_events_within(&self, period: std::time::Duration) -> bool {
+        self.0.audit.as_ref().and_then(Audit::since_loss).is_some_and(|since| since < period)
+    }
+
     /// Waits until the audit log has all events so far. Call it when the node has stopped serving.
     pub async fn flush_audit(&self) {
         if let Some(audit) = &self.0.audit {

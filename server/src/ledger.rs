@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+const WORKER: &str = "usage-accounting";
 /// The flush interval. A node that is killed loses the traffic since its last flush.
 const WRITE_EVERY: Duration = Duration::from_secs(60);
 /// Stored data is sampled once in this many flushes.
@@ -71,16 +72,16 @@ impl Ledger {
         if self.0.book.set(book).is_err() {
             return;
         }
-        env.worker("usage-accounting").spawn((Arc::downgrade(&self.0), env), |(kept, env)| async move {
+        env.worker(WORKER).spawn((Arc::downgrade(&self.0), env), |(kept, env)| async move {
             let mut round = 0;
             loop {
                 env.sleep(WRITE_EVERY).await;
                 // The task ends when the last listener drops its reference.
                 let Some(ledger) = kept.upgrade().map(Self) else { return };
-                ledger.write().await;
+                env.worker(WORKER).watch(ledger.write()).await;
                 round += 1;
                 if round % LOOK_EVERY == 1 && ledger.0.book.get().is_some_and(Book::is_mine) {
-                    ledger.look().await;
+                    env.worker(WORKER).watch(ledger.look()).await;
                 }
             }
         });

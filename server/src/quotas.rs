@@ -23,6 +23,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
+const WORKER: &str = "quotas";
 /// The polling interval for targets with recent writes.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 /// While polls are slow, they take at most 1/`SHARE_OF_TIME` of the time.
@@ -96,7 +97,7 @@ impl Quotas {
             self.0.rates.share(access.demands());
         }
         let context = (Arc::downgrade(&self.0), self.0.env.clone(), usage);
-        self.0.env.worker("quotas").spawn(context, |(watched, env, usage)| async move {
+        self.0.env.worker(WORKER).spawn(context, |(watched, env, usage)| async move {
             let (mut ask_all_at, mut took_before) = (env.now(), Duration::ZERO);
             while let Some(quotas) = watched.upgrade().map(Self) {
                 let began = env.now();
@@ -104,7 +105,8 @@ impl Quotas {
                 let all = quotas.0.access.as_ref().map(Access::quotas).unwrap_or_default();
                 let targets = quotas.due(&all, began, is_for_all);
                 let is_idle = targets.is_empty();
-                let is_complete = is_idle || quotas.poll(&usage, &all, targets).await;
+                let is_complete =
+                    is_idle || env.worker(WORKER).watch(quotas.poll(&usage, &all, targets)).await;
                 if is_complete && is_for_all {
                     ask_all_at = began + ASK_ALL_EVERY;
                 }

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+const WORKER: &str = "target-file-reload";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reads a file, and decides which encodings are accepted.
@@ -31,12 +32,12 @@ impl DeliveryTargets {
         }
 
         let context = (self.clone(), env.clone(), failing);
-        env.worker("target-file-reload").spawn(context, |(targets, env, failing)| async move {
+        env.worker(WORKER).spawn(context, |(targets, env, failing)| async move {
             let mut logged = Vec::new();
             loop {
                 env.sleep_to_tick(RELOAD_INTERVAL).await;
                 let targets = targets.clone();
-                let reloaded = env.block(move || targets.reload_files()).await;
+                let reloaded = env.worker(WORKER).watch(env.block(move || targets.reload_files())).await;
                 let errors = reloaded.unwrap_or_else(|lost| vec![lost.to_string()]);
 
                 for error in errors.iter().filter(|error| !logged.contains(*error)) {

@@ -55,6 +55,7 @@ mod manual;
 mod map_reduce;
 mod members;
 mod metrics;
+mod missing_disk;
 mod monitoring;
 mod object_storage_commands;
 mod one_address;

@@ -73,6 +73,12 @@ fn a_panic_restarts_a_worker_and_an_essential_one_takes_the_node_out_of_service(
     rondel(["kv", "set", "b", "k", "v", "--hosts", &pb]).ok();
     rondel(["feed", "create", "f", "b", "--hosts", &pb]).ok();
 
+    // The node takes these samples once a second.
+    let stuck = env.worker("stuck").watch(std::future::pending::<()>());
+    (0..300).for_each(|_| env.sample_workers());
+    finds(&flags, "worker-hung", &["stuck", "makes no progress"]);
+    drop(stuck);
+
     env.worker("vital").spawn_essential(async { panic!("a broken invariant") });
 
     finds(&flags, "worker-stopped", &["out of service", "vital", "a broken invariant"]);

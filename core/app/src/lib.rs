@@ -55,6 +55,7 @@ mod commands;
 #[doc(hidden)]
 pub mod escape;
 mod flag;
+mod founding;
 mod gauges;
 mod http;
 #[doc(hidden)]

@@ -3,7 +3,7 @@
 use crate::{
     App, Result,
     commands::{ClusterCommand, Command, slips},
-    gauges,
+    founding, gauges,
     http::{self, Told},
     log_queue,
     program::Program,
@@ -170,6 +170,11 @@ impl App {
         }
         if let Some(warning) = &settings.warning {
             tracing::warn!("{warning}");
+        }
+        tokio::select! {
+            biased;
+            () = signals.next() => return Ok(End::Done),
+            checked = founding::refuse_if_expected(&env, &settings.node) => checked?,
         }
         let dir = settings.node.data_dir.clone();
         let builder = Cluster::builder(env.clone(), settings.node).recorder(recorder.clone());

@@ -69,6 +69,12 @@ pub trait Disk: Send + Sync + Debug + 'static {
         None
     }
 
+    /// Returns the mount point of a file system that is configured to hold `path`, but is not mounted.
+    fn missing_mount(&self, path: &Path) -> Option<PathBuf> {
+        let _ = path;
+        None
+    }
+
     /// Returns how many files the process may have open.
     fn open_files_max(&self) -> u64 {
         512

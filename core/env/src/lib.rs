@@ -34,6 +34,8 @@ pub use disk::{Disk, File, is_shortage};
 pub use lag::SchedulerLag;
 pub use pace::Pace;
 #[doc(hidden)]
+pub use production::callers::expecting_member;
+#[doc(hidden)]
 pub use retry_budget::{BudgetLimits, Priority, RetryBudget};
 pub use rng::Rng;
 #[doc(hidden)]

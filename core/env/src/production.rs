@@ -10,9 +10,11 @@
 )]
 
 #[cfg(target_os = "linux")]
+pub(crate) mod callers;
 mod direct;
 mod disk;
 mod interfaces;
+mod mounts;
 mod program;
 
 use super::{Backend, BoxFuture, Disk, InterfaceAddress, Listener, TaskHandle};

@@ -92,8 +92,8 @@ pub async fn run(shared: Arc<Shared>) {
 async fn build_all(shared: &Shared, services: Vec<usize>) {
     let mut pending = VecDeque::from(services);
     while let Some(service) = pending.pop_front() {
-        let built = build_service(shared, service).await;
-        shared.env.worker(worker_names::SECONDARY_INDEXES).report(&built);
+        let built =
+            shared.env.worker(worker_names::SECONDARY_INDEXES).run_pass(build_service(shared, service)).await;
 
         match built {
             Ok(0) => {}
@@ -222,8 +222,7 @@ impl<'a> Indexing<'a> {
 
     async fn compare_until_done(&self) -> u64 {
         loop {
-            let done = self.compare().await;
-            self.shared.env.worker(worker_names::SECONDARY_INDEXES).report(&done);
+            let done = self.shared.env.worker(worker_names::SECONDARY_INDEXES).run_pass(self.compare()).await;
             match done {
                 Ok(done) => return done,
                 Err(_) => self.shared.env.sleep(PAUSE).await,

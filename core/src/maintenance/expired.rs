@@ -46,7 +46,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         }
 
         let began = shared.env.now();
-        let counted = count(&shared).await;
+        let counted = shared.env.worker(worker_names::EXPIRY_COUNT).watch(count(&shared)).await;
         state.is_paused.store(true, Ordering::Relaxed);
         shared.env.worker(worker_names::EXPIRY_COUNT).report(&counted);
         if let Ok(totals) = counted {

@@ -86,8 +86,7 @@ impl Expiry {
                     self.start(&topology, service, row, now_ms);
                     if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
                 });
-                let next_ms = scan.await;
-                shared.env.worker(worker_names::REGISTER_EXPIRY).report(&next_ms);
+                let next_ms = shared.env.worker(worker_names::REGISTER_EXPIRY).run_pass(scan).await;
                 timers.schedule_check(part, next_ms.unwrap_or(now_ms + TURN_MS));
             }
         }

@@ -127,8 +127,8 @@ impl Waking {
             if !wake.take(part, now_ms) {
                 continue;
             }
-            let again_ms = self.schedule_check(&topology, service, part, now_ms).await;
-            self.shared.env.worker(worker_names::TIMERS).report(&again_ms);
+            let worker = self.shared.env.worker(worker_names::TIMERS);
+            let again_ms = worker.run_pass(self.schedule_check(&topology, service, part, now_ms)).await;
             wake.schedule_check(part, again_ms.unwrap_or(now_ms + AGAIN_MS));
         }
         if self.tried.len() >= TRIED_MAX {

@@ -44,8 +44,8 @@ impl Cluster {
     /// Maintains the feeds for as long as the node runs. No shard is ready before an accepted loss has been handled.
     pub(super) async fn run_feeds(self) {
         loop {
-            let expired = self.expire_after_accepted_loss().await;
-            self.env().worker(worker_names::FEED_MARKS).report(&expired);
+            let expired =
+                self.env().worker(worker_names::FEED_MARKS).run_pass(self.expire_after_accepted_loss()).await;
             if expired.is_ok() {
                 break;
             }
@@ -99,8 +99,8 @@ impl Cluster {
         let mut feeds = self.feeds();
         let mut known = None;
         loop {
-            let updated = self.update_marks(&mut known).await;
-            self.env().worker(worker_names::FEED_MARKS).report(&updated);
+            let updated =
+                self.env().worker(worker_names::FEED_MARKS).run_pass(self.update_marks(&mut known)).await;
             self.until_next_pass(
                 &mut feeds,
                 updated.is_ok() && self.shared().master.marks().all().is_empty(),

@@ -28,7 +28,8 @@ impl Node {
                 let ms = held.and_then(PropertySet::number).unwrap_or(0).max(wanted_ms);
                 Ok::<_, ChangeError>(Some(PropertySet::new(1, ms.to_le_bytes().to_vec())))
             };
-            self.shared.env.worker(worker_names::GC_HORIZON).report(&properties.change(name, advanced).await);
+            let worker = self.shared.env.worker(worker_names::GC_HORIZON);
+            let _ = worker.run_pass(properties.change(name, advanced)).await;
         }
     }
 }

@@ -253,10 +253,9 @@ impl Node {
                     continue;
                 }
                 let is_whole = shared.maintenance.migrated.is_whole(&shared.master.services, service);
-                let migrated = if is_whole { Ok(0) } else { migrate::pass(shared, service).await };
-                if !is_whole {
-                    shared.env.worker(worker_names::SCHEMA_MIGRATION).report(&migrated);
-                }
+                let worker = shared.env.worker(worker_names::SCHEMA_MIGRATION);
+                let migrated =
+                    if is_whole { Ok(0) } else { worker.run_pass(migrate::pass(shared, service)).await };
                 match migrated {
                     Ok(0) => shared.maintenance.migrated.note(&shared.master.services, service),
                     Ok(rows) => {
@@ -305,8 +304,8 @@ impl Node {
             shared.env.sleep(if ready.is_empty() { LOOK_EVERY } else { RENEW_EVERY }).await;
 
             for (service, values) in ready {
-                let found = migrate_values::pass(shared, service, values).await;
-                shared.env.worker(worker_names::SCHEMA_MIGRATION).report(&found);
+                let worker = shared.env.worker(worker_names::SCHEMA_MIGRATION);
+                let found = worker.run_pass(migrate_values::pass(shared, service, values)).await;
                 values.is_migrated.store(found == Ok(0), Relaxed);
             }
         }
@@ -337,7 +336,8 @@ impl Node {
                 if now.saturating_duration_since(*since) < after || !self.decides_for_others().await {
                     continue;
                 }
-                self.shared.env.worker(worker_names::SCHEMA_UPGRADE).report(&self.use_layout(service).await);
+                let worker = self.shared.env.worker(worker_names::SCHEMA_UPGRADE);
+                let _ = worker.run_pass(self.use_layout(service)).await;
             }
         }
     }

@@ -140,8 +140,9 @@ impl Node {
             for (of, set) in unlisted {
                 if self.do_all_members_have(of) {
                     let keep_or_add = |held: Option<&PropertySet>| Ok(Some(held.unwrap_or(&set).clone()));
-                    let listed: Result<(), ChangeError> = properties.change(of.name, keep_or_add).await;
-                    shared.env.worker(worker_names::VNODE_LISTING).report(&listed);
+                    let listing = properties.change(of.name, keep_or_add);
+                    let _: Result<(), ChangeError> =
+                        shared.env.worker(worker_names::VNODE_LISTING).run_pass(listing).await;
                 }
             }
             shared.env.sleep(LIST_EVERY).await;

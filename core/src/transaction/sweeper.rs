@@ -94,7 +94,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut first_seen = BTreeMap::new();
     loop {
         shared.env.sleep(SWEEP_EVERY).await;
-        worker.report(&sweep_transactions(&shared, &mut first_seen).await);
+        let _ = worker.run_pass(sweep_transactions(&shared, &mut first_seen)).await;
     }
 }
 

@@ -314,7 +314,7 @@ pub(super) async fn run(serving: Arc<Serving>, directory: PathBuf, mut at_once: 
             round(&serving, bytes_per_s, resumed.unwrap_or_default(), &Arc::new(verified), &mut checkpoint)
                 .await
         };
-        let outcome = outcome.await;
+        let outcome = serving.env.worker(WORKER).watch(outcome).await;
         if serving.view.taking() != Taking::Yes {
             return;
         }

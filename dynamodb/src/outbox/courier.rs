@@ -136,7 +136,7 @@ impl TableStore {
         let survey = async {
             loop {
                 self.env().sleep(SURVEY_INTERVAL).await;
-                self.env().worker(OUTBOX_WORKER).report(&self.survey().await);
+                let _ = self.env().worker(OUTBOX_WORKER).run_pass(self.survey()).await;
             }
         };
         join(own, survey).await;
@@ -169,8 +169,7 @@ impl TableStore {
     async fn run_courier(self, queue: Arc<Deliveries>) {
         while let Some(batch) = self.next_batch(&queue).await {
             let began = self.env().now();
-            let delivered = self.deliver(&batch).await;
-            self.env().worker(OUTBOX_WORKER).report(&delivered);
+            let delivered = self.env().worker(OUTBOX_WORKER).run_pass(self.deliver(&batch)).await;
 
             // An index that is unavailable must not make its table so.
             let is_slow = batch.len() >= SLOW_BATCH_KEYS && self.env().now() > began + SLOW_BATCH;

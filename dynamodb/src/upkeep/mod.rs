@@ -82,7 +82,7 @@ impl TableStore {
     fn own_tables(&self, is_survey: bool) -> BoxFuture<'_, (BTreeSet<IndexEntry>, bool)> {
         Box::pin(async move {
             self.env().sleep(LOOK_INTERVAL).await;
-            let listed = self.list_upkeep(is_survey).await;
+            let listed = self.env().worker(UPKEEP_WORKER).watch(self.list_upkeep(is_survey)).await;
             if is_survey {
                 self.env().worker(UPKEEP_WORKER).report(&listed);
             }
@@ -117,8 +117,7 @@ impl TableStore {
     /// Runs a pass, and returns the pause until the next.
     async fn scheduled_pass(&self, entry: IndexEntry) -> (IndexEntry, Duration) {
         let loss_number = self.cluster().operator().register_loss_number();
-        let pause = self.pass(&entry, loss_number).await;
-        self.env().worker(UPKEEP_WORKER).report(&pause);
+        let pause = self.env().worker(UPKEEP_WORKER).run_pass(self.pass(&entry, loss_number)).await;
 
         let has_new_loss = self.cluster().operator().register_loss_number() != loss_number;
         (entry, pause.ok().filter(|_| !has_new_loss).unwrap_or(RETRY_PAUSE))

@@ -75,7 +75,7 @@ impl Definitions {
 
     /// Creates an index, by default with the schema `_yz_default`. It does nothing if the same index exists.
     ///
-    /// The first index permanently excludes members whose release has no search, and needs all members to be up.
+    /// The first index permanently excludes members whose release has no search.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a bad name or `n_val`, and [`Error::NoSchema`]. [`Error::Conflict`] if the index exists with

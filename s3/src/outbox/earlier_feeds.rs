@@ -22,7 +22,8 @@ impl Store {
         loop {
             if self.is_leader() && self.keeps_records() {
                 for (feed, id, origin) in self.earlier_feeds() {
-                    let retired = self.retire_feed(&feed, id, origin).await;
+                    let retired =
+                        self.env().worker("s3-feed-cleanup").watch(self.retire_feed(&feed, id, origin)).await;
                     let retired = retired.map_err(|error| format!("feed {}: {error}", feed.name()));
                     self.env().worker("s3-feed-cleanup").report(&retired);
                 }

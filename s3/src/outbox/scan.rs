@@ -45,8 +45,7 @@ impl Store {
             // A leader of the previous release does not scan.
             if self.may_have_destinations() && (self.is_leader() || self.delivers_as_previous_release()) {
                 last.is_busy = false;
-                let scanned = self.scan(&last.cursors).await;
-                self.env().worker("s3-outbox").report(&scanned);
+                let scanned = self.env().worker("s3-outbox").run_pass(self.scan(&last.cursors)).await;
                 last = scanned.unwrap_or(last);
             } else {
                 last = ScanResult::default();

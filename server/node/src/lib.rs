@@ -27,7 +27,6 @@ pub mod files;
 mod listeners;
 mod origin;
 mod peers;
-mod probe;
 mod recorder;
 mod retirement;
 mod running;

@@ -5,6 +5,7 @@ use crate::{
     config::{Config, Join, ReadText},
 };
 use rondel_core::{
+    env::{Env, expecting_member},
     membership::JoinToken,
     node::{Founding, Origin},
     ring::Bits,
@@ -71,11 +72,32 @@ fn refuse_to_guess(config: &Config) -> Result<(), NodeError> {
 
 /// Whether the node would bootstrap a cluster only because its directory has never held a member. The directory need
 /// not be empty: a new disk has `lost+found`, and an attempt to join leaves files.
-pub(crate) fn guesses(config: &Config) -> bool {
-    !config.dir.join(DECIDED_FILE).exists()
-        && config.join.is_none()
-        && !config.founders_said
-        && config.peers.is_empty()
+fn guesses(config: &Config) -> bool {
+    founds_alone(config) && !config.founders_said
+}
+
+/// Refuses to bootstrap a cluster at the address of another cluster's member, whose directory may be missing.
+pub(crate) async fn refuse_if_expected(env: &Env, config: &Config) -> Result<(), NodeError> {
+    if !must_listen_first(config) {
+        return Ok(());
+    }
+    match expecting_member(env, config.cluster).await {
+        Some(peer) => {
+            Err(NodeError::MemberExpected { dir: config.dir.clone(), peer, address: config.cluster })
+        }
+        None => Ok(()),
+    }
+}
+
+/// A node with peers asks them instead. On loopback, `cluster.founders` skips the wait, so that test clusters start at once.
+fn must_listen_first(config: &Config) -> bool {
+    let is_local = config.advertise.ip().is_some_and(|ip| ip.is_loopback());
+    founds_alone(config) && config.cluster.port() != 0 && !(is_local && config.founders_said)
+}
+
+/// Whether the node would bootstrap a cluster without asking any other.
+fn founds_alone(config: &Config) -> bool {
+    !config.dir.join(DECIDED_FILE).exists() && config.join.is_none() && config.peers.is_empty()
 }
 
 #[cfg(test)]
@@ -106,11 +128,16 @@ mod tests {
         for told in [&[reached, "cluster.founders=1"][..], &[]] {
             assert!(matches!(origin(&config(told)), Ok(Origin::Found(_))), "{told:?}");
         }
+        assert!(
+            must_listen_first(&config(&[reached, "cluster.founders=1"])) && must_listen_first(&config(&[]))
+        );
+        assert!(!must_listen_first(&config(&["cluster.founders=1"])));
         fs::create_dir(folder.path().join("lost+found")).unwrap();
         fs::write(folder.path().join("identity"), "").unwrap();
         assert!(origin(&config(&[reached])).is_err(), "it has not joined");
         fs::write(folder.path().join("decided"), "").unwrap();
         assert!(origin(&config(&[reached])).is_ok());
+        assert!(!must_listen_first(&config(&[reached, "cluster.founders=1"])));
     }
 
     #[test]

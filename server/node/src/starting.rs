@@ -11,9 +11,8 @@ use crate::{
         BoundInterface, advertised, bound_addresses, certificate_names, connections_max, listen,
         listen_for_clients,
     },
-    origin::guesses,
+    origin::refuse_if_expected,
     peers::{AdminPeers, JoinLogin},
-    probe,
     recorder::{LATENCY_BOUNDS, recorder},
     retirement, services,
     settings::{node_config, s3_api_config, s3_config},
@@ -179,9 +178,7 @@ impl StartingNode {
     #[boxed]
     pub async fn start(self) -> Result<Node, NodeError> {
         let Self { env, config, admin, tls, .. } = self;
-        if guesses(&config) && config.cluster.port() != 0 {
-            probe::refuse(&env, &config).await?;
-        }
+        refuse_if_expected(&env, &config).await?;
 
         let mut builder = self.builder.rebalance_automatically(config.auto_rebalance);
         if !config.peers.is_empty() {

@@ -26,6 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 /// The `tracing` target of audit lines in the process's log. The log's filter must pass it at the level `info`.
 pub const LOG_TARGET: &str = "rondel_audit";
 
+const WORKER: &str = "audit-log";
 /// The least pause between two wakeups for counts that are due.
 const WAKEUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
@@ -81,7 +82,7 @@ impl Audit {
 
         // The file and the receiver outlive a run that panics.
         let output = Arc::new(tokio::sync::Mutex::new((file, wakeups)));
-        let worker = env.worker("audit-log");
+        let worker = env.worker(WORKER);
         let write = worker.run((shared.clone(), output), |(shared, output)| async move {
             let (file, wakeups) = &mut *output.lock().await;
             shared.write(file, wakeups).await;
@@ -104,6 +105,12 @@ impl Audit {
         }
     }
 
+    /// Returns the time since an event was last dropped, if any was.
+    pub(crate) fn since_loss(&self) -> Option<Duration> {
+        let lost_at = self.shared.queue().lost_at()?;
+        Some(self.shared.env.now().saturating_duration_since(lost_at))
+    }
+
     /// Waits until all events so far are written, including the counts of repeated ones.
     pub async fn flush(&self) {
         let (done, on_done) = oneshot::channel();
@@ -120,15 +127,7 @@ impl Shared {
             let wakeup = wakeups.recv().await;
             let is_flush = !matches!(wakeup, Some(Wakeup::Write));
             let lines = self.queue().take(self.env.now(), self.env.wall_ms(), is_flush);
-            for line in lines.iter().map(|line| line::escape_unprintable(line)) {
-                match file.as_mut().map(|file| file.write(&line)) {
-                    None => tracing::info!(target: LOG_TARGET, "{line}"),
-                    Some(Ok(())) => {}
-                    Some(Err(error)) => {
-                        tracing::error!(target: LOG_TARGET, %error, line, "the audit log can't be written");
-                    }
-                }
-            }
+            self.env.worker(WORKER).watch(async { write_lines(file, &lines) }).await;
 
             match wakeup {
                 Some(Wakeup::Write) => {}
@@ -151,6 +150,18 @@ impl Shared {
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn write_lines(file: &mut Option<LogFile>, lines: &[String]) {
+    for line in lines.iter().map(|line| line::escape_unprintable(line)) {
+        match file.as_mut().map(|file| file.write(&line)) {
+            None => tracing::info!(target: LOG_TARGET, "{line}"),
+            Some(Ok(())) => {}
+            Some(Err(error)) => {
+                tracing::error!(target: LOG_TARGET, %error, line, "the audit log can't be written");
+            }
+        }
     }
 }
 

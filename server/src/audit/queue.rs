@@ -23,6 +23,7 @@ pub(super) struct Queue {
     lines: Vec<String>,
     bytes_by_class: [usize; 3],
     lost: u64,
+    lost_at: Option<Instant>,
     routine: Repeats,
     /// Refusals by kind; once that table is full, by client; and once that is full, all together. Only the writer frees
     /// entries, so the tables also bound the waiting lines of refusals.
@@ -56,12 +57,18 @@ impl Queue {
         let bytes = &mut self.bytes_by_class[class as usize];
         if *bytes >= CLASS_BYTES_MAX {
             self.lost += 1;
+            self.lost_at = Some(now);
             return false;
         }
         let line = fields().to_string();
         *bytes += line.len();
         self.lines.push(line);
         true
+    }
+
+    /// Returns when an event was last lost.
+    pub(super) fn lost_at(&self) -> Option<Instant> {
+        self.lost_at
     }
 
     /// Removes the lines that are due at `now`. With `is_flush`, all counts are due.
@@ -231,6 +238,7 @@ mod tests {
         assert!(queue.push(&event(&guest, "ok", "change"), now, 0));
 
         let lines = queue.take(now, 0, false);
+        assert_eq!(queue.lost_at(), Some(now));
         assert_eq!(lines[2], r#"{"time_ms":0,"user":"","what":"lost","result":"failed","times_before":1}"#);
         assert!(queue.push(&event(&guest, "failed", "later"), now, 0));
     }

@@ -61,7 +61,7 @@ async fn run_deletions(registry: ServiceRegistry, access: Access) {
     let mut deletions = TypeDeletions::default();
     loop {
         env.sleep_to_tick(DELETION_INTERVAL).await;
-        env.worker(DELETION_WORKER).report(&deletions.advance(&registry, &access).await);
+        let _ = env.worker(DELETION_WORKER).run_pass(deletions.advance(&registry, &access)).await;
     }
 }
 
@@ -70,7 +70,11 @@ async fn run_sweeps(registry: ServiceRegistry, access: Access) {
     let mut sweeper = RemainsSweeper::default();
     loop {
         cluster.env().sleep(SWEEP_INTERVAL).await;
-        let outcome = if is_responsible(cluster) { sweeper.sweep(&registry, &access).await } else { Ok(()) };
+        let outcome = if is_responsible(cluster) {
+            cluster.env().worker(SWEEP_WORKER).watch(sweeper.sweep(&registry, &access)).await
+        } else {
+            Ok(())
+        };
         cluster.env().worker(SWEEP_WORKER).report(&outcome);
     }
 }

@@ -152,7 +152,8 @@ impl Tls {
         loop {
             let tls = self.clone();
             let authorities = access.authorities();
-            let error = match self.0.env.block(move || tls.reload(authorities.as_ref())).await {
+            let reload = self.0.env.block(move || tls.reload(authorities.as_ref()));
+            let error = match self.0.env.worker("certificate-reload").watch(reload).await {
                 Ok(reloaded) => reloaded.err().map(|error| error.to_string()),
                 Err(lost) => Some(lost.to_string()),
             };

@@ -29,7 +29,8 @@ pub(super) fn explain(error: NodeError) -> anyhow::Error {
         }
         NodeError::MemberExpected { .. } => {
             "if there should be a node, mount its disk; if its data is gone, start it with a new join token \
-             (`rondel cluster token`); to start another cluster here anyway, set cluster.founders (--founders 1)"
+             (`rondel cluster token`); to start another cluster here anyway, stop the other one, or on loopback set \
+             cluster.founders (--founders 1)"
                 .into()
         }
         NodeError::Start { ref source, .. } => match **source {

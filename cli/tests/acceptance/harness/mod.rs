@@ -16,7 +16,7 @@ pub(crate) use dev::Dev;
 pub(crate) use http::{Answer, Http, begin_tls};
 pub(crate) use node::{Node, start};
 pub(crate) use receiver::{Post, Receiver};
-pub(crate) use volume::{Volume, on_own_file_system, skipped};
+pub(crate) use volume::{Volume, on_own_file_system, skipped, with_fstab};
 pub(crate) use xtask::{
     ports::free_ports,
     process::{PATIENCE, look_for, send},

@@ -111,6 +111,25 @@ impl Volume {
     }
 }
 
+/// Wraps a command so that it sees `fstab` as `/etc/fstab`. Returns `None` and reports a skipped test if this user may not
+/// mount.
+pub(crate) fn with_fstab(command: &Command, fstab: &Path) -> Option<Command> {
+    let within = || {
+        let script = r#"mount --bind "$1" /etc/fstab; shift; exec "$@""#;
+        let mut within = Command::new("unshare");
+        within.args(["--user", "--map-root-user", "--mount", "sh", "-ec", script, "sh"]).arg(fstab);
+        within
+    };
+    if let Err(why) = ran("mounting over /etc/fstab", within().arg("true")) {
+        skipped_without_mounts(&why);
+        return None;
+    }
+
+    let mut wrapped = within();
+    wrapped.arg(command.get_program()).args(command.get_args());
+    Some(wrapped)
+}
+
 /// Wraps a command so that a private file system with the same contents replaces a directory until the process exits.
 /// Returns `None` and reports a skipped test if this user may not mount.
 ///

@@ -92,6 +92,7 @@ fn unhealthy_workers(cluster: &Cluster) -> String {
         let problem = match worker.health {
             WorkerHealth::Restarted => "was restarted after a panic",
             WorkerHealth::Failing => "keeps failing",
+            WorkerHealth::Hung => "hangs",
             WorkerHealth::Stopped => "has stopped after a panic",
             _ => return None,
         };

@@ -79,6 +79,10 @@ impl Disk for FileSystem {
         created.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
     }
 
+    fn missing_mount(&self, path: &Path) -> Option<PathBuf> {
+        super::mounts::missing_above(path)
+    }
+
     fn open_files_max(&self) -> u64 {
         rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
     }

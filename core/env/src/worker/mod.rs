@@ -3,8 +3,11 @@
 //! A task that runs for as long as its node runs under a [`Worker`], so that no panic ends it unnoticed. The worker's
 //! [kind](WorkerKind) decides what follows a panic. Work that returns has finished, and is not started again.
 //!
+//! A worker that [watches](Worker::watch) its passes is also reported if one of them hangs.
+//!
 //! All clones of an [`Env`] share one registry of workers, from which the node's status and metrics are derived.
 
+mod pass;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -68,6 +71,19 @@ impl Env {
         self.worker_records().iter().map(|(name, record)| record.status(name, now)).collect()
     }
 
+    /// Looks for hung passes. The node calls it once a second.
+    #[doc(hidden)]
+    pub fn sample_workers(&self) {
+        for (name, record) in self.worker_records().iter() {
+            if record.passes.sample() {
+                tracing::warn!(
+                    worker = name,
+                    "a worker hangs: its pass has made no progress for five minutes"
+                );
+            }
+        }
+    }
+
     /// Completes once an [essential](WorkerKind::Essential) worker has panicked.
     pub async fn essential_panic(&self) -> WorkerPanicError {
         let mut panics = self.0.workers.essential_panic.subscribe();
@@ -93,7 +109,7 @@ impl Worker {
         self.env.0.backend.spawn(self.name, self.run(context, work))
     }
 
-    /// As [`spawn`](Self::spawn), for a `pass` that follows each `pause`. Its outcomes are [reported](Self::report).
+    /// As [`spawn`](Self::spawn), for a `pass` that follows each `pause`. See [`run_pass`](Self::run_pass).
     pub fn spawn_periodic<C, Fut, E>(&self, pause: Duration, context: C, pass: fn(C) -> Fut) -> TaskHandle
     where
         C: Clone + Send + 'static,
@@ -103,8 +119,7 @@ impl Worker {
         self.spawn((self.clone(), context), move |(worker, context)| async move {
             loop {
                 worker.env.sleep(pause).await;
-                let pass = pass(context.clone());
-                worker.report(&pass.await);
+                let _ = worker.run_pass(pass(context.clone())).await;
             }
         })
     }
@@ -142,6 +157,22 @@ impl Worker {
         work: impl Future<Output = ()> + Send + 'a,
     ) -> ScopedFuture<'a, Result<(), WorkerPanicError>> {
         self.attempt(WorkerKind::Restartable, Box::pin(work))
+    }
+
+    /// Runs a pass. The worker is [hung](WorkerHealth::Hung) while nothing has woken the pass for five minutes, so a pass
+    /// **must not** sleep that long, or wait for new work.
+    pub fn watch<F: Future>(&self, pass: F) -> impl Future<Output = F::Output> + use<F> {
+        self.update(|record| record.passes.begin()).watch(pass)
+    }
+
+    /// [Watches](Self::watch) a pass, and [reports](Self::report) its outcome.
+    pub fn run_pass<F, T, E>(&self, pass: F) -> impl Future<Output = Result<T, E>> + use<F, T, E>
+    where
+        F: Future<Output = Result<T, E>>,
+        E: Display,
+    {
+        let worker = self.clone();
+        self.watch(pass).inspect(move |outcome| worker.report(outcome))
     }
 
     /// Records and logs the outcome of one pass. Errors that last make the worker [failing](WorkerHealth::Failing).

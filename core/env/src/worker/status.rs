@@ -1,5 +1,6 @@
 //! The history of a worker, and the health that follows from it.
 
+use super::pass::PassTable;
 use std::time::{Duration, Instant};
 
 /// Errors without a success must span this long to count. A member's restart causes shorter series.
@@ -33,6 +34,8 @@ pub enum WorkerHealth {
     Failing,
     /// A panic has ended the worker until the node restarts.
     Stopped,
+    /// A [watched](super::Worker::watch) pass has made no progress for at least five minutes.
+    Hung,
 }
 
 /// The health and history of one worker since its node started.
@@ -51,7 +54,7 @@ pub struct WorkerStatus {
     pub errors: u64,
     /// The time since the last successful pass, if the worker reports its passes.
     pub since_success: Option<Duration>,
-    /// The panic or error behind `health`. For a healthy worker, the latest of either.
+    /// The panic, error or hang behind `health`. For a healthy worker, the latest of either.
     pub failure: Option<WorkerFailure>,
 }
 
@@ -76,6 +79,7 @@ pub(super) struct WorkerRecord {
     failing_since: Option<Instant>,
     last_panic: Option<(Instant, String)>,
     last_error: Option<(Instant, String)>,
+    pub(super) passes: PassTable,
 }
 
 impl WorkerRecord {
@@ -114,14 +118,22 @@ impl WorkerRecord {
     }
 
     pub(super) fn status(&self, name: &'static str, now: Instant) -> WorkerStatus {
-        let health = self.health(now);
-        let failure = match health {
-            WorkerHealth::Stopped | WorkerHealth::Restarted => self.last_panic.as_ref(),
-            WorkerHealth::Failing => self.last_error.as_ref(),
-            WorkerHealth::Healthy => self.last_panic.as_ref().max(self.last_error.as_ref()),
+        let age = |at: Instant| now.saturating_duration_since(at);
+        let recorded = |failure: Option<&(Instant, String)>| {
+            failure.map(|(at, message)| WorkerFailure { age: age(*at), message: message.clone() })
         };
 
-        let age = |at: Instant| now.saturating_duration_since(at);
+        let health = self.health(now);
+        let failure = match health {
+            WorkerHealth::Stopped | WorkerHealth::Restarted => recorded(self.last_panic.as_ref()),
+            WorkerHealth::Failing => recorded(self.last_error.as_ref()),
+            WorkerHealth::Healthy => recorded(self.last_panic.as_ref().max(self.last_error.as_ref())),
+            WorkerHealth::Hung => {
+                let age = self.passes.hung_for().unwrap_or_default();
+                Some(WorkerFailure { age, message: "its pass makes no progress".to_owned() })
+            }
+        };
+
         WorkerStatus {
             name,
             kind: self.kind,
@@ -129,13 +141,15 @@ impl WorkerRecord {
             panics: self.panics,
             errors: self.errors,
             since_success: self.succeeded_at.map(age),
-            failure: failure.map(|(at, message)| WorkerFailure { age: age(*at), message: message.clone() }),
+            failure,
         }
     }
 
     fn health(&self, now: Instant) -> WorkerHealth {
         if self.is_stopped {
             WorkerHealth::Stopped
+        } else if self.passes.hung_for().is_some() {
+            WorkerHealth::Hung
         } else if self.last_panic.as_ref().is_some_and(|(at, _)| now < *at + REMEMBERED_FOR) {
             WorkerHealth::Restarted
         } else if self.is_failing(now) {

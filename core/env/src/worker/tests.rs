@@ -74,3 +74,31 @@ async fn a_periodic_worker_counts_its_errors_and_ends_with_its_guard() {
     assert_eq!((status.errors, status.panics, status.since_success), (count, 0, None));
     assert_eq!(status.failure.unwrap().message, "no quorum");
 }
+
+#[tokio::test]
+async fn a_pass_hangs_while_nothing_wakes_it_whatever_its_neighbours_do() {
+    let env = Env::production();
+    let worker = env.worker("sweeper");
+    let health_after = |samples: u32| {
+        (0..samples).for_each(|_| env.sample_workers());
+        env.workers()[0].health
+    };
+    let (sender, mut steps) = mpsc::unbounded_channel::<()>();
+    let mut pass = Box::pin(worker.watch(async move { while steps.recv().await.is_some() {} }));
+
+    assert_eq!((&mut pass).now_or_never(), None);
+    assert_eq!(health_after(299), WorkerHealth::Healthy);
+
+    // Neither another pass nor a poll on behalf of other work is progress.
+    worker.watch(async {}).await;
+    assert_eq!((&mut pass).now_or_never(), None);
+    assert_eq!(health_after(1), WorkerHealth::Hung);
+    assert_eq!(env.workers()[0].failure.as_ref().unwrap().age, Duration::from_mins(5));
+
+    sender.send(()).unwrap();
+    assert_eq!(health_after(299), WorkerHealth::Healthy);
+    assert_eq!(health_after(1), WorkerHealth::Hung);
+
+    drop(pass);
+    assert_eq!(health_after(1_000), WorkerHealth::Healthy);
+}

@@ -135,6 +135,7 @@ impl DataDir {
     /// [`DataDirError`], whose message says what to do. Nothing has changed, except perhaps the boot number.
     pub fn open(env: &Env, path: &Path) -> Result<Self, DataDirError> {
         let disk = env.disk();
+        refuse_if_unmounted(&*disk, path)?;
         disk.create_dir_all(path).map_err(|error| DataDirError::of_io(path, error))?;
         // Checked before locking, which would leave a lock file in a foreign directory, and again under the lock.
         refuse_if_foreign(&disk, path)?;
@@ -464,6 +465,17 @@ fn sync_path(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Refuses to create a node below an empty mount point, where its data would be if the disk were mounted.
+fn refuse_if_unmounted(disk: &dyn Disk, path: &Path) -> Result<(), DataDirError> {
+    if disk.open(&path.join(IDENTITY), false).is_ok() {
+        return Ok(());
+    }
+    let Some(point) = disk.missing_mount(path) else { return Ok(()) };
+
+    let why = format!("it holds no node, and {}, which /etc/fstab lists, is not mounted", point.display());
+    Err(DataDirError::Io { path: path.to_owned(), source: io::Error::other(why) })
 }
 
 /// Refuses a non-empty directory that has no identity file.

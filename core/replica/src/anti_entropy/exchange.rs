@@ -115,7 +115,8 @@ pub async fn run(shared: Arc<Shared>) {
                 None if absence.is_none() => Scope::Routine,
                 _ => Scope::All,
             };
-            let compared = exchange.round(&topology, scope).await;
+            let round = exchange.round(&topology, scope);
+            let compared = shared.env.worker(worker_names::ANTI_ENTROPY).watch(round).await;
             if let Some(absence) = absence {
                 shared.handoff.missed_writes.compared(absence, uncompared(&shared, &topology, &compared));
             }

@@ -35,11 +35,12 @@ pub async fn run(shared: Arc<Shared>) {
     loop {
         shared.env.sleep(PASS_EVERY.saturating_sub(stagger)).await;
 
+        let worker = shared.env.worker(worker_names::REGISTER_GC);
         let mut outcome = Ok(());
         for service in shared.master.register_services() {
-            outcome = outcome.and(pass(&shared, service).await);
+            outcome = outcome.and(worker.watch(pass(&shared, service)).await);
         }
-        shared.env.worker(worker_names::REGISTER_GC).report(&outcome);
+        worker.report(&outcome);
     }
 }
 

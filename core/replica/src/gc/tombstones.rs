@@ -106,6 +106,7 @@ pub(crate) const ANY_TOMBSTONE: Digest = Digest(0);
 pub async fn run(shared: Arc<Shared>, neighbours: Arc<LinkConnections>) {
     let mut forgetting = Forgetting::resume(&shared).await;
     let every = (shared.gc.grace_period / LOOKS).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
+    let worker = shared.env.worker(worker_names::TOMBSTONE_GC);
     take_up_slots(&shared).await;
     loop {
         shared.env.sleep(every).await;
@@ -113,8 +114,8 @@ pub async fn run(shared: Arc<Shared>, neighbours: Arc<LinkConnections>) {
         let family = || neighbours.to_ask(&shared, &topology, &[]);
         let mut pass = Pass::new(&shared, &topology, family());
         let is_linked = !pass.family.asked().is_empty();
-        let mut outcome = pass.look().await;
-        outcome = outcome.and(forgetting.look(&mut pass, is_linked).await);
+        let mut outcome = worker.watch(pass.look()).await;
+        outcome = outcome.and(worker.watch(forgetting.look(&mut pass, is_linked)).await);
         pass.tell();
         shared.gc.progress.set_kept(pass.family.kept());
         if pass.found > 0 {
@@ -122,10 +123,10 @@ pub async fn run(shared: Arc<Shared>, neighbours: Arc<LinkConnections>) {
             let pause = if is_linked && !pause.is_zero() { pause.max(LINKED_PAUSE) } else { pause };
             shared.env.sleep(pause).await;
             let mut second = Pass { first: Some(First::of(pass)), ..Pass::new(&shared, &topology, family()) };
-            outcome = outcome.and(second.look().await);
+            outcome = outcome.and(worker.watch(second.look()).await);
             second.tell();
         }
-        shared.env.worker(worker_names::TOMBSTONE_GC).report(&outcome);
+        worker.report(&outcome);
     }
 }
 

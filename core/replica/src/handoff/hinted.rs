@@ -63,7 +63,9 @@ fn delivery_timeout(body: &[u8]) -> Duration {
 pub async fn run(shared: Arc<Shared>) {
     loop {
         let left = match shared.topology() {
-            Some(topology) => walk(&shared, &topology).await,
+            Some(topology) => {
+                shared.env.worker(worker_names::HINTED_HANDOFF).watch(walk(&shared, &topology)).await
+            }
             None => true,
         };
         rest(&shared, left).await;

@@ -40,7 +40,8 @@ pub async fn refill(shared: Arc<Shared>) {
                 continue;
             }
 
-            match fetch(&shared, &topology, scan).await {
+            match shared.env.worker(worker_names::MEMORY_REFILL).watch(fetch(&shared, &topology, scan)).await
+            {
                 Ok(()) => _ = scanned.insert(scan),
                 Err(failure) => outcome = Err(failure),
             }

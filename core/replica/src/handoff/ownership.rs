@@ -265,7 +265,8 @@ impl Moving {
         self.fetching.push(Box::pin(async move {
             let began_empty =
                 began_empty || reindex::is_empty(&shared, partition.first(), partition.last()).await;
-            let outcome = fetch_slot(&shared, &topology, at).await;
+            let worker = shared.env.worker(worker_names::OWNERSHIP_HANDOFF);
+            let outcome = worker.watch(fetch_slot(&shared, &topology, at)).await;
             Fetched { at, ver, partition, began_empty, outcome }
         }));
     }

@@ -64,6 +64,7 @@ pub type RepairQueue = Arc<Mutex<VecDeque<RowKey>>>;
 
 /// Rebuilds lost ranges and corrupt rows for the lifetime of the node.
 pub async fn run(shared: Arc<Shared>, catalog: watch::Receiver<Arc<Vec<PropertySet>>>, queue: RepairQueue) {
+    let worker = shared.env.worker(worker_names::REBUILD);
     let mut refill = Refill {
         shared,
         catalog,
@@ -82,9 +83,9 @@ pub async fn run(shared: Arc<Shared>, catalog: watch::Receiver<Arc<Vec<PropertyS
     loop {
         if let Some(topology) = refill.shared.topology() {
             if refill.shared.durable.has_gaps() {
-                refill.pass(&topology).await;
+                worker.watch(refill.pass(&topology)).await;
             }
-            if refill.repair(&topology).await {
+            if worker.watch(refill.repair(&topology)).await {
                 continue;
             }
         }

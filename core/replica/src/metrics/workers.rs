@@ -26,7 +26,7 @@ impl WorkerMetrics {
     pub(super) fn register(recorder: &SharedRecorder) -> Self {
         describe_gauge!(
             HEALTHY,
-            "0 if a worker has stopped, keeps failing, or has panicked in the last hour"
+            "0 if a worker has stopped, hangs, keeps failing, or has panicked in the last hour"
         );
         describe_counter!(PANICS, Unit::Count, "panics of a worker");
         describe_counter!(ERRORS, Unit::Count, "passes of a worker that have failed");

@@ -91,11 +91,12 @@ impl Cluster {
                 && self.0.shared.topology_for_requests().is_ok()
                 && self.0.decides_for_others().await;
 
+            let worker = env.worker(worker_names::AUTO_REPLACE);
             let replaced = match decides && !overdue.is_empty() {
-                true => self.replace(overdue, replacement.policy).await,
+                true => worker.watch(self.replace(overdue, replacement.policy)).await,
                 false => Ok(()),
             };
-            env.worker(worker_names::AUTO_REPLACE).report(&replaced);
+            worker.report(&replaced);
 
             if decides && may_rebalance {
                 self.rebalance_when_due(&mut rebalancing).await;
@@ -145,7 +146,7 @@ impl Cluster {
         }
 
         if timer.due_at.is_some_and(|due_at| env.now() >= due_at) {
-            let outcome = self.rebalance(&state, zones).await;
+            let outcome = env.worker(worker_names::AUTO_REBALANCE).watch(self.rebalance(&state, zones)).await;
             timer.due_at = outcome.is_err().then(|| env.now() + SETTLE_TIME);
 
             let outcome = outcome.map_err(|error| format!("the data is not rebalanced: {error}"));

@@ -131,6 +131,9 @@ impl Node {
             if shared.lifecycle.store.send_replace(condition) != condition {
                 shared.peers.gossip_due.notify_one();
             }
+
+            // This loop never waits for the disk or a peer, so it can watch the workers that do.
+            shared.env.sample_workers();
             shared.env.sleep_to_tick(SAMPLE_EVERY).await;
         }
     }

@@ -37,8 +37,8 @@ impl Node {
             let Some(topology) = self.shared.topology() else { continue };
             let Some(since) = since_of(&topology) else { continue };
 
-            let released = self.try_release(&topology, since).await;
-            self.shared.env.worker(worker_names::DRAINING).report(&released);
+            let worker = self.shared.env.worker(worker_names::DRAINING);
+            let released = worker.run_pass(self.try_release(&topology, since)).await;
             if matches!(released, Ok(false)) && announced.replace(since) != Some(since) {
                 self.shared.handoff.hints_due.notify_one();
             }

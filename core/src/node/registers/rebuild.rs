@@ -54,10 +54,13 @@ impl Node {
                 continue;
             }
 
-            let raised = self.fence_losses(&topology, &mut fenced).await.map_err(BoxError::from);
-            let repaired = self.repair_rows(&mut fenced).await;
-            let rebuilt = self.rebuild_partitions(&mut fenced).await;
-            self.shared.env.worker(worker_names::REGISTER_REBUILD).report(&raised.and(repaired).and(rebuilt));
+            let pass = async {
+                let raised = self.fence_losses(&topology, &mut fenced).await.map_err(BoxError::from);
+                let repaired = self.repair_rows(&mut fenced).await;
+                let rebuilt = self.rebuild_partitions(&mut fenced).await;
+                raised.and(repaired).and(rebuilt)
+            };
+            let _ = self.shared.env.worker(worker_names::REGISTER_REBUILD).run_pass(pass).await;
             self.review_losses().await;
         }
     }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const HEALTHY: &str = "healthy";
 pub(crate) const RESTARTED: &str = "restarted";
 pub(crate) const FAILING: &str = "failing";
+pub(crate) const HUNG: &str = "hung";
 pub(crate) const STOPPED: &str = "stopped";
 
 /// The errors of these workers say why the cluster does not act, which an operator must know before acting in its place.
@@ -20,7 +21,7 @@ const RETRY_WITHIN_S: u64 = 35;
 pub struct WorkerReport {
     /// The worker's name, such as `hinted-handoff`.
     pub name: String,
-    /// `healthy`, `restarted`, `failing` or `stopped`.
+    /// `healthy`, `restarted`, `failing`, `hung` or `stopped`.
     pub state: String,
     /// Whether a panic of this worker takes the node out of service.
     pub essential: bool,
@@ -31,7 +32,7 @@ pub struct WorkerReport {
     /// Seconds since the last successful pass, if the worker reports its passes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub success_age_s: Option<u64>,
-    /// The panic or error behind `state`. For a healthy worker, the latest of either.
+    /// The panic, error or hang behind `state`. For a healthy worker, the latest of either.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// Seconds since `failure`.
@@ -60,6 +61,7 @@ impl From<WorkerStatus> for WorkerReport {
             WorkerHealth::Healthy => HEALTHY,
             WorkerHealth::Restarted => RESTARTED,
             WorkerHealth::Stopped => STOPPED,
+            WorkerHealth::Hung => HUNG,
             _ => FAILING,
         };
 

@@ -1,4 +1,4 @@
-//! The diagnostic rules for background workers that panic or keep failing.
+//! The diagnostic rules for background workers that panic, hang or keep failing.
 
 use super::{
     Finding,
@@ -7,12 +7,13 @@ use super::{
 };
 use crate::api::{
     status::NodeStatus,
-    workers::{FAILING, RESTARTED, STOPPED, WorkerReport},
+    workers::{FAILING, HUNG, RESTARTED, STOPPED, WorkerReport},
 };
 
 pub(super) fn findings(node: &NodeStatus) -> impl Iterator<Item = Finding> {
-    // On a node that is out of service, errors are only a consequence.
-    let workers = node.workers.iter().filter(|worker| node.serving || worker.state != FAILING);
+    // On a node that is out of service, errors and hangs are only a consequence.
+    let is_consequence = |worker: &WorkerReport| !node.serving && [FAILING, HUNG].contains(&&*worker.state);
+    let workers = node.workers.iter().filter(move |worker| !is_consequence(worker));
     workers.filter_map(|worker| Some(finding(&node.name, worker)?.about(&node.name)))
 }
 
@@ -39,6 +40,12 @@ fn finding(node: &str, worker: &WorkerReport) -> Option<Finding> {
             format!("the worker {name} of {node} has failed for over five minutes"),
             sentence(&format!("its last error was {age_s} s ago: {failure}")),
             "remove the cause of this error, which another finding may name; the worker retries by itself",
+        ),
+        HUNG => Finding::new(
+            (Warning, "worker-hung"),
+            format!("the worker {name} of {node} has hung for {age_s} s"),
+            sentence(failure),
+            "check the node's disks and mounts; if they answer, report the bug with the node's log, and restart the node",
         ),
         STOPPED => Finding::new(
             (Critical, "worker-stopped"),
@@ -87,12 +94,13 @@ mod tests {
             let worker =
                 WorkerReport { name: "timers".into(), state: state.into(), failure, ..Default::default() };
             let found = finding("node1", &worker)?;
-            assert!(found.what.contains("timers") && found.why.contains("no quorum"), "{found:?}");
+            let is_quoted = found.why.to_lowercase().contains("no quorum");
+            assert!(found.what.contains("timers") && is_quoted, "{found:?}");
             Some(found.rule)
         };
 
         assert_eq!(rule(HEALTHY), None);
-        for state in [RESTARTED, FAILING, STOPPED] {
+        for state in [RESTARTED, FAILING, HUNG, STOPPED] {
             assert_eq!(rule(state), Some(format!("worker-{state}")));
         }
     }

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+const WORKER: &str = "master-key-reload";
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A file of S3 master keys. Clones share the outcome of the last load.
@@ -64,10 +65,10 @@ impl KeyFile {
         self.load(env, &store).await;
 
         let context = (self.clone(), env.clone(), store);
-        env.worker("master-key-reload").spawn(context, |(file, env, store)| async move {
+        env.worker(WORKER).spawn(context, |(file, env, store)| async move {
             loop {
                 env.sleep(RELOAD_INTERVAL).await;
-                file.load(&env, &store).await;
+                env.worker(WORKER).watch(file.load(&env, &store)).await;
             }
         });
     }

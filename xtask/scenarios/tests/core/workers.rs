@@ -117,3 +117,32 @@ fn an_applications_worker_is_restarted_until_its_node_shuts_down() {
         assert_eq!(crash().await, 2);
     });
 }
+
+#[test]
+fn a_worker_that_hangs_is_reported_and_idle_ones_are_not() {
+    let sim = Sim::new(1);
+    let cluster = TestCluster::new(&sim, Shape::of(1), |builder| {
+        builder.table::<Alarm>(Durable).worker("mailer", async |node| {
+            node.env().worker("mailer").watch(std::future::pending::<()>()).await;
+        })
+    });
+    sim.run_until(async {
+        cluster.form().await;
+        let node = cluster.node(0).await;
+        let unhealthy = || {
+            let workers =
+                node.env().workers().into_iter().filter(|worker| worker.health != WorkerHealth::Healthy);
+            Vec::from_iter(workers.map(|worker| (worker.name, worker.health)))
+        };
+
+        // A pause of the process is no hang.
+        cluster.pause(0);
+        cluster.control().sleep(Duration::from_mins(10)).await;
+        cluster.resume(0);
+        cluster.control().sleep(Duration::from_mins(1)).await;
+        assert_eq!(unhealthy(), []);
+
+        cluster.control().sleep(Duration::from_mins(10)).await;
+        assert_eq!(unhealthy(), [("mailer", WorkerHealth::Hung)]);
+    });
+}

@@ -60,8 +60,8 @@ pub async fn run(shared: Arc<Shared>, service: usize) {
             if owner_of(&topology, id).is_some_and(|owner| !reach.up(owner)) {
                 continue;
             }
-            let delivered = deliver(&shared, &topology, service, id).await;
-            shared.env.worker(worker_names::VNODE_HINTS).report(&delivered);
+            let worker = shared.env.worker(worker_names::VNODE_HINTS);
+            let delivered = worker.run_pass(deliver(&shared, &topology, service, id)).await;
             if delivered.is_ok() {
                 service.board.hints.delivered(id, count);
                 has_delivered = true;

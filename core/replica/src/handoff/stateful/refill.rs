@@ -40,10 +40,12 @@ pub async fn run(shared: Arc<Shared>, service: usize) {
         let skips_down = shared.env.now() >= began + DOWN_OWNER_WAIT;
         let refills =
             Vec::from_iter(due.into_iter().map(|id| refill(&shared, &topology, service, id, skips_down)));
-        let outcomes: Vec<_> = stream::iter(refills).buffer_unordered(REFILLED_AT_ONCE).collect().await;
+        let worker = shared.env.worker(worker_names::VNODE_REFILL);
+        let outcomes: Vec<_> =
+            worker.watch(stream::iter(refills).buffer_unordered(REFILLED_AT_ONCE).collect()).await;
 
         let outcome: Result<(), Failure> = outcomes.into_iter().collect();
-        shared.env.worker(worker_names::VNODE_REFILL).report(&outcome);
+        worker.report(&outcome);
         if outcome.is_err() {
             shared.env.sleep(RETRY_AFTER).await;
         }

@@ -1,12 +1,9 @@
-//! Bootstrap probe: before a node bootstraps a cluster by default, it checks whether an existing cluster expects a
-//! member at its address.
+//! Detects members that dial an address at which no node listens yet.
 //!
-//! On a loopback address, a node with an empty directory bootstraps a cluster by default. If a member's directory was
-//! lost, that cluster would look empty to clients, and take writes that the other members never see. Those members keep
-//! dialing the address of a member that is down, which the probe detects.
+//! Members keep dialing a member that is down. So before a node without data founds a cluster, it can find out that it is
+//! really a member whose data directory is missing.
 
-use crate::{NodeError, config::Config};
-use rondel_core::env::Env;
+use crate::Env;
 use std::{net::SocketAddr, time::Duration};
 use tokio::net::UdpSocket;
 
@@ -15,17 +12,12 @@ const LISTEN_FOR: Duration = Duration::from_secs(4);
 /// The least bytes of a datagram that begins a connection (RFC 9000 §14.1).
 const INITIAL_BYTES_MIN: usize = 1200;
 
-/// Refuses to bootstrap a cluster at the address of another cluster's member.
-pub(crate) async fn refuse(env: &Env, config: &Config) -> Result<(), NodeError> {
-    tracing::info!(at = %config.cluster, "before bootstrapping a cluster, checking whether an existing one \
+/// Listens at `address` for four seconds, and returns the address of a member that expects a node there.
+pub async fn expecting_member(env: &Env, address: SocketAddr) -> Option<SocketAddr> {
+    tracing::info!(at = %address, "before bootstrapping a cluster, checking whether an existing one \
         expects a member at this address");
-    match env.timeout(LISTEN_FOR, knock(config.cluster)).await {
-        Ok(Some(peer)) => {
-            Err(NodeError::MemberExpected { dir: config.dir.clone(), peer, address: config.cluster })
-        }
-        // If the address can't be bound, the node's own attempt reports that.
-        Ok(None) | Err(_) => Ok(()),
-    }
+    // If the address can't be bound, the node's own attempt reports that.
+    env.timeout(LISTEN_FOR, knock(address)).await.ok().flatten()
 }
 
 /// Waits for a peer to dial this address, and returns the peer's. Returns `None` if the address can't be bound.
